@@ -53,6 +53,14 @@ impl Flushes {
         is_news
     }
 
+    /// A number that changes with each further flush.
+    #[must_use]
+    pub fn digest(&self) -> u64 {
+        self.0.iter().fold(0, |sum: u64, up_to| {
+            sum.rotate_left(7).wrapping_add(up_to.hlc.0 ^ up_to.node.0)
+        })
+    }
+
     /// Adds all flushes of another value.
     pub fn merge(&mut self, other: &Self) {
         for (database, up_to) in other.iter() {

@@ -56,7 +56,7 @@ pub use mergeable::{Dot, DotRange, Dots, ENTRY_BYTES, Mark, Mergeable};
 pub(crate) use metric::counters;
 pub use metric::{HistogramFamily, HistogramSeries, Metric, MetricValue};
 pub use node::{NODE_NAME_BYTES_MAX, NodeId, NodeIdError, NodeTag};
-pub use order::LineageScope;
+pub use order::{LineageScope, OwnPromise};
 pub use packed::{PART_OVERHEAD_BYTES, Packed, PackedParts, packed_bytes, put_part, split_part};
 pub use patch::{Splice, changes, difference, patched};
 pub use quorum::{Quorum, QuorumError, REPLICAS_MAX, majority, majority_u8};

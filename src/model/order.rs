@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Millis, NodeTag, Version};
+use super::{Millis, NodeTag, Stamp, Version};
 
 /// Which results of updates the lineage of a home covers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -11,9 +11,32 @@ pub struct LineageScope {
     pub ballot: Option<Version>,
     /// The home has never held the result of a newer ballot than this.
     pub newest: Version,
-    /// Another proposer has an open promise there, or a ballot is reserved. That keeps plain writes out until the home learns
-    /// of a newer decision.
-    pub is_reserved: bool,
+    /// Another proposer has an open promise there.
+    pub has_rival: bool,
+}
+
+/// What a home has found when it promised a ballot to itself. Another home that has nothing to add can promise the ballot and
+/// accept its result in one step.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnPromise {
+    /// The state that the updates were applied to.
+    pub held: Option<Stamp>,
+    /// When that expires, if it was taken as live.
+    pub expires_at: Option<Millis>,
+    /// Up to this version, the key was taken as evicted or flushed.
+    pub floor: Version,
+    /// The lineage accounts for results up to this ballot.
+    pub results: Version,
+    /// See [`Flushes::digest`](super::Flushes::digest).
+    pub flushes: u64,
+}
+
+impl OwnPromise {
+    /// Whether expiry and flushes have left the state as it was found.
+    #[must_use]
+    pub fn is_current(&self, now: Millis, flushes: u64) -> bool {
+        self.flushes == flushes && self.expires_at.is_none_or(|at| now < at)
+    }
 }
 
 impl NodeTag {

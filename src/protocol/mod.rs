@@ -30,8 +30,8 @@ mod write;
 pub use agreement::{Agreement, PeerAgreement};
 pub(crate) use caspaxos::differences::DifferenceLog;
 pub use caspaxos::{
-    Evaluated, Evaluation, HeldPromise, Lineage, Promise, Proposed, UpdateAction, UpdateId,
-    UpdateOp, UpdatePlan, Updated, Updates,
+    Evaluated, Evaluation, Lineage, Promise, Proposed, UpdateAction, UpdateId, UpdateOp,
+    UpdatePlan, Updated, Updates,
 };
 pub(crate) use contacts::Contacts;
 pub use description::{ClientSettings, Description};

@@ -343,7 +343,7 @@ mod tests {
             is_sloppy: false,
         };
         let (key, ballot) = (ByteSlice::new(b"key"), (0x99, 3));
-        let proposal = || WireProposal::new(record, b"lineage", None);
+        let proposal = || WireProposal::new(record, b"lineage");
         let operations = [
             Operation::Read(key),
             Operation::Summary(key),
@@ -398,7 +398,7 @@ mod tests {
         let (key, ballot, partition) = (ByteSlice::new(b"key"), (0x99, 3), PartitionId(7));
         let stamp = Stamp::fresh(version(0x1234, 5));
         let record = Record::tombstone(stamp.value);
-        let proposal = WireProposal::new((&record).into(), b"lineage", None);
+        let proposal = WireProposal::new((&record).into(), b"lineage");
         let (epoch, kind) = (Epoch(6), ChannelKind::Pattern);
         let operations = [
             Operation::ReadLarge(key),
@@ -538,7 +538,7 @@ mod tests {
         let scope = crate::model::LineageScope {
             ballot: Some(version(1, 3)),
             newest: version(2, 3),
-            is_reserved: true,
+            has_rival: true,
         };
         let lineage = crate::wire::WireLineage {
             encoded: key,

@@ -42,7 +42,7 @@ use thiserror::Error;
 
 use crate::model::{
     ChannelKind, DotRange, Epoch, Expiry, HlcTime, KeyUsage, Kind, LineageScope, Millis, NodeTag,
-    PartitionId, Prior, RecordRef, Stamp, Summary, Version,
+    OwnPromise, PartitionId, Prior, RecordRef, Stamp, Summary, Version,
 };
 
 /// The version of everything peers must agree on: frames, gossip, hashes, placement.
@@ -79,6 +79,8 @@ pub const CARRY_OVER_SINCE: u32 = 14;
 
 /// The first version whose homes evaluate parts of large values, filter listings, and catch up by several differences.
 pub const QUERIES_SINCE: u32 = 14;
+/// The first version whose homes promise and accept in one step, and promise no ballots in advance.
+pub const ONE_ROUND_SINCE: u32 = 14;
 
 /// The maximum size of all values in one response frame, in bytes. For further values the replica
 /// replies with summaries. Many large values are then fetched a few at a time, so that the size of
@@ -316,7 +318,7 @@ pub enum Operation<'a> {
     /// Like `Promise`, but return the last lineage even if its record was replaced. Since [`ORDER_SINCE`].
     #[serde(rename = "B")]
     Prepare(#[serde(borrow)] &'a Bytes, WireVersion, u64),
-    /// The result of this ballot is decided: older reservations are void. Since [`ORDER_SINCE`].
+    /// A notice from proposers of wire version 13, which is ignored.
     #[serde(rename = "F")]
     Decided(#[serde(borrow)] &'a Bytes, WireVersion),
     /// An encoded [`LeaseRequest`]. This is the only operation in its frame. Since [`LEASES_SINCE`].
@@ -407,33 +409,26 @@ pub struct WireProposal<'a> {
     /// The updates in it.
     #[serde(borrow)]
     pub lineage: &'a Bytes,
-    /// The state that a home must hold to accept it, if the ballot was promised with that state.
+    /// The state that a home must hold to accept it. Only earlier versions name one.
     pub base: Option<Stamp>,
+    /// A ballot that an earlier version wants promised in advance. It never is.
     next: Option<WireVersion>,
+    /// No other home has promised the ballot yet. Since [`ONE_ROUND_SINCE`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub own: Option<OwnPromise>,
 }
 
 impl<'a> WireProposal<'a> {
-    /// A record, its lineage, and the ballot of the updates that will probably follow.
+    /// A record and its lineage.
     #[must_use]
-    pub fn new(record: RecordRef<'a>, lineage: &'a [u8], next: Option<Version>) -> Self {
+    pub fn new(record: RecordRef<'a>, lineage: &'a [u8]) -> Self {
         Self {
             record: record.into(),
             lineage: Bytes::new(lineage),
             base: None,
-            next: next.map(to_wire),
+            next: None,
+            own: None,
         }
-    }
-
-    /// The same, to be accepted only by homes that hold this state.
-    #[must_use]
-    pub const fn on(self, base: Option<Stamp>) -> Self {
-        Self { base, ..self }
-    }
-
-    /// The ballot of the updates that will probably follow.
-    #[must_use]
-    pub fn next(&self) -> Option<Version> {
-        self.next.map(from_wire)
     }
 }
 
@@ -544,8 +539,7 @@ pub enum Answer<'a> {
     /// To `Promise`, if the value is large: the same without it.
     #[serde(rename = "w")]
     PromiseLarge(Summary, #[serde(borrow)] Option<&'a Bytes>, WireVersion),
-    /// To `Accept`: accepted, and whether the ballot of the updates that will probably follow is
-    /// promised.
+    /// To `Accept`: accepted. Only earlier versions send `true`, for a ballot that they promise in advance.
     #[serde(rename = "v")]
     Accepted(bool),
     /// To `Promise` and `Accept`: refused; a ballot must exceed this.

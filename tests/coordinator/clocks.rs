@@ -107,50 +107,6 @@ async fn updates_go_on_after_the_clock_of_their_node_was_dropped() {
     assert!(!matches!(outcome, Outcome::Failed(_)), "{outcome:?}");
 }
 
-/// Regression test: a promise of a ballot that is years ahead blocked all other updates of the key, and every
-/// flush on that home.
-#[tokio::test(start_paused = true)]
-async fn no_home_promises_the_next_ballot_beyond_the_allowed_clock_drift() {
-    let ring = Ring::new(3, 2, 2);
-    let node = &ring.nodes[0];
-    let wall = node.clock.wall();
-    let version = |hlc| Version {
-        hlc,
-        node: NodeTag(9),
-    };
-    let voting = Voting {
-        now: node.clock.now(),
-        is_other: false,
-    };
-    let sane = HlcTime::from_millis(wall.saturating_add(Duration::from_secs(9)));
-    let minute = HlcTime::from_millis(wall.saturating_add(Duration::from_secs(60)));
-    let ballots = (1..).map(|count| HlcTime(HlcTime::from_millis(wall).0 + count));
-    for (ballot, next) in ballots.zip([HlcTime(u64::MAX), minute, sane]) {
-        let record = Record::value(version(ballot), None, Bytes::from_static(b"v"));
-        let proposal = Proposal {
-            record: (&record).into(),
-            lineage: b"",
-            base: None,
-            next: Some(version(next)),
-        };
-        let accepted = node.replica.accept(ring.key(), proposal, voting);
-        let is_next_promised = next == sane;
-        assert_eq!(accepted, Ok(Accepted::Accepted { is_next_promised }));
-        let held = node
-            .replica
-            .hold(DatabaseSet::from_bits(1), (1, 1), voting.now);
-        assert!(held.unwrap() <= sane);
-        node.replica
-            .flush_held(
-                DatabaseSet::from_bits(0),
-                version(ballot),
-                (1, 1),
-                voting.now,
-            )
-            .unwrap();
-    }
-}
-
 /// Regression test: the earlier flush was dropped together with the one from the wrong clock. A home that had
 /// missed the flush then returned its old value.
 #[tokio::test(start_paused = true)]

@@ -143,13 +143,13 @@ async fn a_proposer_that_is_not_interrupted_needs_one_round_trip() {
         let stats = ring.nodes[node].coordinator.updater().proposer().stats();
         assert_eq!(stats.accepts.load(Ordering::Relaxed), 200);
         let prepares = stats.prepares.load(Ordering::Relaxed);
-        assert!(prepares <= 20, "{prepares} through node {node}");
+        assert!(prepares <= 1, "{prepares} through node {node}");
         assert_eq!(stats.fast_accepts.load(Ordering::Relaxed), 200 - prepares);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_promise_in_advance_hides_no_write_and_no_update_of_another_node() {
+async fn an_update_in_one_round_hides_no_write_and_no_update_of_another_node() {
     for (node, other) in [(0, 1), (1, 2), (2, 0), (1, 1)] {
         let ring = Ring::new(3, 2, 2);
         count(&ring, node, 0..20).await;

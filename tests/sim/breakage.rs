@@ -59,24 +59,19 @@ pub(crate) enum Breakage {
     AcceptBelow,
     /// An update is applied to an older state than the newest that the homes hold.
     AdoptOlder,
-    /// A ballot that was promised in advance is used although the key has been written since.
-    ///
-    /// There are two defences. A home with such a promise refuses plain writes, and one that has taken a write refuses the
-    /// result. Here it does neither.
-    HeldPromiseAfterWrite,
-    /// A ballot that was promised in advance is used although the ring has changed since.
-    ///
-    /// There are two defences. A proposer drops the promise when it learns of an epoch, and a home refuses results of
-    /// another epoch. Here the proposer does not learn of the change, and homes accept its results under such ballots.
-    HeldPromiseAfterRingChange,
-    /// A ballot that was promised in advance is used for an update that began after it.
-    ///
-    /// The first proposer of a forwarded update sees an earlier start time. A retry has the true one.
-    HeldPromiseForLaterUpdate,
-    /// After a hand-over two nodes each believe that they are the only proposer of a key, and homes let both decide.
-    ///
-    /// A home has three defences: it has promised a newer ballot, it holds a newer record, or it holds another state than
-    /// the ballot was promised with. Here none of them stops a result whose ballot was promised in advance.
+    /// A home accepts an offer although it holds a newer record.
+    OfferAfterWrite,
+    /// A home accepts an offer although it has a newer lineage.
+    OfferHidesLineage,
+    /// A home accepts an offer from an earlier epoch.
+    OfferAfterRingChange,
+    /// The promise that a proposer has given itself is gone when its offer is sent.
+    OfferUnpromised,
+    /// That promise is released when the offer has arrived.
+    OfferReleased,
+    /// A proposer stores its result before another home has accepted it.
+    OfferStoredFirst,
+    /// After a hand-over two nodes each believe that they are the only proposer of a key, and homes accept the offers of both.
     TwoMasters,
     /// In a frame with several keys, a result that the home has refused counts as accepted.
     BatchFailureIsAccepted,
@@ -228,7 +223,12 @@ impl Breakage {
     ];
 
     /// Breakages of the one order of a key's commands: see `races`.
-    pub(crate) const OF_ORDER: [Self; 9] = [
+    pub(crate) const OF_ORDER: [Self; 14] = [
+        Self::OfferAfterWrite,
+        Self::OfferHidesLineage,
+        Self::OfferUnpromised,
+        Self::OfferReleased,
+        Self::OfferStoredFirst,
         Self::DeleteIsPlain,
         Self::SetRestamped,
         Self::SplitIsSuccess,
@@ -305,10 +305,8 @@ impl Breakage {
     pub(crate) const OF_RING: [Self; 2] = [Self::RingUncopied, Self::RingNotJoint];
 
     /// Breakages that have a [scenario](crate::scenario), and the family that runs it.
-    pub(crate) const WITH_SCENARIO: [(Self, Family); 17] = [
-        (Self::HeldPromiseAfterWrite, Family::Updates),
-        (Self::HeldPromiseAfterRingChange, Family::Updates),
-        (Self::HeldPromiseForLaterUpdate, Family::Updates),
+    pub(crate) const WITH_SCENARIO: [(Self, Family); 15] = [
+        (Self::OfferAfterRingChange, Family::Updates),
         (Self::TwoMasters, Family::Updates),
         (Self::CountAmnesiac, Family::Updates),
         (Self::HintsUnsynced, Family::Levels),
@@ -398,7 +396,7 @@ impl Breakage {
                 | Self::RingCopyUnchecked
                 | Self::RingForgetsPromises
                 | Self::RingFloorUncopied
-                | Self::HeldPromiseAfterRingChange
+                | Self::OfferAfterRingChange
         )
     }
 

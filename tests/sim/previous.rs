@@ -51,6 +51,12 @@ pub(crate) fn assert_all_were_readable() {
 pub(crate) fn check_request(request: &Bytes) -> Result<(), String> {
     for operation in parse(request).1 {
         check(&operation, OPERATIONS)?;
+        if let Operation::Accept(_, proposal, _) | Operation::AcceptChange(_, proposal, ..) =
+            operation
+            && proposal.own.is_some()
+        {
+            return Err(format!("{operation:?}"));
+        }
         if let Operation::Update(_, updates) = operation {
             let changes: Vec<Change> = FrameReader::new(updates.changes)
                 .read()

@@ -70,8 +70,6 @@ pub(crate) struct Scenario {
 pub(crate) enum Interleaving {
     /// A busy proposer leaves the ring, and does not learn of it.
     ProposerLeaves,
-    /// A repair copies a result that only its proposer holds, and then the update is retried at another home.
-    RetryAfterRepair,
     /// A contended key is handed over to its second home, while the first one goes on.
     SecondHomeTakesOver,
 }
@@ -269,14 +267,7 @@ impl Scenario {
                 weather: Weather::losing(0.3),
                 ..Self::CALM
             },
-            // A write interrupts a burst of updates, and reaches their proposer last. There is no other load.
-            Breakage::HeldPromiseAfterWrite => Self {
-                clients: 0,
-                virtual_time: Duration::from_secs(60),
-                ..Self::CALM
-            },
-            Breakage::HeldPromiseAfterRingChange => Self::only(Interleaving::ProposerLeaves, 4),
-            Breakage::HeldPromiseForLaterUpdate => Self::only(Interleaving::RetryAfterRepair, 4),
+            Breakage::OfferAfterRingChange => Self::only(Interleaving::ProposerLeaves, 4),
             Breakage::TwoMasters => Self::only(Interleaving::SecondHomeTakesOver, 3),
             _ => return None,
         })

@@ -38,7 +38,7 @@ impl VoteRequest {
         match &self.proposal {
             None => Operation::RingPromise(self.epoch, to_wire(self.ballot)),
             Some((record, lineage)) => {
-                let proposal = WireProposal::new(RecordRef::from(record), lineage, None);
+                let proposal = WireProposal::new(RecordRef::from(record), lineage);
                 Operation::RingAccept(self.epoch, proposal)
             }
         }
@@ -67,6 +67,7 @@ impl Proposing {
             value_bytes_max: usize::MAX,
             ring: epoch,
             is_ordered: false,
+            has_older_nodes: false,
         };
         let mut op = UpdateOp::new(plan, vec![self.updates(value)]);
         let mut action = UpdateAction::Retry {
@@ -91,7 +92,7 @@ impl Proposing {
                 }
                 UpdateAction::Evaluate => {
                     let evaluation = op.evaluation(now(), Flushes::default())?;
-                    op.on_evaluated(evaluation.run(&Limit::at_once()), || None)?
+                    op.on_evaluated(evaluation.run(&Limit::at_once()))?
                 }
                 UpdateAction::Promise => {
                     let request = VoteRequest {
@@ -115,7 +116,7 @@ impl Proposing {
                 }
             };
         }
-        match op.outcomes().0.pop()?.1 {
+        match op.outcomes().pop()?.1 {
             Updated::Applied(applied) => match applied.into_iter().next_back()? {
                 Reply::Seen(Some((value, ..)), _) => Some(value),
                 _ => None,
@@ -174,6 +175,7 @@ impl Proposing {
             operations.push(&request.operation());
             let waiting = Waiting {
                 delivery: None,
+                offer: None,
                 home,
                 ballot,
                 queue: replies.clone(),
@@ -219,9 +221,7 @@ impl Proposing {
                     ballot,
                     promise,
                 }) => op.on_promise(home, ballot, promise),
-                Some(HomeReply::Accepted { home, ballot, .. }) => {
-                    op.on_accepted(home, ballot, false)
-                }
+                Some(HomeReply::Accepted { home, ballot, .. }) => op.on_accepted(home, ballot),
                 Some(HomeReply::Preempted { home, ballot, by }) => {
                     op.on_preempted(home, ballot, by)
                 }

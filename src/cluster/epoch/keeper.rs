@@ -500,8 +500,7 @@ mod tests {
         let keeper = open(&disk);
         assert_eq!(promise(&keeper, 1, 5), "promised None");
         let record = Record::value(ballot(5), None, Bytes::from_static(b"ring"));
-        let accept =
-            |epoch| Operation::RingAccept(epoch, WireProposal::new((&record).into(), b"", None));
+        let accept = |epoch| Operation::RingAccept(epoch, WireProposal::new((&record).into(), b""));
         keeper.vote(&accept(1), |answer| {
             assert_eq!(answer, Answer::Accepted(false));
         });

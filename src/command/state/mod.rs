@@ -315,6 +315,15 @@ impl State {
         })
     }
 
+    /// What listings and counts show of the key: its kind, and whether it expires.
+    #[must_use]
+    pub fn listed(&self) -> Option<(Kind, bool)> {
+        self.content
+            .held
+            .as_ref()
+            .map(|held| (held.kind, held.expires_at.is_some()))
+    }
+
     /// The size of the current value.
     #[must_use]
     pub fn held_bytes(&self) -> usize {

@@ -23,6 +23,18 @@ impl FillId {
         Self(self.0, self.1 ^ seed)
     }
 
+    /// The same for a token without tags. No clock reaches the bit that says so.
+    #[must_use]
+    pub const fn untagged(self) -> Self {
+        Self(self.0 | 1 << 63, self.1)
+    }
+
+    /// Whether it is certain that this token has no tags.
+    #[must_use]
+    pub const fn is_untagged(self) -> bool {
+        self.0 == self.untagged().0
+    }
+
     /// Reads the form that clients see: 32 hexadecimal digits.
     #[must_use]
     pub fn parse(text: &[u8]) -> Option<Self> {

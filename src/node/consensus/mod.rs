@@ -3,8 +3,7 @@
 //! The client's node queues the updates of each key. All queued updates of a key are decided together, under one number;
 //! updates that arrive meanwhile are decided next.
 //!
-//! At first the client's node proposes them itself, together with those of other keys: see `proposer/batch.rs`. A key that it
-//! updates all the time gets a proposer of its own, which needs one round trip instead of two: see `proposer`. If another node
+//! At first the client's node proposes them itself, together with those of other keys: see `proposer/batch.rs`. If another node
 //! updates the same key, the two would preempt each other. Then both send their updates to the first reachable home, which proposes
 //! for all nodes: see `routes.rs`. If that home does not answer, the same updates go to the next one. The state of the
 //! key shows whether they were applied before (see [`crate::protocol::Lineage`]).
@@ -33,7 +32,6 @@ use tokio::time::Instant;
 
 use self::attempt::{Attempt, CallOutcome, Judged, Results, applied, lost};
 pub(in crate::node) use self::holders::{INQUIRE_AFTER, LockWait, Waited};
-use self::proposer::BEGUN_BEHIND;
 use self::proposer::batch::{KEYS_TOGETHER_MAX, Tried};
 pub use self::proposer::large::UPDATED_BYTES_MAX;
 use self::proposer::routes::Route;
@@ -234,8 +232,9 @@ impl Updater {
             if changes.is_empty() {
                 continue;
             }
-            let attempt = self.attempt(&key, changes);
+            let mut attempt = self.attempt(&key, changes);
             if attempt.is_alone() {
+                attempt.is_own_first = true;
                 self.decide_alone(key, attempt, reply_to);
                 continue;
             }
@@ -281,7 +280,7 @@ impl Updater {
         self.0.proposer.try_together(batch, report).await;
     }
 
-    /// Has the first home decide these updates, and then processes the rest of the queue in the same way.
+    /// Has a home decide these updates, and then processes the rest of the queue in the same way.
     fn decide_alone(&self, key: Bytes, attempt: Attempt, reply_to: Vec<ReplyTo>) {
         let this = self.clone();
         self.0.node.env.tasks.spawn(Box::pin(async move {
@@ -333,7 +332,7 @@ impl Updater {
                 Box::pin(self.catch_up(&key, holders)).await;
             }
             let mut attempt = self.attempt(&key, changes);
-            attempt.is_own_first = self.0.proposer.route(&key, attempt.started) == Route::Own;
+            attempt.is_own_first = self.0.proposer.route(&key, attempt.started) == Route::Together;
             lock = self.carry_out_and_deliver(&key, attempt, reply_to).await;
         }
     }
@@ -432,7 +431,7 @@ impl Updater {
     }
 
     fn attempt(&self, key: &Bytes, changes: Vec<Change>) -> Attempt {
-        let (id, begun) = self.begin(key);
+        let (id, begun) = self.begin();
         let updates = Updates {
             id,
             begun,
@@ -621,18 +620,12 @@ impl Updater {
         HlcTime::from_millis(node.clock.read(now.wall).millis().saturating_add(left))
     }
 
-    /// The ID and the start time of updates of a key.
-    fn begin(&self, key: &[u8]) -> (UpdateId, HlcTime) {
+    /// The ID and the start time of updates.
+    fn begin(&self) -> (UpdateId, HlcTime) {
         let node = &self.0.node;
         let mut before = self.begun();
         let now = node.clock.tick(node.env.clock.wall());
-        // Nothing is known of updates that began before the last flush.
-        let flushed = node.flushes.of(key).unwrap_or_default().hlc;
-        let earliest = now
-            .0
-            .saturating_sub(BEGUN_BEHIND)
-            .max(flushed.0.saturating_add(1));
-        let begun = before.begin_at(now.min(HlcTime(earliest)));
+        let begun = before.begin_at(now);
         let id = UpdateId {
             // Under one coordinator ID, start times never decrease as sequence numbers grow.
             coordinator: writer_after(node.writer, before.clock_drops),

@@ -9,12 +9,12 @@ use proptest::prelude::*;
 
 use crate::command::{Change, Limit};
 use crate::model::{
-    Database, HashedKey, HlcTime, KeyHasher, Millis, NodeTag, PartitionId, Record, RecordRef,
-    Version,
+    Database, HashedKey, HlcTime, KeyHasher, Millis, NodeTag, OwnPromise, PartitionId, Record,
+    RecordRef, Version,
 };
 use crate::protocol::{
-    HeldPromise, JointVoters, Lineage, Promise, Proposed, UpdateAction, UpdateId, UpdateOp,
-    UpdatePlan, Updated, Updates,
+    JointVoters, Lineage, Promise, Proposed, UpdateAction, UpdateId, UpdateOp, UpdatePlan, Updated,
+    Updates,
 };
 use crate::store::{Accepted, Limits, Promised, PromisedRecord, Proposal, Store};
 
@@ -27,6 +27,7 @@ const PLAN: UpdatePlan = UpdatePlan {
     value_bytes_max: 100_000,
     ring: 1,
     is_ordered: true,
+    has_older_nodes: false,
 };
 
 fn key() -> HashedKey<'static> {
@@ -40,9 +41,9 @@ fn key() -> HashedKey<'static> {
 #[derive(Debug, Clone)]
 enum Message {
     Promise(Version),
-    Accept(Proposed),
+    Accept(Box<Proposed>, Option<OwnPromise>),
     Promised(Version, Promise),
-    Accepted(Version, bool),
+    Accepted(Version),
     Preempted(Version, Version),
 }
 
@@ -50,7 +51,6 @@ enum Message {
 struct Proposer {
     queue: VecDeque<Updates>,
     op: Option<UpdateOp>,
-    held_promise: Option<HeldPromise>,
 }
 
 struct Coordinator {
@@ -193,10 +193,16 @@ impl World {
             // This is done where the action is returned: see `evaluate`.
             None | Some(UpdateAction::Evaluate) => None,
             Some(UpdateAction::Promise) => Some(Message::Promise(op.ballot())),
-            Some(UpdateAction::Accept) => op.proposal().cloned().map(Message::Accept),
+            Some(UpdateAction::Accept) => op
+                .proposal()
+                .cloned()
+                .map(|proposed| Message::Accept(proposed.into(), op.offered())),
             Some(UpdateAction::Retry { past, .. }) => {
                 let ballot = self.ballot(proposer, past);
                 let action = op.begin(ballot, Millis(10_000));
+                if self.dice(3) > 0 {
+                    op.try_one_round(proposer);
+                }
                 return self.act(proposer, op, Some(action));
             }
             Some(UpdateAction::Finished) => {
@@ -204,20 +210,26 @@ impl World {
                     let home = self.home();
                     self.stores[home].release(key(), ballot);
                 }
-                let (outcomes, held_promise) = op.outcomes();
-                self.proposers[proposer].held_promise = held_promise;
-                for (updates, updated) in outcomes {
+                for (updates, updated) in op.outcomes() {
                     self.on_updated(proposer, &updates, &updated);
                 }
                 return;
             }
         };
-        self.proposers[proposer].op = Some(op);
-        if let Some(message) = message {
-            for home in 0..HOMES {
-                self.messages.push((proposer, home, message.clone()));
-            }
+        for home in 0..HOMES {
+            let is_for_home = if op.is_preparing() {
+                op.to_ask().contains(home)
+            } else {
+                op.offered().is_none() || home != proposer
+            };
+            self.messages.extend(
+                message
+                    .clone()
+                    .filter(|_| is_for_home)
+                    .map(|message| (proposer, home, message)),
+            );
         }
+        self.proposers[proposer].op = Some(op);
     }
 
     fn begin(&mut self, proposer: usize) {
@@ -225,29 +237,12 @@ impl World {
         if this.op.is_some() || this.queue.is_empty() {
             return;
         }
-        let mut op = UpdateOp::new(PLAN, this.queue.drain(..).collect());
-        let next = self.next();
-        let action = match self.proposers[proposer].held_promise.take() {
-            Some(held_promise) => {
-                let action = op.begin_with_promise(held_promise, Millis(10_000));
-                evaluate(&mut op, Some(action), next).unwrap_or(action)
-            }
-            None => UpdateAction::Retry {
-                past: Version::default(),
-                pause: Duration::ZERO,
-            },
+        let op = UpdateOp::new(PLAN, this.queue.drain(..).collect());
+        let action = UpdateAction::Retry {
+            past: Version::default(),
+            pause: Duration::ZERO,
         };
         self.act(proposer, op, Some(action));
-    }
-
-    /// Sometimes far enough ahead for the next updates, sometimes not.
-    fn next(&mut self) -> Option<Version> {
-        let ahead = [0, 3, 10, 100][usize::try_from(self.dice(4)).unwrap()];
-        self.clock += 1;
-        Some(Version {
-            hlc: HlcTime(self.clock + ahead),
-            node: NodeTag(2 * (1_000 + self.clock)).of_updates(),
-        })
     }
 
     fn deliver(&mut self, proposer: usize, home: usize, message: Message) {
@@ -267,17 +262,24 @@ impl World {
                     Promised::Full => return,
                 })
             }
-            Message::Accept(proposed) => {
+            Message::Accept(proposed, own) => {
                 let ballot = proposed.record.version;
                 let proposal = Proposal {
                     record: (&proposed.record).into(),
                     lineage: &proposed.lineage.encode(),
-                    base: proposed.base,
-                    next: proposed.next,
+                    base: None,
+                    own: *own,
                 };
                 Some(match store.accept(key(), proposal, now) {
-                    Accepted::Accepted { is_next_promised } => {
-                        Message::Accepted(ballot, is_next_promised)
+                    Accepted::Accepted => {
+                        if own.is_some() {
+                            self.messages.push((
+                                proposer,
+                                proposer,
+                                Message::Accept(proposed.clone(), None),
+                            ));
+                        }
+                        Message::Accepted(ballot)
                     }
                     Accepted::Refused { by } => Message::Preempted(ballot, by),
                 })
@@ -288,20 +290,17 @@ impl World {
             self.messages.push((proposer, home, answer));
             return;
         }
-        let next = self.next();
         let Some(mut op) = self.proposers[proposer].op.take() else {
             return;
         };
         let action = match message {
             Message::Promised(ballot, promise) => {
                 let action = op.on_promise(home, ballot, promise);
-                evaluate(&mut op, action, next)
+                evaluate(&mut op, action)
             }
-            Message::Accepted(ballot, is_next_promised) => {
-                op.on_accepted(home, ballot, is_next_promised)
-            }
+            Message::Accepted(ballot) => op.on_accepted(home, ballot),
             Message::Preempted(ballot, by) => op.on_preempted(home, ballot, by),
-            Message::Promise(_) | Message::Accept(_) => None,
+            Message::Promise(_) | Message::Accept(..) => None,
         };
         self.act(proposer, op, action);
     }
@@ -348,7 +347,10 @@ impl World {
                 let last = self.messages.len() as u64;
                 let place = usize::try_from(self.dice(last)).unwrap();
                 let message = match dice {
-                    4 => self.messages[place].clone(),
+                    // A declined offer must not have a copy that is accepted. QUIC delivers each call once.
+                    4 if !matches!(self.messages[place].2, Message::Accept(_, Some(_))) => {
+                        self.messages[place].clone()
+                    }
                     _ => self.messages.swap_remove(place),
                 };
                 if dice != 5 {
@@ -395,13 +397,9 @@ impl World {
 }
 
 /// Evaluates updates at once if the state machine asks for it.
-fn evaluate(
-    op: &mut UpdateOp,
-    action: Option<UpdateAction>,
-    next: Option<Version>,
-) -> Option<UpdateAction> {
+fn evaluate(op: &mut UpdateOp, action: Option<UpdateAction>) -> Option<UpdateAction> {
     match op.evaluation(Millis(0), crate::model::Flushes::default()) {
-        Some(evaluation) => op.on_evaluated(evaluation.run(&Limit::of_steps()), || next),
+        Some(evaluation) => op.on_evaluated(evaluation.run(&Limit::of_steps())),
         None => action,
     }
 }

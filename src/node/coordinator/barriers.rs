@@ -35,6 +35,9 @@ impl Coordinator {
 
     /// Runs the update that a transaction on one key has become.
     pub(crate) async fn run_update(&self, mut request: Request) -> Result<Reply, RequestError> {
+        if let Some(ended) = self.transactions().unlocking().ended([&request.key]) {
+            ended.await;
+        }
         let hash = self.0.node.hasher.hash(&request.key);
         let (sent, mut ran) = (
             self.is_notifying()

@@ -11,8 +11,8 @@ use crate::command::Effort;
 use crate::env::Now;
 use crate::env::give_way;
 use crate::model::{
-    Body, HashedKey, LargeCollection, Millis, OwnedKey, Record, RecordRef, Stamp, StoredCollection,
-    Version, patched,
+    Body, HashedKey, LargeCollection, Millis, OwnPromise, OwnedKey, Record, RecordRef, Stamp,
+    StoredCollection, patched,
 };
 use crate::protocol::Proposed;
 use crate::store::{Accepted, Proposal, ReadyRecord};
@@ -45,7 +45,7 @@ pub struct Accepting {
     record: Record,
     lineage: Bytes,
     base: Option<Stamp>,
-    next: Option<Version>,
+    own: Option<OwnPromise>,
     ring: u64,
 }
 
@@ -55,7 +55,7 @@ impl Accepting {
             record: (&self.record).into(),
             lineage: &self.lineage,
             base: self.base,
-            next: self.next,
+            own: self.own,
         }
     }
 }
@@ -83,7 +83,7 @@ impl ReplicaService {
             record: RecordRef::from(proposal.record).to_record_with(&keep),
             lineage: keep(proposal.lineage),
             base: proposal.base,
-            next: proposal.next(),
+            own: proposal.own,
             ring,
         };
         Ok(match *operation {
@@ -259,8 +259,8 @@ impl ReplicaService {
         let proposal = Proposal {
             record: proposed.record.header(),
             lineage: &proposed.lineage.encode(),
-            base: proposed.base,
-            next: proposed.next,
+            base: None,
+            own: None,
         };
         let entries = large.entries().clone();
         self.accept_entries(key, proposal, entries, ring, Caller::own(wall))

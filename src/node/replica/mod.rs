@@ -452,17 +452,17 @@ impl Replica {
         self.check_room(key, proposal.record, bytes, wall)?;
         if !self.votes(key.partition, voting) {
             // This node may have promised another ballot before it restarted without its data, so
-            // it must not vote. It stores the record all the same, and need not sync it later.
+            // it must not vote. It stores the record all the same, unless no majority has promised its ballot.
             let millis = self.clock.read(wall).millis();
-            self.store.store_unvoted(key, proposal, ready, millis);
+            if proposal.own.is_none() {
+                self.store.store_unvoted(key, proposal, ready, millis);
+            }
             return Err(Refusal::NoVote);
         }
-        // Otherwise the key could not be updated until the clock has reached that ballot.
-        let is_sane = |next: &Version| self.clock.hlc.check(next.hlc, wall).is_ok();
-        let is_held = |next: &Version| self.is_held(key, *next, now);
-        let next = proposal.next.filter(is_sane);
-        let next = next.filter(|next| !is_held(next));
-        let proposal = Proposal { next, ..proposal };
+        let ballot = proposal.record.version;
+        if proposal.own.is_some() && self.is_held(key, ballot, now) {
+            return Ok(Accepted::Refused { by: ballot });
+        }
         let is_locked = proposal.record.kind == Kind::Locked;
         let accepted = self
             .store

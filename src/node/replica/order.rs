@@ -30,11 +30,6 @@ impl Replica {
         Ok(self.written(key, record.version, applied, wall))
     }
 
-    /// The result of this ballot is decided.
-    pub fn on_decided(&self, key: HashedKey<'_>, ballot: Version) {
-        self.store.on_decided(key, ballot);
-    }
-
     /// Whether a transaction has locked some key lately.
     #[must_use]
     pub fn may_have_locks(&self) -> bool {

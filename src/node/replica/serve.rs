@@ -201,10 +201,7 @@ impl ReplicaService {
             Operation::Promise(..) | Operation::Prepare(..) => {
                 self.promise(key, operation, context, reply)
             }
-            Operation::Decided(_, ballot) => {
-                self.replica.on_decided(key, from_wire(ballot));
-                reply(Answer::Released, true)
-            }
+            Operation::Decided(..) => reply(Answer::Released, true),
             Operation::Accept(_, proposal, ring) => {
                 let accepted = self.accept(key, proposal, ring, context);
                 reply(accept_answer(accepted), true)
@@ -681,7 +678,7 @@ fn expiry_answer(changed: Result<ExpiryChange, Refusal>) -> Answer<'static> {
 #[must_use]
 pub fn accept_answer(accepted: Result<Accepted, Refusal>) -> Answer<'static> {
     match accepted {
-        Ok(Accepted::Accepted { is_next_promised }) => Answer::Accepted(is_next_promised),
+        Ok(Accepted::Accepted) => Answer::Accepted(false),
         Ok(Accepted::Refused { by }) => Answer::Preempted(to_wire(by)),
         Err(refusal) => Answer::Refused(refusal),
     }
@@ -721,6 +718,6 @@ pub(super) fn proposed<'a>(proposal: &WireProposal<'a>) -> Proposal<'a> {
         record: RecordRef::from(proposal.record),
         lineage: proposal.lineage,
         base: proposal.base,
-        next: proposal.next(),
+        own: proposal.own,
     }
 }

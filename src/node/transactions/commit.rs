@@ -17,15 +17,23 @@ use crate::node::consensus::{Unlocked, UpdateError};
 use crate::wire::Refusal;
 
 impl Transactions {
-    /// Commits the changes of the states and unlocks all keys. Returns whether there were any changes.
+    /// Commits the changes of the states and unlocks all keys. If there are changes, `on_commit` runs in between.
+    /// It learns whether clients may get their replies now.
     pub(super) async fn commit(
         &self,
         locks: LockSet<'_>,
         id: TransactionId,
         slot: Slot,
         publishers: Vec<Publisher>,
-    ) -> Result<bool, Setback> {
+        on_commit: impl FnOnce(bool),
+    ) -> Result<(), Setback> {
         let (updater, env) = (&self.0.updater, &self.0.node.env);
+        let node = &self.0.node;
+        // A native client may exit after its reply, and a single node would save nothing.
+        let may_reply = locks.held.len() <= super::KEYS_AT_ONCE
+            && node.service.is_some()
+            && node.alone_in(&node.view.borrow()).is_none()
+            && locks.keeps_listings();
         let (keys, states) = (Vec::from_iter(locks.held.into_keys()), locks.states);
         let changed = keys.iter().filter_map(|key| states.of(key));
         let bytes: usize = changed.map(|state| state.held_bytes() + WRITE_BYTES).sum();
@@ -39,7 +47,7 @@ impl Transactions {
         if writes.is_empty() && publishers.is_empty() {
             // If all keys were locked until now, the replies are right.
             return match self.release(keys, id).await {
-                Unlocked::All => Ok(false),
+                Unlocked::All => Ok(()),
                 Unlocked::Some | Unlocked::Unknown => Err(Setback::Conflict),
             };
         }
@@ -59,10 +67,18 @@ impl Transactions {
         for Publisher(publish) in publishers {
             publish().await;
         }
-        let mut all = BTreeMap::from_iter(keys.into_iter().map(|key| (key, Write::Nothing)));
+        let mut all = BTreeMap::from_iter(keys.iter().map(|key| (key.clone(), Write::Nothing)));
         all.extend(writes);
         let all = Vec::from_iter(all);
-        let unlocked = updater.unlock(id, &all).await;
+        let unlock = Box::pin(async {
+            on_commit(may_reply);
+            updater.unlock(id, &all).await
+        });
+        let unlocked = self
+            .0
+            .unlocking
+            .during(if may_reply { &keys } else { &[] }, unlock)
+            .await;
         // A large ring has thousands of decision records for each node.
         let kept_bytes = if slot.number() > FEW_SLOTS {
             KEPT_BYTES / 16
@@ -73,7 +89,7 @@ impl Transactions {
             env.tasks
                 .spawn(self.clone().finish(all, id, slot, unlocked));
         }
-        Ok(true)
+        Ok(())
     }
 
     fn abandon(&self, slot: Slot) {

@@ -61,13 +61,15 @@ impl CommitGroup<'_> {
                 return;
             }
             match self.attempt().await {
-                Ok(replies) => {
-                    for (ticket, reply) in self.tickets.drain(..).zip(replies) {
-                        ticket.reply(Ok(reply));
-                    }
-                }
+                Ok(replies) => self.reply(replies),
                 Err(setback) => self.on_setback(setback).await,
             }
+        }
+    }
+
+    fn reply(&mut self, replies: Vec<Reply>) {
+        for (ticket, reply) in self.tickets.drain(..).zip(replies) {
+            ticket.reply(Ok(reply));
         }
     }
 
@@ -142,7 +144,7 @@ impl CommitGroup<'_> {
         let mut locks = LockSet::new(transactions, &lease);
         let attempt = Box::pin(async {
             match self.prepare(&mut locks).await {
-                Ok(replies) => {
+                Ok(mut replies) => {
                     let applied = self
                         .tickets
                         .iter()
@@ -152,9 +154,21 @@ impl CommitGroup<'_> {
                         .filter(|(ticket, _)| !lock(&ticket.work.notes).messages.is_empty())
                         .filter_map(|(ticket, _)| ticket.work.publisher.clone())
                         .collect();
-                    if transactions.commit(locks, id, slot, publishers).await? {
+                    let on_commit = |may_reply| {
                         self.count(&replies);
-                    }
+                        // Combined commands keep the visibility of single ones.
+                        if may_reply
+                            && self
+                                .tickets
+                                .iter()
+                                .all(|ticket| ticket.work.replies_max.is_none())
+                        {
+                            self.reply(std::mem::take(&mut replies));
+                        }
+                    };
+                    transactions
+                        .commit(locks, id, slot, publishers, on_commit)
+                        .await?;
                     Ok(replies)
                 }
                 Err(setback) => {

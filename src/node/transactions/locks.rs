@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use super::work::{Need, Work};
 use super::{KEYS_AT_ONCE, Setback, Transactions, not_applied};
 use crate::command::{Lack, Reply, State, States, Step, StepReply};
-use crate::model::{Database, HlcTime, KeyLock, Millis, NodeTag};
+use crate::model::{Database, HlcTime, KeyLock, Kind, Millis, NodeTag};
 use crate::node::consensus::{INQUIRE_AFTER, LockWait, UpdateError, Updater, Waited};
 
 /// Shows other nodes that an attempt is alive.
@@ -79,6 +79,8 @@ pub(super) struct LockSet<'a> {
     pub(super) states: States,
     /// The size of the keys and values in `states` when they were locked.
     pub(super) bytes: usize,
+    /// See [`State::listed`]: as the keys were locked.
+    listed: Vec<(Bytes, Option<(Kind, bool)>)>,
     wanted: BTreeMap<Bytes, WantedKey>,
     /// The last key of the window, and how many keys the next window has.
     window_end: Option<Bytes>,
@@ -103,6 +105,7 @@ impl<'a> LockSet<'a> {
             held: BTreeMap::new(),
             states: States::new(Database::default()),
             bytes: 0,
+            listed: Vec::new(),
             wanted: BTreeMap::new(),
             window_end: None,
             window_keys: WINDOW_KEYS_MIN,
@@ -166,6 +169,15 @@ impl<'a> LockSet<'a> {
                 .supply(&mut self.states, Some(self.lease.lock), lack),
         )
         .await
+    }
+
+    /// Whether it is certain that listings show the same before and after the unlock.
+    pub(super) fn keeps_listings(&self) -> bool {
+        self.states.remote().next().is_none()
+            && self
+                .listed
+                .iter()
+                .all(|(key, before)| self.states.of(key).map(State::listed) == Some(*before))
     }
 
     /// Whether a database of the keys was flushed since the attempt began: some of the values may be from before that.
@@ -257,6 +269,7 @@ impl<'a> LockSet<'a> {
             return Err(UpdateError::Unanswered);
         }
         self.bytes += key.len() + state.held_bytes();
+        self.listed.push((key.clone(), state.listed()));
         // Each transaction of the group applies expiry at its own time.
         self.states.insert(key.clone(), state, Millis(0));
         Ok(())

@@ -9,7 +9,8 @@
 //!    (`remote.rs`).
 //! 3. **Commit.** The *decision record* of the transaction gets what it writes. This is one update of one key, so it
 //!    happens or does not. From then on, the transaction is committed.
-//! 4. **Unlock** each key, with its new value.
+//! 4. **Unlock** each key, with its new value. The client need not wait for that, unless listings would show a difference: they
+//!    look behind locks.
 //!
 //! Each step is an update of one key by consensus, which can be repeated (see `command/locks.rs`).
 //!
@@ -57,6 +58,7 @@ mod queues;
 mod remote;
 mod slots;
 mod snapshot;
+mod unlocking;
 mod work;
 
 use std::collections::BTreeSet;
@@ -72,6 +74,7 @@ use tokio::time::Instant;
 use self::hot_keys::HotKeys;
 use self::queues::{Queues, Ticket};
 use self::slots::Slots;
+use self::unlocking::Unlocking;
 pub(crate) use self::work::{Notes, Publisher, Work};
 pub use self::work::{SLICE_COMMANDS, WatchedKey};
 use super::consensus::{UPDATED_BYTES_MAX, UpdateError, Updater};
@@ -101,6 +104,7 @@ struct Inner {
     queues: Queues,
     slots: Arc<Slots>,
     hot_keys: HotKeys,
+    unlocking: Unlocking,
     /// The number of the last transaction.
     last: AtomicU64,
     stats: TransactionStats,
@@ -127,6 +131,7 @@ impl Transactions {
             updater,
             slots: Arc::default(),
             hot_keys: HotKeys::default(),
+            unlocking: Unlocking::default(),
             last: AtomicU64::new(0),
             stats: TransactionStats::default(),
         }));
@@ -139,6 +144,10 @@ impl Transactions {
     #[must_use]
     pub fn metrics(&self) -> Vec<Metric> {
         self.0.stats.metrics()
+    }
+
+    pub(crate) fn unlocking(&self) -> &Unlocking {
+        &self.0.unlocking
     }
 
     /// Counts a transaction that runs in parts.

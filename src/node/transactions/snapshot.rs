@@ -141,6 +141,9 @@ impl Transactions {
 
     /// Reads keys at the same time.
     async fn read_round(&self, keys: &[(Bytes, Need)]) -> Result<Vec<Reply>, UpdateError> {
+        if let Some(ended) = self.0.unlocking.ended(keys.iter().map(|(key, _)| key)) {
+            ended.await;
+        }
         let until = self.step_deadline();
         let submitted = Vec::from_iter(keys.iter().map(|(key, need)| {
             let change = self

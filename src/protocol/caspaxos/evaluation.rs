@@ -22,6 +22,8 @@ pub struct Evaluation {
     pub(super) flushes: Flushes,
     /// Up to this version, the key was flushed or given up with its partition.
     pub(super) flushed: Version,
+    /// The result, if the same state was evaluated a moment ago.
+    pub(super) known: Option<Box<Evaluated>>,
 }
 
 /// The result of an [`Evaluation`].
@@ -53,6 +55,9 @@ impl Evaluation {
     /// Whether it may take longer than a millisecond: then it must not run where it delays requests.
     #[must_use]
     pub fn is_slow(&self) -> bool {
+        if self.known.is_some() {
+            return false;
+        }
         let changes = || self.of.iter().flat_map(|updates| &updates.changes);
         let held = match &self.on.record {
             Some(record)
@@ -80,6 +85,9 @@ impl Evaluation {
     /// are not started, and run with the next updates. The first change always runs.
     #[must_use]
     pub fn run(mut self, limit: &Limit) -> Evaluated {
+        if let Some(known) = self.known {
+            return *known;
+        }
         let record = self.on.record.as_ref();
         let mut lineage = std::mem::take(&mut self.on.lineage);
         let context = Context {
@@ -120,8 +128,6 @@ impl Evaluation {
         let proposed = Proposed {
             record: state.record(self.ballot),
             lineage,
-            base: None,
-            next: None,
             change: record.and_then(|record| Some((record.stamp(), state.difference(record)?))),
         };
         let is_delete = |change: &Change| matches!(change, Change::Plain(write) if write.change == Change::Delete);
@@ -250,7 +256,7 @@ fn is_open(updates: &Updates) -> bool {
     (updates.is_open || !updates.proposed.is_empty()) && !are_reads(updates)
 }
 
-fn are_reads(updates: &Updates) -> bool {
+pub(super) fn are_reads(updates: &Updates) -> bool {
     updates.changes.iter().all(Change::only_reads)
 }
 

@@ -154,6 +154,15 @@ impl Lineage {
         self.scope
     }
 
+    /// If the home has no lineage, claims no knowledge of results up to this ballot. Returns up to which they are accounted for.
+    pub(super) fn disclaim(&mut self, up_to: Version) -> Version {
+        let scope = self.scope.get_or_insert_default();
+        if scope.ballot.is_none() {
+            scope.newest = scope.newest.max(up_to);
+        }
+        scope.newest
+    }
+
     /// Updates are applied to the record of this plain write.
     pub(super) fn add_plain(&mut self, version: Version) {
         self.plain.retain(|plain| {

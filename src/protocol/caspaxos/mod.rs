@@ -18,18 +18,7 @@
 //! them. So their replies are recorded in the lineage even if they change nothing. Otherwise they could take
 //! effect later, on another state, after the client got the reply that they had no effect.
 //!
-//! A home that accepts a result may promise the next ballot with it. Then the next updates need no round of
-//! promises. Such a [`HeldPromise`] has rules:
-//!
-//! - It serves only updates that began before its ballot. A state whose lineage was lost (a plain read repair
-//!   copies the record without it) is known by its version alone, and updates that began after that version are
-//!   assumed not to be in it. If they were, they would be applied again.
-//! - Its ballot is exactly the one that was promised with the result. A newer one that no home promised could skip
-//!   a result that another proposer has decided in between.
-//! - It is valid only at homes that still hold the state that it was promised with, or an older one. So a flush or a
-//!   change of expiry in between is detected.
-//! - It is valid for one ring only: the homes of another ring have not promised it. While the homes change, it needs a
-//!   majority on each side. It is used once.
+//! A proposer that is a home usually saves the round of promises: see `one_round.rs`.
 //!
 //! If the homes of a majority return different states, the newest one is not decided, even if it has expired.
 //! Before a reply that depends on it is sent, a majority must accept it, as a tombstone if it has expired.
@@ -44,6 +33,7 @@ pub(crate) mod differences;
 mod evaluation;
 mod lineage;
 mod newest;
+mod one_round;
 mod overwritten;
 mod plan;
 mod promise;
@@ -59,10 +49,11 @@ use smallvec::SmallVec;
 pub use evaluation::{Evaluated, Evaluation};
 pub use lineage::{Lineage, UpdateId};
 pub use plan::UpdatePlan;
-pub use promise::{HeldPromise, Promise};
+pub use promise::Promise;
 pub use updates::{Updated, Updates};
 
 use self::newest::{is_doubtful, lacks_lineage, newest};
+use self::one_round::OneRound;
 use self::votes::{Vote, awaited, is_refused, none};
 
 use super::quorum::{QuorumNotMet, Replicas, Voters, replica_bit};
@@ -72,12 +63,12 @@ use crate::wire::Refusal;
 /// What the driver has to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UpdateAction {
-    /// Ask all homes to promise [`UpdateOp::ballot`].
+    /// Ask the homes of [`UpdateOp::to_ask`] to promise [`UpdateOp::ballot`].
     Promise,
     /// Apply the updates to the state that is known now: [`UpdateOp::evaluation`], and then
     /// [`UpdateOp::on_evaluated`].
     Evaluate,
-    /// Give all homes [`UpdateOp::proposal`].
+    /// Give all homes [`UpdateOp::proposal`]; at first only the others, if it is [`UpdateOp::offered`].
     Accept,
     /// Other proposers are active, or homes did not reply. Wait a little, and start again with a ballot newer than
     /// this one: [`UpdateOp::begin`].
@@ -98,10 +89,6 @@ pub struct Proposed {
     pub record: Record,
     /// The updates in it.
     pub lineage: Lineage,
-    /// The state that a home must hold to accept it, if the ballot was promised with that state.
-    pub base: Option<Stamp>,
-    /// The ballot of the updates that will probably follow.
-    pub next: Option<Version>,
     /// How its value differs from that of another state, if it is long and the difference is short. See
     /// [`difference`](crate::model::difference).
     pub change: Option<(Stamp, Bytes)>,
@@ -136,17 +123,15 @@ pub struct UpdateOp {
     has_proposed: bool,
     most: u8,
     outcomes: Vec<Updated>,
-    held_promise: Option<HeldPromise>,
+    one_round: OneRound,
     /// Homes were asked to promise these ballots, but nothing was or will be proposed under them. One for each round.
     unused: SmallVec<[Version; 1]>,
-    /// A home has reported a reserved ballot, or the promise of another proposer.
+    /// A home has reported the promise of another proposer.
     has_overtaken: bool,
-    /// The ballot whose result a majority has accepted.
-    decided: Option<Version>,
+    /// A majority has accepted a result.
+    has_decided: bool,
     /// The homes that have failed in this round, and whether one of them does not vote yet.
     abstaining: (Voters, bool),
-    /// The ballot of the [`HeldPromise`] that this began with, if nothing was proposed under it.
-    unused_held: Option<Version>,
 }
 
 #[derive(Debug)]
@@ -166,7 +151,7 @@ enum Phase {
     Accepting {
         proposed: Proposed,
         outcomes: Vec<Updated>,
-        taken: Replicas<Option<Vote<bool>>>,
+        taken: Replicas<Option<Vote<()>>>,
     },
     Done,
 }
@@ -179,8 +164,8 @@ enum Basis {
         is_decided: bool,
         is_lineage_decided: bool,
     },
-    /// It is the state that the ballot was promised with; homes must still hold this.
-    HeldPromise { base: Option<Stamp> },
+    /// Only the proposer's own copy has returned it.
+    Own,
 }
 
 impl UpdateOp {
@@ -208,12 +193,11 @@ impl UpdateOp {
             has_proposed: false,
             most: 0,
             outcomes: Vec::new(),
-            held_promise: None,
+            one_round: OneRound::Off,
             unused: SmallVec::new(),
             has_overtaken: false,
-            decided: None,
+            has_decided: false,
             abstaining: (Voters::NOBODY, false),
-            unused_held: None,
         }
     }
 
@@ -247,25 +231,9 @@ impl UpdateOp {
         (self.refused_for_good, self.is_between_rings) = (0, false);
         self.abstaining = (Voters::NOBODY, false);
         self.unused.push(ballot);
+        self.one_round = OneRound::Off;
         self.phase = Phase::Preparing(none(self.plan.homes));
         UpdateAction::Promise
-    }
-
-    /// Begins with a ballot that a majority has promised already, if it is valid for these updates.
-    pub fn begin_with_promise(&mut self, held_promise: HeldPromise, now: Millis) -> UpdateAction {
-        let HeldPromise {
-            ballot,
-            promise,
-            ring,
-        } = held_promise;
-        (self.ballot, self.now) = (ballot, now);
-        self.unused_held = Some(ballot);
-        self.rounds += 1;
-        if ring != self.plan.ring || !self.is_before(ballot) {
-            return self.again(Duration::ZERO);
-        }
-        let base = promise.record.as_ref().map(Record::stamp);
-        self.evaluate(promise, Basis::HeldPromise { base })
     }
 
     /// Whether a home has promised with a state that replaces this one for certain. Then the value of this one is not needed.
@@ -296,10 +264,11 @@ impl UpdateOp {
         if ballot != self.ballot || votes[replica].is_some() {
             return None;
         }
-        self.has_overtaken |= promise
-            .lineage
-            .scope()
-            .is_some_and(|scope| scope.is_reserved);
+        self.has_overtaken |= promise.lineage.scope().is_some_and(|scope| scope.has_rival);
+        if self.one_round.on_own_reply() {
+            self.most = 1;
+            return Some(self.on_own_promise(replica, promise));
+        }
         votes[replica] = Some(Vote::Yes(promise));
         let plan = self.plan;
         let promised = plan.count(votes, |vote| matches!(vote, Some(Vote::Yes(_))));
@@ -409,12 +378,15 @@ impl UpdateOp {
     /// The updates to apply now; returned once. The caller reads `now` after the homes have replied, so that it is
     /// later than the clock of any home when it replied: a value that any node has seen expire has expired.
     pub fn evaluation(&mut self, now: Millis, flushes: Flushes) -> Option<Evaluation> {
-        let Phase::Evaluating { on, .. } = &mut self.phase else {
+        let Phase::Evaluating { on, basis } = &mut self.phase else {
             return None;
         };
         self.now = self.now.max(now);
         Some(Evaluation {
             of: Arc::clone(&self.of),
+            known: self
+                .one_round
+                .on_evaluation(on.as_ref()?, *basis, self.now, flushes.digest()),
             on: on.take()?,
             ballot: self.ballot,
             now: self.now,
@@ -426,21 +398,21 @@ impl UpdateOp {
         })
     }
 
-    /// The evaluation is done. `next`: the ballot of the updates that will probably follow.
-    pub fn on_evaluated(
-        &mut self,
-        evaluated: Evaluated,
-        next: impl FnOnce() -> Option<Version>,
-    ) -> Option<UpdateAction> {
+    /// The evaluation is done.  
+    pub fn on_evaluated(&mut self, evaluated: Evaluated) -> Option<UpdateAction> {
         let Phase::Evaluating { basis, .. } = self.phase else {
             return None;
         };
         if evaluated.ballot != self.ballot {
             return None;
         }
-        // A reservation would make the plain writes that follow updates too.
-        let reserves = !self.of.iter().all(Updates::are_plain_writes);
-        let next = || reserves.then(next).flatten();
+        let Basis::Promised {
+            is_decided,
+            is_lineage_decided,
+        } = basis
+        else {
+            return self.on_own_result(evaluated);
+        };
         let Evaluated {
             proposed,
             outcomes,
@@ -450,21 +422,11 @@ impl UpdateOp {
             ..
         } = evaluated;
         self.has_proposed |= is_news && !is_void;
-        Some(match basis {
-            Basis::Promised {
-                is_decided: true,
-                is_lineage_decided,
-            } if !is_news && (is_lineage_decided || !uses_lineage) => {
-                self.outcomes = outcomes;
-                self.finish()
-            }
-            Basis::Promised { .. } => self.propose(proposed, outcomes, next()),
-            Basis::HeldPromise { base } if is_news => {
-                self.propose(Proposed { base, ..proposed }, outcomes, next())
-            }
-            // The reply must be what a majority holds now.
-            Basis::HeldPromise { .. } => self.again(Duration::ZERO),
-        })
+        if is_decided && !is_news && (is_lineage_decided || !uses_lineage) {
+            self.outcomes = outcomes;
+            return Some(self.finish());
+        }
+        Some(self.propose(proposed, outcomes))
     }
 
     /// Everything written up to this version was flushed. Homes that returned older records missed the flush, and
@@ -481,48 +443,29 @@ impl UpdateOp {
         }
     }
 
-    /// A home has accepted the result of this ballot; whether it promised the next one as well.
-    pub fn on_accepted(
-        &mut self,
-        replica: usize,
-        ballot: Version,
-        is_next_promised: bool,
-    ) -> Option<UpdateAction> {
+    /// A home has accepted the result of this ballot.
+    pub fn on_accepted(&mut self, replica: usize, ballot: Version) -> Option<UpdateAction> {
         let Phase::Accepting { taken, .. } = &mut self.phase else {
             return None;
         };
         if ballot != self.ballot || taken[replica].is_some() {
             return None;
         }
-        taken[replica] = Some(Vote::Yes(is_next_promised));
+        taken[replica] = Some(Vote::Yes(()));
         let plan = self.plan;
-        let by = plan.count(taken, |vote| matches!(vote, Some(Vote::Yes(_))));
+        let by = plan.count(taken, |vote| matches!(vote, Some(Vote::Yes(()))));
         self.most = self.most.max(by);
         if by < self.plan.need {
             return self.settle();
         }
-        let promised = plan.count(taken, |vote| matches!(vote, Some(Vote::Yes(true))));
-        if let Phase::Accepting {
-            proposed, outcomes, ..
-        } = std::mem::replace(&mut self.phase, Phase::Done)
-        {
-            self.decided = Some(ballot);
-            let next = proposed.next.filter(|_| promised >= self.plan.need);
-            self.held_promise = next.map(|ballot| HeldPromise {
-                ring: self.plan.ring,
-                ballot,
-                promise: Promise {
-                    record: Some(proposed.record),
-                    lineage: proposed.lineage,
-                    floor: Version::default(),
-                },
-            });
+        if let Phase::Accepting { outcomes, .. } = std::mem::replace(&mut self.phase, Phase::Done) {
+            self.has_decided = true;
             self.outcomes = outcomes;
         }
         Some(self.finish())
     }
 
-    /// A home holds, or has promised, something newer than this ballot.
+    /// A home holds, or has promised, something newer than this ballot. With an older `by`, it has declined an offer.
     pub fn on_preempted(
         &mut self,
         replica: usize,
@@ -530,7 +473,10 @@ impl UpdateOp {
         by: Version,
     ) -> Option<UpdateAction> {
         self.past = self.past.max(by);
-        self.was_outbid = true;
+        self.was_outbid |= by >= ballot || self.offered().is_none();
+        if ballot == self.ballot {
+            self.one_round.on_declined(replica);
+        }
         self.on_no(replica, ballot)
     }
 
@@ -542,6 +488,9 @@ impl UpdateOp {
         refusal: Option<Refusal>,
     ) -> Option<UpdateAction> {
         self.refusal = refusal.or(self.refusal);
+        if ballot == self.ballot && refusal.is_some() {
+            self.one_round.on_declined(replica);
+        }
         self.is_between_rings |= ballot == self.ballot && refusal == Some(Refusal::OtherRing);
         if ballot == self.ballot && self.lacks_voters(replica, refusal) {
             return Some(self.on_refused(Refusal::NoVote));
@@ -580,6 +529,10 @@ impl UpdateOp {
 
     /// Ends the present round. If it has proposed a result, that may still be decided.
     fn give_up_round(&mut self) {
+        if self.proposal().is_some() && self.one_round.is_declined(self.plan.homes) {
+            self.has_proposed = false;
+            self.unused.push(self.ballot);
+        }
         if let Phase::Accepting { outcomes, .. } = std::mem::replace(&mut self.phase, Phase::Idle)
             && self.has_proposed
         {
@@ -634,11 +587,10 @@ impl UpdateOp {
 
     /// The outcome of each of the updates, in order.
     #[must_use]
-    pub fn outcomes(self) -> (Vec<(Updates, Updated)>, Option<HeldPromise>) {
+    pub fn outcomes(self) -> Vec<(Updates, Updated)> {
         // This is the only reference, unless an evaluation was abandoned while it ran.
         let of = Arc::unwrap_or_clone(self.of);
-        let outcomes = of.into_iter().zip(self.outcomes);
-        (outcomes.collect(), self.held_promise)
+        of.into_iter().zip(self.outcomes).collect()
     }
 
     /// The ballots that homes may have promised and that will not be used: they can forget them.
@@ -646,23 +598,11 @@ impl UpdateOp {
         self.unused.clone().into_iter()
     }
 
-    /// The ballot that has decided, if homes must learn of that to close the reservations that it has overtaken.
-    #[must_use]
-    pub fn to_announce(&self) -> Option<Version> {
-        self.decided.filter(|_| self.has_overtaken)
-    }
-
-    /// The ballot of the [`HeldPromise`] that this began with, if it was not used.
-    #[must_use]
-    pub const fn unused_held(&self) -> Option<Version> {
-        self.unused_held
-    }
-
     /// Whether it has preempted another proposer and finished without a result. That takes one round, so it is hardly ever
     /// preempted itself, and could keep a writer from ever getting through two.
     #[must_use]
     pub const fn has_cut_in(&self) -> bool {
-        self.has_overtaken && self.decided.is_none() && self.unused_held.is_none()
+        self.has_overtaken && !self.has_decided
     }
 
     /// Whether a home holds, or has promised, something newer than the present ballot.
@@ -748,7 +688,9 @@ impl UpdateOp {
             }
             _ => return None,
         }
+        let was_alone = self.one_round.on_own_reply();
         self.settle()
+            .or_else(|| was_alone.then_some(UpdateAction::Promise))
     }
 
     /// Starts another round if a majority is no longer possible in this one.
@@ -771,8 +713,6 @@ impl UpdateOp {
     }
 
     fn again(&mut self, pause: Duration) -> UpdateAction {
-        // Homes that have accepted the result have promised this too, and would refuse any older ballot.
-        let reserved = self.proposal().and_then(|proposed| proposed.next);
         self.give_up_round();
         // There is no rival to get out of step with: the homes are storing an epoch, and vote again as soon as they have.
         let waits_for_ring =
@@ -785,7 +725,7 @@ impl UpdateOp {
         self.past = self.past.max(self.ballot);
         let pause = Backoff::new(pause, PAUSE_MAX).after(doublings);
         UpdateAction::Retry {
-            past: self.past.max(reserved.unwrap_or_default()),
+            past: self.past,
             pause,
         }
     }
@@ -795,17 +735,11 @@ impl UpdateOp {
         UpdateAction::Finished
     }
 
-    fn propose(
-        &mut self,
-        proposed: Proposed,
-        outcomes: Vec<Updated>,
-        next: Option<Version>,
-    ) -> UpdateAction {
+    fn propose(&mut self, proposed: Proposed, outcomes: Vec<Updated>) -> UpdateAction {
         // The result closes the older promises too.
         self.unused.clear();
-        self.unused_held.take_if(|unused| *unused == self.ballot);
         self.phase = Phase::Accepting {
-            proposed: Proposed { next, ..proposed },
+            proposed,
             outcomes,
             taken: none(self.plan.homes),
         };

@@ -4,8 +4,8 @@
 //! the write that has replaced it. They had begun before that write completed, because a majority promised their ballot
 //! before it took the write.
 //!
-//! A flush leaves lineages too, but does not wait for reserved ballots. An update under one may begin after the flush, and
-//! reach only a home that has missed it. So a flushed result counts only if a majority has accepted it.
+//! The same holds for a flush, except beside nodes that promise ballots in advance. An update under such a ballot may begin
+//! after the flush, and reach only a home that has missed it. Then a flushed result counts only if a majority has accepted it.
 
 use super::votes::Vote;
 use super::{Lineage, Promise, UpdatePlan};
@@ -58,7 +58,9 @@ fn is_doubtful<'a, L: Iterator<Item = (usize, &'a Lineage)> + Clone>(
     ballot: Version,
     plan: &UpdatePlan,
 ) -> bool {
-    let mut flushed = lineages.clone().filter(|(_, lineage)| lineage.is_flushed());
+    let mut flushed = lineages
+        .clone()
+        .filter(|(_, lineage)| plan.has_older_nodes && lineage.is_flushed());
     let Some((_, own)) = flushed.find(|(_, lineage)| scope_of(lineage).ballot == Some(ballot))
     else {
         return false;

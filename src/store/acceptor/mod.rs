@@ -2,7 +2,6 @@
 
 pub(crate) mod lineages;
 pub(crate) mod promises;
-pub(crate) mod reservations;
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,7 +9,7 @@ use std::time::Duration;
 use self::promises::oldest;
 use super::{Applied, Arriving, Group, Packed, ReadyRecord, Store};
 use crate::model::{
-    HashedKey, HlcTime, Kind, LineageScope, Millis, RecordRef, Stamp, Summary, Version,
+    HashedKey, HlcTime, Kind, LineageScope, Millis, OwnPromise, RecordRef, Stamp, Summary, Version,
 };
 
 /// The result of a request to promise a ballot.
@@ -51,10 +50,7 @@ pub struct Floors {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Accepted {
     /// It is what the store holds now.
-    Accepted {
-        /// Whether the ballot of the updates that will probably follow is promised.
-        is_next_promised: bool,
-    },
+    Accepted,
     /// Something newer is held, was promised, or may have been forgotten.
     Refused {
         /// What a ballot must exceed.
@@ -69,10 +65,10 @@ pub struct Proposal<'a> {
     pub record: RecordRef<'a>,
     /// The updates in it.
     pub lineage: &'a [u8],
-    /// The state that must be held for it to be accepted, if the ballot was promised with that state.
+    /// The state that must be held for it to be accepted.
     pub base: Option<Stamp>,
-    /// The ballot of the updates that will probably follow: promised together with the record.
-    pub next: Option<Version>,
+    /// Its proposer has found this, and no other home has promised the ballot yet.
+    pub own: Option<OwnPromise>,
 }
 
 impl Store {
@@ -109,7 +105,7 @@ impl Store {
         }
         let found = self.use_in(group, key);
         let (lineage, mut scope) = group.lineage(key, held, forgotten);
-        scope.is_reserved |= earlier.is_some_and(|earlier| earlier.node != ballot.node);
+        scope.has_rival = earlier.is_some_and(|earlier| earlier.node != ballot.node);
         let evicted = group.eviction_floor(key.partition);
         let evicted = self.exempt.floor(key.bytes, evicted);
         let record = found.map(|packed| match packed.entries() {
@@ -134,17 +130,6 @@ impl Store {
             .release(key.hash, ballot);
     }
 
-    /// The result of this ballot is decided.
-    pub fn on_decided(&self, key: HashedKey<'_>, ballot: Version) {
-        let mut group = self.group_mut(key.partition);
-        if self
-            .stamp_in(&group, key)
-            .is_some_and(|held| held.value >= ballot)
-        {
-            group.promises.reservations.on_decided(key.hash, ballot);
-        }
-    }
-
     /// Applies a write that is not decided yet. Unlike [`Store::apply`], it is refused while an update of the key is in
     /// progress or a transaction has locked it, however new the write is.
     pub fn apply_once(
@@ -158,7 +143,7 @@ impl Store {
         if let Some(by) = self.flushes.passed_by(key.bytes, record.stamp()) {
             return Applied::Superseded { by };
         }
-        let open = group.promises.open(key.hash);
+        let open = group.promises.of(key.hash);
         // A lock counts as a collection.
         if open.is_some() || self.may_have_collections() {
             let held = self.find_in(&group, key).map(Packed::summary);
@@ -296,14 +281,12 @@ impl Store {
             record,
             lineage,
             base,
-            next,
+            own,
         } = proposal;
         let ballot = record.version;
         let until = lineage_end(record, ready.is_some(), now.millis());
         let mut group = self.group_mut(key.partition);
         let group = &mut *group;
-        // Its updates have begun by now, whether or not this home accepts their result.
-        group.promises.reservations.close(key.hash, ballot);
         let held = self.stamp_in(group, key);
         let floor = self.floor_in(group, key, held).max(oldest(now.millis()));
         if ballot <= floor {
@@ -312,16 +295,18 @@ impl Store {
         if let Some(by) = held.map(|stamp| stamp.newest()).filter(|by| *by > ballot) {
             return Accepted::Refused { by };
         }
-        if let Some(held) = held.filter(|stamp| stamp.value == ballot) {
+        if held.is_some_and(|stamp| stamp.value == ballot) {
             // It may have come by a plain repair, without its lineage. Then a retry of one of its updates could not find
             // out that it was applied.
             let lineages = &mut group.promises.lineages;
             if lineages.get(key.hash, ballot).is_none() {
                 lineages.insert(key.hash, ballot, lineage, now.millis(), until);
             }
-            let promise = |next| group.promise_again(key.hash, held, next, now.millis());
-            return Accepted::Accepted {
-                is_next_promised: next.is_some_and(promise),
+            return Accepted::Accepted;
+        }
+        if own.is_some_and(|own| !self.adds_nothing(group, key, &own, now.millis())) {
+            return Accepted::Refused {
+                by: group.promises.of(key.hash).unwrap_or_default(),
             };
         }
         // A home that has only missed a result would otherwise refuse all that follow, for as long as the key is busy.
@@ -351,10 +336,35 @@ impl Store {
             .promises
             .lineages
             .insert(key.hash, ballot, lineage, now, until);
-        let mut promise = |next| group.promises.reserve(key.hash, next, now);
-        Accepted::Accepted {
-            is_next_promised: next.is_some_and(&mut promise),
+        Accepted::Accepted
+    }
+
+    /// Whether a proposer would have made the same result if it had also had this home's promise.
+    fn adds_nothing(
+        &self,
+        group: &Group,
+        key: HashedKey<'_>,
+        own: &OwnPromise,
+        now: Millis,
+    ) -> bool {
+        let found = self.find_in(group, key).map(Packed::summary);
+        let held = found.map(|held| held.stamp);
+        let mut gone = self.flushes.of(key.bytes).unwrap_or_default();
+        if held.is_none() {
+            gone = gone.max(
+                self.exempt
+                    .floor(key.bytes, group.eviction_floor(key.partition)),
+            );
         }
+        // Only the third home can tell whether such a write counts.
+        let passes_lock = found.is_some_and(|held| held.kind == Kind::Locked)
+            && own.held.is_some_and(|base| base.value.is_sent_once());
+        let (_, scope) = group.lineage(key, held, self.floor_in(group, key, held));
+        held <= own.held
+            && scope.newest <= own.results
+            && !passes_lock
+            && own.held.map_or(gone <= own.floor, |base| gone < base.value)
+            && own.is_current(now, self.flushes.all().digest())
     }
 }
 
@@ -386,7 +396,7 @@ impl Group {
         let scope = LineageScope {
             ballot: known.map(|(ballot, _)| ballot),
             newest: latest.map_or(missed, |(ballot, _)| ballot.max(missed)),
-            is_reserved: self.promises.reservations.of(key.hash).is_some(),
+            has_rival: false,
         };
         (known.map(|(_, encoded)| encoded), scope)
     }
@@ -401,15 +411,6 @@ impl Group {
             .is_none_or(|(last, _)| last < ballot)
         {
             lineages.insert(key_hash, ballot, &[], now, now.saturating_add(LINEAGE_TIME));
-        }
-    }
-
-    /// Whether the next ballot is promised with a state that was held already.
-    fn promise_again(&mut self, key_hash: u64, held: Stamp, next: Version, now: Millis) -> bool {
-        let promises = &mut self.promises;
-        match promises.of(key_hash) {
-            Some(promise) if promise >= next => promise == next,
-            _ => held.newest() < next && promises.reserve(key_hash, next, now),
         }
     }
 }
@@ -466,13 +467,13 @@ mod tests {
         })
     }
 
-    fn accept(store: &Store, ticks: u64, next: Option<u64>) -> Accepted {
+    fn accept(store: &Store, ticks: u64) -> Accepted {
         let record = record(ticks, "v");
         let proposal = Proposal {
             record: (&record).into(),
             lineage: b"how",
             base: None,
-            next: next.map(version),
+            own: None,
         };
         store.accept(KEY, proposal, now())
     }
@@ -481,9 +482,7 @@ mod tests {
         Promised::Refused { by: version(by) }
     }
 
-    const ACCEPTED: Accepted = Accepted::Accepted {
-        is_next_promised: false,
-    };
+    const ACCEPTED: Accepted = Accepted::Accepted;
 
     #[test]
     fn nothing_older_than_a_promise_is_accepted() {
@@ -494,7 +493,7 @@ mod tests {
         let older = record(4, "plain");
         let taken = store.apply(KEY, (&older).into(), now().millis());
         assert_eq!(taken, Applied::Promised { ballot });
-        assert_eq!(accept(&store, 4, None), Accepted::Refused { by: ballot });
+        assert_eq!(accept(&store, 4), Accepted::Refused { by: ballot });
         let expiry = Expiry {
             version: version(4),
             at: None,
@@ -502,12 +501,12 @@ mod tests {
         let by = Stamp::fresh(ballot);
         let changed = store.change_expiry(KEY, expiry, now().millis());
         assert_eq!(changed, ExpiryChange::Superseded { by });
-        assert_eq!(accept(&store, 5, None), ACCEPTED);
+        assert_eq!(accept(&store, 5), ACCEPTED);
         // A second time, as if a message arrived twice.
-        assert_eq!(accept(&store, 5, None), ACCEPTED);
+        assert_eq!(accept(&store, 5), ACCEPTED);
         assert_eq!(promise(&store, 5), preempted(5));
         assert_eq!(promise(&store, 6), Promised::Promised((true, true)));
-        assert_eq!(accept(&store, 5, None), ACCEPTED, "it is held already");
+        assert_eq!(accept(&store, 5), ACCEPTED, "it is held already");
     }
 
     #[test]
@@ -518,21 +517,9 @@ mod tests {
         let taken = store.apply(KEY, (&newer).into(), now().millis());
         assert!(matches!(taken, Applied::Applied { .. }));
         let by = version(6);
-        assert_eq!(accept(&store, 5, None), Accepted::Refused { by });
+        assert_eq!(accept(&store, 5), Accepted::Refused { by });
         // The lineage of a plain write is not known.
         assert_eq!(promise(&store, 7), Promised::Promised((true, false)));
-    }
-
-    #[test]
-    fn the_next_ballot_is_promised_too() {
-        let store = store();
-        promise(&store, 5);
-        let is_next_promised = true;
-        let both = Accepted::Accepted { is_next_promised };
-        assert_eq!(accept(&store, 5, Some(6)), both);
-        assert_eq!(accept(&store, 5, Some(6)), both);
-        assert_eq!(promise(&store, 6), Promised::Promised((true, true)));
-        assert_eq!(accept(&store, 6, None), ACCEPTED);
     }
 
     #[test]
@@ -540,11 +527,8 @@ mod tests {
         let store = store();
         store.raise_floor(PartitionId(3), version(5));
         assert_eq!(promise(&store, 5), preempted(5));
-        assert_eq!(
-            accept(&store, 5, None),
-            Accepted::Refused { by: version(5) }
-        );
-        assert_eq!(accept(&store, 6, None), ACCEPTED);
+        assert_eq!(accept(&store, 5), Accepted::Refused { by: version(5) });
+        assert_eq!(accept(&store, 6), ACCEPTED);
         // A copy of a record that is held elsewhere is not a vote.
         let older = record(4, "copy");
         let other = HashedKey {
@@ -642,15 +626,13 @@ mod tests {
     }
 
     #[test]
-    fn a_state_that_was_repaired_first_still_gets_its_lineage_and_the_next_promise() {
+    fn a_state_that_was_repaired_first_still_gets_its_lineage() {
         let store = store();
         promise(&store, 5);
         let repaired = record(5, "v");
         let taken = store.apply(KEY, (&repaired).into(), now().millis());
         assert!(matches!(taken, Applied::Applied { .. }));
-        let is_next_promised = true;
-        let both = Accepted::Accepted { is_next_promised };
-        assert_eq!(accept(&store, 5, Some(6)), both);
+        assert_eq!(accept(&store, 5), ACCEPTED);
         // Nor does a later repair remove it.
         store.apply(KEY, (&repaired).into(), now().millis());
         assert_eq!(promise(&store, 6), Promised::Promised((true, true)));
@@ -666,7 +648,7 @@ mod tests {
                 record: (&updated).into(),
                 lineage: b"how",
                 base: Some(base),
-                next: None,
+                own: None,
             };
             store.accept(KEY, proposal, now())
         };
@@ -674,13 +656,68 @@ mod tests {
             matches!(propose(), Accepted::Refused { .. }),
             "nothing is held"
         );
-        accept(&store, 5, Some(7));
+        accept(&store, 5);
         let expiry = Expiry {
             version: version(7),
             at: Some(Millis(99_000)),
         };
         store.change_expiry(KEY, expiry, now().millis());
         assert_eq!(propose(), Accepted::Refused { by: version(7) });
+    }
+
+    #[test]
+    fn a_result_without_a_prepare_is_refused_if_this_home_knows_more() {
+        let store = store();
+        accept(&store, 3);
+        let plain = Version {
+            node: NodeTag(2),
+            ..version(5)
+        };
+        store.apply(
+            KEY,
+            (&Record::value(plain, None, "set".into())).into(),
+            now().millis(),
+        );
+        let result = record(7, "made");
+        let offer = |own| {
+            store.accept(
+                KEY,
+                Proposal {
+                    record: (&result).into(),
+                    lineage: b"how",
+                    base: None,
+                    own: Some(own),
+                },
+                now(),
+            )
+        };
+        let same = OwnPromise {
+            held: Some(Stamp::fresh(plain)),
+            results: version(3),
+            ..OwnPromise::default()
+        };
+        for own in [
+            OwnPromise { held: None, ..same },
+            OwnPromise {
+                held: Some(Stamp::fresh(version(3))),
+                ..same
+            },
+            OwnPromise {
+                results: version(2),
+                ..same
+            },
+            OwnPromise {
+                expires_at: Some(now().millis()),
+                ..same
+            },
+            OwnPromise { flushes: 1, ..same },
+        ] {
+            assert_ne!(offer(own), ACCEPTED, "{own:?}");
+        }
+        promise(&store, 8);
+        assert_eq!(offer(same), Accepted::Refused { by: version(8) });
+        store.release(KEY, version(8));
+        assert_eq!(offer(same), ACCEPTED);
     }
 
     #[test]
@@ -695,7 +732,7 @@ mod tests {
                 record: (&updated).into(),
                 lineage: &lineage,
                 base: None,
-                next: None,
+                own: None,
             };
             let key = HashedKey {
                 bytes: bytes.as_bytes(),
@@ -720,7 +757,7 @@ mod tests {
     fn nothing_is_left_of_an_update_after_some_seconds() {
         let store = store();
         promise(&store, 5);
-        accept(&store, 5, None);
+        accept(&store, 5);
         let bytes_at = |at| {
             store.roll(0, crate::model::Epoch::of(Millis(at)), Millis(at));
             store.group_mut(KEY.partition).promises.bytes()

@@ -20,7 +20,6 @@ use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 
 use super::lineages::Lineages;
-use super::reservations::Reservations;
 use crate::model::{HlcTime, Millis, NodeTag, RecordRef, Stamp, Version};
 use crate::store::spread::Spread;
 
@@ -32,7 +31,6 @@ pub(crate) struct Promises {
     floor: Version,
     /// Of the results that were accepted lately.
     pub(crate) lineages: Lineages,
-    pub(crate) reservations: Reservations,
 }
 
 /// What is promised for a key.
@@ -54,7 +52,7 @@ enum Earlier {
 impl Promises {
     /// About how many bytes they take, with the lineages.
     pub(crate) fn bytes(&self) -> usize {
-        self.of_keys.allocation_size() + self.lineages.bytes() + self.reservations.bytes()
+        self.of_keys.allocation_size() + self.lineages.bytes()
     }
 
     /// The version that a record of this key must exceed. Most groups have no promises, which is
@@ -65,21 +63,6 @@ impl Promises {
             return None;
         }
         self.of_keys.get(&key_hash).map(|promise| promise.ballot)
-    }
-
-    /// The newest ballot of a key that may still be used.
-    #[inline]
-    pub(crate) fn open(&self, key_hash: u64) -> Option<Version> {
-        self.of(key_hash).max(self.reservations.of(key_hash))
-    }
-
-    /// Promises a ballot in advance; `false` if there is no room.
-    pub(crate) fn reserve(&mut self, key_hash: u64, ballot: Version, now: Millis) -> bool {
-        let is_promised = self.reservations.has_room() && self.promise(key_hash, ballot, now);
-        if is_promised {
-            self.reservations.add(key_hash, ballot);
-        }
-        is_promised
     }
 
     /// The promise that keeps a record out, if this version is held. A newer expiry of the value that
@@ -132,7 +115,6 @@ impl Promises {
     /// A promise was not used, and will not be. The promise before it is valid again, as its proposer
     /// may still use it. If that one is not known any more, the released one stays.
     pub(super) fn release(&mut self, key_hash: u64, ballot: Version) {
-        self.reservations.close(key_hash, ballot);
         let Entry::Occupied(mut occupied) = self.of_keys.entry(key_hash) else {
             return;
         };
@@ -163,7 +145,6 @@ impl Promises {
     pub(crate) fn forget_after(&mut self, last: Version) {
         self.floor = self.floor.min(last);
         self.lineages.forget_after(last);
-        self.reservations.forget_after(last);
         self.of_keys.retain(|_, promise| {
             if promise.ballot > last {
                 promise.ballot = match std::mem::replace(&mut promise.earlier, Earlier::Nothing) {
@@ -183,7 +164,6 @@ impl Promises {
         self.drop_old(now);
         self.of_keys.shrink_to(2 * self.of_keys.len());
         self.lineages.expire(now);
-        self.reservations.expire(oldest(now));
     }
 
     fn drop_old(&mut self, now: Millis) {

@@ -5,6 +5,7 @@ mod fills;
 mod images;
 mod leases;
 mod losses;
+pub(crate) mod offers;
 mod order;
 mod replies;
 mod stand_ins;
@@ -78,8 +79,7 @@ pub(crate) fn broken_request(breakage: Breakage, request: &Bytes, ring: u64) -> 
         | Breakage::HintsKeptByVersion
         | Breakage::ExpiredHintDropped
         | Breakage::OpenUnsaid
-        | Breakage::HeldPromiseAfterRingChange
-        | Breakage::HeldPromiseForLaterUpdate => {}
+        | Breakage::OfferAfterRingChange => {}
         Breakage::RecallIgnored | Breakage::SessionEndIgnored => {
             return leases::without_recall(breakage, request);
         }
@@ -99,16 +99,10 @@ pub(crate) fn broken_request(breakage: Breakage, request: &Bytes, ring: u64) -> 
             (Breakage::RingOlderServed, Operation::Accept(key, proposal, theirs)) => {
                 Operation::Accept(key, proposal, theirs.max(ring))
             }
-            (Breakage::HeldPromiseAfterRingChange, Operation::Accept(key, proposal, theirs))
-                if proposal.base.is_some() =>
+            (Breakage::OfferAfterRingChange, Operation::Accept(key, proposal, theirs))
+                if proposal.own.is_some() =>
             {
                 Operation::Accept(key, proposal, theirs.max(ring))
-            }
-            (Breakage::HeldPromiseForLaterUpdate, Operation::Update(key, updates))
-                if !updates.is_open =>
-            {
-                let begun = HlcTime(updates.begun.0 - BACKDATED_BY.0);
-                Operation::Update(key, WireUpdates { begun, ..updates })
             }
             (_, Operation::Hint(home, key, hint)) => {
                 Operation::Hint(home, key, stand_ins::hint(breakage, hint))
@@ -164,6 +158,7 @@ pub(crate) fn broken_serve(
         } else {
             order::serve(breakage, network, sent, &header, operation, service)
                 .or_else(|| stand_ins::serve(breakage, network, sent, &header, operation, service))
+                .or_else(|| offers::serve(breakage, network, sent, &header, operation, service))
                 .or_else(|| fills::serve(breakage, &header, operation, service))
                 .or_else(|| images::serve(breakage, &header, operation, service))
                 .unwrap_or_else(|| serve_one(breakage, network, sent, &header, operation, service))
@@ -371,19 +366,11 @@ fn serve_update(
         (Breakage::AcceptBelow, Operation::Accept(key, proposal, ring)) => {
             accept_anyway(header, key, proposal, ring, service, |_| true)
         }
-        (Breakage::HeldPromiseAfterWrite, Operation::Accept(key, proposal, ring))
-            if proposal.base.is_some() =>
-        {
-            let is_plain_write = |by: NodeTag| by != by.of_updates();
-            accept_anyway(header, key, proposal, ring, service, is_plain_write)
-        }
         (Breakage::TwoMasters, Operation::Accept(key, proposal, ring))
-            if proposal.base.is_some() =>
+            if proposal.own.is_some() =>
         {
-            // A node has one writer ID for the ballots that are promised in advance, and the inverse for the others.
-            let held = RecordRef::from(proposal.record).version.node;
-            let own = [held, NodeTag(!held.0).of_updates()];
-            let is_rival = |by: NodeTag| by == by.of_updates() && !own.contains(&by);
+            let own = RecordRef::from(proposal.record).version.node;
+            let is_rival = |by: NodeTag| by == by.of_updates() && by != own;
             accept_anyway(header, key, proposal, ring, service, is_rival)
         }
         (Breakage::BatchFailureIsAccepted, Operation::Accept(..)) if header.count > 1 => {
@@ -415,8 +402,12 @@ fn accept_anyway(
     is_ignored: impl Fn(NodeTag) -> bool,
 ) -> Served {
     let pass = |operation| serve(service, header, operation);
-    let mut served = pass(Operation::Accept(key, proposal, ring));
-    // It may have to exceed a record, and then the promise that came with that record.
+    let mut served = pass(Operation::Accept(
+        key,
+        WireProposal::new(proposal.record.into(), proposal.lineage),
+        ring,
+    ));
+    // It may have to exceed a record, and then a promise.
     for _ in 0..2 {
         let by = match FrameReader::new(&served.answer).read() {
             Ok(Answer::Preempted(by)) if is_ignored(from_wire(by).node) => from_wire(by),
@@ -424,7 +415,7 @@ fn accept_anyway(
         };
         let record = RecordRef::from(proposal.record);
         let record = restamped(record, by);
-        let proposal = WireProposal::new(record, proposal.lineage, None);
+        let proposal = WireProposal::new(record, proposal.lineage);
         served = pass(Operation::Accept(key, proposal, ring));
     }
     served
@@ -472,9 +463,9 @@ fn serve_transaction(
 }
 
 /// The same proposal of another record.
-fn with<'a>(proposal: WireProposal<'a>, record: WireRecord<'a>) -> WireProposal<'a> {
-    let next = proposal.next();
-    WireProposal::new(record.into(), proposal.lineage, next).on(proposal.base)
+fn with<'a>(mut proposal: WireProposal<'a>, record: WireRecord<'a>) -> WireProposal<'a> {
+    proposal.record = record;
+    proposal
 }
 
 /// The same record without its lock.
@@ -815,6 +806,3 @@ fn sample(record: WireRecord<'_>, of: u64) -> bool {
     RecordRef::from(record).version.hash(&mut hasher);
     hasher.finish().is_multiple_of(of)
 }
-
-/// Longer than a node keeps a promise.
-const BACKDATED_BY: HlcTime = HlcTime::from_millis(Millis(1_000));

@@ -17,7 +17,8 @@ const TWO_KEYS: &str =
 fn commands_on_one_key_take_the_round_trips_of_one_update() {
     with_ring(0, 4, &[], async |ring| {
         ring.set_delay(DELAY_MS);
-        for node in ring.doors("k") {
+        ring.must(ring.doors("k")[0], "DEL k").await;
+        for (node, trips) in ring.doors("k").into_iter().zip([1, 2, 2]) {
             for (commands, replies) in [
                 ("INCR k;EXPIRE k 60", "1;1"),
                 ("GET k;EXPIRE k 70;TTL k", "1;1;70"),
@@ -26,7 +27,7 @@ fn commands_on_one_key_take_the_round_trips_of_one_update() {
             ] {
                 assert_eq!(
                     ring.round_trips(node, commands).await,
-                    (2, replies.to_owned()),
+                    (trips, replies.to_owned()),
                     "{commands} through n{node}"
                 );
             }

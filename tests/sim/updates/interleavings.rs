@@ -1,4 +1,4 @@
-//! Requests and faults in a fixed order, for the rules of ballots that are promised in advance. Clients increment one
+//! Requests and faults in a fixed order, for the rules of updates that take one round. Clients increment one
 //! counter, which is checked as in every run.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,7 +22,6 @@ impl World {
         sleep(Duration::from_secs(2)).await;
         match interleaving {
             Interleaving::ProposerLeaves => self.proposer_leaves().await,
-            Interleaving::RetryAfterRepair => self.retry_after_repair().await,
             Interleaving::SecondHomeTakesOver => self.second_home_takes_over(seed).await,
         }
     }
@@ -49,43 +48,13 @@ impl World {
         tokio::join!(old_ring, new_ring);
     }
 
-    /// The copy has no lineage, so only its version can show that the update may be in it.
-    async fn retry_after_repair(&self) {
-        let [first, second, third, coordinator] = self.homes_first();
-        self.count_times(coordinator, WARM_UP).await;
-        let slow_down = |by| {
-            let cluster = self.cluster();
-            for home in [second, third] {
-                cluster.network.set_slow(cluster.tag(home), by);
-            }
-        };
-        // The ballot that the next round reserves is for updates that begin within 20 ms. The round takes just longer.
-        slow_down(Duration::from_millis(10));
-        let later_update = async {
-            // It is queued, and begins when the update before it has ended.
-            sleep(Duration::from_millis(5)).await;
-            self.count(coordinator, 0).await;
-        };
-        let faults = async {
-            self.count(coordinator, 0).await;
-            slow_down(Duration::ZERO);
-            self.separate(first, second);
-            self.separate(first, third);
-            // The later update has reached the first home by then.
-            sleep(Duration::from_millis(5)).await;
-            self.cluster().repair(first, second);
-            self.separate(coordinator, first);
-        };
-        tokio::join!(faults, later_update);
-    }
-
     /// Both propose, and only the third home gets the results of both.
     async fn second_home_takes_over(&self, seed: u64) {
         let [first, second, _] = self.homes_first();
         let rng = SeededRng::from_seed(seed ^ 0x6d61_7374_6572);
         let client = async |node| {
             for _ in 0..4 * WARM_UP {
-                // Long enough for two round trips of the rival, but the promise is kept.
+                // Long enough for two round trips of the rival.
                 sleep(Duration::from_millis(rng.next_u64() % 12)).await;
                 self.count(node, 0).await;
             }
@@ -132,5 +101,5 @@ impl World {
 
 /// The name of counter 0.
 const COUNTER: &str = "c0";
-/// After so many updates in a row, their proposer has a promise for its next ballot.
+/// After so many updates in a row, their proposer knows which homes vote.
 const WARM_UP: u32 = 2 * UNINTERRUPTED;

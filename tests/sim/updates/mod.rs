@@ -41,7 +41,7 @@ pub(crate) struct Tally {
     pub(crate) plain: u64,
     /// Times that a lock was held.
     pub(crate) held: u64,
-    /// Accepts under a ballot that was promised in advance, and contended keys that were handed over.
+    /// Accepts without a prepare, and contended keys that were handed over.
     pub(crate) fast_accepts: u64,
     pub(crate) handovers: u64,
     pub(crate) evicted: u64,
@@ -660,7 +660,7 @@ const KEYS: usize = 2;
 const BURST: Duration = Duration::from_secs(1);
 const BURST_UPDATES_MAX: u32 = 24;
 const BURST_PAUSE_MS_MAX: u64 = 4_000;
-/// A node keeps a promise after eight updates in a row and one more round.
+/// So many updates of a burst meet no write.
 const UNINTERRUPTED: u32 = 12;
 /// How often the final values are read until all nodes return the same.
 const ROUNDS_MAX: u32 = 5;

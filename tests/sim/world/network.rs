@@ -289,6 +289,9 @@ impl Network {
 
     /// Delivers a request and returns the response. Never completes if either is lost.
     async fn carry(&self, from: NodeTag, to: NodeTag, lane: Lane, request: Bytes) -> Bytes {
+        if let Some(breakage) = self.breakage() {
+            crate::broken::offers::on_sent(breakage, self, from, &request);
+        }
         let (there, back) = self.lock().delays(from, to);
         let is_older = self.lock().has_older([from, to]);
         if is_older {
@@ -598,7 +601,7 @@ impl Transport for SimTransport {
         };
         let request = frame(operations, deadline);
         // QUIC delivers a call once, and coordinators rely on that: "not applied" would say nothing about the other copy.
-        // So updates arrive twice only if their coordinator gets no reply, as before a retry.
+        // So updates and offers arrive twice only if their sender gets no reply, as before a retry.
         let is_reply_lost = is_duplicated && is_update(&request);
         if is_duplicated {
             let (network, request) = (network.clone(), request.clone());
@@ -645,9 +648,15 @@ impl Transport for SimTransport {
 }
 
 fn is_update(request: &Bytes) -> bool {
-    let mut operations = FrameReader::new(request);
-    let first = operations.read_request().and_then(|_| operations.read());
-    matches!(first, Ok(Operation::Update(..)))
+    crate::broken::parse(request)
+        .1
+        .iter()
+        .any(|operation| match operation {
+            Operation::Accept(_, proposal, _) | Operation::AcceptChange(_, proposal, ..) => {
+                proposal.own.is_some()
+            }
+            _ => matches!(operation, Operation::Update(..)),
+        })
 }
 
 /// The operations of a request with their answers, for the log.

@@ -27,7 +27,6 @@ pub(crate) enum HomeReply {
     Accepted {
         home: usize,
         ballot: Version,
-        is_next_promised: bool,
     },
     Preempted {
         home: usize,
@@ -110,11 +109,7 @@ pub(crate) fn home_reply(
             ballot,
             record: None,
         },
-        Answer::Accepted(is_next_promised) => HomeReply::Accepted {
-            home,
-            ballot,
-            is_next_promised,
-        },
+        Answer::Accepted(_) => HomeReply::Accepted { home, ballot },
         Answer::Preempted(by) => HomeReply::Preempted {
             home,
             ballot,

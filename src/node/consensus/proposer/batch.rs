@@ -1,5 +1,5 @@
 //! Updates of many keys that the client's node decides itself, all together: one frame to each peer requests the promises
-//! for all keys, and one more has all results.
+//! for all keys, and one more has all results. For keys of which this node is a home, the second is usually enough.
 //!
 //! This is for keys that nobody else updates at the moment. Each key is decided for itself, so that none waits for another.
 //! One round is tried: what it does not decide goes to the first home of its key, which puts the updates of all nodes in
@@ -60,8 +60,8 @@ struct Item<'a> {
 struct Batch<'a, R> {
     /// Boxed: an item takes most of a kilobyte. `None`: it has ended.
     items: Vec<Option<Box<Item<'a>>>>,
-    /// Each item has a ballot of its own, in rising order.
-    ballots: Vec<Version>,
+    /// In rising order, each with the number of its item.
+    ballots: Vec<(Version, usize)>,
     /// How many items have not ended.
     left: usize,
     replies: ReplyQueue,
@@ -78,6 +78,8 @@ struct Batch<'a, R> {
 enum Step {
     /// It waits for replies of homes.
     Waits,
+    /// Its offer has failed without a rival, so it tries a round with a prepare.
+    Prepares,
     Ended,
 }
 
@@ -154,9 +156,10 @@ impl Proposer {
             };
             if let Some(number) = batch.number_of(&reply)
                 && let Some(item) = batch.resume(number)
-                && self.on_reply_together(item, reply) == Step::Ended
+                && item.op.ballot() == reply.ballot()
             {
-                self.end_item(number, batch);
+                let step = self.on_reply_together(item, reply);
+                self.take_step(number, step, batch);
             }
         }
     }
@@ -170,12 +173,31 @@ impl Proposer {
             };
             if item.round.end <= now {
                 let action = item.op.on_slow();
-                if action.is_none_or(|next| self.advance(item, next) == Step::Ended) {
-                    self.end_item(number, batch);
-                }
+                let step = action.map_or(Step::Ended, |next| self.advance(item, next));
+                self.take_step(number, step, batch);
             } else if are_first_slow {
                 self.ask_rest(item);
             }
+        }
+    }
+
+    fn take_step(
+        &self,
+        number: usize,
+        mut step: Step,
+        batch: &mut Batch<'_, impl FnMut(usize, Tried)>,
+    ) {
+        if step == Step::Prepares
+            && let Some(item) = &mut batch.items[number]
+            && let Ok(ballot) = self.stamp_past(item.op.ballot(), batch.now)
+        {
+            batch.ballots.push((ballot, number));
+            item.asked = Voters::EVERYONE;
+            let action = item.op.begin(ballot, batch.now.wall);
+            step = self.advance(item, action);
+        }
+        if step != Step::Waits {
+            self.end_item(number, batch);
         }
     }
 
@@ -217,7 +239,6 @@ impl Proposer {
             homes,
             need: reach.need,
             budget: Budget::new(begun, node.timeout.min(TIMEOUT_MAX)),
-            is_busy: false,
             is_own: true,
             replies: replies.clone(),
             end: begun,
@@ -227,15 +248,18 @@ impl Proposer {
             first_acknowledged: None,
             own_waits: false,
         };
-        op.begin(ballot, now.wall);
+        let action = op.begin(ballot, now.wall);
+        if let Some(own) = round.homes.own()
+            && (fastest.is_some() || round.homes.may_offer(view))
+        {
+            op.try_one_round(own);
+        }
         round.begin_request(0);
         let asked = fastest.map_or(Voters::EVERYONE, |(homes, _)| homes);
         // The others get at least half of the round.
         let wait_max = round.end.saturating_duration_since(begun) / 2;
         let wait = fastest.map(|(_, slow_after)| wait_max.min(SLOW_FACTOR * slow_after));
         batch.slow_at = batch.slow_at.max(wait.map(|wait| begun + wait));
-        self.stats().prepares.fetch_add(1, Ordering::Relaxed);
-        let own = round.homes.send_prepare(asked, ballot, round.end, replies);
         let mut item = Box::new(Item {
             place,
             op,
@@ -243,13 +267,11 @@ impl Proposer {
             asked,
             awaited: reach.need,
         });
-        let step = own.map_or(Step::Waits, |own| self.on_reply_together(&mut item, own));
-        batch.ballots.push(ballot);
+        let step = self.advance(&mut item, action);
+        batch.ballots.push((ballot, batch.items.len()));
         batch.items.push(Some(item));
         batch.left += 1;
-        if step == Step::Ended {
-            self.end_item(batch.items.len() - 1, batch);
-        }
+        self.take_step(batch.items.len() - 1, step, batch);
         Ok(())
     }
 
@@ -301,7 +323,19 @@ impl Proposer {
                     Some(own) => self.on_reply(op, own, round),
                     None => None,
                 },
-                UpdateAction::Finished | UpdateAction::Retry { .. } | UpdateAction::Promise => {
+                UpdateAction::Promise => {
+                    if op.is_refused() {
+                        item.asked = Voters::EVERYONE;
+                    }
+                    let own = self.send_prepare(op, item.asked, round);
+                    return own.map_or(Step::Waits, |own| self.on_reply_together(item, own));
+                }
+                UpdateAction::Retry { .. }
+                    if op.offered().is_some() && !op.may_pass_next_round() =>
+                {
+                    return Step::Prepares;
+                }
+                UpdateAction::Finished | UpdateAction::Retry { .. } => {
                     return Step::Ended;
                 }
             };
@@ -328,11 +362,7 @@ impl Proposer {
         for ballot in op.unused() {
             round.homes.release(asked, ballot);
         }
-        if let Some(ballot) = op.to_announce() {
-            round.homes.announce(ballot);
-        }
-        let (mut outcomes, _) = op.outcomes();
-        let Some((mut updates, updated)) = outcomes.pop() else {
+        let Some((mut updates, updated)) = op.outcomes().pop() else {
             unreachable!("there is one outcome for the updates of one key");
         };
         match updated {
@@ -362,7 +392,11 @@ impl<'a, R> Batch<'a, R> {
 
     /// The item that a reply is for.
     fn number_of(&self, reply: &HomeReply) -> Option<usize> {
-        self.ballots.binary_search(&reply.ballot()).ok()
+        let place = self
+            .ballots
+            .binary_search_by_key(&reply.ballot(), |(ballot, _)| *ballot)
+            .ok()?;
+        Some(self.ballots[place].1)
     }
 }
 

@@ -9,24 +9,27 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::answer::{HomeReply, home_reply};
-use super::laggards::{Offer, frame};
+use super::laggards::{Outgoing, frame};
+use super::offers::Offer;
 use super::outbox::{Call, Outbox};
 use super::reply_queue::{ReplyQueue, Waiting};
 use crate::env::Now;
-use crate::model::{Body, Database, HashedKey, NodeTag, Record, RecordRef, Stamp, Version};
+use crate::model::{
+    Body, Database, HashedKey, NodeTag, OwnPromise, Record, RecordRef, Stamp, Version,
+};
 use crate::net::{LARGE_BYTES, Lane};
 use crate::node::context::NodeContext;
 use crate::node::peers::joint::voters;
 use crate::node::replica::own::{NO_VALUE, OwnReply, OwnRequest, SlowOperation};
 use crate::node::replica::serve::{CallerRing, accept_answer};
-use crate::protocol::{JointVoters, Proposed, Voters};
+use crate::protocol::{JointVoters, Lineage, Proposed, Voters};
 use crate::ring::View;
 use crate::wire::{Operation, WireProposal, to_wire};
 
 /// The home nodes of a key.
 pub(crate) struct Homes<'a> {
     node: &'a Arc<NodeContext>,
-    outbox: &'a Outbox,
+    outbox: &'a Arc<Outbox>,
     key: HashedKey<'a>,
     homes: SmallVec<[NodeTag; 3]>,
     voters: JointVoters,
@@ -39,7 +42,7 @@ pub(crate) struct Homes<'a> {
 impl<'a> Homes<'a> {
     pub(crate) fn new(
         node: &'a Arc<NodeContext>,
-        outbox: &'a Outbox,
+        outbox: &'a Arc<Outbox>,
         view: &View,
         key: HashedKey<'a>,
         now: Now,
@@ -95,6 +98,14 @@ impl<'a> Homes<'a> {
             .fastest(self.homes.iter().copied(), count)?;
         let is_asked = |home| self.is_own(home) || peers.contains(&self.homes[home]);
         Some((Voters::those(self.homes.len(), is_asked), slow_after))
+    }
+
+    /// Whether another home is likely to vote. If none answers, an offer leaves it unknown whether anything was changed.
+    pub(super) fn may_offer(&self, view: &View) -> bool {
+        self.node
+            .liveness(view, self.now.monotonic)
+            .fastest(self.homes.iter().copied(), 1)
+            .is_some()
     }
 
     /// Asks these homes to promise a ballot. Returns the reply of this node's own copy, if it is one of them.
@@ -204,19 +215,42 @@ impl<'a> Homes<'a> {
     ) {
         let to = self.waiting_for(Voters::EVERYONE, proposed.record.version, queue);
         if proposed.change.is_some() {
-            let offer = Offer {
-                node: Arc::clone(self.node),
-                laggards: Arc::clone(&self.outbox.laggards),
-                key: Bytes::copy_from_slice(self.key.bytes),
-                key_hash: self.key.hash,
-                proposed: proposed.clone(),
-                lineage: Bytes::copy_from_slice(lineage),
-                ring: self.ring,
-            };
-            return offer.send(to, deadline);
+            return self.outgoing(proposed, lineage).send(to, deadline);
         }
         let (accept, value) = self.accept(proposed, lineage);
         self.outbox.send(to, &accept, value, deadline);
+    }
+
+    /// Offers a result to the other homes.
+    pub(super) fn offer(
+        &self,
+        proposed: &Proposed,
+        own: OwnPromise,
+        deadline: Instant,
+        queue: &ReplyQueue,
+    ) {
+        let to = self.waiting_for(Voters::EVERYONE, proposed.record.version, queue);
+        Offer::new(
+            self.outgoing(proposed, &proposed.lineage.encode()),
+            Arc::clone(self.outbox),
+        )
+        .send(own, to, deadline);
+    }
+
+    fn outgoing(&self, proposed: &Proposed, lineage: &[u8]) -> Outgoing {
+        Outgoing {
+            node: Arc::clone(self.node),
+            laggards: Arc::clone(&self.outbox.laggards),
+            key: Bytes::copy_from_slice(self.key.bytes),
+            key_hash: self.key.hash,
+            proposed: Proposed {
+                record: proposed.record.clone(),
+                lineage: Lineage::default(),
+                change: proposed.change.clone(),
+            },
+            lineage: Bytes::copy_from_slice(lineage),
+            ring: self.ring,
+        }
     }
 
     fn waiting(&self, home: usize, ballot: Version, queue: &ReplyQueue) -> Waiting {
@@ -225,6 +259,7 @@ impl<'a> Homes<'a> {
             ballot,
             queue: queue.clone(),
             delivery: None,
+            offer: None,
         }
     }
 
@@ -258,7 +293,7 @@ impl<'a> Homes<'a> {
         lineage: &'b [u8],
     ) -> (Operation<'b>, &'b Bytes) {
         let record = RecordRef::from(&proposed.record);
-        let proposal = WireProposal::new(record, lineage, proposed.next).on(proposed.base);
+        let proposal = WireProposal::new(record, lineage);
         let value = proposed.record.whole().unwrap_or(&NO_VALUE);
         let key = ByteSlice::new(self.key.bytes);
         (Operation::Accept(key, proposal, self.ring), value)
@@ -279,23 +314,8 @@ impl<'a> Homes<'a> {
         }
     }
 
-    /// Informs the homes that the result of this ballot is decided.
-    pub(super) fn announce(&self, ballot: Version) {
-        let decided = Operation::Decided(ByteSlice::new(self.key.bytes), to_wire(ballot));
-        let to = self.peers(Voters::EVERYONE).map(|(_, tag)| tag);
-        self.outbox.send_along(to, &decided, self.node);
-        if let Some(replica) = self.node.replica() {
-            replica.on_decided(self.key, ballot);
-        }
-    }
-
     pub(crate) const fn ring(&self) -> u64 {
         self.ring
-    }
-
-    /// Whether a majority may hold this state. Not if this node is a home and holds a different one.
-    pub(super) fn may_be_held(&self, stamp: Option<Stamp>) -> bool {
-        self.own().is_none() || self.held() == stamp
     }
 
     /// This node's record, if it is large and has this stamp. It is not copied.

@@ -39,9 +39,9 @@ enum Laggard {
     Refusing(Refusal),
 }
 
-/// A result with a difference, and all that it takes to send it after its round has ended.
-#[derive(Debug)]
-pub(super) struct Offer {
+/// A result, and all that it takes to send it after its round has ended.
+#[derive(Debug, Clone)]
+pub(super) struct Outgoing {
     pub(super) node: Arc<NodeContext>,
     pub(super) laggards: Arc<Laggards>,
     pub(super) key: Bytes,
@@ -51,10 +51,10 @@ pub(super) struct Offer {
     pub(super) ring: u64,
 }
 
-/// An offer to one home.
+/// A result on its way to one home.
 #[derive(Debug, Clone)]
 pub(crate) struct Delivery {
-    offer: Arc<Offer>,
+    result: Arc<Outgoing>,
     to: NodeTag,
     /// How often the home has lacked the base.
     misses: u8,
@@ -77,28 +77,28 @@ impl Laggards {
     }
 }
 
-impl Offer {
+impl Outgoing {
     /// Sends the difference to these homes.
     pub(super) fn send(self, homes: impl Iterator<Item = (NodeTag, Waiting)>, deadline: Instant) {
-        let offer = Arc::new(self);
-        let Some((base, change)) = &offer.proposed.change else {
+        let result = Arc::new(self);
+        let Some((base, change)) = &result.proposed.change else {
             return;
         };
-        lock(&offer.laggards.log).add(offer.key_hash, &offer.proposed);
+        lock(&result.laggards.log).add(result.key_hash, &result.proposed);
         let is_short =
-            matches!(offer.proposed.record.body, Body::Large(_)) && is_short_change([change]);
+            matches!(result.proposed.record.body, Body::Large(_)) && is_short_change([change]);
         for (to, waiting) in homes {
             let delivery = Delivery {
-                offer: Arc::clone(&offer),
+                result: Arc::clone(&result),
                 to,
                 misses: 0,
             };
-            if offer.laggards.is_catching_up(offer.key_hash, to) {
+            if result.laggards.is_catching_up(result.key_hash, to) {
                 delivery.on_other_base(waiting);
                 continue;
             }
             let accept =
-                Operation::AcceptChange(offer.key(), offer.proposal(change), *base, offer.ring);
+                Operation::AcceptChange(result.key(), result.proposal(change), *base, result.ring);
             // On the lane of prepares, so that the next one does not overtake it.
             let lane = if is_short {
                 Lane::Foreground
@@ -110,7 +110,7 @@ impl Offer {
                 ..waiting
             };
             Outbox::send_alone(
-                &offer.node,
+                &result.node,
                 Call { to, lane, deadline },
                 frame(&accept, change),
                 waiting,
@@ -118,16 +118,16 @@ impl Offer {
         }
     }
 
-    fn key(&self) -> &ByteSlice {
+    pub(super) fn key(&self) -> &ByteSlice {
         ByteSlice::new(&self.key)
     }
 
-    fn proposal<'a>(&'a self, value: &'a [u8]) -> WireProposal<'a> {
+    pub(super) fn proposal<'a>(&'a self, value: &'a [u8]) -> WireProposal<'a> {
         let record = RecordRef {
             value: Some(value),
             ..self.proposed.record.header()
         };
-        WireProposal::new(record, &self.lineage, self.proposed.next).on(self.proposed.base)
+        WireProposal::new(record, &self.lineage)
     }
 
     fn whole(&self) -> Operations {
@@ -138,7 +138,7 @@ impl Offer {
         )
     }
 
-    fn deadline(&self, bytes: usize) -> Instant {
+    pub(super) fn deadline(&self, bytes: usize) -> Instant {
         self.node.env.clock.monotonic() + time_budget(self.node.timeout, bytes)
     }
 }
@@ -151,7 +151,7 @@ impl Delivery {
             delivery: None,
             ..waiting
         };
-        let laggards = Arc::clone(&self.offer.laggards);
+        let laggards = Arc::clone(&self.result.laggards);
         let mut homes = lock(&laggards.homes);
         let is_full = homes.len() >= LAGGARDS_MAX;
         let report = |refusal| {
@@ -177,7 +177,7 @@ impl Delivery {
                     self.id(),
                     Laggard::CatchingUp(Some((self.clone(), waiting))),
                 );
-                self.offer
+                self.result
                     .node
                     .env
                     .tasks
@@ -188,12 +188,12 @@ impl Delivery {
     }
 
     fn id(&self) -> (u64, NodeTag) {
-        (self.offer.key_hash, self.to)
+        (self.result.key_hash, self.to)
     }
 
     /// Runs for as long as the home is a laggard. Each turn uses up one result, or one of its tries.
     async fn catch_up(mut self) {
-        let (laggards, id) = (Arc::clone(&self.offer.laggards), self.id());
+        let (laggards, id) = (Arc::clone(&self.result.laggards), self.id());
         loop {
             let held = self.ask_held().await;
             let next = lock(&laggards.homes).insert(id, Laggard::CatchingUp(None));
@@ -220,7 +220,7 @@ impl Delivery {
                 waiting
                     .queue
                     .push(failed(waiting.home, waiting.ballot, Some(refusal)));
-                sleep(self.offer.node.timeout).await;
+                sleep(self.result.node.timeout).await;
                 lock(&laggards.homes).remove(&id);
                 return;
             }
@@ -245,11 +245,11 @@ impl Delivery {
 
     /// The stamp of the home's record, which is the least one if there is none. `None`: it does not answer.
     async fn ask_held(&self) -> Option<Stamp> {
-        let offer = &self.offer;
-        let call = offer
+        let result = &self.result;
+        let call = result
             .node
-            .call(self.to, Lane::Foreground, offer.deadline(0));
-        call.ask(&Operation::Summary(offer.key()), |answer| match answer {
+            .call(self.to, Lane::Foreground, result.deadline(0));
+        call.ask(&Operation::Summary(result.key()), |answer| match answer {
             Answer::Summary(Some(held)) => Some(held.stamp),
             _ => Some(Stamp::default()),
         })
@@ -263,8 +263,8 @@ impl Delivery {
     /// Sends the result to a home that holds this state. `None`: the next difference may follow at once, and the reply goes
     /// straight to the round.
     async fn deliver(&self, held: Stamp, waiting: &Waiting) -> Option<HomeReply> {
-        let (offer, node) = (&self.offer, &self.offer.node);
-        let (home, ballot, record) = (waiting.home, waiting.ballot, &offer.proposed.record);
+        let (result, node) = (&self.result, &self.result.node);
+        let (home, ballot, record) = (waiting.home, waiting.ballot, &result.proposed.record);
         if held.newest() > ballot {
             return Some(HomeReply::Preempted {
                 home,
@@ -272,7 +272,7 @@ impl Delivery {
                 by: held.newest(),
             });
         }
-        let chain = lock(&offer.laggards.log).between(offer.key_hash, held, record.stamp());
+        let chain = lock(&result.laggards.log).between(result.key_hash, held, record.stamp());
         let (operations, _turn) = if let Some(chain) =
             chain.filter(|_| self.may_retry() && node.speaks(self.to, QUERIES_SINCE))
         {
@@ -280,7 +280,12 @@ impl Delivery {
             encode(&chain, &mut changes);
             let changes = Bytes::from(changes);
             let accept = frame(
-                &Operation::AcceptChanges(offer.key(), offer.proposal(&changes), held, offer.ring),
+                &Operation::AcceptChanges(
+                    result.key(),
+                    result.proposal(&changes),
+                    held,
+                    result.ring,
+                ),
                 &changes,
             );
             if is_short_change(chain.iter().map(|(_, change)| change)) {
@@ -293,7 +298,7 @@ impl Delivery {
                     Call {
                         to: self.to,
                         lane: Lane::Foreground,
-                        deadline: offer.deadline(0),
+                        deadline: result.deadline(0),
                     },
                     accept,
                     waiting,
@@ -302,17 +307,17 @@ impl Delivery {
             }
             (accept, None)
         } else {
-            let (turn, offer) = (
-                offer.laggards.copies.take(record.value_bytes()).await,
-                Arc::clone(offer),
+            let (turn, result) = (
+                result.laggards.copies.take(record.value_bytes()).await,
+                Arc::clone(result),
             );
             // Without a frame, the node is stopping.
             (
-                node.env.tasks.offload(move || offer.whole()).await.ok()?,
+                node.env.tasks.offload(move || result.whole()).await.ok()?,
                 turn,
             )
         };
-        let (queue, deadline) = (ReplyQueue::default(), offer.deadline(operations.bytes()));
+        let (queue, deadline) = (ReplyQueue::default(), result.deadline(operations.bytes()));
         Outbox::send_alone(
             node,
             Call {

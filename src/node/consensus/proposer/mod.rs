@@ -5,10 +5,10 @@
 
 pub(crate) mod answer;
 pub(crate) mod batch;
-mod held;
 pub(crate) mod homes;
 pub(crate) mod laggards;
 pub(crate) mod large;
+mod offers;
 pub(crate) mod outbox;
 pub(crate) mod reply_queue;
 mod rivals;
@@ -26,7 +26,6 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use self::answer::HomeReply;
-pub(super) use self::held::BEGUN_BEHIND;
 use self::homes::{Homes, held_bytes, is_large};
 use self::large::{LargePromise, LargePromises, LargeTurns};
 use self::outbox::Outbox;
@@ -40,10 +39,10 @@ use crate::env::{ComputeError, Now};
 use crate::model::{HashedKey, HlcTime, Record, Version, counters, lock};
 use crate::node::context::NodeContext;
 use crate::protocol::{
-    Evaluated, HeldPromise, Promise, UpdateAction, UpdateOp, UpdatePlan, Updated, Updates, Voters,
+    Evaluated, Promise, UpdateAction, UpdateOp, UpdatePlan, Updated, Updates, Voters,
 };
 use crate::ring::View;
-use crate::wire::Refusal;
+use crate::wire::{ONE_ROUND_SINCE, Refusal};
 
 /// Applies updates. Clones share their queues.
 #[derive(Clone)]
@@ -168,26 +167,23 @@ impl Proposer {
 
     /// Processes a key's queue, until nothing has arrived for a while.
     async fn work(&self, key: Bytes, wake: Arc<Notify>) {
-        let (mut held_promise, mut turns) = (None::<HeldPromise>, 0_u32);
+        let mut turns = 0_u32;
         loop {
             let batch = self.take(&key);
             if !batch.is_empty() {
-                held_promise = self.apply(&key, batch, held_promise, turns > 0).await;
+                self.apply(&key, batch).await;
                 turns = turns.saturating_add(1);
                 continue;
             }
             // If many keys are updated, most of them get only an occasional update. So wait for
             // more only where several have followed each other.
             let keys = self.keys().len();
-            let is_followed = turns > 1 || held_promise.is_some() || keys <= FEW_KEYS;
+            let is_followed = turns > 1 || keys <= FEW_KEYS;
             if keys <= LINGERING_MAX
                 && is_followed
                 && timeout(LINGER, wake.notified()).await.is_ok()
             {
                 continue;
-            }
-            if let Some(held_promise) = held_promise.take() {
-                self.release(&key, &held_promise);
             }
             let mut keys = self.keys();
             if keys.get(&key).is_some_and(|queue| queue.waiting.is_empty()) {
@@ -197,7 +193,7 @@ impl Proposer {
         }
     }
 
-    pub(super) fn parts(&self) -> (&Arc<NodeContext>, &Outbox) {
+    pub(super) fn parts(&self) -> (&Arc<NodeContext>, &Arc<Outbox>) {
         (&self.0.node, &self.0.outbox)
     }
 
@@ -209,15 +205,6 @@ impl Proposer {
     /// Sends the releases of unused promises now, so that they reach the homes before the plain writes that follow.
     pub(in crate::node) fn flush_notices(&self) {
         self.0.outbox.flush_notices(&self.0.node);
-    }
-
-    /// Informs the homes that a ballot they promised in advance will not be used.
-    fn release(&self, key: &Bytes, held_promise: &HeldPromise) {
-        let node = &self.0.node;
-        let view = Arc::clone(&node.view.borrow());
-        let (key, now) = (self.hashed(key, &view), node.env.clock.now());
-        let homes = Homes::new(node, &self.0.outbox, &view, key, now);
-        homes.release(Voters::EVERYONE, held_promise.ballot());
     }
 
     pub(super) fn hashed<'a>(&self, key: &'a Bytes, view: &View) -> HashedKey<'a> {
@@ -268,19 +255,13 @@ impl Proposer {
     }
 
     /// Applies updates together and replies to their callers.
-    async fn apply(
-        &self,
-        key: &Bytes,
-        batch: Vec<Waiting>,
-        held_promise: Option<HeldPromise>,
-        was_busy: bool,
-    ) -> Option<HeldPromise> {
+    async fn apply(&self, key: &Bytes, batch: Vec<Waiting>) {
         let node = &self.0.node;
         let _turn = self.0.large.take(self.held_bytes(key)).await;
 
         let timely = self.timely(batch);
         if timely.is_empty() {
-            return held_promise;
+            return;
         }
         let view = Arc::clone(&node.view.borrow());
         let hashed = self.hashed(key, &view);
@@ -293,7 +274,7 @@ impl Proposer {
             for waiting in timely {
                 let _gone = waiting.reply_to.send(Updated::NotApplied(reach));
             }
-            return held_promise;
+            return;
         }
         let homes = Homes::new(node, &self.0.outbox, &view, hashed, moment);
         let begun = homes.now.monotonic;
@@ -311,7 +292,6 @@ impl Proposer {
             homes,
             need: reach.need,
             budget: Budget::new(begun, node.timeout),
-            is_busy: was_busy || senders.len() > 1,
             is_own,
             replies: ReplyQueue::default(),
             end: begun,
@@ -322,22 +302,17 @@ impl Proposer {
             own_waits: false,
         };
         let mut op = UpdateOp::new(plan, updates);
-        self.drive(&mut op, &mut round, held_promise).await;
+        self.drive(&mut op, &mut round).await;
         if op.has_cut_in() {
             self.hand_over(key);
         }
-        for ballot in op.unused().chain(op.unused_held()) {
+        for ballot in op.unused() {
             round.homes.release(Voters::EVERYONE, ballot);
         }
-        if let Some(ballot) = op.to_announce() {
-            round.homes.announce(ballot);
-        }
-        let (outcomes, held_promise) = op.outcomes();
-        for (reply_to, (updates, updated)) in senders.into_iter().zip(outcomes) {
+        for (reply_to, (updates, updated)) in senders.into_iter().zip(op.outcomes()) {
             self.stats().count(&updates, &updated);
             let _gone = reply_to.send(updated);
         }
-        held_promise
     }
 
     pub(crate) fn plan(&self, homes: &Homes<'_>, need: u8) -> UpdatePlan {
@@ -349,6 +324,7 @@ impl Proposer {
             value_bytes_max: self.0.node.result_bytes_max(),
             ring: homes.ring(),
             is_ordered: true,
+            has_older_nodes: self.0.node.versions.oldest() < ONE_ROUND_SINCE,
         }
     }
 
@@ -368,14 +344,12 @@ impl Proposer {
     }
 
     /// Performs the actions of the state machine until it has finished.
-    async fn drive<'a>(
-        &'a self,
-        op: &mut UpdateOp,
-        round: &mut Round<'a>,
-        held_promise: Option<HeldPromise>,
-    ) {
+    async fn drive<'a>(&'a self, op: &mut UpdateOp, round: &mut Round<'a>) {
         let clock = &self.0.node.env.clock;
-        let mut action = self.first_action(op, round, held_promise);
+        let mut action = UpdateAction::Retry {
+            past: Version::default(),
+            pause: Duration::ZERO,
+        };
         let (mut is_first, mut rival) = (true, Rival::default());
         loop {
             round.homes.now = clock.now();
@@ -403,6 +377,12 @@ impl Proposer {
                         }
                     };
                     action = op.begin(ballot, self.now());
+                    let view = Arc::clone(&self.0.node.view.borrow());
+                    if let Some(own) = round.homes.own()
+                        && round.homes.may_offer(&view)
+                    {
+                        op.try_one_round(own);
+                    }
                     is_first = false;
                     continue;
                 }
@@ -410,17 +390,7 @@ impl Proposer {
                     action = self.evaluate(op, round).await;
                     continue;
                 }
-                UpdateAction::Promise => {
-                    self.0.stats.prepares.fetch_add(1, Ordering::Relaxed);
-                    round.begin_request(0);
-                    let Round {
-                        homes,
-                        replies,
-                        end,
-                        ..
-                    } = &*round;
-                    homes.send_prepare(Voters::EVERYONE, op.ballot(), *end, replies)
-                }
+                UpdateAction::Promise => self.send_prepare(op, Voters::EVERYONE, round),
                 UpdateAction::Accept => self.send_accept(op, round),
             };
             is_first = false;
@@ -433,6 +403,26 @@ impl Proposer {
         }
     }
 
+    /// Requests the promises that are due, of these homes at most. Returns the reply of this node's own copy.
+    fn send_prepare(
+        &self,
+        op: &UpdateOp,
+        among: Voters,
+        round: &mut Round<'_>,
+    ) -> Option<HomeReply> {
+        let due = op.to_ask();
+        let asked = Voters::those(round.homes.count(), |home| {
+            due.contains(home) && among.contains(home)
+        });
+        if round.homes.peers(asked).next().is_some() {
+            self.0.stats.prepares.fetch_add(1, Ordering::Relaxed);
+        }
+        round.begin_request(0);
+        round
+            .homes
+            .send_prepare(asked, op.ballot(), round.end, &round.replies)
+    }
+
     /// Sends the result to the homes. Returns the reply of this node's own copy.
     ///
     /// The own copy gets a large result last. The transfer to the other homes may take seconds, and
@@ -441,14 +431,17 @@ impl Proposer {
         let proposed = op.proposal()?;
         let stats = &self.0.stats;
         stats.accepts.fetch_add(1, Ordering::Relaxed);
-        if proposed.base.is_some() {
-            stats.fast_accepts.fetch_add(1, Ordering::Relaxed);
-        }
         let change = proposed.change.as_ref();
         let whole = proposed.record.value_bytes();
         let bytes = change.map_or(whole, |(_, change)| change.len());
         let has_change = change.is_some();
         round.begin_request(bytes);
+        if let Some(own) = op.offered() {
+            stats.fast_accepts.fetch_add(1, Ordering::Relaxed);
+            round.own_waits = true;
+            round.homes.offer(proposed, own, round.end, &round.replies);
+            return None;
+        }
         let lineage = proposed.lineage.encode();
         if has_change {
             let own = round.homes.accept_here(proposed, &lineage, &round.replies);
@@ -498,8 +491,7 @@ impl Proposer {
         } else {
             evaluation.run(&Limit::at_once())
         };
-        let ballot = op.ballot();
-        self.judge(op, evaluated, round, || self.next(round, ballot))
+        self.judge(op, evaluated, round)
     }
 
     /// The same, on this thread. What would take too long is given up. `None`: there is nothing to apply.
@@ -514,17 +506,11 @@ impl Proposer {
             return Some(op.on_deadline());
         }
         let evaluated = evaluation.run(&Limit::at_once());
-        Some(self.judge(op, evaluated, round, || None))
+        Some(self.judge(op, evaluated, round))
     }
 
     /// Proposes the result, if this node has memory for it.
-    fn judge(
-        &self,
-        op: &mut UpdateOp,
-        evaluated: Evaluated,
-        round: &Round<'_>,
-        next: impl FnOnce() -> Option<Version>,
-    ) -> UpdateAction {
+    fn judge(&self, op: &mut UpdateOp, evaluated: Evaluated, round: &Round<'_>) -> UpdateAction {
         // Checked before anything is proposed: then it is certain that nothing was changed.
         let wall = round.homes.now.wall;
         if let Some(replica) = self.0.node.replica()
@@ -535,7 +521,7 @@ impl Proposer {
                 false => Refusal::OutOfMemory,
             });
         }
-        let action = op.on_evaluated(evaluated, next);
+        let action = op.on_evaluated(evaluated);
         action.unwrap_or_else(|| op.on_deadline())
     }
 
@@ -610,17 +596,14 @@ impl Proposer {
                 ballot,
                 record,
             } => self.on_fetched(op, home, ballot, record, round),
-            HomeReply::Accepted {
-                home,
-                ballot,
-                is_next_promised,
-            } => {
+            HomeReply::Accepted { home, ballot } => {
                 if ballot == op.ballot() && round.on_acknowledged(node.timeout) {
                     return op.on_slow();
                 }
-                let action = op.on_accepted(home, ballot, is_next_promised);
-                Self::store_here(op, round);
-                action
+                op.on_accepted(home, ballot).or_else(|| {
+                    let own = Self::store_here(op, round)?;
+                    self.on_reply(op, own, round)
+                })
             }
             HomeReply::Preempted { home, ballot, by } => match self.observe_moment(by.hlc) {
                 Ok(()) => op.on_preempted(home, ballot, by),
@@ -651,17 +634,15 @@ impl Proposer {
         }
     }
 
-    /// Stores a large result on this node as soon as its acknowledgement is the last one needed.
-    fn store_here(op: &UpdateOp, round: &mut Round<'_>) {
-        if round.own_waits
-            && round.acknowledged.saturating_add(1) >= round.need
-            && let Some(proposed) = op.proposal()
-        {
-            round.own_waits = false;
-            let lineage = proposed.lineage.encode();
-            let own = round.homes.accept_here(proposed, &lineage, &round.replies);
-            debug_assert!(own.is_none(), "a large result is stored in the background");
-        }
+    /// Gives this node's own copy the result that waits, as soon as its acknowledgement is the last one needed.
+    fn store_here(op: &UpdateOp, round: &mut Round<'_>) -> Option<HomeReply> {
+        let proposed = op
+            .proposal()
+            .filter(|_| round.own_waits && round.acknowledged.saturating_add(1) >= round.need)?;
+        round.own_waits = false;
+        round
+            .homes
+            .accept_here(proposed, &proposed.lineage.encode(), &round.replies)
     }
 
     /// A home that holds a large value has promised.
@@ -832,7 +813,7 @@ counters! {
         not_applied = "updates_not_applied", "Atomic updates that this node could not apply";
         prepares = "update_prepares", "Round trips in which home nodes were to promise a ballot";
         accepts = "update_accepts", "Round trips in which home nodes were to accept a result";
-        fast_accepts = "update_fast_accepts", "Accepts that needed no prepare, because their ballot was promised in advance";
+        fast_accepts = "update_fast_accepts", "Accepts that needed no prepare, because a home node proposed them";
         retries = "update_retries", "Rounds of updates that were retried";
         preemptions = "update_preemptions", "Rounds of this node's clients that another proposer has preempted";
         handovers = "update_handovers", "Contended keys that were handed over to their first home node";
@@ -862,8 +843,8 @@ const WAITING_MAX: usize = 1_024;
 /// Requests that are applied together, under one ballot.
 const TOGETHER_MAX: usize = 64;
 const TOGETHER_BYTES_MAX: usize = 1024 * 1024;
-/// How long a ballot that was promised in advance is kept for further updates.
+/// How long a key's queue waits for further updates. Those of this node's clients join it, and so preempt none.
 const LINGER: Duration = Duration::from_millis(20);
-/// With more keys in progress than this, no such ballots are kept.
+/// With more keys in progress than this, no queue waits.
 const LINGERING_MAX: usize = 1_000;
 const FEW_KEYS: usize = 32;

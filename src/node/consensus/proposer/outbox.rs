@@ -251,7 +251,7 @@ fn send(node: &Arc<NodeContext>, to: NodeTag, batch: PeerBatch, lane: Lane) {
         .call(to, lane, &operations, deadline, sink)
         .is_err()
     {
-        refused.iter().for_each(Waiting::fail);
+        refused.iter().for_each(Waiting::on_unsent);
     }
 }
 

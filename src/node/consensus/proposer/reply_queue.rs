@@ -8,7 +8,8 @@ use tokio::time::{Instant, timeout_at};
 
 use super::answer::{HomeReply, failed, home_reply};
 use super::laggards::Delivery;
-use crate::model::{RecordRef, Version, lock};
+use super::offers::Offer;
+use crate::model::{NodeTag, RecordRef, Version, lock};
 use crate::net::Response;
 use crate::wire::{FrameError, Refusal};
 
@@ -77,6 +78,8 @@ pub(crate) struct Waiting {
     pub(crate) queue: ReplyQueue,
     /// What the home was sent, if it may lack the base of that.
     pub(crate) delivery: Option<Delivery>,
+    /// What this home was offered.
+    pub(crate) offer: Option<(Arc<Offer>, NodeTag)>,
 }
 
 impl Waiting {
@@ -86,7 +89,23 @@ impl Waiting {
         self.queue.push(reply);
     }
 
+    /// Reports that the request has not left this node.
+    pub(super) fn on_unsent(&self) {
+        if self.offer.is_some() {
+            self.report(HomeReply::Preempted {
+                home: self.home,
+                ballot: self.ballot,
+                by: Version::default(),
+            });
+        } else {
+            self.fail();
+        }
+    }
+
     pub(super) fn report(&self, reply: HomeReply) {
+        if let Some((offer, from)) = &self.offer {
+            return self.queue.push(offer.on_reply(*from, reply));
+        }
         match (&self.delivery, reply) {
             (
                 Some(delivery),

@@ -17,8 +17,6 @@ pub(crate) struct Round<'a> {
     /// How many homes are a majority.
     pub(crate) need: u8,
     pub(crate) budget: Budget,
-    /// More updates are waiting, or were a moment ago.
-    pub(super) is_busy: bool,
     /// All updates are of this node's clients.
     pub(crate) is_own: bool,
     /// Replies of homes.
@@ -32,7 +30,7 @@ pub(crate) struct Round<'a> {
     /// How many homes have accepted the current result.
     pub(crate) acknowledged: u8,
     pub(super) first_acknowledged: Option<Instant>,
-    /// The result is large and was not given to this node's own copy yet.
+    /// The result is large or offered, and was not given to this node's own copy yet.
     pub(super) own_waits: bool,
 }
 

@@ -1,10 +1,6 @@
 //! Which node proposes the updates of a key. Safety depends on none of this: any node may do it at any time.
 //!
-//! ```text
-//! Together  -- updates follow each other closely --> Own
-//! Together, Own -- it meets another proposer --> FirstHome
-//! Own, FirstHome -- a pause --> Together
-//! ```
+//! The client's node proposes until it meets another proposer. Then the first home does, until there is a pause.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -14,43 +10,20 @@ use tokio::time::Instant;
 /// How the next updates of a key are decided.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Route {
-    /// By this node, with those of other keys. This takes two round trips.
+    /// By this node, with those of other keys.  
     Together,
-    /// By this node, which keeps a promise for its next ballot and so needs one round trip. If it is not a home of the key,
-    /// by the first home.
-    Own,
     /// By the first reachable home, which puts the updates of all nodes in one order.
     FirstHome,
 }
 
 /// What a node remembers of the keys that its clients update. It stores their hashes: a key could keep the whole input of
 /// its client in memory.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Routes {
     /// Keys that other nodes update too, and until when they go to their first home.
     contended: HashMap<u64, Instant>,
-    /// The last key of each of some classes of hashes. Only frequent keys stay long enough to be found again.
-    recent: Box<[Option<Recent>]>,
     /// The lengths of large values that homes have reported, and until when they are believed.
     large: HashMap<u64, (usize, Instant)>,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct Recent {
-    key_hash: u64,
-    updated: Instant,
-    /// How many updates have followed each other closely.
-    streak: u8,
-}
-
-impl Default for Routes {
-    fn default() -> Self {
-        Self {
-            contended: HashMap::new(),
-            large: HashMap::new(),
-            recent: vec![None; RECENT_KEYS.into()].into(),
-        }
-    }
 }
 
 impl Routes {
@@ -67,19 +40,7 @@ impl Routes {
             Some(_) => _ = self.contended.remove(&key_hash),
             None => {}
         }
-        let recent = &mut self.recent[usize::from(key_hash.to_le_bytes()[0] % RECENT_KEYS)];
-        let before =
-            recent.filter(|of| of.key_hash == key_hash && now < of.updated + STREAK_PAUSE_MAX);
-        let streak = before.map_or(1, |before| before.streak.saturating_add(1));
-        *recent = Some(Recent {
-            key_hash,
-            updated: now,
-            streak,
-        });
-        match streak {
-            STREAK_MIN.. => Route::Own,
-            _ => Route::Together,
-        }
+        Route::Together
     }
 
     pub(super) fn on_large(&mut self, key_hash: u64, bytes: usize, now: Instant) {
@@ -115,11 +76,6 @@ const CONTENDED_MAX: usize = 10_000;
 /// A value whose length is forgotten costs one round trip more.
 const LARGE_FOR: Duration = Duration::from_secs(10);
 const LARGE_MAX: usize = 4_096;
-const RECENT_KEYS: u8 = 128;
-/// A promise in advance makes other writers of the key retry, so a few updates in a row are not worth one.
-const STREAK_MIN: u8 = 8;
-/// Less than the time for which such a promise can be used.
-const STREAK_PAUSE_MAX: Duration = Duration::from_millis(15);
 
 #[cfg(test)]
 mod tests {
@@ -141,19 +97,5 @@ mod tests {
             Route::Together
         );
         assert!(routes.contended.is_empty());
-    }
-
-    #[test]
-    fn a_busy_key_stays_with_this_node_until_a_pause_or_a_preemption() {
-        let (mut routes, now) = (Routes::default(), SystemClock.monotonic());
-        for now in [now, now + STREAK_PAUSE_MAX] {
-            assert!((1..STREAK_MIN).all(|_| routes.on_update(1, now) == Route::Together));
-            assert!((0..1_000).all(|_| routes.on_update(1, now) == Route::Own));
-        }
-        routes.on_preempted(1, now);
-        assert_eq!(
-            routes.on_update(1, now + STREAK_PAUSE_MAX),
-            Route::FirstHome
-        );
     }
 }

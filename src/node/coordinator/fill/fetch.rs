@@ -163,8 +163,13 @@ impl<'a> Fetching<'a> {
                     .saturating_add(token_life),
             )
             .await?;
+        let caller = coordinator.fill_records().new_fill_id();
         let claim = FillClaim {
-            caller: coordinator.fill_records().new_fill_id(),
+            caller: if tags.is_empty() {
+                caller.untagged()
+            } else {
+                caller
+            },
             lease: self.args.lease,
             token_life,
             tags: tags.clone(),

@@ -158,6 +158,10 @@ impl Coordinator {
         key: &Bytes,
         token: Option<FillId>,
     ) -> Result<Option<Bytes>, RequestError> {
+        if token.is_some_and(FillId::is_untagged) {
+            // The update that follows checks the token.
+            return Ok(Some(Bytes::new()));
+        }
         let Outcome::Collection(Kind::Cached, record) = self.fill_records().read_entry(key).await?
         else {
             return Ok(None);

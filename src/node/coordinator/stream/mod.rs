@@ -301,6 +301,14 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
         mut room: usize,
         large: Option<usize>,
     ) -> Vec<Begun> {
+        if let Some(ended) = self
+            .coordinator
+            .transactions()
+            .unlocking()
+            .ended(requests.iter().map(|request| &request.key))
+        {
+            ended.await;
+        }
         let count = requests.len();
         let hits = self.coordinator.take_hits(&mut requests, &mut room);
         let mut ran = Ran::new(requests.len());

@@ -19,6 +19,7 @@ const PLAN: UpdatePlan = UpdatePlan {
     value_bytes_max: 1_000,
     ring: 7,
     is_ordered: IS_ORDERED,
+    has_older_nodes: false,
 };
 
 fn version(hlc: u64) -> Version {
@@ -83,7 +84,7 @@ fn on_promise(
         let scope = LineageScope {
             ballot: held.filter(|held| promise.lineage.known_from() < held.hlc),
             newest: held.unwrap_or_default(),
-            is_reserved: false,
+            has_rival: false,
         };
         promise.lineage = Lineage::of_home(&promise.lineage.encode(), scope);
     }
@@ -96,26 +97,10 @@ fn promised(
     replica: usize,
     ballot: Version,
     promise: Promise,
-    next: impl FnOnce() -> Option<Version>,
 ) -> Option<UpdateAction> {
     let action = on_promise(op, replica, ballot, promise);
     match op.evaluation(Millis(0), Flushes::default()) {
-        Some(evaluation) => op.on_evaluated(evaluation.run(&Limit::of_steps()), next),
-        None => action,
-    }
-}
-
-fn begun_with_promise(
-    op: &mut UpdateOp,
-    held_promise: HeldPromise,
-    now: Millis,
-    next: impl FnOnce() -> Option<Version>,
-) -> UpdateAction {
-    let action = op.begin_with_promise(held_promise, now);
-    match op.evaluation(Millis(0), Flushes::default()) {
-        Some(evaluation) => op
-            .on_evaluated(evaluation.run(&Limit::of_steps()), next)
-            .unwrap(),
+        Some(evaluation) => op.on_evaluated(evaluation.run(&Limit::of_steps())),
         None => action,
     }
 }
@@ -126,7 +111,7 @@ fn value(op: &UpdateOp) -> &[u8] {
 }
 
 fn only(op: UpdateOp) -> Updated {
-    let (outcomes, _) = op.outcomes();
+    let outcomes = op.outcomes();
     assert_eq!(outcomes.len(), 1);
     outcomes.into_iter().next().unwrap().1
 }
@@ -135,7 +120,7 @@ fn only(op: UpdateOp) -> Updated {
 fn from_one_lineage(mut op: UpdateOp) -> Updated {
     assert_eq!(op.proposal().is_some(), IS_ORDERED);
     for home in 0..op.plan.homes {
-        op.on_accepted(home, op.ballot(), false);
+        op.on_accepted(home, op.ballot());
     }
     only(op)
 }
@@ -153,24 +138,17 @@ fn applied(number: i64) -> Updated {
     Updated::Applied(vec![Reply::Integer(number)])
 }
 
-const fn no_next() -> Option<Version> {
-    None
-}
-
 #[test]
 fn an_update_is_applied_to_the_newest_state_of_a_majority() {
     let mut op = begun(vec![incr(1)], 20);
-    assert_eq!(
-        promised(&mut op, 0, version(20), holds(3, "7"), no_next),
-        None
-    );
-    let action = promised(&mut op, 2, version(20), holds(5, "8"), no_next);
+    assert_eq!(promised(&mut op, 0, version(20), holds(3, "7")), None);
+    let action = promised(&mut op, 2, version(20), holds(5, "8"));
     assert_eq!(action, Some(UpdateAction::Accept));
     assert_eq!(value(&op), b"9");
-    assert_eq!(op.on_accepted(0, version(20), false), None);
+    assert_eq!(op.on_accepted(0, version(20)), None);
     // A second reply of the same home is not counted.
-    assert_eq!(op.on_accepted(0, version(20), false), None);
-    let action = op.on_accepted(1, version(20), false);
+    assert_eq!(op.on_accepted(0, version(20)), None);
+    let action = op.on_accepted(1, version(20));
     assert_eq!(action, Some(UpdateAction::Finished));
     assert_eq!(only(op), applied(9));
 }
@@ -179,8 +157,8 @@ fn an_update_is_applied_to_the_newest_state_of_a_majority() {
 fn a_read_is_answered_at_once_if_a_majority_agrees() {
     for (other, expected) in [(5, UpdateAction::Finished), (4, UpdateAction::Accept)] {
         let mut op = begun(vec![updates(1, &["GET k"])], 20);
-        promised(&mut op, 0, version(20), holds(5, "v"), no_next);
-        let action = promised(&mut op, 1, version(20), holds(other, "v"), no_next);
+        promised(&mut op, 0, version(20), holds(5, "v"));
+        let action = promised(&mut op, 1, version(20), holds(other, "v"));
         assert_eq!(action, Some(expected));
     }
 }
@@ -197,14 +175,13 @@ fn updates_in_one_round_are_applied_in_order() {
         ..updates(1, &["APPEND k 0", "INCR k"])
     };
     let mut op = begun(vec![incr(1), second, third], 20);
-    promised(&mut op, 0, version(20), nothing(), no_next);
-    promised(&mut op, 1, version(20), nothing(), no_next);
+    promised(&mut op, 0, version(20), nothing());
+    promised(&mut op, 1, version(20), nothing());
     assert_eq!(value(&op), b"21");
-    op.on_accepted(1, version(20), false);
-    op.on_accepted(2, version(20), false);
+    op.on_accepted(1, version(20));
+    op.on_accepted(2, version(20));
     let outcomes: Vec<Updated> = op
         .outcomes()
-        .0
         .into_iter()
         .map(|(_, outcome)| outcome)
         .collect();
@@ -215,10 +192,10 @@ fn updates_in_one_round_are_applied_in_order() {
 #[test]
 fn a_partly_accepted_result_is_not_applied_again() {
     let mut op = begun(vec![incr(1)], 20);
-    promised(&mut op, 0, version(20), nothing(), no_next);
-    promised(&mut op, 1, version(20), nothing(), no_next);
+    promised(&mut op, 0, version(20), nothing());
+    promised(&mut op, 1, version(20), nothing());
     let taken = op.proposal().unwrap().clone();
-    assert_eq!(op.on_accepted(0, version(20), false), None);
+    assert_eq!(op.on_accepted(0, version(20)), None);
     assert_eq!(op.on_preempted(1, version(20), version(30)), None);
     let again = op.on_failed(2, version(20), None);
     let Some(UpdateAction::Retry { past, .. }) = again else {
@@ -227,16 +204,16 @@ fn a_partly_accepted_result_is_not_applied_again() {
     assert_eq!(past, version(30));
     op.begin(version(31), Millis(6));
     let held = holding(taken);
-    promised(&mut op, 2, version(31), nothing(), no_next);
-    let action = promised(&mut op, 0, version(31), held, no_next);
+    promised(&mut op, 2, version(31), nothing());
+    let action = promised(&mut op, 0, version(31), held);
     assert_eq!(
         action,
         Some(UpdateAction::Accept),
         "decided by being accepted once more"
     );
     assert_eq!(value(&op), b"1");
-    op.on_accepted(0, version(31), false);
-    op.on_accepted(2, version(31), false);
+    op.on_accepted(0, version(31));
+    op.on_accepted(2, version(31));
     assert_eq!(only(op), applied(1));
 }
 
@@ -260,7 +237,7 @@ fn a_result_copied_without_its_lineage_is_explained_by_the_home_that_accepted_it
         None,
         "it waits"
     );
-    promised(&mut op, 2, version(30), accepted, || None);
+    promised(&mut op, 2, version(30), accepted);
     assert_eq!(from_one_lineage(op), applied(6));
     // If that home is down, the others are enough.
     let mut op = begun(vec![incr(1)], 30);
@@ -272,13 +249,13 @@ fn a_result_copied_without_its_lineage_is_explained_by_the_home_that_accepted_it
 #[test]
 fn a_retry_applies_to_the_result_of_another_proposer() {
     let mut op = begun(vec![incr(1)], 20);
-    promised(&mut op, 0, version(20), nothing(), no_next);
-    promised(&mut op, 1, version(20), nothing(), no_next);
+    promised(&mut op, 0, version(20), nothing());
+    promised(&mut op, 1, version(20), nothing());
     op.on_preempted(1, version(20), version(30));
     assert!(op.on_preempted(0, version(20), version(30)).is_some());
     op.begin(version(31), Millis(6));
-    promised(&mut op, 1, version(31), holds(30, "50"), no_next);
-    promised(&mut op, 0, version(31), holds(30, "50"), no_next);
+    promised(&mut op, 1, version(31), holds(30, "50"));
+    promised(&mut op, 0, version(31), holds(30, "50"));
     assert_eq!(
         value(&op),
         b"51",
@@ -294,35 +271,35 @@ fn the_outcome_of_an_overwritten_update_is_unknown() {
     };
     // No node had it before: it was not applied, but the lineage does not show that.
     let mut op = begun(vec![incr(1)], 20);
-    promised(&mut op, 0, version(20), unknown(12), no_next);
-    promised(&mut op, 1, version(20), unknown(12), no_next);
-    let action = promised(&mut op, 2, version(20), unknown(12), no_next);
+    promised(&mut op, 0, version(20), unknown(12));
+    promised(&mut op, 1, version(20), unknown(12));
+    let action = promised(&mut op, 2, version(20), unknown(12));
     assert_eq!(action, Some(UpdateAction::Finished));
     assert_eq!(only(op), Updated::TooOld);
     // It was sent to homes, and something was written over it.
     let mut op = begun(vec![incr(1)], 20);
-    promised(&mut op, 0, version(20), nothing(), no_next);
-    promised(&mut op, 1, version(20), nothing(), no_next);
+    promised(&mut op, 0, version(20), nothing());
+    promised(&mut op, 1, version(20), nothing());
     op.on_slow();
     op.begin(version(31), Millis(6));
-    promised(&mut op, 0, version(31), unknown(30), no_next);
-    promised(&mut op, 1, version(31), unknown(30), no_next);
-    promised(&mut op, 2, version(31), unknown(30), no_next);
+    promised(&mut op, 0, version(31), unknown(30));
+    promised(&mut op, 1, version(31), unknown(30));
+    promised(&mut op, 2, version(31), unknown(30));
     assert_eq!(only(op), Updated::Unknown);
 }
 
 #[test]
 fn without_a_majority_the_outcome_tells_if_updates_may_be_applied() {
     let mut op = begun(vec![incr(1)], 20);
-    promised(&mut op, 0, version(20), nothing(), no_next);
+    promised(&mut op, 0, version(20), nothing());
     op.on_deadline();
     let Updated::NotApplied(why) = only(op) else {
         panic!("no home received a result")
     };
     assert_eq!((why.got, why.need), (1, 2));
     let mut op = begun(vec![incr(1)], 20);
-    promised(&mut op, 0, version(20), nothing(), no_next);
-    promised(&mut op, 1, version(20), nothing(), no_next);
+    promised(&mut op, 0, version(20), nothing());
+    promised(&mut op, 1, version(20), nothing());
     op.on_deadline();
     assert_eq!(only(op), Updated::Unknown);
 }
@@ -342,48 +319,14 @@ fn a_home_that_refuses_twice_counts_once() {
     let drift = Some(Refusal::ClockDrift);
     let (mut op, ballot) = (begun(vec![incr(1)], 20), version(20));
     assert_eq!(op.on_failed(2, ballot, drift), None);
-    assert_eq!(promised(&mut op, 0, ballot, holds(5, "1"), || None), None);
-    let action = promised(&mut op, 1, ballot, holds(5, "1"), || None);
+    assert_eq!(promised(&mut op, 0, ballot, holds(5, "1")), None);
+    let action = promised(&mut op, 1, ballot, holds(5, "1"));
     assert!(matches!(action, Some(UpdateAction::Accept)), "{action:?}");
     // The result was sent to all homes. The other two are enough.
     assert_eq!(op.on_failed(2, ballot, drift), None);
-    assert_eq!(op.on_accepted(0, ballot, false), None);
-    assert_eq!(
-        op.on_accepted(1, ballot, false),
-        Some(UpdateAction::Finished)
-    );
+    assert_eq!(op.on_accepted(0, ballot), None);
+    assert_eq!(op.on_accepted(1, ballot), Some(UpdateAction::Finished));
     assert_eq!(only(op), applied(2));
-}
-
-#[test]
-fn a_held_promise_saves_the_round_of_promises() {
-    let next = || Some(version(21));
-    let mut op = begun(vec![incr(1)], 20);
-    promised(&mut op, 0, version(20), nothing(), next);
-    promised(&mut op, 1, version(20), nothing(), next);
-    assert_eq!(op.proposal().unwrap().next, next());
-    op.on_accepted(0, version(20), true);
-    op.on_accepted(1, version(20), true);
-    let (_, held_promise) = op.outcomes();
-    let held_promise = held_promise.unwrap();
-    assert_eq!(held_promise.ballot(), version(21));
-    let mut op = UpdateOp::new(PLAN, vec![incr(2)]);
-    let action = begun_with_promise(&mut op, held_promise.clone(), Millis(6), no_next);
-    assert_eq!(action, UpdateAction::Accept);
-    assert_eq!((value(&op), op.ballot()), (&b"2"[..], version(21)));
-    // A read must ask what a majority holds now.
-    let mut op = UpdateOp::new(PLAN, vec![updates(2, &["GET k"])]);
-    let action = begun_with_promise(&mut op, held_promise, Millis(6), no_next);
-    let pause = Duration::ZERO;
-    let past = version(21);
-    assert_eq!(action, UpdateAction::Retry { past, pause });
-    // If one home has no room for the promise, there is no majority for it.
-    let mut op = begun(vec![incr(1)], 20);
-    promised(&mut op, 0, version(20), nothing(), next);
-    promised(&mut op, 1, version(20), nothing(), next);
-    op.on_accepted(0, version(20), true);
-    op.on_accepted(1, version(20), false);
-    assert!(op.outcomes().1.is_none());
 }
 
 #[test]
@@ -400,14 +343,13 @@ fn of_transactions_that_watch_the_same_version_the_first_is_applied() {
         ..incr(1)
     };
     let mut op = begun(vec![transaction(1), transaction(2)], 20);
-    promised(&mut op, 0, version(20), holds(5, "1"), no_next);
-    promised(&mut op, 1, version(20), holds(5, "1"), no_next);
+    promised(&mut op, 0, version(20), holds(5, "1"));
+    promised(&mut op, 1, version(20), holds(5, "1"));
     assert_eq!(value(&op), b"2");
-    op.on_accepted(0, version(20), false);
-    op.on_accepted(1, version(20), false);
+    op.on_accepted(0, version(20));
+    op.on_accepted(1, version(20));
     let outcomes: Vec<Updated> = op
         .outcomes()
-        .0
         .into_iter()
         .map(|(_, outcome)| outcome)
         .collect();
@@ -416,49 +358,16 @@ fn of_transactions_that_watch_the_same_version_the_first_is_applied() {
     assert_eq!(outcomes, [first, second]);
 }
 
-/// The promise that an update under ballot 20 leaves: the next ballot, 30, was promised with it.
-fn held_promise() -> (HeldPromise, Proposed) {
-    let next = || Some(version(30));
-    let mut op = begun(vec![incr(1)], 20);
-    promised(&mut op, 0, version(20), nothing(), next);
-    promised(&mut op, 1, version(20), nothing(), next);
-    let proposed = op.proposal().unwrap().clone();
-    op.on_accepted(0, version(20), true);
-    op.on_accepted(1, version(20), true);
-    (op.outcomes().1.unwrap(), proposed)
-}
-
 #[test]
-fn a_held_promise_serves_only_updates_that_began_before_it() {
-    let (held_promise, before) = held_promise();
-    let at = |begun| Updates {
-        begun: HlcTime(begun),
-        ..incr(2)
-    };
-    let mut op = UpdateOp::new(PLAN, vec![at(30)]);
-    let action = begun_with_promise(&mut op, held_promise.clone(), Millis(6), no_next);
-    assert_eq!(action, UpdateAction::Accept);
-    // It is accepted only where the state that it was promised with is still held.
-    assert_eq!(op.proposal().unwrap().base, Some(before.record.stamp()));
-    let mut op = UpdateOp::new(PLAN, vec![at(31)]);
-    let action = begun_with_promise(&mut op, held_promise.clone(), Millis(6), no_next);
-    assert!(matches!(action, UpdateAction::Retry { past, .. } if past == version(30)));
-    // Nor is it valid for another ring.
-    let plan = UpdatePlan { ring: 8, ..PLAN };
-    let mut op = UpdateOp::new(plan, vec![at(30)]);
-    let action = begun_with_promise(&mut op, held_promise, Millis(6), no_next);
-    assert!(matches!(action, UpdateAction::Retry { .. }));
-}
-
-#[test]
-fn an_update_under_a_held_promise_is_not_repeated_without_its_lineage() {
-    let (held_promise, _) = held_promise();
+fn an_update_is_not_repeated_without_its_lineage() {
     let second = Updates {
         begun: HlcTime(25),
         ..incr(2)
     };
-    let mut op = UpdateOp::new(PLAN, vec![second.clone()]);
-    begun_with_promise(&mut op, held_promise, Millis(6), no_next);
+    let mut op = begun(vec![second.clone()], 30);
+    for home in 0..2 {
+        promised(&mut op, home, version(30), holds(20, "1"));
+    }
     // A plain read repairs the other homes with it, and its proposer is down.
     let repaired = Promise {
         record: Some(op.proposal().unwrap().record.clone()),
@@ -471,7 +380,7 @@ fn an_update_under_a_held_promise_is_not_repeated_without_its_lineage() {
     };
     let mut op = begun(vec![again], 40);
     for home in 0..3 {
-        promised(&mut op, home, version(40), repaired.clone(), no_next);
+        promised(&mut op, home, version(40), repaired.clone());
     }
     assert_eq!(only(op), Updated::TooOld);
 }
@@ -483,12 +392,12 @@ fn an_update_without_effect_is_recorded_if_another_home_may_apply_it() {
         ..updates(1, &["SET k mine NX"])
     };
     let mut op = begun(vec![set(true)], 20);
-    promised(&mut op, 0, version(20), holds(5, "theirs"), no_next);
-    let action = promised(&mut op, 1, version(20), holds(5, "theirs"), no_next);
+    promised(&mut op, 0, version(20), holds(5, "theirs"));
+    let action = promised(&mut op, 1, version(20), holds(5, "theirs"));
     assert_eq!(action, Some(UpdateAction::Accept));
     let noted = op.proposal().unwrap().clone();
-    op.on_accepted(0, version(20), false);
-    op.on_accepted(1, version(20), false);
+    op.on_accepted(0, version(20));
+    op.on_accepted(1, version(20));
     assert_eq!(only(op), Updated::Applied(vec![Reply::Nil]));
     // Another update releases the lock, then the first home resumes.
     let release = Updates {
@@ -500,13 +409,13 @@ fn an_update_without_effect_is_recorded_if_another_home_may_apply_it() {
     };
     let noted = holding(noted);
     let mut op = begun(vec![release], 30);
-    promised(&mut op, 0, version(30), noted.clone(), no_next);
-    promised(&mut op, 1, version(30), noted, no_next);
+    promised(&mut op, 0, version(30), noted.clone());
+    promised(&mut op, 1, version(30), noted);
     let released = op.proposal().unwrap().clone();
     let released = holding(released);
     let mut op = begun(vec![set(false)], 40);
-    promised(&mut op, 0, version(40), released.clone(), no_next);
-    let action = promised(&mut op, 1, version(40), released, no_next);
+    promised(&mut op, 0, version(40), released.clone());
+    let action = promised(&mut op, 1, version(40), released);
     assert_eq!(action, Some(UpdateAction::Finished), "nothing is applied");
     assert_eq!(only(op), Updated::Applied(vec![Reply::Nil]));
 }
@@ -524,17 +433,17 @@ fn an_expired_undecided_state_is_decided_before_a_reply_depends_on_it() {
     };
     let set = || vec![updates(1, &["SET k x XX"])];
     let mut op = begun(set(), 20);
-    promised(&mut op, 0, version(20), expired.clone(), no_next);
-    let action = promised(&mut op, 1, version(20), holds(5, "old"), no_next);
+    promised(&mut op, 0, version(20), expired.clone());
+    let action = promised(&mut op, 1, version(20), holds(5, "old"));
     assert_eq!(action, Some(UpdateAction::Accept));
     assert_eq!(value(&op), b"-");
-    op.on_accepted(0, version(20), false);
-    op.on_accepted(1, version(20), false);
+    op.on_accepted(0, version(20));
+    op.on_accepted(1, version(20));
     assert_eq!(only(op), Updated::Applied(vec![Reply::Nil]));
     // If a majority holds it, it is decided.
     let mut op = begun(set(), 20);
-    promised(&mut op, 0, version(20), expired.clone(), no_next);
-    let action = promised(&mut op, 1, version(20), expired, no_next);
+    promised(&mut op, 0, version(20), expired.clone());
+    let action = promised(&mut op, 1, version(20), expired);
     assert_eq!(action, Some(UpdateAction::Finished));
     assert_eq!(op.unused().next(), Some(version(20)));
 }
@@ -547,9 +456,9 @@ fn replies_with_many_elements_count_with_their_memory() {
     let evaluate = |count| {
         let mut op = begun(vec![updates(1, &vec![script; count])], 20);
         for replica in 0..2 {
-            promised(&mut op, replica, version(20), holds(5, "v"), no_next);
+            promised(&mut op, replica, version(20), holds(5, "v"));
         }
-        match op.outcomes().0.pop() {
+        match op.outcomes().pop() {
             Some((_, Updated::Applied(replies))) => replies.len(),
             other => panic!("{other:?}"),
         }
@@ -570,14 +479,13 @@ fn only_updates_whose_replies_fit_into_a_frame_are_applied_together() {
     let mut second = incr(2);
     second.id.coordinator = NodeTag(8);
     let mut op = begun(vec![many.clone(), second], 20);
-    promised(&mut op, 0, version(20), held.clone(), no_next);
-    promised(&mut op, 1, version(20), held, no_next);
+    promised(&mut op, 0, version(20), held.clone());
+    promised(&mut op, 1, version(20), held);
     let lineage = op.proposal().unwrap().lineage.clone();
-    op.on_accepted(0, version(20), false);
-    op.on_accepted(1, version(20), false);
+    op.on_accepted(0, version(20));
+    op.on_accepted(1, version(20));
     let outcomes: Vec<Updated> = op
         .outcomes()
-        .0
         .into_iter()
         .map(|(_, outcome)| outcome)
         .collect();
@@ -714,43 +622,15 @@ fn while_homes_change_the_state_is_read_on_one_side_and_decided_on_both() {
     let evaluation = op.evaluation(Millis(0), Flushes::default()).unwrap();
     let evaluated = evaluation.run(&Limit::at_once());
     // Nothing changes, but a later read may ask the other side.
-    let next = op.on_evaluated(evaluated, || Some(version(30)));
+    let next = op.on_evaluated(evaluated);
     assert_eq!(next, Some(UpdateAction::Accept));
     for home in [0, 1, 3] {
-        assert_eq!(op.on_accepted(home, version(20), true), None);
+        assert_eq!(op.on_accepted(home, version(20)), None);
     }
-    assert_eq!(
-        op.on_accepted(4, version(20), false),
-        Some(UpdateAction::Finished)
-    );
-    let (outcomes, held_promise) = op.outcomes();
+    assert_eq!(op.on_accepted(4, version(20)), Some(UpdateAction::Finished));
+    let outcomes = op.outcomes();
     let value = Reply::Bulk(Bytes::from_static(b"old"));
     assert_eq!(outcomes[0].1, Updated::Applied(vec![value]));
-    assert!(held_promise.is_none(), "only one next home has promised");
-}
-
-#[test]
-fn while_homes_change_the_next_ballot_is_promised_by_a_majority_on_each_side() {
-    // Home 1 is replaced by home 3.
-    let plan = UpdatePlan {
-        homes: 4,
-        voters: JointVoters {
-            homes: Voters::those(4, |home| home < 3),
-            others: Some(Voters::those(4, |home| home != 1)),
-        },
-        ..PLAN
-    };
-    let mut op = UpdateOp::new(plan, vec![incr(1)]);
-    op.begin(version(20), Millis(0));
-    for home in [0, 2] {
-        promised(&mut op, home, version(20), holds(5, "5"), || {
-            Some(version(30))
-        });
-    }
-    for home in [0, 1, 3] {
-        op.on_accepted(home, version(20), true);
-    }
-    assert_eq!(op.outcomes().1.unwrap().ballot(), version(30));
 }
 
 /// Regression test: homes 0 and 3 had accepted a result. The next one was not built on it, and only home 2 accepted it. After
@@ -773,7 +653,7 @@ fn while_homes_change_a_newer_state_on_the_other_side_counts() {
     let next = on_promise(&mut op, 3, version(30), holds(7, "6"));
     assert_eq!(next, Some(UpdateAction::Evaluate));
     let evaluation = op.evaluation(Millis(0), Flushes::default()).unwrap();
-    op.on_evaluated(evaluation.run(&Limit::at_once()), || None);
+    op.on_evaluated(evaluation.run(&Limit::at_once()));
     let proposed = &op.proposal().unwrap().record;
     assert_eq!(proposed.body, Body::Value(Bytes::from_static(b"7")));
 }
@@ -808,6 +688,6 @@ fn while_homes_change_a_lineage_is_taken_from_any_of_them() {
     let next = on_promise(&mut op, 3, version(30), accepted);
     assert_eq!(next, Some(UpdateAction::Evaluate));
     let evaluation = op.evaluation(Millis(0), Flushes::default()).unwrap();
-    op.on_evaluated(evaluation.run(&Limit::at_once()), || None);
+    op.on_evaluated(evaluation.run(&Limit::at_once()));
     assert_eq!(from_one_lineage(op), applied(6));
 }

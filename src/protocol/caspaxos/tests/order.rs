@@ -16,7 +16,7 @@ fn home(written: u64, value: &'static str, result: Option<&Proposed>) -> Promise
     let scope = LineageScope {
         ballot,
         newest: ballot.unwrap_or_default(),
-        is_reserved: false,
+        has_rival: false,
     };
     let encoded = result
         .map(|result| result.lineage.encode())
@@ -38,13 +38,13 @@ fn prepared(of: Updates, ballot: u64, homes: &[Promise]) -> UpdateOp {
     );
     op.begin(version(ballot), Millis(0));
     for (number, home) in homes.iter().enumerate() {
-        promised(&mut op, number, version(ballot), home.clone(), no_next);
+        promised(&mut op, number, version(ballot), home.clone());
     }
     op
 }
 
 fn accepted(mut op: UpdateOp) -> Updated {
-    (0..2).for_each(|home| _ = op.on_accepted(home, op.ballot(), false));
+    (0..2).for_each(|home| _ = op.on_accepted(home, op.ballot()));
     only(op)
 }
 
@@ -94,7 +94,7 @@ fn an_update_is_not_repeated_if_its_lineage_may_have_been_dropped() {
     assert!(op.waits_for_lineage());
     op.on_slow();
     let evaluation = op.evaluation(Millis(0), Flushes::default()).unwrap();
-    op.on_evaluated(evaluation.run(&Limit::of_steps()), no_next);
+    op.on_evaluated(evaluation.run(&Limit::of_steps()));
     assert_eq!(only(op), Updated::TooOld);
 }
 
@@ -132,7 +132,7 @@ fn a_proposer_remembers_replies_that_are_too_long_for_the_lineage() {
     );
     let result = op.proposal().unwrap().clone();
     op.on_deadline();
-    let (retried, _) = op.outcomes().0.remove(0);
+    let (retried, _) = op.outcomes().remove(0);
     assert!(retried.has_unrecorded_replies());
     let op = prepared(retried, 30, &[home(25, "0", Some(&result)), before]);
     assert_eq!(accepted(op), Updated::Applied(vec![Reply::Bulk(long)]));

@@ -21,7 +21,7 @@ fn a_home_that_has_refused_is_asked_again_for_the_lineage() {
         .lineage
         .add(incr(1).id, HlcTime(20), &[Reply::Integer(6)]);
     on_promise(&mut op, 0, version(50), accepted);
-    promised(&mut op, 1, version(50), copied(), no_next);
+    promised(&mut op, 1, version(50), copied());
     assert_eq!(from_one_lineage(op), applied(6));
 }
 
@@ -59,19 +59,6 @@ fn a_home_that_always_refuses_is_not_asked_for_ever() {
     };
     let retries = (1..100).take_while(is_retried).count();
     assert_eq!(retries + 1, LINEAGE_ROUNDS_MAX as usize);
-}
-
-/// Regression test: the proposer's own copy refused the next round, which then counted as the work of a rival.
-#[test]
-fn the_next_round_exceeds_the_ballot_that_was_reserved() {
-    let mut op = begun(vec![incr(1)], 30);
-    on_promise(&mut op, 0, version(30), holds(5, "5"));
-    promised(&mut op, 1, version(30), holds(5, "5"), || Some(version(90)));
-    assert_eq!(op.on_accepted(0, version(30), true), None);
-    op.on_failed(1, version(30), Some(Refusal::OtherRing));
-    let action = op.on_failed(2, version(30), Some(Refusal::OtherRing));
-    assert!(matches!(action, Some(UpdateAction::Retry { past, .. }) if past == version(90)));
-    assert!(!op.is_preempted());
 }
 
 #[test]

@@ -1,0 +1,138 @@
+//! Sends results whose ballots no other home has promised. `protocol::caspaxos::one_round` has the rules.
+
+use std::sync::{Arc, Mutex};
+
+use smallvec::SmallVec;
+use tokio::time::Instant;
+
+use super::answer::HomeReply;
+use super::laggards::{Outgoing, frame};
+use super::outbox::{Call, Outbox};
+use super::reply_queue::Waiting;
+use crate::model::{NodeTag, OwnPromise, RecordRef, Version, lock};
+use crate::net::Lane;
+use crate::node::replica::own::NO_VALUE;
+use crate::wire::{Operation, Refusal, WireProposal};
+
+/// It outlives its round, for a home that declines after another one has accepted.
+#[derive(Debug)]
+pub(crate) struct Offer {
+    result: Outgoing,
+    outbox: Arc<Outbox>,
+    /// The homes that get the result as soon as one has accepted it. `None`: one has.
+    declined: Mutex<Option<SmallVec<[NodeTag; 2]>>>,
+}
+
+impl Offer {
+    pub(super) fn new(result: Outgoing, outbox: Arc<Outbox>) -> Arc<Self> {
+        Arc::new(Self {
+            result,
+            outbox,
+            declined: Mutex::new(Some(SmallVec::new())),
+        })
+    }
+
+    pub(super) fn send(
+        self: &Arc<Self>,
+        own: OwnPromise,
+        homes: impl Iterator<Item = (NodeTag, Waiting)>,
+        deadline: Instant,
+    ) {
+        let result = &self.result;
+        let mut asked = SmallVec::<[_; 2]>::new();
+        for (to, mut waiting) in homes {
+            waiting.offer = Some((Arc::clone(self), to));
+            let is_lagging = result.proposed.change.is_some()
+                && result.laggards.is_catching_up(result.key_hash, to);
+            // Of a home that was not asked, it is certain that it has not accepted.
+            if is_lagging || !result.node.view.borrow().is_reachable(to) {
+                waiting.on_unsent();
+            } else {
+                asked.push((to, waiting));
+            }
+        }
+        let Some((base, change)) = &result.proposed.change else {
+            return self.send_whole(Some(own), asked.into_iter(), deadline);
+        };
+        let mut proposal = result.proposal(change);
+        proposal.own = Some(own);
+        let accept = Operation::AcceptChange(result.key(), proposal, *base, result.ring);
+        for (to, waiting) in asked {
+            Outbox::send_alone(
+                &result.node,
+                Call {
+                    to,
+                    lane: Lane::Foreground,
+                    deadline,
+                },
+                frame(&accept, change),
+                waiting,
+            );
+        }
+    }
+
+    /// Notes a home's reply, and returns it as the round is to count it.
+    pub(super) fn on_reply(&self, from: NodeTag, reply: HomeReply) -> HomeReply {
+        let due = match (&reply, &mut *lock(&self.declined)) {
+            (HomeReply::Accepted { .. }, declined) => declined.take(),
+            (_, Some(declined)) => {
+                declined.push(from);
+                None
+            }
+            (_, None) => Some(SmallVec::from_slice(&[from])),
+        };
+        if let Some(homes) = due {
+            self.send_promised(&homes);
+        }
+        match reply {
+            HomeReply::Failed {
+                home,
+                ballot,
+                refusal: Some(Refusal::OtherBase),
+            } => HomeReply::Preempted {
+                home,
+                ballot,
+                by: Version::default(),
+            },
+            reply => reply,
+        }
+    }
+
+    /// Sends the result like any other, now that a majority has promised its ballot.
+    fn send_promised(&self, homes: &[NodeTag]) {
+        let result = &self.result;
+        let ballot = result.proposed.record.version;
+        let to = homes.iter().map(|home| {
+            (
+                *home,
+                Waiting {
+                    ballot,
+                    ..Waiting::default()
+                },
+            )
+        });
+        if result.proposed.change.is_some() {
+            // Also without homes: that logs the difference.
+            result.clone().send(to, result.deadline(0));
+        } else if !homes.is_empty() {
+            self.send_whole(None, to, result.deadline(0));
+        }
+    }
+
+    fn send_whole(
+        &self,
+        own: Option<OwnPromise>,
+        to: impl Iterator<Item = (NodeTag, Waiting)>,
+        deadline: Instant,
+    ) {
+        let (result, record) = (&self.result, &self.result.proposed.record);
+        let mut proposal = WireProposal::new(RecordRef::from(record), &result.lineage);
+        proposal.own = own;
+        self.outbox.send(
+            to,
+            &Operation::Accept(result.key(), proposal, result.ring),
+            record.whole().unwrap_or(&NO_VALUE),
+            deadline,
+        );
+    }
+}

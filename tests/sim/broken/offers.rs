@@ -1,0 +1,65 @@
+//! The breakages of updates that take one round.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate::model::{NodeTag, RecordRef, Stamp};
+use quorate::net::PeerService;
+use quorate::wire::{Operation, RequestHeader, to_wire};
+
+use super::{Sent, Served, parse};
+use crate::breakage::Breakage;
+use crate::world::network::Network;
+
+/// Breaks the proposer's own copy when its offers leave.
+pub(crate) fn on_sent(breakage: Breakage, network: &Network, from: NodeTag, request: &Bytes) {
+    let (header, operations) = parse(request);
+    for operation in operations {
+        if let Operation::Accept(key, mut proposal, ring) = operation
+            && proposal.own.take().is_some()
+            && let Some(own) = network.service(from)
+        {
+            let broken = match breakage {
+                Breakage::OfferUnpromised => {
+                    Operation::Release(key, to_wire(RecordRef::from(proposal.record).version))
+                }
+                Breakage::OfferStoredFirst => Operation::Accept(key, proposal, ring),
+                _ => return,
+            };
+            super::serve(&own, &header, broken);
+        }
+    }
+}
+
+/// `None`: no such breakage concerns the operation.
+pub(super) fn serve(
+    breakage: Breakage,
+    network: &Network,
+    sent: Sent,
+    header: &RequestHeader<'_>,
+    operation: Operation<'_>,
+    service: &Arc<dyn PeerService>,
+) -> Option<Served> {
+    let Operation::Accept(key, mut proposal, ring) = operation else {
+        return None;
+    };
+    let (own, ballot) = (
+        proposal.own.as_mut()?,
+        RecordRef::from(proposal.record).version,
+    );
+    match breakage {
+        Breakage::OfferAfterWrite => own.held = Some(Stamp::fresh(ballot)),
+        Breakage::OfferHidesLineage => own.results = ballot,
+        Breakage::OfferReleased => drop(super::serve(
+            &network.service(sent.from)?,
+            header,
+            Operation::Release(key, to_wire(ballot)),
+        )),
+        _ => return None,
+    }
+    Some(super::serve(
+        service,
+        header,
+        Operation::Accept(key, proposal, ring),
+    ))
+}
