@@ -21,7 +21,7 @@ use crate::model::{MemoryShare, changed_bytes_max};
 use crate::net::{CLIENT_ANSWERS_MAX, QUEUES_BYTES_MAX, RECEIVED_BYTES_MAX};
 use crate::node::LARGE_UNDER_WAY_BYTES_MAX;
 use crate::node::consensus::UPDATED_BYTES_MAX;
-use crate::node::leases::{COPIES_BYTES_MAX, GRANTS_BYTES_MAX};
+use crate::node::leases::LEASES_BYTES_MAX;
 use crate::node::pubsub::{SHORT_BYTES_MAX, SUBSCRIPTION_BYTES_MAX, WAITING_BYTES_MAX};
 
 /// The limit of one use of memory.
@@ -134,7 +134,7 @@ fn of_peers(settings: &Settings, of: impl Fn(MemoryShare, usize) -> u64) -> Vec<
         ),
         bound(
             "read leases: copies, and the list of their holders",
-            of(MemoryShare::Copies, COPIES_BYTES_MAX) + of(MemoryShare::Grants, GRANTS_BYTES_MAX),
+            of(MemoryShare::Leases, LEASES_BYTES_MAX),
         ),
         bound(
             "hints (hint_max_bytes) and their journal",

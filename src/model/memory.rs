@@ -279,10 +279,8 @@ pub enum MemoryShare {
     Updates,
     /// Hints for other nodes.
     Hints,
-    /// Copies of keys for local reads.
-    Copies,
-    /// Which nodes have such copies.
-    Grants,
+    /// Copies of keys for local reads, and the list of the nodes that have them.
+    Leases,
 }
 
 impl MemoryShare {
@@ -295,8 +293,7 @@ impl MemoryShare {
             Self::Input | Self::Requests | Self::Hints => 8,
             Self::Replies | Self::Plans | Self::Received | Self::Updates => 16,
             Self::Buffers | Self::Messages | Self::Subscriptions => 32,
-            Self::Copies => 20,
-            Self::Grants => 100,
+            Self::Leases => 17,
         };
         usize::try_from(limit / one_in).map_or(most, |part| part.min(most))
     }

@@ -42,8 +42,8 @@ pub use hints::{
 };
 pub use keys::{FoundKey, HomeKeys, KeysPage, KeysReplies, MergedKeys};
 pub use lease::{
-    ALL_KEYS, Demand, EXPIRY_MARGIN, Grantor, Holder, LeaseCall, LeaseHit, Lookup, RecallPush,
-    SESSION_AT_HOLDER, SESSION_AT_HOME, Uptime, grants_needed,
+    ALL_KEYS, EXPIRY_MARGIN, Grantor, Holder, LeaseCall, LeaseHit, Lookup, RecallPush,
+    SESSION_AT_HOLDER, SESSION_AT_HOME, Uptime, Wish, grants_needed,
 };
 pub(crate) use liveness::{Contact, Liveness, Precedence};
 pub use loss::{PERMIT_AT_HOLDER, PERMIT_AT_VOTER, Survey};

@@ -9,15 +9,27 @@ use crate::model::{NodeTag, Summary};
 /// The content of [`Operation::Lease`](super::Operation::Lease).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaseRequest {
-    /// To a home: renew the session, and grant these keys. `true`: the value is wanted too.
+    /// To a home: renew the session, and grant these keys.  
     #[serde(rename = "n")]
-    Renew(Renewal, Vec<(Bytes, bool)>),
+    Renew(Renewal, Vec<WantedGrant>),
     /// To the process with this writer ID: drop the copies of the keys with these hashes. `None`: end the session.
     #[serde(rename = "c")]
     Recall(NodeTag, Option<Vec<u64>>),
     /// To a home: the process with this writer ID has dropped all copies of this session.
     #[serde(rename = "e")]
     End(NodeTag, u64),
+}
+
+/// A key that a holder asks for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WantedGrant {
+    /// The key.
+    pub key: Bytes,
+    /// The value is wanted too.
+    pub with_value: bool,
+    /// It is not wanted if it has no value. Since wire version 14.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub only_live: bool,
 }
 
 /// A holder's request to begin or prolong its session with a home.
@@ -51,6 +63,9 @@ pub struct Granted {
     pub held: Option<Summary>,
     /// The value, if it was wanted and is not large.
     pub value: Option<Bytes>,
+    /// The home remembers this grant for longer. Since wire version 14.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_long: bool,
 }
 
 /// What a coordinator must wait for before it tells a client what a response has shown.
@@ -60,6 +75,9 @@ pub struct LeaseMarks {
     pub recalls: Vec<(NodeTag, u64)>,
     /// The sender, if it has just started, and for how many milliseconds grants of its last process may be in use.
     pub restarted: Option<(NodeTag, u64)>,
+    /// Further open recalls, each with the writer ID of its only holder, which runs on the caller's node. Since wire version 14.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub of_caller: Vec<((NodeTag, u64), NodeTag)>,
 }
 
 impl LeaseMarks {

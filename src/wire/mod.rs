@@ -28,7 +28,9 @@ pub use frame::{
     FrameError, FrameReader, LENGTH_BYTES, OPERATIONS_MAX, ResponseFrame, encode, encode_to,
     finish_frame, split_frame, start_frame,
 };
-pub use lease::{Granted, LeaseMarks, LeaseRequest, Renewal, Renewed, pack_hashes, unpack_hashes};
+pub use lease::{
+    Granted, LeaseMarks, LeaseRequest, Renewal, Renewed, WantedGrant, pack_hashes, unpack_hashes,
+};
 pub use listing::{KeyQuery, KeysRequest, ListedKeys};
 pub use merge::{DotsWanted, StatePart, StateWanted};
 pub use message::{MessageId, Onward, WireMessage};
@@ -81,6 +83,8 @@ pub const CARRY_OVER_SINCE: u32 = 14;
 pub const QUERIES_SINCE: u32 = 14;
 /// The first version whose homes promise and accept in one step, and promise no ballots in advance.
 pub const ONE_ROUND_SINCE: u32 = 14;
+/// The first version whose reads carry the requests for their leases.
+pub const FIRST_READ_SINCE: u32 = 14;
 
 /// The maximum size of all values in one response frame, in bytes. For further values the replica
 /// replies with summaries. Many large values are then fetched a few at a time, so that the size of
@@ -321,7 +325,8 @@ pub enum Operation<'a> {
     /// A notice from proposers of wire version 13, which is ignored.
     #[serde(rename = "F")]
     Decided(#[serde(borrow)] &'a Bytes, WireVersion),
-    /// An encoded [`LeaseRequest`]. This is the only operation in its frame. Since [`LEASES_SINCE`].
+    /// An encoded [`LeaseRequest`]. This is the last operation in its frame, and before [`FIRST_READ_SINCE`] the only one.
+    /// Since [`LEASES_SINCE`].
     #[serde(rename = "G", borrow)]
     Lease(&'a Bytes),
     /// Reply when no recall is open for the keys with these hashes. This is the only operation in its frame. Since
@@ -413,9 +418,9 @@ pub struct WireProposal<'a> {
     pub base: Option<Stamp>,
     /// A ballot that an earlier version wants promised in advance. It never is.
     next: Option<WireVersion>,
-    /// No other home has promised the ballot yet. Since [`ONE_ROUND_SINCE`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub own: Option<OwnPromise>,
+    /// An encoded [`OwnPromise`], if no other home has promised the ballot yet. Since [`ONE_ROUND_SINCE`].
+    #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    pub own: Option<&'a Bytes>,
 }
 
 impl<'a> WireProposal<'a> {
@@ -429,6 +434,16 @@ impl<'a> WireProposal<'a> {
             next: None,
             own: None,
         }
+    }
+
+    /// Decodes [`Self::own`]. A malformed one counts as expired, so that the result is declined.
+    #[must_use]
+    pub fn own_promise(&self) -> Option<OwnPromise> {
+        let expired = OwnPromise {
+            expires_at: Some(Millis(0)),
+            ..OwnPromise::default()
+        };
+        Some(FrameReader::new(self.own?).read().unwrap_or(expired))
     }
 }
 

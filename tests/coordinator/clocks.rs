@@ -2,10 +2,8 @@
 
 use quorate::cluster::workers::clock_probe::ClockProbe;
 use quorate::command::Change;
-use quorate::model::{Database, DatabaseSet, HlcTime, Version};
+use quorate::model::{Database, HlcTime, Version};
 use quorate::node::clock::agreed_clock::AgreedClock;
-use quorate::node::replica::Voting;
-use quorate::store::{Accepted, Proposal};
 
 use super::*;
 

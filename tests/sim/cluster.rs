@@ -855,12 +855,6 @@ impl Cluster {
         self.nodes[number].id.tag()
     }
 
-    /// Copies the records of a node to another without their lineages, also those that are not decided.
-    pub(crate) fn repair(&self, from: usize, to: usize) {
-        let [from, to] = [from, to].map(|node| &self.status(node).expect("it is up").store);
-        self.copy(from, to);
-    }
-
     fn copy(&self, from: &Store, to: &Store) {
         for partition in self.view().params().partitions.all() {
             from.scan(partition, None, |key, record: RecordRef<'_>| {

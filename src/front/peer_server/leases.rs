@@ -25,12 +25,19 @@ impl PeerServer {
     ) -> Result<Option<LateResponse>, FrameError> {
         let (start, now) = (out.len(), self.service.clock.now());
         let Some(late) = self.serve_unmarked(requester, frame, now, out)? else {
-            return mark(&self.service, frame, now, out, start);
+            return mark(&self.service, requester, frame, now, out, start);
         };
         let (service, frame) = (Arc::clone(&self.service), frame.clone());
         Ok(Some(Box::pin(async move {
             let mut out = late.await;
-            match mark(&service, &frame, service.clock.now(), &mut out, 0) {
+            match mark(
+                &service,
+                requester,
+                &frame,
+                service.clock.now(),
+                &mut out,
+                0,
+            ) {
                 Ok(Some(later)) => later.await,
                 Ok(None) | Err(_) => out,
             }
@@ -54,9 +61,6 @@ impl PeerServer {
 
     /// The response of another node, as a native client can read it.
     pub(super) async fn for_client(&self, frame: Bytes) -> Option<Bytes> {
-        if self.service.replica.versions.callers_have_leases() {
-            return Some(frame);
-        }
         let Some(marks) = FrameReader::new(&frame)
             .read::<ResponseHeader<'_>>()
             .ok()?
@@ -64,10 +68,16 @@ impl PeerServer {
         else {
             return Some(frame);
         };
-        wait_out(&self.service, FrameReader::new(marks).read().ok()?).await;
-        let mut unmarked = [&[0; LENGTH_BYTES], &frame[..]].concat();
-        LeaseMarks::default().put_into(&mut unmarked, 0).ok()?;
-        Some(Bytes::from(unmarked).slice(LENGTH_BYTES..))
+        let mut marks: LeaseMarks = FrameReader::new(marks).read().ok()?;
+        marks
+            .recalls
+            .extend(marks.of_caller.drain(..).map(|(recall, _)| recall));
+        if !self.service.replica.versions.callers_have_leases() {
+            wait_out(&self.service, std::mem::take(&mut marks)).await;
+        }
+        let mut rewritten = [&[0; LENGTH_BYTES], &frame[..]].concat();
+        marks.put_into(&mut rewritten, 0).ok()?;
+        Some(Bytes::from(rewritten).slice(LENGTH_BYTES..))
     }
 }
 
@@ -75,6 +85,7 @@ impl PeerServer {
 /// longer apply. That is rare, because nothing is granted while such a caller is connected.
 fn mark(
     service: &Arc<ReplicaService>,
+    requester: Requester,
     frame: &Bytes,
     now: Now,
     out: &mut Vec<u8>,
@@ -83,10 +94,17 @@ fn mark(
     let operations = std::iter::once_with(|| deferred::operations(frame))
         .flatten()
         .flatten();
-    let marks = service.lease_marks(operations.map_while(Result::ok), now);
+    let caller = match requester {
+        Requester::Node(node) => Some(node),
+        Requester::Client => None,
+    };
+    let mut marks = service.lease_marks(caller, operations.map_while(Result::ok), now);
     if marks != LeaseMarks::default() && service.replica.versions.callers_have_leases() {
         return marks.put_into(out, start).map(|()| None);
     }
+    marks
+        .recalls
+        .extend(marks.of_caller.drain(..).map(|(recall, _)| recall));
     if marks.recalls.is_empty() {
         return Ok(None);
     }

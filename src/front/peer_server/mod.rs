@@ -580,7 +580,8 @@ impl PeerServer {
                 room: RESPONSE_VALUES_BYTES_MAX.saturating_sub(started.bytes(out)),
                 is_own: false,
             };
-            if count > 1 && operation.class().has(OperationClass::ALONE) {
+            let follows_reads = matches!(operation, Operation::Lease(_)) && number + 1 == count;
+            if count > 1 && !follows_reads && operation.class().has(OperationClass::ALONE) {
                 return Err(FrameError::Mixed);
             }
             is_complete &= self.answer_for(requester, operation, &context, out)?;

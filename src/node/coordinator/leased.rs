@@ -9,6 +9,7 @@ use super::{Action, Coordinator, Outcome, Request};
 use crate::model::{Body, Database, Kind, Level, Millis};
 use crate::node::leases::Follower;
 use crate::node::leases::reads::LocalValue;
+use crate::node::leases::requests::CopyReason;
 use crate::protocol::SESSION_AT_HOLDER;
 
 impl Coordinator {
@@ -44,10 +45,23 @@ impl Coordinator {
         };
         let mut places =
             Vec::from_iter((0..keys.len()).filter(|place| reads.allows(&keys[*place])));
-        for is_retry in [false, true] {
-            let left = Vec::from_iter(places.iter().map(|place| keys[*place].clone()));
-            if is_retry && !left.is_empty() {
-                // A read repairs the homes, waits for open recalls, and shows which homes answer.
+        // The first read may have to repair the homes, wait for open recalls, or show which homes answer.
+        for _ in 0..2 {
+            let left = Vec::from_iter(
+                places
+                    .iter()
+                    .map(|place| &keys[*place])
+                    .filter(|key| !reads.has(key))
+                    .cloned(),
+            );
+            if !left.is_empty() {
+                reads.reserve(&Vec::from_iter(left.iter().map(|key| {
+                    (
+                        key.clone(),
+                        self.0.node.hasher.hash(key),
+                        CopyReason::Followed,
+                    )
+                })));
                 let read = |key: &Bytes| Request {
                     key: key.clone(),
                     action: Action::Summary,
@@ -62,7 +76,6 @@ impl Coordinator {
                     .without_events();
                 while Box::pin(stream.next()).await.is_some() {}
             }
-            reads.ask(&left);
             let until = self.0.node.env.clock.monotonic() + SESSION_AT_HOLDER;
             for &place in &places {
                 followed[place] = reads.follow(&keys[place], follower, until).await;
@@ -90,7 +103,7 @@ impl Coordinator {
             .map_or((0, 0), |reads| reads.followed())
     }
 
-    /// Takes out the requests that copies answer, and asks for the copies that are missed. Their values count against `room`.
+    /// Takes out the requests that copies answer, and makes slots for the copies that are missed. Their values count against `room`.
     pub(super) fn take_hits(&self, requests: &mut Vec<Request>, room: &mut usize) -> Hits {
         let (mut hits, mut wanted, mut wall) = (Hits::default(), Vec::new(), None);
         requests.retain(|request| {
@@ -110,7 +123,14 @@ impl Coordinator {
                             .push((hits.outcomes.len() + hits.others.len(), outcome));
                         return false;
                     }
-                    Err(true) if request.level == Level::Quorum => wanted.push(request.key.clone()),
+                    Err(true) if request.level == Level::Quorum => {
+                        wanted.push((request.key.clone(), hash, CopyReason::Read));
+                    }
+                    Ok(copy)
+                        if matches!(request.action, Action::Query(_)) && copy.lacks_value() =>
+                    {
+                        wanted.push((request.key.clone(), hash, CopyReason::LacksValue));
+                    }
                     Ok(_) | Err(_) => {}
                 }
             }
@@ -118,7 +138,7 @@ impl Coordinator {
             true
         });
         if let Some(reads) = self.0.local_reads.as_ref().filter(|_| !wanted.is_empty()) {
-            reads.ask(&wanted);
+            reads.reserve(&wanted);
         }
         hits
     }

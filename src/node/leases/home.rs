@@ -13,8 +13,8 @@ use crate::node::replica::serve::ReplicaService;
 use crate::protocol::{ALL_KEYS, EXPIRY_MARGIN};
 use crate::ring::View;
 use crate::wire::{
-    Answer, Granted, HoldWords, LeaseMarks, LeaseRequest, Operation, OperationRole,
-    RESPONSE_VALUES_BYTES_MAX, Refusal, Renewal, Renewed, encode,
+    Answer, FIRST_READ_SINCE, Granted, HoldWords, LeaseMarks, LeaseRequest, Operation,
+    OperationRole, RESPONSE_VALUES_BYTES_MAX, Refusal, Renewal, Renewed, WantedGrant, encode,
 };
 
 impl ReplicaService {
@@ -51,7 +51,7 @@ impl ReplicaService {
         &self,
         from: NodeTag,
         renewal: Renewal,
-        keys: &[(Bytes, bool)],
+        keys: &[WantedGrant],
     ) -> Option<Renewed> {
         let (leases, versions) = (&self.leases, &self.replica.versions);
         // All conditions are read under the lock: code that changes one looks at the sessions afterwards.
@@ -71,8 +71,8 @@ impl ReplicaService {
         leases.acknowledged.notify_waiters();
         let (mut renewed, mut room, now) =
             (renewed?, RESPONSE_VALUES_BYTES_MAX / 4, self.clock.now());
-        for (key, wants_value) in keys.iter().take(KEYS_MAX) {
-            let granted = self.grant(renewed.session, key, *wants_value, &view, now);
+        for wanted in keys.iter().take(KEYS_MAX) {
+            let granted = self.grant(renewed.session, wanted, &view, now);
             let bytes = granted
                 .as_ref()
                 .and_then(|granted| granted.value.as_ref())
@@ -86,15 +86,8 @@ impl ReplicaService {
         Some(renewed)
     }
 
-    fn grant(
-        &self,
-        session: u64,
-        key: &[u8],
-        wants_value: bool,
-        view: &View,
-        now: Now,
-    ) -> Option<Granted> {
-        let (key, leases) = (self.hashed(key).ok()?, &self.leases);
+    fn grant(&self, session: u64, wanted: &WantedGrant, view: &View, now: Now) -> Option<Granted> {
+        let (key, leases) = (self.hashed(&wanted.key).ok()?, &self.leases);
         if view.others(key.partition).is_some()
             || !view.homes(key.partition).contains(&self.self_tag)
         {
@@ -111,23 +104,19 @@ impl ReplicaService {
                 };
                 let expires_at = held.and_then(|held| held.expires_at);
                 if held.is_some_and(is_unfit)
-                    || !lock(&leases.grantor).grant(
-                        session,
-                        key.hash,
-                        expires_at,
-                        leases.now(),
-                        leases.grants_max.bytes(),
-                    )
+                    || (wanted.only_live && held.is_none_or(|held| held.value_bytes.is_none()))
                 {
                     return None;
                 }
-                leases.stats.grants.fetch_add(1, Ordering::Relaxed);
+                let is_long = leases.grant(session, key.hash, expires_at)?
+                    && self.replica.versions.oldest() >= FIRST_READ_SINCE;
                 let is_small = held
                     .and_then(|held| held.value_bytes)
                     .is_some_and(|bytes| bytes < LARGE_BYTES as u64);
                 Some(Granted {
                     held,
-                    value: (wants_value && is_small).then(copy_value).flatten(),
+                    is_long,
+                    value: (wanted.with_value && is_small).then(copy_value).flatten(),
                 })
             })
     }
@@ -177,6 +166,7 @@ impl ReplicaService {
     #[expect(single_use_lifetimes, reason = "it cannot be elided in `impl Trait`")]
     pub fn lease_marks<'a>(
         &self,
+        caller: Option<NodeTag>,
         operations: impl Iterator<Item = Operation<'a>>,
         now: Now,
     ) -> LeaseMarks {
@@ -189,6 +179,9 @@ impl ReplicaService {
         if is_calm && unknown.is_none() && leases.waits.is_empty() {
             return marks;
         }
+        let versions = &self.replica.versions;
+        let caller = caller
+            .filter(|_| versions.oldest() >= FIRST_READ_SINCE && versions.callers_have_leases());
         for operation in operations {
             let class = operation.class();
             let hash = match (class.role, class.key) {
@@ -198,7 +191,12 @@ impl ReplicaService {
                 _ => continue,
             };
             if !is_calm && leases.is_open(hash, clock()) {
-                marks.recalls.push((self.self_tag, hash));
+                match caller
+                    .and_then(|node| lock(&leases.grantor).sole_holder(hash, node, leases.now()))
+                {
+                    Some(holder) => marks.of_caller.push(((self.self_tag, hash), holder)),
+                    None => marks.recalls.push((self.self_tag, hash)),
+                }
             }
             if matches!(operation, Operation::Update(..)) {
                 // This node has asked the other homes in place of the coordinator.

@@ -15,7 +15,7 @@ use crate::wire::{Answer, FrameReader, LeaseMarks, OPERATIONS_MAX, Operation, pa
 impl NodeContext {
     /// Notes the marks of a response. Call it before its answers are used.
     pub(crate) fn note_lease_marks(&self, response: &Response<'_>) {
-        let Some(marks) = response
+        let Some(mut marks) = response
             .leases
             .and_then(|marks| FrameReader::new(marks).read::<LeaseMarks>().ok())
         else {
@@ -25,6 +25,12 @@ impl NodeContext {
             let left = Duration::from_millis(ms).min(SESSION_AT_HOME);
             self.recalls
                 .on_restarted(home, self.env.clock.monotonic() + left);
+        }
+        for ((home, hash), holder) in marks.of_caller {
+            match self.leases().filter(|leases| leases.writer == holder) {
+                Some(leases) => leases.on_recall(home, Some(&[hash])),
+                None => marks.recalls.push((home, hash)),
+            }
         }
         // Its own recalls are looked up when they matter.
         for of_home in marks

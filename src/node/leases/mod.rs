@@ -5,11 +5,12 @@
 mod home;
 mod marks;
 pub(crate) mod reads;
+pub(crate) mod requests;
 mod upkeep;
 pub(crate) mod waits;
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, RwLock, Weak};
 use std::time::Duration;
 
@@ -50,8 +51,12 @@ pub struct Leases {
     /// Without sessions, a write pays for one load.
     has_sessions: AtomicBool,
     holder: Mutex<Holder<WeakFollower>>,
-    grants_max: MemoryPart,
-    copies_max: MemoryPart,
+    /// For grants and copies together. Each side publishes what it takes, because their locks are never held together.
+    memory: MemoryPart,
+    grants_bytes: AtomicUsize,
+    copies_bytes: AtomicUsize,
+    /// The task wakes often enough to renew sessions.
+    is_ticking: AtomicBool,
     keyspaces: RwLock<Keyspaces<bool>>,
     is_stopping: AtomicBool,
     /// Wakes the task that sends recalls and renews sessions for followers.
@@ -89,8 +94,10 @@ impl Leases {
             clock,
             has_sessions: AtomicBool::new(false),
             holder: Mutex::new(Holder::new(writer, grants_needed(quorum))),
-            grants_max: MemoryPart::new(memory, MemoryShare::Grants, GRANTS_BYTES_MAX),
-            copies_max: MemoryPart::new(memory, MemoryShare::Copies, COPIES_BYTES_MAX),
+            memory: MemoryPart::new(memory, MemoryShare::Leases, LEASES_BYTES_MAX),
+            grants_bytes: AtomicUsize::new(0),
+            copies_bytes: AtomicUsize::new(0),
+            is_ticking: AtomicBool::new(false),
             keyspaces: RwLock::default(),
             is_stopping: AtomicBool::new(false),
             wake: Notify::new(),
@@ -118,6 +125,28 @@ impl Leases {
     /// Whether `keyspace_local` allows leases for a key.
     pub(crate) fn allows(&self, key: &[u8]) -> bool {
         read_lock(&self.keyspaces).of(Database::split(key).1) != Some(false)
+    }
+
+    /// Grants a key. Returns whether the grant is a long one.
+    fn grant(&self, session: u64, key_hash: u64, expires_at: Option<Millis>) -> Option<bool> {
+        let bytes_max = self
+            .memory
+            .bytes()
+            .saturating_sub(self.copies_bytes.load(Ordering::Relaxed));
+        let mut grantor = lock(&self.grantor);
+        let is_long = grantor.grants_long(bytes_max);
+        let is_granted = grantor.grant(session, key_hash, expires_at, self.now(), bytes_max);
+        self.grants_bytes.store(grantor.bytes(), Ordering::Relaxed);
+        self.stats
+            .grants
+            .fetch_add(is_granted.into(), Ordering::Relaxed);
+        is_granted.then_some(is_long)
+    }
+
+    fn copies_max(&self) -> usize {
+        self.memory
+            .bytes()
+            .saturating_sub(self.grants_bytes.load(Ordering::Relaxed))
     }
 
     /// Recalls everything that this node has granted.
@@ -193,6 +222,7 @@ impl Leases {
         let mut holder = lock(&self.holder);
         let was_idle = (holder.is_empty(), !holder.has_followers());
         let result = change(&mut holder);
+        self.copies_bytes.store(holder.bytes(), Ordering::Relaxed);
         for (key, followers) in holder.take_ended() {
             followers
                 .iter()
@@ -252,8 +282,7 @@ impl fmt::Debug for Leases {
 pub(crate) const TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
 /// However much memory there is. A sweep of so many entries takes some milliseconds.
-pub(crate) const COPIES_BYTES_MAX: usize = 64 * 1024 * 1024;
-pub(crate) const GRANTS_BYTES_MAX: usize = 32 * 1024 * 1024;
+pub(crate) const LEASES_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// How many keys one request may ask for.
 const KEYS_MAX: usize = 256;

@@ -1,25 +1,22 @@
-//! Answers reads from this node's copies, and asks the homes for new ones.
+//! Answers reads from this node's copies, and renews their sessions.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use smallvec::SmallVec;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Follower, KEYS_MAX, Leases, TIMEOUT_MIN, WeakFollower};
-use crate::model::{Body, HashedKey, Kind, Millis, NodeTag, Stamp, Summary, lock};
+use super::{Follower, Leases, TIMEOUT_MIN, WeakFollower};
+use crate::model::{Body, HashedKey, Kind, Millis, NodeTag, Summary, lock};
 use crate::net::{CallError, FrameContext, LARGE_BYTES, Lane, Response};
 use crate::node::context::NodeContext;
 use crate::node::handoff::Owed;
 use crate::node::replica::serve::ReplicaService;
-use crate::protocol::{Holder, LeaseCall, Lookup, SESSION_AT_HOLDER, grants_needed};
+use crate::protocol::{Holder, LeaseCall, Lookup, SESSION_AT_HOLDER};
 use crate::ring::View;
 use crate::wire::{
-    Answer, CARRY_OVER_SINCE, FrameError, FrameReader, Granted, LeaseRequest, Operation, Renewed,
-    encode,
+    Answer, CARRY_OVER_SINCE, FrameError, Granted, LeaseRequest, Operation, WantedGrant, encode,
 };
 
 /// A node as a holder of leases.
@@ -55,7 +52,7 @@ impl LocalReads {
         &self.service.leases
     }
 
-    /// The copy of a key. Without one: whether a read should [ask](Self::ask) for it.
+    /// The copy of a key. Without one: whether a read should [ask](Self::reserve) for it.
     pub(crate) fn look_up<'a>(
         &'a self,
         bytes: &'a [u8],
@@ -67,7 +64,7 @@ impl LocalReads {
         let hit = match holder.look_up(bytes, hash, clock, now) {
             Lookup::Hit(hit) => hit,
             Lookup::Requested => return Err(false),
-            Lookup::Missing => return Err(holder.demand.is_wanted(hash)),
+            Lookup::Missing => return Err(true),
         };
         drop(holder);
         hit.to_renew.into_iter().for_each(|home| self.renew(home));
@@ -100,15 +97,10 @@ impl LocalReads {
         Ok(value)
     }
 
-    /// Reads through the homes have found these stamps for these key hashes.
-    pub(crate) fn on_reads(&self, found: impl Iterator<Item = (u64, Option<Stamp>)>) {
-        let mut holder = None;
-        for (hash, stamp) in found {
-            holder
-                .get_or_insert_with(|| lock(&self.leases().holder))
-                .demand
-                .on_read(hash, stamp);
-        }
+    /// See [`Holder::has`].
+    pub(crate) fn has(&self, key: &[u8]) -> bool {
+        let (leases, clock) = (self.leases(), self.clock());
+        lock(&leases.holder).has(key, self.node.hasher.hash(key), clock, leases.now())
     }
 
     /// Whether this node may have a copy of a key.
@@ -116,46 +108,8 @@ impl LocalReads {
         self.leases().allows(key) && self.node.merging.conflicts.kind_of(key).is_none()
     }
 
-    /// Asks the homes for copies of these keys, unless they are there or on their way.
-    pub(crate) fn ask(&self, keys: &[Bytes]) {
-        let (leases, clock) = (self.leases(), self.clock());
-        for keys in keys.chunks(KEYS_MAX) {
-            let calls = leases.with_holder(|holder| {
-                // Read under the lock, so that the holder never goes back to an earlier ring.
-                let (view, now) = (self.node.view.borrow().clone(), leases.now());
-                self.follow_ring(holder, &view);
-                let mut wanted = BTreeMap::<NodeTag, (Vec<u64>, Vec<(Bytes, bool)>)>::new();
-                for key in keys
-                    .iter()
-                    .filter(|key| !leases.is_stopping.load(Ordering::SeqCst) && self.allows(key))
-                {
-                    let hashed = self.node.hashed(&view, key);
-                    if !holder.has(key, hashed.hash, clock, now)
-                        && let Some(homes) = self.grantors(&view, hashed)
-                        && holder.reserve(key, hashed.hash, now, leases.copies_max.bytes())
-                    {
-                        for (number, home) in homes.into_iter().enumerate() {
-                            let (hashes, keys) = wanted.entry(home).or_default();
-                            hashes.push(hashed.hash);
-                            // A home reads the value from its own store.
-                            keys.push((key.clone(), number == 0 && home != self.node.self_tag));
-                        }
-                    }
-                }
-                Vec::from_iter(
-                    wanted
-                        .into_iter()
-                        .map(|(home, (hashes, keys))| (holder.call(home, hashes, now), keys)),
-                )
-            });
-            for (call, keys) in calls {
-                self.send(call, keys);
-            }
-        }
-    }
-
     /// Drops the copies whose homes change.
-    fn follow_ring(&self, holder: &mut Holder<WeakFollower>, view: &View) {
+    pub(super) fn follow_ring(&self, holder: &mut Holder<WeakFollower>, view: &View) {
         holder.on_ring(view.version(), |hash, home| {
             let partition = self.service.partitions.of(hash);
             // A home of the previous release forgets its grants with each epoch.
@@ -165,27 +119,8 @@ impl LocalReads {
         });
     }
 
-    /// The homes to ask for a key: this node first, then the fastest.
-    fn grantors(&self, view: &View, key: HashedKey<'_>) -> Option<SmallVec<[NodeTag; 2]>> {
-        let (own, need) = (self.node.self_tag, grants_needed(self.node.quorum));
-        let homes = view
-            .homes(key.partition)
-            .iter()
-            .copied()
-            .filter(|home| !self.is_owed(*home));
-        let mut chosen: SmallVec<_> = homes
-            .clone()
-            .filter(|home| *home == own && self.service.replica.is_complete(key.partition))
-            .collect();
-        if chosen.len() < need {
-            let liveness = self.node.liveness(view, self.node.env.clock.monotonic());
-            chosen.extend(liveness.fastest(homes, need - chosen.len())?.0);
-        }
-        view.others(key.partition).is_none().then_some(chosen)
-    }
-
     /// Whether a home may have missed an acknowledged write.
-    fn is_owed(&self, home: NodeTag) -> bool {
+    pub(super) fn is_owed(&self, home: NodeTag) -> bool {
         !self.owed.borrow().holders(home).is_empty()
     }
 
@@ -202,27 +137,17 @@ impl LocalReads {
         self.send(call, Vec::new());
     }
 
-    fn send(&self, call: LeaseCall, keys: Vec<(Bytes, bool)>) {
+    pub(super) fn send(&self, call: LeaseCall, keys: Vec<WantedGrant>) {
         let (home, renewal, leases) = (call.home, call.renewal, Arc::clone(self.leases()));
-        let on_reply = move |reply| {
-            leases.with_holder(|holder| holder.on_reply(&call, reply, leases.copies_max.bytes()));
-            leases.replied.notify_waiters();
-        };
         if home == self.node.self_tag {
-            return on_reply(self.service.renew(home, renewal, &keys));
+            return leases.on_renewed(&call, self.service.renew(home, renewal, &keys));
         }
-        let on_failure = on_reply.clone();
+        let unsent = call.clone();
         let sent = self.request(home, &LeaseRequest::Renew(renewal, keys), move |answer| {
-            on_reply(match answer {
-                Some(Answer::Renewed(encoded)) => {
-                    Some(FrameReader::new(encoded).read::<Renewed>()?)
-                }
-                _ => None,
-            });
-            Ok(())
+            leases.on_answer(&call, answer)
         });
         if sent.is_err() {
-            on_failure(None);
+            self.leases().on_renewed(&unsent, None);
         }
     }
 
@@ -279,7 +204,7 @@ impl LocalReads {
             );
             let (clock, now) = (self.clock(), leases.now());
             let followed = leases.with_holder(|holder| match holder.has(key, hash, clock, now) {
-                true => holder.follow(hash, follower, clock, now, leases.copies_max.bytes()),
+                true => holder.follow(hash, follower, clock, now, leases.copies_max()),
                 false => Some(false),
             });
             if let Some(is_followed) = followed {
@@ -302,7 +227,7 @@ impl LocalReads {
         lock(&self.leases().holder).followed()
     }
 
-    fn clock(&self) -> Millis {
+    pub(super) fn clock(&self) -> Millis {
         self.node.clock.read(self.node.env.clock.wall()).millis()
     }
 }
@@ -350,6 +275,13 @@ impl LocalValue<'_> {
         let held = self.summary().filter(|_| self.state.value.is_none())?;
         let record = self.service.replica.collection(self.key)?;
         (record.stamp() == held.stamp).then_some(record.body)
+    }
+
+    /// Whether its value is short enough to be kept, but is neither kept nor in this node's store.
+    pub(crate) fn lacks_value(&self) -> bool {
+        self.summary()
+            .is_some_and(|held| held.value_bytes < Some(LARGE_BYTES as u64))
+            && self.show(|_| ()).is_none()
     }
 
     /// A read was answered with it.

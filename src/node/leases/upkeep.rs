@@ -1,4 +1,4 @@
-//! The task of the leases: it sends recalls, renews sessions for followers, and frees what has run out. Without leases it sleeps.
+//! The task of the leases: it sends recalls, renews sessions, and frees what has run out. Without leases it sleeps.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,6 +26,7 @@ impl Leases {
         self.with_holder(|holder| holder.sweep(self.now()));
         let mut grantor = lock(&self.grantor);
         grantor.sweep(self.now());
+        self.grants_bytes.store(grantor.bytes(), Ordering::Relaxed);
         self.has_sessions
             .store(!grantor.is_empty(), Ordering::SeqCst);
     }
@@ -33,7 +34,9 @@ impl Leases {
     /// How soon there is work even if nothing happens.
     fn next_work(&self) -> Option<Duration> {
         let holder = lock(&self.holder);
-        if holder.has_followers() {
+        let ticks = holder.has_followers() || holder.is_warm(self.now());
+        self.is_ticking.store(ticks, Ordering::SeqCst);
+        if ticks {
             return Some(TICK);
         }
         (!holder.is_empty() || self.has_sessions.load(Ordering::SeqCst)).then_some(SWEEP_EVERY)
@@ -58,7 +61,9 @@ impl LocalReads {
                     .with_holder(|holder| holder.on_flush(|key, stamp| flushes.covers(key, stamp)));
             }
             let now = leases.now();
-            for home in leases.with_holder(|holder| holder.tick(now)) {
+            for home in leases.with_holder(|holder| {
+                [holder.tick(now), holder.keep_warm(self.node.self_tag, now)].concat()
+            }) {
                 self.renew(home);
             }
             if now >= swept + SWEEP_EVERY {

@@ -83,7 +83,7 @@ impl ReplicaService {
             record: RecordRef::from(proposal.record).to_record_with(&keep),
             lineage: keep(proposal.lineage),
             base: proposal.base,
-            own: proposal.own,
+            own: proposal.own_promise(),
             ring,
         };
         Ok(match *operation {

@@ -718,6 +718,6 @@ pub(super) fn proposed<'a>(proposal: &WireProposal<'a>) -> Proposal<'a> {
         record: RecordRef::from(proposal.record),
         lineage: proposal.lineage,
         base: proposal.base,
-        own: proposal.own,
+        own: proposal.own_promise(),
     }
 }

@@ -29,7 +29,7 @@ pub(super) enum OneRound {
     /// The proposer, which is the home with this number, asks its own copy.
     Asking(usize),
     /// The updates are applied to what that has returned.
-    Evaluating(usize, Promise, OwnPromise),
+    Evaluating(usize, Box<Promise>, OwnPromise),
     /// They have changed nothing. If a majority holds the same state, a script need not run again.
     Unchanged(OwnPromise, Box<Evaluated>),
     /// The result is offered, and these homes will never accept the offer.
@@ -110,7 +110,7 @@ impl UpdateOp {
             results,
             flushes: 0,
         };
-        self.one_round = OneRound::Evaluating(home, promise, own);
+        self.one_round = OneRound::Evaluating(home, promise.into(), own);
         self.evaluate(on, Basis::Own)
     }
 
@@ -134,7 +134,7 @@ impl UpdateOp {
                 return Some(self.propose(evaluated.proposed, evaluated.outcomes));
             }
         }
-        Some(self.ask_others(home, promise))
+        Some(self.ask_others(home, *promise))
     }
 
     fn ask_others(&mut self, home: usize, promise: Promise) -> UpdateAction {

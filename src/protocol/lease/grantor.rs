@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use super::{ALL_KEYS, GRANT_AT_HOME, SESSION_AT_HOME, Uptime};
+use super::{ALL_KEYS, GRANT_AT_HOME, LONG_GRANT_FACTOR, SESSION_AT_HOME, Uptime};
 use crate::model::{Millis, NodeTag};
 use crate::wire::{Renewal, Renewed};
 
@@ -161,19 +161,46 @@ impl Grantor {
         {
             return false;
         }
+        let factor = if self.grants_long(bytes_max) {
+            LONG_GRANT_FACTOR
+        } else {
+            1
+        };
         let key = self.keys.entry(key_hash).or_default();
         self.entries -= key.grants.len();
         key.grants
             .retain(|grant| grant.session != session && grant.recall.is_none());
         key.grants.push(Grant {
             session,
-            until: now + GRANT_AT_HOME,
+            until: now + GRANT_AT_HOME * factor,
             recall: None,
         });
         self.entries += key.grants.len();
         key.expires_at = earlier(key.expires_at, expires_at);
         self.first_expiry = earlier(self.first_expiry, expires_at);
         true
+    }
+
+    /// Whether the next grant is a long one.
+    #[must_use]
+    pub const fn grants_long(&self, bytes_max: usize) -> bool {
+        self.bytes() < bytes_max / 2
+    }
+
+    /// The writer ID of the only holder whose recall of a key is open, if that runs on this node.
+    #[must_use]
+    pub fn sole_holder(&self, key_hash: u64, node: NodeTag, now: Uptime) -> Option<NodeTag> {
+        let grants = &self
+            .keys
+            .get(&key_hash)
+            .filter(|_| key_hash != ALL_KEYS)?
+            .grants;
+        let mut open = grants
+            .iter()
+            .filter(|grant| grant.recall.is_some() && now < grant.until)
+            .filter_map(|grant| self.sessions.get(&grant.session));
+        let first = open.next()?;
+        (first.node == node && open.next().is_none()).then_some(first.holder)
     }
 
     /// Whether a change of this key may have to be recalled.

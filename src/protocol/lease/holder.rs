@@ -1,20 +1,21 @@
 //! A holder's side of read leases: its copies, and the sessions that make them valid.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::{Demand, EXPIRY_MARGIN, GRANT_AT_HOLDER, SESSION_AT_HOLDER, Uptime};
+use super::payoff::{Payoff, Wish};
+use super::{EXPIRY_MARGIN, GRANT_AT_HOLDER, LONG_GRANT_FACTOR, SESSION_AT_HOLDER, Uptime};
 use crate::model::{Millis, NodeTag, Stamp, Summary};
 use crate::wire::{Granted, Renewal, Renewed};
 
 /// The copies of one node. A *follower* `F` wants to know when a copy ends.
 #[derive(Debug)]
 pub struct Holder<F> {
-    /// Which keys are worth a copy.
-    pub demand: Demand,
+    payoff: Payoff,
     writer: NodeTag,
     need: usize,
     ring: u64,
@@ -39,6 +40,8 @@ struct Session {
     renewed_at: Uptime,
     /// Until then it is renewed even without hits.
     followed_until: Uptime,
+    /// The same, if it is one of those that were used last.
+    warm_until: Uptime,
 }
 
 /// A copy, or the place for one that has been requested.
@@ -46,6 +49,8 @@ struct Session {
 struct Slot<F> {
     key: Bytes,
     ticket: u64,
+    /// The homes have not been asked yet.
+    wish: Option<Wish>,
     asked_at: Uptime,
     until: Uptime,
     /// Homes and sessions.
@@ -96,7 +101,7 @@ impl<F: PartialEq> Holder<F> {
     #[must_use]
     pub fn new(writer: NodeTag, need: usize) -> Self {
         Self {
-            demand: Demand::default(),
+            payoff: Payoff::default(),
             writer,
             need,
             ring: 0,
@@ -130,11 +135,12 @@ impl<F: PartialEq> Holder<F> {
         if is_to_report {
             slot.reported_at = now;
         }
-        self.demand.on_hit(key_hash, slot.stamp());
+        self.payoff.on_hit();
         let is_due = |home: &NodeTag| {
-            self.sessions
-                .get_mut(home)
-                .is_some_and(|session| session.take_turn(now))
+            self.sessions.get_mut(home).is_some_and(|session| {
+                session.warm_until = now + WARM_FOR;
+                session.take_turn(now)
+            })
         };
         let to_renew = slot
             .grants
@@ -182,17 +188,24 @@ impl<F: PartialEq> Holder<F> {
 
     /// Makes the slot for a key, if there is room. It must exist before the homes are asked, so that a recall which overtakes
     /// their replies finds something to remove.
-    pub fn reserve(&mut self, key: &[u8], key_hash: u64, now: Uptime, bytes_max: usize) -> bool {
+    pub fn reserve(
+        &mut self,
+        key: &[u8],
+        key_hash: u64,
+        wish: Wish,
+        now: Uptime,
+        bytes_max: usize,
+    ) -> bool {
         self.remove(key_hash);
         if self.bytes + Slot::<F>::BYTES + key.len() > bytes_max {
             return false;
         }
-        self.demand.on_request();
         self.last_ticket += 1;
         let slot = Slot {
             // A slice would keep the input of its client in memory.
             key: Bytes::copy_from_slice(key),
             ticket: self.last_ticket,
+            wish: Some(wish),
             asked_at: now,
             until: now + SESSION_AT_HOLDER,
             grants: SmallVec::new(),
@@ -204,6 +217,58 @@ impl<F: PartialEq> Holder<F> {
         self.bytes += slot.bytes();
         self.slots.insert(key_hash, Box::new(slot));
         true
+    }
+
+    /// What the next read without a copy asks for.
+    pub fn wish(&mut self) -> Option<Wish> {
+        self.payoff.wish()
+    }
+
+    /// What is to be asked for a key that has a new slot. It is returned once.
+    pub fn take_wish(&mut self, key: &[u8], key_hash: u64) -> Option<Wish> {
+        self.slots
+            .get_mut(&key_hash)
+            .filter(|slot| slot.key == key)?
+            .wish
+            .take()
+    }
+
+    /// A read has fetched a value. It completes a copy of the same state, unless that rests on this node's `own` store.
+    pub fn on_value(
+        &mut self,
+        key_hash: u64,
+        stamp: Stamp,
+        value: &Bytes,
+        own: NodeTag,
+        bytes_max: usize,
+    ) {
+        if let Some(slot) = self.slots.get_mut(&key_hash)
+            && slot.stamp() == Some(stamp)
+            && slot.state.value.is_none()
+            && !slot.is_from(own)
+            && self.bytes + value.len() <= bytes_max
+        {
+            self.bytes += value.len();
+            slot.state.value = Some(value.clone());
+        }
+    }
+
+    /// The homes whose sessions are to be renewed because they were in use a moment ago. This node's `own` costs no message.
+    pub fn keep_warm(&mut self, own: NodeTag, now: Uptime) -> Vec<NodeTag> {
+        let mut warm = Vec::from_iter(self.sessions.iter_mut().filter(|(_, of)| of.is_warm(now)));
+        warm.sort_by_key(|(home, of)| (**home != own, Reverse(of.warm_until)));
+        let count =
+            WARM_SESSIONS + usize::from(warm.first().is_some_and(|(home, _)| **home == own));
+        warm.into_iter()
+            .take(count)
+            .filter_map(|(home, of)| of.take_turn(now).then_some(*home))
+            .collect()
+    }
+
+    /// Whether [`Self::keep_warm`] has anything to do.
+    #[must_use]
+    pub fn is_warm(&self, now: Uptime) -> bool {
+        self.sessions.values().any(|of| of.is_warm(now))
     }
 
     /// Begins a renewal, which also asks for the keys with these hashes.
@@ -242,7 +307,10 @@ impl<F: PartialEq> Holder<F> {
             reply.map_or_else(Default::default, |reply| (reply.session, reply.grants));
         let mut grants = grants.into_iter();
         for &(hash, ticket) in &call.slots {
-            let granted = grants.next().flatten();
+            let granted = grants.next().flatten().map(|granted| Granted {
+                is_long: granted.is_long && self.bytes < bytes_max / 2,
+                ..granted
+            });
             let Some(slot) = self
                 .slots
                 .get_mut(&hash)
@@ -256,7 +324,6 @@ impl<F: PartialEq> Holder<F> {
             self.bytes += slot.bytes();
             if !is_added || self.bytes > bytes_max {
                 self.remove(hash);
-                self.demand.on_refused(hash);
             }
         }
     }
@@ -276,6 +343,9 @@ impl<F: PartialEq> Holder<F> {
         }
         // Counted from the reply, a late one would revive a session that the home has waited out.
         session.until = session.until.max(call.sent + SESSION_AT_HOLDER);
+        if reply.grants.iter().any(Option::is_some) {
+            session.warm_until = session.warm_until.max(call.sent + WARM_FOR);
+        }
         let applied = session.applied;
         session.applied = reply
             .recalls
@@ -301,7 +371,7 @@ impl<F: PartialEq> Holder<F> {
     /// A home has recalled a key.
     pub fn on_recall(&mut self, key_hash: u64) {
         if self.slots.contains_key(&key_hash) {
-            self.demand.on_recall();
+            self.payoff.on_recall();
             self.remove(key_hash);
         }
     }
@@ -372,7 +442,10 @@ impl<F: PartialEq> Holder<F> {
             return Some(false);
         }
         if slot.followers.is_empty() {
-            slot.until = slot.until.min(now.saturating_add(slot.time_to_live(clock)));
+            // No long grant: its sessions are renewed to its end, even if the followers have left.
+            slot.until = slot
+                .until
+                .min(now + slot.time_to_live(clock).min(GRANT_AT_HOLDER));
             self.followed.insert((slot.until, key_hash));
         }
         slot.followers.push(follower);
@@ -464,6 +537,10 @@ impl<F: PartialEq> Holder<F> {
 }
 
 impl Session {
+    fn is_warm(&self, now: Uptime) -> bool {
+        now < self.warm_until.min(self.until)
+    }
+
     /// Whether a renewal is due. If so, the next one is not due for a moment.
     fn take_turn(&mut self, now: Uptime) -> bool {
         let is_due =
@@ -491,11 +568,18 @@ impl<F> Slot<F> {
         }
         self.state = Granted {
             held: granted.held,
+            is_long: granted.is_long && (self.grants.is_empty() || self.state.is_long),
             value: granted.value.or_else(|| self.state.value.take()),
         };
         self.grants.push(grant);
         if self.grants.len() == need {
-            self.until = self.asked_at + GRANT_AT_HOLDER;
+            self.until = self.asked_at
+                + GRANT_AT_HOLDER
+                    * if self.state.is_long {
+                        LONG_GRANT_FACTOR
+                    } else {
+                        1
+                    };
         }
         true
     }
@@ -534,6 +618,9 @@ impl<F> Slot<F> {
 
 /// A partition that moves away and back takes more.
 const EPOCHS_SKIPPED_MAX: u64 = 3;
+/// At most 16 calls a second, whatever the size of the ring.
+const WARM_SESSIONS: usize = 2;
+const WARM_FOR: Duration = Duration::from_secs(2);
 /// A renewal without a reply is repeated after this time.
 const RENEWAL_GAP: Duration = Duration::from_millis(50);
 

@@ -14,7 +14,7 @@
 //! The home does not hold the write back. It votes and replies at once, so the order of writes and its timeouts are the
 //! same as without leases, and a slow holder never makes a home look dead. But while a recall is open, the home grants
 //! nothing for the key, and marks *every* reply about it. A coordinator that has seen a mark tells its client nothing
-//! about the key until the recall has closed.
+//! about the key until the recall has closed. If it is the only holder itself, it drops its copy instead.
 //!
 //! That is enough because a client learns of a new state only through a quorum that holds it, whether by a write, a read,
 //! an update that changes nothing, or another lease. That quorum shares a home with the grants of any older copy, and this
@@ -30,15 +30,15 @@
 //!   in the new epoch. Reads move to the new homes only when no session is left in an earlier one. Other copies stay.
 //! - *Expiry.* A copy ends shortly before its value does. If a clock that is further ahead reaches a home, it recalls the key.
 
-mod demand;
 mod grantor;
 mod holder;
+mod payoff;
 
 use std::time::Duration;
 
-pub use demand::Demand;
 pub use grantor::{Grantor, RecallPush};
 pub use holder::{Holder, LeaseCall, LeaseHit, Lookup};
+pub use payoff::Wish;
 
 use crate::model::Quorum;
 
@@ -59,6 +59,8 @@ pub const ALL_KEYS: u64 = 0;
 
 const GRANT_AT_HOME: Duration = Duration::from_secs(60);
 const GRANT_AT_HOLDER: Duration = Duration::from_secs(50);
+/// While less than half of the memory for leases is used, grants last so many times as long.
+const LONG_GRANT_FACTOR: u32 = 10;
 
 /// How many homes must grant a key. Updates reach only a majority, however small r is.
 #[must_use]

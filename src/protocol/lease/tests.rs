@@ -25,6 +25,7 @@ struct World {
     holder: Holder<u8>,
     homes: [Grantor; 2],
     stamps: [u64; 2],
+    is_long: bool,
     expires_at: Option<Millis>,
 }
 
@@ -36,6 +37,7 @@ impl World {
             holder: Holder::new(HOLDER, 2),
             homes: [1, 2].map(Grantor::new),
             stamps: [1, 1],
+            is_long: false,
             expires_at: None,
         }
     }
@@ -48,7 +50,7 @@ impl World {
     }
 
     fn ask(&mut self, at: u64) -> [Exchange; 2] {
-        assert!(self.holder.reserve(b"key", KEY, ms(at), ROOM));
+        assert!(self.holder.reserve(b"key", KEY, Wish::Any, ms(at), ROOM));
         [0, 1].map(|home| self.call(home, Some(KEY), at))
     }
 
@@ -66,6 +68,7 @@ impl World {
                 self.homes[home].grant(reply.session, key, self.expires_at, ms(at), ROOM);
             reply.grants.push(is_granted.then_some(Granted {
                 held: Some(held),
+                is_long: self.is_long,
                 value: Some(Bytes::from_static(b"v")),
             }));
         }
@@ -128,7 +131,7 @@ fn a_recall_that_overtakes_a_grant_voids_it() {
     let late = world.ask(0);
     world.homes[0].recall(KEY, ms(1));
     world.push(2);
-    assert!(world.holder.reserve(b"key", KEY, ms(3), ROOM));
+    assert!(world.holder.reserve(b"key", KEY, Wish::Any, ms(3), ROOM));
     for exchange in late {
         world.deliver(exchange);
     }
@@ -273,7 +276,7 @@ fn tables_are_bounded_and_empty_themselves() {
     let session = world.call(0, None, 1).1.unwrap().session;
     let (home, holder) = (&mut world.homes[0], &mut world.holder);
     assert!(!home.grant(session, 8, None, ms(1), home.bytes()) && home.is_granted(KEY));
-    assert!(!holder.reserve(b"other", 8, ms(1), holder.bytes()));
+    assert!(!holder.reserve(b"other", 8, Wish::Any, ms(1), holder.bytes()));
     for hash in (100..).take(RECALLS_MAX + 1) {
         assert!(home.grant(session, hash, None, ms(1), ROOM));
         home.recall(hash, ms(1));
@@ -286,38 +289,26 @@ fn tables_are_bounded_and_empty_themselves() {
 }
 
 #[test]
-fn the_third_read_of_a_state_asks_unless_keys_change_all_the_time() {
-    let mut demand = Demand::default();
-    let mut read = |key, number| {
-        let is_wanted = demand.is_wanted(key);
-        demand.on_read(key, Some(stamp(number)));
-        is_wanted
-    };
-    assert_eq!(
-        [1, 1, 1].map(|number| read(1, number)),
-        [false, false, true]
-    );
-    assert_eq!((0..1_000).filter(|number| read(2, number / 2)).count(), 1);
-    assert_eq!((0..20).position(|_| read(3, 1)), Some(10));
+fn every_read_asks_unless_recalls_outweigh_hits() {
+    let asking = |payoff: &mut payoff::Payoff| (0..1_600).filter_map(|_| payoff.wish()).count();
+    let mut payoff = payoff::Payoff::default();
+    assert_eq!(asking(&mut payoff), 1_600);
+    (0..1_000).for_each(|_| payoff.on_recall());
+    assert!((95..=105).contains(&asking(&mut payoff)));
+    (0..128).for_each(|_| payoff.on_hit());
+    assert_eq!(asking(&mut payoff), 1_600);
 }
 
 #[test]
-fn the_better_leases_pay_the_sooner_they_are_requested() {
-    let mut demand = Demand::default();
-    let reads_before_lease = |demand: &mut Demand, key| {
-        (1..30).find(|_| {
-            demand.on_read(key, Some(stamp(1)));
-            demand.is_wanted(key)
-        })
-    };
-    (0..100).for_each(|_| demand.on_recall());
-    assert_eq!(reads_before_lease(&mut demand, 1), Some(17));
-    (0..100).for_each(|_| demand.on_hit(1, Some(stamp(1))));
-    assert_eq!(reads_before_lease(&mut demand, 2), Some(2));
-    (0..300).for_each(|_| demand.on_hit(1, Some(stamp(1))));
-    assert_eq!(reads_before_lease(&mut demand, 3), Some(1));
-    (0..1_000).for_each(|_| demand.on_request());
-    assert_eq!(reads_before_lease(&mut demand, 4), Some(2));
+fn a_long_grant_ends_at_its_holder_first() {
+    let mut world = World {
+        is_long: true,
+        ..World::new()
+    }
+    .with_copy(0);
+    world.renew(499_900);
+    assert!(world.hits(499_999) && !world.hits(500_000));
+    assert_eq!(world.homes[0].recall(KEY, ms(599_999)), 1);
 }
 
 #[test]

@@ -18,7 +18,7 @@ use std::task::{Context, Poll, Waker};
 use bytes::{Bytes, BytesMut};
 use quorate::cluster::sync::record_pages::RecordPage;
 use quorate::model::{
-    HlcTime, Kind, LockedValue, Millis, NodeTag, Prior, RecordRef, Stamp, Summary, Version,
+    HlcTime, Kind, LockedValue, NodeTag, Prior, RecordRef, Stamp, Summary, Version,
 };
 use quorate::net::{Lane, PeerService};
 use quorate::protocol::Lineage;
@@ -155,6 +155,8 @@ pub(crate) fn broken_serve(
         let is_left_out = breakage == Breakage::DecoderOffByOne && number == last;
         let served = if is_left_out && sent.lane == Lane::Bulk {
             leave_out(&header, operation, service)
+        } else if matches!(operation, Operation::Lease(_)) {
+            serve_from(sent.from, service, &header, operation)
         } else {
             order::serve(breakage, network, sent, &header, operation, service)
                 .or_else(|| stand_ins::serve(breakage, network, sent, &header, operation, service))
@@ -714,6 +716,15 @@ fn serve(
     header: &RequestHeader<'_>,
     operation: Operation<'_>,
 ) -> Served {
+    serve_from(NodeTag::default(), service, header, operation)
+}
+
+fn serve_from(
+    from: NodeTag,
+    service: &Arc<dyn PeerService>,
+    header: &RequestHeader<'_>,
+    operation: Operation<'_>,
+) -> Served {
     let mut request = Vec::new();
     let header = RequestHeader {
         count: 1,
@@ -724,7 +735,7 @@ fn serve(
     finish_frame(start, &mut request);
     let mut out = Vec::new();
     let request = Bytes::from(request).slice(LENGTH_BYTES..);
-    let late = service.serve(NodeTag::default(), &request, &mut out);
+    let late = service.serve(from, &request, &mut out);
     if let Some(late) = late.expect("a well-formed request") {
         // Here, work in the background is done at once.
         let mut late = pin!(late);

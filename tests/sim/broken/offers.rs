@@ -43,8 +43,8 @@ pub(super) fn serve(
     let Operation::Accept(key, mut proposal, ring) = operation else {
         return None;
     };
-    let (own, ballot) = (
-        proposal.own.as_mut()?,
+    let (mut own, ballot) = (
+        proposal.own_promise()?,
         RecordRef::from(proposal.record).version,
     );
     match breakage {
@@ -57,6 +57,8 @@ pub(super) fn serve(
         )),
         _ => return None,
     }
+    let own = super::encoded(&own);
+    proposal.own = Some(serde_bytes::Bytes::new(&own));
     Some(super::serve(
         service,
         header,

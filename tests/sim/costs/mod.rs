@@ -5,6 +5,7 @@ mod commands;
 mod large;
 mod listings;
 mod pipelines;
+mod round_trips;
 
 use std::time::Duration;
 

@@ -279,15 +279,9 @@ impl Delivery {
             let mut changes = Vec::new();
             encode(&chain, &mut changes);
             let changes = Bytes::from(changes);
-            let accept = frame(
-                &Operation::AcceptChanges(
-                    result.key(),
-                    result.proposal(&changes),
-                    held,
-                    result.ring,
-                ),
-                &changes,
-            );
+            let proposal = result.proposal(&changes);
+            let accept = Operation::AcceptChanges(result.key(), proposal, held, result.ring);
+            let accept = frame(&accept, &changes);
             if is_short_change(chain.iter().map(|(_, change)| change)) {
                 let waiting = Waiting {
                     delivery: Some(self.clone()),

@@ -1,5 +1,6 @@
 //! Sends results whose ballots no other home has promised. `protocol::caspaxos::one_round` has the rules.
 
+use serde_bytes::Bytes as ByteSlice;
 use std::sync::{Arc, Mutex};
 
 use smallvec::SmallVec;
@@ -12,7 +13,7 @@ use super::reply_queue::Waiting;
 use crate::model::{NodeTag, OwnPromise, RecordRef, Version, lock};
 use crate::net::Lane;
 use crate::node::replica::own::NO_VALUE;
-use crate::wire::{Operation, Refusal, WireProposal};
+use crate::wire::{Operation, Refusal, WireProposal, encode};
 
 /// It outlives its round, for a home that declines after another one has accepted.
 #[derive(Debug)]
@@ -39,6 +40,9 @@ impl Offer {
         deadline: Instant,
     ) {
         let result = &self.result;
+        let mut encoded = Vec::with_capacity(size_of::<OwnPromise>());
+        encode(&own, &mut encoded);
+        let own = ByteSlice::new(&encoded);
         let mut asked = SmallVec::<[_; 2]>::new();
         for (to, mut waiting) in homes {
             waiting.offer = Some((Arc::clone(self), to));
@@ -121,7 +125,7 @@ impl Offer {
 
     fn send_whole(
         &self,
-        own: Option<OwnPromise>,
+        own: Option<&ByteSlice>,
         to: impl Iterator<Item = (NodeTag, Waiting)>,
         deadline: Instant,
     ) {

@@ -1,15 +1,39 @@
 //! What the outcomes of a batch mean for leases, and for the homes that were not asked.
 
+use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::item::{Item, Op};
 use super::{Batch, State};
-use crate::model::{Kind, Level};
+use crate::model::{Body, Kind, Level};
+use crate::net::LARGE_BYTES;
 use crate::node::leases::TIMEOUT_MIN;
-use crate::protocol::{SESSION_AT_HOME, grants_needed};
+use crate::node::leases::requests::StartedRead;
+use crate::protocol::{SESSION_AT_HOME, Voters, grants_needed};
 
 impl Batch {
-    /// Counts the reads that a lease could answer, and reports them to the homes that were spared. These are the reads at
+    /// Adds the requests for leases to the frames of the reads that have just started.
+    pub(super) fn ask_for_leases(&self, state: &mut State) {
+        let Some(reads) = &self.shared.local_reads else {
+            return;
+        };
+        let started = state.items.iter().filter_map(|item| {
+            let Op::Read(op) = &item.operation else {
+                return None;
+            };
+            Some(StartedRead {
+                key: &item.key,
+                hash: item.hash,
+                partition: item.partition,
+                asked: Voters::those(op.homes(), |home| op.is_contacted(home)),
+            })
+        });
+        reads.ask_with(&SmallVec::<[_; 4]>::from_iter(started), |call, keys| {
+            state.outbox.attach(call, keys)
+        });
+    }
+
+    /// Gives copies their values, and reports reads to the homes that were spared. That concerns the reads at
     /// `quorum`, and those of `QUORATE FETCH`.
     pub(super) fn note_reads(&self, state: &State) {
         let found = state.items.iter().filter_map(|item| match &item.operation {
@@ -21,12 +45,23 @@ impl Batch {
             }
             _ => None,
         });
-        if let Some(reads) = &self.shared.local_reads {
-            reads.on_reads(
-                found
-                    .clone()
-                    .map(|(item, _, held)| (item.hash, held.map(|held| held.stamp))),
-            );
+        let values: SmallVec<[_; 4]> = found
+            .clone()
+            .filter_map(|(item, op, _)| {
+                let record = op.record()?;
+                let Body::Value(value) = &record.body else {
+                    return None;
+                };
+                (value.len() < LARGE_BYTES).then_some((item.hash, record.stamp(), value))
+            })
+            .collect();
+        if let Some(reads) = self
+            .shared
+            .local_reads
+            .as_ref()
+            .filter(|_| !values.is_empty())
+        {
+            reads.on_values(&values);
         }
         self.shared
             .node

@@ -31,7 +31,7 @@ use crate::env::Now;
 use crate::model::{Millis, NodeTag, PartitionId, Prior, Summary, lock};
 use crate::net::{CallError, FrameContext, LARGE_BYTES, Lane, ReplySink, Response, time_budget};
 use crate::node::handoff::Owed;
-use crate::protocol::{QuorumNotMet, ReadOp, WriteSample};
+use crate::protocol::{LeaseCall, QuorumNotMet, ReadOp, WriteSample};
 use crate::ring::View;
 use crate::wire::{FrameError, Refusal};
 
@@ -348,6 +348,7 @@ impl Batch {
             mut operations,
             expected,
             has_hints,
+            lease,
             ..
         } = batch;
         operations.set_context(FrameContext {
@@ -367,6 +368,7 @@ impl Batch {
             // Replies to hints also wait for a disk.
             is_timed: lane == Lane::Foreground && !has_hints,
             expected,
+            lease: lease.clone(),
         };
         if sink.is_timed {
             self.shared.node.contacts.on_sent(to, sink.sent);
@@ -375,6 +377,9 @@ impl Batch {
         let refused = sink.expected.clone();
         let called = transport.call(to, lane, &operations, deadline, Box::new(sink));
         if let Err(error) = called {
+            if let Some((call, leases)) = lease.zip(self.shared.node.leases()) {
+                leases.on_renewed(&call, None);
+            }
             let is_to_retry = error == CallError::Unreachable && self.is_missed_for_a_moment(to);
             for expected in refused {
                 state.items[expected.item].is_to_retry |= is_to_retry;
@@ -532,6 +537,7 @@ struct CallSink {
     /// Whether its duration counts as a sample of the peer's latency.
     is_timed: bool,
     expected: Vec<Expected>,
+    lease: Option<LeaseCall>,
 }
 
 impl ReplySink for CallSink {
@@ -542,6 +548,7 @@ impl ReplySink for CallSink {
             sent,
             is_timed,
             expected,
+            lease,
         } = *self;
         let now = batch.shared.node.env.clock.now();
         let deadline = now.monotonic + batch.timeout;
@@ -588,6 +595,12 @@ impl ReplySink for CallSink {
                     None => ReplicaReply::Failed(None),
                 };
                 batch.on_reply(state, expected, reply);
+            }
+            if let Some((call, leases)) = lease.zip(batch.shared.node.leases()) {
+                let answer = response.as_mut().map(|of| of.answers.read()).transpose();
+                if let Err(error) = answer.and_then(|answer| leases.on_answer(&call, answer)) {
+                    malformed = Err(error);
+                }
             }
         });
         malformed

@@ -5,7 +5,10 @@ use bytes::Bytes;
 use crate::model::{NodeTag, Version};
 use crate::net::{LARGE_BYTES, Lane, Operations};
 use crate::node::replica::own::{SlowOperation, transfers_large};
-use crate::wire::{OPERATIONS_MAX, Operation, RESPONSE_VALUES_BYTES_MAX};
+use crate::protocol::LeaseCall;
+use crate::wire::{
+    LeaseRequest, OPERATIONS_MAX, Operation, RESPONSE_VALUES_BYTES_MAX, WantedGrant, encode,
+};
 
 /// What the answer to one operation is for.
 #[derive(Debug, Clone, Copy)]
@@ -52,6 +55,8 @@ pub(crate) struct PeerBatch {
     is_large: bool,
     pub(crate) operations: Operations,
     pub(super) expected: Vec<Expected>,
+    /// The request for leases that ends the frame.
+    pub(super) lease: Option<LeaseCall>,
 }
 
 impl PeerBatch {
@@ -96,6 +101,31 @@ impl Outbox {
         batch.expected.push(request.expected);
     }
 
+    /// Ends a batch for the same home with a request for leases. Returns the request if there is no such batch.
+    pub(super) fn attach(
+        &mut self,
+        call: LeaseCall,
+        keys: Vec<WantedGrant>,
+    ) -> Option<(LeaseCall, Vec<WantedGrant>)> {
+        let fits = |batch: &&mut PeerBatch| {
+            batch.to == call.home
+                && batch.lane() == Lane::Foreground
+                && !batch.has_hints
+                && batch.lease.is_none()
+                && batch.operations.count() < OPERATIONS_MAX
+        };
+        let Some(batch) = self.batches.iter_mut().find(fits) else {
+            return Some((call, keys));
+        };
+        let mut encoded = Vec::new();
+        encode(&LeaseRequest::Renew(call.renewal, keys), &mut encoded);
+        batch
+            .operations
+            .push(&Operation::Lease(serde_bytes::Bytes::new(&encoded)));
+        batch.lease = Some(call);
+        None
+    }
+
     /// The batch that an operation is sent in.
     fn batch(&mut self, request: &ReplicaRequest<'_>) -> &mut PeerBatch {
         let (to, is_urgent) = (request.to, request.is_urgent);
@@ -109,7 +139,7 @@ impl Outbox {
                 && batch.is_urgent == is_urgent
                 && batch.has_hints == has_hints
                 && !is_large
-                && !batch.is_large
+                && !batch.is_large && batch.lease.is_none()
                 // It fits into a frame even with one more value of the maximum length.
                 && batch.operations.bytes() < RESPONSE_VALUES_BYTES_MAX
                 && batch.operations.count() < OPERATIONS_MAX
@@ -129,6 +159,7 @@ impl Outbox {
                     has_hints,
                     is_large,
                     operations,
+                    lease: None,
                     expected: Vec::with_capacity(if is_large { 1 } else { count }),
                 })
             }

@@ -33,6 +33,7 @@ impl Batch {
             }
             self.start(state, number);
         }
+        self.ask_for_leases(state);
     }
 
     pub(super) fn start(&self, state: &mut State, number: usize) {
