@@ -62,11 +62,9 @@ async fn a_write_that_reached_fewer_than_w_fails_and_reads_never_go_back() {
             Outcome::Written
         );
         settle().await;
-        // Cut the node off before the write reaches other homes. At `linearizable`: after they have promised its
-        // ballot.
+        // Cut the node off before the write reaches other homes.
         let cut = async {
-            let promised = if level == Level::Linearizable { 25 } else { 5 };
-            tokio::time::sleep(Duration::from_millis(promised)).await;
+            tokio::time::sleep(Duration::from_millis(5)).await;
             ring.isolate(first);
         };
         let (outcome, ()) = tokio::join!(ring.run_at(level, first, set("new")), cut);

@@ -216,6 +216,8 @@ async fn a_write_through_stand_ins_outlasts_the_sessions_of_every_missing_home()
     let last_renewal = async {
         sleep(40 * MS).await;
         assert!(leased.has_copy());
+        sleep(3 * MS).await;
+        ring.isolate(leased.holder);
     };
     let (outcome, ()) = tokio::join!(Box::pin(ring.set(leased.outsider, "new")), last_renewal);
     assert_eq!(outcome, Outcome::Written);

@@ -1,4 +1,4 @@
-//! Updates of keys that are not busy: at first only a majority is asked for its promises.
+//! Updates that need a prepare: at first only a majority is asked for its promises.
 
 use quorate::command::{Change, Reply};
 use quorate::model::HlcTime;
@@ -8,9 +8,10 @@ use super::*;
 
 const DELAY: Duration = Duration::from_millis(1);
 
-/// A ring in which node 0 knows how fast its peers are.
+/// A ring in which node 0 knows how fast its peers are. It takes them for the previous release, so it prepares.
 async fn known_ring() -> Ring {
     let ring = Ring::with_delay(3, 2, 2, DELAY);
+    ring.nodes[0].replica.versions.set_oldest_peer(13);
     assert_eq!(ring.set(0, "1").await, Outcome::Written);
     settle().await;
     ring
@@ -93,7 +94,6 @@ async fn updates_that_change_nothing_count_as_uses_at_all_homes() {
             .run(0, Action::Update(Change::of("SET key 2 NX")))
             .await;
         assert_eq!(outcome, Outcome::Updated(Reply::Nil));
-        // Not so often that the key gets a proposer of its own.
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let is_used = |node: &Node| node.store.usage(ring.key()).unwrap().is_used;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{sleep_until, timeout_at};
 
 use crate::model::NodeTag;
 use crate::net::{Lane, Response};
@@ -58,13 +58,6 @@ impl NodeContext {
             }
             waits.close(&recalls, &hashes);
         });
-    }
-
-    /// Waits until leases that cannot be recalled have run out.
-    pub(crate) async fn wait_out_leases(&self, end: Instant) {
-        self.recalls
-            .count(end.saturating_duration_since(self.env.clock.monotonic()));
-        sleep_until(end).await;
     }
 
     /// Resolves when the recalls of these keys that this node knows of now have closed. `None`: there are none.

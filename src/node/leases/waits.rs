@@ -95,7 +95,7 @@ impl RecallWaits {
         restarted.get(&home).copied()
     }
 
-    pub(super) fn count(&self, waited: Duration) {
+    pub(crate) fn count(&self, waited: Duration) {
         self.count.fetch_add(1, Ordering::Relaxed);
         self.micros.fetch_add(
             u64::try_from(waited.as_micros()).unwrap_or(0),

@@ -128,6 +128,8 @@ pub struct UpdateOp {
     unused: SmallVec<[Version; 1]>,
     /// A home has reported the promise of another proposer.
     has_overtaken: bool,
+    /// A home has declined the offer because of another proposer.
+    has_given_way: bool,
     /// A majority has accepted a result.
     has_decided: bool,
     /// The homes that have failed in this round, and whether one of them does not vote yet.
@@ -197,6 +199,7 @@ impl UpdateOp {
             unused: SmallVec::new(),
             has_overtaken: false,
             has_decided: false,
+            has_given_way: false,
             abstaining: (Voters::NOBODY, false),
         }
     }
@@ -473,6 +476,7 @@ impl UpdateOp {
         by: Version,
     ) -> Option<UpdateAction> {
         self.past = self.past.max(by);
+        self.has_given_way |= self.offered().is_some() && !by.is_plain() && by.node != ballot.node;
         self.was_outbid |= by >= ballot || self.offered().is_none();
         if ballot == self.ballot {
             self.one_round.on_declined(replica);
@@ -599,10 +603,10 @@ impl UpdateOp {
     }
 
     /// Whether it has preempted another proposer and finished without a result. That takes one round, so it is hardly ever
-    /// preempted itself, and could keep a writer from ever getting through two.
+    /// preempted itself, and could keep a writer from ever getting through two. Or whether its offer has met one.
     #[must_use]
-    pub const fn has_cut_in(&self) -> bool {
-        self.has_overtaken && !self.has_decided
+    pub const fn has_met_rival(&self) -> bool {
+        (self.has_overtaken && !self.has_decided) || self.has_given_way
     }
 
     /// Whether a home holds, or has promised, something newer than the present ballot.

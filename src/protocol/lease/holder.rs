@@ -243,7 +243,9 @@ impl<F: PartialEq> Holder<F> {
         bytes_max: usize,
     ) {
         if let Some(slot) = self.slots.get_mut(&key_hash)
-            && slot.stamp() == Some(stamp)
+            
+// The record of a partial read has no value.
+&& slot.state.held.is_some_and(|held| held.stamp == stamp && held.value_bytes == Some(value.len() as u64))
             && slot.state.value.is_none()
             && !slot.is_from(own)
             && self.bytes + value.len() <= bytes_max

@@ -304,10 +304,17 @@ impl Store {
             }
             return Accepted::Accepted;
         }
-        if own.is_some_and(|own| !self.adds_nothing(group, key, &own, now.millis())) {
-            return Accepted::Refused {
-                by: group.promises.of(key.hash).unwrap_or_default(),
-            };
+        if let Some(own) = own {
+            // An offer gives way even to an older ballot: a proposer that needs two rounds would otherwise never finish.
+            let rival = group
+                .promises
+                .of(key.hash)
+                .filter(|promised| promised.node != ballot.node);
+            if rival.is_some() || !self.adds_nothing(group, key, &own, now.millis()) {
+                return Accepted::Refused {
+                    by: rival.unwrap_or_default(),
+                };
+            }
         }
         // A home that has only missed a result would otherwise refuse all that follow, for as long as the key is busy.
         let is_behind = held

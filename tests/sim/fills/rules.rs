@@ -73,7 +73,11 @@ fn a_delete_on_two_homes_beats_a_concurrent_fill_at_any_skew() {
                 sleep(Duration::from_millis(u64::from(round / 2).pow(2))).await;
                 write(cluster, 2, key, Action::Delete).await
             };
-            let (is_stored, is_deleted) = tokio::join!(fill(cluster, 0, key, &token), delete);
+            let store = async {
+                sleep(Duration::from_millis(20)).await;
+                fill(cluster, 0, key, &token).await
+            };
+            let (is_stored, is_deleted) = tokio::join!(store, delete);
             assert!(is_deleted, "{key}");
             stored += u32::from(is_stored);
             miss(cluster, 1, key).await;

@@ -356,7 +356,7 @@ impl Proposer {
         // This has no effect if it has finished.
         op.on_deadline();
         let is_preempted = op.is_preempted();
-        if op.has_cut_in() {
+        if op.has_met_rival() {
             self.hand_over(round.key);
         }
         for ballot in op.unused() {

@@ -303,7 +303,7 @@ impl Proposer {
         };
         let mut op = UpdateOp::new(plan, updates);
         self.drive(&mut op, &mut round).await;
-        if op.has_cut_in() {
+        if op.has_met_rival() {
             self.hand_over(key);
         }
         for ballot in op.unused() {

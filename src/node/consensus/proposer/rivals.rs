@@ -94,7 +94,7 @@ impl Proposer {
         round.end_soon(if !is_refused {
             // What they know is lost otherwise. So each gets the time of a whole round, but only once.
             contacts.silent_since(rest, now) + *timeout / ROUNDS
-        } else if op.may_pass_next_round() {
+        } else if op.may_pass_next_round() || op.offered().is_some() {
             contacts.silent_from(rest, now)
         } else {
             // Another round would need the same homes.

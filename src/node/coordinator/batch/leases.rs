@@ -1,7 +1,7 @@
 //! What the outcomes of a batch mean for leases, and for the homes that were not asked.
 
 use smallvec::SmallVec;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::item::{Item, Op};
 use super::{Batch, State};
@@ -93,6 +93,16 @@ impl Batch {
             .filter(may_be_leased)
             .filter_map(|item| self.unrecalled_until(item, now));
         ends.max().filter(|end| now < *end)
+    }
+
+    /// Waits until such leases have run out, or late replies have made up for a home that has restarted.
+    pub(super) async fn wait_out_leases(&self, end: Instant) {
+        let node = &self.shared.node;
+        let begun = node.env.clock.monotonic();
+        while timeout_at(end, self.answered.notified()).await.is_ok()
+            && self.leases_run_out(&self.lock()).is_some()
+        {}
+        node.recalls.count(node.env.clock.monotonic() - begun);
     }
 
     /// Until when a copy may rest on homes that the request has not reached, or that have forgotten their grants. A home that

@@ -189,9 +189,6 @@ impl Batch {
                     Box::pin(Self::attempt(shared, requests, budget)).await
                 }
             };
-            if let Some(end) = tried.leases_run_out {
-                Box::pin(shared.node.wait_out_leases(end)).await;
-            }
             let is_again = !tried.again.is_empty() && retries.pause_in(tried.ring).await;
             tried.count_failures(shared, is_again);
             room = room.saturating_sub(tried.outcomes.iter().map(value_bytes).sum());
@@ -261,7 +258,11 @@ impl Batch {
         });
         batch.with_state(now, deadline, Self::start_all);
         batch.wait(deadline).await;
-        batch.conclude(budget.mode, budget.room)
+        let tried = batch.conclude(budget.mode, budget.room);
+        if let Some(end) = tried.leases_run_out {
+            Box::pin(batch.wait_out_leases(end)).await;
+        }
+        tried
     }
 
     /// What an attempt has achieved. `room` is for the values that were read.
@@ -336,7 +337,7 @@ impl Batch {
         }
         let is_answered = state.unanswered == 0;
         drop(state);
-        if is_answered && !was_answered {
+        if is_answered && (!was_answered || self.shared.node.recalls.has_restarted()) {
             self.answered.notify_one();
         }
     }
