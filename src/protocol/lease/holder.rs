@@ -242,10 +242,11 @@ impl<F: PartialEq> Holder<F> {
         own: NodeTag,
         bytes_max: usize,
     ) {
+        // The length is compared because the record of a partial read has no value.
         if let Some(slot) = self.slots.get_mut(&key_hash)
-            
-// The record of a partial read has no value.
-&& slot.state.held.is_some_and(|held| held.stamp == stamp && held.value_bytes == Some(value.len() as u64))
+            && slot.state.held.is_some_and(|held| {
+                held.stamp == stamp && held.value_bytes == Some(value.len() as u64)
+            })
             && slot.state.value.is_none()
             && !slot.is_from(own)
             && self.bytes + value.len() <= bytes_max
