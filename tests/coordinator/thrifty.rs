@@ -99,3 +99,28 @@ async fn updates_that_change_nothing_count_as_uses_at_all_homes() {
     let is_used = |node: &Node| node.store.usage(ring.key()).unwrap().is_used;
     assert!(ring.nodes.iter().all(is_used));
 }
+
+/// Regression test: a home whose offer was declined left a forwarded update to the next one, which fared no better.
+#[tokio::test(start_paused = true)]
+async fn a_declined_offer_is_followed_by_a_prepare() {
+    let ring = Ring::in_zones(&[""; 4], Quorum::majority(3).unwrap(), DELAY);
+    for node in 0..4 {
+        assert_eq!(ring.set(node, "1").await, Outcome::Written);
+        settle().await;
+    }
+    let outsider = (0..4).find(|node| ring.held(*node).is_none()).unwrap();
+    // A proposer has died after its prepare.
+    for home in (0..4).filter(|node| *node != outsider) {
+        let mut ballot = ring.held(home).unwrap().version;
+        (ballot.hlc.0, ballot.node) = (ballot.hlc.0 + 1, NodeTag(9));
+        ring.nodes[home]
+            .store
+            .promise(ring.key(), ballot, ballot.hlc, |_, _, _| ());
+    }
+    // A script is forwarded at once.
+    let script = Change::of("EVAL return(redis.call('INCR',KEYS[1])) 1 key");
+    assert_eq!(
+        ring.run(outsider, Action::Update(script)).await,
+        Outcome::Updated(Reply::Integer(2))
+    );
+}

@@ -159,6 +159,8 @@ pub(crate) enum Breakage {
     StandInVotes,
     /// A write is acknowledged while other homes still recall the leases of its key.
     RecallUnawaited,
+    /// A coordinator that is named as the only holder neither drops its copy nor waits.
+    OwnCopyKept,
     /// A holder acknowledges a recall, and keeps its copy.
     RecallIgnored,
     /// A holder acknowledges the end of its session, as after a flush, and keeps its copies.
@@ -262,7 +264,8 @@ impl Breakage {
     ];
 
     /// Breakages of read leases.
-    pub(crate) const OF_LEASES: [Self; 3] = [
+    pub(crate) const OF_LEASES: [Self; 4] = [
+        Self::OwnCopyKept,
         Self::RecallUnawaited,
         Self::RecallIgnored,
         Self::SessionEndIgnored,

@@ -625,6 +625,7 @@ impl UpdateOp {
     #[must_use]
     pub fn is_unanswered(&self) -> bool {
         !self.unused.is_empty()
+            && self.offered().is_none()
             && !self.has_proposed
             && !self.was_outbid
             && !self.is_between_rings

@@ -24,13 +24,17 @@ pub(super) fn with_marks(response: &Bytes, marks: &LeaseMarks) -> Bytes {
     Bytes::from(frame).slice(LENGTH_BYTES..)
 }
 
-pub(super) fn without_open_recalls(response: &Bytes) -> Bytes {
+pub(super) fn without_open_recalls(breakage: Breakage, response: &Bytes) -> Bytes {
     let mut marks = marks_of(
         &FrameReader::new(response)
             .read()
             .expect("a well-formed response"),
     );
-    marks.recalls.clear();
+    if breakage == Breakage::OwnCopyKept {
+        marks.of_caller.clear();
+    } else {
+        marks.recalls.clear();
+    }
     with_marks(response, &marks)
 }
 

@@ -119,7 +119,9 @@ pub(crate) fn broken_request(breakage: Breakage, request: &Bytes, ring: u64) -> 
 pub(crate) fn broken_response(breakage: Breakage, response: Bytes) -> Bytes {
     match breakage {
         Breakage::FlushesUnread => {}
-        Breakage::RecallUnawaited => return leases::without_open_recalls(&response),
+        Breakage::RecallUnawaited | Breakage::OwnCopyKept => {
+            return leases::without_open_recalls(breakage, &response);
+        }
         Breakage::CensusHidesLoss => return losses::with_all_copies(&response),
         _ => return response,
     }
@@ -155,7 +157,7 @@ pub(crate) fn broken_serve(
         let is_left_out = breakage == Breakage::DecoderOffByOne && number == last;
         let served = if is_left_out && sent.lane == Lane::Bulk {
             leave_out(&header, operation, service)
-        } else if matches!(operation, Operation::Lease(_)) {
+        } else if matches!(operation, Operation::Lease(_)) || breakage == Breakage::OwnCopyKept {
             serve_from(sent.from, service, &header, operation)
         } else {
             order::serve(breakage, network, sent, &header, operation, service)
@@ -169,6 +171,7 @@ pub(crate) fn broken_serve(
         clock = served.header.clock;
         flushes = served.flushes.or(flushes);
         marks.recalls.extend(served.marks.recalls);
+        marks.of_caller.extend(served.marks.of_caller);
         marks.restarted = served.marks.restarted.or(marks.restarted);
         answers.extend_from_slice(&served.answer);
     }

@@ -89,6 +89,43 @@ fn each_operation_takes_at_most_its_round_trips() {
 }
 
 #[test]
+fn a_home_changes_a_large_value_in_one_round_trip_and_no_home_misses_it() {
+    with_ring(0, 3, &[], async |ring| {
+        ring.warm_up().await;
+        let first = ring.places("h")[0];
+        ring.must(
+            first,
+            &format!("HSET h {}", super::repeated("f# v", 0..2_000, " ")),
+        )
+        .await;
+        for field in 0..5 {
+            assert_eq!(
+                ring.timed(first, &format!("HSET h {field} v")).await,
+                (1, "1".into())
+            );
+        }
+        for home in 0..3 {
+            assert_eq!(
+                ring.must(home, "QUORATE LEVEL READ one;HLEN h").await,
+                "2005"
+            );
+        }
+    });
+}
+
+#[test]
+fn an_offer_that_no_home_answers_is_uncertain_and_later_updates_are_refused() {
+    with_ring(0, 3, &[], async |ring| {
+        ring.warm_up().await;
+        crate::decisions::split(&ring.cluster(), &[0], true);
+        for (key, error) in [("a", "-UNCERTAIN"), ("b", "-NOQUORUM")] {
+            let reply = ring.send(0, &format!("INCR {key}")).await;
+            assert!(reply.starts_with(error), "{reply}");
+        }
+    });
+}
+
+#[test]
 fn a_fill_without_tags_needs_no_read() {
     with_ring(0, 3, &[], async |ring| {
         ring.warm_up().await;
