@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::remote::RemoteValue;
+use super::call_log::RemoteValue;
 use crate::command::Held;
 use crate::model::{
     Body, Collected, Collection, FieldExpiries, Fields, KeyLock, Kind, LARGE_COLLECTION_BYTES,

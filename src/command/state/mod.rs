@@ -1,5 +1,6 @@
 //! The state of a key while commands are executed on it.
 
+mod call_log;
 pub(crate) mod content;
 pub(crate) mod content_version;
 pub(crate) mod held;

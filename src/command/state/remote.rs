@@ -4,11 +4,12 @@
 //! log, and the transaction runs again with the real ones. When a run has made only calls that the log answers, its result is
 //! right. Commands that do not depend on each other's replies therefore take one exchange in all.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::call_log::{CallAnswer, RemoteValue};
 use super::content::Content;
 use super::held::{Held, Write};
 use super::{Context, State};
@@ -19,41 +20,12 @@ use crate::command::update::Update;
 use crate::model::{Kind, Millis, Summary, Version, lock};
 use crate::wire::{FrameReader, encode};
 
-/// Stands for the value after some calls of a log.
-#[derive(Debug, Clone)]
-pub(crate) struct RemoteValue {
-    log: Arc<Mutex<CallLog>>,
-    calls: usize,
-    pub(super) bytes: usize,
-}
-
-/// The commands of a transaction on one remote value. All runs share it.
-#[derive(Debug, Default)]
-struct CallLog {
-    calls: Vec<RemoteCall>,
-    /// For the first calls.
-    answers: Vec<CallAnswer>,
-    /// What the transaction writes after so many calls.
-    write: Option<(usize, Write)>,
-    /// How many bytes and round trips were spent on it, both counted in bytes.
-    spent: usize,
-    needs_value: bool,
-}
-
 /// A command with all that its result depends on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct RemoteCall {
     update: Update,
     now: Millis,
     seed: u64,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-struct CallAnswer {
-    reply: Reply,
-    is_changed: bool,
-    /// The kind, length and expiry of the value afterwards.
-    value: Option<(Kind, usize, Option<Millis>)>,
 }
 
 /// Asks a home to evaluate commands on a copy of its value.
@@ -177,7 +149,7 @@ impl State {
     #[must_use]
     pub fn with_value(&self, mut first: Self, context: Context<'_>) -> Self {
         if let Some(remote) = &self.content.remote {
-            for call in &lock(&remote.log).calls[..remote.calls] {
+            for call in RemoteCall::decode_all(&lock(&remote.log).calls[..remote.calls]) {
                 call.apply(&mut first, context);
             }
         }
@@ -217,7 +189,7 @@ impl State {
             now: context.now,
             seed: context.seed,
         };
-        let answer = lock(&remote.log).answer(remote.calls, call);
+        let answer = lock(&remote.log).answer(remote.calls, call.encode());
         remote.calls += 1;
         let Some(answer) = answer else {
             return Some(if update.replies_value() {
@@ -251,33 +223,32 @@ impl State {
         (calls == remote.calls).then_some(write)
     }
 
-    fn calls(&self, calls: &[RemoteCall], answered: usize) -> RemoteCalls {
+    fn calls(&self, calls: &[Bytes], answered: usize) -> RemoteCalls {
         RemoteCalls {
             version: self.version.first,
-            calls: calls.to_vec(),
+            calls: RemoteCall::decode_all(calls),
             answered,
         }
     }
 }
 
-impl CallLog {
-    /// The answer to the call with this number. A call that differs from the last run's replaces it and all later ones.
-    fn answer(&mut self, number: usize, call: RemoteCall) -> Option<CallAnswer> {
-        if self.calls.get(number) != Some(&call) {
-            self.truncate(number);
-            self.calls.push(call);
-        }
-        self.answers.get(number).cloned()
-    }
-
-    fn truncate(&mut self, count: usize) {
-        self.calls.truncate(count);
-        self.answers.truncate(count);
-        self.write.take_if(|(calls, _)| *calls > count);
-    }
-}
-
 impl RemoteCall {
+    fn encode(&self) -> Bytes {
+        let mut encoded = Vec::new();
+        encode(self, &mut encoded);
+        encoded.into()
+    }
+
+    fn decode_all(encoded: &[Bytes]) -> Vec<Self> {
+        let calls = Vec::from_iter(
+            encoded
+                .iter()
+                .flat_map(|call| FrameReader::new(call).read()),
+        );
+        debug_assert_eq!(calls.len(), encoded.len(), "they were encoded here");
+        calls
+    }
+
     fn apply(&self, state: &mut State, context: Context<'_>) -> CallAnswer {
         state.drop_if_expired(self.now);
         let was_changed = std::mem::take(&mut state.is_changed);
@@ -343,14 +314,6 @@ impl RemoteCalls {
             .sum()
     }
 }
-
-impl PartialEq for RemoteValue {
-    fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.log, &other.log) && self.calls == other.calls
-    }
-}
-
-impl Eq for RemoteValue {}
 
 /// Whether a command needs more than the kind, the length and the expiry of its value, or keeps the value.
 const fn needs_content(update: &Update) -> bool {

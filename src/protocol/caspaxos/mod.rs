@@ -662,7 +662,7 @@ impl UpdateOp {
 
     /// The homes that have not replied to the present request.
     #[must_use]
-    pub fn awaited(&self) -> Voters {
+    pub fn unreplied(&self) -> Voters {
         match &self.phase {
             Phase::Preparing(votes) => awaited(votes),
             Phase::Accepting { taken, .. } => awaited(taken),

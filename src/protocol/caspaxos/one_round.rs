@@ -57,7 +57,7 @@ impl UpdateOp {
         if let OneRound::Asking(own) = self.one_round {
             Voters::NOBODY.with(own)
         } else {
-            self.awaited()
+            self.unreplied()
         }
     }
 

@@ -90,7 +90,7 @@ impl Proposer {
             ..
         } = &*self.0.node;
         let now = env.clock.monotonic();
-        let rest = round.homes.peers(op.awaited()).map(|(_, tag)| tag);
+        let rest = round.homes.peers(op.unreplied()).map(|(_, tag)| tag);
         round.end_soon(if !is_refused {
             // What they know is lost otherwise. So each gets the time of a whole round, but only once.
             contacts.silent_since(rest, now) + *timeout / ROUNDS

@@ -1,0 +1,65 @@
+//! What a transaction has asked of a value that stays on its homes, and what they have answered.
+
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::held::Write;
+use crate::command::reply::Reply;
+use crate::model::{Kind, Millis};
+
+/// Stands for the value after some calls of a log.
+#[derive(Debug, Clone)]
+pub(crate) struct RemoteValue {
+    pub(super) log: Arc<Mutex<CallLog>>,
+    pub(super) calls: usize,
+    pub(super) bytes: usize,
+}
+
+/// The commands of a transaction on one remote value. All runs share it.
+#[derive(Debug, Default)]
+pub(super) struct CallLog {
+    /// Encoded, so that states do not depend on commands.
+    pub(super) calls: Vec<Bytes>,
+    /// For the first calls.
+    pub(super) answers: Vec<CallAnswer>,
+    /// What the transaction writes after so many calls.
+    pub(super) write: Option<(usize, Write)>,
+    /// How many bytes and round trips were spent on it, both counted in bytes.
+    pub(super) spent: usize,
+    pub(super) needs_value: bool,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct CallAnswer {
+    pub(super) reply: Reply,
+    pub(super) is_changed: bool,
+    /// The kind, length and expiry of the value afterwards.
+    pub(super) value: Option<(Kind, usize, Option<Millis>)>,
+}
+
+impl CallLog {
+    /// The answer to the call with this number. A call that differs from the last run's replaces it and all later ones.
+    pub(super) fn answer(&mut self, number: usize, call: Bytes) -> Option<CallAnswer> {
+        if self.calls.get(number) != Some(&call) {
+            self.truncate(number);
+            self.calls.push(call);
+        }
+        self.answers.get(number).cloned()
+    }
+
+    pub(super) fn truncate(&mut self, count: usize) {
+        self.calls.truncate(count);
+        self.answers.truncate(count);
+        self.write.take_if(|(calls, _)| *calls > count);
+    }
+}
+
+impl PartialEq for RemoteValue {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.log, &other.log) && self.calls == other.calls
+    }
+}
+
+impl Eq for RemoteValue {}
