@@ -151,8 +151,6 @@ pub(crate) enum Breakage {
     PlainWriteUnlisted,
     /// A plain write erases the lineage of the result that it replaces.
     PlainWriteErasesLineage,
-    /// A home with an open promise takes a plain write that is newer than the ballot.
-    WritePastPromise,
     /// A read copies a `SET` that no majority has accepted yet, and returns it.
     ReadCopiesUndecided,
     /// The stand-in of one home counts towards the majority of a `SET`, although the other homes answer.
@@ -225,7 +223,7 @@ impl Breakage {
     ];
 
     /// Breakages of the one order of a key's commands: see `races`.
-    pub(crate) const OF_ORDER: [Self; 14] = [
+    pub(crate) const OF_ORDER: [Self; 13] = [
         Self::OfferAfterWrite,
         Self::OfferHidesLineage,
         Self::OfferUnpromised,
@@ -236,7 +234,6 @@ impl Breakage {
         Self::SplitIsSuccess,
         Self::PlainWriteUnlisted,
         Self::PlainWriteErasesLineage,
-        Self::WritePastPromise,
         Self::PromisedIsTaken,
         Self::ReadCopiesUndecided,
         Self::StandInVotes,

@@ -131,7 +131,8 @@ impl Store {
     }
 
     /// Applies a write that is not decided yet. Unlike [`Store::apply`], it is refused while an update of the key is in
-    /// progress or a transaction has locked it, however new the write is.
+    /// progress or a transaction has locked it, however new the write is. Otherwise writes could starve the update, and hide
+    /// from a ballot that nodes of an earlier version have promised in advance.
     pub fn apply_once(
         &self,
         key: HashedKey<'_>,

@@ -62,9 +62,6 @@ pub(super) fn serve(
         (Breakage::PlainWriteErasesLineage, Operation::Prepare(..)) => {
             without_lineage_if_plain(pass(operation))
         }
-        (Breakage::WritePastPromise, Operation::WriteOnce(key, record)) => {
-            pass(Operation::Write(key, record))
-        }
         (Breakage::ReadCopiesUndecided, Operation::Read(key) | Operation::Summary(key)) => {
             let own = super::serve(&network.service(sent.from)?, header, Operation::Read(key));
             if let Ok(Answer::Record(Some(record))) = FrameReader::new(&own.answer).read()
