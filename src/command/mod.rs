@@ -19,6 +19,7 @@ mod data;
 
 mod call_counts;
 mod call_name;
+mod change;
 mod cursor;
 mod draw;
 mod effort;
@@ -49,6 +50,7 @@ pub use self::acl::{
     Users, commands_in,
 };
 pub use self::call_counts::{CallCounts, CallName, CallTally};
+pub use self::change::{Change, Copied, PlainWrite, TOO_LATE};
 pub use self::control::acl::AclQuery;
 pub use self::control::connection::{ClientCommand, ClientFilter, ClientType, KillFilter, Replies};
 use self::control::help;
@@ -96,8 +98,7 @@ pub use self::state::remote::{Lack, RemoteCalls};
 pub use self::state::{Context, State};
 pub use self::table::kind::{commands, keys_in};
 pub use self::table::{CommandFacts, CommandKind};
-pub use self::update::{Change, Copied, Needs, Update};
-pub use self::update::{PlainWrite, TOO_LATE};
+pub use self::update::{Needs, Update};
 use crate::model::{ChannelKind, Level, check_key_name};
 use crate::resp::{Args, integer};
 

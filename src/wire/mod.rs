@@ -10,6 +10,7 @@ mod census;
 mod class;
 mod client;
 mod comparison;
+pub(crate) mod differences;
 mod frame;
 mod lease;
 mod listing;

@@ -174,8 +174,7 @@ impl Proposing {
             let mut operations = self.node.frame(wall);
             operations.push(&request.operation());
             let waiting = Waiting {
-                delivery: None,
-                offer: None,
+                hook: None,
                 home,
                 ballot,
                 queue: replies.clone(),

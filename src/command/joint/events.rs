@@ -6,7 +6,8 @@ use bytes::Bytes;
 
 use super::super::events::{of_list, of_write};
 use super::super::{Host, KeyEvent, Known, ListUpdate, NewExpiry, Reply};
-use super::sets::{Combined, SetsJoint};
+use super::operands::Combined;
+use super::sets::SetsJoint;
 use super::sorted_sets::RankedJoint;
 use super::{Joint, JointOperation, States};
 

@@ -3,12 +3,22 @@
 use bytes::Bytes;
 
 use super::States;
-use super::sets::Combined;
 use crate::command::data::sets::SetUpdate;
 use crate::command::data::sorted_sets::SortedSetUpdate;
 use crate::command::reply::Reply;
 use crate::command::state::Context;
 use crate::model::{Collected, Kind, LARGE_COLLECTION_BYTES, Members, Packed, Ranking, Score};
+
+/// How sets are combined.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::command) enum Combined {
+    /// The members of all.
+    Union,
+    /// The members that all have.
+    Intersection,
+    /// The members of the first one that no other has.
+    Difference,
+}
 
 /// The names that can be in the result, if they are far fewer than those of some operand.
 pub(super) struct Candidates(Option<Packed>);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::super::shown::{Show, Shown};
 use super::super::{Call, CommandError, Context, DataCommand, Reply, SetUpdate};
-use super::operands::Candidates;
+use super::operands::{Candidates, Combined};
 use super::{JointOperation, States, keys_from};
 use crate::command::data::sets::in_order;
 use crate::model::{Collected, Kind, Members, Packed};
@@ -20,17 +20,6 @@ pub(in crate::command) enum SetsJoint {
     Count(usize),
     /// `SMOVE` of this member
     Move(Bytes),
-}
-
-/// How sets are combined.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::command) enum Combined {
-    /// The members of all.
-    Union,
-    /// The members that all have.
-    Intersection,
-    /// The members of the first one that no other has.
-    Difference,
 }
 
 impl SetsJoint {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::super::{Context, Held, Reply, State, Write};
-use crate::command::update::Update;
 use crate::model::{Collected, Database, Kind, Millis, Published, Version};
 
 /// A database, and a pattern for keys in it.
@@ -195,7 +194,7 @@ impl States {
         writes.collect()
     }
 
-    /// The state of a key. Its value may be remote, and is then only for [`Update::apply`].
+    /// The state of a key. Its value may be remote, and is then only for `Update::apply`.
     ///
     /// # Errors
     /// It is not known. The reply is worthless.
@@ -231,21 +230,6 @@ impl States {
             return Err(Reply::Nil);
         }
         self.get(key)
-    }
-
-    /// Executes an operation as a part of another command. An error reply is the `Err`.
-    pub(super) fn apply(
-        &mut self,
-        key: &[u8],
-        update: impl Into<Update>,
-        context: Context<'_>,
-    ) -> Result<Reply, Reply> {
-        let reply = update.into().apply(self.get(key)?, context);
-        if matches!(reply, Reply::Error(_)) {
-            Err(reply)
-        } else {
-            Ok(reply)
-        }
     }
 
     /// The length of a value, which must be of this kind; 0 if there is none.

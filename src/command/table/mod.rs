@@ -14,7 +14,7 @@ use super::data::hashes::{self, HashSetReply};
 use super::data::lists::{self, End};
 use super::data::sorted_sets::{self, By};
 use super::data::{bits, field_expiry, keys, sets, strings};
-use super::joint::sets::Combined;
+use super::joint::operands::Combined;
 use super::{Call, Command, CommandError, TtlFormat, joint};
 use crate::model::ChannelKind;
 

@@ -1,41 +1,10 @@
 //! Results of updates that arrive as differences from a large value that this node holds.
 
-use bytes::Bytes;
-
 use super::serve::{Caller, ReplicaService};
-use crate::model::{Body, HashedKey, Kind, RecordRef, Stamp, changes};
+use crate::model::{Body, HashedKey, RecordRef, changes};
 use crate::store::{Accepted, Proposal};
-use crate::wire::{FrameReader, Operation, Refusal};
-
-/// What leads from one state of a key to another.
-#[derive(Debug)]
-pub struct Differences {
-    pub(super) base: Stamp,
-    /// Each with the kind of its result.
-    pub(super) steps: Vec<(Kind, Bytes)>,
-}
-
-impl Differences {
-    /// Those in an `AcceptChange` or an `AcceptChanges`.
-    pub(super) fn of(operation: &Operation<'_>, base: Stamp) -> Result<Self, Refusal> {
-        let steps = match operation {
-            Operation::AcceptChange(_, proposal, ..) => {
-                let record = RecordRef::from(proposal.record);
-                record
-                    .value
-                    .map(|change| vec![(record.kind, Bytes::copy_from_slice(change))])
-            }
-            Operation::AcceptChanges(_, proposal, ..) => RecordRef::from(proposal.record)
-                .value
-                .and_then(|list| FrameReader::new(list).read().ok()),
-            _ => None,
-        };
-        Ok(Self {
-            base,
-            steps: steps.ok_or(Refusal::OtherBase)?,
-        })
-    }
-}
+use crate::wire::differences::Differences;
+use crate::wire::{Operation, Refusal};
 
 impl ReplicaService {
     /// Whether an operation has differences that can be applied or refused at once.

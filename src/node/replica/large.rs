@@ -3,7 +3,6 @@
 
 use bytes::Bytes;
 
-use super::differences::Differences;
 use super::serve::{
     Caller, CallerRing, ReplicaService, accept_answer, evicted_answer, write_answer,
 };
@@ -16,6 +15,7 @@ use crate::model::{
 };
 use crate::protocol::Proposed;
 use crate::store::{Accepted, Proposal, ReadyRecord};
+use crate::wire::differences::Differences;
 use crate::wire::{Answer, FrameReader, Operation, Refusal, WireProposal, encode};
 
 /// An operation that may transfer a large value. It no longer borrows from the frame that it came in.

@@ -28,7 +28,6 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-pub use self::differences::Differences;
 pub(crate) use self::differences::is_short_change;
 use self::holds::Holds;
 use self::late_writes::LateWrites;
@@ -53,6 +52,7 @@ use crate::store::{
     PromisedRecord, Proposal, ReadyRecord, ScanSlice, Store,
 };
 use crate::wire::Refusal;
+pub use crate::wire::differences::Differences;
 
 /// The local copy. Every write must follow its rules, wherever it comes from.
 #[derive(Debug)]

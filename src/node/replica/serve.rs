@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::differences::Differences;
 use super::merge::{Merging, reply_with_state};
 use super::older_callers::without_placeholder;
 use super::{Followed, Replica, Written};
@@ -23,6 +22,7 @@ use crate::ring::{LossState, MemberState, Partitions, Phase, RingRecord, View};
 use crate::store::{
     Accepted, Eviction, EvictionCheck, ExpiryChange, KeyFilter, PrefetchedHashes, Proposal,
 };
+use crate::wire::differences::Differences;
 use crate::wire::{
     Answer, DotsWanted, Operation, OperationClass, OperationRole, Refusal, StateWanted,
     WireEviction, WireExpiry, WireProposal, WireVersion, from_wire, to_wire,

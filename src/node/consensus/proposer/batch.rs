@@ -216,7 +216,7 @@ impl Proposer {
         updates: Updates,
         batch: &mut Batch<'a, impl FnMut(usize, Tried)>,
     ) -> Result<(), Updates> {
-        let (node, outbox) = self.parts();
+        let (node, senders) = self.parts();
         let (view, now, replies) = (&batch.view, batch.now, &batch.replies);
         let begun = now.monotonic;
         let hashed = self.hashed(key, view);
@@ -231,7 +231,7 @@ impl Proposer {
         let Ok(ballot) = self.stamp_past(past, now) else {
             return Err(updates);
         };
-        let homes = Homes::new(node, outbox, view, hashed, now);
+        let homes = Homes::new(node, senders, view, hashed, now);
         let fastest = homes.fastest(view, reach.need);
         let mut op = UpdateOp::new(self.plan(&homes, reach.need), vec![updates]);
         let mut round = Round {

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::answer::{HomeReply, home_reply};
-use super::laggards::{Outgoing, frame};
+use super::laggards::{Laggards, Outgoing, frame};
 use super::offers::Offer;
 use super::outbox::{Call, Outbox};
 use super::reply_queue::{ReplyQueue, Waiting};
@@ -26,10 +26,16 @@ use crate::protocol::{JointVoters, Lineage, Proposed, Voters};
 use crate::ring::View;
 use crate::wire::{Operation, WireProposal, to_wire};
 
+/// The ways by which a proposer's requests leave.
+pub(crate) struct Senders {
+    pub(super) outbox: Arc<Outbox>,
+    pub(super) laggards: Arc<Laggards>,
+}
+
 /// The home nodes of a key.
 pub(crate) struct Homes<'a> {
     node: &'a Arc<NodeContext>,
-    outbox: &'a Arc<Outbox>,
+    senders: &'a Senders,
     key: HashedKey<'a>,
     homes: SmallVec<[NodeTag; 3]>,
     voters: JointVoters,
@@ -42,7 +48,7 @@ pub(crate) struct Homes<'a> {
 impl<'a> Homes<'a> {
     pub(crate) fn new(
         node: &'a Arc<NodeContext>,
-        outbox: &'a Arc<Outbox>,
+        senders: &'a Senders,
         view: &View,
         key: HashedKey<'a>,
         now: Now,
@@ -50,7 +56,7 @@ impl<'a> Homes<'a> {
         Self {
             now,
             node,
-            outbox,
+            senders,
             homes: SmallVec::from_slice(view.writers(key.partition)),
             voters: voters(view, key.partition),
             key,
@@ -119,8 +125,8 @@ impl<'a> Homes<'a> {
         let key = ByteSlice::new(self.key.bytes);
         let request = Operation::Prepare(key, to_wire(ballot), self.ring);
         let to = self.waiting_for(asked, ballot, queue);
-        let to = to.filter(|(tag, _)| !self.outbox.laggards.is_catching_up(self.key.hash, *tag));
-        self.outbox.send(to, &request, &NO_VALUE, deadline);
+        let to = to.filter(|(tag, _)| !self.senders.laggards.is_catching_up(self.key.hash, *tag));
+        self.senders.outbox.send(to, &request, &NO_VALUE, deadline);
         self.own().filter(|home| asked.contains(*home))?;
         self.serve(&request, &NO_VALUE, ballot, queue)
     }
@@ -218,7 +224,7 @@ impl<'a> Homes<'a> {
             return self.outgoing(proposed, lineage).send(to, deadline);
         }
         let (accept, value) = self.accept(proposed, lineage);
-        self.outbox.send(to, &accept, value, deadline);
+        self.senders.outbox.send(to, &accept, value, deadline);
     }
 
     /// Offers a result to the other homes.
@@ -232,7 +238,7 @@ impl<'a> Homes<'a> {
         let to = self.waiting_for(Voters::EVERYONE, proposed.record.version, queue);
         Offer::new(
             self.outgoing(proposed, &proposed.lineage.encode()),
-            Arc::clone(self.outbox),
+            Arc::clone(&self.senders.outbox),
         )
         .send(own, to, deadline);
     }
@@ -240,7 +246,7 @@ impl<'a> Homes<'a> {
     fn outgoing(&self, proposed: &Proposed, lineage: &[u8]) -> Outgoing {
         Outgoing {
             node: Arc::clone(self.node),
-            laggards: Arc::clone(&self.outbox.laggards),
+            laggards: Arc::clone(&self.senders.laggards),
             key: Bytes::copy_from_slice(self.key.bytes),
             key_hash: self.key.hash,
             proposed: Proposed {
@@ -258,8 +264,7 @@ impl<'a> Homes<'a> {
             home,
             ballot,
             queue: queue.clone(),
-            delivery: None,
-            offer: None,
+            hook: None,
         }
     }
 
@@ -304,10 +309,11 @@ impl<'a> Homes<'a> {
         let key = ByteSlice::new(self.key.bytes);
         let release = Operation::Release(key, to_wire(ballot));
         let to = self.peers(asked).map(|(_, tag)| tag);
-        self.outbox.send_along(to, &release, self.node);
+        self.senders.outbox.send_along(to, &release, self.node);
         // For the others too the key was used. They would evict a lock that clients keep trying to get.
         let others = self.peers(asked.others()).map(|(_, tag)| tag);
-        self.outbox
+        self.senders
+            .outbox
             .send_along(others, &Operation::Summary(key), self.node);
         if let Some(replica) = self.node.replica() {
             replica.release(self.key, ballot);

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::answer::{HomeReply, failed};
 use super::large::LargeTurns;
 use super::outbox::{Call, Outbox};
-use super::reply_queue::{ReplyQueue, Waiting};
+use super::reply_queue::{ReplyHook, ReplyQueue, Waiting};
 use crate::model::{Body, NodeTag, RecordRef, Stamp, lock};
 use crate::net::{Lane, Operations, time_budget};
 use crate::node::context::NodeContext;
@@ -106,7 +106,7 @@ impl Outgoing {
                 Lane::Large
             };
             let waiting = Waiting {
-                delivery: Some(delivery),
+                hook: Some(Arc::new(delivery)),
                 ..waiting
             };
             Outbox::send_alone(
@@ -143,12 +143,26 @@ impl Outgoing {
     }
 }
 
+impl ReplyHook for Delivery {
+    fn on_reply(&self, waiting: &Waiting, reply: HomeReply) {
+        if let HomeReply::Failed {
+            refusal: Some(Refusal::OtherBase),
+            ..
+        } = reply
+        {
+            self.clone().on_other_base(waiting.clone());
+        } else {
+            waiting.queue.push(reply);
+        }
+    }
+}
+
 impl Delivery {
     /// The home lacks the base. Its round is told so at once, and gets the final reply later.
     pub(super) fn on_other_base(mut self, waiting: Waiting) {
         self.misses += 1;
         let waiting = Waiting {
-            delivery: None,
+            hook: None,
             ..waiting
         };
         let laggards = Arc::clone(&self.result.laggards);
@@ -232,7 +246,11 @@ impl Delivery {
             };
             if let Some(reply) = reply {
                 Waiting {
-                    delivery: Some(self.clone()).filter(Self::may_retry),
+                    hook: if self.may_retry() {
+                        Some(Arc::new(self.clone()))
+                    } else {
+                        None
+                    },
                     ..waiting
                 }
                 .report(reply);
@@ -284,7 +302,7 @@ impl Delivery {
             let accept = frame(&accept, &changes);
             if is_short_change(chain.iter().map(|(_, change)| change)) {
                 let waiting = Waiting {
-                    delivery: Some(self.clone()),
+                    hook: Some(Arc::new(self.clone())),
                     ..waiting.clone()
                 };
                 Outbox::send_alone(

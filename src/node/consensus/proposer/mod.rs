@@ -26,7 +26,8 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use self::answer::HomeReply;
-use self::homes::{Homes, held_bytes, is_large};
+use self::homes::{Homes, Senders, held_bytes, is_large};
+use self::laggards::Laggards;
 use self::large::{LargePromise, LargePromises, LargeTurns};
 use self::outbox::Outbox;
 use self::reply_queue::ReplyQueue;
@@ -50,7 +51,7 @@ pub struct Proposer(Arc<Inner>);
 
 struct Inner {
     node: Arc<NodeContext>,
-    outbox: Arc<Outbox>,
+    senders: Senders,
     keys: Mutex<HashMap<Bytes, Queue>>,
     routes: Mutex<Routes>,
     is_stopping: AtomicBool,
@@ -75,13 +76,16 @@ struct Waiting {
 
 impl Proposer {
     pub(crate) fn new(node: Arc<NodeContext>) -> Self {
-        let outbox = Arc::new(Outbox::new(&node));
+        let outbox = Arc::new(Outbox::default());
         let sending = Arc::clone(&outbox).run(Arc::clone(&node));
         node.env.tasks.spawn(sending);
         let large = LargeTurns::new(&node.memory);
         Self(Arc::new(Inner {
+            senders: Senders {
+                outbox,
+                laggards: Arc::new(Laggards::new(&node)),
+            },
             node,
-            outbox,
             keys: Mutex::default(),
             routes: Mutex::default(),
             is_stopping: AtomicBool::new(false),
@@ -193,18 +197,18 @@ impl Proposer {
         }
     }
 
-    pub(super) fn parts(&self) -> (&Arc<NodeContext>, &Arc<Outbox>) {
-        (&self.0.node, &self.0.outbox)
+    pub(super) fn parts(&self) -> (&Arc<NodeContext>, &Senders) {
+        (&self.0.node, &self.0.senders)
     }
 
     /// Sends all requests to peers that wait to be sent.
     pub(super) fn flush(&self) {
-        self.0.outbox.flush(&self.0.node);
+        self.0.senders.outbox.flush(&self.0.node);
     }
 
     /// Sends the releases of unused promises now, so that they reach the homes before the plain writes that follow.
     pub(in crate::node) fn flush_notices(&self) {
-        self.0.outbox.flush_notices(&self.0.node);
+        self.0.senders.outbox.flush_notices(&self.0.node);
     }
 
     pub(super) fn hashed<'a>(&self, key: &'a Bytes, view: &View) -> HashedKey<'a> {
@@ -276,7 +280,7 @@ impl Proposer {
             }
             return;
         }
-        let homes = Homes::new(node, &self.0.outbox, &view, hashed, moment);
+        let homes = Homes::new(node, &self.0.senders, &view, hashed, moment);
         let begun = homes.now.monotonic;
         let plan = self.plan(&homes, reach.need);
         let (updates, senders): (Vec<_>, Vec<_>) = timely
@@ -338,7 +342,7 @@ impl Proposer {
                 .liveness(&view, round.homes.now.monotonic)
                 .reach(key.partition)
                 .need;
-            round.homes = Homes::new(node, &self.0.outbox, &view, key, round.homes.now);
+            round.homes = Homes::new(node, &self.0.senders, &view, key, round.homes.now);
             op.on_other_homes(self.plan(&round.homes, round.need));
         }
     }

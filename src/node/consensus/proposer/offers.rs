@@ -1,15 +1,15 @@
 //! Sends results whose ballots no other home has promised. `protocol::caspaxos::one_round` has the rules.
 
-use serde_bytes::Bytes as ByteSlice;
 use std::sync::{Arc, Mutex};
 
+use serde_bytes::Bytes as ByteSlice;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::answer::HomeReply;
 use super::laggards::{Outgoing, frame};
 use super::outbox::{Call, Outbox};
-use super::reply_queue::Waiting;
+use super::reply_queue::{ReplyHook, Waiting};
 use crate::model::{NodeTag, OwnPromise, RecordRef, Version, lock};
 use crate::net::Lane;
 use crate::node::replica::own::NO_VALUE;
@@ -22,6 +22,27 @@ pub(crate) struct Offer {
     outbox: Arc<Outbox>,
     /// The homes that get the result as soon as one has accepted it. `None`: one has.
     declined: Mutex<Option<SmallVec<[NodeTag; 2]>>>,
+}
+
+/// An offer to one home.
+#[derive(Debug)]
+struct OfferTo(Arc<Offer>, NodeTag);
+
+impl ReplyHook for OfferTo {
+    fn on_reply(&self, waiting: &Waiting, reply: HomeReply) {
+        waiting.queue.push(self.0.on_reply(self.1, reply));
+    }
+
+    fn on_unsent(&self, waiting: &Waiting) {
+        self.on_reply(
+            waiting,
+            HomeReply::Preempted {
+                home: waiting.home,
+                ballot: waiting.ballot,
+                by: Version::default(),
+            },
+        );
+    }
 }
 
 impl Offer {
@@ -45,7 +66,7 @@ impl Offer {
         let own = ByteSlice::new(&encoded);
         let mut asked = SmallVec::<[_; 2]>::new();
         for (to, mut waiting) in homes {
-            waiting.offer = Some((Arc::clone(self), to));
+            waiting.hook = Some(Arc::new(OfferTo(Arc::clone(self), to)));
             let is_lagging = result.proposed.change.is_some()
                 && result.laggards.is_catching_up(result.key_hash, to);
             // Of a home that was not asked, it is certain that it has not accepted.
@@ -76,7 +97,7 @@ impl Offer {
     }
 
     /// Notes a home's reply, and returns it as the round is to count it.
-    pub(super) fn on_reply(&self, from: NodeTag, reply: HomeReply) -> HomeReply {
+    fn on_reply(&self, from: NodeTag, reply: HomeReply) -> HomeReply {
         let due = match (&reply, &mut *lock(&self.declined)) {
             (HomeReply::Accepted { .. }, declined) => declined.take(),
             (_, Some(declined)) => {

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-use super::laggards::Laggards;
 use super::reply_queue::Waiting;
 use crate::model::{NodeTag, RecordRef, lock};
 use crate::net::{CallError, LARGE_BYTES, Lane, Operations, ReplySink, Response};
@@ -18,9 +17,8 @@ use crate::node::context::NodeContext;
 use crate::wire::{FrameError, Operation, encode};
 
 /// Requests that wait to be sent.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Outbox {
-    pub(super) laggards: Arc<Laggards>,
     waiting: Mutex<Batches>,
     wake: Notify,
     /// Requests wait whose replies are not needed.
@@ -53,16 +51,6 @@ pub(super) struct Call {
 }
 
 impl Outbox {
-    pub(super) fn new(node: &NodeContext) -> Self {
-        Self {
-            laggards: Arc::new(Laggards::new(node)),
-            waiting: Mutex::default(),
-            wake: Notify::new(),
-            has_notices: AtomicBool::new(false),
-            on_notice: Notify::new(),
-        }
-    }
-
     /// Sends a request, with the value in it, to these peers in the next frames. Each `Waiting` gets exactly one reply.
     pub(crate) fn send(
         &self,

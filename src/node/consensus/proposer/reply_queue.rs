@@ -7,11 +7,9 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use super::answer::{HomeReply, failed, home_reply};
-use super::laggards::Delivery;
-use super::offers::Offer;
-use crate::model::{NodeTag, RecordRef, Version, lock};
+use crate::model::{RecordRef, Version, lock};
 use crate::net::Response;
-use crate::wire::{FrameError, Refusal};
+use crate::wire::FrameError;
 
 /// Received replies. Clones share them. Bounded by the number of requests, as each gets one reply.
 #[derive(Debug, Clone, Default)]
@@ -76,10 +74,16 @@ pub(crate) struct Waiting {
     pub(crate) home: usize,
     pub(crate) ballot: Version,
     pub(crate) queue: ReplyQueue,
-    /// What the home was sent, if it may lack the base of that.
-    pub(crate) delivery: Option<Delivery>,
-    /// What this home was offered.
-    pub(crate) offer: Option<(Arc<Offer>, NodeTag)>,
+    pub(crate) hook: Option<Arc<dyn ReplyHook>>,
+}
+
+/// Gets a home's reply in place of the round, which may have ended by then.
+pub(crate) trait ReplyHook: std::fmt::Debug + Send + Sync {
+    fn on_reply(&self, waiting: &Waiting, reply: HomeReply);
+
+    fn on_unsent(&self, waiting: &Waiting) {
+        waiting.fail();
+    }
 }
 
 impl Waiting {
@@ -91,30 +95,16 @@ impl Waiting {
 
     /// Reports that the request has not left this node.
     pub(super) fn on_unsent(&self) {
-        if self.offer.is_some() {
-            self.report(HomeReply::Preempted {
-                home: self.home,
-                ballot: self.ballot,
-                by: Version::default(),
-            });
-        } else {
-            self.fail();
+        match &self.hook {
+            Some(hook) => hook.on_unsent(self),
+            None => self.fail(),
         }
     }
 
     pub(super) fn report(&self, reply: HomeReply) {
-        if let Some((offer, from)) = &self.offer {
-            return self.queue.push(offer.on_reply(*from, reply));
-        }
-        match (&self.delivery, reply) {
-            (
-                Some(delivery),
-                HomeReply::Failed {
-                    refusal: Some(Refusal::OtherBase),
-                    ..
-                },
-            ) => delivery.clone().on_other_base(self.clone()),
-            (_, reply) => self.queue.push(reply),
+        match &self.hook {
+            Some(hook) => hook.on_reply(self, reply),
+            None => self.queue.push(reply),
         }
     }
 

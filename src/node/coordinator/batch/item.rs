@@ -4,7 +4,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use super::partial::PartialRead;
+use crate::command::{Queries, Reply};
 use crate::model::{
     Body, Expiry, HashedKey, Kind, Level, Millis, NodeTag, PartitionId, Record, Stamp, Summary,
     Version, majority,
@@ -34,6 +34,18 @@ pub(crate) struct Item {
     pub(super) partial: Option<Box<PartialRead>>,
     wanted: Wanted,
     pub(crate) operation: Op,
+}
+
+/// What a read of a part of a value asks, and what homes have answered.
+#[derive(Default)]
+pub(super) struct PartialRead {
+    pub(super) queries: Queries,
+    /// For each state that was evaluated on a home.
+    pub(super) replies: Vec<(Stamp, Vec<Reply>)>,
+    /// A home wants to be asked again, with the admission and the time of a large request.
+    pub(super) is_put_off: bool,
+    /// It is repeated as a whole read, to repair a home.
+    pub(super) needs_whole: bool,
 }
 
 /// How the requests of a batch are run.

@@ -5,29 +5,17 @@
 
 use bytes::Bytes;
 
-use super::item::{Deferred, Item, Mode, Start};
+use super::item::{Deferred, Item, Mode, PartialRead, Start};
 use super::outbox::{Expected, Purpose};
 use super::reply::ReplicaReply;
 use super::{Batch, State};
 use crate::command::{Queries, Reply, Update};
-use crate::model::{Body, LARGE_COLLECTION_BYTES, Level, Record, Stamp};
+use crate::model::{Body, LARGE_COLLECTION_BYTES, Level, Record};
 use crate::net::LARGE_BYTES;
 use crate::node::coordinator::request::Action;
 use crate::node::replica::Written;
 use crate::protocol::{ReadOp, ReadReply};
 use crate::wire::{QUERIES_SINCE, encode};
-
-/// What such a read asks, and what homes have answered.
-#[derive(Default)]
-pub(super) struct PartialRead {
-    pub(super) queries: Queries,
-    /// For each state that was evaluated on a home.
-    replies: Vec<(Stamp, Vec<Reply>)>,
-    /// A home wants to be asked again, with the admission and the time of a large request.
-    is_put_off: bool,
-    /// It is repeated as a whole read, to repair a home.
-    pub(super) needs_whole: bool,
-}
 
 impl PartialRead {
     /// Takes the reads out of an action. `None`: where it needs a record, it gets all of it.

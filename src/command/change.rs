@@ -1,0 +1,413 @@
+//! What consensus decides for a key: updates, plain requests, and the steps of transactions.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::state::locks::LOCAL_BYTES;
+use super::update::{REPLIES_BYTES_MAX, SLOW_BYTES, TOO_LONG, Update};
+use super::{Context, Held, Reply, State, Step, StepReply};
+use crate::model::{
+    Database, Flushes, HlcTime, KeyLock, Kind, Millis, StoredCollection, TransactionId, Version,
+};
+use crate::wire::{QUERIES_SINCE, TRY_SCRIPT_SINCE};
+
+/// A change of a key that is decided by consensus.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Change {
+    /// No change: returns the current value.
+    #[serde(rename = "l")]
+    Read,
+    /// The same, after an earlier try has found the key locked by this transaction. If another one has locked it since,
+    /// the value that it has found is newer than the try, so it is returned: the reader does not wait again.
+    #[serde(rename = "a")]
+    ReadAfter(TransactionId),
+    /// `Read`, or `ReadAfter` this transaction, without a value that has more bytes than this: see [`StepReply::Omitted`].
+    #[serde(rename = "L")]
+    ReadUpTo(u32, Option<TransactionId>),
+    /// Write a value with this expiry.
+    #[serde(rename = "s")]
+    Set(Bytes, Option<Millis>),
+    /// Delete.
+    #[serde(rename = "d")]
+    Delete,
+    /// Write the value of another key, unless that key was flushed since it was read.
+    #[serde(rename = "p")]
+    Put(Copied),
+    /// Set or remove the expiry.
+    #[serde(rename = "e")]
+    Expire(Option<Millis>),
+    /// Execute a command.
+    #[serde(rename = "u")]
+    Update(Update),
+    /// Execute commands if the key was not written since the client has seen it missing, with this content version.
+    /// Otherwise do nothing.
+    #[serde(rename = "t")]
+    Transaction(Option<Version>, Vec<Update>),
+    /// Execute commands if the key still exists with this content version.
+    #[serde(rename = "v")]
+    LiveTransaction(Version, Vec<Update>),
+    /// Execute commands.
+    #[serde(rename = "m")]
+    Together(Vec<Update>),
+    /// Carry out a step of a transaction on several keys.
+    #[serde(rename = "x")]
+    Step(Step),
+    /// Make a change for a plain write.
+    #[serde(rename = "P")]
+    Plain(Box<PlainWrite<Self>>),
+    /// Run a script. If it needs more than its key, nothing is changed, and the reply is [`StepReply::Aborted`], which no script
+    /// can return.
+    #[serde(rename = "S")]
+    TryScript(Update),
+    /// Execute commands that can also run singly. If their replies have more bytes than this, nothing is changed, and the reply
+    /// is an error.
+    #[serde(rename = "c")]
+    Combined(usize, Vec<Update>),
+}
+
+/// A value that is copied from another key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Copied {
+    /// The value.
+    pub value: Bytes,
+    /// Its type.
+    pub kind: Kind,
+    /// When it expires.
+    pub expires_at: Option<Millis>,
+    /// Write it only if the key has no value.
+    pub if_absent: bool,
+    /// The number of the source database, and the version of the value there.
+    pub from: (u8, Version),
+}
+
+/// A write that is decided by consensus, but goes to stand-ins if no majority of the homes answers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlainWrite<C> {
+    /// What it does.
+    pub change: C,
+    /// It was sent to the homes with this version before, and may have taken effect.
+    pub tried: Option<Version>,
+    /// It is not applied under a later ballot than this. So if its coordinator gives up and writes with a later version,
+    /// it cannot undo that write or any that follows.
+    pub until: Option<HlcTime>,
+}
+
+#[cfg(any(test, feature = "testing"))]
+impl Change {
+    /// Parses a command on one key as a change.
+    ///
+    /// # Errors
+    /// As for [`Update::of_words`].
+    pub fn of_words<W: AsRef<[u8]>>(words: &[W]) -> Result<Self, Reply> {
+        Update::of_words(words).map(Self::Update)
+    }
+
+    /// Parses a command whose words are separated by spaces.
+    ///
+    /// # Panics
+    /// If the command is wrong.
+    #[expect(clippy::panic, reason = "for tests")]
+    #[must_use]
+    pub fn of(command: &str) -> Self {
+        let words: Vec<&str> = command.split_ascii_whitespace().collect();
+        Self::of_words(&words).unwrap_or_else(|reply| panic!("{command}: {reply:?}"))
+    }
+}
+
+impl Change {
+    /// Applies the change and returns the reply.
+    ///
+    /// While the key is locked by a transaction, only steps of transactions change it.
+    pub fn make(&self, state: &mut State, context: Context<'_>) -> Reply {
+        let must_wait = |lock: &KeyLock| match self {
+            Self::Step(_) => false,
+            Self::ReadAfter(seen) => lock.id == *seen,
+            Self::ReadUpTo(_, seen) => seen.is_none_or(|seen| lock.id == seen),
+            Self::Read | Self::Set(..) | Self::Delete | Self::Put(_) | Self::Expire(_) => true,
+            Self::Plain(_) | Self::Update(_) | Self::Together(_) | Self::TryScript(_) => true,
+            Self::Combined(..) | Self::Transaction(..) | Self::LiveTransaction(..) => true,
+        };
+        if let Some(lock) = state.lock().filter(must_wait) {
+            return Reply::Step(StepReply::Locked(lock));
+        }
+        match self {
+            Self::Step(step) => step.apply(state, context),
+            Self::Plain(write) => write.change.make(state, context),
+            Self::Read | Self::ReadAfter(_) => state.show(u32::MAX),
+            Self::ReadUpTo(bytes_max, _) => state.show(*bytes_max),
+            Self::Set(value, expires_at) => {
+                state.set(Some(Held {
+                    value: value.clone(),
+                    kind: Kind::String,
+                    expires_at: *expires_at,
+                }));
+                Reply::Ok
+            }
+            Self::Put(copied) => {
+                if copied.if_absent && !state.is_missing() {
+                    return Reply::Integer(0);
+                }
+                state.set(Some(Held {
+                    value: copied.value.clone(),
+                    kind: copied.kind,
+                    expires_at: copied.expires_at,
+                }));
+                Reply::Integer(1)
+            }
+            Self::Delete => state.delete().into(),
+            Self::Expire(expires_at) => {
+                let Some(known) = state.known() else {
+                    return Reply::Array(vec![Reply::Integer(0), Reply::Integer(0)]);
+                };
+                let before = known.expires_at;
+                if before.is_some() || expires_at.is_some() {
+                    state.expire(*expires_at, Millis(0));
+                }
+                Reply::Array(vec![Reply::Integer(1), before.is_some().into()])
+            }
+            Self::Update(update) => update.apply(state, context),
+            Self::TryScript(update) => {
+                // An earlier script of the batch may have set it.
+                context.limit.take_incomplete();
+                let reply = update.apply(state, context);
+                if context.limit.take_incomplete() {
+                    Reply::Step(StepReply::Aborted)
+                } else {
+                    reply
+                }
+            }
+            Self::Together(updates) => transaction(updates, state, context),
+            Self::Combined(bytes, updates) => {
+                transaction_within((*bytes).min(REPLIES_BYTES_MAX), updates, state, context)
+            }
+            Self::Transaction(seen, updates) if state.is_as_seen(*seen, false) => {
+                transaction(updates, state, context)
+            }
+            Self::LiveTransaction(seen, updates) if state.is_as_seen(Some(*seen), true) => {
+                transaction(updates, state, context)
+            }
+            Self::Transaction(..) | Self::LiveTransaction(..) => Reply::Nil,
+        }
+    }
+
+    /// Applies the change, but respects these flushes: a value that was read from another key before a flush is not
+    /// written after it. Then the reply is [`Reply::Nil`].
+    pub fn make_after(&self, flushes: &Flushes, state: &mut State, context: Context<'_>) -> Reply {
+        if let Self::Put(copied) = self
+            && let Ok(database) = Database::try_from(i64::from(copied.from.0))
+            && copied.from.1 <= flushes.of(database)
+        {
+            return Reply::Nil;
+        }
+        self.make(state, context)
+    }
+
+    /// Its reply; `None`: it is a plain write whose time was over.
+    #[must_use]
+    pub fn in_time(&self, reply: Reply) -> Option<Reply> {
+        (!matches!(self, Self::Plain(_)) || reply != TOO_LATE).then_some(reply)
+    }
+
+    /// See [`Update::wire_version`].
+    #[must_use]
+    pub fn wire_version(&self) -> u32 {
+        let own = match self {
+            Self::Step(step) => step.wire_version(),
+            Self::TryScript(_) => TRY_SCRIPT_SINCE,
+            Self::Combined(..) => QUERIES_SINCE,
+            Self::Plain(_)
+            | Self::ReadUpTo(..)
+            | Self::LiveTransaction(..)
+            | Self::Together(_)
+            | Self::ReadAfter(_)
+            | Self::Read
+            | Self::Set(..)
+            | Self::Delete
+            | Self::Put(_)
+            | Self::Expire(_)
+            | Self::Update(_)
+            | Self::Transaction(..) => 13,
+        };
+        let versions = self.updates().iter().map(Update::wire_version);
+        versions.fold(own, u32::max)
+    }
+
+    /// Whether it runs a script.
+    #[must_use]
+    pub fn is_script(&self) -> bool {
+        let mut updates = self.updates().iter();
+        updates.any(|update| update.script().is_some())
+    }
+
+    /// Whether it may take longer than a millisecond on a value of this size; see [`Update::is_slow`].
+    #[must_use]
+    pub fn is_slow(&self, held_bytes: usize) -> bool {
+        if self.is_read() {
+            return held_bytes > SLOW_BYTES;
+        }
+        if let Self::Step(Step::Evaluate(calls)) = self {
+            let count = calls.updates().count();
+            return count > CALLS_AT_ONCE
+                || calls
+                    .updates()
+                    .any(|update| update.is_slow(held_bytes.saturating_mul(count)));
+        }
+        if let Self::Step(step) = self {
+            return held_bytes.saturating_add(step.bytes()) > SLOW_BYTES;
+        }
+        let mut updates = self.updates().iter();
+        updates.any(|update| update.is_slow(held_bytes))
+    }
+
+    /// Whether it ends a transaction on several keys, or unlocks a key of one.
+    #[must_use]
+    pub const fn ends_transaction(&self) -> bool {
+        matches!(
+            self,
+            Self::Step(Step::Unlock(..) | Step::Abort(..) | Step::Finish(_))
+        )
+    }
+
+    /// Whether it is a step of a transaction on several keys.
+    #[must_use]
+    pub const fn is_step(&self) -> bool {
+        matches!(self, Self::Step(_))
+    }
+
+    /// Whether it leaves nearly all entries of this large collection alone.
+    #[must_use]
+    pub fn is_local_on(&self, stored: &StoredCollection) -> bool {
+        if let Self::Step(step) = self {
+            step.is_local_on(stored)
+        } else if let Self::ReadUpTo(bytes_max, _) = self {
+            *bytes_max as usize <= LOCAL_BYTES
+        } else {
+            !self.is_read() && self.updates().iter().all(|of| of.is_quick_on(stored))
+        }
+    }
+
+    /// Whether it only returns the state of the key.
+    #[must_use]
+    pub const fn is_read(&self) -> bool {
+        matches!(self, Self::Read | Self::ReadAfter(_) | Self::ReadUpTo(..))
+    }
+
+    /// Whether it can never change anything, so that it may be repeated.
+    #[must_use]
+    pub fn only_reads(&self) -> bool {
+        self.is_read()
+            || matches!(self, Self::Step(Step::Evaluate(_)))
+            || (!self.updates().is_empty() && self.updates().iter().all(Update::is_read))
+    }
+
+    /// Whether its reply is short, however large the value is.
+    #[must_use]
+    pub fn has_short_reply(&self) -> bool {
+        if let Self::Step(Step::Evaluate(calls)) = self {
+            return !calls.updates().any(Update::replies_value);
+        }
+        !matches!(
+            self,
+            Self::Read
+                | Self::ReadAfter(_)
+                | Self::Step(Step::Lock(_) | Step::Abort(..) | Step::Inspect(..))
+        ) && !self.updates().iter().any(Update::replies_value)
+    }
+
+    /// The change to make when the key is unlocked. `is_first`: none but reads wait before it.
+    #[must_use]
+    pub fn after(self, lock: KeyLock, is_first: bool) -> Self {
+        if is_first && let Self::ReadUpTo(bytes_max, _) = self {
+            return Self::ReadUpTo(bytes_max, Some(lock.id));
+        }
+        match is_first && matches!(self, Self::Read | Self::ReadAfter(_)) {
+            true => Self::ReadAfter(lock.id),
+            false => self,
+        }
+    }
+
+    /// The number of its commands, at least one.
+    #[must_use]
+    pub const fn count(&self) -> usize {
+        match self.updates().len() {
+            0 => 1,
+            count => count,
+        }
+    }
+
+    /// The commands that it executes.
+    const fn updates(&self) -> &[Update] {
+        match self {
+            Self::Read | Self::ReadAfter(_) | Self::Set(..) | Self::Delete | Self::Put(..) => &[],
+            Self::Plain(_) | Self::Expire(_) | Self::Step(_) | Self::ReadUpTo(..) => &[],
+            Self::Update(update) | Self::TryScript(update) => std::slice::from_ref(update),
+            Self::Combined(_, updates) | Self::Together(updates) => updates.as_slice(),
+            Self::Transaction(_, updates) | Self::LiveTransaction(_, updates) => updates.as_slice(),
+        }
+    }
+
+    /// Its approximate size in bytes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let varied = match self {
+            Self::Read | Self::ReadAfter(_) | Self::Delete | Self::Expire(_) => 0,
+            Self::ReadUpTo(..) => 0,
+            Self::Set(value, _) => value.len(),
+            Self::Put(copied) => copied.value.len(),
+            Self::Update(update) | Self::TryScript(update) => update.bytes(),
+            Self::Step(step) => step.bytes(),
+            Self::Plain(write) => write.change.bytes(),
+            Self::Transaction(_, updates)
+            | Self::LiveTransaction(_, updates)
+            | Self::Combined(_, updates)
+            | Self::Together(updates) => {
+                let bytes = updates.iter().map(|update| update.bytes() + OVERHEAD_BYTES);
+                bytes.sum()
+            }
+        };
+        varied + OVERHEAD_BYTES
+    }
+}
+
+/// Executes all commands, or none if their replies are too large or they take too long.
+fn transaction(updates: &[Update], state: &mut State, context: Context<'_>) -> Reply {
+    transaction_within(
+        context.value_bytes_max.saturating_add(REPLIES_BYTES_MAX),
+        updates,
+        state,
+        context,
+    )
+}
+
+fn transaction_within(
+    mut room: usize,
+    updates: &[Update],
+    state: &mut State,
+    context: Context<'_>,
+) -> Reply {
+    let (before, mut replies) = (state.clone(), Vec::new());
+    for update in updates {
+        let is_late = !replies.is_empty() && context.limit.is_over();
+        let reply = (!is_late).then(|| update.apply(state, context));
+        // If there was no time left to run a script, nothing of the transaction is applied.
+        let reply = reply.filter(|_| !context.limit.take_undone());
+        let Some(reply) = reply else {
+            *state = before;
+            context.limit.note_undone();
+            return Reply::took_long(context.limit);
+        };
+        let Some(left) = room.checked_sub(reply.bytes()) else {
+            *state = before;
+            return Reply::error(TOO_LONG);
+        };
+        room = left;
+        replies.push(reply);
+    }
+    Reply::Array(replies)
+}
+
+/// How a proposer encodes that the time of a [`PlainWrite`] was over. No plain write has this reply otherwise.
+pub const TOO_LATE: Reply = Reply::NoArray;
+const OVERHEAD_BYTES: usize = 32;
+/// So many short commands take less than a millisecond.
+const CALLS_AT_ONCE: usize = 128;

@@ -1,0 +1,36 @@
+//! The differences in which the result of an update travels.
+
+use bytes::Bytes;
+
+use super::{FrameReader, Operation, Refusal};
+use crate::model::{Kind, RecordRef, Stamp};
+
+/// What leads from one state of a key to another.
+#[derive(Debug)]
+pub struct Differences {
+    pub(crate) base: Stamp,
+    /// Each with the kind of its result.
+    pub(crate) steps: Vec<(Kind, Bytes)>,
+}
+
+impl Differences {
+    /// Those in an `AcceptChange` or an `AcceptChanges`.
+    pub(crate) fn of(operation: &Operation<'_>, base: Stamp) -> Result<Self, Refusal> {
+        let steps = match operation {
+            Operation::AcceptChange(_, proposal, ..) => {
+                let record = RecordRef::from(proposal.record);
+                record
+                    .value
+                    .map(|change| vec![(record.kind, Bytes::copy_from_slice(change))])
+            }
+            Operation::AcceptChanges(_, proposal, ..) => RecordRef::from(proposal.record)
+                .value
+                .and_then(|list| FrameReader::new(list).read().ok()),
+            _ => None,
+        };
+        Ok(Self {
+            base,
+            steps: steps.ok_or(Refusal::OtherBase)?,
+        })
+    }
+}
