@@ -115,6 +115,19 @@ pub(crate) fn broken_request(breakage: Breakage, request: &Bytes, ring: u64) -> 
     Bytes::from(out).slice(LENGTH_BYTES..)
 }
 
+/// The same request, as if the floor of its home had risen since its restores were sent. By itself that is very rare.
+pub(crate) fn with_earlier_floors(request: &Bytes) -> Bytes {
+    let (header, operations) = parse(request);
+    let mut out = encoded(&header);
+    for mut operation in operations {
+        if let Operation::Restore(.., floor) = &mut operation {
+            floor.0 = floor.0.saturating_sub(1);
+        }
+        encode(&operation, &mut out);
+    }
+    out.into()
+}
+
 /// The response as it arrives.
 pub(crate) fn broken_response(breakage: Breakage, response: Bytes) -> Bytes {
     match breakage {

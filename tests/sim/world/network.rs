@@ -302,6 +302,11 @@ impl Network {
         if lane == Lane::Bulk && self.lock().is_bulk_lost() {
             return std::future::pending().await;
         }
+        let request = if self.breakage() == Some(Breakage::RestoreAfterFloorRose) {
+            crate::broken::with_earlier_floors(&request)
+        } else {
+            request
+        };
         let newer = self.newer(to, lane, &request);
         let below = self.below_floor(to, &request);
         let Some(response) = self.serve(from, to, lane, &request).await else {
