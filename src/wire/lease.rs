@@ -9,7 +9,7 @@ use crate::model::{NodeTag, Summary};
 /// The content of [`Operation::Lease`](super::Operation::Lease).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaseRequest {
-    /// To a home: renew the session, and grant these keys.  
+    /// To a home: renew the session, and grant these keys.
     #[serde(rename = "n")]
     Renew(Renewal, Vec<WantedGrant>),
     /// To the process with this writer ID: drop the copies of the keys with these hashes. `None`: end the session.

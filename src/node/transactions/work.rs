@@ -41,8 +41,8 @@ pub(crate) struct Work {
     pub(in crate::node) publisher: Option<Publisher>,
 }
 
-/// Sends the messages of a transaction between its commit and its unlock. So whoever gets one finds all its writes, and
-/// whoever finds a write has been sent all its messages.
+/// Sends the messages of a transaction between its commit and its unlock. So a subscriber that gets one finds all its writes,
+/// and all its messages were sent before any write can be read.
 #[derive(Clone)]
 pub(crate) struct Publisher(pub(crate) Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>);
 

@@ -401,7 +401,7 @@ impl UpdateOp {
         })
     }
 
-    /// The evaluation is done.  
+    /// The evaluation is done.
     pub fn on_evaluated(&mut self, evaluated: Evaluated) -> Option<UpdateAction> {
         let Phase::Evaluating { basis, .. } = self.phase else {
             return None;

@@ -142,7 +142,7 @@ fn a_fill_without_tags_needs_no_read() {
 }
 
 #[test]
-fn whoever_follows_a_transaction_sees_it() {
+fn reads_and_listings_see_an_acknowledged_transaction() {
     with_ring(0, 3, &[], async |ring| {
         ring.warm_up().await;
         for node in [0, ring.proxies[0]] {

@@ -158,7 +158,7 @@ impl ReplyHook for Delivery {
 }
 
 impl Delivery {
-    /// The home lacks the base. Its round is told so at once, and gets the final reply later.
+    /// The home lacks the base. Its round learns that at once, and gets the final reply later.
     pub(super) fn on_other_base(mut self, waiting: Waiting) {
         self.misses += 1;
         let waiting = Waiting {

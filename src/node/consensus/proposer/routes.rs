@@ -10,7 +10,7 @@ use tokio::time::Instant;
 /// How the next updates of a key are decided.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Route {
-    /// By this node, with those of other keys.  
+    /// By this node, with those of other keys.
     Together,
     /// By the first reachable home, which puts the updates of all nodes in one order.
     FirstHome,
