@@ -4,11 +4,12 @@ from dataclasses import dataclass
 from html import escape
 
 MARGIN, LABEL_WIDTH, PANEL_WIDTH, BAR_WIDTH_MAX = 16, 190, 165, 108
-TOP, ROW_HEIGHT, BAR_HEIGHT = 106, 46, 14
+TOP, ROW_HEIGHT, BAR_HEIGHT = 106, 56, 12
 STYLE = """
 text { font: 12px system-ui, -apple-system, "Segoe UI", Helvetica, Arial, sans-serif; fill: #1f2328 }
 .title { font-size: 15px } .title, .heading { font-weight: 600 } .note { fill: #59636e }
 .page { fill: #ffffff } .rule { fill: #d1d9e0 } .series0 { fill: #0969da } .series1 { fill: #d4a72c }
+.series2 { fill: #8c959f }
 @media (prefers-color-scheme: dark) {
 text { fill: #f0f6fc } .note { fill: #9198a1 }
 .page { fill: #0d1117 } .rule { fill: #3d444d } .series0 { fill: #4493f8 }
@@ -25,7 +26,7 @@ class Row:
 
 
 def bar_chart(title: str, note: str, series: list[str], panels: list[str], rows: list[Row]) -> str:
-    """Compares two series. Each panel has its own linear scale, which starts at zero."""
+    """Compares up to three series. Each panel has its own linear scale, which starts at zero."""
     width = 2 * MARGIN + LABEL_WIDTH + len(panels) * PANEL_WIDTH
     height = TOP + len(rows) * ROW_HEIGHT + MARGIN // 2
     parts = [box(0, 0, width, height, "page"), text(MARGIN, 26, title, "title"), text(MARGIN, 45, note, "note")]
@@ -44,7 +45,7 @@ def bar_chart(title: str, note: str, series: list[str], panels: list[str], rows:
             for number, value in enumerate(row.values[panel]):
                 length, y = max(1, round(BAR_WIDTH_MAX * value / largest)), top + 8 + number * (BAR_HEIGHT + 2)
                 parts.append(box(left, y, length, BAR_HEIGHT, f"series{number}"))
-                parts.append(text(left + length + 5, y + 11, f"{value:,.0f}"))
+                parts.append(text(left + length + 5, y + 10, f"{value:,.0f}"))
     size = f'width="{width}" height="{height}" viewBox="0 0 {width} {height}"'
     head = f'<svg xmlns="http://www.w3.org/2000/svg" {size} role="img"><title>{escape(title)}</title>'
     return "\n".join([head, f"<style>{STYLE}</style>", *parts, "</svg>\n"])

@@ -16,7 +16,7 @@ import subprocess
 import time
 from collections import deque
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from statistics import median
 
 LIBC = ctypes.CDLL(None, use_errno=True)
@@ -32,6 +32,8 @@ class Host:
     address: str
     namespace: int
     device: int
+    # Shared with the process that forwards.
+    is_cut_off: ctypes.c_bool = field(default_factory=lambda: multiprocessing.RawValue(ctypes.c_bool))
 
     @contextlib.contextmanager
     def entered(self) -> Iterator[None]:
@@ -39,6 +41,15 @@ class Host:
         with returning():
             check(LIBC.setns(self.namespace, CLONE_NEWNET))
             yield
+
+    @contextlib.contextmanager
+    def cut_off(self) -> Iterator[None]:
+        """In this block, all packets between the host and others are lost."""
+        self.is_cut_off.value = True
+        try:
+            yield
+        finally:
+            self.is_cut_off.value = False
 
 
 @contextlib.contextmanager
@@ -114,13 +125,15 @@ def forward(hosts: list[Host], delay_s: float) -> None:
     check(LIBC.prctl(PR_SET_TIMERSLACK, 1, 0, 0, 0))
     routes = {socket.inet_aton(host.address): host.device for host in hosts}
     devices = list(routes.values())
+    is_cut_off = {host.device: host.is_cut_off for host in hosts}
     in_flight: deque[tuple[float, int, bytes]] = deque()
     while True:
         # Unlike `poll`, `select` has timeouts below a millisecond.
         wait_s = max(0, in_flight[0][0] - time.monotonic()) if in_flight else None
         for source in select.select(devices, [], [], wait_s)[0]:
             packet = os.read(source, MTU)
-            if device := routes.get(packet[DESTINATION]):
+            device = routes.get(packet[DESTINATION])
+            if device and not is_cut_off[source].value and not is_cut_off[device].value:
                 in_flight.append((time.monotonic() + delay_s, device, packet))
         while in_flight and in_flight[0][0] <= time.monotonic():
             _, device, packet = in_flight.popleft()

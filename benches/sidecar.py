@@ -1,53 +1,32 @@
 """Compares an application that has a Quorate sidecar with one that uses a remote Valkey.
 
 Needs Linux, root, `ip` and valkey-server; for a trace also zstd. Each host is a network namespace with one node and one
-client, which has one request in flight at a time. Valkey has a host of its own and no replica. The two take
-turns. Latencies are medians over hosts and turns; CPU time is that of all server processes.
+client, which has one request in flight at a time. Members behind proxies have no client. One Valkey has a host of its
+own; another also has a replica, for which each write waits. The three take turns.
+Latencies are medians over hosts and turns; CPU time is that of all server processes.
 """
 
 import argparse
 import contextlib
-import http.client
 import json
 import os
 import random
-import shutil
-import socket
 import subprocess
+import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
 from dataclasses import dataclass, fields
-from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import Any
 
+from caches import WAIT_MAX_S, Cache, print_row, program, sidecars, valkey
 from chart import Row, bar_chart
 from network import Host, measure_round_trip, network
 
-RESP_PORT, QUIC_PORT, HTTP_PORT = 7379, 7479, 7579
-WAIT_MAX_S = 120
 TRACE_TURN_REQUESTS, TRACE_WARM_UP_MAX = 3_000, 100_000
 # The options of `quorate bench` for each host.
 Step = list[list[str]]
-
-
-@dataclass(frozen=True)
-class Cache:
-    name: str
-    # As clients see it.
-    address: str
-    pids: list[int]
-    sidecars: list[Host]
-
-    def cpu_s(self) -> float:
-        stats = (Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for pid in self.pids)
-        return sum(int(stat[11]) + int(stat[12]) for stat in stats) / os.sysconf("SC_CLK_TCK")
-
-    def local_reads(self) -> float:
-        rows = (row for host in self.sidecars for row in fetch(host, "/metrics").splitlines())
-        return sum(float(row.split()[-1]) for row in rows if row.startswith("quorate_local_reads_total"))
 
 
 @dataclass(frozen=True)
@@ -55,6 +34,8 @@ class Workload:
     name: str
     warm_up: list[Step]
     turns: list[Step]
+    # In place of `quorate bench`.
+    client: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -68,6 +49,8 @@ class Figures:
     local_reads_percent: float
     # Near 100, latencies include waiting for a processor that real hosts would not share.
     machine_busy_percent: float
+    # Leases that are refused to slow nodes.
+    sessions_barred: float
 
 
 COLUMNS = [field.name for field in fields(Figures)]
@@ -77,76 +60,6 @@ PANELS = {
     "write_p50_us": "Median write, µs",
     "cpu_us_per_request": "CPU per request, µs",
 }
-
-
-def fetch(host: Host, path: str) -> str:
-    with host.entered(), contextlib.closing(http.client.HTTPConnection("127.0.0.1", HTTP_PORT, timeout=10)) as node:
-        node.request("GET", path)
-        response = node.getresponse()
-        page = response.read().decode()
-    if response.status != http.client.OK:
-        raise ConnectionError(page)
-    return page
-
-
-def wait_for(attempt: Callable[[], object], process: subprocess.Popen[bytes], log: Path) -> None:
-    deadline = time.monotonic() + WAIT_MAX_S
-    while time.monotonic() < deadline and process.poll() is None:
-        with contextlib.suppress(ConnectionError):
-            attempt()
-            return
-        time.sleep(0.1)
-    raise SystemExit(f"{log.stem} did not become ready:\n{log.read_text()}")
-
-
-@contextlib.contextmanager
-def running(host: Host, command: list[str], log: Path) -> Iterator[subprocess.Popen[bytes]]:
-    with host.entered(), log.open("w") as output:
-        process = subprocess.Popen(command, cwd=log.parent, stdout=output, stderr=output)
-    try:
-        yield process
-    finally:
-        process.kill()
-        process.wait()
-
-
-@contextlib.contextmanager
-def sidecars(args: argparse.Namespace, hosts: list[Host], directory: Path) -> Iterator[Cache]:
-    names = [f"node-{number}" for number in range(len(hosts))]
-    for words in [["init", "--cluster", "bench"], *(["issue", "--node", name] for name in names)]:
-        subprocess.run([args.program, "certs", *words], cwd=directory, capture_output=True, check=True)
-    with contextlib.ExitStack() as stack:
-        processes = []
-        for name, host in zip(names, hosts, strict=True):
-            settings = {
-                "cluster": "bench",
-                "node": name,
-                "data_dir": f"{directory}/{name}",
-                "ca_file": f"{directory}/certs/ca.pem",
-                "cert_file": f"{directory}/certs/{name}.pem",
-                "key_file": f"{directory}/certs/{name}.key",
-                "quic_listen": f"{host.address}:{QUIC_PORT}",
-                "seeds": [f"{seed.address}:{QUIC_PORT}" for seed in hosts],
-                "birth": names[:3],
-                "max_memory": "1GiB",
-            }
-            lines = [*(f"{key} = {json.dumps(value)}" for key, value in settings.items()), *args.set]
-            (directory / f"{name}.toml").write_text("\n".join(lines))
-            command = [args.program, "run", "--config", f"{name}.toml"]
-            processes.append(stack.enter_context(running(host, command, directory / f"{name}.log")))
-        for name, host, process in zip(names, hosts, processes, strict=True):
-            wait_for(partial(fetch, host, "/readyz"), process, directory / f"{name}.log")
-        yield Cache("Quorate sidecar", f"127.0.0.1:{RESP_PORT}", [process.pid for process in processes], hosts)
-
-
-@contextlib.contextmanager
-def valkey(args: argparse.Namespace, host: Host, directory: Path) -> Iterator[Cache]:
-    command = [args.valkey, "--bind", host.address, "--port", str(RESP_PORT), "--protected-mode", "no", "--save", ""]
-    log = directory / "valkey.log"
-    with running(host, command, log) as process:
-        with host.entered():
-            wait_for(lambda: socket.create_connection((host.address, RESP_PORT)).close(), process, log)
-        yield Cache("remote Valkey", f"{host.address}:{RESP_PORT}", [process.pid], [])
 
 
 def zipf(args: argparse.Namespace, count: int, reads_percent: int) -> Workload:
@@ -183,9 +96,22 @@ def trace(args: argparse.Namespace, count: int, path: Path, directory: Path) -> 
     return Workload(f"Trace {name}", [step(0, warm, 32)], turns)
 
 
-def send(args: argparse.Namespace, hosts: list[Host], cache: Cache, step: Step) -> list[Any]:
+def web(args: argparse.Namespace, count: int) -> Workload:
+    """See `web_mix.py`."""
+    seeds = random.Random(0)
+
+    def step(duration: str) -> Step:
+        return [["--duration", duration, "--seed", str(seeds.getrandbits(32))] for _ in range(count)]
+
+    client = (sys.executable, str(Path(__file__).with_name("web_mix.py")))
+    return Workload("Web mix", [step("4s")], [step(args.turn) for _ in range(args.turns)], client)
+
+
+def send(args: argparse.Namespace, hosts: list[Host], cache: Cache, workload: Workload, step: Step) -> list[Any]:
     """Returns the report of each client."""
-    command = [args.program, "bench", "--json", "--target", cache.address, "--connections", "1"]
+    command = [*(workload.client or (args.program, "bench", "--json", "--connections", "1")), "--target", cache.address]
+    if cache.replicas and step not in workload.warm_up:
+        command += ["--wait", str(cache.replicas)]
     with contextlib.ExitStack() as stack:
         clients = []
         for host, options in zip(hosts, step, strict=False):
@@ -214,11 +140,11 @@ def idle_s() -> float:
     return float(Path("/proc/uptime").read_text().split()[1]) / (os.cpu_count() or 1)
 
 
-def measure(args: argparse.Namespace, hosts: list[Host], cache: Cache, step: Step) -> Figures:
+def measure(args: argparse.Namespace, hosts: list[Host], cache: Cache, workload: Workload, step: Step) -> Figures:
     if pause := think_ms(args, len(hosts)):
         step = [[*options, "--think-time", f"{pause}ms"] for options in step]
-    local_before, cpu_before, idle_before, start = cache.local_reads(), cache.cpu_s(), idle_s(), time.monotonic()
-    reports = send(args, hosts, cache, step)
+    local_before, cpu_before, idle_before, start = cache.metric("local_reads"), cache.cpu_s(), idle_s(), time.monotonic()
+    reports = send(args, hosts, cache, workload, step)
     cpu_s, idle_share = cache.cpu_s() - cpu_before, (idle_s() - idle_before) / (time.monotonic() - start)
     reads, writes = (sum(report[kind]["count"] for report in reports) for kind in ("get", "set"))
 
@@ -232,8 +158,9 @@ def measure(args: argparse.Namespace, hosts: list[Host], cache: Cache, step: Ste
         write_p99_us=latency("set", "p99_us"),
         cpu_us_per_request=1e6 * cpu_s / (reads + writes),
         requests_per_s=sum(report["throughput"] for report in reports),
-        local_reads_percent=100 * (cache.local_reads() - local_before) / max(reads, 1),
+        local_reads_percent=100 * (cache.metric("local_reads") - local_before) / max(reads, 1),
         machine_busy_percent=100 * (1 - idle_share),
+        sessions_barred=cache.metric("lease_sessions_barred"),
     )
 
 
@@ -241,42 +168,38 @@ def compare(args: argparse.Namespace, hosts: list[Host], caches: list[Cache], wo
     """Prints the rows of one workload."""
     for cache in caches:
         for step in workload.warm_up:
-            send(args, hosts, cache, step)
-    turns = [[measure(args, hosts, cache, step) for cache in caches] for step in workload.turns]
+            send(args, hosts, cache, workload, step)
+    turns = [[measure(args, hosts, cache, workload, step) for cache in caches] for step in workload.turns]
     medians = [
         {column: median(getattr(figures, column) for figures in own) for column in COLUMNS}
         for own in zip(*turns, strict=True)
     ]
-    ratio = median(ours.read_p50_us / theirs.read_p50_us for ours, theirs in turns)
-    for cache, figures, relative in zip(caches, medians, (ratio, 1), strict=True):
+    ratios = [median(turn[own].read_p50_us / turn[1].read_p50_us for turn in turns) for own in range(len(caches))]
+    for cache, figures, relative in zip(caches, medians, ratios, strict=True):
         print_row([workload.name, cache.name, *(f"{value:,.0f}" for value in figures.values()), f"{relative:.2f}"])
-    note = f"{len(hosts)} hosts, {medians[0]['local_reads_percent']:.0f} % local reads"
+    nodes = "members" if hosts == caches[0].sidecars else "proxies"
+    note = f"{len(hosts)} {nodes}, {medians[0]['local_reads_percent']:.0f} % local reads"
     return Row(workload.name, note, [[figures[column] for figures in medians] for column in PANELS])
 
 
-def print_row(cells: list[str]) -> None:
-    print("|", " | ".join(cells), "|", flush=True)
-
-
-def run(args: argparse.Namespace, count: int) -> list[Row]:
+def run(args: argparse.Namespace, members: int, proxies: int) -> list[Row]:
+    count = proxies or members
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         workloads = [zipf(args, count, percent) for percent in args.reads]
         workloads += [trace(args, count, args.trace, directory)] if args.trace else []
-        remote, *hosts = stack.enter_context(network(count + 1, args.round_trip_ms / 1000))
+        workloads += [web(args, count)] if args.web else []
+        remote, primary, replica, *nodes = stack.enter_context(network(members + proxies + 3, args.round_trip_ms / 1000))
+        hosts = nodes[-count:]
         round_trip_ms = 1000 * measure_round_trip(hosts[0], remote)
-        print(f"\n{count} hosts, think time {think_ms(args, count)} ms, measured round trip {round_trip_ms:.3f} ms\n")
-        caches = [stack.enter_context(own) for own in (sidecars(args, hosts, directory), valkey(args, remote, directory))]
+        print(f"\n{members} members, {proxies} proxies", end=", ")
+        print(f"think time {think_ms(args, count)} ms, measured round trip {round_trip_ms:.3f} ms\n")
+        caches = [stack.enter_context(sidecars(args, nodes, members, directory))]
+        caches += [stack.enter_context(valkey(args, own, directory)) for own in ([remote], [primary, replica])]
         headings = ["workload", "cache", *(column.replace("_", " ") for column in COLUMNS), "read p50 : Valkey's"]
         print_row(headings)
         print_row(["---"] * len(headings))
         return [compare(args, hosts, caches, workload) for workload in workloads]
-
-
-def program(name: str) -> str:
-    if path := shutil.which(name):
-        return os.path.abspath(path)
-    raise argparse.ArgumentTypeError(f"there is no program {name}")
 
 
 def main() -> None:
@@ -285,7 +208,9 @@ def main() -> None:
     parser.add_argument("--valkey", type=program, default="valkey-server")
     parser.add_argument("--trace", type=Path, help="one key per line; may be compressed with zstd")
     parser.add_argument("--chart", type=Path, help="write an SVG chart to this file")
-    parser.add_argument("--nodes", type=int, nargs="+", choices=range(3, 31), default=[3, 10], metavar="N")
+    parser.add_argument("--nodes", type=int, nargs="*", choices=range(3, 31), default=[3, 10], metavar="N")
+    parser.add_argument("--proxies", type=int, nargs="*", choices=range(3, 31), default=[20], metavar="N", help="of 3 members")
+    parser.add_argument("--web", action=argparse.BooleanOptionalAction, default=True, help="run the web mix")
     parser.add_argument("--reads", type=int, nargs="*", choices=range(1, 101), default=[95, 50], metavar="PERCENT")
     parser.add_argument("--keys", type=int, default=10_000, help="of the Zipf workloads")
     parser.add_argument("--think-ms", type=int, help="each client's pause between requests; default: 1 per host above three")
@@ -296,11 +221,13 @@ def main() -> None:
     args = parser.parse_args()
     if os.geteuid() != 0:
         parser.error("only root can create network namespaces")
-    rows = [row for count in args.nodes for row in run(args, count)]
+    rows = [row for count in args.nodes for row in run(args, count, 0)]
+    rows += [row for count in args.proxies for row in run(args, 3, count)]
     if args.chart and rows:
-        title = f"A sidecar on each host, or one Valkey {args.round_trip_ms:g} ms away"
+        title = f"A sidecar on each host, or Valkey {args.round_trip_ms:g} ms away"
         note = f"Shorter is better. One client per host; all hosts share {len(os.sched_getaffinity(0))} cores."
-        chart = bar_chart(title, note, ["Quorate, three copies", "Valkey, one copy"], list(PANELS.values()), rows)
+        series = ["Quorate, three copies", "Valkey, one copy", "Valkey, replica and WAIT 1"]
+        chart = bar_chart(title, note, series, list(PANELS.values()), rows)
         args.chart.write_text(chart, encoding="utf-8")
 
 
