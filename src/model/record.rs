@@ -20,6 +20,12 @@ pub struct Version {
 }
 
 impl Version {
+    /// Above the version of every write.
+    pub const MAX: Self = Self {
+        hlc: HlcTime(u64::MAX),
+        node: NodeTag(u64::MAX),
+    };
+
     /// Whether it comes from a plain write: one that does not depend on the previous value.
     #[must_use]
     pub const fn is_plain(self) -> bool {

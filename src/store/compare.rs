@@ -112,7 +112,7 @@ impl Store {
                 let share_after = self.share(hash, tombstone);
                 let after = Held::new(packed.key(), tombstone);
                 self.count(&mut group.total, held, after);
-                slot.set_place(group.slab.replace(slot.place(), tombstone));
+                slot.set_changed(group.slab.replace(slot.place(), tombstone));
                 group.digests.change(at, Some(share), share_after);
                 group.has_aged |= !share_after.is_counted(epoch);
                 group.due.note(share_after, tombstone, epoch);

@@ -93,8 +93,8 @@ impl Store {
                 }
             });
             self.changes.note(key.hash);
-            self.tell_observer(key.hash);
-            slot.set_place(place);
+            self.tell_observer(key, Some(slab.get(place).stamp()));
+            slot.set_changed(place);
             let packed = slab.get(place);
             let changed = packed.record();
             let share = self.share(key.hash, changed);

@@ -26,6 +26,7 @@ mod packed;
 mod prefetch;
 mod purge;
 mod scan;
+mod settled;
 mod slab;
 mod spread;
 mod uses;
@@ -74,6 +75,7 @@ pub use packed::ReadyRecord;
 pub use prefetch::{PREFETCH_KEYS, PrefetchedHashes};
 pub use purge::{CopySource, Origin, PurgeVote, TombstoneId};
 pub use scan::{KeyList, KeyState, ListedRecord, ScanSlice, SizedRecord};
+pub use settled::SettledState;
 
 /// All records of one node.
 #[derive(Debug)]
@@ -406,7 +408,7 @@ impl Store {
             group.due.note(share, record, digests.epoch());
             group.has_aged |= record.hides_from().is_some() && !share.is_counted(digests.epoch());
         }
-        self.on_written(key.hash, record, changed.after.bytes);
+        self.on_written(key, record, changed.after.bytes);
         promises.on_taken(key.hash, record.stamp());
         self.compact(table, slab);
         self.count(&mut group.total, changed.before, changed.after);
@@ -415,9 +417,10 @@ impl Store {
     }
 
     /// Tells all who follow changes of a record that takes so many bytes.
-    fn on_written(&self, key_hash: u64, record: RecordRef<'_>, bytes: u64) {
+    fn on_written(&self, key: HashedKey<'_>, record: RecordRef<'_>, bytes: u64) {
+        let key_hash = key.hash;
         self.changes.note(key_hash);
-        self.tell_observer(key_hash);
+        self.tell_observer(key, (!record.kind.is_mergeable()).then(|| record.stamp()));
         if self.estimate.follows(key_hash) {
             self.estimate
                 .on_write(key_hash, Followed::written(record, bytes));
@@ -484,7 +487,7 @@ impl Store {
         let share = if packed.is_plain() && record.is_plain() {
             // By far the most common overwrite.
             self.overwrite(digests, key, held.version, record.version);
-            slot.set_place(put(slab, place, record, ready));
+            slot.set_changed(put(slab, place, record, ready));
             None
         } else {
             let share_before = self.share(key.hash, held);
@@ -492,7 +495,7 @@ impl Store {
                 covers: covers(record, held),
                 ..record
             };
-            slot.set_place(put(slab, place, record, ready));
+            slot.set_changed(put(slab, place, record, ready));
             let share = self.share(key.hash, record);
             digests.change(place_in_group(key.partition), Some(share_before), share);
             Some(share)
@@ -791,6 +794,8 @@ struct Group {
     purges: Option<Box<Purges>>,
     /// How many values were freed or replaced after their expiry.
     expired: u64,
+    /// See [`Store::settle`].
+    settled_in: u64,
 }
 
 impl Group {
@@ -806,6 +811,7 @@ impl Group {
             evictions: None,
             purges: None,
             expired: 0,
+            settled_in: 0,
         }
     }
 

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Store;
-use crate::model::{HashedKey, Summary};
+use crate::model::{HashedKey, Stamp, Summary};
 
 /// Learns of each key that is written or evicted.
 pub trait ChangeObserver: Debug + Send + Sync {
     /// Called under the lock of the key, so before anybody can read the new state. It must not use the store.
-    fn on_change(&self, key_hash: u64);
+    /// Other homes must stop serving records below `outdates`.
+    fn on_change(&self, key: HashedKey<'_>, outdates: Option<Stamp>);
 }
 
 impl Store {
@@ -20,9 +21,9 @@ impl Store {
         let _set = self.observer.set(observer);
     }
 
-    pub(super) fn tell_observer(&self, key_hash: u64) {
+    pub(super) fn tell_observer(&self, key: HashedKey<'_>, outdates: Option<Stamp>) {
         if let Some(observer) = self.observer.get() {
-            observer.on_change(key_hash);
+            observer.on_change(key, outdates);
         }
     }
 

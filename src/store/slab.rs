@@ -35,7 +35,7 @@ impl SlabPlace {
     }
 
     fn of_long(index: usize) -> Self {
-        // So many of them would need 400 GB in one group.
+        // So many of them would need 200 GB in one group.
         Self(LONG | (u32::try_from(index).unwrap_or(u32::MAX) & (LONG - 1)))
     }
 
@@ -91,6 +91,12 @@ impl Slot {
         *self.0.get_mut() = marks | place.0;
     }
 
+    /// The record has changed, and is there now.
+    pub(super) fn set_changed(&mut self, place: SlabPlace) {
+        self.set_place(place);
+        self.set_settled(false);
+    }
+
     /// The record was requested. All callers hold a lock of the group, and only readers hold it at the same time:
     /// at worst two of them count as one.
     #[inline]
@@ -121,7 +127,18 @@ impl Slot {
 
     /// The record has proved useful. Its requests are counted from zero.
     pub(super) fn set_main(&mut self) {
-        *self.0.get_mut() = self.place().0 | IS_MAIN;
+        let slot = self.0.get_mut();
+        *slot = (*slot % ONE_USE) | IS_MAIN;
+    }
+
+    /// See [`Store::settle`](super::Store::settle).
+    pub(super) fn is_settled(&self) -> bool {
+        self.0.load(Ordering::Relaxed) & IS_SETTLED != 0
+    }
+
+    pub(super) fn set_settled(&mut self, is_settled: bool) {
+        let slot = self.0.get_mut();
+        *slot = (*slot & !IS_SETTLED) | (u32::from(is_settled) * IS_SETTLED);
     }
 }
 
@@ -609,9 +626,10 @@ const OFFSET_MASK: u32 = (1 << OFFSET_BITS) - 1;
 /// The top two bits count requests.
 const ONE_USE: u32 = 1 << 30;
 const IS_MAIN: u32 = 1 << 29;
-const PLACE_MASK: u32 = IS_MAIN - 1;
-const LONG: u32 = 1 << 28;
-/// 256 MiB of short records in one group; further ones have an allocation each.
+const IS_SETTLED: u32 = 1 << 28;
+const PLACE_MASK: u32 = IS_SETTLED - 1;
+const LONG: u32 = 1 << 27;
+/// 128 MiB of short records in one group; further ones have an allocation each.
 const SEGMENTS_MAX: u32 = LONG >> OFFSET_BITS;
 /// If the next record does not fit, the end of a segment stays empty: at most 5 % of it.
 const SHORT_RECORD_BYTES_MAX: usize = 1_536;

@@ -91,7 +91,9 @@ impl<'a> Operation<'a> {
             Self::Release(key, _) | Self::Decided(key, _) => on(key, Notice, open),
             Self::HintedRead(key) | Self::HintedSummary(key) => on(key, Other, open),
             Self::HintedReadLarge(key) => on(key, Other, open | C::LARGE_ANSWER),
-            Self::Update(key, _) | Self::Issue(key, _) => on(key, Other, open),
+            Self::Update(key, _) | Self::Issue(key, _) | Self::RecallCopies(key) => {
+                on(key, Other, open)
+            }
             Self::Usage(key) => on(key, Other, 0),
             Self::Keys(..) => keyless(open | C::SCANS),
             Self::Scan(..) | Self::ScanDiffering(_) | Self::Count(_) => keyless(C::SCANS),
@@ -99,6 +101,7 @@ impl<'a> Operation<'a> {
             Self::Touch(_) => keyless(open | C::ALONE),
             Self::Lease(_) | Self::Census | Self::Proxy(_) | Self::Gather(_) => keyless(C::ALONE),
             Self::AwaitRecalls(_)
+            | Self::AwaitCopies(_)
             | Self::Publish(..)
             | Self::PublishSharded(..)
             | Self::Message(_) => keyless(open),
@@ -111,6 +114,16 @@ impl<'a> Operation<'a> {
             // Native clients send these, but not to a replica.
             Self::Describe(_) | Self::Changes(..) | Self::Relay(_) => keyless(0),
         }
+    }
+
+    /// Whether it asks a home to store a new state.
+    #[must_use]
+    pub fn changes_record(&self) -> bool {
+        self.class().role == OperationRole::Write
+            || matches!(
+                self,
+                Self::Accept(..) | Self::AcceptChange(..) | Self::AcceptChanges(..)
+            )
     }
 
     /// Whether it delivers a published message.

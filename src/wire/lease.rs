@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::standing::{HomeReports, SettledNotice, StandingRecalls, StandingRenewal};
 use super::{FrameError, FrameReader, LENGTH_BYTES, ResponseHeader, encode, finish_frame};
 use crate::model::{NodeTag, Summary};
 
@@ -18,6 +19,26 @@ pub enum LeaseRequest {
     /// To a home: the process with this writer ID has dropped all copies of this session.
     #[serde(rename = "e")]
     End(NodeTag, u64),
+    /// To another home: renew the standing grant. Since wire version 14, like the next three.
+    #[serde(rename = "sn")]
+    RenewStanding(StandingRenewal),
+    /// To the process with this writer ID: stop serving these records. `None`: end the session.
+    #[serde(rename = "sc")]
+    RecallStanding(NodeTag, Option<StandingRecalls>),
+    /// To another home: the process with this writer ID no longer uses this standing grant.
+    #[serde(rename = "se")]
+    EndStanding(NodeTag, u64),
+    /// To a home: these states are settled.
+    #[serde(rename = "ss")]
+    Settled(Vec<SettledNotice>),
+}
+
+impl LeaseRequest {
+    /// Whether it is about standing grants.
+    #[must_use]
+    pub const fn is_of_standing(&self) -> bool {
+        !matches!(self, Self::Renew(..) | Self::Recall(..) | Self::End(..))
+    }
 }
 
 /// A key that a holder asks for.
@@ -75,12 +96,54 @@ pub struct LeaseMarks {
     pub recalls: Vec<(NodeTag, u64)>,
     /// The sender, if it has just started, and for how many milliseconds grants of its last process may be in use.
     pub restarted: Option<(NodeTag, u64)>,
-    /// Further open recalls, each with the writer ID of its only holder, which runs on the caller's node. Since wire version 14.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub of_caller: Vec<((NodeTag, u64), NodeTag)>,
+    /// More that the sender says of itself. Since wire version 14.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub own: Option<OwnMarks>,
+}
+
+/// The open recalls of a response's sender, with what a coordinator needs to close most of them without asking.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnMarks {
+    /// Those of copies.
+    pub copies: Vec<CopyMark>,
+    /// Those of standing grants.
+    pub reports: HomeReports,
+}
+
+/// The open recalls of a key's copies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyMark {
+    /// The hash of the key.
+    pub hash: u64,
+    /// The number of the latest one.
+    pub number: u64,
+    /// The writer ID of their holder, if there is only one.
+    pub holder: Option<NodeTag>,
 }
 
 impl LeaseMarks {
+    /// The same marks as wire version 13 has them.
+    #[must_use]
+    pub fn for_earlier_version(mut self) -> Self {
+        if let Some(OwnMarks { copies, reports }) = self.own.take() {
+            let standing = reports
+                .keys
+                .iter()
+                .filter(|key| key.unaware != 0)
+                .map(|key| key.hash);
+            self.recalls.extend(
+                copies
+                    .iter()
+                    .map(|mark| mark.hash)
+                    .chain(standing)
+                    .map(|hash| (reports.home, hash)),
+            );
+            self.recalls.sort_unstable();
+            self.recalls.dedup();
+        }
+        self
+    }
+
     /// Replaces the marks of the response frame that begins at `start` and ends `out`.
     ///
     /// # Errors

@@ -19,6 +19,7 @@ mod message;
 mod older_client;
 mod purge;
 mod record;
+mod standing;
 mod survey;
 
 pub use census::NodeCensus;
@@ -30,13 +31,18 @@ pub use frame::{
     finish_frame, split_frame, start_frame,
 };
 pub use lease::{
-    Granted, LeaseMarks, LeaseRequest, Renewal, Renewed, WantedGrant, pack_hashes, unpack_hashes,
+    CopyMark, Granted, LeaseMarks, LeaseRequest, OwnMarks, Renewal, Renewed, WantedGrant,
+    pack_hashes, unpack_hashes,
 };
 pub use listing::{KeyQuery, KeysRequest, ListedKeys};
 pub use merge::{DotsWanted, StatePart, StateWanted};
 pub use message::{MessageId, Onward, WireMessage};
 pub use older_client::OlderClient;
 pub use purge::{PURGE_KEYS_MAX, PurgeStep, WirePurge};
+pub use standing::{
+    HomeReports, KeyReport, RecallPosition, SettledNotice, StandingRecalls, StandingRenewal,
+    StandingRenewed,
+};
 pub use survey::{NodeTraffic, SurveyTopic};
 
 use serde::{Deserialize, Serialize};
@@ -86,6 +92,8 @@ pub const QUERIES_SINCE: u32 = 14;
 pub const ONE_ROUND_SINCE: u32 = 14;
 /// The first version whose reads carry the requests for their leases.
 pub const FIRST_READ_SINCE: u32 = 14;
+/// The first version with standing grants between homes, and with recalls ahead of a deletion.
+pub const STANDING_SINCE: u32 = 14;
 
 /// The maximum size of all values in one response frame, in bytes. For further values the replica
 /// replies with summaries. Many large values are then fetched a few at a time, so that the size of
@@ -334,6 +342,12 @@ pub enum Operation<'a> {
     /// [`LEASES_SINCE`].
     #[serde(rename = "H", borrow)]
     AwaitRecalls(&'a Bytes),
+    /// The same without the recalls of standing grants, which the caller follows by [`HomeReports`]. Since [`STANDING_SINCE`].
+    #[serde(rename = "Hc", borrow)]
+    AwaitCopies(&'a Bytes),
+    /// Recall the copies of this key's value, which is about to be deleted. Since [`STANDING_SINCE`].
+    #[serde(rename = "Hr", borrow)]
+    RecallCopies(&'a Bytes),
     /// The keys with these hashes were read without asking this home. This is the only operation in its frame. Since
     /// [`LEASES_SINCE`].
     #[serde(rename = "T", borrow)]
@@ -561,7 +575,7 @@ pub enum Answer<'a> {
     /// To `Promise` and `Accept`: refused; a ballot must exceed this.
     #[serde(rename = "g")]
     Preempted(WireVersion),
-    /// To `Release`, `Decided`, `Touch`, `AwaitRecalls` and a recall: done.
+    /// To `Release`, `Decided`, `Touch`, and the recalls and waits of leases: done.
     #[serde(rename = "y")]
     Released,
     /// To `Hold`: no ballots are promised from now on. Nothing that the replica has accepted or

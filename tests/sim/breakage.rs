@@ -69,6 +69,8 @@ pub(crate) enum Breakage {
     OfferUnpromised,
     /// That promise is released when the offer has arrived.
     OfferReleased,
+    /// An offer that arrives late has the ballot of its proposer's next round, so that one version has two values.
+    OfferReusesBallot,
     /// A proposer stores its result before another home has accepted it.
     OfferStoredFirst,
     /// After a hand-over two nodes each believe that they are the only proposer of a key, and homes accept the offers of both.
@@ -163,6 +165,38 @@ pub(crate) enum Breakage {
     RecallIgnored,
     /// A holder acknowledges the end of its session, as after a flush, and keeps its copies.
     SessionEndIgnored,
+    /// A write is acknowledged while a home with a standing grant serves the state before it.
+    WriteUnmarked,
+    /// A read returns a state that such a home does not know of.
+    ReadUnmarked,
+    /// An update that changes nothing does so.
+    PrepareUnmarked,
+    /// A copy of such a state is granted.
+    GrantUnmarked,
+    /// A change queues no recall while the sessions have lapsed.
+    LapsedUnqueued,
+    /// A home that refuses a write because of a promise counts as knowing it.
+    RefusalClosesMark,
+    /// A notice is sent as soon as a majority has a write.
+    NoticeBeforeMarks,
+    /// A notice settles whatever record a home holds.
+    NoticeOfOtherStamp,
+    /// A notice also ends the recalls of homes that it does not list.
+    NoticeEndsAllRecalls,
+    /// A change leaves a record settled.
+    UnsettledServed,
+    /// A new session leaves records settled.
+    SessionKeepsSettled,
+    /// A notice of a state from before a session settles it.
+    SessionRaisesNoDoubt,
+    /// A notice of a state that was recalled settles it.
+    RecallRaisesNoDoubt,
+    /// Notices are not compared with doubts.
+    LateNoticeSettles,
+    /// A read settles a record although a home with a session has not reported it.
+    ReadSettlesByMajority,
+    /// A read settles a record that was recalled meanwhile.
+    ReadIgnoresDoubt,
     /// A node renews its permit although the voters do not reply.
     PermitUnconfirmed,
     /// A node that has lost its records reports complete copies, so the ring gives nothing up.
@@ -223,11 +257,12 @@ impl Breakage {
     ];
 
     /// Breakages of the one order of a key's commands: see `races`.
-    pub(crate) const OF_ORDER: [Self; 13] = [
+    pub(crate) const OF_ORDER: [Self; 14] = [
         Self::OfferAfterWrite,
         Self::OfferHidesLineage,
         Self::OfferUnpromised,
         Self::OfferReleased,
+        Self::OfferReusesBallot,
         Self::OfferStoredFirst,
         Self::DeleteIsPlain,
         Self::SetRestamped,
@@ -266,6 +301,26 @@ impl Breakage {
         Self::RecallUnawaited,
         Self::RecallIgnored,
         Self::SessionEndIgnored,
+    ];
+
+    /// Breakages of standing grants.
+    pub(crate) const OF_STANDING: [Self; 16] = [
+        Self::WriteUnmarked,
+        Self::ReadUnmarked,
+        Self::PrepareUnmarked,
+        Self::GrantUnmarked,
+        Self::LapsedUnqueued,
+        Self::RefusalClosesMark,
+        Self::NoticeBeforeMarks,
+        Self::NoticeOfOtherStamp,
+        Self::NoticeEndsAllRecalls,
+        Self::UnsettledServed,
+        Self::SessionKeepsSettled,
+        Self::SessionRaisesNoDoubt,
+        Self::RecallRaisesNoDoubt,
+        Self::LateNoticeSettles,
+        Self::ReadSettlesByMajority,
+        Self::ReadIgnoresDoubt,
     ];
 
     /// Breakages of rings that carry on after losses.

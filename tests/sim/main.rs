@@ -44,6 +44,7 @@ mod scenario;
 mod seeds;
 mod stalls;
 mod stand_ins;
+mod standing;
 mod transfers;
 mod updates;
 mod world;
@@ -193,6 +194,7 @@ fn one_seed() {
         Family::Races => seeds::show(races::run(seed, variant)),
         Family::Losses => seeds::show(losses::run(seed, breakage)),
         Family::Fills => seeds::show(fills::run(seed, breakage)),
+        Family::Standing => seeds::show(standing::run(seed, breakage)),
         Family::Leases => seeds::show(leases::run(seed, breakage)),
         Family::Images => seeds::show(restarts::run(seed, breakage)),
         Family::StandIns => seeds::show(stand_ins::cases::run(seed, breakage)),
@@ -427,6 +429,12 @@ fn a_record_altered_in_memory_is_found_and_healed() {
 #[ignore = "slow: many breakages"]
 fn breakages_of_leases_are_noticed() {
     are_noticed_alone(Family::Leases, Breakage::OF_LEASES);
+}
+
+#[test]
+#[ignore = "slow: many breakages"]
+fn breakages_of_standing_grants_are_noticed() {
+    are_noticed_alone(Family::Standing, Breakage::OF_STANDING);
 }
 
 #[test]

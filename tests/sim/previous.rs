@@ -22,6 +22,11 @@ pub(crate) const fn is_in(seed: u64) -> bool {
     seed % 7 >= 5
 }
 
+/// The seed with this number among those that have none.
+pub(crate) const fn seed_without(number: u64) -> u64 {
+    number / 5 * 7 + number % 5
+}
+
 /// Whether a node runs the previous release now. Half of the nodes begin with it, and each restart switches.
 pub(crate) fn runs_it(node: &Node) -> bool {
     let digit = node.id.as_str().bytes().next_back().unwrap();

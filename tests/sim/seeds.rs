@@ -37,10 +37,11 @@ pub(crate) enum Family {
     Images,
     StandIns,
     Splits,
+    Standing,
 }
 
 impl Family {
-    const ALL: [Self; 15] = [
+    const ALL: [Self; 16] = [
         Self::Levels,
         Self::Zombies,
         Self::Updates,
@@ -56,6 +57,7 @@ impl Family {
         Self::Images,
         Self::StandIns,
         Self::Splits,
+        Self::Standing,
     ];
 
     /// The family that `one_seed` runs.
@@ -125,7 +127,7 @@ impl Family {
             Self::Updates | Self::Mixed | Self::Transfers => seed % 10 == 9,
             // Connections wait for their server's settings and shutdown in the same way.
             Self::Stalls | Self::Races | Self::Losses | Self::Images => true,
-            Self::StandIns | Self::Splits => true,
+            Self::StandIns | Self::Splits | Self::Standing => true,
             // So do native clients for their own.
             Self::Fills => true,
         };
@@ -210,6 +212,7 @@ impl Family {
             Self::Leases => crate::leases::run(seed, breakage).err(),
             Self::Losses => crate::losses::run(seed, breakage).err(),
             Self::Images => crate::restarts::run(seed, breakage).err(),
+            Self::Standing => crate::standing::run(seed, breakage).err(),
             Self::Stalls => stalls::run(seed).err(),
             Self::StandIns => crate::stand_ins::cases::run(seed, breakage).err(),
             Self::Splits => crate::stand_ins::splits::run(seed, breakage).err(),

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::NodeStatus;
 use crate::net::RefusedConnection;
 use crate::wire::{
-    FILL_SINCE, LEASES_SINCE, ORDER_SINCE, UPGRADE_PATH, WIRE_VERSION, WIRE_VERSION_OLDEST,
+    FILL_SINCE, LEASES_SINCE, ORDER_SINCE, STANDING_SINCE, UPGRADE_PATH, WIRE_VERSION,
+    WIRE_VERSION_OLDEST,
 };
 
 /// One of them. This is JSON of `quorate ring status`: its names must stay stable.
@@ -140,8 +141,10 @@ impl fmt::Display for OlderProtocol {
     }
 }
 
+const FIRST_READS: &str = "local reads of newly written keys on their home nodes";
+
 /// Who must speak which version for a feature to work.
-const FEATURES: [(Speaker, u32, &str); 5] = [
+const FEATURES: [(Speaker, u32, &str); 7] = [
     (Speaker::Node, WIRE_VERSION_OLDEST, "all connections to it"),
     (Speaker::Node, 14, "the report of its older native clients"),
     (
@@ -155,4 +158,6 @@ const FEATURES: [(Speaker, u32, &str); 5] = [
         "the order of writes that race with its own",
     ),
     (Speaker::Client, FILL_SINCE, "its fill leases"),
+    (Speaker::Node, STANDING_SINCE, FIRST_READS),
+    (Speaker::Client, STANDING_SINCE, FIRST_READS),
 ];

@@ -12,7 +12,8 @@ use crate::net::LateResponse;
 use crate::node::replica::serve::ReplicaService;
 use crate::protocol::SESSION_AT_HOME;
 use crate::wire::{
-    Answer, FrameError, FrameReader, LENGTH_BYTES, LeaseMarks, ResponseHeader, unpack_hashes,
+    Answer, FrameError, FrameReader, LENGTH_BYTES, LeaseMarks, ResponseHeader, STANDING_SINCE,
+    unpack_hashes,
 };
 
 impl PeerServer {
@@ -48,11 +49,12 @@ impl PeerServer {
     pub(super) fn await_recalls(
         &self,
         hashes: &[u8],
+        with_standing: bool,
         header: ResponseHeader<'static>,
     ) -> LateResponse {
         let (service, hashes) = (Arc::clone(&self.service), unpack_hashes(hashes).collect());
         Box::pin(async move {
-            service.recalls_closed(hashes).await;
+            service.recalls_closed(hashes, with_standing).await;
             let mut reply = DeferredReply::new(&header);
             reply.push(&Answer::Released);
             reply.finish(&service.replica, true)
@@ -69,11 +71,22 @@ impl PeerServer {
             return Some(frame);
         };
         let mut marks: LeaseMarks = FrameReader::new(marks).read().ok()?;
-        marks
-            .recalls
-            .extend(marks.of_caller.drain(..).map(|(recall, _)| recall));
-        if !self.service.replica.versions.callers_have_leases() {
-            wait_out(&self.service, std::mem::take(&mut marks)).await;
+        let versions = &self.service.replica.versions;
+        if versions.oldest_caller() < STANDING_SINCE {
+            marks = marks.for_earlier_version();
+        }
+        if !versions.callers_have_leases() {
+            let (node, recalls) = (
+                self.proposer.get()?.node(),
+                std::mem::take(&mut marks).recalls,
+            );
+            for of_home in Vec::from_iter(recalls.chunk_by(|a, b| a.0 == b.0)) {
+                node.closed_at(
+                    of_home[0].0,
+                    &Vec::from_iter(of_home.iter().map(|(_, hash)| *hash)),
+                )
+                .await;
+            }
         }
         let mut rewritten = [&[0; LENGTH_BYTES], &frame[..]].concat();
         marks.put_into(&mut rewritten, 0).ok()?;
@@ -99,12 +112,12 @@ fn mark(
         Requester::Client => None,
     };
     let mut marks = service.lease_marks(caller, operations.map_while(Result::ok), now);
+    if service.replica.versions.oldest_caller() < STANDING_SINCE {
+        marks = marks.for_earlier_version();
+    }
     if marks != LeaseMarks::default() && service.replica.versions.callers_have_leases() {
         return marks.put_into(out, start).map(|()| None);
     }
-    marks
-        .recalls
-        .extend(marks.of_caller.drain(..).map(|(recall, _)| recall));
     if marks.recalls.is_empty() {
         return Ok(None);
     }
@@ -123,7 +136,10 @@ async fn wait_out(service: &ReplicaService, marks: LeaseMarks) {
     {
         service
             .leases
-            .closed(marks.recalls.into_iter().map(|(_, hash)| hash).collect())
+            .closed(
+                marks.recalls.into_iter().map(|(_, hash)| hash).collect(),
+                true,
+            )
             .await;
     } else {
         sleep(SESSION_AT_HOME).await;

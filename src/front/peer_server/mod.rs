@@ -186,8 +186,9 @@ impl PeerServer {
                 let (databases, up_to) = (DatabaseSet::from_bits(databases), from_wire(up_to));
                 Late::Response(self.flush(databases, up_to, number, header, wall))
             }
-            Operation::AwaitRecalls(hashes) if is_alone => {
-                Late::Response(self.await_recalls(hashes, header))
+            Operation::AwaitRecalls(hashes) | Operation::AwaitCopies(hashes) if is_alone => {
+                let with_standing = matches!(operation, Operation::AwaitRecalls(_));
+                Late::Response(self.await_recalls(hashes, with_standing, header))
             }
             Operation::Survey(topic) if is_alone => Late::Response(self.survey(topic, header)),
             Operation::Count(database) if is_alone => Late::Response(self.count(database, header)),
@@ -251,12 +252,14 @@ impl PeerServer {
         frame: &Bytes,
         mut header: ResponseHeader<'static>,
     ) -> Result<LateResponse, FrameError> {
-        let mut all_pending = Vec::new();
+        let (mut all_pending, mut hashes) = (Vec::new(), Vec::new());
+        let proposer = self.proposer.get().cloned();
         for operation in deferred::operations(frame)? {
             let Operation::Update(key, updates) = operation? else {
                 return Err(FrameError::Mixed);
             };
             all_pending.push(self.submit(key, updates)?);
+            hashes.push(self.service.hasher.hash(key));
         }
         header.is_complete = false;
         let (replica, tasks) = (Arc::clone(&self.service.replica), self.tasks.clone());
@@ -286,6 +289,9 @@ impl PeerServer {
                     encode(&Updated::Lost(count), &mut outcome);
                 }
                 reply.push(&Answer::Updated(ByteSlice::new(&outcome)));
+            }
+            if let Some(proposer) = proposer {
+                proposer.node().await_reports(&hashes).await;
             }
             reply.finish(&replica, false)
         }))

@@ -118,7 +118,7 @@ impl Updater {
         reply: impl Future<Output = T>,
     ) -> Option<T> {
         let node = &self.0.node;
-        let mut reply = pin!(reply);
+        let (mut reply, mut is_probed) = (pin!(reply), false);
         let mut next = node.env.clock.monotonic() + SILENCE_MIN;
         loop {
             if let Ok(reply) = timeout_at(next.min(end), reply.as_mut()).await {
@@ -129,6 +129,13 @@ impl Updater {
             let is_on_time = now < next + SILENCE_CHECK;
             if now >= end || (is_on_time && node.contacts.is_late(home, now)) {
                 return None;
+            }
+            if !std::mem::replace(&mut is_probed, true) {
+                // A reply to an earlier request may have been its last, and this node may have nothing else to send it.
+                drop(node.call(home, Lane::Foreground, end).timed().ask(
+                    &Operation::Summary(ByteSlice::new(PROBED_KEY)),
+                    |_| Some(()),
+                ));
             }
             next = now + SILENCE_CHECK;
         }

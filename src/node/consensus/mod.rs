@@ -180,6 +180,17 @@ impl Updater {
         Ok(reply_rx)
     }
 
+    /// Whether updates of a key are in progress, and go to its first home because other nodes change it too.
+    pub(crate) fn is_contended(&self, key: &Bytes) -> bool {
+        let is_updating = self.keys().contains_key(key);
+        is_updating
+            && self
+                .0
+                .proposer
+                .route(key, self.0.node.env.clock.monotonic())
+                == Route::FirstHome
+    }
+
     /// Checks that the writes of a key have an order.
     pub(crate) fn check_key(&self, key: &[u8]) -> Result<(), UpdateError> {
         let kind = self.0.node.merging.conflicts.kind_of(key);

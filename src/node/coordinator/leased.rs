@@ -5,10 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::{Action, Coordinator, Outcome, Request};
-use crate::model::{Body, Database, Kind, Level, Millis};
+use super::{Action, Coordinator, Outcome, Request, RequestError};
+use crate::model::{Body, Database, Kind, Level, Millis, Summary};
 use crate::node::leases::Follower;
-use crate::node::leases::reads::LocalValue;
+use crate::node::leases::reads::{LocalReads, LocalValue, NoCopy};
 use crate::node::leases::requests::CopyReason;
 use crate::protocol::SESSION_AT_HOLDER;
 
@@ -26,9 +26,7 @@ impl Coordinator {
             .local_reads
             .as_ref()
             .filter(|_| takes_copies(level))?;
-        let copy = reads
-            .look_up(key, self.0.node.hasher.hash(key), wall)
-            .ok()?;
+        let copy = look_up(reads, key, self.0.node.hasher.hash(key), level, wall).ok()?;
         copy.show(show).inspect(|_| copy.count())
     }
 
@@ -73,7 +71,8 @@ impl Coordinator {
                         Vec::from_iter(left.iter().map(read)).into_iter(),
                         usize::MAX,
                     )
-                    .without_events();
+                    .without_events()
+                    .without_copies();
                 while Box::pin(stream.next()).await.is_some() {}
             }
             let until = self.0.node.env.clock.monotonic() + SESSION_AT_HOLDER;
@@ -103,27 +102,94 @@ impl Coordinator {
             .map_or((0, 0), |reads| reads.followed())
     }
 
+    /// Copies a long string out of this node's store, if a lease allows it.
+    pub(super) async fn read_long_local(&self, request: &Request) -> Option<Outcome> {
+        let reads = self
+            .0
+            .local_reads
+            .as_ref()
+            .filter(|_| matches!(request.action, Action::Get) && takes_copies(request.level))?;
+        let (node, key, env) = (
+            Arc::clone(&self.0.node),
+            request.key.clone(),
+            &self.0.node.env,
+        );
+        let copy = look_up(
+            reads,
+            &request.key,
+            node.hasher.hash(&key),
+            request.level,
+            env.clock.wall(),
+        )
+        .ok()?;
+        let held = copy.long_string()?;
+        let Ok(_admitted) = self
+            .0
+            .admission
+            .admit(usize::try_from(held.value_bytes?).ok()?, node.timeout)
+            .await
+        else {
+            return Some(Outcome::Failed(RequestError::Overloaded));
+        };
+        let read = move || {
+            let key = node.hashed(&node.view.borrow(), &key);
+            node.replica()?.read(key, |record| {
+                Some(
+                    node.env.tasks.free_aside(
+                        record
+                            .filter(|record| record.stamp() == held.stamp)?
+                            .value?
+                            .to_vec(),
+                    ),
+                )
+            })
+        };
+        let value = env.tasks.offload(read).await.ok()??;
+        copy.count();
+        Some(Outcome::Value(Some(value)))
+    }
+
     /// Takes out the requests that copies answer, and makes slots for the copies that are missed. Their values count against `room`.
-    pub(super) fn take_hits(&self, requests: &mut Vec<Request>, room: &mut usize) -> Hits {
+    pub(super) fn take_hits(
+        &self,
+        requests: &mut Vec<Request>,
+        room: &mut usize,
+        has_copies: bool,
+    ) -> Hits {
         let (mut hits, mut wanted, mut wall) = (Hits::default(), Vec::new(), None);
         requests.retain(|request| {
             let hash = self.0.node.hasher.hash(&request.key);
             if let Some(reads) = &self.0.local_reads
+                && has_copies
                 && request.is_read()
                 && takes_copies(request.level)
             {
-                match reads.look_up(
+                match look_up(
+                    reads,
                     &request.key,
                     hash,
+                    request.level,
                     *wall.get_or_insert_with(|| self.0.node.env.clock.wall()),
                 ) {
                     Ok(copy) if let Some(outcome) = outcome_of(&copy, &request.action, room) => {
                         copy.count();
-                        hits.outcomes
-                            .push((hits.outcomes.len() + hits.others.len(), outcome));
+                        hits.outcomes.push((
+                            hits.outcomes.len() + hits.others.len(),
+                            LocalHit::Done(outcome),
+                        ));
                         return false;
                     }
-                    Err(true) if request.level == Level::Quorum => {
+                    Ok(copy)
+                        if matches!(request.action, Action::Get)
+                            && let Some(held) = copy.long_string() =>
+                    {
+                        hits.outcomes.push((
+                            hits.outcomes.len() + hits.others.len(),
+                            LocalHit::Long(Box::new(request.clone()), held),
+                        ));
+                        return false;
+                    }
+                    Err(NoCopy::Wanted) if request.level == Level::Quorum => {
                         wanted.push((request.key.clone(), hash, CopyReason::Read));
                     }
                     Ok(copy)
@@ -134,6 +200,11 @@ impl Coordinator {
                     Ok(_) | Err(_) => {}
                 }
             }
+            hits.needs_majority |= match request.level {
+                Level::One => false,
+                Level::LocalQuorum => !self.0.node.view.borrow().has_zones(),
+                Level::Quorum | Level::All | Level::Linearizable => true,
+            };
             hits.others.push(hash);
             true
         });
@@ -148,14 +219,23 @@ impl Coordinator {
 #[derive(Default)]
 pub(super) struct Hits {
     /// With the places of their requests.
-    outcomes: Vec<(usize, Outcome)>,
+    outcomes: Vec<(usize, LocalHit)>,
     /// The key hashes of the other requests.
-    pub(super) others: SmallVec<[u64; 4]>,
+    pub(super) others: SmallVec<[u64; 2]>,
+    /// Whether one of these does.
+    pub(super) needs_majority: bool,
+}
+
+/// A read that needs no other node.
+pub(super) enum LocalHit {
+    Done(Outcome),
+    /// It has to wait for its turn among the large values.
+    Long(Box<Request>, Summary),
 }
 
 impl Hits {
     /// Puts the outcomes between those of the other requests.
-    pub(super) fn merge<T>(self, others: Vec<T>, of_outcome: impl Fn(Outcome) -> T) -> Vec<T> {
+    pub(super) fn merge<T>(self, others: Vec<T>, of_outcome: impl Fn(LocalHit) -> T) -> Vec<T> {
         if self.outcomes.is_empty() {
             return others;
         }
@@ -169,6 +249,21 @@ impl Hits {
         }
         all.extend(others);
         all
+    }
+}
+
+/// A read at level `one` is local on a home anyway, and must not make writes wait for standing grants.
+fn look_up<'a>(
+    reads: &'a LocalReads,
+    key: &'a [u8],
+    hash: u64,
+    level: Level,
+    wall: Millis,
+) -> Result<LocalValue<'a>, NoCopy> {
+    if level == Level::Quorum {
+        reads.look_up_settled(key, hash, wall)
+    } else {
+        reads.look_up(key, hash, wall)
     }
 }
 

@@ -106,7 +106,7 @@ enum Awaited {
 pub struct Coordinator(Arc<Inner>);
 
 pub(crate) struct Inner {
-    node: NodeContext,
+    node: Arc<NodeContext>,
     databases: Databases,
     pub(crate) owed: watch::Receiver<Arc<Owed>>,
     pub(crate) stats: CoordinatorStats,
@@ -129,8 +129,8 @@ impl Coordinator {
         owed: watch::Receiver<Arc<Owed>>,
         channels: Arc<Channels>,
     ) -> Self {
-        let node = node.exchanging_flushes();
-        let shared = Arc::new(node.clone());
+        let node = Arc::new(node.exchanging_flushes());
+        let shared = Arc::clone(&node);
         let updater = Updater::new(Arc::clone(&shared), owed.clone());
         node.env.tasks.spawn(uses::report(Arc::clone(&shared)));
         Self(Arc::new(Inner {

@@ -12,6 +12,7 @@ use super::batch::Batch;
 use super::batch::item::{Deferred, FollowUp, Mode, beyond_majority};
 use super::copies::{COPIED_AT_ONCE, Copies};
 use super::{Action, Inner, Outcome, Ran, Request, RequestError, change};
+use crate::node::consensus::proposer::batch::ALONE_BYTES;
 use crate::protocol::FirstTry;
 use crate::ring::View;
 
@@ -22,9 +23,15 @@ impl PlainRequests<'_> {
     /// Reads of large values are deferred.
     pub(super) async fn run(&self, requests: Vec<Request>, room: usize, ran: &mut Ran) {
         let begun = self.0.node.env.clock.monotonic();
-        if requests.iter().any(depends_on_value) {
+        // Writes would only collide with the updates of a contended key.
+        let joins = requests.iter().all(|request| {
+            matches!(request.action, Action::Set { .. })
+                && request.action.bytes() < ALONE_BYTES
+                && self.0.updater.is_contended(&request.key)
+        });
+        if joins || requests.iter().any(depends_on_value) {
             // Boxed: its state is larger than that of a batch.
-            return Box::pin(self.run_with_deletes(requests, room, ran, begun)).await;
+            return Box::pin(self.run_with_updates(requests, joins, room, ran, begun)).await;
         }
         Batch::run(self.0, requests, Mode::Ordered, room, ran).await;
         if !ran.prevented.is_empty() {
@@ -32,10 +39,11 @@ impl PlainRequests<'_> {
         }
     }
 
-    /// Runs requests among which there are deletes or changes of expiry.
-    async fn run_with_deletes(
+    /// Runs requests among which there are deletes or changes of expiry, or which are `all` to be updates.
+    async fn run_with_updates(
         &self,
         requests: Vec<Request>,
+        all: bool,
         room: usize,
         ran: &mut Ran,
         begun: Instant,
@@ -45,7 +53,9 @@ impl PlainRequests<'_> {
         for request in requests {
             let place = ran.outcomes.len();
             ran.outcomes.push(Outcome::Failed(RequestError::Overloaded));
-            if depends_on_value(&request) && beyond_majority(self.0, &view, &request).is_some() {
+            if (all || depends_on_value(&request))
+                && beyond_majority(self.0, &view, &request).is_some()
+            {
                 ran.prevented
                     .push((place, FollowUp::Undecided(request, FirstTry::Skipped)));
             } else {

@@ -1,20 +1,21 @@
 //! Answers the lease messages of other nodes, and finds the marks of a response.
 
+use smallvec::SmallVec;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use tokio::time::Instant;
 
 use super::KEYS_MAX;
 use crate::env::Now;
 use crate::model::{DatabaseSet, HlcTime, Kind, Millis, NodeTag, Summary, lock};
 use crate::net::LARGE_BYTES;
 use crate::node::replica::serve::ReplicaService;
-use crate::protocol::{ALL_KEYS, EXPIRY_MARGIN};
+use crate::protocol::{ALL_KEYS, may_serve};
 use crate::ring::View;
 use crate::wire::{
     Answer, FIRST_READ_SINCE, Granted, HoldWords, LeaseMarks, LeaseRequest, Operation,
-    OperationRole, RESPONSE_VALUES_BYTES_MAX, Refusal, Renewal, Renewed, WantedGrant, encode,
+    OperationRole, OwnMarks, RESPONSE_VALUES_BYTES_MAX, Refusal, Renewal, Renewed, WantedGrant,
+    encode,
 };
 
 impl ReplicaService {
@@ -29,12 +30,34 @@ impl ReplicaService {
                 }
                 None => Answer::Refused(Refusal::NoSession),
             },
+            LeaseRequest::RenewStanding(renewal) => match self.renew_standing(from, renewal) {
+                Some(renewed) => {
+                    encode(&renewed, &mut encoded);
+                    Answer::Renewed(serde_bytes::Bytes::new(&encoded))
+                }
+                None => Answer::Refused(Refusal::NoSession),
+            },
             // Another process of this node may still be serving its clients.
-            LeaseRequest::Recall(holder, _) if holder != leases.writer => {
+            LeaseRequest::Recall(holder, _) | LeaseRequest::RecallStanding(holder, _)
+                if holder != leases.writer =>
+            {
                 Answer::Refused(Refusal::NoSession)
             }
             LeaseRequest::Recall(_, hashes) => {
                 leases.on_recall(from, hashes.as_deref());
+                Answer::Released
+            }
+            LeaseRequest::RecallStanding(_, recalls) => {
+                self.on_standing_recalls(from, recalls.as_ref());
+                Answer::Released
+            }
+            LeaseRequest::Settled(notices) => {
+                self.on_notices(&notices);
+                Answer::Released
+            }
+            LeaseRequest::EndStanding(holder, session) => {
+                leases.with_standing(|grantor, now| grantor.end(holder, session, now));
+                leases.acknowledged.notify_waiters();
                 Answer::Released
             }
             LeaseRequest::End(holder, session) => {
@@ -54,6 +77,13 @@ impl ReplicaService {
         keys: &[WantedGrant],
     ) -> Option<Renewed> {
         let (leases, versions) = (&self.leases, &self.replica.versions);
+        if leases.standing.has_granted.load(Ordering::Relaxed)
+            && leases.with_standing(|grantor, now| {
+                grantor.barred(now).any(|slow| slow == renewal.holder)
+            })
+        {
+            return None;
+        }
         // All conditions are read under the lock: code that changes one looks at the sessions afterwards.
         let mut grantor = lock(&leases.grantor);
         if leases.is_stopping.load(Ordering::SeqCst)
@@ -97,13 +127,8 @@ impl ReplicaService {
         self.replica
             .vouch_for(key, now.monotonic, |held, copy_value| {
                 let held = held.map(|held| as_granted(held, clock));
-                let is_unfit = |held: Summary| {
-                    !held.kind.is_clear(false)
-                        || held.kind.is_mergeable()
-                        || held.is_over(clock.saturating_add(EXPIRY_MARGIN))
-                };
                 let expires_at = held.and_then(|held| held.expires_at);
-                if held.is_some_and(is_unfit)
+                if held.is_some_and(|held| !may_serve(held, clock))
                     || (wanted.only_live && held.is_none_or(|held| held.value_bytes.is_none()))
                 {
                     return None;
@@ -141,7 +166,7 @@ impl ReplicaService {
     }
 
     /// Resolves when the recalls of these keys have closed, also those of this node's last process.
-    pub async fn recalls_closed(&self, hashes: Vec<u64>) {
+    pub async fn recalls_closed(&self, hashes: Vec<u64>, with_standing: bool) {
         if let Some(until) = self
             .leases
             .waits
@@ -149,7 +174,7 @@ impl ReplicaService {
         {
             tokio::time::sleep_until(until).await;
         }
-        self.leases.closed(hashes).await;
+        self.leases.closed(hashes, with_standing).await;
     }
 
     /// Whether nodes may still serve what this one has granted in another ring, or before its restart.
@@ -159,6 +184,7 @@ impl ReplicaService {
             .waits
             .unknown_until(self.self_tag, self.clock.monotonic())
             .is_some()
+            || leases.with_standing(|grantor, now| grantor.has_sessions_before(ring, now))
             || lock(&leases.grantor).has_sessions_before(ring, leases.now())
     }
 
@@ -170,18 +196,21 @@ impl ReplicaService {
         operations: impl Iterator<Item = Operation<'a>>,
         now: Now,
     ) -> LeaseMarks {
-        let (leases, mut marks) = (&self.leases, LeaseMarks::default());
+        let (leases, waits, mut marks) = (&self.leases, &self.leases.waits, LeaseMarks::default());
         let clock = || self.replica.clock.read(now.wall).millis();
-        let (is_calm, unknown) = (
-            leases.is_calm(clock),
-            leases.waits.unknown_until(self.self_tag, now.monotonic),
+        let (is_active, unknown) = (
+            leases.standing.is_active(|| leases.now()),
+            waits.unknown_until(self.self_tag, now.monotonic),
         );
-        if is_calm && unknown.is_none() && leases.waits.is_empty() {
+        if !is_active
+            && unknown.is_none()
+            && waits.is_empty()
+            && !waits.has_tally.load(Ordering::SeqCst)
+            && leases.is_calm(clock)
+        {
             return marks;
         }
-        let versions = &self.replica.versions;
-        let caller = caller
-            .filter(|_| versions.oldest() >= FIRST_READ_SINCE && versions.callers_have_leases());
+        let (mut hashes, mut reported) = (SmallVec::<[_; 4]>::new(), SmallVec::<[_; 4]>::new());
         for operation in operations {
             let class = operation.class();
             let hash = match (class.role, class.key) {
@@ -190,25 +219,53 @@ impl ReplicaService {
                 _ if matches!(operation, Operation::Hold(..)) => ALL_KEYS,
                 _ => continue,
             };
-            if !is_calm && leases.is_open(hash, clock()) {
-                match caller
-                    .and_then(|node| lock(&leases.grantor).sole_holder(hash, node, leases.now()))
+            hashes.push(hash);
+            match operation {
+                Operation::Hold(..)
+                    if leases.is_open(hash, clock()) || leases.is_standing_open(hash) =>
                 {
-                    Some(holder) => marks.of_caller.push(((self.self_tag, hash), holder)),
-                    None => marks.recalls.push((self.self_tag, hash)),
+                    marks.recalls.push((self.self_tag, hash));
                 }
+                // This node has asked the homes in place of the coordinator.
+                Operation::Update(..) => marks.recalls.extend(
+                    waits
+                        .homes_of(hash, now.monotonic)
+                        .into_iter()
+                        .map(|home| (home, hash)),
+                ),
+                _ if is_active && class.role != OperationRole::Other => {
+                    reported.push((hash, operation.changes_record()));
+                }
+                _ => {}
             }
-            if matches!(operation, Operation::Update(..)) {
-                // This node has asked the other homes in place of the coordinator.
-                marks
-                    .recalls
-                    .extend(leases.waits.homes_of(hash).map(|home| (home, hash)));
-            }
-            let left = |until: Instant| {
-                u64::try_from((until - now.monotonic).as_millis() + 1).unwrap_or(u64::MAX)
-            };
-            marks.restarted = unknown.map(|until| (self.self_tag, left(until)));
         }
+        if hashes.is_empty() {
+            return marks;
+        }
+        let mut reports = self.reports(caller, reported.into_iter(), now);
+        // Only a home has a use for the others.
+        reports.keys.retain(|key| {
+            key.unaware != 0
+                || (key.held.is_some() && (key.is_written || reports.position.is_some()))
+        });
+        // After the reports, whose stamps may be newer than the answers.
+        let mut copies = Vec::new();
+        if !leases.is_calm(clock) {
+            copies.extend(
+                hashes
+                    .into_iter()
+                    .filter(|hash| leases.is_open(*hash, clock()))
+                    .filter_map(|hash| leases.copy_mark(hash)),
+            );
+        }
+        marks.own = (!copies.is_empty() || !reports.keys.is_empty())
+            .then_some(OwnMarks { copies, reports });
+        marks.restarted = unknown.map(|until| {
+            (
+                self.self_tag,
+                u64::try_from((until - now.monotonic).as_millis() + 1).unwrap_or(u64::MAX),
+            )
+        });
         marks.recalls.sort_unstable();
         marks.recalls.dedup();
         marks

@@ -1,21 +1,22 @@
 //! Holds back what a request has found or done until no node can serve an older copy of its key.
 
+use smallvec::SmallVec;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tokio::time::{sleep_until, timeout_at};
+use tokio::time::timeout_at;
 
 use crate::model::NodeTag;
-use crate::net::{Lane, Response};
+use crate::net::Response;
 use crate::node::context::NodeContext;
 use crate::protocol::SESSION_AT_HOME;
-use crate::wire::{Answer, FrameReader, LeaseMarks, OPERATIONS_MAX, Operation, pack_hashes};
+use crate::wire::{FrameReader, LeaseMarks, OPERATIONS_MAX, Operation, OwnMarks, pack_hashes};
 
 impl NodeContext {
     /// Notes the marks of a response. Call it before its answers are used.
     pub(crate) fn note_lease_marks(&self, response: &Response<'_>) {
-        let Some(mut marks) = response
+        let Some(marks) = response
             .leases
             .and_then(|marks| FrameReader::new(marks).read::<LeaseMarks>().ok())
         else {
@@ -26,81 +27,115 @@ impl NodeContext {
             self.recalls
                 .on_restarted(home, self.env.clock.monotonic() + left);
         }
-        for ((home, hash), holder) in marks.of_caller {
-            match self.leases().filter(|leases| leases.writer == holder) {
-                Some(leases) => leases.on_recall(home, Some(&[hash])),
-                None => marks.recalls.push((home, hash)),
-            }
-        }
         // Its own recalls are looked up when they matter.
         for of_home in marks
             .recalls
             .chunk_by(|a, b| a.0 == b.0)
             .filter(|of| of[0].0 != self.self_tag)
         {
-            for some in of_home.chunks(OPERATIONS_MAX as usize) {
-                self.watch_recalls(some[0].0, some.iter().map(|(_, hash)| *hash).collect());
+            self.watch_recalls(
+                of_home[0].0,
+                &Vec::from_iter(of_home.iter().map(|(_, hash)| (*hash, None))),
+            );
+        }
+        let Some(OwnMarks { copies, reports }) = marks.own else {
+            return;
+        };
+        let mut unwatched = Vec::new();
+        for mark in copies {
+            match self
+                .leases()
+                .filter(|leases| mark.holder == Some(leases.writer))
+            {
+                Some(leases) => leases.on_recall(reports.home, Some(&[mark.hash])),
+                None if self.recalls.is_watched(reports.home, &mark) => {}
+                None => unwatched.push((mark.hash, Some(mark.number))),
             }
+        }
+        self.watch_recalls(reports.home, &unwatched);
+        if !reports.keys.is_empty() {
+            self.note_reports(&reports);
         }
     }
 
-    /// Asks a home to say when these recalls have closed. If it does not, they close by themselves.
-    fn watch_recalls(&self, home: NodeTag, hashes: Vec<u64>) {
-        let (waits, recalls) = (Arc::clone(&self.recalls), self.recalls.add(home, &hashes));
-        let end = self.env.clock.monotonic() + SESSION_AT_HOME;
-        let closed = self.call(home, Lane::Foreground, end).ask(
-            &Operation::AwaitRecalls(serde_bytes::Bytes::new(&pack_hashes(&hashes))),
-            |answer| Some(answer == Answer::Released),
-        );
-        self.env.tasks.spawn(async move {
-            if timeout_at(end, closed).await != Ok(Some(true)) {
-                sleep_until(end).await;
-            }
-            waits.close(&recalls, &hashes);
-        });
+    /// Asks a home about the recalls of these key hashes. If they have numbers, only about those of copies.
+    fn watch_recalls(&self, home: NodeTag, keys: &[(u64, Option<u64>)]) {
+        for keys in keys.chunks(OPERATIONS_MAX as usize) {
+            let (waits, recalls) = (Arc::clone(&self.recalls), self.recalls.add(home, keys));
+            let hashes = Vec::from_iter(keys.iter().map(|(hash, _)| *hash));
+            let question = if keys[0].1.is_some() {
+                Operation::AwaitCopies
+            } else {
+                Operation::AwaitRecalls
+            };
+            let closed = self.ask_when_closed(
+                home,
+                &question(serde_bytes::Bytes::new(&pack_hashes(&hashes))),
+            );
+            self.env.tasks.spawn(async move {
+                closed.await;
+                waits.close(&recalls, &hashes);
+            });
+        }
     }
 
     /// Resolves when the recalls of these keys that this node knows of now have closed. `None`: there are none.
     pub(crate) fn recalls_closed(
-        &self,
+        self: &Arc<Self>,
         hashes: impl IntoIterator<Item = u64>,
     ) -> Option<BoxFuture<'static, ()>> {
+        self.recalls_closed_for(hashes, true)
+    }
+
+    /// The same. Requests that need no majority do not wait for standing grants: that would always take them to all homes.
+    pub(crate) fn recalls_closed_for(
+        self: &Arc<Self>,
+        hashes: impl IntoIterator<Item = u64>,
+        needs_majority: bool,
+    ) -> Option<BoxFuture<'static, ()>> {
         let clock = || self.clock.read(self.env.clock.wall()).millis();
-        let leases = self
-            .service
-            .as_ref()
-            .map(|service| &service.leases)
-            .filter(|leases| !leases.is_calm(clock));
-        if leases.is_none() && self.recalls.is_empty() {
+        let follows_standing = self.follows_standing();
+        if !follows_standing
+            && self.recalls.is_empty()
+            && self.leases().is_none_or(|leases| leases.is_calm(clock))
+        {
             return None;
         }
-        let (mut own, mut of_others, clock) = (Vec::new(), Vec::new(), clock());
-        for hash in hashes {
-            own.extend(
-                leases
-                    .filter(|leases| leases.is_open(hash, clock))
-                    .map(|_| hash),
-            );
-            of_others.extend(self.recalls.of(hash));
+        let hashes = SmallVec::<[u64; 4]>::from_iter(hashes);
+        let marks = (follows_standing && !hashes.is_empty())
+            .then(|| self.standing_marks(&hashes))
+            .flatten()
+            .filter(|_| needs_majority);
+        let (mut own, mut of_others) = (Vec::new(), Vec::new());
+        if let Some(leases) = self.leases().filter(|leases| !leases.is_calm(clock)) {
+            let clock = clock();
+            own.extend(hashes.iter().filter(|hash| leases.is_open(**hash, clock)));
         }
-        if own.is_empty() && of_others.is_empty() {
+        if !self.recalls.is_empty() {
+            of_others.extend(hashes.iter().flat_map(|hash| self.recalls.of(*hash)));
+        }
+        let has_copies = !own.is_empty() || !of_others.is_empty();
+        if !has_copies && marks.is_none() {
+            self.settle(&hashes);
             return None;
         }
-        let (leases, waits, clock) = (
-            leases.cloned(),
-            Arc::clone(&self.recalls),
-            Arc::clone(&self.env.clock),
-        );
-        let begun = clock.monotonic();
+        let (node, begun) = (Arc::clone(self), self.env.clock.monotonic());
         Some(Box::pin(async move {
-            if let Some(leases) = leases {
-                leases.closed(own).await;
+            let has_asked = match marks {
+                Some(marks) => node.await_marks(marks, &hashes).await,
+                None => false,
+            };
+            if let Some(leases) = node.leases().filter(|_| !own.is_empty()) {
+                let _elapsed = timeout_at(begun + SESSION_AT_HOME, leases.closed(own, false)).await;
             }
             for recalls in of_others {
                 let _elapsed =
                     timeout_at(begun + SESSION_AT_HOME, recalls.closed.cancelled()).await;
             }
-            waits.count(clock.monotonic() - begun);
+            if has_copies || has_asked {
+                node.recalls.count(node.env.clock.monotonic() - begun);
+            }
+            node.settle(&hashes);
         }))
     }
 }

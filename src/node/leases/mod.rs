@@ -2,10 +2,12 @@
 //!
 //! Locks are taken in this order: a key in the store, then the grantor or the holder, never both.
 
+mod calls;
 mod home;
 mod marks;
 pub(crate) mod reads;
 pub(crate) mod requests;
+mod standing;
 mod upkeep;
 pub(crate) mod waits;
 
@@ -18,14 +20,18 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use self::standing::StandingGrants;
 use self::waits::RecallWaits;
 use crate::env::Clock;
 use crate::model::{
-    Database, Keyspaces, MemoryLimit, MemoryPart, MemoryShare, Metric, Millis, NodeTag, Quorum,
-    counters, lock, read_lock, write_lock,
+    Database, HashedKey, Keyspaces, MemoryLimit, MemoryPart, MemoryShare, Metric, Millis, NodeTag,
+    Quorum, Stamp, counters, lock, read_lock, write_lock,
 };
-use crate::protocol::{ALL_KEYS, Grantor, Holder, SESSION_AT_HOME, Uptime, grants_needed};
+use crate::protocol::{
+    ALL_KEYS, Grantor, Holder, SESSION_AT_HOME, StandingGrantor, Uptime, grants_needed,
+};
 use crate::store::ChangeObserver;
+use crate::wire::CopyMark;
 
 /// Wants to know when a key may have changed.
 pub trait Follower: Send + Sync {
@@ -51,6 +57,7 @@ pub struct Leases {
     /// Without sessions, a write pays for one load.
     has_sessions: AtomicBool,
     holder: Mutex<Holder<WeakFollower>>,
+    standing: StandingGrants,
     /// For grants and copies together. Each side publishes what it takes, because their locks are never held together.
     memory: MemoryPart,
     grants_bytes: AtomicUsize,
@@ -65,6 +72,8 @@ pub struct Leases {
     acknowledged: Notify,
     /// Signals that a home has replied to a request for grants.
     replied: Notify,
+    /// Signals that notices wait to be sent.
+    noticed: Notify,
     pub(crate) waits: Arc<RecallWaits>,
     stats: LeaseStats,
 }
@@ -91,6 +100,7 @@ impl Leases {
             writer,
             started: clock.monotonic(),
             grantor: Mutex::new(Grantor::new(writer.0 ^ clock.wall_micros())),
+            standing: StandingGrants::new(writer, grants_needed(quorum), clock.wall_micros()),
             clock,
             has_sessions: AtomicBool::new(false),
             holder: Mutex::new(Holder::new(writer, grants_needed(quorum))),
@@ -103,6 +113,7 @@ impl Leases {
             wake: Notify::new(),
             acknowledged: Notify::new(),
             replied: Notify::new(),
+            noticed: Notify::new(),
             waits: Arc::default(),
             stats: LeaseStats::default(),
         }
@@ -116,8 +127,11 @@ impl Leases {
 
     /// Sets `keyspace_local`.
     pub fn set_keyspaces(&self, keyspaces: Keyspaces<bool>) {
+        let mut standing = lock(&self.standing.holder);
         let before = std::mem::replace(&mut *write_lock(&self.keyspaces), keyspaces.clone());
         if before != keyspaces {
+            standing.set_keyspaces(keyspaces);
+            drop(standing);
             self.with_holder(Holder::end_all);
         }
     }
@@ -129,9 +143,11 @@ impl Leases {
 
     /// Grants a key. Returns whether the grant is a long one.
     fn grant(&self, session: u64, key_hash: u64, expires_at: Option<Millis>) -> Option<bool> {
+        if self.is_standing_open(key_hash) {
+            return None;
+        }
         let bytes_max = self
-            .memory
-            .bytes()
+            .single_keys_max()
             .saturating_sub(self.copies_bytes.load(Ordering::Relaxed));
         let mut grantor = lock(&self.grantor);
         let is_long = grantor.grants_long(bytes_max);
@@ -143,21 +159,40 @@ impl Leases {
         is_granted.then_some(is_long)
     }
 
+    /// The memory for the recalls of standing grants.
+    fn standing_max(&self) -> usize {
+        if self.standing.has_granted.load(Ordering::Relaxed) {
+            self.memory.bytes() / 4
+        } else {
+            0
+        }
+    }
+
+    fn single_keys_max(&self) -> usize {
+        self.memory.bytes().saturating_sub(self.standing_max())
+    }
+
     fn copies_max(&self) -> usize {
-        self.memory
-            .bytes()
+        self.single_keys_max()
             .saturating_sub(self.grants_bytes.load(Ordering::Relaxed))
     }
 
     /// Recalls everything that this node has granted.
     pub fn revoke_all(&self) {
+        self.with_standing(|grantor, _| grantor.revoke_all());
+        // A home counts as one of its own grantors.
+        let held = lock(&self.standing.holder).end_all();
+        if !held.is_empty() {
+            *lock(&self.standing.given_up) = held;
+            self.wake.notify_one();
+        }
         self.recall_with(|grantor, now| {
             grantor.revoke_all(now);
             0
         });
     }
 
-    /// Whether a recall of a key is open at this home. `clock` is the time by which values expire.
+    /// Whether a recall of a key's copies is open at this home. `clock` is the time by which values expire.
     fn is_open(&self, key_hash: u64, clock: Millis) -> bool {
         if key_hash != ALL_KEYS && !lock(&self.grantor).is_granted(key_hash) {
             return false;
@@ -168,18 +203,56 @@ impl Leases {
             .is_some()
     }
 
+    /// The open recalls of a key's copies.
+    fn copy_mark(&self, key_hash: u64) -> Option<CopyMark> {
+        let grantor = self
+            .has_sessions
+            .load(Ordering::SeqCst)
+            .then(|| lock(&self.grantor))?;
+        grantor
+            .is_granted(key_hash)
+            .then(|| grantor.mark(key_hash, self.now()))?
+    }
+
+    fn is_standing_open(&self, key_hash: u64) -> bool {
+        self.standing.has_granted.load(Ordering::SeqCst)
+            && lock(&self.standing.grantor).is_open(key_hash, self.now())
+    }
+
+    /// Changes the standing grants that this node has given.
+    fn with_standing<T>(&self, change: impl FnOnce(&mut StandingGrantor, Uptime) -> T) -> T {
+        let mut grantor = lock(&self.standing.grantor);
+        let result = change(&mut grantor, self.now());
+        if grantor.has_pushes() {
+            self.wake.notify_one();
+        }
+        result
+    }
+
+    /// Recalls the copies of a key.
+    pub(crate) fn recall_copies(&self, key_hash: u64) {
+        if self.has_sessions.load(Ordering::SeqCst) && lock(&self.grantor).is_granted(key_hash) {
+            self.recall_with(|grantor, now| grantor.recall(key_hash, now));
+        }
+    }
+
     /// Whether [`Self::is_open`] is false for all keys.
     fn is_calm(&self, clock: impl FnOnce() -> Millis) -> bool {
         !self.has_sessions.load(Ordering::SeqCst)
             || lock(&self.grantor).is_calm(clock(), self.now())
     }
 
-    /// Resolves when the recalls of these keys that are open at this home have closed.
-    pub async fn closed(&self, mut hashes: Vec<u64>) {
+    /// Resolves when the recalls of these keys that are open at this home have closed: those of copies, and
+    /// perhaps those of standing grants.
+    pub async fn closed(&self, mut hashes: Vec<u64>, with_standing: bool) {
+        let number =
+            with_standing.then(|| self.with_standing(|grantor, now| grantor.on_wait(&hashes, now)));
         let end = self.clock.monotonic() + SESSION_AT_HOME;
         while let Some(&hash) = hashes.last() {
             let (acknowledged, now) = (self.acknowledged.notified(), self.now());
-            let Some(until) = lock(&self.grantor).open_until(hash, now) else {
+            let standing = number
+                .and_then(|number| lock(&self.standing.grantor).awaited_until(hash, number, now));
+            let Some(until) = lock(&self.grantor).open_until(hash, now).max(standing) else {
                 hashes.pop();
                 continue;
             };
@@ -251,21 +324,32 @@ impl Leases {
     #[must_use]
     pub fn metrics(&self) -> Vec<Metric> {
         let copies = lock(&self.holder).bytes();
-        let grants = lock(&self.grantor).bytes();
+        let (queued, slow_homes) =
+            self.with_standing(|grantor, now| (grantor.bytes(), grantor.barred(now).count()));
+        let grants = lock(&self.grantor).bytes() + queued;
+        let barred = lock(&self.grantor).barred(self.now()) + slow_homes;
         let bytes = |(part, bytes): (&str, usize)| {
             Metric::gauge("lease_bytes", "Memory of read leases", bytes as u64).of("part", part)
         };
         let mut rows = self.stats.metrics();
         rows.extend([("copies", copies), ("grants", grants)].map(bytes));
         rows.extend(self.waits.metrics());
+        rows.push(Metric::gauge(
+            "lease_sessions_barred",
+            "Sessions that this node refuses because their holders have delayed requests",
+            barred as u64,
+        ));
         rows
     }
 }
 
 impl ChangeObserver for Leases {
-    fn on_change(&self, key_hash: u64) {
-        if self.has_sessions.load(Ordering::SeqCst) && lock(&self.grantor).is_granted(key_hash) {
-            self.recall_with(|grantor, now| grantor.recall(key_hash, now));
+    fn on_change(&self, key: HashedKey<'_>, outdates: Option<Stamp>) {
+        self.recall_copies(key.hash);
+        if let Some(stamp) = outdates
+            && self.standing.has_granted.load(Ordering::SeqCst)
+        {
+            self.with_standing(|grantor, _| grantor.recall(key, stamp, self.standing_max()));
         }
     }
 }

@@ -9,15 +9,13 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{Follower, Leases, TIMEOUT_MIN, WeakFollower};
 use crate::model::{Body, HashedKey, Kind, Millis, NodeTag, Summary, lock};
-use crate::net::{CallError, FrameContext, LARGE_BYTES, Lane, Response};
+use crate::net::LARGE_BYTES;
 use crate::node::context::NodeContext;
 use crate::node::handoff::Owed;
 use crate::node::replica::serve::ReplicaService;
-use crate::protocol::{Holder, LeaseCall, Lookup, SESSION_AT_HOLDER};
+use crate::protocol::{Holder, LeaseCall, Lookup};
 use crate::ring::View;
-use crate::wire::{
-    Answer, CARRY_OVER_SINCE, FrameError, Granted, LeaseRequest, Operation, WantedGrant, encode,
-};
+use crate::wire::{CARRY_OVER_SINCE, Granted, LeaseRequest, WantedGrant};
 
 /// A node as a holder of leases.
 pub(crate) struct LocalReads {
@@ -33,6 +31,15 @@ pub(crate) struct LocalValue<'a> {
     state: Granted,
 }
 
+/// Why a read has to ask the homes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum NoCopy {
+    /// It should also [ask](LocalReads::reserve) for a lease.
+    Wanted,
+    /// The next read will be local without that.
+    Coming,
+}
+
 impl LocalReads {
     /// `None`: this node takes no leases. It grants them all the same.
     pub(crate) fn start(
@@ -45,6 +52,10 @@ impl LocalReads {
             owed,
         });
         this.node.env.tasks.spawn(Arc::clone(&this).keep_up());
+        this.node
+            .env
+            .tasks
+            .spawn(Arc::clone(&this).send_late_notices());
         (this.node.timeout >= TIMEOUT_MIN).then_some(this)
     }
 
@@ -52,19 +63,19 @@ impl LocalReads {
         &self.service.leases
     }
 
-    /// The copy of a key. Without one: whether a read should [ask](Self::reserve) for it.
+    /// The copy of a key.
     pub(crate) fn look_up<'a>(
         &'a self,
         bytes: &'a [u8],
         hash: u64,
         wall: Millis,
-    ) -> Result<LocalValue<'a>, bool> {
+    ) -> Result<LocalValue<'a>, NoCopy> {
         let (leases, clock) = (self.leases(), self.node.clock.read(wall).millis());
         let (now, mut holder) = (leases.now(), lock(&leases.holder));
         let hit = match holder.look_up(bytes, hash, clock, now) {
             Lookup::Hit(hit) => hit,
-            Lookup::Requested => return Err(false),
-            Lookup::Missing => return Err(true),
+            Lookup::Requested => return Err(NoCopy::Coming),
+            Lookup::Missing => return Err(NoCopy::Wanted),
         };
         drop(holder);
         hit.to_renew.into_iter().for_each(|home| self.renew(home));
@@ -74,7 +85,7 @@ impl LocalReads {
             .is_some_and(|held| self.node.flushes.covers(bytes, held.stamp))
         {
             leases.with_holder(|holder| holder.remove(hash));
-            return Err(true);
+            return Err(NoCopy::Wanted);
         }
         let key = HashedKey {
             bytes,
@@ -143,50 +154,14 @@ impl LocalReads {
             return leases.on_renewed(&call, self.service.renew(home, renewal, &keys));
         }
         let unsent = call.clone();
-        let sent = self.request(home, &LeaseRequest::Renew(renewal, keys), move |answer| {
-            leases.on_answer(&call, answer)
-        });
+        let sent =
+            self.node
+                .lease_request(home, &LeaseRequest::Renew(renewal, keys), move |answer| {
+                    leases.on_answer(&call, answer)
+                });
         if sent.is_err() {
             self.leases().on_renewed(&unsent, None);
         }
-    }
-
-    /// Sends a request to another node. `on_answer` gets `None` if it fails later.
-    pub(super) fn request(
-        &self,
-        to: NodeTag,
-        request: &LeaseRequest,
-        on_answer: impl FnOnce(Option<Answer<'_>>) -> Result<(), FrameError> + Send + 'static,
-    ) -> Result<(), CallError> {
-        let (node, now, mut encoded) = (
-            Arc::clone(&self.node),
-            self.node.env.clock.now(),
-            Vec::new(),
-        );
-        encode(request, &mut encoded);
-        let mut operations = node.frame(now.wall);
-        // If the two have different rings, the one that is behind gets the other.
-        operations.set_context(FrameContext {
-            ring: Some(node.view.borrow().version()),
-            ..operations.context().clone()
-        });
-        operations.push(&Operation::Lease(serde_bytes::Bytes::new(&encoded)));
-        let is_in_epoch = node.view.borrow().member(to).is_some();
-        let sink = move |response: Result<Response<'_>, CallError>| {
-            let Ok(mut response) = response else {
-                return on_answer(None);
-            };
-            node.clock
-                .note_of(is_in_epoch, response.clock, node.env.clock.wall());
-            on_answer(Some(response.answers.read()?))
-        };
-        self.node.transport.call(
-            to,
-            Lane::Foreground,
-            &operations,
-            now.monotonic + SESSION_AT_HOLDER,
-            Box::new(sink),
-        )
     }
 
     /// Adds a follower to the copy of a key, as soon as that has arrived. Returns whether there is one.
@@ -232,7 +207,28 @@ impl LocalReads {
     }
 }
 
-impl LocalValue<'_> {
+impl<'a> LocalValue<'a> {
+    /// A state whose value is in this node's store.
+    pub(super) fn stored(service: &'a ReplicaService, key: HashedKey<'a>, held: Summary) -> Self {
+        Self {
+            service,
+            key,
+            state: Granted {
+                held: Some(held),
+                ..Granted::default()
+            },
+        }
+    }
+
+    /// The summary of a string in this node's store that is too long to be copied at once.
+    pub(crate) fn long_string(&self) -> Option<Summary> {
+        self.summary().filter(|held| {
+            held.kind == Kind::String
+                && held.value_bytes >= Some(LARGE_BYTES as u64)
+                && self.service.replica.summary(self.key) == Some(*held)
+        })
+    }
+
     /// The summary of the value, if there is one.
     pub(crate) fn summary(&self) -> Option<Summary> {
         self.state.held.filter(|held| held.value_bytes.is_some())

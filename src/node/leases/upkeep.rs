@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::Leases;
 use super::reads::LocalReads;
@@ -23,6 +23,13 @@ impl Leases {
     }
 
     fn sweep(&self) {
+        lock(&self.waits.tally).sweep(self.clock.monotonic());
+        self.with_standing(|grantor, now| {
+            grantor.sweep(now);
+            self.standing
+                .has_granted
+                .store(!grantor.is_empty(), Ordering::SeqCst);
+        });
         self.with_holder(|holder| holder.sweep(self.now()));
         let mut grantor = lock(&self.grantor);
         grantor.sweep(self.now());
@@ -33,13 +40,19 @@ impl Leases {
 
     /// How soon there is work even if nothing happens.
     fn next_work(&self) -> Option<Duration> {
+        // First, so that a session that is granted meanwhile wakes the task.
+        self.is_ticking.store(false, Ordering::SeqCst);
+        let is_standing_warm = lock(&self.standing.holder).is_warm(self.now());
         let holder = lock(&self.holder);
-        let ticks = holder.has_followers() || holder.is_warm(self.now());
+        let ticks = is_standing_warm || holder.has_followers() || holder.is_warm(self.now());
         self.is_ticking.store(ticks, Ordering::SeqCst);
         if ticks {
             return Some(TICK);
         }
-        (!holder.is_empty() || self.has_sessions.load(Ordering::SeqCst)).then_some(SWEEP_EVERY)
+        (!holder.is_empty()
+            || self.standing.has_granted.load(Ordering::SeqCst)
+            || self.has_sessions.load(Ordering::SeqCst))
+        .then_some(SWEEP_EVERY)
     }
 }
 
@@ -53,6 +66,7 @@ impl LocalReads {
                 None => leases.wake.notified().await,
             }
             self.push_recalls();
+            self.keep_standing();
             if leases.is_stopping.load(Ordering::SeqCst) {
                 self.end_sessions();
             }
@@ -73,6 +87,45 @@ impl LocalReads {
         }
     }
 
+    /// Sends the notices that no other frame has taken along.
+    pub(super) async fn send_late_notices(self: Arc<Self>) {
+        loop {
+            self.leases().noticed.notified().await;
+            sleep(NOTICE_WAIT).await;
+            self.node.send_notices();
+        }
+    }
+
+    fn keep_standing(&self) {
+        let (standing, now) = (&self.leases().standing, self.leases().now());
+        let pushes = lock(&standing.grantor).take_pushes(now);
+        for push in pushes {
+            let (leases, recall) = (
+                Arc::clone(self.leases()),
+                LeaseRequest::RecallStanding(push.holder, push.recalls.clone()),
+            );
+            let _else_it_runs_out = self.node.lease_request(push.node, &recall, move |answer| {
+                if answer == Some(Answer::Released) {
+                    leases.with_standing(|grantor, now| grantor.on_acknowledged(&push, now));
+                    leases.acknowledged.notify_waiters();
+                }
+                Ok(())
+            });
+        }
+        let given_up = std::mem::take(&mut *lock(&standing.given_up));
+        for (home, session) in given_up {
+            let _else_it_runs_out = self.node.lease_request(
+                home,
+                &LeaseRequest::EndStanding(self.node.writer, session),
+                |_| Ok(()),
+            );
+        }
+        let warm = lock(&standing.holder).keep_warm(now);
+        for home in warm {
+            self.renew_standing(home);
+        }
+    }
+
     fn push_recalls(&self) {
         let next = || lock(&self.leases().grantor).take_push(None);
         while let Some(push) = next() {
@@ -80,7 +133,7 @@ impl LocalReads {
                 Arc::clone(self.leases()),
                 LeaseRequest::Recall(push.holder, push.hashes.clone()),
             );
-            let _else_it_runs_out = self.request(push.node, &recall, move |answer| {
+            let _else_it_runs_out = self.node.lease_request(push.node, &recall, move |answer| {
                 if answer == Some(Answer::Released) {
                     lock(&leases.grantor).on_acknowledged(&push, leases.now());
                     leases.acknowledged.notify_waiters();
@@ -93,10 +146,11 @@ impl LocalReads {
     fn end_sessions(&self) {
         for (home, session) in self.leases().with_holder(Holder::end_all) {
             if home != self.node.self_tag {
-                let _else_it_runs_out =
-                    self.request(home, &LeaseRequest::End(self.node.writer, session), |_| {
-                        Ok(())
-                    });
+                let _else_it_runs_out = self.node.lease_request(
+                    home,
+                    &LeaseRequest::End(self.node.writer, session),
+                    |_| Ok(()),
+                );
             }
         }
     }
@@ -104,4 +158,5 @@ impl LocalReads {
 
 /// Followers learn that a session has lapsed before its home stops honouring it.
 const TICK: Duration = Duration::from_millis(40);
+const NOTICE_WAIT: Duration = Duration::from_millis(1);
 const SWEEP_EVERY: Duration = Duration::from_secs(10);

@@ -4,17 +4,23 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::sync::oneshot;
 
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::model::{Metric, NodeTag, lock};
+use crate::protocol::MarkTally;
+use crate::wire::CopyMark;
 
 /// What the marks of responses have said lately. No entry lasts longer than [`SESSION_AT_HOME`].
 #[derive(Debug, Default)]
 pub(crate) struct RecallWaits {
+    /// The marks of standing grants.
+    pub(super) tally: Mutex<MarkTally<Instant, Arc<oneshot::Sender<()>>>>,
+    pub(super) has_tally: AtomicBool,
     /// By key hash.
-    open: Mutex<HashMap<u64, Vec<Arc<OpenRecalls>>>>,
+    open: Mutex<HashMap<u64, Vec<KeyRecall>>>,
     has_open: AtomicBool,
     /// Homes that have restarted, and until when their earlier grants may be in use.
     restarted: Mutex<BTreeMap<NodeTag, Instant>>,
@@ -30,21 +36,43 @@ pub(super) struct OpenRecalls {
     pub(super) closed: CancellationToken,
 }
 
+/// With the number of its mark, if it is only about copies.
+type KeyRecall = (Arc<OpenRecalls>, Option<u64>);
+
 impl RecallWaits {
+    pub(super) fn has(&self, key_hash: u64) -> bool {
+        !self.is_empty() && lock(&self.open).contains_key(&key_hash)
+    }
+
+    /// Whether this home was asked about the same recalls already.
+    pub(super) fn is_watched(&self, home: NodeTag, mark: &CopyMark) -> bool {
+        lock(&self.open).get(&mark.hash).is_some_and(|all| {
+            all.iter()
+                .any(|(open, number)| open.home == home && *number == Some(mark.number))
+        })
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         !self.has_open.load(Ordering::SeqCst)
     }
 
-    /// The other homes at which a recall of this key is known to be open.
-    pub(super) fn homes_of(&self, key_hash: u64) -> impl Iterator<Item = NodeTag> {
-        self.of(key_hash).into_iter().map(|open| open.home)
+    /// The homes at which a recall of this key is known to be open.
+    pub(super) fn homes_of(&self, key_hash: u64, now: Instant) -> Vec<NodeTag> {
+        let mut homes = Vec::from_iter(lock(&self.tally).open(key_hash, now).map(|(home, _)| home));
+        homes.extend(self.of(key_hash).into_iter().map(|open| open.home));
+        homes
     }
 
     pub(super) fn of(&self, key_hash: u64) -> Vec<Arc<OpenRecalls>> {
-        lock(&self.open).get(&key_hash).cloned().unwrap_or_default()
+        lock(&self.open)
+            .get(&key_hash)
+            .into_iter()
+            .flatten()
+            .map(|(open, _)| Arc::clone(open))
+            .collect()
     }
 
-    pub(super) fn add(&self, home: NodeTag, hashes: &[u64]) -> Arc<OpenRecalls> {
+    pub(super) fn add(&self, home: NodeTag, keys: &[(u64, Option<u64>)]) -> Arc<OpenRecalls> {
         let (recalls, mut open) = (
             Arc::new(OpenRecalls {
                 home,
@@ -52,11 +80,12 @@ impl RecallWaits {
             }),
             lock(&self.open),
         );
-        for hash in hashes {
+        for (hash, number) in keys {
             let of_key = open.entry(*hash).or_default();
             // The later question to the same home covers the earlier one.
-            of_key.retain(|earlier| earlier.home != home);
-            of_key.push(Arc::clone(&recalls));
+            of_key
+                .retain(|(earlier, its)| earlier.home != home || its.is_some() != number.is_some());
+            of_key.push((Arc::clone(&recalls), *number));
         }
         self.has_open.store(true, Ordering::SeqCst);
         recalls
@@ -66,7 +95,7 @@ impl RecallWaits {
         let mut open = lock(&self.open);
         for hash in hashes {
             let of_key = open.entry(*hash).or_default();
-            of_key.retain(|other| !Arc::ptr_eq(other, recalls));
+            of_key.retain(|(other, _)| !Arc::ptr_eq(other, recalls));
             if of_key.is_empty() {
                 open.remove(hash);
             }

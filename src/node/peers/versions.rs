@@ -76,6 +76,13 @@ impl WireVersions {
         self.own.store(wire_version, Ordering::Relaxed);
     }
 
+    /// The least version among all nodes and the connected native clients.
+    #[must_use]
+    pub fn oldest_caller(&self) -> u32 {
+        self.oldest()
+            .min(self.oldest_client.load(Ordering::Relaxed))
+    }
+
     /// Whether all connected native clients can read the marks of leases in a response.
     #[must_use]
     pub fn callers_have_leases(&self) -> bool {

@@ -65,6 +65,11 @@ impl Holds {
         self.held().iter().any(is_held)
     }
 
+    /// Whether there is a hold on any database.
+    pub(crate) fn is_any(&self, now: Instant) -> bool {
+        self.is_any.load(Ordering::SeqCst) && self.held().iter().any(|hold| hold.until > now)
+    }
+
     /// Notes a ballot that is about to be promised.
     #[inline]
     pub(super) fn note_ballot(&self, ballot: HlcTime) {

@@ -70,7 +70,7 @@ pub struct Replica {
     /// What it reports in surveys.
     pub survey: SurveySources,
 
-    store: Arc<Store>,
+    pub(in crate::node) store: Arc<Store>,
     value_bytes_max: usize,
     memory: Arc<MemoryLimit>,
     sync_state: SyncState,
@@ -79,7 +79,7 @@ pub struct Replica {
     waits_for_room: AtomicBool,
     /// Signals that records were lost.
     lost: Notify,
-    holds: Holds,
+    pub(in crate::node) holds: Holds,
     pub(in crate::node) unlocks: unlocks::Unlocks,
 }
 

@@ -201,6 +201,16 @@ impl ReplicaService {
             Operation::Promise(..) | Operation::Prepare(..) => {
                 self.promise(key, operation, context, reply)
             }
+            Operation::RecallCopies(_) => {
+                if self
+                    .replica
+                    .summary(key)
+                    .is_some_and(|held| held.value_bytes.is_some())
+                {
+                    self.leases.recall_copies(key.hash);
+                }
+                reply(Answer::Released, true)
+            }
             Operation::Decided(..) => reply(Answer::Released, true),
             Operation::Accept(_, proposal, ring) => {
                 let accepted = self.accept(key, proposal, ring, context);

@@ -55,6 +55,7 @@ pub use updates::{Updated, Updates};
 use self::newest::{is_doubtful, lacks_lineage, newest};
 use self::one_round::OneRound;
 use self::votes::{Vote, awaited, is_refused, none};
+use crate::command::Change;
 
 use super::quorum::{QuorumNotMet, Replicas, Voters, replica_bit};
 use crate::model::{Backoff, Flushes, HlcTime, Millis, Record, Stamp, Version};
@@ -214,6 +215,15 @@ impl UpdateOp {
     #[must_use]
     pub const fn is_preparing(&self) -> bool {
         matches!(self.phase, Phase::Preparing(_))
+    }
+
+    /// Whether it is certain to end any value that the key has.
+    #[must_use]
+    pub fn deletes(&self) -> bool {
+        self.of
+            .iter()
+            .flat_map(|of| &of.changes)
+            .any(|change| matches!(change, Change::Plain(write) if write.change == Change::Delete))
     }
 
     /// What the homes have to accept now.

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::RangeInclusive;
-use std::time::Duration;
 
 use smallvec::SmallVec;
 
+use super::delays::HolderDelays;
 use super::{ALL_KEYS, GRANT_AT_HOME, LONG_GRANT_FACTOR, SESSION_AT_HOME, Uptime};
 use crate::model::{Millis, NodeTag};
-use crate::wire::{Renewal, Renewed};
+use crate::wire::{CopyMark, Renewal, Renewed};
 
 /// The grants of one home. It forgets none that may be in use: when it is full, it grants nothing.
 #[derive(Debug, Default)]
@@ -17,6 +17,7 @@ pub struct Grantor {
     /// The session of each process, by its writer ID.
     of_holders: BTreeMap<NodeTag, u64>,
     last_session: u64,
+    last_recall: u64,
     keys: HashMap<u64, GrantedKey>,
     /// The grants and unacknowledged recalls; too many until the next sweep if sessions have ended.
     entries: usize,
@@ -40,13 +41,14 @@ struct Session {
     recalls: BTreeMap<u64, (u64, Option<Uptime>)>,
     last_recall: u64,
     last_pushed: u64,
-    /// How many acknowledgements in a row were slow, and when the last of them came.
-    slow: (u8, Uptime),
+    delays: HolderDelays,
 }
 
 #[derive(Debug, Default)]
 struct GrantedKey {
     grants: SmallVec<[Grant; 2]>,
+    /// See [`CopyMark::number`].
+    last_recall: u64,
     expires_at: Option<Millis>,
 }
 
@@ -77,6 +79,7 @@ impl Grantor {
     pub fn new(seed: u64) -> Self {
         Self {
             last_session: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15),
+            last_recall: seed,
             ..Self::default()
         }
     }
@@ -97,8 +100,7 @@ impl Grantor {
             self.acknowledge(id, 0..=renewal.applied, now);
         }
         let session = self.sessions.get_mut(&id)?;
-        let (slow, last_slow) = session.slow;
-        if session.is_revoked || (slow >= SLOW_MAX && now < last_slow + SLOW_BARRED_FOR) {
+        if session.is_revoked || session.delays.is_barred(now) {
             return None;
         }
         session.until = session.until.max(now + SESSION_AT_HOME);
@@ -187,20 +189,30 @@ impl Grantor {
         self.bytes() < bytes_max / 2
     }
 
-    /// The writer ID of the only holder whose recall of a key is open, if that runs on this node.
+    /// The open recalls of a key.
     #[must_use]
-    pub fn sole_holder(&self, key_hash: u64, node: NodeTag, now: Uptime) -> Option<NodeTag> {
-        let grants = &self
-            .keys
-            .get(&key_hash)
-            .filter(|_| key_hash != ALL_KEYS)?
-            .grants;
-        let mut open = grants
+    pub fn mark(&self, hash: u64, now: Uptime) -> Option<CopyMark> {
+        let key = self.keys.get(&hash)?;
+        let mut open = key
+            .grants
             .iter()
             .filter(|grant| grant.recall.is_some() && now < grant.until)
             .filter_map(|grant| self.sessions.get(&grant.session));
         let first = open.next()?;
-        (first.node == node && open.next().is_none()).then_some(first.holder)
+        Some(CopyMark {
+            hash,
+            number: key.last_recall,
+            holder: open.next().is_none().then_some(first.holder),
+        })
+    }
+
+    /// How many holders get no session because they were slow.
+    #[must_use]
+    pub fn barred(&self, now: Uptime) -> usize {
+        self.sessions
+            .values()
+            .filter(|of| of.delays.is_barred(now))
+            .count()
     }
 
     /// Whether a change of this key may have to be recalled.
@@ -238,6 +250,8 @@ impl Grantor {
                 self.unpushed.insert(grant.session);
                 self.open_until = self.open_until.max(session.until);
             }
+            self.last_recall = self.last_recall.wrapping_add(1);
+            key.last_recall = self.last_recall;
             count += 1;
         }
         count
@@ -345,12 +359,9 @@ impl Grantor {
                 self.keys.remove(&hash);
             }
         }
-        let (slow, last_slow) = session.slow;
-        match first_opened {
-            Some(opened) if now <= opened + SLOW => session.slow.0 = 0,
-            // One pause of the holder counts once, however many recalls it has delayed.
-            Some(opened) if opened >= last_slow => session.slow = (slow.saturating_add(1), now),
-            Some(_) | None => {}
+        if let Some(opened) = first_opened {
+            session.delays.on_wait(opened, now);
+            session.delays.on_round_trip(now.saturating_sub(opened));
         }
         let is_quiet = |of: &Session| of.until <= now || (of.recalls.is_empty() && !of.is_revoked);
         if now < self.open_until && self.sessions.values().all(is_quiet) {
@@ -412,8 +423,3 @@ const SESSIONS_MAX: usize = 4_096;
 
 /// A session with more unacknowledged recalls is revoked.
 pub(super) const RECALLS_MAX: usize = 16_384;
-
-/// A holder whose acknowledgements take longer than this, so many times in a row, gets no session for a while.
-const SLOW: Duration = Duration::from_millis(50);
-const SLOW_MAX: u8 = 3;
-const SLOW_BARRED_FOR: Duration = Duration::from_secs(10);

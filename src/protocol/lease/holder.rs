@@ -8,7 +8,10 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::payoff::{Payoff, Wish};
-use super::{EXPIRY_MARGIN, GRANT_AT_HOLDER, LONG_GRANT_FACTOR, SESSION_AT_HOLDER, Uptime};
+use super::{
+    EXPIRY_MARGIN, GRANT_AT_HOLDER, HITS_REPORTED, LONG_GRANT_FACTOR, RENEWAL_GAP, REPORT_EVERY,
+    SESSION_AT_HOLDER, Uptime, WARM_FOR, WARM_SESSIONS,
+};
 use crate::model::{Millis, NodeTag, Stamp, Summary};
 use crate::wire::{Granted, Renewal, Renewed};
 
@@ -621,12 +624,3 @@ impl<F> Slot<F> {
 
 /// A partition that moves away and back takes more.
 const EPOCHS_SKIPPED_MAX: u64 = 3;
-/// At most 16 calls a second, whatever the size of the ring.
-const WARM_SESSIONS: usize = 2;
-const WARM_FOR: Duration = Duration::from_secs(2);
-/// A renewal without a reply is repeated after this time.
-const RENEWAL_GAP: Duration = Duration::from_millis(50);
-
-/// Eviction counts no more requests than this. After these, a copy in use is reported once in a while.
-const HITS_REPORTED: u8 = 3;
-const REPORT_EVERY: Duration = Duration::from_millis(500);

@@ -5,6 +5,8 @@
 //! the holder and the home, which one message renews for all of them (Yin, Alvisi, Dahlin, Lin, *Volume Leases for
 //! Consistency in Large-Scale Systems*, 1999).
 //!
+//! Between homes, a session grants all keys at once: see `standing`.
+//!
 //! # Writes
 //!
 //! A home that changes or evicts a granted key *recalls* it. The recall is *open* until the holder has acknowledged it, or
@@ -30,15 +32,21 @@
 //!   in the new epoch. Reads move to the new homes only when no session is left in an earlier one. Other copies stay.
 //! - *Expiry.* A copy ends shortly before its value does. If a clock that is further ahead reaches a home, it recalls the key.
 
+mod delays;
 mod grantor;
 mod holder;
 mod payoff;
+mod standing;
 
 use std::time::Duration;
 
 pub use grantor::{Grantor, RecallPush};
 pub use holder::{Holder, LeaseCall, LeaseHit, Lookup};
 pub use payoff::Wish;
+pub use standing::{
+    GrantScope, MEMBERS_PER_HOME_MAX, MarkTally, Settlement, StandingCall, StandingGrantor,
+    StandingHolder, StandingPush, StandingState, may_serve,
+};
 
 use crate::model::Quorum;
 
@@ -61,6 +69,16 @@ const GRANT_AT_HOME: Duration = Duration::from_secs(60);
 const GRANT_AT_HOLDER: Duration = Duration::from_secs(50);
 /// While less than half of the memory for leases is used, grants last so many times as long.
 const LONG_GRANT_FACTOR: u32 = 10;
+
+/// At most 16 calls a second, whatever the size of the ring.
+const WARM_SESSIONS: usize = 2;
+const WARM_FOR: Duration = Duration::from_secs(2);
+/// A renewal without a reply is repeated after this time.
+const RENEWAL_GAP: Duration = Duration::from_millis(50);
+
+/// Eviction counts no more requests than this. After these, a copy in use is reported once in a while.
+pub const HITS_REPORTED: u8 = 3;
+const REPORT_EVERY: Duration = Duration::from_millis(500);
 
 /// How many homes must grant a key. Updates reach only a majority, however small r is.
 #[must_use]

@@ -259,15 +259,26 @@ fn followers_keep_sessions_renewed_and_learn_when_one_lapses() {
 }
 
 #[test]
-fn a_slow_holder_gets_no_session_for_a_while() {
-    let mut world = World::new();
-    for at in [0, 100, 200] {
-        world = world.with_copy(at);
-        assert!(world.hits(at));
-        world.homes[0].recall(KEY, ms(at));
-        world.push(at + 60);
+fn a_holder_that_keeps_delaying_requests_gets_no_session_for_a_minute() {
+    for (took, is_barred) in [
+        ([1, 40, 1, 40, 1, 40], true),
+        ([1, 290, 1, 1, 1, 1], false),
+        ([30; 6], false),
+    ] {
+        let mut world = World::new();
+        for (at, took) in (0..).step_by(300).zip(took) {
+            world = world.with_copy(at);
+            assert!(world.hits(at));
+            world.homes[0].recall(KEY, ms(at));
+            world.push(at + took);
+        }
+        assert_eq!(
+            world.call(0, None, 61_000).1.is_none(),
+            is_barred,
+            "{took:?}"
+        );
+        assert!(world.call(0, None, 62_000).1.is_some());
     }
-    assert!(world.call(0, None, 10_000).1.is_none() && world.call(0, None, 10_300).1.is_some());
 }
 
 #[test]

@@ -109,7 +109,8 @@ use super::slab::{Arrival, Slot};
 use super::{Applied, Arriving, Group, Held, Store, place_in_group};
 use crate::model::cache_line::fetch;
 use crate::model::{
-    Epoch, EvictionTurn, HashedKey, Mergeable, Metric, Millis, PartitionId, RecordRef, Version,
+    Epoch, EvictionTurn, HashedKey, Mergeable, Metric, Millis, PartitionId, RecordRef, Stamp,
+    Version,
 };
 
 pub use estimate::HitEstimate;
@@ -507,7 +508,18 @@ impl Store {
             if !is_expired {
                 evictions.ghosts.note(hash);
             }
-            self.tell_observer(hash);
+            let above = Stamp {
+                expiry: Version::MAX,
+                ..packed.stamp()
+            };
+            self.tell_observer(
+                HashedKey {
+                    bytes: packed.key(),
+                    hash,
+                    partition,
+                },
+                (packed.is_value() && !is_expired).then_some(above),
+            );
             group.slab.remove(place);
             entry.remove();
         }

@@ -1,6 +1,7 @@
 //! The marks of read leases in responses, and the breakages of recalls.
 
 use bytes::Bytes;
+use quorate::model::{NodeTag, RecordRef};
 use quorate::wire::{
     FrameReader, LENGTH_BYTES, LeaseMarks, LeaseRequest, Operation, ResponseHeader,
 };
@@ -24,18 +25,60 @@ pub(super) fn with_marks(response: &Bytes, marks: &LeaseMarks) -> Bytes {
     Bytes::from(frame).slice(LENGTH_BYTES..)
 }
 
-pub(super) fn without_open_recalls(breakage: Breakage, response: &Bytes) -> Bytes {
-    let mut marks = marks_of(
-        &FrameReader::new(response)
-            .read()
-            .expect("a well-formed response"),
-    );
-    if breakage == Breakage::OwnCopyKept {
-        marks.of_caller.clear();
-    } else {
-        marks.recalls.clear();
+/// Adds the marks of one operation to those of its frame.
+pub(super) fn add_marks(marks: &mut LeaseMarks, more: LeaseMarks) {
+    marks.recalls.extend(more.recalls);
+    marks.restarted = more.restarted.or(marks.restarted);
+    let Some(more) = more.own else { return };
+    let Some(own) = &mut marks.own else {
+        marks.own = Some(more);
+        return;
+    };
+    own.copies.extend(more.copies);
+    for mut key in more.reports.keys {
+        let (unaware, all) = (std::mem::take(&mut key.unaware), &mut own.reports.holders);
+        for (bit, holder) in more.reports.holders.iter().enumerate() {
+            if !all.contains(holder) {
+                all.push(*holder);
+            }
+            key.unaware |=
+                (unaware >> bit & 1) << all.iter().position(|other| other == holder).unwrap();
+        }
+        own.reports.keys.push(key);
     }
-    with_marks(response, &marks)
+}
+
+pub(super) fn broken_marks(
+    breakage: Breakage,
+    operation: &Operation<'_>,
+    mut marks: LeaseMarks,
+) -> LeaseMarks {
+    let Some(own) = &mut marks.own else {
+        return marks;
+    };
+    match (breakage, operation) {
+        (Breakage::RecallUnawaited, _) => own.copies.clear(),
+        (Breakage::OwnCopyKept, _) => own.copies.retain(|mark| {
+            mark.holder
+                .is_none_or(|holder| Some(holder.of_plain_writes()) != writer_of(operation))
+        }),
+        (Breakage::WriteUnmarked, Operation::WriteOnce(..))
+        | (Breakage::ReadUnmarked, Operation::Read(_) | Operation::Summary(_))
+        | (Breakage::PrepareUnmarked, Operation::Prepare(..) | Operation::Accept(..)) => {
+            own.reports.keys.iter_mut().for_each(|key| key.unaware = 0);
+        }
+        _ => {}
+    }
+    marks
+}
+
+fn writer_of(operation: &Operation<'_>) -> Option<NodeTag> {
+    let record = match operation {
+        Operation::WriteOnce(_, record) => *record,
+        Operation::Accept(_, proposal, _) => proposal.record,
+        _ => return None,
+    };
+    Some(RecordRef::from(record).version.node.of_plain_writes())
 }
 
 /// Turns a recall into one of no keys, which the holder acknowledges.
@@ -46,6 +89,18 @@ pub(super) fn without_recall(breakage: Breakage, request: &Bytes) -> Bytes {
         && keys.is_none() == (breakage == Breakage::SessionEndIgnored)
     {
         let empty = encoded(&LeaseRequest::Recall(holder, Some(Vec::new())));
+        return [
+            encoded(&header),
+            encoded(&Operation::Lease(ByteSlice::new(&empty))),
+        ]
+        .concat()
+        .into();
+    }
+    if let [Operation::Lease(lease)] = operations[..]
+        && let Ok(LeaseRequest::RecallStanding(_, recalls)) = FrameReader::new(lease).read()
+        && recalls.is_none() == (breakage == Breakage::SessionEndIgnored)
+    {
+        let empty = encoded(&LeaseRequest::Settled(Vec::new()));
         return [
             encoded(&header),
             encoded(&Operation::Lease(ByteSlice::new(&empty))),

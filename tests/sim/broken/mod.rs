@@ -132,9 +132,6 @@ pub(crate) fn with_earlier_floors(request: &Bytes) -> Bytes {
 pub(crate) fn broken_response(breakage: Breakage, response: Bytes) -> Bytes {
     match breakage {
         Breakage::FlushesUnread => {}
-        Breakage::RecallUnawaited | Breakage::OwnCopyKept => {
-            return leases::without_open_recalls(breakage, &response);
-        }
         Breakage::CensusHidesLoss => return losses::with_all_copies(&response),
         _ => return response,
     }
@@ -170,7 +167,7 @@ pub(crate) fn broken_serve(
         let is_left_out = breakage == Breakage::DecoderOffByOne && number == last;
         let served = if is_left_out && sent.lane == Lane::Bulk {
             leave_out(&header, operation, service)
-        } else if matches!(operation, Operation::Lease(_)) || breakage == Breakage::OwnCopyKept {
+        } else if matches!(operation, Operation::Lease(_)) {
             serve_from(sent.from, service, &header, operation)
         } else {
             order::serve(breakage, network, sent, &header, operation, service)
@@ -183,9 +180,10 @@ pub(crate) fn broken_serve(
         is_complete &= served.header.is_complete;
         clock = served.header.clock;
         flushes = served.flushes.or(flushes);
-        marks.recalls.extend(served.marks.recalls);
-        marks.of_caller.extend(served.marks.of_caller);
-        marks.restarted = served.marks.restarted.or(marks.restarted);
+        leases::add_marks(
+            &mut marks,
+            leases::broken_marks(breakage, &operation, served.marks),
+        );
         answers.extend_from_slice(&served.answer);
     }
     leases::with_marks(
@@ -604,6 +602,7 @@ pub(crate) fn has_to_wait(request: &Bytes) -> bool {
                 | Operation::Count(..)
                 | Operation::Lease(_)
                 | Operation::AwaitRecalls(_)
+                | Operation::AwaitCopies(_)
                 | Operation::Permit(..)
                 | Operation::Census
                 | Operation::Ring(_)

@@ -48,6 +48,22 @@ pub(super) fn serve(
         RecordRef::from(proposal.record).version,
     );
     match breakage {
+        Breakage::OfferReusesBallot => {
+            let held = super::held(&super::serve(
+                &network.service(sent.from)?,
+                header,
+                Operation::Summary(key),
+            ));
+            let version = held.filter(|next| next.node == ballot.node && *next > ballot)?;
+            let mut record = RecordRef::from(proposal.record);
+            (record.version, record.expiry.version) = (version, version);
+            (proposal.record, proposal.own) = (record.into(), None);
+            return Some(super::serve(
+                service,
+                header,
+                Operation::Accept(key, proposal, ring),
+            ));
+        }
         Breakage::OfferAfterWrite => own.held = Some(Stamp::fresh(ballot)),
         Breakage::OfferHidesLineage => own.results = ballot,
         Breakage::OfferReleased => drop(super::serve(

@@ -39,7 +39,7 @@ impl Cost {
 
 impl Deployed {
     /// From now on no message is lost or overtaken.
-    fn set_delay(&self, delay_ms: u64) {
+    pub(crate) fn set_delay(&self, delay_ms: u64) {
         self.cluster().network.lock().weather = Weather {
             duplication: 0.0,
             delay_ms,
@@ -67,7 +67,7 @@ impl Deployed {
         )
     }
 
-    async fn must(&self, node: usize, commands: &str) -> String {
+    pub(crate) async fn must(&self, node: usize, commands: &str) -> String {
         let reply = self.send(node, commands).await;
         assert!(
             !is_error(&reply),

@@ -19,13 +19,13 @@ enum Holder {
 
 /// `@` and `@2` are counters. Other names that begin with `@` are missing keys.
 const ROWS: [(&str, Holder, [u128; 2]); 22] = [
-    ("GET @", Holder::Nobody, [1, 1]),
+    ("GET @", Holder::Nobody, [0, 1]),
     ("GET @", Holder::OwnNode, [0, 0]),
     ("GET @m", Holder::Nobody, [1, 1]),
     ("SET @ 2", Holder::Nobody, [1, 1]),
     ("SET @ 2 NX", Holder::Nobody, [1, 1]),
     ("SET @ 2", Holder::OwnNode, [1, 1]),
-    ("SET @ 2", Holder::OtherHome, [2, 2]),
+    ("SET @ 2", Holder::OtherHome, [1, 1]),
     ("SET @ 2", Holder::OtherProxy, [2, 2]),
     ("INCR @", Holder::Nobody, [1, 2]),
     ("DEL @", Holder::Nobody, [1, 2]),
@@ -33,7 +33,7 @@ const ROWS: [(&str, Holder, [u128; 2]); 22] = [
     ("HSET @m f v", Holder::Nobody, [1, 2]),
     ("SET @m 1 NX", Holder::Nobody, [1, 2]),
     ("MULTI;INCR @;INCR @;EXEC", Holder::Nobody, [1, 2]),
-    ("DEL @", Holder::OtherProxy, [2, 3]),
+    ("DEL @", Holder::OtherProxy, [2, 2]),
     ("GET @;EXPIRE @ 60", Holder::Nobody, [1, 2]),
     ("INCR @;EXPIRE @ 60", Holder::Nobody, [1, 2]),
     ("DEL @;HSET @ f v;EXPIRE @ 60", Holder::Nobody, [1, 2]),
@@ -60,7 +60,11 @@ fn each_operation_takes_at_most_its_round_trips() {
             for (node, limit) in [0, ring.proxies[0]].into_iter().zip(limits) {
                 for turn in 0..3 {
                     let key = format!("k{row}.{node}.{turn}.");
+                    for home in 0..3 {
+                        ring.must(home, "GET w0").await;
+                    }
                     ring.must(2, &format!("SET {key} 1;SET {key}2 1")).await;
+                    sleep(SECOND / 20).await;
                     let reader = match holder {
                         Holder::Nobody => None,
                         Holder::OwnNode => Some(node),
@@ -68,7 +72,7 @@ fn each_operation_takes_at_most_its_round_trips() {
                         Holder::OtherProxy => Some(ring.proxies[1]),
                     };
                     if let Some(reader) = reader {
-                        for trips in [1, 0] {
+                        for trips in [u128::from(reader > 2), 0] {
                             assert_eq!(
                                 ring.timed(reader, &format!("GET {key}")).await,
                                 (trips, "1".into()),

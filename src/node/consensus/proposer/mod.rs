@@ -197,6 +197,10 @@ impl Proposer {
         }
     }
 
+    pub(crate) fn node(&self) -> &NodeContext {
+        &self.0.node
+    }
+
     pub(super) fn parts(&self) -> (&Arc<NodeContext>, &Senders) {
         (&self.0.node, &self.0.senders)
     }
@@ -422,6 +426,9 @@ impl Proposer {
             self.0.stats.prepares.fetch_add(1, Ordering::Relaxed);
         }
         round.begin_request(0);
+        if op.deletes() && round.homes.own().is_none() {
+            round.homes.recall_copies(round.end);
+        }
         round
             .homes
             .send_prepare(asked, op.ballot(), round.end, &round.replies)
@@ -443,6 +450,10 @@ impl Proposer {
         if let Some(own) = op.offered() {
             stats.fast_accepts.fetch_add(1, Ordering::Relaxed);
             round.own_waits = true;
+            if has_change {
+                // If a rival's promise keeps it out of the own copy, the next round would fetch it from another home.
+                round.large.keep(proposed.record.clone());
+            }
             round.homes.offer(proposed, own, round.end, &round.replies);
             return None;
         }

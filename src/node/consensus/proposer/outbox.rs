@@ -123,6 +123,9 @@ impl Outbox {
     pub(super) fn flush(&self, node: &Arc<NodeContext>) {
         self.has_notices.store(false, Ordering::Release);
         let batches = std::mem::take(&mut self.batches().of_peers);
+        if !batches.is_empty() {
+            node.send_notices();
+        }
         for (to, batches) in batches {
             for batch in batches {
                 let lane = match batch.operations.bytes() {

@@ -189,12 +189,18 @@ impl Item {
         } else {
             view.write_level(level)
         };
-        let HashedKey {
+        let hashed @ HashedKey {
             hash, partition, ..
         } = shared.node.hashed(view, &key);
         let homes = Homes {
             is_sloppy: is_sloppy && level != Level::Linearizable,
             is_ordered: start.mode != Mode::Unordered,
+            may_settle: is_read
+                && level == Level::Quorum
+                && shared
+                    .local_reads
+                    .as_ref()
+                    .is_some_and(|reads| reads.may_settle(view, hashed)),
             owed: owed_homes(owed, view.homes(partition)),
             ..Homes::of(shared, view, partition)
         };
@@ -564,6 +570,8 @@ struct Homes<'a> {
     own: Option<usize>,
     is_sloppy: bool,
     is_ordered: bool,
+    /// A read of all of them would make the next one local.
+    may_settle: bool,
     owed: Voters,
     /// While the homes change: those on both sides.
     others: Option<BothSides>,
@@ -592,6 +600,7 @@ impl<'a> Homes<'a> {
             own: homes.iter().position(|&home| home == shared.node.self_tag),
             is_ordered: false,
             is_sloppy: false,
+            may_settle: false,
             owed: Voters::NOBODY,
             others: view.others(partition).map(|_| {
                 let writers = view.writers(partition);
@@ -651,7 +660,7 @@ impl<'a> Homes<'a> {
     /// So many homes that are likely to reply first, with this node if it is one. `None`: all have to be asked.
     fn fastest(&self, start: &Start<'_>, need: u8) -> Option<Voters> {
         let node = &start.shared.node;
-        if self.others.is_some() || self.owed != Voters::NOBODY {
+        if self.may_settle || self.others.is_some() || self.owed != Voters::NOBODY {
             return None;
         }
         let peers = match usize::from(need).saturating_sub(self.own.iter().count()) {

@@ -20,6 +20,7 @@ use crate::wire::{Operation, to_wire};
 impl Batch {
     pub(super) fn start_all(&self, state: &mut State) {
         self.shared.updater.proposer().flush_notices();
+        self.shared.node.send_notices();
         for number in 0..state.items.len() {
             if number % PREFETCH_KEYS == 0 && number + 1 < state.items.len() {
                 let next = state.items[number..].iter().take(PREFETCH_KEYS);

@@ -8,6 +8,7 @@ use tokio::time::sleep;
 use crate::command::{Change, FillUpdate, Reply, Update};
 use crate::model::{Backoff, Database, FillId, Level, Millis};
 use crate::node::consensus::UpdateError;
+use crate::node::coordinator::leased::LocalHit;
 use crate::node::coordinator::{Action, Coordinator, Outcome, Request, RequestError};
 
 /// Reads and updates the entries of fills, and their tags.
@@ -55,11 +56,30 @@ impl<'a> FillRecords<'a> {
             is_sloppy: false,
         };
         let (mut requests, mut room) = (Vec::from_iter(keys.into_iter().map(read)), usize::MAX);
-        let hits = self.0.take_hits(&mut requests, &mut room);
+        let hits = self.0.take_hits(&mut requests, &mut room, true);
         for request in &mut requests {
             request.level = Level::Linearizable;
         }
-        Ok(hits.merge(self.run_repeatable(requests).await?, std::convert::identity))
+        let others = self
+            .run_repeatable(requests)
+            .await?
+            .into_iter()
+            .map(LocalHit::Done)
+            .collect();
+        let mut outcomes = Vec::new();
+        for hit in hits.merge(others, std::convert::identity) {
+            match hit {
+                LocalHit::Done(outcome) => outcomes.push(outcome),
+                LocalHit::Long(request, _) => outcomes.extend(
+                    self.run_repeatable(vec![Request {
+                        level: Level::Linearizable,
+                        ..*request
+                    }])
+                    .await?,
+                ),
+            }
+        }
+        Ok(outcomes)
     }
 
     pub(crate) async fn update_entry(

@@ -13,6 +13,7 @@ use std::collections::{BTreeSet, VecDeque};
 use super::batch::item::Deferred;
 use super::combined::Attempted;
 use super::combined::choice::{Choice, FEW_WAVES};
+use super::leased::LocalHit;
 use super::{Coordinator, Outcome, Ran, Request};
 use crate::net::LARGE_BYTES;
 
@@ -35,6 +36,8 @@ pub struct Stream<'a, I> {
     /// Whether its requests cause keyspace events.
     has_events: bool,
     combines: bool,
+    /// Whether reads may be answered without the homes.
+    has_copies: bool,
     /// So many of `next` form no group.
     ungrouped: usize,
     /// What follows `begun`, after a combination has left requests out. These are the gaps, and the first of `next`.
@@ -46,6 +49,21 @@ enum Begun {
     Done(Outcome),
     /// Its value did not fit, or is large. Boxed: this is rare, and must not make every entry larger.
     Deferred(Box<(Request, Deferred)>),
+}
+
+impl From<LocalHit> for Begun {
+    fn from(hit: LocalHit) -> Self {
+        match hit {
+            LocalHit::Done(outcome) => Self::Done(outcome),
+            LocalHit::Long(request, held) => {
+                let bytes = held
+                    .value_bytes
+                    .and_then(|bytes| bytes.try_into().ok())
+                    .unwrap_or(usize::MAX);
+                Self::Deferred(Box::new((*request, Deferred::Large { bytes })))
+            }
+        }
+    }
 }
 
 impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
@@ -61,6 +79,7 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
             sloppy_writes: 0,
             has_events: true,
             combines: false,
+            has_copies: true,
             ungrouped: 0,
             ahead: VecDeque::new(),
         }
@@ -78,6 +97,12 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
     #[must_use]
     pub const fn without_events(mut self) -> Self {
         self.has_events = false;
+        self
+    }
+
+    /// For reads that must reach the homes.
+    pub(super) const fn without_copies(mut self) -> Self {
+        self.has_copies = false;
         self
     }
 
@@ -286,6 +311,12 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
                 }
             }
         }
+        if large.is_some()
+            && let Some(outcome) = self.coordinator.read_long_local(&again[0]).await
+        {
+            self.begun[places[0]] = Begun::Done(outcome);
+            return;
+        }
         // At least one value must be read.
         let room = self.room.max(LARGE_BYTES);
         let done = self.run(again, room, large).await;
@@ -310,7 +341,11 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
             ended.await;
         }
         let count = requests.len();
-        let hits = self.coordinator.take_hits(&mut requests, &mut room);
+        let hits = self.coordinator.take_hits(
+            &mut requests,
+            &mut room,
+            self.has_copies && large.is_none(),
+        );
         let mut ran = Ran::new(requests.len());
         match large {
             _ if requests.is_empty() => {}
@@ -325,8 +360,9 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
         }
         if let Some(closed) = self
             .coordinator
-            .node()
-            .recalls_closed(hits.others.iter().copied())
+            .0
+            .node
+            .recalls_closed_for(hits.others.iter().copied(), hits.needs_majority)
         {
             closed.await;
         }
@@ -348,7 +384,7 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
         for (place, request, deferred) in deferred {
             done[place] = Begun::Deferred(Box::new((request, deferred)));
         }
-        hits.merge(done, Begun::Done)
+        hits.merge(done, Begun::from)
     }
 }
 

@@ -1,0 +1,88 @@
+//! The calls of leases to other nodes.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use serde_bytes::Bytes as ByteSlice;
+use tokio::time::{sleep_until, timeout_at};
+
+use crate::model::NodeTag;
+use crate::net::{CallError, FrameContext, Lane, Response};
+use crate::node::context::NodeContext;
+use crate::protocol::{SESSION_AT_HOLDER, SESSION_AT_HOME};
+use crate::wire::{
+    Answer, FrameError, LeaseRequest, OPERATIONS_MAX, Operation, STANDING_SINCE, encode,
+    pack_hashes,
+};
+
+impl NodeContext {
+    /// Sends a request. `on_answer` gets `None` if it fails later.
+    pub(super) fn lease_request(
+        &self,
+        to: NodeTag,
+        request: &LeaseRequest,
+        on_answer: impl FnOnce(Option<Answer<'_>>) -> Result<(), FrameError> + Send + 'static,
+    ) -> Result<(), CallError> {
+        // The node may have been replaced by an earlier release.
+        if request.is_of_standing() && !self.speaks(to, STANDING_SINCE) {
+            return Err(CallError::Unreachable);
+        }
+        let (now, mut encoded) = (self.env.clock.now(), Vec::with_capacity(128));
+        encode(request, &mut encoded);
+        let mut operations = self.frame(now.wall);
+        // If the two have different rings, the one that is behind gets the other.
+        operations.set_context(FrameContext {
+            ring: Some(self.view.borrow().version()),
+            ..operations.context().clone()
+        });
+        operations.push(&Operation::Lease(ByteSlice::new(&encoded)));
+        let is_in_epoch = self.view.borrow().member(to).is_some();
+        let (clock, machine) = (Arc::clone(&self.clock), Arc::clone(&self.env.clock));
+        let sink = move |response: Result<Response<'_>, CallError>| {
+            let Ok(mut response) = response else {
+                return on_answer(None);
+            };
+            clock.note_of(is_in_epoch, response.clock, machine.wall());
+            on_answer(Some(response.answers.read()?))
+        };
+        self.transport.call(
+            to,
+            Lane::Foreground,
+            &operations,
+            now.monotonic + SESSION_AT_HOLDER,
+            Box::new(sink),
+        )
+    }
+
+    /// Asks a home to say when recalls have closed. If it does not, they close by themselves.
+    pub(super) fn ask_when_closed(
+        &self,
+        home: NodeTag,
+        question: &Operation<'_>,
+    ) -> impl Future<Output = ()> + Send + use<> {
+        let end = self.env.clock.monotonic() + SESSION_AT_HOME;
+        let closed = self
+            .call(home, Lane::Foreground, end)
+            .ask(question, |answer| Some(answer == Answer::Released));
+        async move {
+            if timeout_at(end, closed).await != Ok(Some(true)) {
+                sleep_until(end).await;
+            }
+        }
+    }
+
+    /// Resolves when all recalls of these keys have closed that are open at a home, which may be this node.
+    pub(crate) async fn closed_at(&self, home: NodeTag, hashes: &[u64]) {
+        if let Some(leases) = self.leases().filter(|_| home == self.self_tag) {
+            return leases.closed(hashes.to_vec(), true).await;
+        }
+        let mut questions = Vec::new();
+        for some in hashes.chunks(OPERATIONS_MAX as usize) {
+            questions.push(self.ask_when_closed(
+                home,
+                &Operation::AwaitRecalls(ByteSlice::new(&pack_hashes(some))),
+            ));
+        }
+        join_all(questions).await;
+    }
+}

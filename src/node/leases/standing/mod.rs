@@ -1,0 +1,61 @@
+//! Standing grants on a node. `protocol::lease::standing` has the argument.
+//!
+//! Locks are taken in this order: a key in the store or the tally, then the grantor or the holder, never both.
+
+mod home;
+mod marks;
+mod reads;
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use crate::model::NodeTag;
+use crate::protocol::{SESSION_AT_HOME, StandingGrantor, StandingHolder, Uptime};
+use crate::wire::SettledNotice;
+
+/// Both sides of a node's standing grants.
+#[derive(Debug)]
+pub(super) struct StandingGrants {
+    pub(super) grantor: Mutex<StandingGrantor>,
+    /// Without sessions, a write pays for one load.
+    pub(super) has_granted: AtomicBool,
+    pub(super) holder: Mutex<StandingHolder>,
+    /// The homes that do not know yet that this node has ended these sessions.
+    pub(super) given_up: Mutex<Vec<(NodeTag, u64)>>,
+    /// In milliseconds of uptime: no session in either direction is live from then on.
+    active_until: AtomicU64,
+    /// The notices that wait for the next frame, by home.
+    notices: Mutex<BTreeMap<NodeTag, Vec<SettledNotice>>>,
+    pub(super) has_notices: AtomicBool,
+}
+
+impl StandingGrants {
+    pub(super) fn new(writer: NodeTag, need: usize, wall_micros: u64) -> Self {
+        Self {
+            grantor: Mutex::new(StandingGrantor::new(wall_micros)),
+            has_granted: AtomicBool::new(false),
+            holder: Mutex::new(StandingHolder::new(writer, need)),
+            active_until: AtomicU64::new(0),
+            given_up: Mutex::default(),
+            notices: Mutex::default(),
+            has_notices: AtomicBool::new(false),
+        }
+    }
+
+    /// A session is about to be renewed. At the other home it begins a little later.
+    fn on_renewal(&self, now: Uptime) {
+        self.active_until
+            .fetch_max(millis(now + 2 * SESSION_AT_HOME), Ordering::SeqCst);
+    }
+
+    /// Whether responses need reports.
+    pub(super) fn is_active(&self, now: impl FnOnce() -> Uptime) -> bool {
+        let until = self.active_until.load(Ordering::SeqCst);
+        until > 0 && millis(now()) < until
+    }
+}
+
+fn millis(time: Uptime) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,126 @@
+//! Answers reads from this home's settled records, and renews the sessions that allow it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use crate::model::{HashedKey, Millis, NodeTag, lock};
+use crate::node::leases::reads::{LocalReads, LocalValue, NoCopy};
+use crate::protocol::{HITS_REPORTED, MEMBERS_PER_HOME_MAX, StandingState, may_serve};
+use crate::ring::View;
+use crate::wire::{Answer, FrameReader, LeaseRequest, StandingRenewed};
+
+impl LocalReads {
+    /// The settled record of a key, or else its copy.
+    pub(crate) fn look_up_settled<'a>(
+        &'a self,
+        bytes: &'a [u8],
+        hash: u64,
+        wall: Millis,
+    ) -> Result<LocalValue<'a>, NoCopy> {
+        let key = HashedKey {
+            bytes,
+            hash,
+            partition: self.service.partitions.of(hash),
+        };
+        self.settled(key, wall).or_else(|first| {
+            self.look_up(bytes, hash, wall)
+                .map_err(|second| first.max(second))
+        })
+    }
+
+    fn settled<'a>(&'a self, key: HashedKey<'a>, wall: Millis) -> Result<LocalValue<'a>, NoCopy> {
+        let (leases, service) = (self.leases(), &*self.service);
+        let (others, ring) = {
+            let view = self.node.view.borrow();
+            let is_small =
+                view.members().len() <= MEMBERS_PER_HOME_MAX * usize::from(self.node.quorum.n());
+            (
+                service
+                    .fellow_homes(&view, key.partition)
+                    .filter(|others| is_small && !others.is_empty()),
+                view.version(),
+            )
+        };
+        let others = others
+            .filter(|_| service.replica.is_complete(key.partition) && !service.is_barred())
+            .ok_or(NoCopy::Wanted)?;
+        let (now, mut holder) = (leases.now(), lock(&leases.standing.holder));
+        // Under the lock, so that the sessions were granted for the same rules.
+        if !self.allows(key.bytes) {
+            return Err(NoCopy::Wanted);
+        }
+        holder.on_ring(ring);
+        let (state, due, is_to_report) = (
+            holder.state(&others, now),
+            holder.on_read(&others, now),
+            holder.is_to_report(key.hash, now),
+        );
+        drop(holder);
+        due.into_iter().for_each(|home| self.renew_standing(home));
+        let clock = self.node.clock.read(wall).millis();
+        let found = (state != StandingState::Missing)
+            .then(|| service.replica.store.settled(key))
+            .flatten();
+        let found = found
+            .filter(|found| may_serve(found.held, clock))
+            .ok_or(NoCopy::Wanted)?;
+        if found.era.map(StandingState::Live) != Some(state) {
+            return Err(NoCopy::Coming);
+        }
+        if found.held.value_bytes.is_some() && (is_to_report || found.uses < HITS_REPORTED.into()) {
+            self.node
+                .uses
+                .note(others.iter().map(|home| (*home, key.hash)));
+        }
+        Ok(LocalValue::stored(service, key, found.held))
+    }
+
+    /// Whether a read can settle this node's record of a key, for which it has to ask all homes.
+    pub(crate) fn may_settle(&self, view: &View, key: HashedKey<'_>) -> bool {
+        let leases = self.leases();
+        let has_sessions = |others: &[NodeTag]| {
+            lock(&leases.standing.holder).state(others, leases.now()) != StandingState::Missing
+        };
+        self.service
+            .fellow_homes(view, key.partition)
+            .is_some_and(|others| has_sessions(&others))
+            && self.allows(key.bytes)
+            && self
+                .service
+                .replica
+                .summary(key)
+                .is_some_and(|held| may_serve(held, self.clock()))
+    }
+
+    pub(in crate::node::leases) fn renew_standing(&self, home: NodeTag) {
+        let (leases, service) = (self.leases(), Arc::clone(&self.service));
+        let (now, holder) = (leases.now(), &leases.standing.holder);
+        let call = lock(holder).call(home, self.clock(), now);
+        let (request, unsent) = (
+            LeaseRequest::RenewStanding(call.renewal.clone()),
+            call.clone(),
+        );
+        if !service.allows_standing() || self.is_owed(home) || self.is_owed(self.node.self_tag) {
+            return lock(holder).on_reply(&unsent, None, now);
+        }
+        leases.standing.on_renewal(now);
+        let sent = self.node.lease_request(home, &request, move |answer| {
+            let reply: Option<StandingRenewed> = match answer {
+                Some(Answer::Renewed(encoded)) => Some(FrameReader::new(encoded).read()?),
+                _ => None,
+            };
+            if let Some(reply) = &reply {
+                service.on_standing_recalls(home, Some(&reply.recalls));
+            }
+            let leases = &service.leases;
+            lock(&leases.standing.holder).on_reply(&call, reply.as_ref(), leases.now());
+            if !leases.is_ticking.load(Ordering::SeqCst) {
+                leases.wake.notify_one();
+            }
+            Ok(())
+        });
+        if sent.is_err() {
+            lock(holder).on_reply(&unsent, None, now);
+        }
+    }
+}

@@ -1,0 +1,294 @@
+//! A holder's side of standing grants: when it may serve its settled records, and which may be settled.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use smallvec::SmallVec;
+
+use crate::model::{HlcTime, Keyspaces, Millis, NodeTag, Stamp};
+use crate::protocol::lease::{
+    RENEWAL_GAP, REPORT_EVERY, SESSION_AT_HOLDER, Uptime, WARM_FOR, WARM_SESSIONS,
+};
+use crate::wire::{RecallPosition, StandingRenewal, StandingRenewed};
+
+/// The standing grants that one home holds.
+#[derive(Debug)]
+pub struct StandingHolder {
+    writer: NodeTag,
+    need: usize,
+    ring: u64,
+    keyspaces: Keyspaces<bool>,
+    /// Numbers attempts and calls.
+    last_ticket: u64,
+    sessions: BTreeMap<NodeTag, HeldSession>,
+    /// Records that were settled in an earlier era are no longer.
+    era: u64,
+    /// By key hash: notices up to this time settle nothing.
+    doubted: [HlcTime; DOUBT_BUCKETS],
+    /// One bit for the keys with some hashes: the other homes know that they were read since that time.
+    reported: (Vec<u64>, Uptime),
+}
+
+#[derive(Debug, Default)]
+struct HeldSession {
+    attempt: u64,
+    /// `None`: it was not granted yet.
+    applied: Option<RecallPosition>,
+    /// The ticket of the latest call that was granted.
+    last_granted: u64,
+    /// No later recall has caused a doubt.
+    last_doubt: u64,
+    until: Uptime,
+    next_call: Uptime,
+    warm_until: Uptime,
+    round_trip: Option<Duration>,
+}
+
+/// A renewal that is on its way.
+#[derive(Debug, Clone)]
+pub struct StandingCall {
+    /// The other home.
+    pub home: NodeTag,
+    /// What it is sent.
+    pub renewal: StandingRenewal,
+    ticket: u64,
+    sent: Uptime,
+}
+
+/// What the sessions with the homes of a key allow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StandingState {
+    /// A record that was settled in this era may be served.
+    Live(u64),
+    /// That needs a renewal first.
+    Lapsed,
+    /// Too few homes have granted one.
+    Missing,
+}
+
+impl StandingHolder {
+    /// The holder of the process with this writer ID. With itself, it needs so many homes.
+    #[must_use]
+    pub fn new(writer: NodeTag, need: usize) -> Self {
+        Self {
+            writer,
+            need,
+            ring: 0,
+            keyspaces: Keyspaces::default(),
+            last_ticket: 0,
+            sessions: BTreeMap::new(),
+            era: 0,
+            doubted: [HlcTime(0); DOUBT_BUCKETS],
+            reported: Default::default(),
+        }
+    }
+
+    /// Sessions belong to one version of the ring.
+    pub fn on_ring(&mut self, ring: u64) {
+        if std::mem::replace(&mut self.ring, ring) != ring {
+            self.sessions.clear();
+        }
+    }
+
+    /// Sets `keyspace_local`. Sessions do not cover the keys that it leaves out.
+    pub fn set_keyspaces(&mut self, keyspaces: Keyspaces<bool>) {
+        self.keyspaces = keyspaces;
+        self.sessions.clear();
+    }
+
+    /// The state of the sessions with a key's other homes. `now` must be read after the request has arrived.
+    pub fn state(&self, others: &[NodeTag], now: Uptime) -> StandingState {
+        let granted = others
+            .iter()
+            .filter_map(|home| self.sessions.get(home))
+            .filter(|of| of.applied.is_some());
+        let (granted, live) = granted.fold((1, 1), |(granted, live), of| {
+            (granted + 1, live + usize::from(now < of.until))
+        });
+        match (granted >= self.need, live >= self.need) {
+            (_, true) => StandingState::Live(self.era),
+            (true, false) => StandingState::Lapsed,
+            (false, false) => StandingState::Missing,
+        }
+    }
+
+    /// A client reads a key with these other homes. Returns those that should be [called](Self::call) now.
+    pub fn on_read(&mut self, others: &[NodeTag], now: Uptime) -> SmallVec<[NodeTag; 2]> {
+        let is_due = |home: &NodeTag| {
+            let session = self.sessions.entry(*home).or_default();
+            session.warm_until = now + WARM_FOR;
+            session.take_turn(now)
+        };
+        others.iter().copied().filter(is_due).collect()
+    }
+
+    /// Whether the other homes should learn again that a key is in use. Of very many keys, some wait for a later turn.
+    pub fn is_to_report(&mut self, key_hash: u64, now: Uptime) -> bool {
+        let (bits, since) = &mut self.reported;
+        if bits.is_empty() || now >= *since + REPORT_EVERY {
+            (*bits, *since) = (vec![0; REPORTED_WORDS], now);
+        }
+        let mixed = key_hash.rotate_left(since.subsec_millis());
+        let (word, bit) = (&mut bits[bucket(mixed, REPORTED_WORDS)], 1 << (mixed >> 58));
+        std::mem::replace(word, *word | bit) & bit == 0
+    }
+
+    /// The homes whose sessions are to be renewed because they were in use a moment ago.
+    pub fn keep_warm(&mut self, now: Uptime) -> Vec<NodeTag> {
+        let mut warm = Vec::from_iter(self.sessions.iter_mut().filter(|(_, of)| of.is_warm(now)));
+        warm.sort_by_key(|(_, of)| Reverse(of.warm_until));
+        warm.into_iter()
+            .take(WARM_SESSIONS)
+            .filter_map(|(home, of)| of.take_turn(now).then_some(*home))
+            .collect()
+    }
+
+    /// Whether [`Self::keep_warm`] has anything to do.
+    #[must_use]
+    pub fn is_warm(&self, now: Uptime) -> bool {
+        self.sessions.values().any(|of| of.is_warm(now))
+    }
+
+    /// Begins a renewal. `clock` is the time by which values expire.
+    pub fn call(&mut self, home: NodeTag, clock: Millis, now: Uptime) -> StandingCall {
+        self.last_ticket += 1;
+        let session = self.sessions.entry(home).or_default();
+        if session.attempt == 0 {
+            session.attempt = self.last_ticket;
+        }
+        let renewal = StandingRenewal {
+            holder: self.writer,
+            ring: self.ring,
+            attempt: session.attempt,
+            applied: session.applied,
+            clock,
+            round_trip_ms: session
+                .round_trip
+                .and_then(|took| took.as_millis().try_into().ok()),
+            keyspaces: self.keyspaces.clone(),
+        };
+        StandingCall {
+            home,
+            renewal,
+            ticket: self.last_ticket,
+            sent: now,
+        }
+    }
+
+    /// A call has ended, and its recalls were applied. `None`: the home has refused it, or has not replied.
+    pub fn on_reply(&mut self, call: &StandingCall, reply: Option<&StandingRenewed>, now: Uptime) {
+        let is_current = |of: &&mut HeldSession| {
+            of.attempt == call.renewal.attempt && of.last_granted < call.ticket
+        };
+        let Some(session) = self.sessions.get_mut(&call.home).filter(is_current) else {
+            return;
+        };
+        let Some(reply) = reply else {
+            if session.until <= call.sent {
+                // Otherwise no read could settle a record for as long as this home is away.
+                *session = HeldSession {
+                    next_call: call.sent + SESSION_AT_HOLDER,
+                    ..HeldSession::default()
+                };
+            }
+            return;
+        };
+        let position = reply.recalls.position;
+        if session
+            .applied
+            .replace(position)
+            .is_none_or(|before| before.session != position.session)
+        {
+            self.era += 1;
+            self.doubted = self.doubted.map(|until| until.max(reply.clock));
+        }
+        (session.last_granted, session.until) = (call.ticket, call.sent + SESSION_AT_HOLDER);
+        session.round_trip = session
+            .round_trip
+            .into_iter()
+            .chain([now.saturating_sub(call.sent)])
+            .min();
+    }
+
+    /// A home has recalled a key of which this one holds nothing as new.
+    pub fn on_doubt(
+        &mut self,
+        home: NodeTag,
+        position: RecallPosition,
+        key_hash: u64,
+        stamp: Stamp,
+    ) {
+        let doubted = &mut self.doubted[bucket(key_hash, DOUBT_BUCKETS)];
+        *doubted = stamp.value.hlc.max(*doubted);
+        if let Some(session) = self.sessions.get_mut(&home) {
+            session.last_doubt = session.last_doubt.max(position.number);
+        }
+    }
+
+    /// The era in which a record with the stamp of a notice is settled, if it is. `reported`: those of its `others` homes that
+    /// have reported the stamp to this one, and when. No doubt may be noted between this call and the settling.
+    #[must_use]
+    pub fn settles(
+        &self,
+        key_hash: u64,
+        stamp: Stamp,
+        others: &[NodeTag],
+        reported: &[(NodeTag, RecallPosition)],
+    ) -> Option<u64> {
+        let confirms = |home: &NodeTag| {
+            let granted = self
+                .sessions
+                .get(home)
+                .and_then(|of| Some((of.applied?.session, of.last_doubt)));
+            granted.is_none_or(|(session, last_doubt)| {
+                reported
+                    .iter()
+                    .any(|(by, at)| by == home && at.session == session && at.number >= last_doubt)
+            })
+        };
+        (stamp.value.hlc > self.doubted[bucket(key_hash, DOUBT_BUCKETS)]
+            || others.iter().all(confirms))
+        .then_some(self.era)
+    }
+
+    /// The version of the ring that its sessions belong to.
+    #[must_use]
+    pub const fn ring(&self) -> u64 {
+        self.ring
+    }
+
+    /// Ends the session with a home.
+    pub fn end_session(&mut self, home: NodeTag) {
+        self.sessions.remove(&home);
+    }
+
+    /// Ends all sessions. Returns the homes and their sessions.
+    pub fn end_all(&mut self) -> Vec<(NodeTag, u64)> {
+        std::mem::take(&mut self.sessions)
+            .into_iter()
+            .filter_map(|(home, of)| Some((home, of.applied?.session)))
+            .collect()
+    }
+}
+
+impl HeldSession {
+    fn is_warm(&self, now: Uptime) -> bool {
+        now < self.warm_until.min(self.until)
+    }
+
+    fn take_turn(&mut self, now: Uptime) -> bool {
+        let is_due = now >= self.next_call && self.until < now + SESSION_AT_HOLDER / 2;
+        if is_due {
+            self.next_call = now + RENEWAL_GAP;
+        }
+        is_due
+    }
+}
+
+fn bucket(hash: u64, count: usize) -> usize {
+    usize::try_from(hash % count as u64).unwrap_or(0)
+}
+
+const DOUBT_BUCKETS: usize = 64;
+const REPORTED_WORDS: usize = 1_024;

@@ -1,0 +1,87 @@
+//! Which records a home may serve under standing grants. That takes one bit of each entry in the table.
+
+use super::{Group, Store, group_of, table_hash};
+use crate::model::{HashedKey, Stamp, Summary};
+
+/// A record, as standing grants see it.
+#[derive(Debug, Clone, Copy)]
+pub struct SettledState {
+    /// Its summary.
+    pub held: Summary,
+    /// The era in which it was settled, if it has not changed since.
+    pub era: Option<u64>,
+    /// How many requests count for it.
+    pub uses: u32,
+}
+
+impl Store {
+    /// The state of a key. This does not count as a use.
+    #[must_use]
+    pub fn settled(&self, key: HashedKey<'_>) -> Option<SettledState> {
+        let group = self.groups.get(&group_of(key.partition))?;
+        let (slot, packed) = group.find(key)?;
+        let held = packed.summary();
+        (!self.flushes.covers(key.bytes, held.stamp)).then(|| SettledState {
+            held,
+            era: slot.is_settled().then_some(group.settled_in),
+            uses: slot.uses(),
+        })
+    }
+
+    /// The stamp of the record with this key hash. `None` also if it is mergeable, or if several keys have the hash.
+    #[must_use]
+    pub fn stamp_by_hash(&self, key_hash: u64) -> Option<Stamp> {
+        let group = self.groups.get(&group_of(self.partition_of(key_hash)))?;
+        let mut found = group
+            .table
+            .iter_hash(table_hash(key_hash))
+            .map(|slot| group.slab.get(slot.place()))
+            .filter(|packed| self.hasher.hash(packed.key()) == key_hash);
+        let packed = found
+            .next()
+            .filter(|packed| !packed.kind().is_mergeable() && found.next().is_none())?;
+        Some(packed.stamp()).filter(|stamp| !self.flushes.covers(packed.key(), *stamp))
+    }
+
+    /// Settles the record with this key hash and stamp, if there is one and `era` returns one under its lock. Each new era
+    /// costs one pass through the table of the group.
+    pub fn settle(&self, key_hash: u64, stamp: Stamp, era: impl FnOnce() -> Option<u64>) {
+        let Some(mut group) = self.groups.get_mut(&group_of(self.partition_of(key_hash))) else {
+            return;
+        };
+        let Group {
+            table,
+            slab,
+            settled_in,
+            ..
+        } = &mut *group;
+        let Some(era) = era() else { return };
+        if std::mem::replace(settled_in, era) != era {
+            table.iter_mut().for_each(|slot| slot.set_settled(false));
+        }
+        for slot in table.iter_hash_mut(table_hash(key_hash)) {
+            let packed = slab.get(slot.place());
+            if packed.stamp() == stamp && self.hasher.hash(packed.key()) == key_hash {
+                slot.set_settled(true);
+            }
+        }
+    }
+
+    /// Unsettles the record with this key hash if it is below a stamp. Then, or if there is none, `on_behind` runs under its lock.
+    pub fn unsettle_below(&self, key_hash: u64, stamp: Stamp, on_behind: impl FnOnce()) {
+        let mut group = self.group_mut(self.partition_of(key_hash));
+        let Group { table, slab, .. } = &mut *group;
+        let mut is_behind = None;
+        for slot in table.iter_hash_mut(table_hash(key_hash)) {
+            let packed = slab.get(slot.place());
+            if self.hasher.hash(packed.key()) == key_hash {
+                let is_older = packed.stamp() < stamp;
+                slot.set_settled(slot.is_settled() && !is_older);
+                is_behind = is_behind.max(Some(is_older));
+            }
+        }
+        if is_behind != Some(false) {
+            on_behind();
+        }
+    }
+}
