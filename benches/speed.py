@@ -248,6 +248,15 @@ def latency(args):
                 print(f"{server.name:20} {percent} % ({rate:,}/s): p50, p99, p99.9 of GET {shown} ms", flush=True)
 
 
+def write_ratios(args: argparse.Namespace) -> None:
+    with Servers(args) as started:
+        ring = next(started.quorate(3))
+        kinds = {"SET": "--write set", "INCR": "--write incr --key-size 19"}
+        servers = [dataclasses.replace(ring, name=name, options=options) for name, options in kinds.items()]
+        for title, options in [("100,000 keys, pipeline 16", "--pipeline 16"), ("one key", "--keys 1")]:
+            compare(args, f"{title}, through three nodes", servers, f"{SET} --connections 48 {options}")
+
+
 def leased_reads(args):
     with Servers(args) as started:
         servers = [next(started.quorate(5)).through_one_node(), *started.peers()]
@@ -258,6 +267,7 @@ def leased_reads(args):
         for pipeline in args.pipeline or (1, 16):
             title = f"GET of 1,000 keys through one of five nodes, one client, pipeline {pipeline}"
             compare(args, title, servers, f"{options} --pipeline {pipeline}")
+        compare(args, "the same with 50 clients, pipeline 16", servers, f"{GET} --keys 1000 --connections 50 --pipeline 16")
 
 
 def unleased_reads(args):
@@ -291,7 +301,7 @@ def threads(args):
 
 def main():
     commands = (overview, updates, hot_key, proposer_killed, round_trips, linearizable, one_node, three_nodes, latency)
-    commands += (leased_reads, unleased_reads, lease_cost, threads)
+    commands += (write_ratios, leased_reads, unleased_reads, lease_cost, threads)
     commands = {run.__name__.replace("_", "-"): run for run in commands}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("commands", nargs="+", choices=commands)

@@ -45,7 +45,7 @@ pub use lease::{
     ALL_KEYS, EXPIRY_MARGIN, GrantScope, Grantor, HITS_REPORTED, Holder, LeaseCall, LeaseHit,
     Lookup, MEMBERS_PER_HOME_MAX, MarkTally, RecallPush, SESSION_AT_HOLDER, SESSION_AT_HOME,
     Settlement, StandingCall, StandingGrantor, StandingHolder, StandingPush, StandingState, Uptime,
-    Wish, grants_needed, may_serve,
+    Wish, as_granted, grants_needed, may_serve,
 };
 pub(crate) use liveness::{Contact, Liveness, Precedence};
 pub use loss::{PERMIT_AT_HOLDER, PERMIT_AT_VOTER, Survey};

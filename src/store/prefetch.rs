@@ -46,6 +46,14 @@ impl Store {
         }
     }
 
+    /// The same by the hashes of the keys.
+    pub fn prefetch_by_hash(&self, hashes: impl Iterator<Item = u64>) {
+        let hashes = Step::from_iter(hashes.take(PREFETCH_KEYS));
+        if hashes.len() > 1 && self.bytes() >= CACHED_BYTES {
+            self.prefetch_hashed(&hashes);
+        }
+    }
+
     fn prefetch_hashed(&self, hashes: &[u64]) {
         let mut groups = Step::new();
         for &hash in hashes {

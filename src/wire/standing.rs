@@ -17,7 +17,7 @@ pub struct StandingRenewal {
     pub applied: Option<RecallPosition>,
     /// The time by which its values expire.
     pub clock: Millis,
-    /// The shortest round trip of its renewals, in milliseconds.
+    /// The round trip of its last renewal, in milliseconds.
     pub round_trip_ms: Option<u16>,
     /// Its `keyspace_local`.
     pub keyspaces: Keyspaces<bool>,

@@ -40,7 +40,7 @@ fn local_reads(cluster: &Cluster, node: usize) -> u64 {
     cluster.metric(node, "quorate_local_reads_total").unwrap()
 }
 
-fn call(connection: &mut Connection, command: &str) -> Value {
+pub(crate) fn call(connection: &mut Connection, command: &str) -> Value {
     redis::Cmd::new()
         .arg(Vec::from_iter(command.split(' ')))
         .query(connection)
@@ -48,7 +48,7 @@ fn call(connection: &mut Connection, command: &str) -> Value {
 }
 
 /// Repeats a read until the node answers it by itself. Each reply must be the expected one.
-fn until_local(cluster: &Cluster, node: usize, read: &str, expected: &Value) {
+pub(crate) fn until_local(cluster: &Cluster, node: usize, read: &str, expected: &Value) {
     let (mut connection, before) = (cluster.connect(node), local_reads(cluster, node));
     eventually(&format!("{read} is local on node {node}"), PATIENCE, || {
         for _ in 0..8 {

@@ -14,7 +14,7 @@ use crate::model::{
 };
 use crate::node::replica::{Replica, Written};
 use crate::ring::View;
-use crate::store::{ExpiryChange, PrefetchedHashes};
+use crate::store::ExpiryChange;
 use crate::wire::Refusal;
 
 /// Runs requests at once. It is valid for one batch only: get a new one for the next, as the ring may have changed.
@@ -63,15 +63,6 @@ impl<'a> Local<'a> {
     #[must_use]
     pub fn is_slowed(&self, bytes: usize) -> bool {
         Admission::is_slowed(bytes, self.replica)
-    }
-
-    /// See [`Store::prefetch`](crate::store::Store::prefetch).
-    #[inline]
-    #[must_use]
-    #[expect(single_use_lifetimes, reason = "it cannot be elided in `impl Trait`")]
-    pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> PrefetchedHashes {
-        let keys = keys.map(|key| self.database.key(key));
-        self.replica.prefetch(keys)
     }
 
     fn hashed<'k>(&self, bytes: &'k [u8], known: Option<u64>) -> HashedKey<'k> {

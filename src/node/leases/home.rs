@@ -7,10 +7,10 @@ use bytes::Bytes;
 
 use super::KEYS_MAX;
 use crate::env::Now;
-use crate::model::{DatabaseSet, HlcTime, Kind, Millis, NodeTag, Summary, lock};
+use crate::model::{DatabaseSet, HlcTime, NodeTag, lock};
 use crate::net::LARGE_BYTES;
 use crate::node::replica::serve::ReplicaService;
-use crate::protocol::{ALL_KEYS, may_serve};
+use crate::protocol::{ALL_KEYS, as_granted, may_serve};
 use crate::ring::View;
 use crate::wire::{
     Answer, FIRST_READ_SINCE, Granted, HoldWords, LeaseMarks, LeaseRequest, Operation,
@@ -133,7 +133,7 @@ impl ReplicaService {
                 {
                     return None;
                 }
-                let is_long = leases.grant(session, key.hash, expires_at)?
+                let is_long = leases.grant(session, key.hash, expires_at, wanted.only_live)?
                     && self.replica.versions.oldest() >= FIRST_READ_SINCE;
                 let is_small = held
                     .and_then(|held| held.value_bytes)
@@ -269,18 +269,5 @@ impl ReplicaService {
         marks.recalls.sort_unstable();
         marks.recalls.dedup();
         marks
-    }
-}
-
-/// Homes replace an expired value by a tombstone at different times, and must report the same state all the same.
-fn as_granted(held: Summary, clock: Millis) -> Summary {
-    if held.is_live(clock) || held.kind == Kind::Locked {
-        return held;
-    }
-    Summary {
-        stamp: held.stamp,
-        expires_at: None,
-        value_bytes: None,
-        kind: Kind::String,
     }
 }

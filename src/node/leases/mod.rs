@@ -142,13 +142,19 @@ impl Leases {
     }
 
     /// Grants a key. Returns whether the grant is a long one.
-    fn grant(&self, session: u64, key_hash: u64, expires_at: Option<Millis>) -> Option<bool> {
+    fn grant(
+        &self,
+        session: u64,
+        key_hash: u64,
+        expires_at: Option<Millis>,
+        is_optional: bool,
+    ) -> Option<bool> {
         if self.is_standing_open(key_hash) {
             return None;
         }
-        let bytes_max = self
-            .single_keys_max()
-            .saturating_sub(self.copies_bytes.load(Ordering::Relaxed));
+        let bytes_max = self.single_keys_max().saturating_sub(
+            self.copies_bytes.load(Ordering::Relaxed) + self.kept_free(is_optional),
+        );
         let mut grantor = lock(&self.grantor);
         let is_long = grantor.grants_long(bytes_max);
         let is_granted = grantor.grant(session, key_hash, expires_at, self.now(), bytes_max);
@@ -170,6 +176,15 @@ impl Leases {
 
     fn single_keys_max(&self) -> usize {
         self.memory.bytes().saturating_sub(self.standing_max())
+    }
+
+    /// Ordinary reads leave some memory for the leases that clients need in order to cache.
+    fn kept_free(&self, is_optional: bool) -> usize {
+        if is_optional {
+            self.memory.bytes() / 4
+        } else {
+            0
+        }
     }
 
     fn copies_max(&self) -> usize {
@@ -349,7 +364,11 @@ impl ChangeObserver for Leases {
         if let Some(stamp) = outdates
             && self.standing.has_granted.load(Ordering::SeqCst)
         {
-            self.with_standing(|grantor, _| grantor.recall(key, stamp, self.standing_max()));
+            let mut grantor = lock(&self.standing.grantor);
+            grantor.recall(key, stamp, self.standing_max());
+            if grantor.has_pushes() {
+                self.wake.notify_one();
+            }
         }
     }
 }

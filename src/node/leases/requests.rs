@@ -53,7 +53,15 @@ impl LocalReads {
                     CopyReason::Followed => Some(Wish::Value),
                 };
                 if let Some(wish) = wish {
-                    holder.reserve(key, *hash, wish, now, leases.copies_max());
+                    holder.reserve(
+                        key,
+                        *hash,
+                        wish,
+                        now,
+                        leases
+                            .copies_max()
+                            .saturating_sub(leases.kept_free(*reason != CopyReason::Followed)),
+                    );
                 }
             }
         });

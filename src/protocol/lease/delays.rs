@@ -7,31 +7,42 @@ use super::Uptime;
 /// How long requests have waited for one holder lately.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct HolderDelays {
+    /// About the median of the latest ones.
     round_trip: Option<Duration>,
     counted_from: Uptime,
     counted_until: Uptime,
     sum: Duration,
     barred_until: Uptime,
+    barred_for: Duration,
 }
 
 impl HolderDelays {
     pub(super) fn on_round_trip(&mut self, took: Duration) {
-        self.round_trip = Some(self.round_trip.unwrap_or(ROUND_TRIP_MAX).min(took));
+        self.round_trip = Some(self.round_trip.map_or(took, |usual| {
+            took.clamp(usual * 3 / 4, usual * 5 / 4 + Duration::from_micros(200))
+        }));
     }
 
     /// A request has waited between these times. Waits that overlap count once.
     pub(super) fn on_wait(&mut self, since: Uptime, now: Uptime) {
-        let late_from = since.max(self.counted_until) + self.round_trip.unwrap_or_default() + GRACE;
-        if now <= late_from {
+        // When all nodes are busy, round trips vary as much as they grow.
+        let usual = (3 * self.round_trip.unwrap_or_default()).min(ROUND_TRIP_MAX);
+        let late_from = since.max(self.counted_until) + usual + GRACE;
+        if now <= late_from || self.is_barred(now) {
             return;
         }
         if now >= self.counted_from + WINDOW {
             (self.counted_from, self.sum) = (now, Duration::ZERO);
         }
         self.counted_until = now;
-        self.sum += (now - late_from).min(WAIT_COUNTED_MAX);
+        let is_on_trial = !self.barred_for.is_zero() && now < self.barred_until + TRIAL;
+        self.sum +=
+            (now - late_from).min(WAIT_COUNTED_MAX) * if is_on_trial { TRIAL_FACTOR } else { 1 };
         if self.sum >= SUM_MAX {
-            self.barred_until = now + BARRED_FOR;
+            let is_relapse = now < self.barred_until + WINDOW;
+            self.barred_for =
+                (2 * u32::from(is_relapse) * self.barred_for).clamp(BARRED_MIN, BARRED_MAX);
+            (self.barred_until, self.sum) = (now + self.barred_for, Duration::ZERO);
         }
     }
 
@@ -43,8 +54,13 @@ impl HolderDelays {
 /// A holder that is further away always counts as late.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(45);
 const GRACE: Duration = Duration::from_millis(5);
-/// A single pause, however long, says nothing about the next minute.
+/// A single pause, however long, is no reason to expect another.
 const WAIT_COUNTED_MAX: Duration = Duration::from_millis(50);
 const SUM_MAX: Duration = Duration::from_millis(100);
+/// Just after a bar, one more stall is enough.
+const TRIAL: Duration = Duration::from_secs(1);
+const TRIAL_FACTOR: u32 = 4;
 const WINDOW: Duration = Duration::from_secs(10);
-const BARRED_FOR: Duration = Duration::from_secs(60);
+/// A bar lasts about as long as the trouble has. Without leases the ring has more work, so a long one would prolong an overload.
+const BARRED_MIN: Duration = Duration::from_secs(2);
+const BARRED_MAX: Duration = Duration::from_secs(60);

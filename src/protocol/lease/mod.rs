@@ -45,10 +45,10 @@ pub use holder::{Holder, LeaseCall, LeaseHit, Lookup};
 pub use payoff::Wish;
 pub use standing::{
     GrantScope, MEMBERS_PER_HOME_MAX, MarkTally, Settlement, StandingCall, StandingGrantor,
-    StandingHolder, StandingPush, StandingState, may_serve,
+    StandingHolder, StandingPush, StandingState,
 };
 
-use crate::model::Quorum;
+use crate::model::{Kind, Millis, Quorum, Summary};
 
 /// A reading of a clock that never jumps, and keeps running while the machine is suspended.
 pub type Uptime = Duration;
@@ -84,6 +84,29 @@ const REPORT_EVERY: Duration = Duration::from_millis(500);
 #[must_use]
 pub fn grants_needed(quorum: Quorum) -> usize {
     quorum.r().max(quorum.majority_of_n()).into()
+}
+
+/// Whether a state can be served without asking. `clock` is the time by which values expire.
+#[must_use]
+pub fn may_serve(held: Summary, clock: Millis) -> bool {
+    held.kind.is_clear(false)
+        && !held.kind.is_mergeable()
+        && !held.is_over(clock.saturating_add(EXPIRY_MARGIN))
+}
+
+/// Homes replace an expired value by a tombstone at different times, and must report the same state all the same.
+/// The placeholder of a fill is no value either.
+#[must_use]
+pub fn as_granted(held: Summary, clock: Millis) -> Summary {
+    if held.is_live(clock) || held.kind == Kind::Locked {
+        return held;
+    }
+    Summary {
+        stamp: held.stamp,
+        expires_at: None,
+        value_bytes: None,
+        kind: Kind::String,
+    }
 }
 
 #[cfg(test)]

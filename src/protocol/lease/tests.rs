@@ -3,7 +3,7 @@ use bytes::Bytes;
 use super::grantor::RECALLS_MAX;
 use super::*;
 use crate::model::{HlcTime, Kind, Millis, NodeTag, Stamp, Summary, Version};
-use crate::wire::{Granted, Renewed};
+use crate::wire::{Granted, RecallPosition, Renewed, StandingRecalls, StandingRenewed};
 
 const KEY: u64 = 7;
 const HOLDER: NodeTag = NodeTag(9);
@@ -259,9 +259,9 @@ fn followers_keep_sessions_renewed_and_learn_when_one_lapses() {
 }
 
 #[test]
-fn a_holder_that_keeps_delaying_requests_gets_no_session_for_a_minute() {
+fn a_holder_that_keeps_delaying_requests_gets_no_session_for_a_while() {
     for (took, is_barred) in [
-        ([1, 40, 1, 40, 1, 40], true),
+        ([1, 45, 1, 45, 1, 45], true),
         ([1, 290, 1, 1, 1, 1], false),
         ([30; 6], false),
     ] {
@@ -273,11 +273,11 @@ fn a_holder_that_keeps_delaying_requests_gets_no_session_for_a_minute() {
             world.push(at + took);
         }
         assert_eq!(
-            world.call(0, None, 61_000).1.is_none(),
+            world.call(0, None, 3_000).1.is_none(),
             is_barred,
             "{took:?}"
         );
-        assert!(world.call(0, None, 62_000).1.is_some());
+        assert!(world.call(0, None, 4_000).1.is_some());
     }
 }
 
@@ -330,4 +330,47 @@ fn a_home_is_calm_once_its_recalls_are_acknowledged() {
     assert!(!world.homes[0].is_calm(Millis(0), ms(2)));
     world.push(3);
     assert!(world.homes[0].is_calm(Millis(0), ms(3)));
+}
+
+#[test]
+fn bars_double_up_to_a_minute_while_the_delays_go_on() {
+    let (mut delays, mut now, mut bars) = (delays::HolderDelays::default(), ms(0), Vec::new());
+    for calm_ms in [0, 0, 0, 0, 0, 0, 0, 20_000] {
+        now += ms(calm_ms);
+        while !delays.is_barred(now) {
+            now += ms(100);
+            delays.on_wait(now.saturating_sub(ms(40)), now);
+        }
+        let seconds = (0..100)
+            .find(|seconds| !delays.is_barred(now + ms(seconds * 1_000)))
+            .unwrap();
+        now += ms(seconds * 1_000);
+        bars.push(seconds);
+    }
+    assert_eq!(bars, [2, 4, 8, 16, 32, 60, 60, 2]);
+}
+
+#[test]
+fn a_rare_reader_keeps_no_standing_grant_beside_many_writes() {
+    for (reads, is_kept) in [(1, false), (100, true)] {
+        let (mut holder, home) = (StandingHolder::new(HOLDER, 2), NodeTag(0));
+        for (at, number) in [(0, 0), (130, 1_000)] {
+            (0..reads).for_each(|_| drop(holder.on_read(&[home], ms(at))));
+            let recalls = StandingRecalls {
+                position: RecallPosition { session: 1, number },
+                keys: Vec::new(),
+            };
+            let call = holder.call(home, Millis(0), ms(at));
+            holder.on_reply(
+                &call,
+                Some(&StandingRenewed {
+                    recalls,
+                    clock: HlcTime(0),
+                }),
+                ms(at),
+            );
+        }
+        assert_eq!(holder.keep_warm(ms(260)) == [home], is_kept);
+        assert_eq!(holder.on_read(&[home], ms(11_000))[..], [home]);
+    }
 }

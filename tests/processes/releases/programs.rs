@@ -10,12 +10,16 @@ use serde_json::{Value, json};
 use crate::common::{Clients, Cluster, LOAD_TIMEOUT, PATIENCE, eventually, program, skipped};
 use crate::deployed::{self, MEMBER, OTHER_PROXY, PROXY};
 use crate::idle::subscriptions_count_at_once;
+use crate::leases::{call, until_local};
 
 #[test]
 #[ignore = "needs the programs of earlier releases"]
 fn native_clients_of_each_release_run_updates_and_are_named() {
     let cluster = deployed::start(&[LOAD_TIMEOUT]);
-    for (release, protocol, off) in [("c25788b", 12, "local reads"), ("6ac89314", 13, "nothing")] {
+    for (release, protocol, off) in [
+        ("c25788b", 12, "local reads and"),
+        ("6ac89314", 13, "local reads of newly written keys"),
+    ] {
         let Some(mut client) = released(release, "upgrade-client") else {
             return;
         };
@@ -52,6 +56,9 @@ fn native_clients_of_each_release_run_updates_and_are_named() {
             .llen("list")
             .query(&mut rivals[PROXY]);
         assert_eq!(counts, Ok([count; 3]), "{release}");
+        if protocol == 13 {
+            leases_and_fills_work(&cluster);
+        }
         for node in [MEMBER, OTHER_PROXY] {
             is_named(
                 &cluster,
@@ -82,6 +89,8 @@ fn a_node_of_the_previous_release_is_named_and_an_older_one_is_refused() {
     eventually("it is back", PATIENCE, || cluster.settled());
     is_named(&cluster, 0, "node-2 speaks the older protocol 13");
     assert_eq!(older(&cluster, 1)[0]["id"], "node-2");
+    is_named(&cluster, 0, "local reads of newly written keys");
+    leases_and_fills_work(&cluster);
 
     replace(&mut cluster, 2, &mut outdated);
     let path = "upgrade all nodes to release 6ac89314 (protocol 13) first, and then to 0.2.0";
@@ -147,6 +156,57 @@ fn a_ring_with_proxies_upgrades_members_first() {
     });
     assert_eq!(older(&cluster, 0), json!([]));
     subscriptions_count_at_once(&cluster, 3, 4, 20..30);
+}
+
+/// Each node reads locally, tracks a key that the next one changes, and fills an entry that the next one reads.
+fn leases_and_fills_work(cluster: &Cluster) {
+    for node in 0..cluster.nodes.len() {
+        let (key, mut other) = (
+            format!("leased:{node}"),
+            cluster.connect((node + 1) % cluster.nodes.len()),
+        );
+        call(&mut other, &format!("SET {key} old"));
+        until_local(
+            cluster,
+            node,
+            &format!("GET {key}"),
+            &redis::Value::BulkString("old".into()),
+        );
+
+        let url = format!("redis://{}/?protocol=resp3", cluster.nodes[node].resp);
+        let mut own = redis::Client::open(url).unwrap().get_connection().unwrap();
+        let (sender, pushes) = std::sync::mpsc::channel();
+        own.set_push_sender(sender);
+        call(&mut own, "CLIENT TRACKING ON");
+        eventually("the key stays tracked", PATIENCE, || {
+            call(&mut own, &format!("GET {key}"));
+            call(&mut own, "PING");
+            pushes.try_iter().count() == 0
+        });
+        call(&mut other, &format!("SET {key} new"));
+        assert_eq!(own.get(&key), Ok("new".to_owned()));
+        eventually("it is invalidated", PATIENCE, || {
+            call(&mut own, "PING");
+            pushes
+                .try_iter()
+                .any(|push| push.kind == redis::PushKind::Invalidate)
+        });
+
+        let fetch = |connection: &mut redis::Connection| -> Vec<Option<String>> {
+            redis::cmd("QUORATE")
+                .arg("FETCH")
+                .arg(format!("filled:{node}"))
+                .query(connection)
+                .unwrap()
+        };
+        let mut own = cluster.connect(node);
+        let token = fetch(&mut own).pop().flatten().unwrap();
+        call(
+            &mut own,
+            &format!("QUORATE FILL filled:{node} {token} page PX 60000"),
+        );
+        assert!(fetch(&mut other).contains(&Some("page".into())));
+    }
 }
 
 /// Restarts a node with another program, and only with settings that all releases have.

@@ -9,7 +9,7 @@ use quorate::model::Millis;
 use crate::cluster::Cluster;
 
 /// Makes a node evict its record of a key, if it has one.
-fn evict(cluster: &Cluster, node: usize, key: &str) {
+pub(crate) fn evict(cluster: &Cluster, node: usize, key: &str) {
     let key = cluster.hashed(key.as_bytes());
     if let Some(store) = cluster.status(node).map(|status| &status.store)
         && let Some(held) = store.summary(key, Millis(0))

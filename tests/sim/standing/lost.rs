@@ -24,7 +24,7 @@ enum Mishap {
 
 #[test]
 #[ignore = "slow: ten rings under load"]
-fn the_others_fail_no_request_read_nothing_stale_and_stall_only_at_first() {
+fn the_others_fail_no_request_read_nothing_stale_and_seldom_stall() {
     for mishap in [
         Mishap::Killed,
         Mishap::Paused,

@@ -3,6 +3,8 @@
 mod lost;
 mod walks;
 
+use quorate::env::Clock;
+use quorate::model::HlcTime;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
@@ -14,6 +16,7 @@ use crate::decisions::split;
 use crate::deployed::{Deployed, SECOND};
 use crate::run::run_seed_with;
 use crate::seeds::{Family, series};
+use crate::stand_ins::evict;
 
 #[test]
 #[ignore = "slow: many seeds"]
@@ -72,6 +75,7 @@ fn every_home_serves_what_any_node_has_written() {
             ("INCR k", "MGET k", "2"),
             ("MULTI;INCR k;INCR j;EXEC", "GET k", "3"),
             ("DEL k", "EXISTS k", "0"),
+            ("QUORATE FETCH k", "EXISTS k", "0"),
             ("HSET k f v", "HGET k f", "v"),
             ("DEL k;SETRANGE k 900000 end", "GETRANGE k -3 -1", "end"),
             ("APPEND k s", "GET k", "ends"),
@@ -121,6 +125,59 @@ fn keys_that_opt_out_and_writes_at_level_one_wait_for_no_home() {
         assert!(begun.elapsed() < SECOND / 50);
         ring.must(0, "INCR k").await;
         assert!(begun.elapsed() > SECOND / 10);
+    });
+}
+
+#[test]
+fn a_home_does_not_serve_what_the_others_have_evicted_or_seen_expire() {
+    for is_evicted in [true, false] {
+        with_ring(0, 3, &[], async move |ring| {
+            ring.settled("SET k 1 EX 2").await;
+            assert_eq!(ring.local(2, "GET k").await.unwrap(), "1");
+            split(&ring.cluster(), &[2], true);
+            if is_evicted {
+                (0..2).for_each(|node| evict(&ring.cluster(), node, "k"));
+            } else {
+                let (cluster, wall) = (ring.cluster(), ring.cluster().nodes[0].clock.wall());
+                cluster
+                    .status(0)
+                    .unwrap()
+                    .replica
+                    .clock
+                    .hlc
+                    .observe(HlcTime::from_millis(wall.saturating_add(3 * SECOND)), wall)
+                    .unwrap();
+            }
+            assert_eq!(ring.must(0, "GET k").await, "nil");
+            assert_eq!(ring.local(2, "GET k").await, None, "{is_evicted}");
+        });
+    }
+}
+
+#[test]
+fn beside_the_previous_release_the_second_read_is_local_and_fills_work() {
+    const SEED: u64 = 5;
+    assert!(crate::previous::is_in(SEED));
+    with_ring(SEED, 3, &[], async |ring| {
+        for node in 0..ring.spare {
+            ring.must(0, &format!("SET k {node}")).await;
+            sleep(SECOND / 20).await;
+            ring.must(node, "GET k").await;
+            sleep(SECOND / 20).await;
+            assert_eq!(ring.local(node, "GET k").await, Some(node.to_string()));
+            let miss = ring.must(node, &format!("QUORATE FETCH f{node}")).await;
+            assert_eq!(
+                ring.must(
+                    0,
+                    &format!(
+                        "QUORATE FILL f{node} {} v PX 60000",
+                        miss.rsplit(' ').next().unwrap()
+                    )
+                )
+                .await,
+                "1"
+            );
+        }
     });
 }
 

@@ -341,9 +341,7 @@ impl<'a> Connection<'a> {
         let (mut has_logged_in_or_out, mut has_taken_large) = (false, false);
         executor.prefetched.begin();
         while next == Next::Go && executor.output.closed().is_none() {
-            executor
-                .prefetched
-                .advance(executor.local.as_ref(), &input[at..]);
+            executor.prefetch(&input[at..]);
             match parser.parse(&input[at..]) {
                 Ok(Parsed::Request { consumed }) => {
                     let (large, kept);

@@ -569,6 +569,16 @@ impl Executor<'_> {
         true
     }
 
+    /// The next request is at the beginning of `rest`. A batch prefetches for itself.
+    #[inline]
+    pub(super) fn prefetch(&mut self, rest: &[u8]) {
+        let replica = self.shared.coordinator.node().replica();
+        self.prefetched.advance(
+            replica.filter(|_| self.local.is_some() || self.plan.is_empty()),
+            rest,
+        );
+    }
+
     /// Answers a `GET` if this node has a lease on the key. Returns whether it did.
     fn get_leased(&mut self, kind: CommandKind, key: &[u8]) -> bool {
         let Shared {

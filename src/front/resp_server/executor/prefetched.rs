@@ -1,7 +1,7 @@
-//! On a node that is alone in its ring, the records for the next requests of a pipeline are prefetched together.
+//! While requests are answered at once, the records for the next requests of a pipeline are prefetched together.
 
 use crate::model::Database;
-use crate::node::coordinator::Local;
+use crate::node::replica::Replica;
 use crate::resp::LookAhead;
 use crate::store::{PREFETCH_KEYS, PrefetchedHashes};
 
@@ -31,11 +31,13 @@ impl Prefetched {
 
     /// The next request is at the beginning of `rest`. Call it exactly once for each.
     #[inline]
-    pub(crate) fn advance(&mut self, local: Option<&Local<'_>>, rest: &[u8]) {
+    pub(crate) fn advance(&mut self, replica: Option<&Replica>, rest: &[u8]) {
         self.requests += 1;
         if self.place() == Some(0) {
-            let local = local.filter(|_| !rest.is_empty());
-            let hashes = local.map(|local| local.prefetch(LookAhead(rest)));
+            let keys = LookAhead(rest).map(|key| self.database.key(key));
+            let hashes = replica
+                .filter(|_| !rest.is_empty())
+                .map(|replica| replica.prefetch(keys));
             self.hashes = hashes.unwrap_or_default();
         }
     }

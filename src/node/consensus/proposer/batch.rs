@@ -141,11 +141,12 @@ impl Proposer {
     ) {
         for number in 0.. {
             if number % PREFETCH_KEYS == 0 {
-                // After a promise, this node's own copy accepts the result.
-                let next = arrived.iter().take(PREFETCH_KEYS);
-                let promises = next.filter(|reply| matches!(reply, HomeReply::Promised { .. }));
-                let items =
-                    promises.filter_map(|reply| batch.items[batch.number_of(reply)?].as_ref());
+                // After a promise, or a yes to an offer, this node's own copy accepts the result.
+                let items = arrived.iter().take(PREFETCH_KEYS).filter_map(|reply| {
+                    let item = batch.items[batch.number_of(reply)?].as_ref()?;
+                    (item.round.own_waits.is_some() || matches!(reply, HomeReply::Promised { .. }))
+                        .then_some(item)
+                });
                 let keys = items.map(|item| item.round.key);
                 if let Some(replica) = self.parts().0.replica() {
                     replica.prefetch_for_votes(keys);
@@ -246,7 +247,7 @@ impl Proposer {
             large: LargePromises::default(),
             acknowledged: 0,
             first_acknowledged: None,
-            own_waits: false,
+            own_waits: None,
         };
         let action = op.begin(ballot, now.wall);
         if let Some(own) = round.homes.own()

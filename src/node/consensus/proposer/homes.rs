@@ -236,7 +236,9 @@ impl<'a> Homes<'a> {
     ) {
         let to = self.waiting_for(Voters::EVERYONE, proposed.record.version, queue);
         if proposed.change.is_some() {
-            return self.outgoing(proposed, lineage).send(to, deadline);
+            return self
+                .outgoing(proposed, Bytes::copy_from_slice(lineage))
+                .send(to, deadline);
         }
         let (accept, value) = self.accept(proposed, lineage);
         self.senders.outbox.send(to, &accept, value, deadline);
@@ -246,19 +248,20 @@ impl<'a> Homes<'a> {
     pub(super) fn offer(
         &self,
         proposed: &Proposed,
+        lineage: Bytes,
         own: OwnPromise,
         deadline: Instant,
         queue: &ReplyQueue,
     ) {
         let to = self.waiting_for(Voters::EVERYONE, proposed.record.version, queue);
         Offer::new(
-            self.outgoing(proposed, &proposed.lineage.encode()),
+            self.outgoing(proposed, lineage),
             Arc::clone(&self.senders.outbox),
         )
         .send(own, to, deadline);
     }
 
-    fn outgoing(&self, proposed: &Proposed, lineage: &[u8]) -> Outgoing {
+    fn outgoing(&self, proposed: &Proposed, lineage: Bytes) -> Outgoing {
         Outgoing {
             node: Arc::clone(self.node),
             laggards: Arc::clone(&self.senders.laggards),
@@ -269,7 +272,7 @@ impl<'a> Homes<'a> {
                 lineage: Lineage::default(),
                 change: proposed.change.clone(),
             },
-            lineage: Bytes::copy_from_slice(lineage),
+            lineage,
             ring: self.ring,
         }
     }

@@ -307,7 +307,7 @@ impl Proposer {
             large: LargePromises::default(),
             acknowledged: 0,
             first_acknowledged: None,
-            own_waits: false,
+            own_waits: None,
         };
         let mut op = UpdateOp::new(plan, updates);
         self.drive(&mut op, &mut round).await;
@@ -447,17 +447,20 @@ impl Proposer {
         let bytes = change.map_or(whole, |(_, change)| change.len());
         let has_change = change.is_some();
         round.begin_request(bytes);
+        let lineage = proposed.lineage.encode();
         if let Some(own) = op.offered() {
+            let lineage = Bytes::from(lineage);
             stats.fast_accepts.fetch_add(1, Ordering::Relaxed);
-            round.own_waits = true;
+            round.own_waits = Some(lineage.clone());
             if has_change {
                 // If a rival's promise keeps it out of the own copy, the next round would fetch it from another home.
                 round.large.keep(proposed.record.clone());
             }
-            round.homes.offer(proposed, own, round.end, &round.replies);
+            round
+                .homes
+                .offer(proposed, lineage, own, round.end, &round.replies);
             return None;
         }
-        let lineage = proposed.lineage.encode();
         if has_change {
             let own = round.homes.accept_here(proposed, &lineage, &round.replies);
             if let Some(HomeReply::Preempted { ballot, by, .. }) = own {
@@ -477,8 +480,8 @@ impl Proposer {
         round
             .homes
             .send_accept(proposed, &lineage, round.end, &round.replies);
-        round.own_waits = is_large(proposed) && round.need > 1;
-        if round.own_waits {
+        if is_large(proposed) && round.need > 1 {
+            round.own_waits = Some(lineage.into());
             return None;
         }
         round.homes.accept_here(proposed, &lineage, &round.replies)
@@ -653,11 +656,9 @@ impl Proposer {
     fn store_here(op: &UpdateOp, round: &mut Round<'_>) -> Option<HomeReply> {
         let proposed = op
             .proposal()
-            .filter(|_| round.own_waits && round.acknowledged.saturating_add(1) >= round.need)?;
-        round.own_waits = false;
-        round
-            .homes
-            .accept_here(proposed, &proposed.lineage.encode(), &round.replies)
+            .filter(|_| round.acknowledged.saturating_add(1) >= round.need)?;
+        let lineage = round.own_waits.take()?;
+        round.homes.accept_here(proposed, &lineage, &round.replies)
     }
 
     /// A home that holds a large value has promised.

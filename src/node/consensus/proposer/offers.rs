@@ -106,7 +106,9 @@ impl Offer {
             }
             (_, None) => Some(SmallVec::from_slice(&[from])),
         };
-        if let Some(homes) = due {
+        if let Some(homes) =
+            due.filter(|homes| !homes.is_empty() || self.result.proposed.change.is_some())
+        {
             self.send_promised(&homes);
         }
         match reply {
@@ -139,7 +141,7 @@ impl Offer {
         if result.proposed.change.is_some() {
             // Also without homes: that logs the difference.
             result.clone().send(to, result.deadline(0));
-        } else if !homes.is_empty() {
+        } else {
             self.send_whole(None, to, result.deadline(0));
         }
     }

@@ -30,8 +30,8 @@ pub(crate) struct Round<'a> {
     /// How many homes have accepted the current result.
     pub(crate) acknowledged: u8,
     pub(super) first_acknowledged: Option<Instant>,
-    /// The result is large or offered, and was not given to this node's own copy yet.
-    pub(super) own_waits: bool,
+    /// The result is large or offered, and was not given to this node's own copy yet. This is its encoded lineage.
+    pub(super) own_waits: Option<Bytes>,
 }
 
 impl Round<'_> {
@@ -44,7 +44,7 @@ impl Round<'_> {
         self.large.clear();
         self.acknowledged = 0;
         self.first_acknowledged = None;
-        self.own_waits = false;
+        self.own_waits = None;
     }
 
     /// A value of this length is fetched for the current request.

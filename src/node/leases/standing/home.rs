@@ -8,6 +8,7 @@ use crate::env::Now;
 use crate::model::{NodeTag, PartitionId, lock};
 use crate::node::replica::serve::ReplicaService;
 use crate::ring::View;
+use crate::store::PREFETCH_KEYS;
 use crate::wire::{
     HomeReports, KeyReport, RecallPosition, STANDING_SINCE, SettledNotice, StandingRecalls,
     StandingRenewal, StandingRenewed,
@@ -28,14 +29,16 @@ impl ReplicaService {
         view: &View,
         partition: PartitionId,
     ) -> Option<SmallVec<[NodeTag; 2]>> {
-        let homes = view.homes(partition);
-        (view.others(partition).is_none() && homes.contains(&self.self_tag)).then(|| {
-            homes
-                .iter()
-                .copied()
-                .filter(|home| *home != self.self_tag)
-                .collect()
-        })
+        let (homes, own) = (view.homes(partition), self.self_tag);
+        let place = homes
+            .iter()
+            .position(|home| *home == own)
+            .filter(|_| view.others(partition).is_none())?;
+        let mut others = SmallVec::new();
+        for home in homes[..place].iter().chain(&homes[place + 1..]) {
+            others.push(*home);
+        }
+        Some(others)
     }
 
     pub(in crate::node::leases) fn renew_standing(
@@ -112,9 +115,12 @@ impl ReplicaService {
                 .for_each(|(notice, _)| grantor.on_notice(notice, now));
         });
         leases.acknowledged.notify_waiters();
-        for (notice, reported) in
-            notices.filter(|(notice, _)| notice.holders.contains(&leases.writer))
-        {
+        let listed = notices.filter(|(notice, _)| notice.holders.contains(&leases.writer));
+        let mut ahead = listed.clone().map(|(notice, _)| notice.hash);
+        for (number, (notice, reported)) in listed.enumerate() {
+            if number % PREFETCH_KEYS == 0 {
+                self.replica.store.prefetch_by_hash(&mut ahead);
+            }
             let Some(others) = self.fellow_homes(&view, self.partitions.of(notice.hash)) else {
                 continue;
             };

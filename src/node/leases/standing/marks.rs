@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use crate::model::{NodeTag, lock};
 use crate::node::context::NodeContext;
 use crate::protocol::{SESSION_AT_HOME, Settlement, grants_needed};
+use crate::store::PREFETCH_KEYS;
 use crate::wire::{HomeReports, LeaseRequest, OPERATIONS_MAX};
 
 /// Marks that a request waits for.
@@ -43,6 +44,11 @@ impl NodeContext {
     /// Requests of these keys have their outcomes. Adds this node's own reports, and returns the marks that are open.
     pub(in crate::node::leases) fn standing_marks(&self, hashes: &[u64]) -> Option<AwaitedMarks> {
         let now = self.env.clock.now();
+        if let Some(replica) = self.replica() {
+            hashes
+                .chunks(PREFETCH_KEYS)
+                .for_each(|some| replica.store.prefetch_by_hash(some.iter().copied()));
+        }
         let own = self
             .service
             .as_ref()

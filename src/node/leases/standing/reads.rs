@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use crate::model::{HashedKey, Millis, NodeTag, lock};
 use crate::node::leases::reads::{LocalReads, LocalValue, NoCopy};
-use crate::protocol::{HITS_REPORTED, MEMBERS_PER_HOME_MAX, StandingState, may_serve};
+use crate::protocol::{HITS_REPORTED, MEMBERS_PER_HOME_MAX, StandingState, as_granted, may_serve};
 use crate::ring::View;
 use crate::wire::{Answer, FrameReader, LeaseRequest, StandingRenewed};
 
@@ -72,7 +72,11 @@ impl LocalReads {
                 .uses
                 .note(others.iter().map(|home| (*home, key.hash)));
         }
-        Ok(LocalValue::stored(service, key, found.held))
+        Ok(LocalValue::stored(
+            service,
+            key,
+            as_granted(found.held, clock),
+        ))
     }
 
     /// Whether a read can settle this node's record of a key, for which it has to ask all homes.

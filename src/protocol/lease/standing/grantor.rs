@@ -1,6 +1,7 @@
 //! A grantor's side of standing grants: which changes the other homes may not know of.
 
-use std::collections::BTreeMap;
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use crate::model::{Database, HashedKey, Keyspaces, Millis, NodeTag, PartitionId, Stamp, Version};
@@ -39,7 +40,7 @@ struct StandingSession {
     is_revoked: bool,
     has_push: bool,
     /// The latest unacknowledged recall of each key hash.
-    queued: BTreeMap<u64, QueuedRecall>,
+    queued: HashMap<u64, QueuedRecall>,
     /// The recalls that requests wait for.
     wanted: BTreeMap<(u64, Stamp), AwaitedRecall>,
     delays: HolderDelays,
@@ -129,16 +130,20 @@ impl StandingGrantor {
             return None;
         }
         (session.until, session.horizon) = (now + SESSION_AT_HOME, session.horizon.max(horizon));
+        let mut keys = Vec::from_iter(
+            session
+                .queued
+                .iter()
+                .map(|(hash, recall)| (*hash, recall.stamp)),
+        );
+        // The order of the groups in a store.
+        keys.sort_unstable();
         Some(StandingRecalls {
             position: RecallPosition {
                 session: session.id,
                 number: self.last_number,
             },
-            keys: session
-                .queued
-                .iter()
-                .map(|(hash, recall)| (*hash, recall.stamp))
-                .collect(),
+            keys,
         })
     }
 
@@ -390,15 +395,21 @@ impl StandingSession {
             .filter(|of| of.session == self.id)
             .map_or(0, |of| of.number);
         self.queued.retain(|_, recall| recall.number > applied);
+        self.queued.shrink_to(4 * self.queued.len() + 64);
         self.wanted
             .retain(|_, of| of.recall.number > applied && now < of.recall.open_until);
     }
 
     /// The holder serves nothing below this stamp.
     fn on_known(&mut self, key_hash: u64, stamp: Stamp, now: Uptime) {
-        self.queued
-            .extract_if(key_hash..=key_hash, |_, of| of.stamp <= stamp)
-            .for_each(drop);
+        if let Entry::Occupied(queued) = self.queued.entry(key_hash)
+            && queued.get().stamp <= stamp
+        {
+            queued.remove();
+        }
+        if self.wanted.is_empty() {
+            return;
+        }
         for (_, awaited) in self
             .wanted
             .extract_if((key_hash, Stamp::default())..=(key_hash, stamp), |_, _| {
@@ -431,7 +442,7 @@ impl StandingSession {
 
     fn revoke(&mut self) {
         self.has_push |= !std::mem::replace(&mut self.is_revoked, true);
-        self.queued.clear();
+        self.queued = HashMap::new();
         self.wanted.clear();
     }
 }
@@ -440,5 +451,5 @@ impl StandingSession {
 const ABOVE_ALL: Stamp = Stamp::fresh(Version::MAX);
 /// A report has one bit for each.
 const SESSIONS_MAX: usize = u64::BITS as usize;
-/// With the unused part of its node in the tree.
+/// With the unused part of its table.
 const RECALL_BYTES: usize = 96;

@@ -42,6 +42,8 @@ struct HeldSession {
     until: Uptime,
     next_call: Uptime,
     warm_until: Uptime,
+    /// How many more changes the other home has recalled than the reads of this one are worth.
+    debt: i64,
     round_trip: Option<Duration>,
 }
 
@@ -115,12 +117,16 @@ impl StandingHolder {
 
     /// A client reads a key with these other homes. Returns those that should be [called](Self::call) now.
     pub fn on_read(&mut self, others: &[NodeTag], now: Uptime) -> SmallVec<[NodeTag; 2]> {
-        let is_due = |home: &NodeTag| {
+        let mut due = SmallVec::new();
+        for home in others {
             let session = self.sessions.entry(*home).or_default();
             session.warm_until = now + WARM_FOR;
-            session.take_turn(now)
-        };
-        others.iter().copied().filter(is_due).collect()
+            session.debt = (session.debt - CHANGES_PER_READ).max(-CREDIT_MAX);
+            if session.take_turn(now) {
+                due.push(*home);
+            }
+        }
+        due
     }
 
     /// Whether the other homes should learn again that a key is in use. Of very many keys, some wait for a later turn.
@@ -195,6 +201,15 @@ impl StandingHolder {
             return;
         };
         let position = reply.recalls.position;
+        session.debt = match session.applied.filter(|_| call.sent < session.until) {
+            Some(before) => session.debt.saturating_add_unsigned(
+                position
+                    .number
+                    .saturating_sub(before.number)
+                    .saturating_sub(CHANGES_FREE),
+            ),
+            None => 0,
+        };
         if session
             .applied
             .replace(position)
@@ -204,11 +219,7 @@ impl StandingHolder {
             self.doubted = self.doubted.map(|until| until.max(reply.clock));
         }
         (session.last_granted, session.until) = (call.ticket, call.sent + SESSION_AT_HOLDER);
-        session.round_trip = session
-            .round_trip
-            .into_iter()
-            .chain([now.saturating_sub(call.sent)])
-            .min();
+        session.round_trip = Some(now.saturating_sub(call.sent));
     }
 
     /// A home has recalled a key of which this one holds nothing as new.
@@ -278,7 +289,8 @@ impl HeldSession {
     }
 
     fn take_turn(&mut self, now: Uptime) -> bool {
-        let is_due = now >= self.next_call && self.until < now + SESSION_AT_HOLDER / 2;
+        let pays = self.debt <= 0 || now >= self.until + REST_MAX;
+        let is_due = now >= self.next_call && pays && self.until < now + SESSION_AT_HOLDER / 2;
         if is_due {
             self.next_call = now + RENEWAL_GAP;
         }
@@ -290,5 +302,11 @@ fn bucket(hash: u64, count: usize) -> usize {
     usize::try_from(hash % count as u64).unwrap_or(0)
 }
 
+/// A live session adds to the work of each write. It rests while there are more changes for each read than this.
+const CHANGES_PER_READ: i64 = 8;
+/// So many between two renewals do not count.
+const CHANGES_FREE: u64 = 256;
+const CREDIT_MAX: i64 = 65_536;
+const REST_MAX: Duration = Duration::from_secs(10);
 const DOUBT_BUCKETS: usize = 64;
 const REPORTED_WORDS: usize = 1_024;

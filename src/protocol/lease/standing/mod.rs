@@ -37,16 +37,5 @@ pub use grantor::{GrantScope, StandingGrantor, StandingPush};
 pub use holder::{StandingCall, StandingHolder, StandingState};
 pub use tally::{MarkTally, Settlement};
 
-use super::EXPIRY_MARGIN;
-use crate::model::{Millis, Summary};
-
 /// In a larger ring, a member is a home of too few keys to make up for its sessions.
 pub const MEMBERS_PER_HOME_MAX: usize = 4;
-
-/// Whether a state can be served without asking. `clock` is the time by which values expire.
-#[must_use]
-pub fn may_serve(held: Summary, clock: Millis) -> bool {
-    held.kind.is_clear(false)
-        && !held.kind.is_mergeable()
-        && !held.is_over(clock.saturating_add(EXPIRY_MARGIN))
-}

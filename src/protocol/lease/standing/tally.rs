@@ -1,6 +1,6 @@
 //! A coordinator's side of standing grants: which marks the reports of the homes leave open, and what they settle.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::ops::Add;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::wire::{HomeReports, KeyReport, RecallPosition, SettledNotice};
 /// The recent reports about each key. `T` is a point in time. A waiter `W` is dropped when its marks have closed.
 #[derive(Debug)]
 pub struct MarkTally<T, W> {
-    keys: BTreeMap<u64, Box<TalliedKey<T, W>>>,
+    keys: HashMap<u64, Box<TalliedKey<T, W>>>,
     /// Numbers the responses.
     last_ticket: u64,
     sweep_at: usize,
@@ -70,7 +70,7 @@ pub struct Settlement {
 impl<T, W> Default for MarkTally<T, W> {
     fn default() -> Self {
         Self {
-            keys: BTreeMap::new(),
+            keys: HashMap::new(),
             last_ticket: 0,
             sweep_at: SWEEP_AT_MIN,
         }
@@ -191,6 +191,7 @@ impl<T: Copy + Ord + Add<Duration, Output = T>, W> MarkTally<T, W> {
             now < key.reported_at + SESSION_AT_HOME && !(key.is_ended && key.marks.is_empty())
         });
         self.sweep_at = SWEEP_AT_MIN.max(2 * self.keys.len());
+        self.keys.shrink_to(2 * self.sweep_at);
     }
 }
 
