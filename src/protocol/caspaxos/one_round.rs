@@ -9,7 +9,9 @@
 //!   has promised the ballot, and a result of an outdated state would outrank a decided one.
 //! - After a failure the next round has a new ballot. Otherwise one version would have two values.
 //!
-//! Updates that change nothing go on as a prepare under the same ballot, because nothing was offered.
+//! Updates that change nothing go on as a prepare under the same ballot, because nothing was offered. So do those whose result
+//! travels as a difference. A rival's promise can keep an accepted offer out of the proposer's own copy, and then it would
+//! take a whole copy of the value to bring the homes together again.
 
 use super::evaluation::are_reads;
 use super::newest::lacks_lineage;
@@ -90,11 +92,10 @@ impl UpdateOp {
         };
         let mut votes = [Some(Vote::Yes(on))];
         // The offer names one time of expiry, not those of fields.
-        let is_timed = promise
-            .record
-            .as_ref()
-            .is_some_and(|record| record.kind == Kind::TimedHash);
-        if is_timed || lacks_lineage(&votes, &alone, self.ballot) {
+        let is_unfit = promise.record.as_ref().is_some_and(|record| {
+            record.kind == Kind::TimedHash || matches!(record.body, Body::Large(_))
+        });
+        if is_unfit || lacks_lineage(&votes, &alone, self.ballot) {
             return self.ask_others(home, promise);
         }
         let (Some(lineages), [Some(Vote::Yes(mut on))]) =
@@ -120,10 +121,8 @@ impl UpdateOp {
             return None;
         };
         let proposed = &evaluated.proposed;
-        let is_short = match (&proposed.change, &proposed.record.body) {
-            (Some((_, change)), Body::Large(_)) => change.len() <= CHANGE_BYTES_MAX,
-            (change, _) => change.is_none() && proposed.record.value_bytes() <= VALUE_BYTES_MAX,
-        };
+        let is_short =
+            proposed.change.is_none() && proposed.record.value_bytes() <= VALUE_BYTES_MAX;
         let is_applied = |outcome: &Updated| matches!(outcome, Updated::Applied(_));
         if !evaluated.uses_lineage && evaluated.outcomes.iter().all(is_applied) {
             if !evaluated.is_news {
@@ -202,5 +201,3 @@ impl OneRound {
 const CLAIMED_AGE_MAX: HlcTime = HlcTime::from_millis(Millis(4_000));
 /// A longer value is not worth the risk of being sent twice.
 const VALUE_BYTES_MAX: usize = 64 * 1024;
-/// A longer difference may not be applied in the order of its arrival.
-const CHANGE_BYTES_MAX: usize = 16 * 1024;

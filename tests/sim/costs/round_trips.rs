@@ -93,7 +93,7 @@ fn each_operation_takes_at_most_its_round_trips() {
 }
 
 #[test]
-fn a_home_changes_a_large_value_in_one_round_trip_and_no_home_misses_it() {
+fn a_home_changes_a_large_value_in_two_round_trips_and_no_home_misses_it() {
     with_ring(0, 3, &[], async |ring| {
         ring.warm_up().await;
         let first = ring.places("h")[0];
@@ -105,7 +105,7 @@ fn a_home_changes_a_large_value_in_one_round_trip_and_no_home_misses_it() {
         for field in 0..5 {
             assert_eq!(
                 ring.timed(first, &format!("HSET h {field} v")).await,
-                (1, "1".into())
+                (2, "1".into())
             );
         }
         for home in 0..3 {

@@ -44,7 +44,7 @@ pub(crate) struct LargePromise {
     pub(crate) lineage: Lineage,
 }
 
-/// Promises for one ballot whose value has not arrived yet, and the value that has arrived or was offered last.
+/// Promises for one ballot whose value has not arrived yet, and the value that has arrived last.
 #[derive(Debug, Default)]
 pub(crate) struct LargePromises(Vec<LargePromise>, Option<Record>);
 
@@ -64,7 +64,7 @@ impl LargePromises {
         self.1.as_ref().filter(is_same)
     }
 
-    /// A value is at hand.
+    /// A value has arrived.
     pub(super) fn keep(&mut self, record: Record) {
         self.1 = Some(record);
     }
@@ -100,5 +100,6 @@ impl LargePromises {
     /// Drops all promises: they were for another ballot.
     pub(crate) fn clear(&mut self) {
         self.0.clear();
+        self.1 = None;
     }
 }

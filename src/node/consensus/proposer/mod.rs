@@ -426,12 +426,14 @@ impl Proposer {
             self.0.stats.prepares.fetch_add(1, Ordering::Relaxed);
         }
         round.begin_request(0);
+        let own = round
+            .homes
+            .send_prepare(asked, op.ballot(), round.end, &round.replies);
+        // Afterwards, because a home compares epochs by the first operation of a frame.
         if op.deletes() && round.homes.own().is_none() {
             round.homes.recall_copies(round.end);
         }
-        round
-            .homes
-            .send_prepare(asked, op.ballot(), round.end, &round.replies)
+        own
     }
 
     /// Sends the result to the homes. Returns the reply of this node's own copy.
@@ -452,10 +454,6 @@ impl Proposer {
             let lineage = Bytes::from(lineage);
             stats.fast_accepts.fetch_add(1, Ordering::Relaxed);
             round.own_waits = Some(lineage.clone());
-            if has_change {
-                // If a rival's promise keeps it out of the own copy, the next round would fetch it from another home.
-                round.large.keep(proposed.record.clone());
-            }
             round
                 .homes
                 .offer(proposed, lineage, own, round.end, &round.replies);

@@ -7,13 +7,12 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::answer::HomeReply;
-use super::laggards::{Outgoing, frame};
-use super::outbox::{Call, Outbox};
+use super::laggards::Outgoing;
+use super::outbox::Outbox;
 use super::reply_queue::{ReplyHook, Waiting};
 use crate::model::{NodeTag, OwnPromise, RecordRef, Version, lock};
-use crate::net::Lane;
 use crate::node::replica::own::NO_VALUE;
-use crate::wire::{Operation, Refusal, WireProposal, encode};
+use crate::wire::{Operation, WireProposal, encode};
 
 /// It outlives its round, for a home that declines after another one has accepted.
 #[derive(Debug)]
@@ -30,7 +29,8 @@ struct OfferTo(Arc<Offer>, NodeTag);
 
 impl ReplyHook for OfferTo {
     fn on_reply(&self, waiting: &Waiting, reply: HomeReply) {
-        waiting.queue.push(self.0.on_reply(self.1, reply));
+        self.0.on_reply(self.1, &reply);
+        waiting.queue.push(reply);
     }
 
     fn on_unsent(&self, waiting: &Waiting) {
@@ -67,38 +67,18 @@ impl Offer {
         let mut asked = SmallVec::<[_; 2]>::new();
         for (to, mut waiting) in homes {
             waiting.hook = Some(Arc::new(OfferTo(Arc::clone(self), to)));
-            let is_lagging = result.proposed.change.is_some()
-                && result.laggards.is_catching_up(result.key_hash, to);
             // Of a home that was not asked, it is certain that it has not accepted.
-            if is_lagging || !result.node.view.borrow().is_reachable(to) {
+            if !result.node.view.borrow().is_reachable(to) {
                 waiting.on_unsent();
             } else {
                 asked.push((to, waiting));
             }
         }
-        let Some((base, change)) = &result.proposed.change else {
-            return self.send_whole(Some(own), asked.into_iter(), deadline);
-        };
-        let mut proposal = result.proposal(change);
-        proposal.own = Some(own);
-        let accept = Operation::AcceptChange(result.key(), proposal, *base, result.ring);
-        for (to, waiting) in asked {
-            Outbox::send_alone(
-                &result.node,
-                Call {
-                    to,
-                    lane: Lane::Foreground,
-                    deadline,
-                },
-                frame(&accept, change),
-                waiting,
-            );
-        }
+        self.send_whole(Some(own), asked.into_iter(), deadline);
     }
 
-    /// Notes a home's reply, and returns it as the round is to count it.
-    fn on_reply(&self, from: NodeTag, reply: HomeReply) -> HomeReply {
-        let due = match (&reply, &mut *lock(&self.declined)) {
+    fn on_reply(&self, from: NodeTag, reply: &HomeReply) {
+        let due = match (reply, &mut *lock(&self.declined)) {
             (HomeReply::Accepted { .. }, declined) => declined.take(),
             (_, Some(declined)) => {
                 declined.push(from);
@@ -106,22 +86,8 @@ impl Offer {
             }
             (_, None) => Some(SmallVec::from_slice(&[from])),
         };
-        if let Some(homes) =
-            due.filter(|homes| !homes.is_empty() || self.result.proposed.change.is_some())
-        {
+        if let Some(homes) = due.filter(|homes| !homes.is_empty()) {
             self.send_promised(&homes);
-        }
-        match reply {
-            HomeReply::Failed {
-                home,
-                ballot,
-                refusal: Some(Refusal::OtherBase),
-            } => HomeReply::Preempted {
-                home,
-                ballot,
-                by: Version::default(),
-            },
-            reply => reply,
         }
     }
 
@@ -138,12 +104,7 @@ impl Offer {
                 },
             )
         });
-        if result.proposed.change.is_some() {
-            // Also without homes: that logs the difference.
-            result.clone().send(to, result.deadline(0));
-        } else {
-            self.send_whole(None, to, result.deadline(0));
-        }
+        self.send_whole(None, to, result.deadline(0));
     }
 
     fn send_whole(
