@@ -1,31 +1,54 @@
 //! Which records a home may serve under standing grants. That takes one bit of each entry in the table.
 
+use super::slab::Slot;
 use super::{Group, Store, group_of, table_hash};
 use crate::model::{HashedKey, Stamp, Summary};
 
 /// A record, as standing grants see it.
-#[derive(Debug, Clone, Copy)]
-pub struct SettledState {
+#[derive(Debug)]
+pub struct SettledState<'a> {
     /// Its summary.
     pub held: Summary,
     /// The era in which it was settled, if it has not changed since.
     pub era: Option<u64>,
+    slot: &'a Slot,
+    value: Option<&'a [u8]>,
+}
+
+impl SettledState<'_> {
     /// How many requests count for it.
-    pub uses: u32,
+    #[must_use]
+    pub fn uses(&self) -> u32 {
+        self.slot.uses()
+    }
+
+    /// Its value, which counts as a use. `None`: it takes [`Store::read`] to get that.
+    #[must_use]
+    pub fn read(&self) -> Option<&[u8]> {
+        self.value.inspect(|_| self.slot.add_use())
+    }
 }
 
 impl Store {
-    /// The state of a key. This does not count as a use.
-    #[must_use]
-    pub fn settled(&self, key: HashedKey<'_>) -> Option<SettledState> {
-        let group = self.groups.get(&group_of(key.partition))?;
-        let (slot, packed) = group.find(key)?;
-        let held = packed.summary();
-        (!self.flushes.covers(key.bytes, held.stamp)).then(|| SettledState {
-            held,
+    /// Shows the state of a key under its lock.
+    pub fn settled<T>(
+        &self,
+        key: HashedKey<'_>,
+        show: impl FnOnce(Option<SettledState<'_>>) -> T,
+    ) -> T {
+        let Some(group) = self.groups.get(&group_of(key.partition)) else {
+            return show(None);
+        };
+        let found = group.find(key).map(|(slot, packed)| SettledState {
+            held: packed.summary(),
             era: slot.is_settled().then_some(group.settled_in),
-            uses: slot.uses(),
-        })
+            slot,
+            value: packed
+                .record()
+                .value
+                .filter(|_| packed.entries().is_none() && !self.estimate.follows(key.hash)),
+        });
+        show(found.filter(|found| !self.flushes.covers(key.bytes, found.held.stamp)))
     }
 
     /// The stamp of the record with this key hash. `None` also if it is mergeable, or if several keys have the hash.

@@ -228,6 +228,19 @@ impl World {
         }
     }
 
+    /// Keys that are never evicted would fill a small memory. While nodes fail, some may stay.
+    async fn delete(&self, keys: [String; 3]) {
+        for (_, server) in self.servers_for(1) {
+            let mut stream = server.connect().await;
+            drop(
+                stream
+                    .write_all(format!("DEL {}\r\n", keys.join(" ")).as_bytes())
+                    .await,
+            );
+            drop(tokio::time::timeout(DEFAULT_TIMEOUT, stream.read_u8()).await);
+        }
+    }
+
     async fn run_rounds(&self, lane: usize, until: Instant) -> Tally {
         let Setting {
             mix,
@@ -248,6 +261,7 @@ impl World {
             // Keys that begin with `t` are never evicted.
             let prefix = format!("t{lane}.{}", tally.rounds);
             let round = Round::draw(&self.table, mix, &prefix, wall, &self.rng);
+            let keys = ["a", "b", "c"].map(|name| format!("{prefix}{name}"));
             let mut clients = Vec::new();
             for (node, server) in self.servers_for(round.clients()) {
                 let may_fail = condition == Condition::RingChanges
@@ -256,6 +270,9 @@ impl World {
             }
             let pause = || self.up_to(self.setting.think_ms);
             tally.check(&race(round, clients, self.started, pause).await, sets);
+            if self.setting.memory.is_some() {
+                self.delete(keys).await;
+            }
             sleep_until(next).await;
         }
         tally

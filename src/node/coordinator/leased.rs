@@ -26,7 +26,12 @@ impl Coordinator {
             .local_reads
             .as_ref()
             .filter(|_| takes_copies(level))?;
-        let copy = look_up(reads, key, self.0.node.hasher.hash(key), level, wall).ok()?;
+        let hash = self.0.node.hasher.hash(key);
+        if level == Level::Quorum {
+            let mut show = Some(show);
+            return reads.show_settled(key, hash, wall, |value| Some(show.take()?(value)))?;
+        }
+        let copy = reads.look_up(key, hash, wall).ok()?;
         copy.show(show).inspect(|_| copy.count())
     }
 

@@ -127,11 +127,9 @@ impl Leases {
 
     /// Sets `keyspace_local`.
     pub fn set_keyspaces(&self, keyspaces: Keyspaces<bool>) {
-        let mut standing = lock(&self.standing.holder);
         let before = std::mem::replace(&mut *write_lock(&self.keyspaces), keyspaces.clone());
         if before != keyspaces {
-            standing.set_keyspaces(keyspaces);
-            drop(standing);
+            lock(&self.standing.holder).set_keyspaces(keyspaces);
             self.with_holder(Holder::end_all);
         }
     }
@@ -361,6 +359,9 @@ impl Leases {
 impl ChangeObserver for Leases {
     fn on_change(&self, key: HashedKey<'_>, outdates: Option<Stamp>) {
         self.recall_copies(key.hash);
+        let changes = &self.standing.changes;
+        // Cheaper than an exact count.
+        changes.store(changes.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
         if let Some(stamp) = outdates
             && self.standing.has_granted.load(Ordering::SeqCst)
         {

@@ -94,8 +94,8 @@ impl LocalReads {
                         for (number, home) in homes.into_iter().enumerate() {
                             let grant = WantedGrant {
                                 key: read.key.clone(),
-                                // A home reads the value from its own store.
-                                with_value: wish == Wish::Value
+                                // A home reads the value from its own store. A grant in a frame of its own may come after the read.
+                                with_value: (wish == Wish::Value || !is_current)
                                     && number == 0
                                     && home != self.node.self_tag,
                                 only_live: wish == Wish::Live && is_current,

@@ -23,7 +23,7 @@ impl Leases {
     }
 
     fn sweep(&self) {
-        lock(&self.waits.tally).sweep(self.clock.monotonic());
+        lock(&self.waits.tally).clear_if_idle(self.clock.monotonic());
         self.with_standing(|grantor, now| {
             grantor.sweep(now);
             self.standing

@@ -1,4 +1,8 @@
-//! Which reads ask for a lease: all of them, for as long as hits outweigh recalls.
+//! Which reads ask for a lease: all of them, for as long as hits outweigh recalls. Likewise for standing grants.
+
+use std::time::Duration;
+
+use super::Uptime;
 
 /// What a read asks of the homes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,6 +42,37 @@ impl Payoff {
         }
     }
 }
+
+/// Standing grants add to the work of each write. Where writes are many, the reads must make up for that.
+#[derive(Debug, Default)]
+pub(super) struct StandingPayoff {
+    since: Uptime,
+    changes_before: u64,
+    reads: u64,
+    rests: bool,
+}
+
+impl StandingPayoff {
+    /// Returns whether they pay. The store has had so many `changes` since its start.
+    pub(super) fn on_read(&mut self, changes: u64, now: Uptime) -> bool {
+        if now >= self.since + JUDGED_EVERY {
+            let count = changes.saturating_sub(self.changes_before);
+            let are_many = u128::from(count) > CHANGES_PER_MS_FREE * (now - self.since).as_millis();
+            *self = Self {
+                since: now,
+                changes_before: changes,
+                reads: 0,
+                rests: are_many && count > CHANGES_PER_READ * self.reads,
+            };
+        }
+        self.reads += 1;
+        !self.rests
+    }
+}
+
+const JUDGED_EVERY: Duration = Duration::from_millis(250);
+const CHANGES_PER_MS_FREE: u128 = 20;
+const CHANGES_PER_READ: u64 = 2;
 
 const BALANCE_MAX: i16 = 256;
 /// These reads find out whether leases pay again, and which missing keys are read all the time.

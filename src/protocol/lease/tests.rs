@@ -3,7 +3,7 @@ use bytes::Bytes;
 use super::grantor::RECALLS_MAX;
 use super::*;
 use crate::model::{HlcTime, Kind, Millis, NodeTag, Stamp, Summary, Version};
-use crate::wire::{Granted, RecallPosition, Renewed, StandingRecalls, StandingRenewed};
+use crate::wire::{Granted, Renewed};
 
 const KEY: u64 = 7;
 const HOLDER: NodeTag = NodeTag(9);
@@ -351,26 +351,18 @@ fn bars_double_up_to_a_minute_while_the_delays_go_on() {
 }
 
 #[test]
-fn a_rare_reader_keeps_no_standing_grant_beside_many_writes() {
-    for (reads, is_kept) in [(1, false), (100, true)] {
-        let (mut holder, home) = (StandingHolder::new(HOLDER, 2), NodeTag(0));
-        for (at, number) in [(0, 0), (130, 1_000)] {
-            (0..reads).for_each(|_| drop(holder.on_read(&[home], ms(at))));
-            let recalls = StandingRecalls {
-                position: RecallPosition { session: 1, number },
-                keys: Vec::new(),
-            };
-            let call = holder.call(home, Millis(0), ms(at));
-            holder.on_reply(
-                &call,
-                Some(&StandingRenewed {
-                    recalls,
-                    clock: HlcTime(0),
-                }),
-                ms(at),
-            );
-        }
-        assert_eq!(holder.keep_warm(ms(260)) == [home], is_kept);
-        assert_eq!(holder.on_read(&[home], ms(11_000))[..], [home]);
+fn standing_grants_rest_while_many_writes_outweigh_the_reads() {
+    let (mut holder, mut changes) = (StandingHolder::new(HOLDER, 2), 0);
+    for (second, (reads, writes, pays)) in (0..).zip([
+        (1, 10_000, true),
+        (10_000, 30_000, false),
+        (20_000, 30_000, true),
+    ]) {
+        (0..reads).for_each(|_| _ = holder.is_for(b"key", changes, ms(1_000 * second)));
+        changes += writes;
+        assert_eq!(
+            holder.is_for(b"key", changes, ms(1_000 * (second + 1))),
+            pays
+        );
     }
 }

@@ -4,7 +4,7 @@ mod lost;
 mod walks;
 
 use quorate::env::Clock;
-use quorate::model::HlcTime;
+use quorate::model::{HlcTime, Record, Version};
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
@@ -75,7 +75,6 @@ fn every_home_serves_what_any_node_has_written() {
             ("INCR k", "MGET k", "2"),
             ("MULTI;INCR k;INCR j;EXEC", "GET k", "3"),
             ("DEL k", "EXISTS k", "0"),
-            ("QUORATE FETCH k", "EXISTS k", "0"),
             ("HSET k f v", "HGET k f", "v"),
             ("DEL k;SETRANGE k 900000 end", "GETRANGE k -3 -1", "end"),
             ("APPEND k s", "GET k", "ends"),
@@ -139,13 +138,15 @@ fn a_home_does_not_serve_what_the_others_have_evicted_or_seen_expire() {
                 (0..2).for_each(|node| evict(&ring.cluster(), node, "k"));
             } else {
                 let (cluster, wall) = (ring.cluster(), ring.cluster().nodes[0].clock.wall());
+                let ahead = Record::tombstone(Version {
+                    hlc: HlcTime::from_millis(wall.saturating_add(3 * SECOND)),
+                    ..Version::default()
+                });
                 cluster
                     .status(0)
                     .unwrap()
                     .replica
-                    .clock
-                    .hlc
-                    .observe(HlcTime::from_millis(wall.saturating_add(3 * SECOND)), wall)
+                    .admit((&ahead).into(), wall)
                     .unwrap();
             }
             assert_eq!(ring.must(0, "GET k").await, "nil");

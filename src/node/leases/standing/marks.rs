@@ -73,7 +73,7 @@ impl NodeContext {
         }
         self.recalls
             .has_tally
-            .store(!tally.is_empty(), Ordering::SeqCst);
+            .store(!tally.clear_if_idle(now), Ordering::SeqCst);
         drop(tally);
         let (_, closed, hash) = waiter?;
         let begun = self.env.clock.monotonic();

@@ -21,6 +21,8 @@ pub(super) struct StandingGrants {
     /// Without sessions, a write pays for one load.
     pub(super) has_granted: AtomicBool,
     pub(super) holder: Mutex<StandingHolder>,
+    /// About how many changes the store has had.
+    pub(super) changes: AtomicU64,
     /// The homes that do not know yet that this node has ended these sessions.
     pub(super) given_up: Mutex<Vec<(NodeTag, u64)>>,
     /// In milliseconds of uptime: no session in either direction is live from then on.
@@ -37,6 +39,7 @@ impl StandingGrants {
             has_granted: AtomicBool::new(false),
             holder: Mutex::new(StandingHolder::new(writer, need)),
             active_until: AtomicU64::new(0),
+            changes: AtomicU64::new(0),
             given_up: Mutex::default(),
             notices: Mutex::default(),
             has_notices: AtomicBool::new(false),

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::model::{HashedKey, Millis, NodeTag, lock};
+use crate::model::{HashedKey, Kind, Millis, NodeTag, Summary, lock};
+use crate::net::LARGE_BYTES;
 use crate::node::leases::reads::{LocalReads, LocalValue, NoCopy};
 use crate::protocol::{HITS_REPORTED, MEMBERS_PER_HOME_MAX, StandingState, as_granted, may_serve};
 use crate::ring::View;
+use crate::store::SettledState;
 use crate::wire::{Answer, FrameReader, LeaseRequest, StandingRenewed};
 
 impl LocalReads {
@@ -22,13 +24,49 @@ impl LocalReads {
             hash,
             partition: self.service.partitions.of(hash),
         };
-        self.settled(key, wall).or_else(|first| {
+        self.with_settled(key, wall, |_, held| {
+            LocalValue::stored(&self.service, key, held)
+        })
+        .or_else(|first| {
             self.look_up(bytes, hash, wall)
                 .map_err(|second| first.max(second))
         })
     }
 
-    fn settled<'a>(&'a self, key: HashedKey<'a>, wall: Millis) -> Result<LocalValue<'a>, NoCopy> {
+    /// The same followed by [`LocalValue::show`] and [`LocalValue::count`], with one look into the store for a short value.
+    pub(crate) fn show_settled<T>(
+        &self,
+        bytes: &[u8],
+        hash: u64,
+        wall: Millis,
+        mut show: impl FnMut(Option<(&[u8], Kind)>) -> T,
+    ) -> Option<T> {
+        let key = HashedKey {
+            bytes,
+            hash,
+            partition: self.service.partitions.of(hash),
+        };
+        let settled = self.with_settled(key, wall, |found, held| {
+            let shown = held
+                .value_bytes
+                .filter(|bytes| *bytes < LARGE_BYTES as u64)
+                .and_then(|_| found.read())
+                .map(|value| show(Some((value, held.kind))));
+            (LocalValue::stored(&self.service, key, held), shown)
+        });
+        let (copy, shown) = settled
+            .or_else(|_| self.look_up(bytes, hash, wall).map(|copy| (copy, None)))
+            .ok()?;
+        shown.or_else(|| copy.show(show)).inspect(|_| copy.count())
+    }
+
+    /// Passes a record that may be served to `serve`, under its lock.
+    fn with_settled<T>(
+        &self,
+        key: HashedKey<'_>,
+        wall: Millis,
+        serve: impl FnOnce(&SettledState<'_>, Summary) -> T,
+    ) -> Result<T, NoCopy> {
         let (leases, service) = (self.leases(), &*self.service);
         let (others, ring) = {
             let view = self.node.view.borrow();
@@ -42,11 +80,18 @@ impl LocalReads {
             )
         };
         let others = others
-            .filter(|_| service.replica.is_complete(key.partition) && !service.is_barred())
+            .filter(|_| {
+                service.replica.is_complete(key.partition)
+                    && !service.is_barred()
+                    && self.node.merging.conflicts.kind_of(key.bytes).is_none()
+            })
             .ok_or(NoCopy::Wanted)?;
         let (now, mut holder) = (leases.now(), lock(&leases.standing.holder));
-        // Under the lock, so that the sessions were granted for the same rules.
-        if !self.allows(key.bytes) {
+        if !holder.is_for(
+            key.bytes,
+            leases.standing.changes.load(Ordering::Relaxed),
+            now,
+        ) {
             return Err(NoCopy::Wanted);
         }
         holder.on_ring(ring);
@@ -58,25 +103,26 @@ impl LocalReads {
         drop(holder);
         due.into_iter().for_each(|home| self.renew_standing(home));
         let clock = self.node.clock.read(wall).millis();
-        let found = (state != StandingState::Missing)
-            .then(|| service.replica.store.settled(key))
-            .flatten();
-        let found = found
-            .filter(|found| may_serve(found.held, clock))
-            .ok_or(NoCopy::Wanted)?;
-        if found.era.map(StandingState::Live) != Some(state) {
-            return Err(NoCopy::Coming);
+        if state == StandingState::Missing {
+            return Err(NoCopy::Wanted);
         }
-        if found.held.value_bytes.is_some() && (is_to_report || found.uses < HITS_REPORTED.into()) {
+        let (is_to_report, served) = service.replica.store.settled(key, |found| {
+            let found = found
+                .filter(|found| may_serve(found.held, clock))
+                .ok_or(NoCopy::Wanted)?;
+            if found.era.map(StandingState::Live) != Some(state) {
+                return Err(NoCopy::Coming);
+            }
+            let is_to_report = found.held.value_bytes.is_some()
+                && (is_to_report || found.uses() < HITS_REPORTED.into());
+            Ok((is_to_report, serve(&found, as_granted(found.held, clock))))
+        })?;
+        if is_to_report {
             self.node
                 .uses
                 .note(others.iter().map(|home| (*home, key.hash)));
         }
-        Ok(LocalValue::stored(
-            service,
-            key,
-            as_granted(found.held, clock),
-        ))
+        Ok(served)
     }
 
     /// Whether a read can settle this node's record of a key, for which it has to ask all homes.

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use crate::model::{HlcTime, Keyspaces, Millis, NodeTag, Stamp};
+use crate::model::{Database, HlcTime, Keyspaces, Millis, NodeTag, Stamp};
+use crate::protocol::lease::payoff::StandingPayoff;
 use crate::protocol::lease::{
     RENEWAL_GAP, REPORT_EVERY, SESSION_AT_HOLDER, Uptime, WARM_FOR, WARM_SESSIONS,
 };
@@ -28,6 +29,7 @@ pub struct StandingHolder {
     doubted: [HlcTime; DOUBT_BUCKETS],
     /// One bit for the keys with some hashes: the other homes know that they were read since that time.
     reported: (Vec<u64>, Uptime),
+    payoff: StandingPayoff,
 }
 
 #[derive(Debug, Default)]
@@ -42,8 +44,6 @@ struct HeldSession {
     until: Uptime,
     next_call: Uptime,
     warm_until: Uptime,
-    /// How many more changes the other home has recalled than the reads of this one are worth.
-    debt: i64,
     round_trip: Option<Duration>,
 }
 
@@ -83,6 +83,7 @@ impl StandingHolder {
             era: 0,
             doubted: [HlcTime(0); DOUBT_BUCKETS],
             reported: Default::default(),
+            payoff: StandingPayoff::default(),
         }
     }
 
@@ -115,13 +116,24 @@ impl StandingHolder {
         }
     }
 
+    /// Whether a client's read of a key should use standing grants. The store has had so many `changes` since its start.
+    pub fn is_for(&mut self, key: &[u8], changes: u64, now: Uptime) -> bool {
+        if self.keyspaces.of(Database::split(key).1) == Some(false) {
+            return false;
+        }
+        let pays = self.payoff.on_read(changes, now);
+        if !pays {
+            self.sessions.clear();
+        }
+        pays
+    }
+
     /// A client reads a key with these other homes. Returns those that should be [called](Self::call) now.
     pub fn on_read(&mut self, others: &[NodeTag], now: Uptime) -> SmallVec<[NodeTag; 2]> {
         let mut due = SmallVec::new();
         for home in others {
             let session = self.sessions.entry(*home).or_default();
             session.warm_until = now + WARM_FOR;
-            session.debt = (session.debt - CHANGES_PER_READ).max(-CREDIT_MAX);
             if session.take_turn(now) {
                 due.push(*home);
             }
@@ -201,15 +213,6 @@ impl StandingHolder {
             return;
         };
         let position = reply.recalls.position;
-        session.debt = match session.applied.filter(|_| call.sent < session.until) {
-            Some(before) => session.debt.saturating_add_unsigned(
-                position
-                    .number
-                    .saturating_sub(before.number)
-                    .saturating_sub(CHANGES_FREE),
-            ),
-            None => 0,
-        };
         if session
             .applied
             .replace(position)
@@ -289,8 +292,7 @@ impl HeldSession {
     }
 
     fn take_turn(&mut self, now: Uptime) -> bool {
-        let pays = self.debt <= 0 || now >= self.until + REST_MAX;
-        let is_due = now >= self.next_call && pays && self.until < now + SESSION_AT_HOLDER / 2;
+        let is_due = now >= self.next_call && self.until < now + SESSION_AT_HOLDER / 2;
         if is_due {
             self.next_call = now + RENEWAL_GAP;
         }
@@ -302,11 +304,5 @@ fn bucket(hash: u64, count: usize) -> usize {
     usize::try_from(hash % count as u64).unwrap_or(0)
 }
 
-/// A live session adds to the work of each write. It rests while there are more changes for each read than this.
-const CHANGES_PER_READ: i64 = 8;
-/// So many between two renewals do not count.
-const CHANGES_FREE: u64 = 256;
-const CREDIT_MAX: i64 = 65_536;
-const REST_MAX: Duration = Duration::from_secs(10);
 const DOUBT_BUCKETS: usize = 64;
 const REPORTED_WORDS: usize = 1_024;

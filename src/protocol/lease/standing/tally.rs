@@ -17,6 +17,7 @@ pub struct MarkTally<T, W> {
     /// Numbers the responses.
     last_ticket: u64,
     sweep_at: usize,
+    reported_at: Option<T>,
 }
 
 #[derive(Debug)]
@@ -73,6 +74,7 @@ impl<T, W> Default for MarkTally<T, W> {
             keys: HashMap::new(),
             last_ticket: 0,
             sweep_at: SWEEP_AT_MIN,
+            reported_at: None,
         }
     }
 }
@@ -86,6 +88,7 @@ impl<T: Copy + Ord + Add<Duration, Output = T>, W> MarkTally<T, W> {
         self.last_ticket += 1;
         let mut ended = SmallVec::new();
         for report in &reports.keys {
+            self.reported_at = self.reported_at.max(Some(now));
             let key = self
                 .keys
                 .entry(report.hash)
@@ -102,9 +105,15 @@ impl<T: Copy + Ord + Add<Duration, Output = T>, W> MarkTally<T, W> {
         self.keys.contains_key(&key_hash)
     }
 
-    /// Whether nothing is known of any key.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
+    /// Forgets everything if no home has reported for a while. Returns whether it knows nothing.
+    pub fn clear_if_idle(&mut self, now: T) -> bool {
+        if self
+            .reported_at
+            .take_if(|at| *at + SESSION_AT_HOME <= now)
+            .is_some()
+        {
+            self.keys = HashMap::new();
+        }
         self.keys.is_empty()
     }
 
@@ -186,7 +195,7 @@ impl<T: Copy + Ord + Add<Duration, Output = T>, W> MarkTally<T, W> {
     }
 
     /// Forgets the keys that have no open mark and no request in progress.
-    pub fn sweep(&mut self, now: T) {
+    fn sweep(&mut self, now: T) {
         self.keys.retain(|_, key| {
             now < key.reported_at + SESSION_AT_HOME && !(key.is_ended && key.marks.is_empty())
         });
