@@ -29,6 +29,7 @@ fn readers_and_writers_on_all_nodes_never_move_the_value() {
     {
         with_ring(seed, 4, &[], async move |ring| {
             ring.make(make).await;
+            ring.cluster().network.lock().longest_call = 0;
             let latest = Cell::new(0);
             let client = async |node| {
                 for turn in 0..20 {
@@ -47,7 +48,10 @@ fn readers_and_writers_on_all_nodes_never_move_the_value() {
             };
             let (cost, _) = ring.cost(join_all((0..6).map(client))).await;
             assert_eq!(latest.get(), 6 * 12);
-            assert!(cost.sent < VALUE_BYTES, "{make}: {cost:?}");
+            let longest = ring.cluster().network.lock().longest_call;
+            assert!(longest < VALUE_BYTES / 50, "{make}: {longest}");
+            // Ballots, lineages and reports of these contended commands take up to 9 kB for each.
+            assert!(cost.sent < 6 * 20 * 11_000, "{make}: {cost:?}");
         });
     }
 }

@@ -37,9 +37,17 @@ fn the_others_fail_no_request_read_nothing_stale_and_seldom_stall() {
             with_ring(0, 4, &[], async move |ring| {
                 ring.set_delay(1);
                 let (at, counts) = (now() + SECOND, <[Cell<u32>; 6]>::default());
+                // A slow node gets another chance after two seconds, and after four more.
+                let end = at
+                    + SECOND
+                        * if matches!(mishap, Mishap::Throttled) {
+                            14
+                        } else {
+                            4
+                        };
                 let client = async |node| {
                     let mut late = Vec::new();
-                    for turn in (0..).take_while(|_| now() < at + 4 * SECOND) {
+                    for turn in (0..).take_while(|_| now() < end) {
                         let (key, verb) = if turn % 7 == 6 {
                             (node, "INCR")
                         } else {
@@ -93,7 +101,7 @@ impl Deployed {
                 (0..self.spare).for_each(|node| network.cut(self.cluster().tag(node), tag, true));
             }
             Mishap::Throttled => {
-                for (is_paused, ms) in [(true, 40), (false, 60)].repeat(40) {
+                for (is_paused, ms) in [(true, 40), (false, 60)].repeat(140) {
                     network.set_paused(tag, is_paused);
                     sleep(Duration::from_millis(ms)).await;
                 }

@@ -60,6 +60,8 @@ pub(crate) struct State {
     pub(crate) messages: u64,
     /// Of requests and their responses, without gossip.
     pub(crate) bytes: usize,
+    /// The most of these in one call.
+    pub(crate) longest_call: usize,
 
     /// See [`Newer`]. `None`: they are not counted.
     pub(crate) newer_dropped: Option<usize>,
@@ -145,6 +147,7 @@ impl Network {
             started: now(),
             messages: 0,
             bytes: 0,
+            longest_call: 0,
 
             newer_dropped: None,
             taken_below_floor: None,
@@ -321,7 +324,7 @@ impl Network {
         if is_older {
             previous::note(previous::check_response(&response));
         }
-        self.lock().bytes += request.len() + response.len();
+        self.lock().count_call(request.len() + response.len());
         let response = self.lock().lose_pages(response);
         sleep(back).await;
         self.until_running(from).await;
@@ -481,6 +484,11 @@ impl State {
 
     fn note(&mut self, what: impl Hash) {
         what.hash(&mut self.trace);
+    }
+
+    fn count_call(&mut self, bytes: usize) {
+        self.bytes += bytes;
+        self.longest_call = self.longest_call.max(bytes);
     }
 
     fn has_older(&self, ends: [NodeTag; 2]) -> bool {
