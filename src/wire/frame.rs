@@ -552,8 +552,6 @@ mod tests {
             Operation::Decided(key, ballot),
             Operation::Lease(key),
             Operation::AwaitRecalls(key),
-            Operation::AwaitCopies(key),
-            Operation::RecallCopies(key),
             Operation::Touch(key),
             Operation::Permit(4, 5),
             Operation::Census,
