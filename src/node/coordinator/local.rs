@@ -32,7 +32,7 @@ pub struct Local<'a> {
 pub struct LocalKey<'a> {
     /// Its name in the selected database.
     pub name: &'a [u8],
-    /// Its hash, if [`Local::prefetch`] has returned that since the database was selected.
+    /// Its hash, if [`Replica::prefetch`] has returned that since the database was selected.
     pub hash: Option<u64>,
 }
 

@@ -197,6 +197,7 @@ impl Proposer {
         }
     }
 
+    #[cfg(feature = "server")]
     pub(crate) fn node(&self) -> &NodeContext {
         &self.0.node
     }

@@ -140,6 +140,7 @@ impl NodeContext {
 
     /// This node has decided updates of these keys for another one. Waits a moment for the last reports, so that its
     /// response needs no marks.
+    #[cfg(feature = "server")]
     pub(crate) async fn await_reports(&self, hashes: &[u64]) {
         if self.follows_standing() {
             if let Some(mut marks) = self.standing_marks(hashes) {
