@@ -122,7 +122,7 @@ settings! {
         pub keyspace_sloppy: Vec<PrefixRule<bool>> = [], like ["lock:=false"];
 
         /// Local reads on or off by key prefix. They are on for all other keys: a key that is read
-        /// repeatedly is answered from this node's memory, and its writes take one more round trip. The
+        /// repeatedly is answered from this node's memory, and its writes also wait for this node. The
         /// longest matching prefix applies.
         pub keyspace_local: Vec<PrefixRule<bool>> = [], like ["counter:=off"];
 

@@ -70,7 +70,7 @@ const GRANT_AT_HOLDER: Duration = Duration::from_secs(50);
 /// While less than half of the memory for leases is used, grants last so many times as long.
 const LONG_GRANT_FACTOR: u32 = 10;
 
-/// At most 16 calls a second, whatever the size of the ring.
+/// At most 16 calls a second for copies and as many for standing grants, whatever the size of the ring.
 const WARM_SESSIONS: usize = 2;
 const WARM_FOR: Duration = Duration::from_secs(2);
 /// A renewal without a reply is repeated after this time.
