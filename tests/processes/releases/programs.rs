@@ -158,6 +158,34 @@ fn a_ring_with_proxies_upgrades_members_first() {
     subscriptions_count_at_once(&cluster, 3, 4, 20..30);
 }
 
+#[test]
+#[ignore = "needs the programs of earlier releases"]
+fn a_loss_is_given_up_beside_a_node_of_the_previous_release() {
+    let Some(mut previous) = released("6ac89314", "quorate") else {
+        return;
+    };
+    let mut cluster = Cluster::start(
+        3,
+        &[LOAD_TIMEOUT, "on_loss=continue", "auto_remove_after=45s"],
+    );
+    eventually("all are ready", PATIENCE, || cluster.settled());
+    replace(&mut cluster, 2, &mut previous);
+    eventually("it is back", PATIENCE, || cluster.settled());
+    assert_eq!(cluster.connect(2).incr("count", 5), Ok(5));
+    let loss = |cluster: &Cluster| cluster.metric(2, "quorate_ring_loss_epoch");
+    let before = loss(&cluster);
+    cluster.end(0);
+    cluster.end(1);
+    cluster.restart(0);
+    cluster.restart(1);
+    eventually("the loss is given up", PATIENCE, || {
+        loss(&cluster) > before && cluster.settled()
+    });
+    for node in 0..3 {
+        assert_eq!(cluster.connect(node).incr("count", 1), Ok(node + 1));
+    }
+}
+
 /// Each node reads locally, tracks a key that the next one changes, and fills an entry that the next one reads.
 fn leases_and_fills_work(cluster: &Cluster) {
     for node in 0..cluster.nodes.len() {
@@ -209,9 +237,9 @@ fn leases_and_fills_work(cluster: &Cluster) {
     }
 }
 
-/// Restarts a node with another program, and only with settings that all releases have.
+/// Restarts a node with another program, and without the settings that `dev` has gained since.
 fn replace(cluster: &mut Cluster, node: usize, program: &mut Command) {
-    const KEPT: &str = "cluster node role data_dir ca_file cert_file key_file resp_listen quic_listen http_listen admin_socket seeds request_timeout";
+    const KEPT: &str = "cluster node role data_dir ca_file cert_file key_file resp_listen quic_listen http_listen admin_socket seeds request_timeout on_loss auto_remove_after";
     cluster.end(node);
     let config = &cluster.nodes[node].config;
     let text = std::fs::read_to_string(config).unwrap();

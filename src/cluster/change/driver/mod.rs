@@ -489,7 +489,7 @@ impl RingChanges {
             self.remove_lost(record, &view, nodes, seen);
             let step = seen.next_step(record, &view, nodes, self.quorum, self.now())?;
             return Some(match step {
-                Step::Advance => record.advance(),
+                Step::Advance => seen.advanced(record),
                 Step::Abort => {
                     warn!("the change of the ring is aborted");
                     record.abort()

@@ -191,6 +191,22 @@ impl Seen {
         (may && !self.waits_for_hints(view, complete_for)).then_some(Step::Advance)
     }
 
+    /// The next epoch of a change. The last one admits members that are back with an empty data directory: without the votes
+    /// of those that leave, too few may remain to admit them later.
+    pub(super) fn advanced(&self, record: &RingRecord) -> RingRecord {
+        let mut next = record.advance();
+        if next.phase == Phase::Stable {
+            for member in &mut next.members {
+                if let Some(progress) = self.progress.get(&member.id.tag())
+                    && progress.epoch == record.epoch
+                {
+                    member.disk = progress.disk;
+                }
+            }
+        }
+        next
+    }
+
     /// Whether the last phase waits for a node that leaves. It was a stand-in until this phase, and may be stopped after it.
     fn waits_for_hints(&self, view: &View, complete_for: Duration) -> bool {
         let may_hold_hints = |member: &Member| {

@@ -137,6 +137,20 @@ fn joining() -> Leader {
 }
 
 #[test]
+fn a_member_that_loses_its_disk_during_a_leave_votes_after_it() {
+    let mut leader = Leader::of(&["a", "b", "c"]);
+    leader.node("c").entry.state = MemberState::Left;
+    leader.observe(Duration::ZERO);
+    assert_eq!(leader.begin(SECOND), ["c"]);
+    leader.record = leader.record.advance();
+    leader.observe(SECOND);
+    let emptied = leader.node("a").entry.id.tag();
+    leader.seen.progress.get_mut(&emptied).unwrap().disk = 9;
+    let voters = leader.seen.advanced(&leader.record).voters();
+    assert!(voters.len() == 2 && voters.contains(&(emptied, 9)));
+}
+
+#[test]
 fn leaves_that_follow_each_other_closely_are_one_change() {
     let mut leader = Leader::of(&["a", "b", "c", "d", "e", "f"]);
     leader.observe(Duration::ZERO);
