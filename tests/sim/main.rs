@@ -259,6 +259,11 @@ fn a_member_and_its_sidecar_recover_from_one_wrong_clock() {
 }
 
 #[test]
+fn a_ring_of_two_admits_a_member_that_has_lost_its_disk() {
+    Family::Levels.check(90_318);
+}
+
+#[test]
 #[ignore = "slow: many breakages"]
 fn breakages_of_transactions_are_noticed() {
     are_noticed(Family::Transfers, Breakage::OF_TRANSACTIONS);

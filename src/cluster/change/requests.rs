@@ -288,13 +288,16 @@ impl RingDesk<'_> {
         why_undecidable(self.view).or_else(|| self.why_votes_are_lost())
     }
 
-    /// Nodes with an empty data directory have forgotten their votes. A majority of the others must admit them again.
+    /// Nodes with an empty data directory have forgotten their votes. A majority of the others must admit them again,
+    /// or in a ring of two the other one.
     fn why_votes_are_lost(&self) -> Option<RingRequestError> {
         let (voters, emptied) = (voters(self.view), self.new_disks());
         let votes = voters
             .iter()
             .filter(|voter| voter.reachable && !emptied.contains_key(&voter.id));
-        if emptied.is_empty() || votes.count() > voters.len() / 2 {
+        let is_pair = voters.len() == 2 && voters.iter().all(|voter| voter.reachable);
+        let need = if is_pair { 1 } else { voters.len() / 2 + 1 };
+        if emptied.is_empty() || votes.count() >= need {
             return None;
         }
         Some(RingRequestError::VotesLost(emptied.into_keys().collect()))

@@ -262,7 +262,11 @@ impl RingChanges {
             None => self.first(&nodes, seen),
             Some(record) => {
                 let next = self.next(record, &nodes, seen);
-                next.map(|next| (next, Electorate::after(record)))
+                let electorate = match seen.sole_voter(record) {
+                    Some(voter) => Electorate::of(record, vec![voter]),
+                    None => Electorate::after(record),
+                };
+                next.map(|next| (next, electorate))
             }
         };
         match (next, record) {
@@ -489,7 +493,7 @@ impl RingChanges {
             self.remove_lost(record, &view, nodes, seen);
             let step = seen.next_step(record, &view, nodes, self.quorum, self.now())?;
             return Some(match step {
-                Step::Advance => seen.advanced(record),
+                Step::Advance => record.advance(),
                 Step::Abort => {
                     warn!("the change of the ring is aborted");
                     record.abort()
@@ -610,7 +614,11 @@ impl RingChanges {
 impl Electorate {
     /// A majority of the voters that an epoch names decides the next one.
     fn after(record: &RingRecord) -> Self {
-        let voters: Vec<NodeTag> = record.voters().into_iter().map(|(tag, _)| tag).collect();
+        let voters = record.voters().into_iter().map(|(tag, _)| tag);
+        Self::of(record, voters.collect())
+    }
+
+    fn of(record: &RingRecord, voters: Vec<NodeTag>) -> Self {
         let need = majority(voters.len());
         Self {
             epoch: record.epoch + 1,

@@ -191,20 +191,19 @@ impl Seen {
         (may && !self.waits_for_hints(view, complete_for)).then_some(Step::Advance)
     }
 
-    /// The next epoch of a change. The last one admits members that are back with an empty data directory: without the votes
-    /// of those that leave, too few may remain to admit them later.
-    pub(super) fn advanced(&self, record: &RingRecord) -> RingRecord {
-        let mut next = record.advance();
-        if next.phase == Phase::Stable {
-            for member in &mut next.members {
-                if let Some(progress) = self.progress.get(&member.id.tag())
-                    && progress.epoch == record.epoch
-                {
-                    member.disk = progress.disk;
-                }
-            }
+    /// The one of two voters that decides alone, because the other is back with an empty data directory. Every decision has
+    /// needed both, so it knows all that may have been decided.
+    pub(super) fn sole_voter(&self, record: &RingRecord) -> Option<NodeTag> {
+        let [one, other] = record.voters().try_into().ok()?;
+        let has_disk = |(tag, disk): (NodeTag, u64)| {
+            let progress = self.progress.get(&tag)?;
+            (progress.epoch == record.epoch).then_some(progress.disk == disk)
+        };
+        match (has_disk(one)?, has_disk(other)?) {
+            (true, false) => Some(one.0),
+            (false, true) => Some(other.0),
+            (true, true) | (false, false) => None,
         }
-        next
     }
 
     /// Whether the last phase waits for a node that leaves. It was a stand-in until this phase, and may be stopped after it.

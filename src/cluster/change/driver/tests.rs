@@ -137,17 +137,21 @@ fn joining() -> Leader {
 }
 
 #[test]
-fn a_member_that_loses_its_disk_during_a_leave_votes_after_it() {
-    let mut leader = Leader::of(&["a", "b", "c"]);
-    leader.node("c").entry.state = MemberState::Left;
-    leader.observe(Duration::ZERO);
-    assert_eq!(leader.begin(SECOND), ["c"]);
-    leader.record = leader.record.advance();
-    leader.observe(SECOND);
-    let emptied = leader.node("a").entry.id.tag();
-    leader.seen.progress.get_mut(&emptied).unwrap().disk = 9;
-    let voters = leader.seen.advanced(&leader.record).voters();
-    assert!(voters.len() == 2 && voters.contains(&(emptied, 9)));
+fn one_of_two_decides_alone_only_if_the_other_has_lost_its_votes() {
+    let sole_voter = |members: &[&str], emptied: &[&str]| {
+        let mut leader = Leader::of(members);
+        leader.observe(Duration::ZERO);
+        for name in emptied {
+            let tag = leader.node(name).entry.id.tag();
+            leader.seen.progress.get_mut(&tag).unwrap().disk = 9;
+        }
+        leader.seen.sole_voter(&leader.record)
+    };
+    let other = candidate("b").entry.id.tag();
+    assert_eq!(sole_voter(&["a", "b"], &["a"]), Some(other));
+    assert_eq!(sole_voter(&["a", "b"], &[]), None);
+    assert_eq!(sole_voter(&["a", "b"], &["a", "b"]), None);
+    assert_eq!(sole_voter(&["a", "b", "c"], &["a", "c"]), None);
 }
 
 #[test]
