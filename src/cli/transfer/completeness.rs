@@ -23,6 +23,10 @@ pub(super) enum Incomplete {
         "is a replica without a link to its primary: name the primary, or run `REPLICAOF NO ONE` there to accept what it has"
     )]
     Unlinked,
+    #[error(
+        "is a replica, and only INFO would show whether it has all keys: name the primary, or allow INFO"
+    )]
+    Unproven,
 }
 
 impl Incomplete {
@@ -38,6 +42,8 @@ impl Incomplete {
             Some(Self::Loading)
         } else if has("master_sync_in_progress", "1") {
             Some(Self::Syncing)
+        } else if has("master_link_status", "unknown") {
+            Some(Self::Unproven)
         } else {
             has("master_link_status", "down").then_some(Self::Unlinked)
         }
@@ -46,7 +52,7 @@ impl Incomplete {
     /// How long it is worth waiting for this to end.
     const fn wait_max(self) -> Duration {
         match self {
-            Self::Sentinel => Duration::ZERO,
+            Self::Sentinel | Self::Unproven => Duration::ZERO,
             // Twice the time for which a primary delays a sync by default.
             Self::Unlinked => Duration::from_secs(10),
             Self::Loading | Self::Syncing => Duration::from_mins(30),

@@ -57,6 +57,7 @@ fn write_file(args: &ExportArgs, progress: &mut TransferProgress<'_>) -> anyhow:
                 progress.computed += 1;
                 Ok(())
             }
+            Scanned::Unread(what) => bail!("it would lack {what}"),
             Scanned::Skipped {
                 database,
                 key,

@@ -7,6 +7,8 @@ pub(super) enum Scanned {
     Copy(KeyCopy),
     /// An entry of `QUORATE FETCH`. A copy would miss its invalidations, and its application computes it again.
     Computed,
+    /// Something other than one key was left out: what, and why.
+    Unread(String),
     Skipped {
         database: u32,
         key: Vec<u8>,

@@ -63,7 +63,12 @@ impl<'a> TransferProgress<'a> {
         reason: &str,
     ) -> anyhow::Result<()> {
         self.skipped += 1;
-        let printed = self.print(&format!("skipped {}: {reason}", quoted(database, key)));
+        self.list(&format!("{}: {reason}", quoted(database, key)))
+    }
+
+    /// Names something that was left out.
+    pub(super) fn list(&mut self, what: &str) -> anyhow::Result<()> {
+        let printed = self.print(&format!("skipped {what}"));
         // Not as an I/O error: a closed pipe would end the program as a success.
         printed.map_err(|error| anyhow!("cannot list the skipped keys: {error}"))
     }

@@ -74,7 +74,8 @@ impl ServerLogin {
         let mut settings = info
             .redis_settings()
             .clone()
-            .set_protocol(ProtocolVersion::RESP2);
+            .set_protocol(ProtocolVersion::RESP2)
+            .set_db(0);
         if let Some(file) = password_file {
             settings = settings.set_password(text_of(file)?.trim_end_matches(['\r', '\n']));
         }
@@ -117,6 +118,7 @@ impl ServerLogin {
             connection,
             name,
             info: String::new(),
+            database: 0,
         };
         client.refresh_info()?;
         if client.is_quorate() {
@@ -159,6 +161,7 @@ pub(super) struct RespClient {
     connection: redis::Connection,
     pub(super) name: String,
     info: String,
+    database: u32,
 }
 
 impl RespClient {
@@ -194,12 +197,62 @@ impl RespClient {
     }
 
     pub(super) fn select(&mut self, database: u32) -> anyhow::Result<()> {
-        self.query(&[b"SELECT", database.to_string().as_bytes()])
+        if database != self.database {
+            self.query::<()>(&[b"SELECT", database.to_string().as_bytes()])?;
+            self.database = database;
+        }
+        Ok(())
     }
 
     pub(super) fn refresh_info(&mut self) -> anyhow::Result<()> {
-        self.info = self.query(&[b"INFO"])?;
+        self.info = match self.query(&[b"INFO"]) {
+            Err(error) if error.is::<ServerRefusal>() && !self.knows(b"QUORATE")? => {
+                self.infer_info()?
+            }
+            info => info?,
+        };
         Ok(())
+    }
+
+    /// What `INFO` would say, as far as commands show it that a read-only user may run.
+    fn infer_info(&mut self) -> anyhow::Result<String> {
+        let hello: Vec<(String, Value)> = parsed(self.call(&[b"HELLO", b"2"])?).unwrap_or_default();
+        let field =
+            |name: &str| parsed::<String>(hello.iter().find(|pair| pair.0 == name)?.1.clone()).ok();
+        let mode = field("mode");
+        let is_cluster = match &mode {
+            Some(mode) => mode == "cluster",
+            None => ServerRefusal::of(&self.call(&[b"CLUSTER", b"SLOTS"])?).is_none(),
+        };
+        let refusal = ServerRefusal::of(&self.call(&[b"SCAN", b"0", b"COUNT", b"1"])?);
+        let facts = [
+            (is_cluster, "cluster_enabled:1\n"),
+            (mode.as_deref() == Some("sentinel"), "redis_mode:sentinel\n"),
+            (
+                refusal.is_some_and(|refusal| refusal.code == "LOADING"),
+                "loading:1\n",
+            ),
+            (
+                field("role").as_deref() == Some("replica"),
+                "master_link_status:unknown\n",
+            ),
+        ];
+        Ok(facts
+            .iter()
+            .filter(|fact| fact.0)
+            .map(|fact| fact.1)
+            .collect())
+    }
+
+    /// Whether the server has a command that takes arguments.
+    pub(super) fn knows(&mut self, name: &[u8]) -> anyhow::Result<bool> {
+        let refusal = ServerRefusal::of(&self.call(&[name])?);
+        Ok(refusal.is_none_or(|refusal| !refusal.text.contains("unknown command")))
+    }
+
+    /// Whether its `INFO` names all databases that have keys. That of earlier releases does not tell them apart.
+    pub(super) fn lists_databases(&self) -> bool {
+        self.info.contains("# Keyspace") && !self.is_quorate()
     }
 
     /// The names and values of `INFO`.
@@ -238,6 +291,10 @@ impl ServerRefusal {
             code: error.code().to_owned(),
             text: error.details().unwrap_or_default().to_owned(),
         })
+    }
+
+    pub(super) fn is_denial(&self) -> bool {
+        self.code == "NOPERM"
     }
 
     pub(super) fn is_temporary(&self) -> bool {

@@ -7,7 +7,7 @@ use redis::Value;
 
 use super::completeness::{Incomplete, wait_until_complete};
 use super::key_copy::{BATCH_KEYS, DATABASES, Scanned};
-use super::server::{RespClient, ServerLogin, parsed};
+use super::server::{RespClient, ServerLogin, ServerRefusal, parsed};
 use super::values::ValueReader;
 use crate::text::HostPort;
 
@@ -64,9 +64,7 @@ impl LiveSource {
             let incomplete_reads = server.info_number("incomplete_reads");
             let databases = match self.database {
                 Some(only) => vec![only],
-                // The `INFO` of earlier versions does not tell databases apart.
-                None if server.is_quorate() => (0..DATABASES).collect(),
-                None => key_counts(server).map(|(database, _)| database).collect(),
+                None => open_databases(server, visit)?,
             };
             let mut reader = ValueReader::new(server, value_bytes_max)?;
             for database in databases {
@@ -107,6 +105,39 @@ impl LiveSource {
     }
 }
 
+/// The databases that may have keys. Those that the user may not select are reported instead.
+fn open_databases(
+    server: &mut RespClient,
+    visit: &mut dyn FnMut(Scanned) -> anyhow::Result<()>,
+) -> anyhow::Result<Vec<u32>> {
+    let is_listed = server.lists_databases();
+    let candidates = if is_listed {
+        key_counts(server).map(|(database, _)| database).collect()
+    } else {
+        Vec::from_iter(0..DATABASES_MAX)
+    };
+    let (mut open, mut denied) = (Vec::new(), Vec::new());
+    for database in candidates {
+        let Err(error) = server.select(database) else {
+            open.push(database);
+            continue;
+        };
+        match error.downcast_ref::<ServerRefusal>() {
+            Some(refusal) if refusal.is_denial() && (is_listed || database < DATABASES) => {
+                denied.push(database)
+            }
+            Some(refusal) if !is_listed && (refusal.is_denial() || refusal.code == "ERR") => break,
+            _ => return Err(error),
+        }
+    }
+    if !denied.is_empty() {
+        visit(Scanned::Unread(format!(
+            "any keys in the databases {denied:?}: the user may not run SELECT"
+        )))?;
+    }
+    Ok(open)
+}
+
 /// The databases that have keys, and how many.
 fn key_counts(server: &RespClient) -> impl Iterator<Item = (u32, u64)> {
     server.info().filter_map(|(name, value)| {
@@ -117,7 +148,7 @@ fn key_counts(server: &RespClient) -> impl Iterator<Item = (u32, u64)> {
 
 fn slots(server: &mut RespClient) -> anyhow::Result<Slots> {
     let mut slots = Slots::new();
-    if server.info_number("cluster_enabled") != Some(1) {
+    if server.info_number("cluster_enabled") != Some(1) || server.is_quorate() {
         return Ok(slots);
     }
     for range in server.query::<Vec<Vec<Value>>>(&[b"CLUSTER", b"SLOTS"])? {
@@ -146,3 +177,6 @@ fn slots(server: &mut RespClient) -> anyhow::Result<Slots> {
     );
     Ok(slots)
 }
+
+/// How far databases are tried on a server that does not list them.
+const DATABASES_MAX: u32 = 1 << 16;

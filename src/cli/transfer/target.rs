@@ -39,6 +39,7 @@ impl<'a> ImportTarget<'a> {
                 self.progress.computed += 1;
                 return Ok(());
             }
+            Scanned::Unread(what) => return self.progress.list(&what),
             Scanned::Skipped {
                 database,
                 key,

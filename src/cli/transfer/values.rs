@@ -36,13 +36,9 @@ type Items = Vec<Vec<u8>>;
 
 impl<'a> ValueReader<'a> {
     pub(super) fn new(server: &'a mut RespClient, value_bytes_max: usize) -> anyhow::Result<Self> {
-        let mut knows = |name: &[u8]| {
-            let refusal = ServerRefusal::of(&server.call(&[name])?);
-            anyhow::Ok(refusal.is_none_or(|it| !it.to_string().contains("unknown command")))
-        };
         Ok(Self {
-            has_expiry_time: knows(b"PEXPIRETIME")?,
-            has_field_expiry: knows(b"HPEXPIRETIME")?,
+            has_expiry_time: server.knows(b"PEXPIRETIME")?,
+            has_field_expiry: server.knows(b"HPEXPIRETIME")?,
             has_siblings: server.may_have_siblings(),
             server,
             database: 0,
@@ -134,6 +130,11 @@ impl<'a> ValueReader<'a> {
         for _ in 0..TYPE_CHANGES_MAX {
             match with_retries(|| self.try_read_alone(key)) {
                 Err(error) if error.downcast_ref().is_some_and(has_new_type) => {}
+                Err(error) if error.downcast_ref().is_some_and(ServerRefusal::is_denial) => {
+                    return Ok(Some(
+                        KeyCopy::new(self.database, key).skipped(error.to_string()),
+                    ));
+                }
                 done => {
                     return done.with_context(|| {
                         format!(

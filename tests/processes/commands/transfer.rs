@@ -402,6 +402,54 @@ fn a_source_without_the_data_is_refused() {
     }
 }
 
+#[test]
+#[ignore = "slow: real processes"]
+fn a_user_with_few_rights_copies_what_it_may_read_and_the_rest_is_listed() {
+    let Some(redis) = Redis::start() else {
+        return skipped("import with few rights", NO_REDIS);
+    };
+    let cluster = Cluster::start(1, &[FEW_PARTITIONS, LONG_TIMEOUT]);
+    let source = &mut connect(&redis.address);
+    fill(source);
+    for (rights, parts) in [
+        (
+            "~* +@read",
+            [
+                "imported 7 keys, 0 skipped",
+                "skipped any keys in the databases [1, 2,",
+            ],
+        ),
+        (
+            "~s* +@read +select",
+            [
+                "imported 4 keys, 10 skipped",
+                "\"list\" in database 15: NOPERM",
+            ],
+        ),
+        ("~* +@all -@dangerous", ["imported 14 keys", " 0 skipped"]),
+        (
+            "~* +@read +select -memory",
+            ["imported 14 keys", " 0 skipped"],
+        ),
+    ] {
+        run::<()>(&mut cluster.connect(0), "FLUSHALL");
+        run::<()>(
+            source,
+            &format!("ACL SETUSER reader reset on >{SECRET} {rights}"),
+        );
+        let text = succeeds(
+            &cluster,
+            0,
+            &format!("import redis://reader:{SECRET}@{}", redis.address),
+        );
+        assert!(
+            parts.iter().all(|part| text.contains(part)),
+            "{rights}: {text}"
+        );
+    }
+    assert!(contents(&mut cluster.connect(0)) == contents(source));
+}
+
 /// All types, with and without expiry. The collections of database 15 need several pages.
 fn fill(server: &mut Connection) {
     let binary = Vec::from_iter(0..=u8::MAX);
