@@ -13,7 +13,7 @@ use thiserror::Error;
 use crate::cluster::anti_entropy;
 use crate::cluster::membership::{self, Shared};
 use crate::command::{ACL_BYTES_MAX, Users};
-use crate::config::{self, Settings};
+use crate::config::{self, ClusterMode, Settings};
 use crate::env::{Discovery, Durability, SystemDiscovery};
 use crate::front::admin::doctor;
 use crate::front::listen::address::ListenAddress;
@@ -299,6 +299,11 @@ pub(super) fn resp_config(settings: &Settings) -> anyhow::Result<resp_server::Co
         },
         levels: level_rules(settings),
         tryagain: settings.resp_tryagain,
+        topology: resp_server::Topology {
+            is_cluster: settings.cluster_mode == ClusterMode::Emulated,
+            sentinel: settings.sentinel_listen,
+            primaries: settings.sentinel_names.clone(),
+        },
     };
     config.check()?;
     Ok(config)
@@ -422,6 +427,7 @@ pub(super) fn resp_certificate_end(settings: &Settings) -> Option<CertificateEnd
 pub(super) fn doctor_config(settings: &Settings) -> doctor::Config {
     let listens = [
         ("resp_listen", settings.resp_listen),
+        ("sentinel_listen", settings.sentinel_listen),
         ("http_listen", settings.http_listen),
     ];
     let listens = listens
@@ -455,6 +461,7 @@ pub fn listen_addresses(settings: &Settings) -> Vec<(&'static str, ListenAddress
         ("quic_listen", Some(Udp(settings.quic_listen))),
         ("quic_background_port", background.map(Udp)),
         ("resp_listen", settings.resp_listen.map(Tcp)),
+        ("sentinel_listen", settings.sentinel_listen.map(Tcp)),
         ("resp_socket", settings.resp_socket.clone().map(Unix)),
         ("http_listen", settings.http_listen.map(Tcp)),
     ];

@@ -264,7 +264,9 @@ impl Change {
     pub const fn ends_transaction(&self) -> bool {
         matches!(
             self,
-            Self::Step(Step::Unlock(..) | Step::Abort(..) | Step::Finish(_))
+            Self::Step(
+                Step::Unlock(..) | Step::UnlockAndShow(..) | Step::Abort(..) | Step::Finish(_)
+            )
         )
     }
 

@@ -32,7 +32,7 @@ impl Update {
             Self::Set(update) => in_set(update, value),
             Self::SortedSet(update) => in_sorted_set(update, value),
             Self::List(update) => in_list(update, value.count()),
-            Self::Script(_) | Self::Siblings(_) | Self::Fill(_) => ALL,
+            Self::Script(_) | Self::Siblings(_) | Self::Hll(_) | Self::Fill(_) => ALL,
         };
         match touched {
             Touched::Adjacent(0) => 0,

@@ -124,9 +124,12 @@ pub enum CommandError {
     /// `LMPOP` or `ZMPOP` with a wrong count.
     #[error("ERR count should be greater than 0")]
     NoCount,
-    /// A command of Redis Cluster. Clients recognise a single server by this text.
-    #[error("ERR This instance has cluster support disabled")]
-    NoCluster,
+    /// The timeout of a blocking pop is no number of seconds; with the reason.
+    #[error("ERR timeout is {0}")]
+    BlockingTimeout(&'static str),
+    /// `CLIENT UNBLOCK` with an unknown reason.
+    #[error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")]
+    UnblockReason,
     /// Options of `CLIENT TRACKING` that cannot be combined.
     #[error("ERR {0}")]
     Tracking(&'static str),
@@ -327,7 +330,8 @@ impl CommandError {
             | Self::RankZero
             | Self::NoKeys
             | Self::NoCount
-            | Self::NoCluster
+            | Self::BlockingTimeout(_)
+            | Self::UnblockReason
             | Self::NoInput(_)
             | Self::Weight
             | Self::BitsNot

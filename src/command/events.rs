@@ -157,6 +157,7 @@ impl Update {
             Self::Fill(update) if matches!(**update, FillUpdate::Store(_)) => &[E::Set, E::Expire],
             Self::Expiry(ExpiryUpdate::Persist) => &[E::Persist],
             Self::Bits(_) => &[E::SetBit],
+            Self::Hll(_) => &[E::PfAdd],
             Self::String(update) => of_string(update),
             Self::Hash(update) => of_hash(update),
             Self::Fields(update) => of_fields(update, now),

@@ -1,11 +1,11 @@
 //! What commands exchange with the node that runs them, apart from the states of keys.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 use super::{KeyEvent, Reply, Sighting};
-use crate::model::Database;
+use crate::model::{ChannelKind, Database};
 
 /// A command of a script that only the whole ring can answer: its database and its words.
 pub type RingQuery = (Database, Vec<Bytes>);
@@ -13,6 +13,9 @@ pub type RingQuery = (Database, Vec<Bytes>);
 /// The keys that scripts have read, as the ring uses them, and what the first read of each found. `None`: a state that
 /// was not stored yet.
 pub type ScriptReads = BTreeMap<Bytes, Option<Sighting>>;
+
+/// How many clients get the messages of each channel.
+pub type ReceiverCounts = BTreeMap<(ChannelKind, Bytes), u64>;
 
 /// The inputs and outputs of one transaction, across all its runs.
 ///
@@ -27,6 +30,8 @@ pub struct Host {
     wants_events: bool,
     wants_reads: bool,
     answers: BTreeMap<RingQuery, Reply>,
+    /// For the replies to `PUBLISH` in scripts.
+    pub receivers: ReceiverCounts,
     seed: Option<u64>,
     /// What `TIME` has returned, in microseconds.
     times: Vec<u64>,
@@ -46,6 +51,7 @@ struct Run {
     events: Vec<(KeyEvent, Bytes)>,
     event_bytes: usize,
     reads: ScriptReads,
+    uncounted: BTreeSet<(ChannelKind, Bytes)>,
     query: Option<RingQuery>,
     scripts: u64,
     times_read: usize,
@@ -90,10 +96,21 @@ impl Host {
         self.restarts = self.restarts.max(2);
     }
 
-    /// Whether a script waits for the answer to a query. Then nothing of this run may be written.
+    /// Whether a script needs something from the ring. Then nothing of this run may be written.
     #[must_use]
-    pub const fn is_incomplete(&self) -> bool {
+    pub fn is_incomplete(&self) -> bool {
+        self.must_stop() || !self.run.uncounted.is_empty()
+    }
+
+    /// Whether that cannot even be guessed.
+    #[must_use]
+    pub const fn must_stop(&self) -> bool {
         self.run.query.is_some()
+    }
+
+    /// The channels whose receivers must be counted before the next run.
+    pub fn take_uncounted(&mut self) -> BTreeSet<(ChannelKind, Bytes)> {
+        std::mem::take(&mut self.run.uncounted)
     }
 
     /// The query that must be answered before the next run.
@@ -178,6 +195,16 @@ impl Host {
         }
         self.run.times_read += 1;
         replayed.unwrap_or(now)
+    }
+
+    /// The receivers of a channel. If they are not known yet, the run is incomplete, but goes on to show its other channels.
+    pub(super) fn count_receivers(&mut self, kind: ChannelKind, channel: &[u8]) -> Reply {
+        let channel = (kind, Bytes::copy_from_slice(channel));
+        let count = self.receivers.get(&channel).copied();
+        self.run
+            .uncounted
+            .extend(count.is_none().then_some(channel));
+        Reply::integer(count.unwrap_or(1))
     }
 
     /// The answer to a query. If it is not known yet, the run is incomplete.

@@ -31,6 +31,7 @@ events! {
     b'e': Evicted "evicted";
     b'n': New "new";
     b'm': KeyMiss "keymiss";
+    b'$': PfAdd "pfadd";
 }
 
 impl KeyEvent {

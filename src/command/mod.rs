@@ -57,7 +57,10 @@ use self::control::help;
 pub use self::control::pubsub::ChannelQuery;
 pub use self::control::scripting::{Access, ScriptQuery};
 pub use self::control::server::{CommandFilter, CommandQuery, SlowLogQuery};
-pub use self::control::tracking::{TrackingCommand, TrackingMode, TrackingOptions};
+pub use self::control::topology::{ClusterQuery, SentinelQuery, TopologyQuery};
+pub use self::control::tracking::{
+    TrackingCommand, TrackingMode, TrackingOptions, TrackingPrefixes,
+};
 pub use self::cursor::Cursor;
 pub use self::data::bitfield::{FieldAction, FieldOperation, Overflow};
 pub use self::data::bits::{BitRange, BitsUpdate, PositionRange};
@@ -65,6 +68,7 @@ pub use self::data::collections::Picked;
 pub use self::data::expiry::{ExpireCondition, ExpiryArg, ExpiryUpdate, Only};
 pub use self::data::field_expiry::{FieldsUpdate, SetFields};
 pub use self::data::hashes::{HashSetReply, HashUpdate};
+pub use self::data::hyperloglog::HllUpdate;
 pub use self::data::keys::{Condition, KeyUpdate, KeysQuery, ObjectQuery, ScanPage};
 pub use self::data::lists::{Beside, End, ListUpdate, Wanted};
 pub use self::data::metadata::{Known, MetadataQuery, TtlFormat};
@@ -79,8 +83,9 @@ pub use self::event_classes::EventClasses;
 pub use self::fill::parse::{FetchArgs, FillArgs, FillCommand, Invalidated};
 pub use self::fill::update::{FillClaim, FillUpdate, FillValue};
 pub use self::glob::{PATTERN_BYTES_MAX, Pattern, PatternTooLong};
-pub use self::host::{Host, RingQuery, ScriptReads};
+pub use self::host::{Host, ReceiverCounts, RingQuery, ScriptReads};
 use self::joint::JointOperation;
+pub use self::joint::blocking::BlockingPop;
 pub use self::joint::{Commands, Guess, Joint, Listing, Listings, States, apply_all_in};
 pub use self::key_event::KeyEvent;
 pub use self::queries::{Effort, Queries};
@@ -122,7 +127,7 @@ pub enum Command<'a> {
 }
 
 /// A command on keys.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub enum DataCommand<'a> {
     /// `GET`
     Get {
@@ -257,6 +262,8 @@ pub enum SessionCommand<'a> {
     Unsubscribe(Args<'a>, ChannelKind),
     /// `MONITOR`
     Monitor,
+    /// `CLUSTER`, `SENTINEL`, `ROLE`
+    Topology(TopologyQuery<'a>),
     /// `QUORATE LEVEL`: sets the given levels, or returns the current ones if none is given.
     Level {
         /// The new level for reads.

@@ -214,12 +214,7 @@ fn updates_are_parsed() {
     ] {
         assert_eq!(parse(line.as_bytes()), Err(expected.to_owned()), "{line}");
     }
-    for refused in [
-        "dump a",
-        "blpop a 0",
-        "xadd s * f v",
-        "client tracking on bcast",
-    ] {
+    for refused in ["dump a", "sort a", "xadd s * f v", "config rewrite"] {
         let error = parse(refused.as_bytes()).unwrap_err();
         assert!(error.contains("is not for Quorate: "), "{refused}: {error}");
     }

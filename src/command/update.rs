@@ -4,9 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use super::data::siblings::{NO_SIBLINGS, SiblingsUpdate};
 use super::{
-    BitsUpdate, Context, ExpiryArg, ExpiryUpdate, FieldsUpdate, FillUpdate, HashUpdate, Host,
-    KeyUpdate, Limit, ListUpdate, MetadataQuery, Reply, Script, SetUpdate, SortedSetUpdate, State,
-    StringUpdate, script,
+    BitsUpdate, Context, ExpiryArg, ExpiryUpdate, FieldsUpdate, FillUpdate, HashUpdate, HllUpdate,
+    Host, KeyUpdate, Limit, ListUpdate, MetadataQuery, Reply, Script, SetUpdate, SortedSetUpdate,
+    State, StringUpdate, script,
 };
 use crate::model::{Database, Millis};
 
@@ -43,6 +43,9 @@ pub enum Update {
     /// An operation on a list.
     #[serde(rename = "i")]
     List(ListUpdate),
+    /// An operation on a HyperLogLog.
+    #[serde(rename = "y")]
+    Hll(HllUpdate),
     /// A script on the key.
     #[serde(rename = "l")]
     Script(Script),
@@ -93,6 +96,7 @@ from_groups!(
     SortedSet(SortedSetUpdate),
     List(ListUpdate),
     Siblings(SiblingsUpdate),
+    Hll(HllUpdate),
 );
 
 impl Update {
@@ -113,6 +117,7 @@ impl Update {
             Self::Set(update) => update.apply(state, context),
             Self::SortedSet(update) => update.apply(state, context),
             Self::List(update) => update.apply(state, context),
+            Self::Hll(update) => update.apply(state, context),
             Self::Siblings(_) => Err(Reply::error(NO_SIBLINGS)),
             Self::Fill(update) => update.apply(state, context),
             Self::Script(script) => Ok(script::run_on_one(
@@ -185,6 +190,7 @@ impl Update {
             | Self::Set(_)
             | Self::SortedSet(_)
             | Self::List(_)
+            | Self::Hll(_)
             | Self::Script(_) => Needs::Consensus,
         }
     }
@@ -204,6 +210,7 @@ impl Update {
             Self::Set(update) => update.is_read(),
             Self::SortedSet(update) => update.is_read(),
             Self::List(update) => update.is_read(),
+            Self::Hll(update) => matches!(update, HllUpdate::Count),
             Self::Reporting(update) => update.is_read(),
         }
     }
@@ -224,6 +231,7 @@ impl Update {
             Self::List(update) => update.wire_version(),
             Self::Siblings(update) => update.wire_version(),
             Self::Script(_) | Self::Fill(_) => 13,
+            Self::Hll(_) => 14,
             Self::Reporting(update) => update.wire_version(),
         }
     }
@@ -256,7 +264,7 @@ impl Update {
     pub const fn replies_value(&self) -> bool {
         match self {
             Self::Metadata(_) | Self::Key(_) | Self::Expiry(_) | Self::Bits(_) => false,
-            Self::Fill(_) => false,
+            Self::Hll(_) | Self::Fill(_) => false,
             Self::String(update) => update.replies_value(),
             Self::Reporting(update) => update.replies_value(),
             Self::Hash(update) => update.is_read(),
@@ -293,6 +301,7 @@ impl Update {
             Self::Set(update) => update.bytes(),
             Self::SortedSet(update) => update.bytes(),
             Self::List(update) => update.bytes(),
+            Self::Hll(update) => update.bytes(),
             Self::Reporting(update) => update.bytes(),
             Self::Siblings(update) => update.bytes(),
             Self::Fill(update) => update.bytes(),
@@ -309,6 +318,7 @@ impl Update {
             Self::Script(_) => true,
             Self::Reporting(update) => update.is_slow(held_bytes),
             Self::Siblings(_) => false,
+            Self::Hll(update) => update.bytes().saturating_mul(CHANGED_BYTES) > SLOW_ENTRIES_BYTES,
             // These look at all entries, and each change of one copies some of its neighbours.
             Self::Hash(_) | Self::Set(_) | Self::SortedSet(_) | Self::List(_) | Self::Fields(_) => {
                 bytes.saturating_add(self.bytes().saturating_mul(CHANGED_BYTES))

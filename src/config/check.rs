@@ -33,7 +33,8 @@ pub(super) fn across_keys(draft: &Draft, given: &Given, problems: &mut Vec<Probl
     let quorum = check.quorum();
     check.loss_policy(quorum);
     check.tls_pair();
-    check.protected_mode();
+    check.protected_mode("resp_listen", check.draft.resp_listen.flatten());
+    check.sentinel();
     check.advertised_address();
     check.distinct_listeners();
     check.input_bound();
@@ -162,13 +163,11 @@ impl Checker<'_> {
     }
 
     /// Refuses a cache that anyone on the network could use without a password.
-    fn protected_mode(&mut self) {
+    fn protected_mode(&mut self, key: &'static str, address: Option<SocketAddr>) {
         let draft = self.draft;
-        let (Some(Some(address)), Some(password), Some(cert)) = (
-            draft.resp_listen,
-            &draft.resp_password_file,
-            &draft.resp_tls_cert,
-        ) else {
+        let (Some(address), Some(password), Some(cert)) =
+            (address, &draft.resp_password_file, &draft.resp_tls_cert)
+        else {
             return;
         };
         // Whether all users have a password is checked when their file is read.
@@ -178,9 +177,9 @@ impl Checker<'_> {
         }
         let reason = "other machines could reach it without password or encryption, which \
                       protected mode refuses";
-        self.refuse("resp_listen", reason.to_owned(), |place| {
+        self.refuse(key, reason.to_owned(), |place| {
             let loopback = SocketAddr::from(([127, 0, 0, 1], address.port()));
-            let local = place.advice("resp_listen", &format!("\"{loopback}\""));
+            let local = place.advice(key, &format!("\"{loopback}\""));
             format!("{local}, or set resp_password_file, resp_tls_cert and resp_tls_key as well")
         });
     }
@@ -221,6 +220,32 @@ impl Checker<'_> {
             }
             _ => {}
         }
+    }
+
+    fn sentinel(&mut self) {
+        let (Some(Some(sentinel)), Some(resp)) =
+            (self.draft.sentinel_listen, self.draft.resp_listen)
+        else {
+            return;
+        };
+        self.protected_mode("sentinel_listen", Some(sentinel));
+        let (reason, advice) =
+            if resp.is_none_or(|resp| resp.ip().is_loopback() && !sentinel.ip().is_loopback()) {
+                (
+                    "its clients could not reach the address that it names",
+                    "a resp_listen on the same network",
+                )
+            } else if sentinel.port() != 0
+                && [resp, self.draft.http_listen.flatten()].contains(&Some(sentinel))
+            {
+                (
+                    "resp_listen or http_listen has the same address",
+                    "another port",
+                )
+            } else {
+                return;
+            };
+        self.refuse("sentinel_listen", reason.to_owned(), |_| advice.to_owned());
     }
 
     fn distinct_listeners(&mut self) {

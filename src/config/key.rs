@@ -34,7 +34,7 @@ pub(super) fn is_reloadable(key: &str) -> bool {
     RELOADABLE.contains(&key)
 }
 
-pub(super) const RELOADABLE: [&str; 37] = [
+pub(super) const RELOADABLE: [&str; 39] = [
     "notify_keyspace_events",
     "zone",
     "weight",
@@ -60,6 +60,8 @@ pub(super) const RELOADABLE: [&str; 37] = [
     "resp_tls_cert",
     "resp_tls_key",
     "resp_tryagain",
+    "cluster_mode",
+    "sentinel_names",
     "connections_max",
     "client_timeout",
     "unfinished_timeout",

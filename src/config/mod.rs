@@ -28,5 +28,6 @@ pub use problem::{ConfigErrors, Fault, Place, Problem, Warning};
 pub use settings::{Settings, TlsFiles};
 pub use source::Sources;
 pub use value::{
-    HintSync, LogFormat, MemorySize, OnLoss, OnShutdown, Persist, PipelineOrder, Replies,
+    ClusterMode, HintSync, LogFormat, MemorySize, OnLoss, OnShutdown, Persist, PipelineOrder,
+    Replies,
 };

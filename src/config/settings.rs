@@ -12,7 +12,8 @@ use super::rules;
 use super::source::Given;
 use super::table::{Check, explain, is_default, read, settings};
 use super::value::{
-    HintSync, LogFormat, MemorySize, OnLoss, OnShutdown, Persist, PipelineOrder, Replies, Value,
+    ClusterMode, HintSync, LogFormat, MemorySize, OnLoss, OnShutdown, Persist, PipelineOrder,
+    Replies, Value,
 };
 use crate::command::EventClasses;
 use crate::model::{EvictionPolicy, EvictionTurn, Kind, Levels, NodeId, Quorum};
@@ -204,6 +205,18 @@ settings! {
         /// Whether NOQUORUM and BUSY become TRYAGAIN if the command has certainly changed nothing.
         /// Several client libraries retry that error by themselves.
         pub resp_tryagain: bool = false, like true;
+
+        /// "emulated": for clients in cluster mode, this node is a Redis Cluster of one that has all slots.
+        pub cluster_mode: ClusterMode = "off", like "emulated";
+
+        /// The TCP address at which this node answers as a Sentinel that names it as the primary, with
+        /// the logins and TLS of `resp_listen`. Empty: none.
+        pub sentinel_listen: Option<SocketAddr> = "", like "127.0.0.1:26379";
+
+        /// The primaries that the Sentinel lists. It answers for any name, but redis-py looks for its
+        /// name in this list.
+        pub sentinel_names: Vec<String> = ["mymaster"], like ["cache", "jobs"];
+
         /// How many Redis clients may be connected at the same time. Further ones get an error and
         /// are disconnected.
         pub connections_max: u32 = 10000, like 50000, within 1 to 1000000;

@@ -154,6 +154,15 @@ pub enum Persist {
     Shutdown,
 }
 
+/// What a node says to the commands of Redis Cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ClusterMode {
+    /// It refuses them.
+    Off,
+    /// It is a cluster of one.
+    Emulated,
+}
+
 /// What a ring does when it has lost a majority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OnLoss {
@@ -238,6 +247,7 @@ macro_rules! one_of_words {
 one_of_words! {
     LogFormat = "\"text\" or \"json\"" { "text" | "plain" => Text, "json" => Json }
     HintSync = "\"always\" or \"interval\"" { "always" => Always, "interval" | "everysec" => Interval }
+    ClusterMode = "\"off\" or \"emulated\"" { "off" | "no" => Off, "emulated" => Emulated }
     OnLoss = "\"wait\" or \"continue\"" { "wait" => Wait, "continue" => Continue }
     OnShutdown = "\"stay\" or \"leave\"" { "stay" => Stay, "leave" => Leave }
     Persist = "\"off\" or \"shutdown\"" { "off" => Off, "shutdown" => Shutdown }
@@ -484,6 +494,24 @@ impl Value for Vec<NodeId> {
             true => Ok(names),
             false => Err(bad(format!("at most {VOTERS_MAX} nodes can vote"))),
         }
+    }
+
+    fn to_toml(&self) -> String {
+        list_to_toml(self)
+    }
+}
+
+impl Value for Vec<String> {
+    const FORM: &'static str = "a list of names";
+
+    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
+        list(raw, names, |name| {
+            if name.bytes().all(|byte| byte.is_ascii_graphic()) {
+                Ok(name.to_owned())
+            } else {
+                Err(bad("a name has only letters, digits and punctuation"))
+            }
+        })
     }
 
     fn to_toml(&self) -> String {

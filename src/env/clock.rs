@@ -41,6 +41,11 @@ pub trait Clock: Debug + Send + Sync + 'static {
         None
     }
 
+    /// The processor time of the calling thread, if this clock knows it.
+    fn thread_time(&self) -> Option<Duration> {
+        None
+    }
+
     /// Both clocks, for implementations where reading them together is cheaper.
     fn now(&self) -> Now {
         Now {
@@ -55,6 +60,13 @@ pub trait Clock: Debug + Send + Sync + 'static {
 pub struct SystemClock;
 
 impl Clock for SystemClock {
+    #[cfg(target_os = "linux")]
+    fn thread_time(&self) -> Option<Duration> {
+        rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime)
+            .try_into()
+            .ok()
+    }
+
     #[cfg(target_os = "linux")]
     fn since_boot(&self) -> Option<Duration> {
         rustix::time::clock_gettime(rustix::time::ClockId::Boottime)

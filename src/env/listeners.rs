@@ -158,7 +158,7 @@ impl Listeners {
             });
             warn!(
                 addr,
-                "closed a listening socket from another process: no setting (resp_listen, resp_socket, http_listen) \
+                "closed a listening socket from another process: no setting (resp_listen, resp_socket, sentinel_listen, http_listen) \
                  names its address"
             );
         }

@@ -69,13 +69,14 @@ impl Watchdog {
         self.0.script_max_us.store(us, Ordering::Relaxed);
     }
 
-    /// The limit for a batch of updates that begins now.
+    /// The limit for a batch of updates that begins now, on this thread.
     #[must_use]
     pub fn limit(&self, clock: &Arc<dyn Clock>) -> Limit {
         let running = Running {
             watchdog: Arc::clone(&self.0),
             clock: Arc::clone(clock),
             begun: clock.monotonic(),
+            thread_time: clock.thread_time(),
             kills: AtomicU64::new(0),
             calls: Mutex::default(),
         };
@@ -114,6 +115,7 @@ struct Running {
     watchdog: Arc<Inner>,
     clock: Arc<dyn Clock>,
     begun: Instant,
+    thread_time: Option<Duration>,
     /// The value of [`Inner::kills`] when its script began.
     kills: AtomicU64,
     /// The commands that its script has called, if they are to be shown.
@@ -123,6 +125,13 @@ struct Running {
 impl Watch for Running {
     fn elapsed(&self) -> Duration {
         self.clock.monotonic().saturating_duration_since(self.begun)
+    }
+
+    fn worked(&self) -> Duration {
+        self.clock
+            .thread_time()
+            .zip(self.thread_time)
+            .map_or_else(|| self.elapsed(), |(now, begun)| now.saturating_sub(begun))
     }
 
     fn is_killed(&self) -> bool {
@@ -191,6 +200,19 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg(target_os = "linux")]
+    fn time_without_a_processor_does_not_count() {
+        let (watchdog, clock) = (Watchdog::default(), Arc::new(SystemClock) as Arc<dyn Clock>);
+        watchdog.set_script_max(Duration::from_millis(5));
+        let limit = watchdog.limit(&clock);
+        std::thread::park_timeout(Duration::from_millis(100));
+        assert!(!limit.is_over());
+        let end = clock.thread_time().unwrap() + Duration::from_millis(20);
+        while clock.thread_time() < Some(end) {}
+        assert!(limit.is_over());
+    }
+
+    #[test]
     fn running_scripts_are_killed_and_later_ones_are_not() {
         let watchdog = Watchdog::default();
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
@@ -201,6 +223,7 @@ mod tests {
             watchdog: Arc::clone(&watchdog.0),
             clock: Arc::clone(&clock),
             begun: clock.monotonic(),
+            thread_time: clock.thread_time(),
             kills: AtomicU64::new(0),
             calls: Mutex::default(),
         };

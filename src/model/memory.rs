@@ -289,10 +289,10 @@ impl MemoryShare {
     #[must_use]
     pub fn of(self, limit: u64, most: usize) -> usize {
         let one_in = match self {
-            Self::Queues | Self::Transfers => 4,
+            Self::Subscriptions | Self::Queues | Self::Transfers => 4,
             Self::Input | Self::Requests | Self::Hints => 8,
             Self::Replies | Self::Plans | Self::Received | Self::Updates => 16,
-            Self::Buffers | Self::Messages | Self::Subscriptions => 32,
+            Self::Buffers | Self::Messages => 32,
             Self::Leases => 17,
         };
         usize::try_from(limit / one_in).map_or(most, |part| part.min(most))

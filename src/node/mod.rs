@@ -12,6 +12,7 @@ pub mod policy;
 pub mod pubsub;
 pub mod replica;
 pub mod transactions;
+pub mod watches;
 
 pub use self::coordinator::admission::{
     UNDER_WAY_BYTES_MAX as LARGE_UNDER_WAY_BYTES_MAX, WAITING_BYTES_MAX as LARGE_WAITING_BYTES_MAX,

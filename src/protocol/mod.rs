@@ -25,6 +25,8 @@ mod ring_change;
 mod staleness;
 mod time_point;
 pub(crate) mod times;
+mod waiting;
+mod watch;
 mod write;
 
 pub use agreement::{Agreement, PeerAgreement};
@@ -62,4 +64,9 @@ pub use ring_change::{
     RingProgress, RingProgresses, is_blocked, may_abort, may_advance, may_roll_back,
 };
 pub use staleness::{Samples, WriteSample};
+pub use waiting::{WaitPlace, WaitingLines};
+pub use watch::{
+    POLL_GRACE, PrefixLog, PrefixTally, WatchCall, WatchEnd, WatchHost, WatchRing, WatchTable,
+    poll_hold,
+};
 pub use write::{WriteAction, WriteOp, WritePlan};

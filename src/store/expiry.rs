@@ -100,7 +100,7 @@ impl Store {
             let share = self.share(key.hash, changed);
             digests.change(place_in_group(key.partition), Some(share_before), share);
             self.count(total, before, Held::of(packed));
-            now_held = packed.summary();
+            now_held = self.show_change(key, now_held, packed.summary());
             due.note(share, changed, digests.epoch());
             self.compact(table, slab);
         }

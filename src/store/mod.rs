@@ -337,7 +337,24 @@ impl Store {
         applied
     }
 
+    #[inline]
     fn apply_in(
+        &self,
+        group: &mut Group,
+        key: HashedKey<'_>,
+        arriving: Arriving<'_>,
+        now: Millis,
+    ) -> Applied {
+        let summary = |group: &Group| self.find_in(group, key).map(|packed| packed.summary());
+        let watched = self.comparer().map(|observer| (observer, summary(group)));
+        let applied = self.write_in(group, key, arriving, now);
+        if let (Some((observer, before)), Applied::Applied { .. }) = (watched, &applied) {
+            observer.on_record(key, before, summary(group));
+        }
+        applied
+    }
+
+    fn write_in(
         &self,
         group: &mut Group,
         key: HashedKey<'_>,

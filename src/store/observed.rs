@@ -13,6 +13,12 @@ pub trait ChangeObserver: Debug + Send + Sync {
     /// Called under the lock of the key, so before anybody can read the new state. It must not use the store.
     /// Other homes must stop serving records below `outdates`.
     fn on_change(&self, key: HashedKey<'_>, outdates: Option<Stamp>);
+
+    /// Whether it wants [`Self::on_record`].
+    fn compares(&self) -> bool;
+
+    /// Called after [`Self::on_change`], with the records before and after it.
+    fn on_record(&self, key: HashedKey<'_>, before: Option<Summary>, after: Option<Summary>);
 }
 
 impl Store {
@@ -25,6 +31,27 @@ impl Store {
         if let Some(observer) = self.observer.get() {
             observer.on_change(key, outdates);
         }
+    }
+
+    /// The observer, if it compares records. Ask under the lock of the key.
+    pub(super) fn comparer(&self) -> Option<&dyn ChangeObserver> {
+        self.observer
+            .get()
+            .map(Arc::as_ref)
+            .filter(|observer| observer.compares())
+    }
+
+    /// Shows the observer a record before and after a change, and returns the latter.
+    pub(super) fn show_change(
+        &self,
+        key: HashedKey<'_>,
+        before: Summary,
+        after: Summary,
+    ) -> Summary {
+        if let Some(observer) = self.comparer() {
+            observer.on_record(key, Some(before), Some(after));
+        }
+        after
     }
 
     /// Passes the state of a key to `look`, with a way to copy its value. The key is locked even if it has no record.

@@ -99,7 +99,9 @@ impl<'a> Operation<'a> {
             Self::Scan(..) | Self::ScanDiffering(_) | Self::Count(_) => keyless(C::SCANS),
             Self::List(_) => keyless(open | C::SCANS | C::ALONE),
             Self::Touch(_) => keyless(open | C::ALONE),
-            Self::Lease(_) | Self::Census | Self::Proxy(_) | Self::Gather(_) => keyless(C::ALONE),
+            Self::Watch(_) | Self::Lease(_) | Self::Census | Self::Proxy(_) | Self::Gather(_) => {
+                keyless(C::ALONE)
+            }
             Self::AwaitRecalls(_)
             | Self::AwaitCopies(_)
             | Self::Publish(..)

@@ -23,6 +23,8 @@ pub struct WireMessage<'a> {
     pub text: &'a Bytes,
     /// Who gets it besides the proxies for which the receiver is a relay.
     pub onward: Onward,
+    /// Its receivers are only counted.
+    pub is_probe: bool,
 }
 
 /// See [`WireMessage::onward`].

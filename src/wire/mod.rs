@@ -21,6 +21,7 @@ mod purge;
 mod record;
 mod standing;
 mod survey;
+mod watch;
 
 pub use census::NodeCensus;
 pub(crate) use class::{OperationClass, OperationRole};
@@ -44,6 +45,10 @@ pub use standing::{
     StandingRenewed,
 };
 pub use survey::{NodeTraffic, SurveyTopic};
+pub use watch::{
+    ChangedKey, PrefixPosition, WantedWatch, WatchEdits, WatchId, WatchNotice, WatchReply,
+    WatchRequest, WatchedState, Watcher,
+};
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes;
@@ -94,6 +99,8 @@ pub const ONE_ROUND_SINCE: u32 = 14;
 pub const FIRST_READ_SINCE: u32 = 14;
 /// The first version with standing grants between homes, and with recalls ahead of a deletion.
 pub const STANDING_SINCE: u32 = 14;
+/// Homes report the changes of watched keys.
+pub const WATCH_SINCE: u32 = 14;
 
 /// The maximum size of all values in one response frame, in bytes. For further values the replica
 /// replies with summaries. Many large values are then fetched a few at a time, so that the size of
@@ -395,6 +402,9 @@ pub enum Operation<'a> {
     /// Return the keys that an encoded `KeysRequest` asks for. This is the only operation in its frame. Since [`QUERIES_SINCE`].
     #[serde(rename = "ls", borrow)]
     List(&'a Bytes),
+    /// An encoded [`WatchRequest`]. This is the only operation in its frame. Since [`WATCH_SINCE`].
+    #[serde(rename = "wa", borrow)]
+    Watch(&'a Bytes),
 }
 
 /// Records that a home has evicted from a group of neighbouring partitions.
@@ -695,6 +705,9 @@ pub enum Answer<'a> {
     /// To `List`: the encoded `ListedKeys`.
     #[serde(rename = "ls", borrow)]
     Listed(&'a Bytes),
+    /// To `Watch`: the encoded [`WatchReply`].
+    #[serde(rename = "wa", borrow)]
+    Watch(&'a Bytes),
     /// To any operation: refused.
     #[serde(rename = "f")]
     Refused(Refusal),

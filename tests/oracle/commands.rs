@@ -95,6 +95,8 @@ fn row(facts: &CommandFacts) -> Row {
     let shapes = if name.ends_with("SCAN") {
         // Only a server knows other cursors.
         &["$k 0"]
+    } else if facts.flags.contains(&"blocking") {
+        BLOCKING_SHAPES
     } else if is_random(&name) {
         // One entry or all: there are too many ways to choose some.
         &["$k", "$k $v"]
@@ -170,17 +172,27 @@ fn is_useful(template: &str, filler: &str) -> bool {
 }
 
 /// The groups of the command table that are types of values, each with a command that creates such a value.
-pub(super) const TYPES: [(&str, &str); 5] = [
+pub(super) const TYPES: [(&str, &str); 6] = [
     ("string", "SET $k $v"),
     ("hash", "HSET $k $n $v $n $v"),
     ("list", "RPUSH $k $n $v $n"),
     ("set", "SADD $k $n $n"),
     ("sorted_set", "ZADD $k $n $n $n $n"),
+    ("hyperloglog", "PFADD $k $n $v"),
 ];
 /// `workload` puts these around other commands.
 const WRAPPERS: [&str; 5] = ["watch", "eval", "eval_ro", "evalsha", "evalsha_ro"];
 const KEYS: &str = "a b c";
 const NOW: Millis = Millis(1_800_000_000_000);
+
+/// These wait for about as long as a push takes.
+const BLOCKING_SHAPES: &[&str] = &[
+    "$k 0.01",
+    "$k $k 0.01",
+    "$k $k LEFT RIGHT 0.01",
+    "0.01 2 $k $k LEFT",
+    "0.01 2 $k $k MIN",
+];
 
 /// See [`Arguments`] for the placeholders.
 const SHAPES: &[&str] = &[

@@ -108,6 +108,10 @@ pub(super) fn is_alike(name: &str, expected: &Reply, got: &Reply) -> bool {
             let mut pairs = expected.iter().zip(&got);
             expected.len() == got.len() && pairs.all(|(one, other)| is_alike(name, one, other))
         }
+        // Redis keeps the last count in the header of a HyperLogLog.
+        (Reply::Bulk(expected), Reply::Bulk(got)) if expected.starts_with(b"HYLL") => {
+            expected.get(16..) == got.get(16..)
+        }
         _ => expected == got,
     }
 }

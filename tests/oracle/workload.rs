@@ -139,9 +139,16 @@ impl Draw<'_> {
             "RPUSH $k $x $y",
             "SADD $k $x $y",
             "ZADD $k 2 $x 9 $y",
+            "PFADD $k $many",
         ][self.value_type];
         let long = |letter: &str| letter.repeat(LARGE_COLLECTION_BYTES / 2);
         let template = template.replace("$x", &long("x")).replace("$y", &long("y"));
+        let template = match template.strip_suffix(" $many") {
+            Some(start) => (0..2_500).fold(start.to_owned(), |all, number| {
+                all + " e" + &number.to_string()
+            }),
+            None => template,
+        };
         self.keys
             .chunks(1)
             .take(2)
@@ -151,7 +158,8 @@ impl Draw<'_> {
     /// One pipeline, or the two of a transaction with `WATCH`.
     fn turn(&self) -> Vec<Vec<Request>> {
         match (self.mix, self.below(8)) {
-            (Mix::Everything, 0) => {
+            // To Redis, `PFCOUNT` is a write.
+            (Mix::Everything, 0) if TYPES[self.value_type].0 != "hyperloglog" => {
                 let mut keys = self.shuffled_keys();
                 keys.truncate(1 + self.below(2));
                 vec![vec![Request::Watch(keys)], vec![self.transaction()]]
@@ -199,7 +207,8 @@ impl Draw<'_> {
 
     /// A script that runs a command. It declares all its keys, or only some.
     fn in_script(&self, meant: Words) -> Call {
-        let is_read = !CommandKind::of(meant[0].as_bytes()).unwrap().is_write();
+        let is_read =
+            !CommandKind::of(meant[0].as_bytes()).unwrap().is_write() && meant[0] != "PFCOUNT";
         let suffix = self.one_of(if is_read { &["", "_RO"] } else { &[""] });
         let mut sent = match self.below(2) {
             0 => vec![format!("EVAL{suffix}"), RELAY.to_owned()],

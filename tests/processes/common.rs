@@ -35,7 +35,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 pub(crate) const LONG_TIMEOUT: &str = "request_timeout=6s";
 /// For tests in which no request may fail under load: other tests share the processors.
 pub(crate) const LOAD_TIMEOUT: &str = "request_timeout=3s";
-/// For tests in which no script may fail under load: the limit includes the time that it waits for a processor.
+/// For tests in which no script may fail under load: the program is hardly optimised.
 pub(crate) const SCRIPT_TIMEOUT: &str = "script_timeout=1s";
 /// For tests that wait for a repair or a copy. Nodes do these in batches of partitions with a low priority, so on a busy
 /// machine each batch takes long, however few records it has.

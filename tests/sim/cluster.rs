@@ -23,8 +23,8 @@ use quorate::node::consensus::ProposerStats;
 use quorate::node::coordinator::{
     CheckedTags, Coordinator, Outcome, Request, RequestError, Together,
 };
-use quorate::node::leases::Follower;
 use quorate::node::transactions::WatchedKey;
+use quorate::node::watches::Follower;
 use quorate::protocol::RingProgress;
 use quorate::resp::KeptRequest;
 use quorate::ring::{Member, Partitions, Phase, RingParams, RingRecord, Role, Share, View};
@@ -241,7 +241,7 @@ impl Door {
         tokio::select! {
             biased;
             () = self.tasks.stopped() => false,
-            followed = self.coordinator.follow(&keys, &follower, |_| true) => followed[0],
+            left = self.coordinator.follow_leased(&keys, &follower, |_| true) => left.is_empty(),
         }
     }
 

@@ -14,7 +14,7 @@ use quorate::command::{Change, Reply};
 use quorate::env::{Clock, SeededRng};
 use quorate::model::{Database, Level, lock};
 use quorate::node::coordinator::{Action, Outcome, Request, Together};
-use quorate::node::leases::Follower;
+use quorate::node::watches::Follower;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -92,7 +92,7 @@ struct World {
 struct Flag(AtomicBool);
 
 impl Follower for Flag {
-    fn ended(&self, _key: &Bytes) {
+    fn ended(&self, _key: &Bytes, _: quorate::node::watches::WatchEnd) {
         self.0.store(true, Ordering::Relaxed);
     }
 }

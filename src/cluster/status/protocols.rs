@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::NodeStatus;
 use crate::net::RefusedConnection;
 use crate::wire::{
-    FILL_SINCE, LEASES_SINCE, ORDER_SINCE, STANDING_SINCE, UPGRADE_PATH, WIRE_VERSION,
+    FILL_SINCE, LEASES_SINCE, ORDER_SINCE, STANDING_SINCE, UPGRADE_PATH, WATCH_SINCE, WIRE_VERSION,
     WIRE_VERSION_OLDEST,
 };
 
@@ -144,13 +144,13 @@ impl fmt::Display for OlderProtocol {
 const FIRST_READS: &str = "local reads of newly written keys on their home nodes";
 
 /// Who must speak which version for a feature to work.
-const FEATURES: [(Speaker, u32, &str); 7] = [
+const FEATURES: [(Speaker, u32, &str); 8] = [
     (Speaker::Node, WIRE_VERSION_OLDEST, "all connections to it"),
     (Speaker::Node, 14, "the report of its older native clients"),
     (
         Speaker::Client,
         LEASES_SINCE,
-        "local reads and client-side caching in the whole ring",
+        "local reads in the whole ring",
     ),
     (
         Speaker::Client,
@@ -160,4 +160,9 @@ const FEATURES: [(Speaker, u32, &str); 7] = [
     (Speaker::Client, FILL_SINCE, "its fill leases"),
     (Speaker::Node, STANDING_SINCE, FIRST_READS),
     (Speaker::Client, STANDING_SINCE, FIRST_READS),
+    (
+        Speaker::Node,
+        WATCH_SINCE,
+        "BCAST, NOLOOP and exact invalidations",
+    ),
 ];

@@ -66,10 +66,23 @@ impl Notifier {
             let view = Arc::clone(&self.node.view.borrow());
             *lock(&recent) = Arc::clone(&view);
             let now = Millis(self.now().0.saturating_sub(LAG_MS)).max(after);
-            if events.wants(KeyEvent::Expired) {
+            let watches = self
+                .node
+                .leases()
+                .map(|leases| &leases.watches)
+                .filter(|watches| watches.is_logging());
+            if events.wants(KeyEvent::Expired) || watches.is_some() {
                 for group in 0..self.store.groups() {
                     let mut expired = self.store.expired(group, after, now);
-                    expired.retain(|found| self.audience(&view, found.partition).is_some());
+                    if let Some(watches) = watches {
+                        expired
+                            .iter()
+                            .for_each(|found| watches.log(&found.key, None));
+                    }
+                    expired.retain(|found| {
+                        events.wants(KeyEvent::Expired)
+                            && self.audience(&view, found.partition).is_some()
+                    });
                     for some in expired.chunks(READS_AT_ONCE) {
                         self.note_expired(&view, some).await;
                     }

@@ -2,9 +2,8 @@
 
 use std::fmt;
 
-use super::AclFault;
+use super::{AclFault, foreign};
 use crate::command::CommandKind;
-use crate::command::table::refused::refused;
 use crate::command::table::subcommands::SUBCOMMANDS;
 use crate::resp::Args;
 use crate::text::excerpt;
@@ -58,7 +57,7 @@ impl CommandSet {
     fn change_category(&mut self, category: &str, allows: bool) -> Option<()> {
         kinds_in(category).for_each(|kind| self.set(kind, allows));
         subcommands_in(category).for_each(|place| self.subcommands[place] = allows);
-        ACL_CATEGORIES.contains(&category).then_some(())
+        (ACL_CATEGORIES.contains(&category) || foreign::is_category(category)).then_some(())
     }
 
     fn change_command(&mut self, name: &str, allows: bool) -> Option<()> {
@@ -68,11 +67,10 @@ impl CommandSet {
         if rest.is_some_and(|rest| rest.is_empty() || rest.contains('|')) {
             return None;
         }
-        let Some(kind) = CommandKind::of(command.as_bytes()) else {
-            // Nobody can run these here, so a file for Redis may say anything about them.
-            return (refused(command.as_bytes()).is_some() || OTHERS_OF_REDIS.contains(&command))
-                .then_some(());
-        };
+        if foreign::is_command(command) || foreign::is_subcommand(name) {
+            return Some(());
+        }
+        let kind = CommandKind::of(command.as_bytes())?;
         match rest {
             None => {
                 self.set(kind, allows);
@@ -81,7 +79,7 @@ impl CommandSet {
             Some(first) if allows && kind.subcommands().is_empty() => {
                 self.first_arguments.push((kind, first.to_owned()));
             }
-            Some(name) => self.subcommands[subcommand(kind, name.as_bytes())?] = allows,
+            Some(name) => self.subcommands[kind.subcommand(name.as_bytes())?] = allows,
         }
         Some(())
     }
@@ -113,7 +111,7 @@ impl CommandSet {
             };
             return self.has(kind) || is_open() || self.first_arguments.iter().any(is_it);
         }
-        match subcommand(kind, first) {
+        match kind.subcommand(first) {
             Some(place) => self.subcommands[place],
             None => self.subcommands[places].iter().all(|has| *has),
         }
@@ -135,12 +133,8 @@ pub fn commands_in(category: &str) -> impl Iterator<Item = String> {
 
 /// The name of a request's command as rules write it, such as `client|list`.
 pub(super) fn rule_name(kind: CommandKind, args: Args<'_>) -> String {
-    subcommand(kind, args.word(1)).map_or_else(|| kind.name().to_owned(), subcommand_name)
-}
-
-pub(super) fn subcommand(kind: CommandKind, name: &[u8]) -> Option<usize> {
-    kind.subcommands()
-        .find(|&place| name.eq_ignore_ascii_case(SUBCOMMANDS[place].name.as_bytes()))
+    kind.subcommand(args.word(1))
+        .map_or_else(|| kind.name().to_owned(), subcommand_name)
 }
 
 fn subcommand_name(place: usize) -> String {
@@ -169,14 +163,4 @@ fn subcommands_in(category: &str) -> impl Iterator<Item = usize> {
 pub const ACL_CATEGORIES: [&str; 21] = [
     "keyspace", "read", "write", "set", "sortedset", "list", "hash", "string", "bitmap", "hyperloglog", "geo", "stream",
     "pubsub", "admin", "fast", "slow", "blocking", "dangerous", "connection", "transaction", "scripting",
-];
-
-/// Commands of Redis and Valkey that are simply unknown here.
-const OTHERS_OF_REDIS: [&str; 6] = [
-    "commandlog",
-    "lolwut",
-    "module",
-    "pfdebug",
-    "pfselftest",
-    "role",
 ];

@@ -3,6 +3,7 @@
 mod commands;
 mod denial;
 mod error;
+mod foreign;
 mod needs;
 mod rights;
 mod selector;

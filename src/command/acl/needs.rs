@@ -2,7 +2,6 @@
 //!
 //! As in Redis, this follows from its words alone: a forbidden command is denied even if its options are wrong.
 
-use super::commands::subcommand;
 use crate::command::CommandKind;
 use crate::command::fill::parse::tag_places;
 use crate::command::table::subcommands::SUBCOMMANDS;
@@ -70,7 +69,8 @@ fn accesses(kind: CommandKind, args: Args<'_>) -> (KeyAccess, KeyAccess) {
         K::BitOp | K::SDiffStore | K::SInterStore | K::SUnionStore | K::ZDiffStore | K::ZInterStore | K::ZRangeStore
         | K::ZUnionStore => return (A::WRITE, A::READ),
         K::Copy => return (A::READ, A::WRITE),
-        K::LMove | K::Rename | K::RenameNx | K::RPopLPush | K::SMove => return (A::BOTH, A::WRITE),
+        K::BLMove | K::BRPopLPush | K::LMove | K::Rename | K::RenameNx | K::RPopLPush | K::SMove => return (A::BOTH, A::WRITE),
+        K::PfMerge => return (A::BOTH, A::READ),
 
         K::Exists | K::HExists | K::HLen | K::HStrLen | K::LLen | K::Memory | K::Object | K::SCard | K::SIsMember
         | K::StrLen | K::Touch | K::Type | K::Watch | K::ZCard => A::ANY,
@@ -78,7 +78,7 @@ fn accesses(kind: CommandKind, args: Args<'_>) -> (KeyAccess, KeyAccess) {
         K::Append | K::Del | K::DelEx | K::DelIfEq | K::Expire | K::ExpireAt | K::HDel | K::HExpire | K::HExpireAt
         | K::HMSet | K::HPersist | K::HPExpire | K::HPExpireAt | K::HSet | K::HSetEx | K::HSetNx | K::LInsert | K::LPush
         | K::LPushX | K::LRem | K::LSet | K::LTrim | K::MSet | K::MSetEx | K::MSetNx | K::Persist | K::PExpire
-        | K::PExpireAt | K::PSetEx | K::RPush | K::RPushX | K::SAdd | K::SetEx | K::SetNx | K::SetRange | K::SRem
+        | K::PExpireAt | K::PfAdd | K::PSetEx | K::RPush | K::RPushX | K::SAdd | K::SetEx | K::SetNx | K::SetRange | K::SRem
         | K::Unlink | K::ZAdd | K::ZRem | K::ZRemRangeByLex | K::ZRemRangeByRank | K::ZRemRangeByScore => A::WRITE,
 
         K::Set => A::new(has_word(3, b"get"), true),
@@ -91,10 +91,11 @@ fn accesses(kind: CommandKind, args: Args<'_>) -> (KeyAccess, KeyAccess) {
 }
 
 fn of_subcommand(kind: CommandKind, args: Args<'_>) -> KeyAccess {
-    subcommand(kind, args.word(1)).map_or(KeyAccess::BOTH, |place| {
-        let categories = SUBCOMMANDS[place].categories;
-        KeyAccess::new(categories.contains("read"), categories.contains("write"))
-    })
+    kind.subcommand(args.word(1))
+        .map_or(KeyAccess::BOTH, |place| {
+            let categories = SUBCOMMANDS[place].categories;
+            KeyAccess::new(categories.contains("read"), categories.contains("write"))
+        })
 }
 
 /// Whether a `BITFIELD` is certain to change nothing.

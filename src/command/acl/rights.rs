@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::commands::{rule_name, subcommand};
+use super::commands::rule_name;
 use super::denial::{Denial, Denied};
 use super::needs::KeyAccess;
 use super::selector::Selector;
@@ -101,7 +101,7 @@ impl Rights {
             Ok(command) => Some(command.kind()),
             Err(CommandError::Arity(_)) => None,
             Err(_) => CommandKind::of(args.word(0)).filter(|kind| {
-                kind.subcommands().is_empty() || subcommand(*kind, args.word(1)).is_some()
+                kind.subcommands().is_empty() || kind.subcommand(args.word(1)).is_some()
             }),
         };
         kind.map_or(Ok(()), |kind| self.check(kind, args))

@@ -138,9 +138,31 @@ fn rules_can_name_every_subcommand() {
             .filter(|name| name.starts_with(char::is_uppercase))
         {
             assert!(
-                commands::subcommand(kind, name.as_bytes()).is_some(),
+                kind.subcommand(name.as_bytes()).is_some(),
                 "{kind:?} {name}"
             );
         }
+    }
+}
+
+#[test]
+fn rules_may_name_what_only_other_servers_have() {
+    let mut commands = commands::CommandSet::new(true);
+    for name in [
+        "script|show",
+        "clusterscan",
+        "cluster|slot-stats",
+        "json.get",
+        "ft.config|set",
+        "@json",
+        "xadd",
+    ] {
+        assert!(
+            commands.change(name, false).is_ok() && commands.has_all(),
+            "{name}"
+        );
+    }
+    for name in ["flushal", "script|shw", "json.", "@jsn"] {
+        assert!(commands.change(name, false).is_err(), "{name}");
     }
 }

@@ -40,12 +40,17 @@ pub enum ClientCommand<'a> {
     },
     /// `CLIENT UNPAUSE`
     Unpause,
-    /// `CLIENT UNBLOCK`: has no effect, because clients are never blocked.
-    Unblock,
+    /// `CLIENT UNBLOCK`
+    Unblock {
+        /// The ID of the connection.
+        id: i64,
+        /// Whether it gets an error in place of the reply of a timeout.
+        is_error: bool,
+    },
     /// `CLIENT REPLY`
     Reply(Replies),
     /// `CLIENT TRACKING` and the commands that belong to it.
-    Tracking(TrackingCommand),
+    Tracking(TrackingCommand<'a>),
 }
 
 /// Which connections `CLIENT LIST` shows.
@@ -215,10 +220,14 @@ pub(crate) fn client(call: Call<'_>) -> Parsed<'_> {
         (b"KILL", 4..) => C::Kill(kill_filter(call)?),
         (b"PAUSE", 3 | 4) => pause(call)?,
         (b"UNPAUSE", 2) => C::Unpause,
-        (b"UNBLOCK", 3 | 4) => {
-            call.integer(2)?;
-            C::Unblock
-        }
+        (b"UNBLOCK", 3 | 4) => C::Unblock {
+            is_error: match (call.len(), call.upper(3).as_slice()) {
+                (3, _) | (_, b"TIMEOUT") => false,
+                (_, b"ERROR") => true,
+                _ => return Err(CommandError::UnblockReason),
+            },
+            id: call.integer(2)?,
+        },
         (b"REPLY", 3) => C::Reply(match call.upper(2).as_slice() {
             b"ON" => Replies::On,
             b"OFF" => Replies::Off,

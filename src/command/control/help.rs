@@ -63,7 +63,7 @@ const HELP: &[(CommandKind, &[&str])] = &[
             "    Set client meta attr. Options are: LIB-NAME, LIB-VER.",
             "SETNAME <name>",
             "    Assign the name <name> to the current connection.",
-            "TRACKING (ON|OFF) [REDIRECT <id>] [OPTIN|OPTOUT] [NOLOOP]",
+            "TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> ...] [OPTIN|OPTOUT] [NOLOOP]",
             "    Send an invalidation when a key that this connection has read may have changed.",
             "TRACKINGINFO",
             "    Return the tracking options of the current connection.",

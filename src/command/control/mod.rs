@@ -6,5 +6,6 @@ pub(crate) mod help;
 pub(crate) mod pubsub;
 pub(crate) mod scripting;
 pub(crate) mod server;
+pub(crate) mod topology;
 pub(crate) mod tracking;
 pub(crate) mod transactions;

@@ -140,11 +140,6 @@ pub(crate) fn latency(call: Call<'_>) -> Parsed<'_> {
     }
 }
 
-/// `ASKING`, `CLUSTER`, `READONLY`, `READWRITE`
-pub(crate) const fn cluster(_: Call<'_>) -> Parsed<'_> {
-    Err(CommandError::NoCluster)
-}
-
 /// `TIME`
 pub(crate) const fn time(_: Call<'_>) -> Parsed<'_> {
     Ok(ServerCommand::Time)

@@ -3,12 +3,13 @@
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Call, CommandError};
+use crate::resp::Args;
 
 /// A subcommand of `CLIENT` for client-side caches.
 #[derive(Debug, Clone, Copy)]
-pub enum TrackingCommand {
+pub enum TrackingCommand<'a> {
     /// `CLIENT TRACKING ON`
-    On(TrackingOptions),
+    On(TrackingOptions, TrackingPrefixes<'a>),
     /// `CLIENT TRACKING OFF`
     Off,
     /// `CLIENT CACHING`; `None`: the argument is neither `YES` nor `NO`.
@@ -40,10 +41,27 @@ pub enum TrackingMode {
     OptIn,
     /// All except those after `CLIENT CACHING NO`.
     OptOut,
+    /// None: it learns of all changes of keys with certain prefixes.
+    Broadcast,
+}
+
+/// The arguments of the `PREFIX` options.
+#[derive(Debug, Clone, Copy)]
+pub struct TrackingPrefixes<'a>(Args<'a>);
+
+impl<'a> TrackingPrefixes<'a> {
+    /// All of them, in order.
+    pub fn iter(self) -> impl Iterator<Item = &'a [u8]> {
+        let mut words = self.0.iter();
+        std::iter::from_fn(move || {
+            words.find(|word| word.eq_ignore_ascii_case(b"prefix"))?;
+            words.next()
+        })
+    }
 }
 
 /// `CLIENT TRACKING`, `CACHING`, `GETREDIR` or `TRACKINGINFO`
-pub(super) fn parse(call: Call<'_>) -> Result<TrackingCommand, CommandError> {
+pub(super) fn parse(call: Call<'_>) -> Result<TrackingCommand<'_>, CommandError> {
     let command = match (call.upper(1).as_slice(), call.len()) {
         (b"TRACKING", 3..) => tracking(call)?,
         (b"CACHING", 3) => TrackingCommand::Caching(match call.upper(2).as_slice() {
@@ -58,16 +76,17 @@ pub(super) fn parse(call: Call<'_>) -> Result<TrackingCommand, CommandError> {
     Ok(command)
 }
 
-fn tracking(call: Call<'_>) -> Result<TrackingCommand, CommandError> {
+fn tracking(call: Call<'_>) -> Result<TrackingCommand<'_>, CommandError> {
     let mut options = TrackingOptions::default();
-    let (mut opts_in, mut opts_out, mut is_broadcast, mut has_prefix) = Default::default();
+    let (mut opts_in, mut opts_out, mut is_broadcast, mut has_prefix) =
+        (false, false, false, false);
     let mut places = 3..call.len();
     while let Some(place) = places.next() {
         match call.upper(place).as_slice() {
             b"OPTIN" => (opts_in, options.mode) = (true, TrackingMode::OptIn),
             b"OPTOUT" => (opts_out, options.mode) = (true, TrackingMode::OptOut),
             b"NOLOOP" => options.skips_own = true,
-            b"BCAST" => is_broadcast = true,
+            b"BCAST" => (is_broadcast, options.mode) = (true, TrackingMode::Broadcast),
             b"PREFIX" if places.next().is_some() => has_prefix = true,
             b"REDIRECT" if let Some(id) = places.next() => {
                 if options.redirect.is_some() {
@@ -79,17 +98,19 @@ fn tracking(call: Call<'_>) -> Result<TrackingCommand, CommandError> {
         }
     }
     match call.upper(2).as_slice() {
-        b"ON" if is_broadcast => Err(CommandError::Refused("CLIENT TRACKING BCAST", NO_BROADCAST)),
-        b"ON" if has_prefix => Err(CommandError::Tracking(PREFIX_ALONE)),
+        b"ON" if is_broadcast && (opts_in || opts_out) => Err(CommandError::Tracking(NOT_OPTIONAL)),
+        b"ON" if has_prefix && !is_broadcast => Err(CommandError::Tracking(PREFIX_ALONE)),
         b"ON" if opts_in && opts_out => Err(CommandError::Tracking(BOTH_MODES)),
-        b"ON" => Ok(TrackingCommand::On(options)),
+        b"ON" => Ok(TrackingCommand::On(
+            options,
+            TrackingPrefixes(call.args.from(3)),
+        )),
         b"OFF" => Ok(TrackingCommand::Off),
         _ => Err(CommandError::Syntax),
     }
 }
 
-const NO_BROADCAST: &str =
-    "no node sees all writes; leave out BCAST and PREFIX, or subscribe to keyspace notifications";
+const NOT_OPTIONAL: &str = "OPTIN and OPTOUT are not compatible with BCAST";
 const TWO_REDIRECTS: &str = "A client can only redirect to a single other client";
 const PREFIX_ALONE: &str = "PREFIX option requires BCAST mode to be enabled";
 const BOTH_MODES: &str = "You can't specify both OPTIN mode and OPTOUT mode";

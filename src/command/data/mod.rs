@@ -6,6 +6,7 @@ pub(crate) mod collections;
 pub(crate) mod expiry;
 pub(crate) mod field_expiry;
 pub(crate) mod hashes;
+pub(crate) mod hyperloglog;
 pub(crate) mod keys;
 pub(crate) mod lists;
 pub(crate) mod metadata;

@@ -53,8 +53,12 @@ impl Before {
         match &joint.operation {
             _ if matches!(reply, Reply::Error(_)) => {}
             // The commands that they consist of have noted theirs.
-            O::One(_) | O::Script(_) | O::Pop(_) => {}
-            O::Get | O::Exists | O::Subsequence(_) => of.read(keys),
+            O::One(_) | O::Script(_) | O::Pop(_) | O::Blocking(_) => {}
+            O::HllMerge => {
+                of.read(keys);
+                of.changed(&[E::PfAdd], first);
+            }
+            O::HllCount | O::Get | O::Exists | O::Subsequence(_) => of.read(keys),
             O::Sets(SetsJoint::Combine(_, false) | SetsJoint::Count(_)) => of.read(keys),
             O::Ranked(
                 RankedJoint::Combine {
@@ -103,11 +107,8 @@ impl Before {
                     of.changed(&[E::SAdd], last);
                 }
             }
-            O::Publish(_)
-            | O::SetAll(_)
-            | O::Rename(_)
-            | O::MoveElement(..)
-            | O::Sets(SetsJoint::Move(_)) => {}
+            O::Publish(_) | O::SetAll(_) | O::Rename(_) => {}
+            O::MoveElement(..) | O::Sets(SetsJoint::Move(_)) => {}
         }
     }
 }

@@ -5,7 +5,9 @@
 
 pub(super) mod bits;
 mod blind;
+pub(super) mod blocking;
 mod events;
+pub(super) mod hyperloglog;
 pub(super) mod keys;
 pub(super) mod operands;
 pub(super) mod pop;
@@ -63,6 +65,12 @@ pub(super) enum JointOperation {
     MoveElement(End, End),
     /// `LMPOP`, `ZMPOP`, with the operation on the first key that has a value.
     Pop(Update),
+    /// `BLPOP` and its like.
+    Blocking(Box<blocking::BlockingPop>),
+    /// `PFCOUNT`
+    HllCount,
+    /// `PFMERGE`
+    HllMerge,
     /// On sets.
     Sets(SetsJoint),
     /// On sorted sets.
@@ -133,6 +141,9 @@ impl Joint {
             | JointOperation::Copy(None, _)
             | JointOperation::MoveElement(..)
             | JointOperation::Pop(_)
+            | JointOperation::Blocking(_)
+            | JointOperation::HllMerge
+            | JointOperation::HllCount
             | JointOperation::Publish(_)
             | JointOperation::Sets(_)
             | JointOperation::Ranked(_)
@@ -163,6 +174,9 @@ impl Joint {
             | JointOperation::Copy(..)
             | JointOperation::MoveElement(..)
             | JointOperation::Pop(_)
+            | JointOperation::Blocking(_)
+            | JointOperation::HllMerge
+            | JointOperation::HllCount
             | JointOperation::Publish(_)
             | JointOperation::Sets(_)
             | JointOperation::Ranked(_)
@@ -187,6 +201,9 @@ impl Joint {
             | JointOperation::Copy(..)
             | JointOperation::MoveElement(..)
             | JointOperation::Pop(_)
+            | JointOperation::Blocking(_)
+            | JointOperation::HllMerge
+            | JointOperation::HllCount
             | JointOperation::Publish(_)
             | JointOperation::Sets(_)
             | JointOperation::Ranked(_)
@@ -215,6 +232,9 @@ impl Joint {
             | JointOperation::Copy(..)
             | JointOperation::MoveElement(..)
             | JointOperation::Pop(_)
+            | JointOperation::Blocking(_)
+            | JointOperation::HllMerge
+            | JointOperation::HllCount
             | JointOperation::Publish(_)
             | JointOperation::Sets(_)
             | JointOperation::Ranked(_)
@@ -238,7 +258,10 @@ impl Joint {
     pub const fn is_read(&self) -> bool {
         match &self.operation {
             JointOperation::One(update) => update.is_read(),
-            JointOperation::Get | JointOperation::Exists | JointOperation::Subsequence(_) => true,
+            JointOperation::HllCount
+            | JointOperation::Get
+            | JointOperation::Exists
+            | JointOperation::Subsequence(_) => true,
             JointOperation::Sets(joint) => joint.is_read(),
             JointOperation::Ranked(joint) => joint.is_read(),
             JointOperation::Script(script) => script.is_read_only,
@@ -249,6 +272,8 @@ impl Joint {
             | JointOperation::Copy(..)
             | JointOperation::MoveElement(..)
             | JointOperation::Pop(_)
+            | JointOperation::Blocking(_)
+            | JointOperation::HllMerge
             | JointOperation::Publish(_)
             | JointOperation::Bits(_) => false,
         }
@@ -264,6 +289,10 @@ impl Joint {
     #[must_use]
     pub const fn is_slow(&self) -> bool {
         matches!(self.operation, JointOperation::Subsequence(_))
+            || (matches!(
+                self.operation,
+                JointOperation::HllCount | JointOperation::HllMerge
+            ) && self.keys.len() > hyperloglog::KEYS_AT_ONCE)
     }
 
     /// The approximate size of its arguments in bytes.
@@ -283,6 +312,9 @@ impl Joint {
             | JointOperation::Copy(..)
             | JointOperation::MoveElement(..)
             | JointOperation::Pop(_)
+            | JointOperation::Blocking(_)
+            | JointOperation::HllMerge
+            | JointOperation::HllCount
             | JointOperation::Publish(_)
             | JointOperation::Sets(_)
             | JointOperation::Ranked(_)
@@ -306,6 +338,12 @@ impl Joint {
             JointOperation::One(update) => apply_one(update, self.key(0), states, host, context),
             JointOperation::Pop(update) => pop::apply(update, &self.keys, states, host, context),
             JointOperation::Publish(message) => Ok(states.add_message(message)),
+            JointOperation::Blocking(pop) => Ok(pop.reply(
+                pop.attempt(pop.sources().len() - 1)
+                    .apply_in(states, host, context),
+            )),
+            JointOperation::HllCount => hyperloglog::count_in(&self.keys, states, context),
+            JointOperation::HllMerge => hyperloglog::merge_in(&self.keys, states, context),
             JointOperation::Get => keys::get(&self.keys, states),
             JointOperation::Set(values) => keys::set(&self.keys, values, states, context),
             JointOperation::Delete => keys::delete(&self.keys, states),
@@ -457,7 +495,7 @@ pub fn apply_all_in(
         states.select(*database);
         let is_late = !replies.is_empty() && context.limit.is_over();
         let reply = (!is_late).then(|| joint.apply_in(states, host, context));
-        if states.must_stop() || host.is_incomplete() {
+        if states.must_stop() || host.must_stop() {
             // They are executed again with more keys.
             return Err(Reply::Nil);
         }

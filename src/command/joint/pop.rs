@@ -8,7 +8,7 @@ use super::super::{
     Update,
 };
 use super::{JointOperation, States, apply_one, keys_from};
-use crate::model::Score;
+use crate::model::{Kind, Score};
 
 /// Replies with the key and what `pop` has removed from it.
 pub(super) fn apply(
@@ -22,46 +22,54 @@ pub(super) fn apply(
         if states.get(key)?.is_missing() {
             continue;
         }
-        let reply = apply_one(pop, key, states, host, context)?;
-        let Reply::Entries(popped) = reply else {
-            return Err(reply);
-        };
-        let popped = if popped.show == Show::Pairs {
-            // Unlike those of `ZPOPMIN`, the pairs are nested in RESP2 too.
-            let pairs = popped.entries().map(|(member, score)| {
-                let score = Score::decode(score).map(score_text).unwrap_or_default();
-                Reply::Array(vec![
-                    Reply::Bulk(popped.share(member)),
-                    Reply::Decimal(score),
-                ])
-            });
-            Reply::Array(pairs.collect())
-        } else {
-            Reply::Entries(popped)
-        };
-        return Ok(Reply::Array(vec![Reply::Bulk(key.clone()), popped]));
+        return Ok(with_key(key, apply_one(pop, key, states, host, context)?));
     }
     Ok(Reply::NoArray)
 }
 
-/// `LMPOP numkeys key... LEFT | RIGHT [COUNT count]`
-pub(in crate::command) fn of_lists(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
-    let keys = keys(call)?;
-    let end = End::parse(call.word(2 + keys.len()))?;
-    let pop = ListUpdate::Pop(end, Some(count(call, 3 + keys.len())?));
-    Ok(JointOperation::Pop(pop.into()).on(keys))
+/// The reply for what was removed from one key.
+pub(super) fn with_key(key: &Bytes, reply: Reply) -> Reply {
+    let popped = match reply {
+        Reply::Entries(popped) if !popped.is_empty() => popped,
+        Reply::Entries(_) => return Reply::NoArray,
+        // From a sorted set that does not exist.
+        Reply::Array(none) if none.is_empty() => return Reply::NoArray,
+        other => return other,
+    };
+    let popped = if popped.show == Show::Pairs {
+        // Unlike those of `ZPOPMIN`, the pairs are nested in RESP2 too.
+        let pairs = popped.entries().map(|(member, score)| {
+            let score = Score::decode(score).map(score_text).unwrap_or_default();
+            Reply::Array(vec![
+                Reply::Bulk(popped.share(member)),
+                Reply::Decimal(score),
+            ])
+        });
+        Reply::Array(pairs.collect())
+    } else {
+        Reply::Entries(popped)
+    };
+    Reply::Array(vec![Reply::Bulk(key.clone()), popped])
 }
 
-/// `ZMPOP numkeys key... MIN | MAX [COUNT count]`
-pub(in crate::command) fn of_sorted_sets(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+/// `LMPOP numkeys key... LEFT | RIGHT [COUNT count]`, and `ZMPOP` with `MIN | MAX`
+pub(in crate::command) fn many(
+    call: Call<'_>,
+    kind: Kind,
+) -> Result<DataCommand<'_>, CommandError> {
+    let (keys, pop) = arguments(call, kind)?;
+    Ok(JointOperation::Pop(pop).on(keys))
+}
+
+pub(super) fn arguments(call: Call<'_>, kind: Kind) -> Result<(Vec<Bytes>, Update), CommandError> {
     let keys = keys(call)?;
-    let is_max = match call.upper(2 + keys.len()).as_slice() {
-        b"MIN" => false,
-        b"MAX" => true,
+    let count = || count(call, 3 + keys.len()).map(Some);
+    let pop = match call.upper(2 + keys.len()).as_slice() {
+        end if kind == Kind::List => ListUpdate::Pop(End::parse(end)?, count()?).into(),
+        end @ (b"MIN" | b"MAX") => SortedSetUpdate::Pop(end == b"MAX", count()?).into(),
         _ => return Err(CommandError::Syntax),
     };
-    let pop = SortedSetUpdate::Pop(is_max, Some(count(call, 3 + keys.len())?));
-    Ok(JointOperation::Pop(pop.into()).on(keys))
+    Ok((keys, pop))
 }
 
 fn keys(call: Call<'_>) -> Result<Vec<Bytes>, CommandError> {

@@ -54,6 +54,8 @@ pub struct States {
     must_publish: bool,
     /// How many messages have exceeded the limit.
     refused_messages: usize,
+    #[cfg(feature = "scripts")]
+    message_bytes: usize,
 }
 
 impl States {
@@ -314,30 +316,35 @@ impl States {
         Some((keys, steps))
     }
 
-    /// Publishes a message when the script has taken effect. How many clients receive it is not known before.
+    /// Publishes a message when the script has taken effect. A text that goes to several channels in a row is kept once.
     pub(in crate::command) fn publish(
         &mut self,
         kind: crate::model::ChannelKind,
         channel: &[u8],
         text: &[u8],
-    ) -> Reply {
+        bytes_max: usize,
+    ) -> Result<(), Reply> {
         let Some(messages) = &mut self.messages else {
             self.must_publish = true;
-            return Reply::Nil;
+            return Err(Reply::Nil);
         };
-        let bytes = messages.iter().map(Published::bytes).sum::<usize>();
-        let bytes = bytes + channel.len() + text.len();
-        if messages.len() >= MESSAGES_MAX || bytes > MESSAGES_BYTES_MAX {
+        let same = messages.last().filter(|last| last.text == text);
+        let bytes =
+            self.message_bytes + MESSAGE_BYTES + channel.len() + same.map_or(text.len(), |_| 0);
+        if bytes > bytes_max {
             self.refused_messages += 1;
-            return Reply::error(TOO_MANY_MESSAGES);
+            return Err(Reply::Error(format!(
+                "ERR the messages of a script can take at most {bytes_max} bytes of memory"
+            )));
         }
-        let [channel, text] = [channel, text].map(Bytes::copy_from_slice);
+        self.message_bytes = bytes;
+        let text = same.map_or_else(|| Bytes::copy_from_slice(text), |last| last.text.clone());
         messages.push(Published {
             kind,
-            channel,
+            channel: Bytes::copy_from_slice(channel),
             text,
         });
-        Reply::Integer(0)
+        Ok(())
     }
 
     /// Begins changes that may be undone. Returns the number of messages so far, for [`Self::restore`].
@@ -358,10 +365,6 @@ impl States {
     }
 }
 
-/// The messages of one script or transaction.
+/// The memory of a message besides its channel and text, with the count of its receivers.
 #[cfg(feature = "scripts")]
-const MESSAGES_MAX: usize = 1_024;
-#[cfg(feature = "scripts")]
-const MESSAGES_BYTES_MAX: usize = 1024 * 1024;
-#[cfg(feature = "scripts")]
-const TOO_MANY_MESSAGES: &str = "ERR a script can publish at most 1024 messages with 1 MiB in all";
+const MESSAGE_BYTES: usize = 256;

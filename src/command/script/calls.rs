@@ -47,7 +47,7 @@ impl Calls<'_> {
         let reply = self.command(request.args()).map_err(Error::external)?;
         let took = self.context.limit.elapsed().saturating_sub(begun);
         self.tally.add(request.args(), &reply, took);
-        if self.states.must_stop() || self.host.is_incomplete() {
+        if self.states.must_stop() || self.host.must_stop() {
             return Err(Error::external(self.meter.end(Ended::OtherKey)));
         }
         self.meter.check().map_err(Error::external)?;
@@ -190,7 +190,13 @@ impl Calls<'_> {
                 kind,
                 channel,
                 message,
-            } => self.states.publish(kind, channel, message),
+            } => match self
+                .states
+                .publish(kind, channel, message, self.meter.memory_max())
+            {
+                Ok(()) => self.host.count_receivers(kind, channel),
+                Err(reply) => reply,
+            },
         })
     }
 

@@ -16,6 +16,11 @@ pub trait Watch: Debug + Send + Sync {
     /// How long the work has been running, by a monotonic clock.
     fn elapsed(&self) -> Duration;
 
+    /// How much of that time it has had a processor. Only this counts for the limits, but it takes longer to read.
+    fn worked(&self) -> Duration {
+        self.elapsed()
+    }
+
     /// Whether it must stop because of `SCRIPT KILL`.
     fn is_killed(&self) -> bool;
 
@@ -163,6 +168,7 @@ impl Limit {
         let meter = Meter {
             watch: RefCell::new(self.watch.clone()),
             begun: Cell::new(self.elapsed()),
+            worked_before: Cell::new(self.worked()),
             time_max: Cell::new(self.script_max),
             steps_max: Cell::new(self.steps.load(Ordering::Relaxed).min(STEPS_MAX)),
             memory_max: Cell::new(self.bytes_max),
@@ -177,7 +183,7 @@ impl Limit {
             watch.on_begin();
         }
         meter.check()?;
-        if meter.steps_max.get() == 0 || meter.begun.get() >= self.batch_max() {
+        if meter.steps_max.get() == 0 || meter.worked_before.get() >= self.batch_max() {
             self.note_undone();
             return Err(Ended::Batch);
         }
@@ -239,7 +245,9 @@ impl Limit {
 
     /// Whether the batch has used up its time. Always `false` for short work, which has no clock.
     pub(crate) fn is_over(&self) -> bool {
-        self.watch.is_some() && self.elapsed() >= self.batch_max()
+        self.watch.is_some()
+            && self.elapsed() >= self.batch_max()
+            && self.worked() >= self.batch_max()
     }
 
     /// The time limit of a batch.
@@ -269,6 +277,12 @@ impl Limit {
         self.is_undone.swap(false, Ordering::Relaxed)
     }
 
+    fn worked(&self) -> Duration {
+        self.watch
+            .as_ref()
+            .map_or(Duration::ZERO, |watch| watch.worked())
+    }
+
     pub(super) fn elapsed(&self) -> Duration {
         let watch = self.watch.as_ref();
         watch.map_or(Duration::ZERO, |watch| watch.elapsed())
@@ -291,6 +305,7 @@ impl Reply {
 pub(super) struct Meter {
     watch: RefCell<Option<Arc<dyn Watch>>>,
     begun: Cell<Duration>,
+    worked_before: Cell<Duration>,
     time_max: Cell<Duration>,
     steps_max: Cell<u64>,
     memory_max: Cell<usize>,
@@ -309,6 +324,7 @@ impl Meter {
         self.finish();
         self.watch.swap(&next.watch);
         self.begun.swap(&next.begun);
+        self.worked_before.swap(&next.worked_before);
         self.time_max.swap(&next.time_max);
         self.steps_max.swap(&next.steps_max);
         self.memory_max.swap(&next.memory_max);
@@ -376,7 +392,9 @@ impl Meter {
             return Err(self.end(Ended::Killed));
         }
         let time_max = self.time_max.get();
-        if watch.elapsed().saturating_sub(self.begun.get()) > time_max {
+        if watch.elapsed().saturating_sub(self.begun.get()) > time_max
+            && watch.worked().saturating_sub(self.worked_before.get()) > time_max
+        {
             return Err(self.end(Ended::Time(time_max)));
         }
         Ok(())

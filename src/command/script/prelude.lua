@@ -281,6 +281,7 @@ return function(environment, calls)
   rawset(redis, "pcall", calls.pcall)
   rawset(redis, "acl_check_cmd", calls.allows)
   shown.redis, shown.KEYS, shown.ARGV, shown._G = closed(redis), calls.KEYS, calls.ARGV, environment
+  shown.server = shown.redis
   -- The environment itself stays empty: existing entries could be overwritten.
   setmetatable(environment, {__metatable = false, __index = shown,
     __newindex = function()

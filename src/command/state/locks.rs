@@ -24,6 +24,9 @@ pub enum Step {
     /// Remove the lock of this transaction, if the key has it, and write the value.
     #[serde(rename = "u")]
     Unlock(TransactionId, Write),
+    /// The same. If that changes the content, the reply is that of a read without the value.
+    #[serde(rename = "U")]
+    UnlockAndShow(TransactionId, Write),
     /// On its decision record: commit the transaction with this number and these writes, unless it was aborted.
     #[serde(rename = "c")]
     Commit(u64, Vec<(Bytes, Write)>),
@@ -67,6 +70,16 @@ impl Step {
                 }
                 StepReply::Unlocked(is_locked)
             }
+            Self::UnlockAndShow(id, write) => {
+                let before = state.show(0).sighting().map(|seen| seen.version);
+                let unlocked = Self::Unlock(*id, write.clone()).apply(state, context);
+                let after = state.show(0);
+                return if after.sighting().map(|seen| seen.version) == before {
+                    unlocked
+                } else {
+                    after
+                };
+            }
             Self::Commit(number, writes) => decide(state, *number, Some(writes), None, context.now),
             Self::Abort(number, key) => decide(state, *number, None, Some(key), context.now),
             Self::Finish(number) => {
@@ -88,12 +101,13 @@ impl Step {
         match self {
             Self::Evaluate(calls) => calls.updates().all(|update| update.is_quick_on(stored)),
             Self::LockUpTo(_, bytes_max) => *bytes_max as usize <= LOCAL_BYTES,
-            Self::Unlock(_, Write::Change(change)) => {
+            Self::Unlock(_, Write::Change(change))
+            | Self::UnlockAndShow(_, Write::Change(change)) => {
                 let changes = changes(&change.value).unwrap_or_default();
                 let removed: usize = changes.iter().map(|(_, removed, _)| removed).sum();
                 removed + change.value.len() <= LOCAL_BYTES
             }
-            Self::Unlock(_, write) => write.bytes() == 0,
+            Self::Unlock(_, write) | Self::UnlockAndShow(_, write) => write.bytes() == 0,
             Self::Lock(_) | Self::Commit(..) | Self::Abort(..) => false,
             Self::Finish(_) | Self::Inspect(..) | Self::Replay(_) => false,
         }
@@ -104,14 +118,14 @@ impl Step {
         match self {
             Self::LockUpTo(..) | Self::Lock(_) | Self::Unlock(..) | Self::Commit(..) => 13,
             Self::Abort(..) | Self::Finish(_) | Self::Inspect(..) => 13,
-            Self::Evaluate(_) | Self::Replay(_) => 14,
+            Self::Evaluate(_) | Self::UnlockAndShow(..) | Self::Replay(_) => 14,
         }
     }
 
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Lock(_) | Self::LockUpTo(..) | Self::Finish(_) => 0,
-            Self::Unlock(_, write) => write.bytes(),
+            Self::Unlock(_, write) | Self::UnlockAndShow(_, write) => write.bytes(),
             Self::Evaluate(calls) => calls.bytes(),
             Self::Replay(write) => write.value.as_ref().map_or(0, Bytes::len),
             Self::Commit(_, writes) => {

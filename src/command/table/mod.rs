@@ -8,15 +8,15 @@ pub(crate) mod refused;
 pub(crate) mod subcommands;
 
 use super::control::scripting::{self, Access};
-use super::control::{acl, connection, pubsub, server, transactions};
+use super::control::{acl, connection, pubsub, server, topology, transactions};
 use super::data::expiry::{self, Unit};
 use super::data::hashes::{self, HashSetReply};
 use super::data::lists::{self, End};
 use super::data::sorted_sets::{self, By};
-use super::data::{bits, field_expiry, keys, sets, strings};
+use super::data::{bits, field_expiry, hyperloglog, keys, sets, strings};
 use super::joint::operands::Combined;
 use super::{Call, Command, CommandError, TtlFormat, joint};
-use crate::model::ChannelKind;
+use crate::model::{ChannelKind, Kind};
 
 /// The properties of a command that clients can query.
 #[derive(Debug, Clone, Copy)]
@@ -237,6 +237,17 @@ commands! {
         bitmap "2.2.0" "O(1)" "Sets a bit of a value."
         => Data bits::set();
 
+    // HyperLogLogs
+    PfAdd "pfadd" -2 list (1 1 1) [write denyoom fast] [write hyperloglog fast]
+        hyperloglog "2.8.9" "O(1) for each element" "Adds elements to a HyperLogLog."
+        => Data hyperloglog::add();
+    PfCount "pfcount" -2 wide (1 -1 1) [readonly] [read hyperloglog slow]
+        hyperloglog "2.8.9" "O(N) where N is the number of keys" "Estimates how many different elements were added to some HyperLogLogs."
+        => Data joint::hyperloglog::count();
+    PfMerge "pfmerge" -2 wide (1 -1 1) [write denyoom] [write hyperloglog slow]
+        hyperloglog "2.8.9" "O(N) where N is the number of keys" "Adds HyperLogLogs to another one."
+        => Data joint::hyperloglog::merge();
+
     // Hashes
     HDel "hdel" -3 list (1 1 1) [write fast] [write hash fast]
         hash "2.0.0" "O(N) where N is the number of fields" "Deletes fields of a hash."
@@ -324,6 +335,21 @@ commands! {
         => Data field_expiry::set();
 
     // Lists
+    BLMove "blmove" 6 few (1 2 1) [write denyoom blocking] [write list slow blocking]
+        list "6.2.0" "O(1)" "Waits for an element of a list, and moves it to another."
+        => Data joint::blocking::move_between();
+    BLMPop "blmpop" -5 wide (0 0 0 numkeys 2) [write blocking movablekeys] [write list slow blocking]
+        list "7.0.0" "O(N+M) for N keys and M elements" "Waits for elements in one of several lists, and removes them."
+        => Data joint::blocking::pop_many(Kind::List);
+    BLPop "blpop" -3 wide (1 -2 1) [write blocking] [write list slow blocking]
+        list "2.0.0" "O(N) where N is the number of keys" "Waits for an element, and removes it from the beginning of its list."
+        => Data joint::blocking::pop_element(End::Left);
+    BRPop "brpop" -3 wide (1 -2 1) [write blocking] [write list slow blocking]
+        list "2.0.0" "O(N) where N is the number of keys" "Waits for an element, and removes it from the end of its list."
+        => Data joint::blocking::pop_element(End::Right);
+    BRPopLPush "brpoplpush" 4 few (1 2 1) [write denyoom blocking] [write list slow blocking]
+        list "2.2.0" "O(1)" "Waits for the last element of a list, and moves it to the beginning of another."
+        => Data joint::blocking::rotate();
     LIndex "lindex" 3 few (1 1 1) [readonly] [read list slow]
         list "1.0.0" "O(N) where N is the length of the list" "Returns an element of a list."
         => Data lists::element();
@@ -338,7 +364,7 @@ commands! {
         => Data joint::move_between();
     LMPop "lmpop" -4 wide (0 0 0 numkeys 1) [write movablekeys] [write list slow]
         list "7.0.0" "O(N+M) for N keys and M elements" "Removes elements from the first list that has some."
-        => Data joint::pop::of_lists();
+        => Data joint::pop::many(Kind::List);
     LPop "lpop" -2 few (1 1 1) [write fast] [write list fast]
         list "1.0.0" "O(N) where N is the length of the list" "Removes elements from the beginning of a list."
         => Data lists::pop_from(End::Left);
@@ -430,6 +456,15 @@ commands! {
         => Data joint::sets::combine(Combined::Union, true);
 
     // Sorted sets
+    BZMPop "bzmpop" -5 wide (0 0 0 numkeys 2) [write blocking movablekeys] [write sortedset slow blocking]
+        sorted_set "7.0.0" "O(N+M) for N keys and M members" "Waits for members in one of several sorted sets, and removes them."
+        => Data joint::blocking::pop_many(Kind::SortedSet);
+    BZPopMax "bzpopmax" -3 wide (1 -2 1) [write blocking fast] [write sortedset fast blocking]
+        sorted_set "5.0.0" "O(N) where N is the number of keys" "Waits for a member, and removes the one with the greatest score."
+        => Data joint::blocking::pop_member(true);
+    BZPopMin "bzpopmin" -3 wide (1 -2 1) [write blocking fast] [write sortedset fast blocking]
+        sorted_set "5.0.0" "O(N) where N is the number of keys" "Waits for a member, and removes the one with the least score."
+        => Data joint::blocking::pop_member(false);
     ZAdd "zadd" -4 list (1 1 1) [write denyoom fast] [write sortedset fast]
         sorted_set "1.2.0" "O(N) where N is the size of the set" "Adds members to a sorted set, or changes their scores."
         => Data sorted_sets::add();
@@ -462,7 +497,7 @@ commands! {
         => Data sorted_sets::count(By::Name);
     ZMPop "zmpop" -4 wide (0 0 0 numkeys 1) [write movablekeys] [write sortedset slow]
         sorted_set "7.0.0" "O(N+M) for N keys and M members" "Removes members from the first sorted set that has some."
-        => Data joint::pop::of_sorted_sets();
+        => Data joint::pop::many(Kind::SortedSet);
     ZMScore "zmscore" -3 list (1 1 1) [readonly fast] [read sortedset fast]
         sorted_set "6.2.0" "O(N) where N is the size of the set" "Returns the scores of some members."
         => Data sorted_sets::scores();
@@ -698,19 +733,25 @@ commands! {
         connection "1.0.0" "O(1)" "Changes the database."
         => Session connection::select();
 
-    // Redis Cluster
+    // Redis Cluster and Sentinel
     Asking "asking" 1 few (0 0 0) [fast] [fast connection]
-        cluster "3.0.0" "O(1)" "Fails: clients see one server."
-        => Server server::cluster();
+        cluster "3.0.0" "O(1)" "Does nothing: no slot ever moves."
+        => Session topology::routing();
     Cluster "cluster" -2 few (0 0 0) [] [slow]
-        cluster "3.0.0" "O(1)" "Fails: clients see one server."
-        => Server server::cluster();
+        cluster "3.0.0" "O(1)" "Describes this node as a cluster of one."
+        => Session topology::cluster();
     ReadOnly "readonly" 1 few (0 0 0) [loading stale fast] [fast connection]
-        cluster "3.0.0" "O(1)" "Fails: clients see one server."
-        => Server server::cluster();
+        cluster "3.0.0" "O(1)" "Does nothing: every node is a primary."
+        => Session topology::routing();
     ReadWrite "readwrite" 1 few (0 0 0) [loading stale fast] [fast connection]
-        cluster "3.0.0" "O(1)" "Fails: clients see one server."
-        => Server server::cluster();
+        cluster "3.0.0" "O(1)" "Does nothing: every node is a primary."
+        => Session topology::routing();
+    Role "role" 1 few (0 0 0) [noscript loading stale fast] [admin fast dangerous]
+        server "2.8.12" "O(1)" "Says that this node takes writes."
+        => Session topology::role();
+    Sentinel "sentinel" -2 few (0 0 0) [admin noscript loading stale] [admin slow dangerous]
+        sentinel "2.8.4" "O(1)" "Names this node as the primary."
+        => Session topology::sentinel();
 
     // The server
     Acl "acl" -2 few (0 0 0) [] [slow]

@@ -23,10 +23,6 @@ const REFUSED: &[(&[&str], &str)] = &[
     (&["SHUTDOWN"], "stop it with SIGTERM, as `systemctl stop quorate` does"),
     (&["REPLICAOF", "SLAVEOF", "FAILOVER"], "every node takes writes, none is a primary; copy from Redis with `quorate import`"),
     (
-        &["BLPOP", "BRPOP", "BLMOVE", "BRPOPLPUSH", "BLMPOP", "BZPOPMIN", "BZPOPMAX", "BZMPOP"],
-        "no command waits for an element; subscribe to a channel, or retry after a pause",
-    ),
-    (
         &[
             "XADD", "XREAD", "XRANGE", "XREVRANGE", "XLEN", "XDEL", "XTRIM", "XGROUP", "XREADGROUP", "XACK", "XCLAIM",
             "XAUTOCLAIM", "XPENDING", "XINFO", "XSETID",
@@ -40,7 +36,6 @@ const REFUSED: &[(&[&str], &str)] = &[
         ],
         "there are no geospatial indexes; keep geohashes in a sorted set",
     ),
-    (&["PFADD", "PFCOUNT", "PFMERGE"], "there are no HyperLogLogs; count the members of a set"),
     (&["FCALL", "FCALL_RO"], "send scripts with EVAL"),
     (&["SORT", "SORT_RO"], "sort in the application, or use a sorted set"),
 ];

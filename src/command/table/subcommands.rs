@@ -37,6 +37,12 @@ impl CommandKind {
         let before = |number| SUBCOMMANDS.partition_point(|of| (of.parent as usize) < number);
         before(self as usize)..before(self as usize + 1)
     }
+
+    /// Where the subcommand with this name is in [`SUBCOMMANDS`].
+    pub(crate) fn subcommand(self, name: &[u8]) -> Option<usize> {
+        self.subcommands()
+            .find(|&place| name.eq_ignore_ascii_case(SUBCOMMANDS[place].name.as_bytes()))
+    }
 }
 
 /// The positions of the keys in a request whose command has none by itself.
@@ -82,6 +88,8 @@ const ROWS: &[(CommandKind, &str, &str)] = &[
     (CommandKind::Quorate, "write string slow", "abandon fetch fill sdel sset"),
     (CommandKind::Quorate, "keyspace write slow", "invalidate"),
     (CommandKind::Script, "slow scripting", "debug exists flush help kill load"),
+    (CommandKind::Sentinel, ADMIN, "ckquorum failover get-master-addr-by-name get-primary-addr-by-name master masters myid"),
+    (CommandKind::Sentinel, ADMIN, "primaries primary replicas sentinels slaves"),
     (CommandKind::SlowLog, "slow", "help"),
     (CommandKind::SlowLog, ADMIN, "get len reset"),
 ];

@@ -40,13 +40,14 @@ impl PeerServer {
                  id,
                  message,
                  onward,
+                 is_probe,
              }| {
                 let clients = match onward {
                     Onward::Nobody => 0,
                     _ if broadcast.node.neighbours.is_proxy() => {
-                        channels.publish_relayed(from, *id, message, now)
+                        channels.publish_relayed(from, *id, message, *is_probe, now)
                     }
-                    _ => channels.publish(message.kind, &message.channel, &message.text, now),
+                    _ => channels.reach(message, *is_probe, now),
                 };
                 let is_wanted = clients > 0
                     || *onward == Onward::Nobody

@@ -44,7 +44,11 @@ impl PeerServer {
         let stored = self.service.handoff.keep_flushes();
         header.is_complete = false;
         let replica = Arc::clone(&self.service.replica);
+        let coordinator = self.host.coordinator().clone();
         Box::pin(async move {
+            if let Some(watching) = coordinator.watching() {
+                watching.report_flush().await;
+            }
             let mut reply = DeferredReply::new(&header);
             let answer = match flushed {
                 Ok(()) if stored.await => Answer::Flushed,

@@ -10,6 +10,7 @@ mod leases;
 mod load;
 mod proxies;
 mod survey;
+mod watches;
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -189,6 +190,9 @@ impl PeerServer {
             Operation::AwaitRecalls(hashes) | Operation::AwaitCopies(hashes) if is_alone => {
                 let with_standing = matches!(operation, Operation::AwaitRecalls(_));
                 Late::Response(self.await_recalls(hashes, with_standing, header))
+            }
+            Operation::Watch(request) if is_alone => {
+                Late::Response(self.watch(FrameReader::new(request).read()?, header))
             }
             Operation::Survey(topic) if is_alone => Late::Response(self.survey(topic, header)),
             Operation::Count(database) if is_alone => Late::Response(self.count(database, header)),

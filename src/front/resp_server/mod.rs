@@ -84,6 +84,8 @@ pub use self::state::password::{PASSWORD_BYTES_MAX, Password, PasswordError};
 use self::state::pause::Pause;
 pub use self::state::scripts::BYTES_MAX as SCRIPTS_KEPT_BYTES_MAX;
 use self::state::scripts::Scripts;
+use self::state::topology::Reached;
+pub use self::state::topology::Topology;
 use self::stats::recent::RecentTraffic;
 use self::stats::slowlog::SlowLog;
 pub use self::stats::slowlog::{SLOW_LOG_BYTES_MAX, SlowEntry, SlowRules};
@@ -130,6 +132,8 @@ pub struct Config {
     pub levels: LevelRules,
     /// Whether errors that are safe to retry begin with `TRYAGAIN`.
     pub tryagain: bool,
+    /// What it pretends to be.
+    pub topology: Topology,
     /// Which requests the slow log records.
     pub slow: SlowRules,
 }
@@ -138,8 +142,10 @@ pub struct Config {
 #[derive(Debug, Error)]
 pub enum RespServerError {
     /// The TCP address is taken or is not one of this machine.
-    #[error("cannot listen on TCP {addr} (resp_listen): {cause}; {}", listen_advice(.addr, .cause))]
+    #[error("cannot listen on TCP {addr} ({setting}): {cause}; {}", listen_advice(.addr, .cause))]
     Bind {
+        /// The setting that names it.
+        setting: &'static str,
         /// The address.
         addr: SocketAddr,
         /// The error of the operating system.
@@ -158,11 +164,13 @@ pub enum RespServerError {
     NoRandomness,
     /// Without TLS and a password, the server only listens on a loopback address.
     #[error(
-        "resp_listen = {addr} can be reached from other machines: set resp_tls_cert and \
+        "{setting} = {addr} can be reached from other machines: set resp_tls_cert and \
          resp_tls_key, and give every user a password, `default` too (resp_password_file or \
          acl_file); or listen on 127.0.0.1"
     )]
     Unprotected {
+        /// The setting that names it.
+        setting: &'static str,
         /// The address.
         addr: SocketAddr,
     },
@@ -237,6 +245,10 @@ struct Shared {
     pause: Pause,
     closing: Arc<Closing>,
     moving: Moving,
+    /// With the port that the system has chosen.
+    listening_on: Option<SocketAddr>,
+    /// The primaries that clients have asked the Sentinel for.
+    primaries: Mutex<std::collections::BTreeSet<String>>,
 }
 
 impl RespServer {
@@ -250,23 +262,17 @@ impl RespServer {
         listeners: &Listeners,
     ) -> Result<Self, RespServerError> {
         config.check()?;
-        let tcp = match config.listen {
-            Some(addr) => {
-                let bound = listeners.tcp(addr).await;
-                Some(bound.map_err(|cause| RespServerError::Bind { addr, cause })?)
-            }
-            None => None,
-        };
-        let unix = match &config.socket {
-            Some(path) => {
-                let bound = listeners.unix(path, || bind_unix(path, SOCKET_MODE));
-                Some(bound.map_err(|cause| RespServerError::Socket {
-                    path: path.clone(),
-                    cause,
-                })?)
-            }
-            None => None,
-        };
+        let mut tcp = Vec::new();
+        for (setting, addr, is_sentinel) in config.addresses() {
+            let failed = |cause| RespServerError::Bind {
+                setting,
+                addr,
+                cause,
+            };
+            tcp.push((listeners.tcp(addr).await.map_err(failed)?, is_sentinel));
+        }
+
+        let unix = config.listen_unix(listeners)?;
         let shared = Arc::new(Shared {
             config: watch::Sender::new(Arc::new(config)),
             closes_soon: watch::Sender::new(None),
@@ -293,6 +299,8 @@ impl RespServer {
             pause: Pause::default(),
             closing: Arc::default(),
             moving: Moving::default(),
+            listening_on: tcp.first().and_then(|(tcp, _)| tcp.local_addr().ok()),
+            primaries: Mutex::default(),
         });
         shared
             .coordinator
@@ -305,8 +313,9 @@ impl RespServer {
         for connection in listeners.take_moved() {
             shared.resume(connection).await;
         }
-        if let Some(listener) = tcp {
-            env.tasks.spawn(Arc::clone(&shared).accept_tcp(listener));
+        for (listener, is_sentinel) in tcp {
+            env.tasks
+                .spawn(Arc::clone(&shared).accept_tcp(listener, is_sentinel));
         }
         if let Some(listener) = unix {
             env.tasks.spawn(Arc::clone(&shared).accept_unix(listener));
@@ -322,6 +331,7 @@ impl RespServer {
             peer: "memory:0".to_owned(),
             peer_ip: None,
             local: "memory:0".to_owned(),
+            reached: Reached::default(),
             door: Door::Tcp,
         };
         self.0.serve(server, ends, None).await;
@@ -367,7 +377,7 @@ impl RespServer {
     pub async fn move_clients(&self, wait_max: Duration) -> (bool, Vec<MovedConnection>) {
         self.0.moving.begin();
         let all_closed = self.drain(wait_max).await;
-        (all_closed, self.0.moving.take())
+        (all_closed, self.0.moving.take(&self.0.scripts))
     }
 
     /// The newest entries of the slow log, the newest first.
@@ -429,12 +439,34 @@ impl Config {
     /// Refuses to serve other machines without TLS, or with a user that needs no password.
     pub fn check(&self) -> Result<(), RespServerError> {
         let is_protected = self.tls.is_some() && !self.users.iter().any(User::is_open);
-        match self.listen {
-            Some(addr) if !addr.ip().is_loopback() && !is_protected => {
-                Err(RespServerError::Unprotected { addr })
-            }
-            Some(_) | None => Ok(()),
+        match self
+            .addresses()
+            .find(|(_, addr, _)| !addr.ip().is_loopback() && !is_protected)
+        {
+            Some((setting, addr, _)) => Err(RespServerError::Unprotected { setting, addr }),
+            None => Ok(()),
         }
+    }
+
+    /// Its TCP addresses with their settings, and whether each is that of the Sentinel.
+    fn addresses(&self) -> impl Iterator<Item = (&'static str, SocketAddr, bool)> + use<> {
+        [
+            ("resp_listen", self.listen, false),
+            ("sentinel_listen", self.topology.sentinel, true),
+        ]
+        .into_iter()
+        .filter_map(|(setting, addr, is_sentinel)| Some((setting, addr?, is_sentinel)))
+    }
+
+    fn listen_unix(&self, listeners: &Listeners) -> Result<Option<UnixListener>, RespServerError> {
+        let Some(path) = &self.socket else {
+            return Ok(None);
+        };
+        let bound = listeners.unix(path, || bind_unix(path, SOCKET_MODE));
+        bound.map(Some).map_err(|cause| RespServerError::Socket {
+            path: path.clone(),
+            cause,
+        })
     }
 
     fn limits(&self, memory: &MemoryLimit) -> Limits {
@@ -460,10 +492,7 @@ impl Shared {
         drop(draining.wait_for(|is_draining| *is_draining).await);
     }
 
-    async fn accept_tcp(self: Arc<Self>, listener: TcpListener) {
-        let local = listener
-            .local_addr()
-            .map_or_else(|_| String::new(), |a| a.to_string());
+    async fn accept_tcp(self: Arc<Self>, listener: TcpListener, is_sentinel: bool) {
         loop {
             let accepted = tokio::select! {
                 biased;
@@ -488,7 +517,14 @@ impl Shared {
             let ends = Ends {
                 peer: peer.to_string(),
                 peer_ip: Some(peer.ip()),
-                local: local.clone(),
+                local: stream
+                    .local_addr()
+                    .map(|local| local.to_string())
+                    .unwrap_or_default(),
+                reached: Reached {
+                    is_sentinel,
+                    name: None,
+                },
                 door: Door::Tcp,
             };
             match self.config().tls.clone() {
@@ -504,7 +540,7 @@ impl Shared {
         }
     }
 
-    async fn serve_tls(self: Arc<Self>, tls: &TlsAcceptor, stream: TcpStream, ends: Ends) {
+    async fn serve_tls(self: Arc<Self>, tls: &TlsAcceptor, stream: TcpStream, mut ends: Ends) {
         let lost = watch::Sender::new(false);
         let mut is_lost = lost.subscribe();
         let place = self.handshakes.take(Source::of(ends.peer_ip), lost);
@@ -518,7 +554,10 @@ impl Shared {
         let accepted = timeout(TLS_HANDSHAKE_MAX, handshake).await;
         drop(place);
         match accepted {
-            Ok(Ok(stream)) => self.serve(stream, ends, None).await,
+            Ok(Ok(stream)) => {
+                ends.reached.name = stream.get_ref().1.server_name().map(str::to_owned);
+                self.serve(stream, ends, None).await;
+            }
             Ok(Err(error)) => debug!(peer = ends.peer, %error, "TLS handshake failed"),
             Err(_) => debug!(peer = ends.peer, "TLS handshake took too long"),
         }
@@ -544,6 +583,7 @@ impl Shared {
                         peer: format!("{path}:0"),
                         peer_ip: None,
                         local: format!("{path}:0"),
+                        reached: Reached::default(),
                         door: Door::Socket,
                     };
                     self.serve(stream, ends, None).await;
@@ -584,7 +624,9 @@ impl Shared {
         tasks.spawn_moving(runs_on.clone(), async move {
             let now = shared.env.clock.wall();
             let tracking = moved.as_ref().and_then(|moved| moved.tracking);
-            let (identity, session) = moved.map(|moved| (moved.identity, moved.session)).unzip();
+            let (identity, session) = moved
+                .map(|moved| (moved.identity, (moved.session, moved.rest)))
+                .unzip();
             let client = match identity {
                 Some(identity) => shared.clients.add(identity, now),
                 None => shared.clients.register(ends.peer, ends.local, now),
@@ -597,8 +639,9 @@ impl Shared {
             let stream = Box::new(ReadAhead::new(stream));
             let mut connection = Connection::new(&shared, client, ends.door, ends.peer_ip, stream);
             connection.set_threads(runs_on);
-            if let Some(session) = session {
-                connection.restore(&session, tracking);
+            connection.set_reached(ends.reached);
+            if let Some((session, rest)) = session {
+                Box::pin(connection.restore(&session, tracking, rest)).await;
             }
             let moves = Box::pin(connection.run()).await;
             let stream = connection.into_stream();
@@ -616,6 +659,7 @@ struct Ends {
     peer: String,
     peer_ip: Option<IpAddr>,
     local: String,
+    reached: Reached,
     door: Door,
 }
 
@@ -626,6 +670,10 @@ impl Ends {
             peer: moved.identity.peer.clone(),
             peer_ip: moved.peer_ip,
             local: moved.identity.local.clone(),
+            reached: Reached {
+                is_sentinel: moved.rest.is_sentinel,
+                name: None,
+            },
             door: match moved.peer_ip {
                 Some(_) => Door::Tcp,
                 None => Door::Socket,
@@ -644,6 +692,11 @@ impl Drop for OpenConnection {
     fn drop(&mut self) {
         self.shared.clients.forget(&self.client);
         self.shared.channels.forget(self.client.id);
+        if self.client.tracking().is_some()
+            && let Some(watching) = self.shared.coordinator.watching()
+        {
+            watching.watches().on_follower_left();
+        }
         let open = &self.shared.stats.connections_open;
         if open.fetch_sub(1, Ordering::Relaxed) == 1 {
             self.shared.last_closed.notify_one();

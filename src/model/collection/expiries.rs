@@ -114,6 +114,14 @@ impl FieldExpiries {
         self.by_time.number(end)
     }
 
+    /// The first expiry that has not passed.
+    #[must_use]
+    pub fn next(&self, now: Millis) -> Option<Millis> {
+        self.by_time
+            .get(self.by_time.find(|entry| time_of(entry) <= now))
+            .map(time_of)
+    }
+
     /// The latest expiry.
     #[must_use]
     pub fn last(&self) -> Option<Millis> {

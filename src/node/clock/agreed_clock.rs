@@ -69,6 +69,10 @@ impl Clock for AgreedClock {
         agreed.0.saturating_mul(1_000).saturating_add(rest.into())
     }
 
+    fn thread_time(&self) -> Option<Duration> {
+        self.machine.thread_time()
+    }
+
     fn now(&self) -> Now {
         let monotonic = self.machine.monotonic();
         Now {

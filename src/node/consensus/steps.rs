@@ -1,5 +1,6 @@
 //! The steps of transactions.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,7 +12,7 @@ use super::attempt::Attempt;
 use super::proposer::batch::{KEYS_TOGETHER_MAX, Tried};
 use super::proposer::routes::Route;
 use super::{UpdateError, Updater};
-use crate::command::{Change, Reply, Step, StepReply, Write};
+use crate::command::{Change, Reply, Sighting, Step, StepReply, Write};
 use crate::model::{Backoff, NodeTag, TransactionId};
 use crate::protocol::Updated;
 use crate::wire::Refusal;
@@ -36,18 +37,39 @@ impl Updater {
         id: TransactionId,
         writes: &[(Bytes, Write)],
     ) -> Unlocked {
+        self.unlock_noting(id, writes, None).await
+    }
+
+    /// The same. `written` gets the keys that this has changed, as they were right afterwards.
+    pub(in crate::node) async fn unlock_noting(
+        &self,
+        id: TransactionId,
+        writes: &[(Bytes, Write)],
+        mut written: Option<&mut BTreeMap<Bytes, Sighting>>,
+    ) -> Unlocked {
+        let step = if written.is_some() {
+            Step::UnlockAndShow
+        } else {
+            Step::Unlock
+        };
         let (node, mut unlocked) = (&self.0.node, Unlocked::All);
         for round in writes.chunks(KEYS_TOGETHER_MAX) {
             let steps = round
                 .iter()
-                .map(|(key, write)| (key.clone(), Step::Unlock(id, write.clone())));
+                .map(|(key, write)| (key.clone(), step(id, write.clone())));
             let until = node.env.clock.monotonic() + node.timeout;
             let replies = self.steps(steps.collect(), until).await;
             if replies.iter().all(Result::is_err) {
                 // This node is probably cut off, and each further round would take a timeout.
                 return Unlocked::Unknown;
             }
-            for reply in replies {
+            for ((key, _), reply) in round.iter().zip(replies) {
+                if let (Some(written), Ok(Some(seen))) =
+                    (&mut written, reply.as_ref().map(Reply::sighting))
+                {
+                    written.insert(key.clone(), seen);
+                    continue;
+                }
                 unlocked = unlocked.max(match reply {
                     Ok(Reply::Step(StepReply::Unlocked(true))) => Unlocked::All,
                     Ok(_) => Unlocked::Some,

@@ -18,7 +18,7 @@ impl Coordinator {
                 Barrier::Fence => return vec![Outcome::Written],
                 Barrier::Commands(commands) => {
                     return vec![
-                        Box::pin(self.run_then_publish(commands))
+                        Box::pin(self.execute(commands))
                             .await
                             .map_or_else(Outcome::Failed, Outcome::Updated),
                     ];
@@ -59,34 +59,16 @@ impl Coordinator {
         }
     }
 
-    /// Executes commands together. Those that publish follow the others.
-    pub(crate) async fn run_then_publish(
-        &self,
-        mut commands: Commands,
-    ) -> Result<Reply, RequestError> {
-        let messages = commands
-            .iter()
-            .enumerate()
-            .filter_map(|(place, (_, joint))| Some((place, joint.message()?.clone())));
-        let (places, messages): (Vec<_>, Vec<_>) = messages.unzip();
-        commands.retain(|(_, joint)| joint.message().is_none());
-        let mut reply = match (Together {
+    /// Executes commands together: as one update if that is possible.
+    pub(crate) async fn execute(&self, commands: Commands) -> Result<Reply, RequestError> {
+        match (Together {
             commands,
             watched: Vec::new(),
         })
         .into_update()
         {
-            Ok(request) => Box::pin(self.run_update(request)).await?,
-            Err(together) => Box::pin(self.run_commands(together)).await?,
-        };
-        if let Reply::Array(replies) = &mut reply {
-            for (place, clients) in places
-                .into_iter()
-                .zip(self.broadcast().deliver(&messages).await)
-            {
-                replies.insert(place.min(replies.len()), Reply::integer(clients));
-            }
+            Ok(request) => Box::pin(self.run_update(request)).await,
+            Err(together) => Box::pin(self.run_commands(together)).await,
         }
-        Ok(reply)
     }
 }

@@ -1,16 +1,13 @@
-//! Reads that leases answer, and followers of keys.
+//! Reads that leases answer.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::{Action, Coordinator, Outcome, Request, RequestError};
-use crate::model::{Body, Database, Kind, Level, Millis, Summary};
-use crate::node::leases::Follower;
+use crate::model::{Body, Kind, Level, Millis, Summary};
 use crate::node::leases::reads::{LocalReads, LocalValue, NoCopy};
 use crate::node::leases::requests::CopyReason;
-use crate::protocol::SESSION_AT_HOLDER;
 
 impl Coordinator {
     /// Shows the value of a key, if a lease allows it and the value is not large. `show` may run under a lock.
@@ -33,78 +30,6 @@ impl Coordinator {
         }
         let copy = reads.look_up(key, hash, wall).ok()?;
         copy.show(show).inspect(|_| copy.count())
-    }
-
-    /// Tells a follower when these keys may have changed from now on. Returns for which of them that is possible.
-    pub async fn follow(
-        &self,
-        keys: &[Bytes],
-        follower: &Arc<dyn Follower>,
-        is_sloppy: impl Fn(&[u8]) -> bool,
-    ) -> Vec<bool> {
-        let mut followed = vec![false; keys.len()];
-        let Some(reads) = &self.0.local_reads else {
-            return followed;
-        };
-        let mut places =
-            Vec::from_iter((0..keys.len()).filter(|place| reads.allows(&keys[*place])));
-        // The first read may have to repair the homes, wait for open recalls, or show which homes answer.
-        for _ in 0..2 {
-            let left = Vec::from_iter(
-                places
-                    .iter()
-                    .map(|place| &keys[*place])
-                    .filter(|key| !reads.has(key))
-                    .cloned(),
-            );
-            if !left.is_empty() {
-                reads.reserve(&Vec::from_iter(left.iter().map(|key| {
-                    (
-                        key.clone(),
-                        self.0.node.hasher.hash(key),
-                        CopyReason::Followed,
-                    )
-                })));
-                let read = |key: &Bytes| Request {
-                    key: key.clone(),
-                    action: Action::Summary,
-                    level: Level::Quorum,
-                    is_sloppy: is_sloppy(Database::split(key).1),
-                };
-                let mut stream = self
-                    .stream(
-                        Vec::from_iter(left.iter().map(read)).into_iter(),
-                        usize::MAX,
-                    )
-                    .without_events()
-                    .without_copies();
-                while Box::pin(stream.next()).await.is_some() {}
-            }
-            let until = self.0.node.env.clock.monotonic() + SESSION_AT_HOLDER;
-            for &place in &places {
-                followed[place] = reads.follow(&keys[place], follower, until).await;
-            }
-            places.retain(|place| !followed[*place]);
-        }
-        followed
-    }
-
-    /// Whether a follower is still to be notified of the next change of a key.
-    #[must_use]
-    pub fn is_followed(&self, key: &[u8], follower: &Arc<dyn Follower>) -> bool {
-        self.0
-            .local_reads
-            .as_ref()
-            .is_some_and(|reads| reads.is_followed(key, follower))
-    }
-
-    /// How many keys have followers, and how many these are in all.
-    #[must_use]
-    pub fn followed(&self) -> (usize, usize) {
-        self.0
-            .local_reads
-            .as_ref()
-            .map_or((0, 0), |reads| reads.followed())
     }
 
     /// Copies a long string out of this node's store, if a lease allows it.

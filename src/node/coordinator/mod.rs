@@ -10,10 +10,12 @@ mod as_update;
 pub(crate) mod backlog;
 mod barriers;
 mod batch;
+mod blocking;
 mod combined;
 mod copies;
 mod errors;
 mod fill;
+mod followers;
 mod leased;
 mod local;
 mod merge;
@@ -27,6 +29,7 @@ mod stats;
 mod stream;
 mod together;
 mod uses;
+mod watching;
 
 use std::fmt;
 use std::sync::Arc;
@@ -37,6 +40,7 @@ use tokio::sync::{SemaphorePermit, watch};
 use self::admission::{Admission, Admitted, Overloaded};
 use self::batch::Batch;
 use self::batch::item::{Deferred, FollowUp, Mode};
+pub use self::blocking::{PopProgress, PopWait};
 pub use self::errors::error_text;
 pub use self::fill::FillProgress;
 use self::fill::fetch::EntryState;
@@ -56,7 +60,8 @@ use self::staleness::StalenessMeter;
 pub use self::stats::{CoordinatorStats, QuorumOutcomes};
 pub use self::stream::{Stream, WINDOW_MAX};
 use self::together::KeyScript;
-pub use self::together::Together;
+pub use self::together::{Footprint, Together};
+pub use self::watching::Watching;
 use super::consensus::{PendingUpdate, UpdateError, Updater};
 use super::handoff::Owed;
 use super::pubsub::Channels;
@@ -115,6 +120,8 @@ pub(crate) struct Inner {
     transactions: Transactions,
     staleness: StalenessMeter,
     local_reads: Option<Arc<LocalReads>>,
+    watching: Option<Arc<Watching>>,
+    waiters: std::sync::Mutex<blocking::Waiters>,
     fetches: Flights<Result<EntryState, RequestError>>,
     fill_stats: FillStats,
     /// Sends the messages of scripts.
@@ -134,6 +141,8 @@ impl Coordinator {
         let updater = Updater::new(Arc::clone(&shared), owed.clone());
         node.env.tasks.spawn(uses::report(Arc::clone(&shared)));
         Self(Arc::new(Inner {
+            watching: Watching::start(&shared),
+            waiters: std::sync::Mutex::default(),
             local_reads: LocalReads::start(Arc::clone(&shared), owed.clone()),
             transactions: Transactions::new(Arc::clone(&shared), updater.clone()),
             admission: Admission::new(&node.memory, &node.env.clock),
@@ -153,6 +162,12 @@ impl Coordinator {
     #[must_use]
     pub fn databases(&self) -> &Databases {
         &self.0.databases
+    }
+
+    /// Watches keys. A native client cannot.
+    #[must_use]
+    pub fn watching(&self) -> Option<&Watching> {
+        self.0.watching.as_deref()
     }
 
     /// Lists the keys of the ring.
@@ -427,6 +442,11 @@ impl Coordinator {
             "fill_waiters",
             "Fetches that wait for a value",
             self.fill_stats().waiters(),
+        ));
+        rows.push(Metric::gauge(
+            "pop_waiters",
+            "Blocking pops that wait for an element",
+            self.pop_waiters() as u64,
         ));
         rows.extend(self.node().leases().into_iter().flat_map(Leases::metrics));
         rows.extend(self.staleness().metrics(self.node().quorum));

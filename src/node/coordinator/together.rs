@@ -1,12 +1,13 @@
 //! Commands on several keys together, and scripts that turn out to use several.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
 use super::{Action, Coordinator, Inner, Request, RequestError};
 use crate::command::{
-    Change, Commands, Host, Joint, Pattern, Reply, Script, ScriptReads, StepReply,
+    Change, Commands, Host, Joint, Pattern, Reply, Script, ScriptReads, Sighting, StepReply,
 };
 use crate::model::{Database, Level, lock};
 use crate::node::consensus::{PendingUpdate, UpdateError};
@@ -20,6 +21,15 @@ pub struct Together {
     pub commands: Commands,
     /// If one of these has changed, nothing is executed.
     pub watched: Vec<WatchedKey>,
+}
+
+/// What commands have touched. Only the parts that are `Some` are filled in.
+#[derive(Debug, Default)]
+pub struct Footprint {
+    /// What scripts have read.
+    pub reads: Option<ScriptReads>,
+    /// The keys that were changed, as they were right afterwards. After a fault, some may be missing.
+    pub writes: Option<BTreeMap<Bytes, Sighting>>,
 }
 
 impl Together {
@@ -70,28 +80,30 @@ impl Coordinator {
     /// # Errors
     /// If nothing was changed, or this is not known.
     pub async fn run_commands(&self, together: Together) -> Result<Reply, RequestError> {
-        self.run_noting_reads(together, None).await
+        self.run_noting(together, &mut Footprint::default()).await
     }
 
-    /// Executes commands as [`Self::run_commands`] does, and reports what their scripts have read.
+    /// Executes commands as [`Self::run_commands`] does, and reports what they have touched.
     ///
     /// # Errors
     /// If nothing was changed, or this is not known.
-    pub async fn run_noting_reads(
+    pub async fn run_noting(
         &self,
         together: Together,
-        reads: Option<&mut ScriptReads>,
+        footprint: &mut Footprint,
     ) -> Result<Reply, RequestError> {
-        let wants_reads = reads.is_some();
-        let (reply, notes) = self
-            .run_adjusted(together, |work| {
-                if wants_reads {
-                    lock(&work.notes).host.collect_reads();
-                }
-            })
-            .await?;
-        if let Some(reads) = reads {
+        let adjust = |work: &mut Work| {
+            work.notes_writes = footprint.writes.is_some();
+            if footprint.reads.is_some() {
+                lock(&work.notes).host.collect_reads();
+            }
+        };
+        let (reply, notes) = self.run_adjusted(together, adjust).await?;
+        if let Some(reads) = &mut footprint.reads {
             *reads = lock(&notes).host.take_reads();
+        }
+        if let Some(writes) = &mut footprint.writes {
+            writes.append(&mut lock(&notes).written);
         }
         self.0.count_update(&reply);
         reply.map_err(RequestError::Update)
@@ -183,7 +195,12 @@ impl Coordinator {
 
     /// The transaction, and about how many bytes of values it reads.
     fn work(&self, together: Together) -> (Work, usize) {
-        let work = Work::new(together.commands, together.watched, self.random());
+        let work = Work::new(
+            together.commands,
+            together.watched,
+            self.random(),
+            Arc::new(self.clone()),
+        );
         lock(&work.notes).host = Host::new(self.is_notifying());
         let proposer = self.0.updater.proposer();
         let held = work.read_keys().map(|key| proposer.held_bytes(key)).sum();
@@ -193,7 +210,7 @@ impl Coordinator {
     /// Runs a transaction until its scripts have all that they need from the ring.
     async fn transact(&self, mut work: Work) -> Result<Reply, UpdateError> {
         loop {
-            let reply = self.0.transactions.run(work.clone()).await?;
+            let mut reply = self.0.transactions.run(work.clone()).await?;
             let unlisted = std::mem::take(&mut lock(&work.notes).unlisted);
             let query = lock(&work.notes).host.take_query();
             if let Some(query) = query {
@@ -202,7 +219,13 @@ impl Coordinator {
                     .map_err(of_query)?;
                 lock(&work.notes).host.on_answer(query, answer);
             } else if unlisted.is_empty() {
-                self.send_messages(&reply, &work).await;
+                if let Reply::Array(replies) = &mut reply {
+                    work.fill_in_receivers(replies);
+                    let events = lock(&work.notes).host.take_events();
+                    for (event, key) in events {
+                        self.0.channels.key_events().note(event, &key);
+                    }
+                }
                 return Ok(reply);
             }
             for (database, text) in unlisted {
@@ -216,28 +239,6 @@ impl Coordinator {
                 work.add_listing((database, text), keys);
             }
         }
-    }
-
-    /// Sends keyspace events and what scripts have published, if the reply shows that they have taken effect. Messages that the client
-    /// publishes after its reply follow these on each connection.
-    async fn send_messages(&self, reply: &Reply, work: &Work) {
-        if !matches!(reply, Reply::Array(_)) {
-            return;
-        }
-        let events = lock(&work.notes).host.take_events();
-        for (event, key) in events {
-            self.0.channels.key_events().note(event, &key);
-        }
-        let messages = std::mem::take(&mut lock(&work.notes).messages);
-        let now = self.0.node.env.clock.monotonic();
-        for message in &messages {
-            self.0
-                .channels
-                .publish(message.kind, &message.channel, &message.text, now);
-            // With very many patterns, each message takes about a millisecond.
-            tokio::task::yield_now().await;
-        }
-        drop(self.broadcast().send_all(&messages));
     }
 
     /// The keys of a database that match a pattern, if one transaction can use all of them.

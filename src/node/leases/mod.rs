@@ -13,10 +13,9 @@ pub(crate) mod waits;
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, RwLock, Weak};
+use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -25,28 +24,14 @@ use self::waits::RecallWaits;
 use crate::env::Clock;
 use crate::model::{
     Database, HashedKey, Keyspaces, MemoryLimit, MemoryPart, MemoryShare, Metric, Millis, NodeTag,
-    Quorum, Stamp, counters, lock, read_lock, write_lock,
+    Quorum, Stamp, Summary, counters, lock, read_lock, write_lock,
 };
+use crate::node::watches::{Follower, WatchEnd, Watches, WeakFollower};
 use crate::protocol::{
     ALL_KEYS, Grantor, Holder, SESSION_AT_HOME, StandingGrantor, Uptime, grants_needed,
 };
 use crate::store::ChangeObserver;
 use crate::wire::CopyMark;
-
-/// Wants to know when a key may have changed.
-pub trait Follower: Send + Sync {
-    /// Called once, on any thread and perhaps under the lock of the key. It must not wait, or use the store or the leases.
-    fn ended(&self, key: &Bytes);
-}
-
-#[derive(Debug)]
-struct WeakFollower(Weak<dyn Follower>);
-
-impl PartialEq for WeakFollower {
-    fn eq(&self, other: &Self) -> bool {
-        self.0.ptr_eq(&other.0)
-    }
-}
 
 /// The leases of a node, as a home and as a holder.
 pub struct Leases {
@@ -58,6 +43,8 @@ pub struct Leases {
     has_sessions: AtomicBool,
     holder: Mutex<Holder<WeakFollower>>,
     standing: StandingGrants,
+    /// Their notices count as recalls, and they share the memory.
+    pub watches: Watches,
     /// For grants and copies together. Each side publishes what it takes, because their locks are never held together.
     memory: MemoryPart,
     grants_bytes: AtomicUsize,
@@ -99,6 +86,12 @@ impl Leases {
         Self {
             writer,
             started: clock.monotonic(),
+            watches: Watches::new(
+                writer,
+                quorum,
+                Arc::clone(&clock),
+                MemoryPart::new(memory, MemoryShare::Leases, LEASES_BYTES_MAX),
+            ),
             grantor: Mutex::new(Grantor::new(writer.0 ^ clock.wall_micros())),
             standing: StandingGrants::new(writer, grants_needed(quorum), clock.wall_micros()),
             clock,
@@ -173,7 +166,9 @@ impl Leases {
     }
 
     fn single_keys_max(&self) -> usize {
-        self.memory.bytes().saturating_sub(self.standing_max())
+        self.memory
+            .bytes()
+            .saturating_sub(self.standing_max() + self.watches.bytes())
     }
 
     /// Ordinary reads leave some memory for the leases that clients need in order to cache.
@@ -207,17 +202,31 @@ impl Leases {
 
     /// Whether a recall of a key's copies is open at this home. `clock` is the time by which values expire.
     fn is_open(&self, key_hash: u64, clock: Millis) -> bool {
+        let has_notice = self.watches.open_number(key_hash).is_some();
         if key_hash != ALL_KEYS && !lock(&self.grantor).is_granted(key_hash) {
-            return false;
+            return has_notice;
         }
         self.recall_with(|grantor, now| grantor.recall_if_expired(key_hash, clock, now));
         lock(&self.grantor)
             .open_until(key_hash, self.now())
             .is_some()
+            || has_notice
     }
 
-    /// The open recalls of a key's copies.
-    fn copy_mark(&self, key_hash: u64) -> Option<CopyMark> {
+    /// The open recalls of a key's copies, and its open notices.
+    fn copy_mark(&self, hash: u64) -> Option<CopyMark> {
+        let of_copies = self.granted_mark(hash);
+        let Some(number) = self.watches.open_number(hash) else {
+            return of_copies;
+        };
+        Some(CopyMark {
+            hash,
+            number: number.rotate_left(32) ^ of_copies.map_or(0, |mark| mark.number),
+            holder: None,
+        })
+    }
+
+    fn granted_mark(&self, key_hash: u64) -> Option<CopyMark> {
         let grantor = self
             .has_sessions
             .load(Ordering::SeqCst)
@@ -251,22 +260,32 @@ impl Leases {
 
     /// Whether [`Self::is_open`] is false for all keys.
     fn is_calm(&self, clock: impl FnOnce() -> Millis) -> bool {
-        !self.has_sessions.load(Ordering::SeqCst)
-            || lock(&self.grantor).is_calm(clock(), self.now())
+        !self.watches.has_open()
+            && (!self.has_sessions.load(Ordering::SeqCst)
+                || lock(&self.grantor).is_calm(clock(), self.now()))
     }
 
     /// Resolves when the recalls of these keys that are open at this home have closed: those of copies, and
     /// perhaps those of standing grants.
-    pub async fn closed(&self, mut hashes: Vec<u64>, with_standing: bool) {
+    pub async fn closed(&self, hashes: Vec<u64>, with_standing: bool) {
+        futures_util::future::join(
+            self.copies_closed(&hashes, with_standing),
+            self.watches.closed(&hashes),
+        )
+        .await;
+    }
+
+    /// The same without the notices of watches.
+    pub(crate) async fn copies_closed(&self, mut hashes: &[u64], with_standing: bool) {
         let number =
-            with_standing.then(|| self.with_standing(|grantor, now| grantor.on_wait(&hashes, now)));
+            with_standing.then(|| self.with_standing(|grantor, now| grantor.on_wait(hashes, now)));
         let end = self.clock.monotonic() + SESSION_AT_HOME;
         while let Some(&hash) = hashes.last() {
             let (acknowledged, now) = (self.acknowledged.notified(), self.now());
             let standing = number
                 .and_then(|number| lock(&self.standing.grantor).awaited_until(hash, number, now));
             let Some(until) = lock(&self.grantor).open_until(hash, now).max(standing) else {
-                hashes.pop();
+                hashes.split_off_last();
                 continue;
             };
             let left = end.saturating_duration_since(self.clock.monotonic());
@@ -312,8 +331,7 @@ impl Leases {
         for (key, followers) in holder.take_ended() {
             followers
                 .iter()
-                .filter_map(|follower| follower.0.upgrade())
-                .for_each(|follower| follower.ended(&key));
+                .for_each(|follower| follower.ended(&key, WatchEnd::Other));
         }
         if (holder.is_empty(), !holder.has_followers()) < was_idle {
             self.wake.notify_one();
@@ -345,7 +363,14 @@ impl Leases {
             Metric::gauge("lease_bytes", "Memory of read leases", bytes as u64).of("part", part)
         };
         let mut rows = self.stats.metrics();
-        rows.extend([("copies", copies), ("grants", grants)].map(bytes));
+        rows.extend(
+            [
+                ("copies", copies),
+                ("grants", grants),
+                ("watches", self.watches.bytes()),
+            ]
+            .map(bytes),
+        );
         rows.extend(self.waits.metrics());
         rows.push(Metric::gauge(
             "lease_sessions_barred",
@@ -357,6 +382,14 @@ impl Leases {
 }
 
 impl ChangeObserver for Leases {
+    fn compares(&self) -> bool {
+        self.watches.is_active()
+    }
+
+    fn on_record(&self, key: HashedKey<'_>, before: Option<Summary>, after: Option<Summary>) {
+        self.watches.on_record(key, before, after);
+    }
+
     fn on_change(&self, key: HashedKey<'_>, outdates: Option<Stamp>) {
         self.recall_copies(key.hash);
         let changes = &self.standing.changes;

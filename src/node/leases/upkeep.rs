@@ -16,6 +16,10 @@ impl Leases {
     /// A node that is about to stop ends its sessions in both roles, so that no request has to wait them out.
     pub fn set_stopping(&self, is_stopping: bool) {
         self.is_stopping.store(is_stopping, Ordering::SeqCst);
+        self.watches
+            .is_stopping
+            .store(is_stopping, Ordering::SeqCst);
+        self.watches.wake.notify_one();
         if is_stopping {
             self.revoke_all();
             self.wake.notify_one();

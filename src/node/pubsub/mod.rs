@@ -33,7 +33,8 @@ use self::relays::Relays;
 use crate::command::{CHANNEL_BYTES_MAX, PATTERN_BYTES_MAX, Pattern};
 pub use crate::command::{EventClasses, KeyEvent};
 use crate::model::{
-    ChannelKind, MemoryLimit, MemoryPart, MemoryShare, NodeTag, lock, read_lock, write_lock,
+    ChannelKind, MemoryLimit, MemoryPart, MemoryShare, NodeTag, Published, lock, read_lock,
+    write_lock,
 };
 
 /// The subscriptions, and the clients that run `MONITOR`.
@@ -140,7 +141,7 @@ pub enum SubscribeError {
     )]
     TooLong,
     /// The client has too many subscriptions.
-    #[error("ERR a client listens to at most {SUBSCRIPTIONS_MAX} channels and patterns")]
+    #[error("ERR this client listens to too many channels for max_memory, or to too many patterns")]
     TooMany,
     /// All clients together have too many subscriptions.
     #[error("ERR the clients of this node listen to too many channels")]
@@ -197,22 +198,7 @@ impl Channels {
     /// Delivers a message to the subscribers on this node. Returns how many there are. The channel may be a sharded
     /// one, but not a pattern.
     pub fn publish(&self, kind: ChannelKind, channel: &Bytes, text: &Bytes, now: Instant) -> usize {
-        if channel.len() > CHANNEL_BYTES_MAX {
-            // Nobody can subscribe to it, and matching it against all patterns would take long.
-            return 0;
-        }
-        let is_sharded = kind == ChannelKind::Shard;
-        let to = if is_sharded {
-            self.listeners().of_shard(channel)
-        } else {
-            let patterns = self.listeners().snapshot();
-            // Without the lock, because this takes a while.
-            let matched = patterns
-                .iter()
-                .filter(|(_, compiled)| compiled.matches(channel));
-            let matched: Vec<&Bytes> = matched.map(|(pattern, _)| pattern).collect();
-            self.listeners().of_message(channel, &matched)
-        };
+        let (to, is_sharded) = (self.mailboxes(kind, channel), kind == ChannelKind::Shard);
         if to.is_empty() {
             return 0;
         }
@@ -233,6 +219,39 @@ impl Channels {
             )
         });
         sent.count()
+    }
+
+    /// How many clients of this node would receive a message.
+    pub fn receivers(&self, message: &Published) -> usize {
+        self.mailboxes(message.kind, &message.channel).len()
+    }
+
+    /// Counts the receivers of a message, and delivers it unless it is a probe.
+    pub fn reach(&self, message: &Published, is_probe: bool, now: Instant) -> usize {
+        if is_probe {
+            self.receivers(message)
+        } else {
+            self.publish(message.kind, &message.channel, &message.text, now)
+        }
+    }
+
+    /// The subscribers of a channel, each with the pattern that matched, if any.
+    fn mailboxes(&self, kind: ChannelKind, channel: &Bytes) -> Vec<(Option<Bytes>, Mailbox)> {
+        if channel.len() > CHANNEL_BYTES_MAX {
+            // Nobody can subscribe to it, and matching it against all patterns would take long.
+            return Vec::new();
+        }
+        if kind == ChannelKind::Shard {
+            self.listeners().of_shard(channel)
+        } else {
+            let patterns = self.listeners().snapshot();
+            // Without the lock, because this takes a while.
+            let matched = patterns
+                .iter()
+                .filter(|(_, compiled)| compiled.matches(channel));
+            let matched: Vec<&Bytes> = matched.map(|(pattern, _)| pattern).collect();
+            self.listeners().of_message(channel, &matched)
+        }
     }
 
     /// Disconnects the client with the longest queue, unless another one is being disconnected.
@@ -280,8 +299,7 @@ impl Channels {
         if subscribed.of(kind).contains(name) {
             return Ok(subscribed.count().with(kind));
         }
-        if subscribed.count().all() >= SUBSCRIPTIONS_MAX
-            || subscribed.bytes + bytes > CLIENT_SUBSCRIPTION_BYTES_MAX
+        if subscribed.bytes + bytes > self.subscriptions_max.bytes() / 8 * CLIENT_EIGHTHS
             || subscribed.steps + steps > CLIENT_STEPS_MAX
         {
             return Err(SubscribeError::TooMany);
@@ -607,11 +625,9 @@ impl Subscribed {
 }
 
 /// The maximum memory for all subscriptions of a node.
-pub const SUBSCRIPTION_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// The same for one client: enough for ten thousand names of usual length.
-const CLIENT_SUBSCRIPTION_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// The maximum number of subscriptions of one client.
-pub const SUBSCRIPTIONS_MAX: usize = 10_000;
+pub const SUBSCRIPTION_BYTES_MAX: usize = 1024 * 1024 * 1024;
+/// One client leaves some of that to the others.
+const CLIENT_EIGHTHS: usize = 7;
 /// The memory that the maps take for each subscription.
 const SUBSCRIPTION_BYTES: usize = 256;
 const MONITORS_MAX: usize = 16;

@@ -45,6 +45,7 @@ impl Channels {
         relay: NodeTag,
         id: Option<MessageId>,
         message: &Published,
+        is_probe: bool,
         now: Instant,
     ) -> usize {
         // Locked until it is delivered, so that the next one cannot overtake it through the other relay.
@@ -53,7 +54,7 @@ impl Channels {
             || self.first_relay() == Some(relay),
             |id| arrivals.is_first(id),
         ) {
-            self.publish(message.kind, &message.channel, &message.text, now)
+            self.reach(message, is_probe, now)
         } else {
             0
         }

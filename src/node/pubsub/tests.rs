@@ -235,37 +235,30 @@ fn waiting_bytes_are_bounded_in_total_and_fast_clients_get_their_messages() {
 }
 
 #[test]
-fn subscriptions_of_a_client_are_bounded_in_number_and_bytes() {
-    let channels = Channels::default();
+fn the_subscriptions_of_a_client_are_bounded_by_memory() {
+    let channels = Channels::new(&Arc::new(MemoryLimit::new(Some(128 * 1024 * 1024))));
     let (mailbox, _mail, _closed) = mailbox();
-    for number in 1..=SUBSCRIPTIONS_MAX {
-        let name = number.to_string();
-        let kind = match number % 2 {
-            0 => ChannelKind::Pattern,
-            _ => ChannelKind::Channel,
-        };
-        let listened = channels.listen(1, named(kind, name.as_bytes()), &mailbox);
-        assert_eq!(listened, Ok(number));
-    }
-    let one_more = channels.listen(1, named(ChannelKind::Channel, b"one more"), &mailbox);
-    assert_eq!(one_more, Err(SubscribeError::TooMany));
-    // An existing subscription does not count again.
+    let listen = |client, number: usize| {
+        channels.listen(
+            client,
+            named(ChannelKind::Channel, format!("{number:024}").as_bytes()),
+            &mailbox,
+        )
+    };
+    let count = (1..200_000)
+        .take_while(|number| listen(1, *number) == Ok(*number))
+        .count();
+    assert_eq!(count, 28 * 1024 * 1024 / (24 + SUBSCRIPTION_BYTES));
+    assert!(count > 100_000);
     assert_eq!(
-        channels.listen(1, named(ChannelKind::Channel, b"1"), &mailbox),
-        Ok(SUBSCRIPTIONS_MAX)
+        [listen(1, 0), listen(1, 1), listen(2, 0)],
+        [Err(SubscribeError::TooMany), Ok(count), Ok(1)]
     );
     let long = vec![b'*'; PATTERN_BYTES_MAX + 1];
-    let listened = channels.listen(2, named(ChannelKind::Pattern, &long), &mailbox);
-    assert_eq!(listened, Err(SubscribeError::TooLong));
-    let long = |n: usize| [n.to_string().into_bytes(), vec![b'c'; 1_000]].concat();
-    let taken = (0..).take_while(|n| {
-        channels
-            .listen(2, named(ChannelKind::Channel, &long(*n)), &mailbox)
-            .is_ok()
-    });
-    let count = taken.count();
-    let most = CLIENT_SUBSCRIPTION_BYTES_MAX / (1_000 + SUBSCRIPTION_BYTES);
-    assert!((most - 20..=most).contains(&count), "{count}");
+    assert_eq!(
+        channels.listen(2, named(ChannelKind::Pattern, &long), &mailbox),
+        Err(SubscribeError::TooLong)
+    );
 }
 
 #[test]
@@ -329,7 +322,7 @@ fn the_names_of_many_channels_are_listed_in_parts() {
     let channels = Channels::default();
     let (mailbox, _mail, _closed) = mailbox();
     for client in 0..3u64 {
-        for number in 0..SUBSCRIPTIONS_MAX {
+        for number in 0..10_000 {
             let name = format!("{client}:{number}");
             channels
                 .listen(

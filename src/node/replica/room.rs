@@ -152,6 +152,12 @@ impl Replica {
         }
     }
 
+    /// Whether the settings allow the eviction of a key that has no expiry.
+    #[must_use]
+    pub fn may_evict_lasting(&self, key: &[u8]) -> bool {
+        self.memory().policy() == EvictionPolicy::All && !self.store.is_exempt(key)
+    }
+
     /// Changes when records are evicted.
     pub fn set_eviction_turns(&self, turns: EvictionTurns, wall: Millis) {
         let turns = Arc::new(turns);

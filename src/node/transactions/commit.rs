@@ -7,12 +7,12 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::locks::LockSet;
+use super::messages::AfterCommit;
 use super::placement::FEW_SLOTS;
 use super::slots::Slot;
-use super::work::Publisher;
 use super::{SHORT_BYTES, Setback, Transactions, not_applied};
 use crate::command::{LOCKED_MS_MAX, Reply, Step, StepReply, Write};
-use crate::model::TransactionId;
+use crate::model::{TransactionId, lock};
 use crate::node::consensus::{Unlocked, UpdateError};
 use crate::wire::Refusal;
 
@@ -24,15 +24,19 @@ impl Transactions {
         locks: LockSet<'_>,
         id: TransactionId,
         slot: Slot,
-        publishers: Vec<Publisher>,
+        after: AfterCommit,
         on_commit: impl FnOnce(bool),
     ) -> Result<(), Setback> {
-        let (updater, env) = (&self.0.updater, &self.0.node.env);
-        let node = &self.0.node;
+        let (node, env) = (&self.0.node, &self.0.node.env);
+        if locks.held.is_empty() {
+            after.publish().await;
+            return Ok(());
+        }
         // A native client may exit after its reply, and a single node would save nothing.
         let may_reply = locks.held.len() <= super::KEYS_AT_ONCE
             && node.service.is_some()
             && node.alone_in(&node.view.borrow()).is_none()
+            && after.writer.is_none()
             && locks.keeps_listings();
         let (keys, states) = (Vec::from_iter(locks.held.into_keys()), locks.states);
         let changed = keys.iter().filter_map(|key| states.of(key));
@@ -44,7 +48,7 @@ impl Transactions {
         } else {
             states.writes()
         };
-        if writes.is_empty() && publishers.is_empty() {
+        if writes.is_empty() && !after.has_messages() {
             // If all keys were locked until now, the replies are right.
             return match self.release(keys, id).await {
                 Unlocked::All => Ok(()),
@@ -64,32 +68,43 @@ impl Transactions {
             }
             return Err(setback);
         }
-        for Publisher(publish) in publishers {
-            publish().await;
-        }
+        after.publish().await;
         let mut all = BTreeMap::from_iter(keys.iter().map(|key| (key.clone(), Write::Nothing)));
         all.extend(writes);
         let all = Vec::from_iter(all);
         let unlock = Box::pin(async {
             on_commit(may_reply);
-            updater.unlock(id, &all).await
+            self.unlock_committed(id, &all, &after).await
         });
         let unlocked = self
             .0
             .unlocking
             .during(if may_reply { &keys } else { &[] }, unlock)
             .await;
-        // A large ring has thousands of decision records for each node.
-        let kept_bytes = if slot.number() > FEW_SLOTS {
-            KEPT_BYTES / 16
-        } else {
-            KEPT_BYTES
-        };
-        if bytes > kept_bytes || unlocked == Unlocked::Unknown {
+        if bytes > kept_bytes(&slot) || unlocked == Unlocked::Unknown {
             env.tasks
                 .spawn(self.clone().finish(all, id, slot, unlocked));
         }
         Ok(())
+    }
+
+    async fn unlock_committed(
+        &self,
+        id: TransactionId,
+        writes: &[(Bytes, Write)],
+        after: &AfterCommit,
+    ) -> Unlocked {
+        let Some(notes) = &after.writer else {
+            return self.0.updater.unlock(id, writes).await;
+        };
+        let mut written = BTreeMap::new();
+        let unlocked = self
+            .0
+            .updater
+            .unlock_noting(id, writes, Some(&mut written))
+            .await;
+        lock(notes).written = written;
+        unlocked
     }
 
     fn abandon(&self, slot: Slot) {
@@ -160,6 +175,15 @@ impl Transactions {
         }
         let (finish, until) = (Step::Finish(id.number), self.step_deadline());
         let _kept_until_the_next = updater.step(id.decision_key(), finish, until).await;
+    }
+}
+
+/// A large ring has thousands of decision records for each node.
+const fn kept_bytes(slot: &Slot) -> usize {
+    if slot.number() > FEW_SLOTS {
+        KEPT_BYTES / 16
+    } else {
+        KEPT_BYTES
     }
 }
 

@@ -32,6 +32,26 @@ impl Transactions {
         now: Millis,
         until: Instant,
     ) -> Result<Effect, UpdateError> {
+        for _ in 0..COUNTS_MAX {
+            let effect = self.evaluate_once(work, all, now, until).await?;
+            if matches!(effect, Effect::NeedsKeys | Effect::Lacking(_))
+                || !work.count_receivers().await
+            {
+                return Ok(effect);
+            }
+        }
+        Ok(Effect::Refused(Reply::error(
+            "ERR the channels of the script depend on the replies to PUBLISH too often; nothing was changed",
+        )))
+    }
+
+    async fn evaluate_once(
+        &self,
+        work: &mut Work,
+        all: &States,
+        now: Millis,
+        until: Instant,
+    ) -> Result<Effect, UpdateError> {
         let mut states = Box::new(all.part(work.keys.keys().cloned(), now));
         lock(&work.notes).host.begin();
         let replied;
@@ -125,5 +145,7 @@ impl Transactions {
     }
 }
 
+/// Each costs a round trip while keys are locked. Most scripts need one.
+const COUNTS_MAX: usize = 256;
 const TOO_SLOW: &str =
     "ERR the transaction took longer than 30 times request_timeout; nothing was changed";

@@ -1,5 +1,6 @@
 //! Group commit: transactions of one queue share their locks and their decision, and are evaluated one after the other.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -8,10 +9,11 @@ use tokio::time::sleep;
 
 use super::evaluation::Effect;
 use super::locks::{Lease, LockSet};
+use super::messages::AfterCommit;
 use super::placement::KEYS_CONSIDERED;
 use super::queues::{QueueId, Ticket};
 use super::{PAUSE, SHORT_BYTES, Setback, Transactions};
-use crate::command::{Reply, State, States};
+use crate::command::{ReceiverCounts, Reply, State, States};
 use crate::model::{HlcTime, KeyLock, Millis, TransactionId, lock};
 use crate::node::consensus::UpdateError;
 
@@ -150,10 +152,12 @@ impl CommitGroup<'_> {
                         .iter()
                         .zip(&replies)
                         .filter(|(_, reply)| matches!(reply, Reply::Array(_)));
-                    let publishers = applied
-                        .filter(|(ticket, _)| !lock(&ticket.work.notes).messages.is_empty())
-                        .filter_map(|(ticket, _)| ticket.work.publisher.clone())
-                        .collect();
+                    let mut after = AfterCommit::default();
+                    applied.for_each(|(ticket, _)| after.add(&ticket.work));
+                    if (after.has_messages() || after.writer.is_some()) && !locks.held.is_empty() {
+                        // Without a lease, others would soon unlock the keys of a committed transaction.
+                        lease.renew();
+                    }
                     let on_commit = |may_reply| {
                         self.count(&replies);
                         // Combined commands keep the visibility of single ones.
@@ -167,7 +171,7 @@ impl CommitGroup<'_> {
                         }
                     };
                     transactions
-                        .commit(locks, id, slot, publishers, on_commit)
+                        .commit(locks, id, slot, after, on_commit)
                         .await?;
                     Ok(replies)
                 }
@@ -223,8 +227,17 @@ impl CommitGroup<'_> {
         let clock = &inner.node.env.clock;
         let end = clock.monotonic() + inner.node.timeout / EVALUATIONS_PER_TIMEOUT;
         let (mut replies, mut bytes) = (Vec::with_capacity(self.tickets.len()), 0);
+        // All transactions of the group have arrived, so one count holds for all.
+        let mut receivers = ReceiverCounts::new();
         while replies.len() < self.tickets.len() {
+            let notes = Arc::clone(&self.tickets[replies.len()].work.notes);
+            lock(&notes).host.receivers = receivers;
             let reply = self.evaluate(replies.len(), locks).await?;
+            receivers = if reply.is_some() {
+                std::mem::take(&mut lock(&notes).host.receivers)
+            } else {
+                ReceiverCounts::new()
+            };
             bytes += reply.as_ref().map_or(0, Reply::bytes);
             replies.extend(reply);
             if bytes > SHORT_BYTES || clock.monotonic() >= end {

@@ -56,9 +56,9 @@ struct KeyClaim {
 impl Ticket {
     pub(super) const fn new(work: Work, until: Instant, reply_to: ReplyTo) -> Self {
         Self {
+            is_alone: work.notes_writes,
             work,
             until,
-            is_alone: false,
             reply_to,
             claim: None,
         }

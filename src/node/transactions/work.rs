@@ -12,6 +12,7 @@ use crate::model::Published;
 
 /// A transaction. It may be evaluated several times, each time on other states.
 #[derive(Debug, Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Work {
     /// The keys that it uses, as the ring knows them. Those that scripts use without declaring them are added.
     pub(super) keys: BTreeMap<Bytes, Need>,
@@ -38,18 +39,17 @@ pub(crate) struct Work {
     /// It stands for commands that can also run singly, and is refused if its replies have more bytes than this, or if it reaches
     /// a limit that they would not.
     pub(in crate::node) replies_max: Option<usize>,
-    pub(in crate::node) publisher: Option<Publisher>,
+    pub(super) messenger: Arc<dyn Messenger>,
+    /// It fills in [`Notes::written`], and therefore joins no group.
+    pub(in crate::node) notes_writes: bool,
 }
 
-/// Sends the messages of a transaction between its commit and its unlock. So a subscriber that gets one finds all its writes,
-/// and all its messages were sent before any write can be read.
-#[derive(Clone)]
-pub(crate) struct Publisher(pub(crate) Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>);
-
-impl fmt::Debug for Publisher {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Publisher")
-    }
+/// Reaches the subscribers of all nodes.
+pub(crate) trait Messenger: fmt::Debug + Send + Sync {
+    /// Delivers messages in their order. Returns how many clients have received each.
+    fn deliver<'a>(&'a self, messages: &'a [Published]) -> BoxFuture<'a, Vec<u64>>;
+    /// How many clients would receive each.
+    fn count<'a>(&'a self, messages: &'a [Published]) -> BoxFuture<'a, Vec<u64>>;
 }
 
 /// What a transaction must know of a key.
@@ -66,10 +66,12 @@ pub(crate) struct Notes {
     pub(in crate::node) host: Host,
     /// Patterns of keys that scripts wanted to list.
     pub(in crate::node) unlisted: BTreeSet<Listing>,
-    /// What scripts have published.
+    /// What it publishes.
     pub(crate) messages: Vec<Published>,
-    /// How many clients have received each message of a [`Publisher`].
-    pub(crate) receivers: Vec<u64>,
+    /// How many clients have received each of these.
+    pub(super) receivers: Vec<u64>,
+    /// The keys that it has changed, as they were right afterwards.
+    pub(in crate::node) written: BTreeMap<Bytes, Sighting>,
 }
 
 /// A key that must not have changed since `WATCH`.
@@ -83,7 +85,12 @@ pub struct WatchedKey {
 
 impl Work {
     /// Takes O(n log n) time for n mentions of keys.
-    pub(crate) fn new(commands: Commands, watched: Vec<WatchedKey>, seed: u64) -> Self {
+    pub(crate) fn new(
+        commands: Commands,
+        watched: Vec<WatchedKey>,
+        seed: u64,
+        messenger: Arc<dyn Messenger>,
+    ) -> Self {
         let joints = || commands.iter().map(|(_, joint)| joint);
         let has_script = joints().any(|joint| joint.script().is_some());
         // A script may read any key.
@@ -117,7 +124,8 @@ impl Work {
             reruns: 0,
             found_last: 0,
             replies_max: None,
-            publisher: None,
+            messenger,
+            notes_writes: false,
             slices: sliced(commands),
         }
     }

@@ -32,7 +32,7 @@
 //!   in the new epoch. Reads move to the new homes only when no session is left in an earlier one. Other copies stay.
 //! - *Expiry.* A copy ends shortly before its value does. If a clock that is further ahead reaches a home, it recalls the key.
 
-mod delays;
+pub(super) mod delays;
 mod grantor;
 mod holder;
 mod payoff;

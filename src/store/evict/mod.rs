@@ -512,14 +512,16 @@ impl Store {
                 expiry: Version::MAX,
                 ..packed.stamp()
             };
-            self.tell_observer(
-                HashedKey {
-                    bytes: packed.key(),
-                    hash,
-                    partition,
-                },
-                (packed.is_value() && !is_expired).then_some(above),
-            );
+            let key = HashedKey {
+                bytes: packed.key(),
+                hash,
+                partition,
+            };
+            let is_live = packed.is_value() && !is_expired;
+            self.tell_observer(key, is_live.then_some(above));
+            if let Some(observer) = self.comparer().filter(|_| is_live) {
+                observer.on_record(key, Some(packed.summary()), None);
+            }
             group.slab.remove(place);
             entry.remove();
         }

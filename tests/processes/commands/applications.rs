@@ -1,5 +1,5 @@
 //! Real software in several processes, through members and proxies at once: see `tests/clients`. Each program first runs against
-//! redis-server, to show that what it expects is right. `tests/clients/install` installs the libraries.
+//! Valkey or Redis, to show that what it expects is right. `tests/clients/install` installs the libraries.
 
 use std::path::Path;
 use std::process::Command;
@@ -31,13 +31,32 @@ fn the_tag_adapter_of_symfony_runs_unchanged() {
 #[test]
 #[ignore = "slow: real processes"]
 fn django_cacheops_runs_unchanged() {
-    let python = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/target/clients/venv/bin/python"
-    );
     let probe = "from importlib.metadata import version; version('django-cacheops')";
-    run([python, "-c", probe], "querysets.py", &[]);
+    run([PYTHON, "-c", probe], "querysets.py", &[]);
 }
+
+#[test]
+#[ignore = "slow: real processes"]
+fn sidekiq_runs_unchanged() {
+    run(["ruby", "-e", "gem 'sidekiq'"], "jobs.rb", &[]);
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn celery_huey_channels_and_a_waiting_lock_run_unchanged() {
+    run([PYTHON, "-c", "import channels_redis"], "queues.py", &[]);
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn messages_invalidations_and_waits_are_as_libraries_expect() {
+    run([PYTHON, "-c", "import redis"], "expectations.py", &[]);
+}
+
+const PYTHON: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/target/clients/venv/bin/python"
+);
 
 /// `probe` is the interpreter, with arguments that make it fail if a library is missing.
 fn run(probe: [&str; 3], program: &str, settings: &[&str]) {
@@ -69,7 +88,7 @@ fn run(probe: [&str; 3], program: &str, settings: &[&str]) {
     } else {
         Deployed::own(settings)
     };
-    match Redis::start() {
+    match Redis::valkey(&[]).or_else(Redis::start) {
         Some(redis) => passes_on("Redis", vec![&redis.address]),
         None => skipped(
             &format!("{program} on Redis"),

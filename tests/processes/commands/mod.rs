@@ -2,7 +2,9 @@
 
 pub(crate) mod applications;
 pub(crate) mod clients;
+pub(crate) mod discovery;
 pub(crate) mod fills;
+pub(crate) mod hyperloglog;
 pub(crate) mod idioms;
 pub(crate) mod isolation;
 pub(crate) mod keyspace;
@@ -10,6 +12,7 @@ pub(crate) mod large;
 pub(crate) mod merging;
 pub(crate) mod notifications;
 pub(crate) mod pipelines;
+pub(crate) mod queues;
 pub(crate) mod races;
 pub(crate) mod replies;
 pub(crate) mod scripts;

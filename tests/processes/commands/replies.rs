@@ -26,12 +26,27 @@ impl Redis {
 
     /// Starts it with additional arguments.
     pub(crate) fn start_with(args: &[&str]) -> Option<Self> {
+        Self::run("redis-server", args)
+    }
+
+    /// The same with Valkey, if `tests/clients/install` has found it.
+    pub(crate) fn valkey(args: &[&str]) -> Option<Self> {
+        Self::run(
+            concat!(
+                env!("CARGO_MANIFEST_DIR"),
+                "/target/clients/valkey/bin/valkey-server"
+            ),
+            args,
+        )
+    }
+
+    fn run(program: &str, args: &[&str]) -> Option<Self> {
         let port = free_ports(1);
         let dir = TempDir::new().expect("a directory");
         // A Sentinel does not start without a file.
         let config = dir.path().join("redis.conf");
         std::fs::write(&config, "").unwrap();
-        let process = Command::new("redis-server")
+        let process = Command::new(program)
             .arg(config)
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1"])
             .args(["--save", "", "--appendonly", "no"])
@@ -221,6 +236,14 @@ fn replies_are_those_of_redis() {
             for command in case {
                 let command = words(command, number);
                 let (expected, got) = theirs.call_both(&mut ours, &command);
+                // Our refusal names the setting.
+                let got = str::from_utf8(&got).map_or_else(
+                    |_| got.clone(),
+                    |text| {
+                        text.replace(": set cluster_mode = \"emulated\"", "")
+                            .into_bytes()
+                    },
+                );
                 compared += 1;
                 // Quorate checks the arguments before the type of the key: with two mistakes, it reports the other
                 // one.
@@ -427,6 +450,9 @@ const SCRIPTS: &[&str] = &[
     "RPUSH %b 1 2 3 4; LMPOP 2 %a %b LEFT; LMPOP 2 %a %b right count 2; LMPOP 1 %b LEFT COUNT 9; LMPOP 2 %a %b LEFT; SET %s v; LMPOP 2 %a %s LEFT; LMPOP 0 %a LEFT; LMPOP x %a LEFT; LMPOP 2 %a LEFT; LMPOP 1 %a UP; LMPOP 1 %a LEFT COUNT; LMPOP 1 %a LEFT COUNT 0; LMPOP 1 %a LEFT COUNT 1 COUNT 2; COMMAND GETKEYS LMPOP 2 a b LEFT",
     "ZADD %b 1 a 2.5 b 3 c 4 d; ZMPOP 2 %a %b MIN; ZMPOP 2 %a %b max COUNT 2; ZMPOP 1 %b MIN COUNT 9; ZMPOP 2 %a %b MIN; SET %s v; ZMPOP 2 %a %s MIN; ZMPOP 1 %a LEFT; ZMPOP 1 %a MIN COUNT -1",
     "SADD %a 10 9 100 2 -1; SADD %b 9 10 33; SMEMBERS %a; SSCAN %a 0; SUNION %a %b; SINTER %a %b; SDIFF %a %b; SRANDMEMBER %a 9; SPOP %a 9",
+    "RPUSH %b 1 2 3 4 5 6; BLPOP %a %b 0; BRPOP %b 1; BLMOVE %b %c LEFT RIGHT 0; BRPOPLPUSH %b %b 0; BLMPOP 0 2 %a %b RIGHT COUNT 2; BLMPOP 0 1 %b LEFT; BLPOP %a %b 0.01; BLMOVE %a %b LEFT LEFT 0.01; BLMPOP 0.01 1 %a LEFT; SET %s v; BLPOP %a %s %c 0; BLPOP %s 0; BRPOPLPUSH %c %s 0; BLPOP %c %s 0; BLPOP %a -1; BLPOP %a x; BLPOP %a; BLMPOP 0 0 %a LEFT; BLMPOP 0 2 %a LEFT; BLMPOP x 1 %a LEFT; BLMOVE %a %b UP LEFT 0; CLIENT UNBLOCK 0; CLIENT UNBLOCK 0 x; ROLE",
+    "ZADD %z 1 a 2.5 b 3 c 4 d 5 e; BZPOPMIN %y %z 0; BZPOPMIN %z 0; BZMPOP 0 1 %z MAX; BZMPOP 0 2 %y %z MIN COUNT 9; BZPOPMAX %z 0.01; BZMPOP 0 1 %z LEFT; MULTI; BLPOP %a 0; BLMOVE %a %b LEFT LEFT 0; BZPOPMIN %z 0; BZMPOP 0 1 %z MIN; RPUSH %a 1; BRPOP %b %a 0; EXEC; MULTI; BLPOP %a 0; EXEC",
+    "PFCOUNT %a; PFADD %a; GET %a; PFADD %a; PFADD %a 1 2 3 ''; PFADD %a 2; GET %a; EXPIRE %a 100; PFADD %a 4; PFCOUNT %a; PFADD %b 4 5; PFCOUNT %a %b %none; PFMERGE %a %b %none; TTL %a; PFCOUNT %a; PFMERGE %e; PFCOUNT %e; TYPE %e; SET %s v; PFADD %s 1; PFCOUNT %a %s; PFMERGE %s %a; RPUSH %l 1; PFCOUNT %l; APPEND %b hello; PFCOUNT %b; SETRANGE %e 4 x; PFCOUNT %e",
     "READONLY; READWRITE; ASKING; READONLY x; CLUSTER INFO; CLUSTER SLOTS; CLUSTER; MULTI; READONLY; EXEC",
     "DEL ''; GET ''; SET '' 1; INCR ''; MGET '' ''; KEYS ''; RENAME '' %a; COPY %a ''; EVAL return\\x20redis.call('get',KEYS[1]) 1 ''; DEL ''",
     "SLOWLOG; SLOWLOG NOSUCH; SLOWLOG LEN x; SLOWLOG GET x; SLOWLOG GET -2; SLOWLOG GET 1 2; SLOWLOG HELP; SLOWLOG RESET; SLOWLOG GET 0",

@@ -85,7 +85,7 @@ impl Client {
 
     /// Reads until the reply is not invalidated at once.
     fn cache(&mut self, command: &str) {
-        eventually("the key has a lease", PATIENCE, || {
+        eventually("the key stays tracked", PATIENCE, || {
             self.call(command);
             self.take_pushes().is_empty()
         });
@@ -131,6 +131,10 @@ const DIALOGUES: &[&str] = &[
     "CLIENT TRACKING ON REDIRECT TARGET; GET @a; !SET @a 1; >HELLO 3; GET @a; !SET @a 2",
     ">SUBSCRIBE __redis__:invalidate; HELLO 2; CLIENT TRACKING ON REDIRECT TARGET; GET @a; !SET @a 1; FLUSHDB",
     "CLIENT TRACKING ON; FLUSHALL",
+    "!SET @a 1; CLIENT TRACKING ON; GET @a; !FLUSHALL; !SET @a 2",
+    "!SET @a 1; CLIENT TRACKING ON; MGET @a @b; !SETNX @a 2; !DEL @b; !MULTI | GET @a | GET @b | INCR @c | EXEC; !COPY @a @d; !MULTI | INCR @a | INCR @c | EXEC",
+    "!SET @a 1; CLIENT TRACKING ON NOLOOP; GET @a; EVAL \"redis.call('pexpire', KEYS[1], 999999) return redis.call('get', KEYS[1])\" 1 @a; !DEL @a",
+    "CLIENT TRACKING ON BCAST OPTIN; CLIENT TRACKING ON BCAST PREFIX a PREFIX ab; CLIENT TRACKING ON BCAST PREFIX prefix PREFIX b; CLIENT TRACKING ON; CLIENT TRACKING ON BCAST PREFIX bc; CLIENT TRACKING ON BCAST PREFIX c; CLIENT TRACKINGINFO",
 ];
 
 /// A step with its replies, and the pushes that each client has after it.
@@ -138,22 +142,6 @@ const DIALOGUES: &[&str] = &[
 struct Step {
     replies: String,
     pushes: [Vec<String>; 3],
-}
-
-impl Step {
-    /// Whether it differs from what Redis does by additional pushes at most.
-    fn covers(&self, expected: &Self) -> bool {
-        self.replies == expected.replies
-            && self
-                .pushes
-                .iter()
-                .zip(&expected.pushes)
-                .all(|(ours, expected)| {
-                    // Both are sorted.
-                    let mut ours = ours.iter();
-                    expected.iter().all(|push| ours.any(|own| own == push))
-                })
-    }
 }
 
 fn transcript(dialogue: &str, near: &str, far: &str) -> Vec<Step> {
@@ -186,20 +174,14 @@ fn compare_with_redis(cluster: &Cluster, near: usize, far: usize) {
     let [near, far] = [near, far].map(|node| &cluster.nodes[node].resp);
     let mut different = Vec::new();
     for (number, dialogue) in DIALOGUES.iter().enumerate() {
-        // On a busy machine leases lapse, which invalidates keys early, and homes grant none for a while. Only that is retried.
-        let mut attempts = (0..20).map(|attempt| {
-            let dialogue = dialogue.replace('@', &format!("{number}:{attempt}:"));
-            Client::tracking(near, "").cache("MGET 0 1 2 3 4 5 6 7");
-            let expected = transcript(&dialogue, &redis.address, &redis.address);
-            let mut steps = transcript(&dialogue, near, far).into_iter().zip(expected);
-            let (ours, expected) = steps.find(|(ours, expected)| ours != expected)?;
-            assert!(
-                ours.covers(&expected),
-                "{ours:?}, but Redis has {expected:?}"
-            );
-            Some(format!("{ours:?}, but Redis has {expected:?}"))
-        });
-        different.extend(attempts.try_fold(String::new(), |_, difference| difference));
+        let dialogue = dialogue.replace('@', &format!("{number}:"));
+        let expected = transcript(&dialogue, &redis.address, &redis.address);
+        different.extend(
+            transcript(&dialogue, near, far)
+                .into_iter()
+                .zip(expected)
+                .find(|(ours, expected)| ours != expected),
+        );
     }
     assert!(different.is_empty(), "{different:#?}");
 }
@@ -219,17 +201,21 @@ fn a_ring_tracks_as_redis_does() {
 
 #[test]
 #[ignore = "slow: real processes"]
-fn whatever_ends_a_lease_reaches_an_idle_client() {
+fn whatever_ends_a_watch_reaches_an_idle_client() {
     let mut cluster = Cluster::start(3, &[LOAD_TIMEOUT, SCRIPT_TIMEOUT, "keyspace_local=x:=off"]);
     let mut client = Client::tracking(&cluster.nodes[0].resp, "");
     let mut writer = Client::new(&cluster.nodes[1].resp, &[]);
-    for (read, write) in [
-        ("EVAL \"return redis.call('get', 'k')\" 0", "SET k 1"),
-        ("GET k", "FLUSHALL"),
+    for (read, write, push) in [
+        (
+            "EVAL \"return redis.call('get', 'k')\" 0",
+            "SET k 1",
+            invalidation("k"),
+        ),
+        ("GET k", "FLUSHALL", ALL.to_owned()),
     ] {
         client.cache(read);
         assert_eq!(writer.call(write), "+OK");
-        assert_eq!(client.frame(), invalidation("k"), "{write}");
+        assert_eq!(client.frame(), push, "{write}");
     }
     writer.call("SET brief 1 PX 1500");
     eventually("it has expired", PATIENCE, || {
@@ -240,11 +226,10 @@ fn whatever_ends_a_lease_reaches_an_idle_client() {
     });
 
     let mut client = Client::tracking(&cluster.nodes[0].resp, "");
-    client.send("GET x:unleased");
-    assert_eq!(
-        [client.frame(), client.frame()],
-        ["_".to_owned(), invalidation("x:unleased")]
-    );
+    client.call("GET x:unleased");
+    assert_eq!(client.take_pushes(), [""; 0]);
+    writer.call("SET x:unleased 1");
+    assert_eq!(client.frame(), invalidation("x:unleased"));
 
     cluster.take_over(0);
     assert_eq!(client.frame(), ALL);
@@ -267,11 +252,6 @@ fn a_client_learns_of_a_closed_target_and_of_an_overflow() {
     let id = other.call("CLIENT ID").replace(':', "");
     let mut client = Client::tracking(address, &format!("REDIRECT {id}"));
     assert!(other.call("INFO clients").contains("tracking_clients:1\r"));
-    assert!(
-        other
-            .call("CLIENT TRACKING ON BCAST")
-            .contains("leave out BCAST")
-    );
     drop(other);
     eventually("the redirect is broken", PATIENCE, || {
         client.call("GET k");

@@ -263,6 +263,7 @@ fn requests(redis: &mut Connection) -> Vec<String> {
 fn request(facts: &CommandFacts, first: &str, second: &str) -> String {
     let name = facts.name;
     match (facts.flags.contains(&"movablekeys"), facts.first_key) {
+        _ if ["blmpop", "bzmpop"].contains(&name) => format!("{name} x 2 {first} {second} left"),
         _ if name == "auth" => "auth x y z".to_owned(),
         (true, 0) if facts.group != "scripting" => format!("{name} 2 {first} {second} left"),
         (true, _) => format!("{name} {first} 2 {second} a"),

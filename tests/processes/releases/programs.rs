@@ -17,7 +17,7 @@ use crate::leases::{call, until_local};
 fn native_clients_of_each_release_run_updates_and_are_named() {
     let cluster = deployed::start(&[LOAD_TIMEOUT]);
     for (release, protocol, off) in [
-        ("c25788b", 12, "local reads and"),
+        ("c25788b", 12, "local reads in the whole ring"),
         ("6ac89314", 13, "local reads of newly written keys"),
     ] {
         let Some(mut client) = released(release, "upgrade-client") else {

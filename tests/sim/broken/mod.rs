@@ -602,6 +602,7 @@ pub(crate) fn has_to_wait(request: &Bytes) -> bool {
                 | Operation::Count(..)
                 | Operation::Lease(_)
                 | Operation::AwaitRecalls(_)
+                | Operation::Watch(_)
                 | Operation::AwaitCopies(_)
                 | Operation::Permit(..)
                 | Operation::Census

@@ -32,6 +32,16 @@ const EXCEPTIONS: &[(&str, &[usize], &str)] = &[
         &[0],
         "Redis is linear in what it removes too",
     ),
+    (
+        "PFMERGE",
+        &[0, 1, 2],
+        "Redis reads all 12 kB of registers too",
+    ),
+    (
+        "PFCOUNT $k $k",
+        &[0, 1, 2],
+        "Redis reads all 12 kB of registers too",
+    ),
     ("BITOP", &[1, 2], "Redis is linear too"),
     ("LCS", &[0, 1], "Redis is linear too"),
     ("SUNIONSTORE", &[1, 2], "Redis is linear too"),
@@ -62,12 +72,13 @@ const MORE: &[(&str, Option<usize>)] = &[
 ];
 
 /// For each of the oracle's types: the command that adds entries, an entry, and the entries that the forms name.
-const TYPES: [[&str; 3]; 5] = [
+const TYPES: [[&str; 3]; 6] = [
     ["APPEND $k", "#-abcdefghi", "SETRANGE $k 0 1234"],
     ["HSET $k", "f# value", "HSET $k 1 1 2 2"],
     ["RPUSH $k", "#-abcdefghi", "LPUSH $k 1 2 3"],
     ["SADD $k", "#-abcdefghi", "SADD $k 1 2"],
     ["ZADD $k", "1# m#-abc", "ZADD $k 1 1 2 2"],
+    ["PFADD $k", "#", "PFADD $k 1 2"],
 ];
 
 /// Both sizes are stored and sent as large values, and scanned in pages.
@@ -103,6 +114,12 @@ fn no_command_on_a_sorted_set_costs_more_than_it_touches() {
     check(4);
 }
 
+#[test]
+#[ignore = "slow: hundreds of cases"]
+fn no_command_on_a_hyperloglog_costs_more_than_it_touches() {
+    check(5);
+}
+
 fn check(value_type: usize) {
     with_ring(0, 4, &["max_value_bytes=4MiB"], async move |ring| {
         ring.set_delay(0);
@@ -130,7 +147,10 @@ fn check(value_type: usize) {
             }
         }
         println!("{forms} forms");
-        assert!(forms > 20 && failures.is_empty(), "{failures:#?}");
+        assert!(
+            forms > if value_type == 5 { 5 } else { 20 } && failures.is_empty(),
+            "{failures:#?}"
+        );
     });
 }
 

@@ -4,7 +4,10 @@ mod drains;
 mod messages;
 mod overrides;
 mod proxies;
+mod queues;
+mod tracking;
 mod two_rings;
+mod watches;
 
 use quorate::cluster::status::Departure;
 use quorate::front::resp_server::RespServer;
@@ -54,12 +57,29 @@ impl Listener {
     }
 
     async fn next(&mut self) -> String {
+        self.try_next().await.expect("the connection is open")
+    }
+
+    async fn try_next(&mut self) -> Option<String> {
         loop {
             if let Some((_, length)) = decode(&self.input).unwrap() {
-                return words(self.input.drain(..length).as_slice());
+                return Some(words(self.input.drain(..length).as_slice()));
             }
-            assert_ne!(self.stream.read_buf(&mut self.input).await.unwrap(), 0);
+            self.stream
+                .read_buf(&mut self.input)
+                .await
+                .ok()
+                .filter(|count| *count > 0)?;
         }
+    }
+
+    /// Sends a command, unless the connection has ended.
+    async fn begin(&mut self, command: &str) {
+        drop(
+            self.stream
+                .write_all(format!("{command}\r\n").as_bytes())
+                .await,
+        );
     }
 
     /// The last word of each message that has arrived.

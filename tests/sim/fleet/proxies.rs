@@ -53,7 +53,7 @@ fn a_rollout_changes_no_epoch_and_invalidates_no_key() {
 }
 
 #[test]
-fn a_member_joins_during_a_rollout_and_invalidates_only_the_keys_that_move() {
+fn a_member_joins_during_a_rollout_and_the_keys_that_move_stay_tracked() {
     with_ring(0, 5, &[], async |ring| {
         let (mut tracking, epoch, begun) = (track_keys(&ring).await, ring.epoch(), now());
         let homes = |key: &String| {
@@ -74,6 +74,10 @@ fn a_member_joins_during_a_rollout_and_invalidates_only_the_keys_that_move() {
         assert_eq!(ring.epoch(), epoch + 3, "one change");
         moved.retain(|(before, key)| homes(key) != *before);
         assert!((1..KEYS).contains(&moved.len()));
+        assert_eq!(tracking.received().await, [""; 0]);
+        for (_, key) in &moved {
+            ring.must(0, &format!("SET {key} new")).await;
+        }
         let mut invalidated = Vec::new();
         while let Ok(message) = timeout(SECOND, tracking.next()).await {
             invalidated.extend(

@@ -180,7 +180,7 @@ impl Faults {
     }
 
     /// Advances the time: ends faults that are over and starts those that are due.
-    fn advance(&mut self, by: Duration, cluster: &mut Cluster) {
+    pub(crate) fn advance(&mut self, by: Duration, cluster: &mut Cluster) {
         self.now_ms += u64::try_from(by.as_millis()).unwrap();
         let now = self.now_ms;
         let (due, cures) = std::mem::take(&mut self.cures)

@@ -3,6 +3,7 @@
 mod cluster;
 mod machine;
 mod overrides;
+mod queues;
 mod reloads;
 
 use std::fmt::Display;
@@ -142,6 +143,7 @@ impl Doctor {
         findings.extend(self.limits());
         findings.extend(self.ports().await);
         findings.extend(self.memory());
+        findings.extend(self.queues());
         findings.extend(self.threads());
         findings.extend(self.replicas());
         findings.extend(self.requests());

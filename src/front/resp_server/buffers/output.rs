@@ -184,10 +184,6 @@ impl Output {
         }
     }
 
-    pub(crate) fn unsent(&self) -> &[u8] {
-        &self.buffer
-    }
-
     /// How many bytes are collected before they are sent.
     pub(crate) const fn gathers(&self) -> usize {
         match self.large_buffer {

@@ -14,6 +14,7 @@ pub(super) fn hello(
     version: Option<i64>,
     login: Option<Result<Rights, LoginError>>,
     name: Option<&[u8]>,
+    mode: &str,
     session: &mut Session,
     mut out: Replier<'_>,
 ) -> bool {
@@ -52,7 +53,7 @@ pub(super) fn hello(
     });
     reply.bulk(b"id");
     reply.integer(i64::try_from(client).unwrap_or(i64::MAX));
-    for (field, value) in [("mode", "standalone"), ("role", "master")] {
+    for (field, value) in [("mode", mode), ("role", "master")] {
         reply.bulk(field.as_bytes());
         reply.bulk(value.as_bytes());
     }
@@ -113,8 +114,13 @@ pub(super) async fn run(command: ClientCommand<'_>, executor: &mut Executor<'_>)
             shared.pause.end();
             out.simple("OK")
         }
-        ClientCommand::Tracking(command) => executor.run_tracking(command),
-        ClientCommand::Unblock => out.integer(0),
+        ClientCommand::Tracking(command) => executor.run_tracking(command).await,
+        ClientCommand::Unblock { id, is_error } => out.integer(
+            shared
+                .clients
+                .find(id)
+                .is_some_and(|other| other.unblock(is_error)),
+        ),
         ClientCommand::Reply(replies) => {
             session.set_replies(replies);
             if replies == Replies::On {

@@ -9,6 +9,7 @@ use crate::front::resp_server::Shared;
 use crate::front::resp_server::plan::VALUES_BYTES_MAX;
 use crate::front::resp_server::stats::DENIAL_REASONS;
 use crate::model::{Database, EvictionPolicy, KeyCounts};
+use crate::node::coordinator::Watching;
 use crate::node::pubsub::{MAILBOX_BYTES_MAX, MAILBOX_SOFT_BYTES, MAILBOX_SOFT_MAX};
 use crate::resp::Args;
 
@@ -146,7 +147,7 @@ macro_rules! line {
 fn server(shared: &Shared, text: &mut String) {
     let uptime = shared.facts.local().uptime_s;
     line!(text, "redis_version:{REDIS_VERSION}");
-    line!(text, "redis_mode:standalone");
+    line!(text, "redis_mode:{}", shared.config().topology.mode());
     line!(
         text,
         "os:{} {}",
@@ -179,7 +180,7 @@ fn clients(shared: &Shared, text: &mut String) {
     line!(
         text,
         "blocked_clients:{}",
-        shared.coordinator.fill_stats().waiters()
+        shared.coordinator.fill_stats().waiters() + shared.coordinator.pop_waiters() as u64
     );
     line!(text, "tracking_clients:{}", shared.clients.tracking().len());
     line!(text, "pubsub_clients:{}", shared.channels.totals().1);
@@ -265,7 +266,14 @@ fn stats(shared: &Shared, text: &mut String) {
     let (keys, items) = shared.coordinator.followed();
     line!(text, "tracking_total_keys:{keys}");
     line!(text, "tracking_total_items:{items}");
-    line!(text, "tracking_total_prefixes:0");
+    line!(
+        text,
+        "tracking_total_prefixes:{}",
+        shared
+            .coordinator
+            .watching()
+            .map_or(0, Watching::prefix_count)
+    );
     let errors: u64 = stats.calls.errors().iter().map(|(_, count)| count).sum();
     line!(text, "total_error_replies:{errors}");
     for ((_, field), counter) in DENIAL_REASONS.iter().zip(&stats.denied) {
@@ -312,9 +320,12 @@ fn error_stats(shared: &Shared, text: &mut String) {
     }
 }
 
-fn cluster(_: &Shared, text: &mut String) {
-    // Clients reach every key through any node, without the cluster protocol.
-    line!(text, "cluster_enabled:0");
+fn cluster(shared: &Shared, text: &mut String) {
+    line!(
+        text,
+        "cluster_enabled:{}",
+        u8::from(shared.config().topology.is_cluster)
+    );
 }
 
 fn keyspace(databases: Option<&DatabaseCounts>, text: &mut String) {

@@ -11,4 +11,5 @@ pub(crate) mod script;
 pub(crate) mod server;
 pub(crate) mod session;
 pub(crate) mod statistics;
+pub(crate) mod topology;
 pub(crate) mod transaction;

@@ -75,8 +75,8 @@ async fn flush(is_all: bool, database: Database, shared: &Shared) -> Reply {
         false => vec![database],
     };
     let flushed = shared.coordinator.databases().flush(&databases).await;
-    if flushed.is_ok() {
-        shared.clients.invalidate_all();
+    if let (Ok(()), Some(watching)) = (flushed, shared.coordinator.watching()) {
+        shared.clients.invalidate_all(watching.report_flush().await);
     }
     flushed.map_or_else(|error| Reply::Error(error_text(error)), |()| Reply::Ok)
 }

@@ -43,8 +43,9 @@ impl Executor<'_> {
                     Some((user, password)) => Some(self.log_in(Some(user), password).await),
                     None => None,
                 };
+                let mode = self.mode();
                 let (session, out) = self.session_and_replier();
-                client::hello(version, login, name, session, out)
+                client::hello(version, login, name, mode, session, out)
             }
             C::Auth { user, password } => match self.log_in(user, password).await {
                 Ok(rights) => {
@@ -55,6 +56,10 @@ impl Executor<'_> {
             },
             C::Acl(query) => {
                 let reply = self.answer_acl(query);
+                self.replier().send(&reply).await
+            }
+            C::Topology(query) => {
+                let reply = self.answer_topology(query);
                 self.replier().send(&reply).await
             }
             C::Quit => {

@@ -8,12 +8,13 @@ use tracing::warn;
 
 use crate::command::{
     ClientCommand, Command, CommandError, CommandKind, Commands, DataCommand, Joint, Keys, Reply,
-    RingCommand, ScriptReads, SessionCommand, TrackingCommand,
+    RingCommand, SessionCommand, TrackingCommand,
 };
 use crate::front::resp_server::Shared;
 use crate::front::resp_server::buffers::output::{BYTES_PER_COMMAND, Closed};
+use crate::front::resp_server::executor::barriers::message_of;
 use crate::front::resp_server::executor::replier::Replier;
-use crate::front::resp_server::executor::retry::Retry;
+use crate::front::resp_server::executor::retry::{Retry, has_no_effect};
 use crate::front::resp_server::executor::{Executor, replies};
 use crate::front::resp_server::state::levels::level_of;
 use crate::front::resp_server::state::scripts::NotRun;
@@ -44,6 +45,9 @@ struct Extent {
     mergeable_uses: usize,
     bytes: usize,
     has_writes: bool,
+    /// Whether it publishes, and whether its only key could be locked for that.
+    has_messages: bool,
+    may_lock: bool,
     /// The limit that they exceed. Then the other fields are incomplete.
     excess: Option<String>,
 }
@@ -56,6 +60,8 @@ struct Part {
     refused: VecDeque<Option<String>>,
     /// The replies of the others. `None`: they run one by one instead.
     replies: Option<VecDeque<Reply>>,
+    /// How many of its first `PUBLISH` commands are executed with them.
+    messages: usize,
 }
 
 /// Why commands have no replies.
@@ -153,6 +159,27 @@ impl Executor<'_> {
         self.send_result(kind, Some(Level::Linearizable), reply)
             .await;
         true
+    }
+
+    /// Runs a write as a transaction, which knows the version that it has made. Returns `false` if it has not run.
+    pub(crate) async fn run_own_write(
+        &mut self,
+        kind: CommandKind,
+        command: DataCommand<'_>,
+    ) -> bool {
+        let Some(joint) = command.joint() else {
+            return false;
+        };
+        match self.transact_one(joint).await {
+            Err(NotExecuted::Failed(error)) if has_no_effect(error) => {}
+            Err(NotExecuted::Unfit(_)) => {}
+            reply => {
+                self.send_result(kind, None, reply).await;
+                return true;
+            }
+        }
+        self.output.release();
+        false
     }
 
     async fn transact_one(&mut self, joint: Joint) -> Result<Reply, NotExecuted> {
@@ -267,7 +294,12 @@ impl Executor<'_> {
         let mut reader = queue.reader();
         while let Some(Received { args, bytes }) = reader.read() {
             let mut uses = 0;
-            if let Ok(Command::Data(_, command)) = Command::parse(args) {
+            let parsed = Command::parse(args);
+            extent.has_messages |=
+                matches!(parsed, Ok(Command::Ring(_, RingCommand::Publish { .. })));
+            if let Ok(Command::Data(_, command)) = parsed {
+                extent.may_lock = extent.commands == 0
+                    && command.keys().next().is_some_and(|key| self.may_lock(key));
                 for key in command.keys().take(KEYS_MAX + 1) {
                     uses += 1;
                     extent.mergeable_uses += usize::from(self.is_mergeable(key));
@@ -305,6 +337,8 @@ impl Executor<'_> {
         }
         let Shared { scripts, env, .. } = self.shared;
         let (mut uses, mut all_bytes, mut database) = (0, 0, self.session.database());
+        // A message must not overtake a subscription of its own client.
+        let mut takes_messages = grouping == Grouping::Whole;
         while let Some(Received { args, bytes }) = reader.read() {
             match queue.parse(args) {
                 Ok(Command::Data(kind, command)) => {
@@ -336,6 +370,17 @@ impl Executor<'_> {
                         Some(true),
                     ))),
                 )) => self.opt_in_early(),
+                Ok(Command::Session(
+                    _,
+                    SessionCommand::Subscribe(..) | SessionCommand::Unsubscribe(..),
+                )) => takes_messages = false,
+                Ok(ref command)
+                    if takes_messages && let Some(message) = message_of(command, usize::MAX) =>
+                {
+                    part.messages += 1;
+                    part.refused.push_back(None);
+                    commands.push((database, Joint::of_message(message)));
+                }
                 Ok(Command::Ring(_, command)) if is_about_keys(&command) => {
                     part.requests += 1;
                     break;
@@ -370,7 +415,8 @@ impl Executor<'_> {
                         .await;
                 }
                 (Err(error), _) => self.refuse(error.to_string()).await,
-                (Ok(Command::Data(kind, _)), Some(replies)) => {
+                (Ok(command), Some(replies)) if is_executed(&command, &mut part.messages) => {
+                    let kind = command.kind();
                     self.flush().await;
                     let reply = match part.refused.pop_front().flatten() {
                         None => replies.pop_front().unwrap_or(Reply::Nil),
@@ -432,17 +478,14 @@ impl Executor<'_> {
         if self.has_unfollowed() {
             Box::pin(self.follow_planned()).await;
         }
-        let replied = match (Together { commands, watched }).into_update() {
-            Ok(request) => Box::pin(coordinator.run_update(request)).await,
-            Err(together) if self.tracks_reads() => {
-                let mut reads = ScriptReads::new();
-                let replied = coordinator
-                    .run_noting_reads(together, Some(&mut reads))
-                    .await;
-                Box::pin(self.track_past_reads(reads)).await;
-                replied
+        let together = Together { commands, watched };
+        let replied = if self.needs_footprint(&together.commands) {
+            Box::pin(self.run_tracked(together)).await
+        } else {
+            match together.into_update() {
+                Ok(request) => Box::pin(coordinator.run_update(request)).await,
+                Err(together) => coordinator.run_commands(together).await,
             }
-            Err(together) => coordinator.run_commands(together).await,
         };
         match replied {
             Ok(Reply::Array(replies)) => Ok(replies),
@@ -463,7 +506,8 @@ impl Executor<'_> {
 impl Extent {
     /// One command on one key is atomic anyway. Changes of mergeable values have no order that a transaction could keep.
     const fn needs_transaction(&self) -> bool {
-        (self.commands > 1 || self.uses > 1) && (self.uses == 0 || self.mergeable_uses < self.uses)
+        (self.commands > 1 || self.uses > 1 || (self.has_messages && self.may_lock))
+            && (self.uses == 0 || self.mergeable_uses < self.uses)
     }
 
     /// Whether it runs in parts if it cannot be atomic. A few short commands that write get the error instead.
@@ -480,6 +524,17 @@ impl NotExecuted {
             Self::Unfit(text) => Reply::Error(text),
             Self::Failed(error) => Reply::Error(retry.error(error)),
         }
+    }
+}
+
+/// Whether a command was executed with its part, of whose messages so many are left.
+const fn is_executed(command: &Command<'_>, messages: &mut usize) -> bool {
+    match command {
+        Command::Ring(_, RingCommand::Publish { .. }) if *messages > 0 => {
+            *messages -= 1;
+            true
+        }
+        _ => matches!(command, Command::Data(..)),
     }
 }
 

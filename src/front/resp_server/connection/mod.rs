@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
 
 use self::ending::Ending;
-use self::moved::Moved;
+use self::moved::{Moved, MovedRest};
 use self::reading::{HasRead, Reading, read};
 use super::Shared;
 use super::buffers::inputs::{EXPLAIN_MAX, HeldInput, OVER_INPUT};
@@ -30,6 +30,7 @@ use super::executor::Executor;
 use super::state::clients::Client;
 use super::state::levels::Door;
 use super::state::session::{Next, SessionState};
+use super::state::topology::Reached;
 use crate::command::{Command, TrackingOptions};
 use crate::env::{RunsOn, WhenWoken};
 use crate::front::listen::places::{Place, Source};
@@ -100,13 +101,36 @@ impl<'a> Connection<'a> {
         self.executor.output.runs_on = runs_on;
     }
 
+    pub(super) fn set_reached(&mut self, reached: Reached) {
+        self.executor.reached = reached;
+    }
+
     /// Continues with the state of a connection that another process has served.
-    pub(super) fn restore(&mut self, state: &SessionState, tracking: Option<TrackingOptions>) {
-        self.executor
-            .session
-            .restore(state, &self.executor.config.users);
-        if tracking.is_some_and(|options| self.executor.start_tracking(options).is_err()) {
-            self.executor.session.client().kill();
+    pub(super) async fn restore(
+        &mut self,
+        state: &SessionState,
+        tracking: Option<TrackingOptions>,
+        rest: MovedRest,
+    ) {
+        let executor = &mut self.executor;
+        executor.session.restore(state, &executor.config.users);
+        if let Some(options) = tracking
+            && executor
+                .start_tracking(options, rest.prefixes)
+                .await
+                .is_err()
+        {
+            executor.session.client().kill();
+        }
+        if let Some(tracking) = &mut executor.tracking {
+            tracking.has_opted = rest.has_opted;
+            if !tracking.prefixes.is_empty() {
+                // The client may have read keys through other connections meanwhile.
+                executor.session.client().invalidations.push_all();
+            }
+        }
+        if let Some((since, input)) = rest.blocked {
+            (executor.waits_since, self.input) = (Some(since), input.into());
         }
         self.follow_login();
     }
@@ -125,7 +149,7 @@ impl<'a> Connection<'a> {
             serving.await
         };
         if matches!(end, End::Moves) && self.executor.tracking.is_some() {
-            // The leases of this process end with it.
+            // The watches of this process end with it.
             self.executor.push_invalidation(None);
             self.executor.output.send().await;
         }
@@ -149,8 +173,14 @@ impl<'a> Connection<'a> {
         let Executor {
             session, listening, ..
         } = &self.executor;
-        let has_input = self.has_begun_request() || self.executor.output.stream.has_read_ahead();
+        let has_input = (self.has_begun_request() && !self.is_blocked())
+            || self.executor.output.stream.has_read_ahead();
         !has_input && session.is_idle() && !listening.is_active() && !self.executor.is_redirected()
+    }
+
+    /// Whether its input begins with a blocking pop that is to run again.
+    const fn is_blocked(&self) -> bool {
+        self.executor.waits_since.is_some()
     }
 
     /// Whether a part of a request has arrived.
@@ -165,11 +195,23 @@ impl<'a> Connection<'a> {
             config,
             ..
         } = &self.executor;
+        let tracking = self.executor.tracking.as_ref();
         Moved {
             session: session.state(&config.users),
             identity: session.client().identity(),
             peer_ip: *peer_ip,
             tracking: session.client().tracking(),
+            rest: MovedRest {
+                is_sentinel: self.executor.reached.is_sentinel,
+                prefixes: tracking
+                    .map(|tracking| tracking.prefixes.clone())
+                    .unwrap_or_default(),
+                has_opted: tracking.is_some_and(|tracking| tracking.has_opted),
+                blocked: self
+                    .executor
+                    .waits_since
+                    .map(|since| (since, self.input.clone().into())),
+            },
         }
     }
 
@@ -200,6 +242,7 @@ impl<'a> Connection<'a> {
     }
 
     /// Serves the connection. Returns how it has ended.
+    #[expect(clippy::too_many_lines, reason = "one loop over what can happen")]
     async fn serve(&mut self) -> End {
         let mut killed = self.executor.session.client().killed();
         let activity = self.shared.coordinator.node().env.tasks.activity();
@@ -210,6 +253,16 @@ impl<'a> Connection<'a> {
             let is_killed = self.executor.output.is_killed();
             if ending.moves() && !is_killed && self.is_between_commands() {
                 return End::Moves;
+            }
+            if self.is_blocked() {
+                let must_end = is_killed || *self.shared.draining.borrow();
+                if must_end
+                    || self.on_input(&mut ending).await == Next::Close
+                    || self.executor.output.closed().is_some()
+                {
+                    return End::Here;
+                }
+                continue;
             }
             let (reading, memory) = (self.reading(), self.shared.facts.memory_limit());
             // Until the request has been carried out, not only while it arrives.
@@ -381,6 +434,7 @@ impl<'a> Connection<'a> {
                             }
                         } else {
                             next = executor.take(command, request).await;
+                            next = keep_if_again(next, consumed, &mut at, executor);
                         }
                     }
                     executor.plan.end_loan();
@@ -460,6 +514,21 @@ async fn back_off(shared: &Shared) {
         () = async { drop(closes_soon.wait_for(Option::is_some).await) } => {}
         () = shared.coordinator.back_off() => {}
     }
+}
+
+/// Leaves a command of this length in the input if it is to run again. A large one is no longer there.
+const fn keep_if_again(
+    next: Next,
+    bytes: usize,
+    at: &mut usize,
+    executor: &mut Executor<'_>,
+) -> Next {
+    match next {
+        Next::Again if bytes < LARGE_BYTES => *at -= bytes,
+        Next::Again => return Next::Close,
+        Next::Go | Next::Close => executor.waits_since = None,
+    }
+    next
 }
 
 /// Sets the limits for the rest of a pipeline. Returns whether its last command has logged in or out.

@@ -1,9 +1,11 @@
 //! Connections that outlive this process: another one takes over the node, and gets their sockets and their state. To the
 //! client this is a short pause.
 //!
-//! A connection moves between two commands. It does not during a transaction, with subscriptions, with redirected
+//! A connection moves between two commands, or while it waits in a blocking pop.
+//! It does not during a transaction, with subscriptions, with redirected
 //! invalidations, or with TLS: then it is closed.
 
+use bytes::Bytes;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -16,6 +18,7 @@ use crate::command::TrackingOptions;
 use crate::env::MovedConnection;
 use crate::front::resp_server::buffers::socket::Socket;
 use crate::front::resp_server::state::clients::Identity;
+use crate::front::resp_server::state::scripts::Scripts;
 use crate::front::resp_server::state::session::SessionState;
 use crate::front::resp_server::{Ends, Shared};
 use crate::model::lock;
@@ -28,10 +31,23 @@ pub(crate) struct Moved {
     /// `None`: it came through the Unix socket.
     pub(crate) peer_ip: Option<IpAddr>,
     pub(crate) tracking: Option<TrackingOptions>,
+    #[serde(default)]
+    pub(crate) rest: MovedRest,
+}
+
+/// What the previous release does not know of a connection.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MovedRest {
+    pub(crate) is_sentinel: bool,
+    pub(crate) prefixes: Vec<Bytes>,
+    /// `CLIENT CACHING` applies to the next command.
+    pub(crate) has_opted: bool,
+    /// Since when it waits in a blocking pop, and its input from that command on.
+    pub(crate) blocked: Option<(u64, Bytes)>,
 }
 
 /// The state of a connection with tracking on, or with a user. A version that would ignore these fields cannot decode
-/// this, and closes the connection.
+/// this, and closes the connection. One with a [`MovedRest`] is wrapped twice.
 #[derive(Serialize, Deserialize)]
 struct Guarded<M> {
     connection: M,
@@ -39,6 +55,11 @@ struct Guarded<M> {
 
 impl Moved {
     fn encode(&self) -> Result<Vec<u8>, rmp_serde::encode::Error> {
+        if self.rest != MovedRest::default() {
+            return rmp_serde::to_vec_named(&Guarded {
+                connection: Guarded { connection: self },
+            });
+        }
         match self.tracking.is_some() || self.session.user.is_some() {
             true => rmp_serde::to_vec_named(&Guarded { connection: self }),
             false => rmp_serde::to_vec_named(self),
@@ -46,6 +67,12 @@ impl Moved {
     }
 
     fn decode(state: &[u8]) -> Result<Self, rmp_serde::decode::Error> {
+        if let Ok(Guarded {
+            connection: Guarded { connection },
+        }) = rmp_serde::from_slice(state)
+        {
+            return Ok(connection);
+        }
         match rmp_serde::from_slice(state) {
             Ok(Guarded { connection }) => Ok(connection),
             Err(_) => rmp_serde::from_slice(state),
@@ -84,8 +111,24 @@ impl Moving {
         }
     }
 
-    pub(crate) fn take(&self) -> Vec<MovedConnection> {
-        std::mem::take(&mut *lock(&self.connections))
+    /// The connections, after the scripts that their clients have loaded. These travel with a socket that leads nowhere, which
+    /// the previous release closes.
+    pub(crate) fn take(&self, scripts: &Scripts) -> Vec<MovedConnection> {
+        let (mut state, connections) = (
+            SCRIPTS.to_vec(),
+            std::mem::take(&mut *lock(&self.connections)),
+        );
+        crate::wire::encode(&scripts.sources(), &mut state);
+        // Without their scripts, clients must connect again.
+        let Ok((socket, _)) = std::os::unix::net::UnixStream::pair() else {
+            return Vec::new();
+        };
+        std::iter::once(MovedConnection {
+            socket: socket.into(),
+            state,
+        })
+        .chain(connections)
+        .collect()
     }
 }
 
@@ -93,6 +136,11 @@ impl Shared {
     /// Continues with a connection of the process before this one.
     pub(crate) async fn resume(self: &Arc<Self>, connection: MovedConnection) {
         let MovedConnection { socket, state } = connection;
+        if let Some(sources) = state.strip_prefix(SCRIPTS) {
+            return self
+                .scripts
+                .restore(&rmp_serde::from_slice::<Vec<Bytes>>(sources).unwrap_or_default());
+        }
         let moved = match Moved::decode(&state) {
             Ok(moved) => moved,
             Err(error) => return debug!(%error, "closed a connection of another version"),
@@ -116,5 +164,6 @@ impl Shared {
     }
 }
 
+const SCRIPTS: &[u8] = b"\0scripts";
 /// Clients choose the length of their names.
 const STATE_BYTES_MAX: usize = 16 * 1024;

@@ -8,7 +8,7 @@ use crate::command::{
     TrackingCommand,
 };
 use crate::front::resp_server::state::session::Queue;
-use crate::model::Published;
+use crate::model::{Level, Published};
 
 impl Executor<'_> {
     /// Whether a command on several keys goes into the plan.
@@ -16,16 +16,29 @@ impl Executor<'_> {
         self.plans_barriers()
             && joint.uses() <= USES_MAX
             && joint.bytes() <= BYTES_MAX
-            // What a script has read is tracked right after it.
+            && (joint.is_read() || !self.skips_own())
+// What a script has read is tracked right after it.
             && !(joint.script().is_some() && self.tracks_reads())
             && !joint.keys.iter().any(|key| self.is_mergeable(key))
+    }
+
+    /// Whether a transaction can replace a plain write of a key: it needs a majority of the homes, and waits for no more.
+    pub(crate) fn may_lock(&self, key: &[u8]) -> bool {
+        let reach = self
+            .shared
+            .coordinator
+            .updater()
+            .reach(&Bytes::copy_from_slice(&self.session.database().key(key)));
+        reach.got >= reach.need
+            && !self.is_mergeable(key)
+            && self.session.levels().of(key, &self.config.levels).write != Level::All
     }
 
     /// Plans a command without keys, if it need not wait for the replies to earlier ones. Returns whether it did.
     pub(super) fn plan_keyless(&mut self, command: &Command<'_>) -> bool {
         let reply = match command {
             _ if !self.plans_barriers() => return false,
-            _ if let Some(message) = message_of(command) => {
+            _ if let Some(message) = message_of(command, BYTES_MAX) => {
                 self.session.note(command.kind(), self.now);
                 self.plan.push_message(command.kind(), message);
                 return true;
@@ -49,8 +62,12 @@ impl Executor<'_> {
         };
         let joints = || commands.iter().map(|(_, joint)| joint);
         let on_keys = Vec::from_iter(joints().filter(|joint| joint.message().is_none()));
-        // One command on one key is atomic anyway, and keeps its level.
-        let is_single = on_keys.len() <= 1 && on_keys.iter().all(|joint| joint.has_one_key());
+        // One command on one key is atomic anyway, and keeps its level. Only a lock puts messages in the order of its writes.
+        let has_messages = on_keys.len() < commands.len();
+        let is_single = on_keys.len() <= 1
+            && on_keys.iter().all(|joint| {
+                joint.has_one_key() && !(has_messages && self.may_lock(&joint.keys[0]))
+            });
         // Of these, the parts may exceed a limit too, and then need plans of their own.
         let may_split = |(kind, _): &(CommandKind, Joint)| {
             matches!(
@@ -124,7 +141,7 @@ impl Executor<'_> {
                     .prepare(command.joint()?, &self.shared.env.tasks)
                     .await
                     .ok()?,
-                command => Joint::of_message(message_of(&command)?),
+                command => Joint::of_message(message_of(&command, BYTES_MAX)?),
             };
             uses = uses.checked_sub(joint.uses().max(1))?;
             commands.push(self.may_plan(&joint).then_some((kind, joint))?);
@@ -138,8 +155,8 @@ impl Executor<'_> {
     }
 }
 
-/// The message of a short `PUBLISH`.
-fn message_of(command: &Command<'_>) -> Option<Published> {
+/// The message of a `PUBLISH`, unless it is longer than this.
+pub(crate) fn message_of(command: &Command<'_>, bytes_max: usize) -> Option<Published> {
     let Command::Ring(
         _,
         RingCommand::Publish {
@@ -151,7 +168,7 @@ fn message_of(command: &Command<'_>) -> Option<Published> {
     else {
         return None;
     };
-    (channel.len() + message.len() <= BYTES_MAX).then(|| Published {
+    (channel.len() + message.len() <= bytes_max).then(|| Published {
         kind,
         channel: Bytes::copy_from_slice(channel),
         text: Bytes::copy_from_slice(message),

@@ -1,6 +1,7 @@
 //! Runs the commands of a connection and collects their replies.
 
-mod barriers;
+pub(crate) mod barriers;
+mod blocking;
 mod fill;
 pub(crate) mod local;
 mod metering;
@@ -32,6 +33,7 @@ use super::state::levels::{Door, level_of};
 use super::state::listening::{self, Listening};
 use super::state::scripts::NotRun;
 use super::state::session::{Dispatch, Next, Session};
+use super::state::topology::Reached;
 use super::stats::Tally;
 use super::stats::counters::Counters;
 use super::tracking::state::{Tracking, read_level};
@@ -72,6 +74,9 @@ pub(super) struct Executor<'a> {
     pub(super) local: Option<Local<'a>>,
     pub(super) prefetched: Prefetched,
     checked_tags: CheckedTags,
+    /// The microsecond at which the present blocking pop first ran.
+    pub(super) waits_since: Option<u64>,
+    pub(super) reached: Reached,
 }
 
 impl<'a> Executor<'a> {
@@ -119,6 +124,8 @@ impl<'a> Executor<'a> {
             local: None,
             prefetched: Prefetched::default(),
             checked_tags: CheckedTags::default(),
+            waits_since: None,
+            reached: Reached::default(),
         }
     }
 }
@@ -364,6 +371,12 @@ impl Executor<'_> {
     /// Runs a command of so many bytes, or adds it to the plan.
     pub(super) async fn run(&mut self, command: Command<'_>, bytes: usize) -> Next {
         match command {
+            Command::Data(kind, DataCommand::Joint(ref joint))
+                if !self.is_ordered
+                    && let Some(pop) = joint.blocking() =>
+            {
+                return Box::pin(self.run_blocking(kind, pop)).await;
+            }
             Command::Data(kind, command) => self.run_on_keys(kind, command, bytes).await,
             _ if self.plan_keyless(&command) => self.flush_if_full().await,
             Command::Fill(kind, command) => {
@@ -418,8 +431,12 @@ impl Executor<'_> {
                 update: Update::Key(KeyUpdate::Object(query)),
             } if query.is_about_use() => Box::pin(self.run_usage(kind, key, query)).await,
             command => {
-                let has_run = self.must_be_atomic(&command)
-                    && Box::pin(self.run_atomically(kind, &command)).await;
+                let has_run = if self.must_be_atomic(&command) {
+                    Box::pin(self.run_atomically(kind, &command)).await
+                } else {
+                    self.is_own_write(&command)
+                        && Box::pin(self.run_own_write(kind, command.clone())).await
+                };
                 if !has_run {
                     self.run_data(kind, command, bytes).await;
                 }
@@ -614,7 +631,10 @@ impl Executor<'_> {
         let reply = match scripts.load(&script.source, &env.tasks).await {
             Err(error) => Err(error),
             // A transaction cannot use a mergeable key.
-            Ok(_) if self.tracks_reads() && key.is_some_and(|key| !self.is_mergeable(key)) => {
+            Ok(_)
+                if (self.tracks_reads() || self.skips_own())
+                    && key.is_some_and(|key| !self.is_mergeable(key)) =>
+            {
                 return Box::pin(self.run_joint(kind, Joint::of_script(script))).await;
             }
             Ok(_) if key.is_some() => {

@@ -30,7 +30,7 @@ impl Retry {
     }
 }
 
-const fn has_no_effect(error: RequestError) -> bool {
+pub(crate) const fn has_no_effect(error: RequestError) -> bool {
     use UpdateError::{Busy, Locked, NotApplied, Overloaded, Refused, Unanswered};
     matches!(
         error,

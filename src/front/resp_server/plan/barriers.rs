@@ -150,10 +150,7 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
         self.reply().array(commands.len());
         for (kind, command) in kinds.iter().zip(commands) {
             if self.output.closed().is_none() {
-                let replied = self
-                    .coordinator
-                    .run_then_publish(vec![command.clone()])
-                    .await;
+                let replied = self.coordinator.execute(vec![command.clone()]).await;
                 self.send_reply(*kind, &only_reply(replied, Retry::NEVER))
                     .await;
             }

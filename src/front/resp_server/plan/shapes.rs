@@ -90,7 +90,7 @@ pub(crate) const fn work_of(command: &SessionCommand<'_>) -> usize {
         C::Hello { .. } | C::Auth { .. } | C::Quit | C::Reset | C::Client(_) => WORK_OF_OTHERS,
         C::Multi | C::Exec | C::Discard | C::Watch(_) | C::Unwatch => WORK_OF_OTHERS,
         C::Subscribe(..) | C::Unsubscribe(..) | C::Monitor => WORK_OF_OTHERS,
-        C::Acl(_) | C::Level { .. } | C::Last => WORK_OF_OTHERS,
+        C::Acl(_) | C::Topology(_) | C::Level { .. } | C::Last => WORK_OF_OTHERS,
     }
 }
 

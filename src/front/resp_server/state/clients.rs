@@ -6,9 +6,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 
-use crate::command::{ClientFilter, ClientType, DEFAULT_USER, KillFilter, TrackingOptions};
+use crate::command::{
+    ClientFilter, ClientType, DEFAULT_USER, KillFilter, TrackingMode, TrackingOptions,
+};
 use crate::front::resp_server::tracking::queue::InvalidationQueue;
 use crate::model::{Database, Millis, lock};
 use crate::node::pubsub::Subscriptions;
@@ -46,6 +48,8 @@ pub(crate) struct Client {
     /// It is closed because that was too large.
     is_over_input: AtomicBool,
     details: Mutex<Details>,
+    /// Ends its blocking pop, with an error or not.
+    unblock: Mutex<Option<oneshot::Sender<bool>>>,
     pub(crate) invalidations: InvalidationQueue,
 }
 
@@ -133,6 +137,7 @@ impl Clients {
             input_bytes: AtomicUsize::new(0),
             is_over_input: AtomicBool::new(false),
             details: Mutex::new(details),
+            unblock: Mutex::default(),
             invalidations: InvalidationQueue::default(),
         });
         let mut open = lock(&self.open);
@@ -162,12 +167,12 @@ impl Clients {
     }
 
     /// Makes all tracking clients empty their caches.
-    pub(crate) fn invalidate_all(&self) {
+    pub(crate) fn invalidate_all(&self, cause: u64) {
         for client in self.tracking() {
             self.find(client.redirect())
                 .unwrap_or(client)
                 .invalidations
-                .push_all();
+                .push_all_once(cause);
         }
     }
 
@@ -265,6 +270,25 @@ impl Client {
     /// Makes it close.
     pub(crate) fn kill(&self) {
         self.killed.send_replace(true);
+    }
+
+    /// It counts as blocked while the receiver exists.
+    pub(crate) fn block(&self) -> oneshot::Receiver<bool> {
+        let (sender, receiver) = oneshot::channel();
+        *lock(&self.unblock) = Some(sender);
+        receiver
+    }
+
+    /// Returns whether it was blocked.
+    pub(crate) fn unblock(&self, is_error: bool) -> bool {
+        lock(&self.unblock)
+            .take()
+            .is_some_and(|sender| sender.send(is_error).is_ok())
+    }
+
+    /// The address of this node that it is connected to, unless that is a Unix socket.
+    pub(crate) fn local_address(&self) -> Option<std::net::SocketAddr> {
+        self.local.parse().ok()
     }
 
     /// What another process needs to know of it.
@@ -412,7 +436,11 @@ impl Client {
             details.name,
             seconds(self.since),
             seconds(details.last_at),
-            details.flags(),
+            details.flags(
+                lock(&self.unblock)
+                    .as_ref()
+                    .is_some_and(|sender| !sender.is_closed())
+            ),
             details.database.number(),
             details.subscriptions.channels,
             details.subscriptions.patterns,
@@ -438,15 +466,21 @@ impl Details {
         self.user.as_deref().unwrap_or(DEFAULT_USER)
     }
 
-    /// The flags of Redis: it monitors, has subscriptions, is in a transaction, tracks keys, redirects to a closed
-    /// connection; or none of these.
-    fn flags(&self) -> String {
+    /// The flags of Redis: it monitors, has subscriptions, is in a transaction, is blocked, tracks keys, redirects to a closed
+    /// connection, tracks prefixes; or none of these.
+    fn flags(&self, is_blocked: bool) -> String {
         let flags = [
             ('O', self.is_monitor),
             ('P', self.subscriptions.any()),
             ('x', self.in_transaction.is_some()),
+            ('b', is_blocked),
             ('t', self.tracking.is_some()),
             ('R', self.is_redirect_broken),
+            (
+                'B',
+                self.tracking
+                    .is_some_and(|options| options.mode == TrackingMode::Broadcast),
+            ),
         ];
         let set = flags.into_iter().filter(|(_, is_set)| *is_set);
         match set.map(|(flag, _)| flag).collect::<String>() {

@@ -8,4 +8,5 @@ pub(crate) mod password;
 pub(crate) mod pause;
 pub(crate) mod scripts;
 pub(crate) mod session;
+pub(crate) mod topology;
 pub(crate) mod watch_list;

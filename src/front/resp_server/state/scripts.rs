@@ -100,6 +100,22 @@ impl Scripts {
         self.known().scripts.get(&name).cloned()
     }
 
+    /// All sources, the least recently used one first.
+    pub(crate) fn sources(&self) -> Vec<Bytes> {
+        self.known()
+            .scripts
+            .iter()
+            .map(|(_, source)| source.clone())
+            .collect()
+    }
+
+    /// Stores what another process has checked.
+    pub(crate) fn restore(&self, sources: &[Bytes]) {
+        sources
+            .iter()
+            .for_each(|source| self.keep(&script_name(source), source));
+    }
+
     /// Removes all scripts.
     pub(crate) fn clear(&self) {
         let mut known = self.known();

@@ -37,6 +37,8 @@ pub(crate) enum LoginError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Next {
     Go,
+    /// It has had no effect, and runs again: under new settings, or in the next process.
+    Again,
     Close,
 }
 
@@ -203,11 +205,6 @@ impl Session {
     /// Whether commands are queued for a transaction.
     pub(crate) const fn is_queueing(&self) -> bool {
         self.queue.is_some()
-    }
-
-    /// The commands that `EXEC` would run.
-    pub(crate) fn queued(&self) -> Option<&RequestQueue> {
-        self.queue.as_ref().map(|queue| &queue.requests)
     }
 
     /// Whether a queued command may write.

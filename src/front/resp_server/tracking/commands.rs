@@ -1,6 +1,8 @@
 //! `CLIENT TRACKING`, `CACHING`, `GETREDIR` and `TRACKINGINFO`.
 
+use bytes::Bytes;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::state::Tracking;
 use super::tracker::Tracker;
@@ -9,14 +11,20 @@ use crate::front::resp_server::executor::Executor;
 
 impl Executor<'_> {
     /// Runs a command and replies to it. Returns whether it succeeded.
-    pub(crate) fn run_tracking(&mut self, command: TrackingCommand) -> bool {
+    pub(crate) async fn run_tracking(&mut self, command: TrackingCommand<'_>) -> bool {
         let result = match command {
-            TrackingCommand::On(options) => self.start_tracking(options),
+            TrackingCommand::On(options, prefixes) => {
+                self.start_tracking(
+                    options,
+                    prefixes.iter().map(Bytes::copy_from_slice).collect(),
+                )
+                .await
+            }
             TrackingCommand::Off => {
                 self.stop_tracking();
                 Ok(())
             }
-            TrackingCommand::Caching(wants) => self.opt(wants),
+            TrackingCommand::Caching(wants) => self.opt(wants).map_err(str::to_owned),
             TrackingCommand::GetRedirect => {
                 let id = self.session.client().redirect();
                 self.reply().integer(id);
@@ -29,32 +37,73 @@ impl Executor<'_> {
         };
         match result {
             Ok(()) => self.replier().simple("OK"),
-            Err(text) => self.replier().error(text),
+            Err(text) => self.replier().error(&text),
         }
     }
 
     /// Keys that are tracked already stay so.
-    pub(crate) fn start_tracking(&mut self, options: TrackingOptions) -> Result<(), &'static str> {
-        use TrackingMode::{OptIn, OptOut};
+    pub(crate) async fn start_tracking(
+        &mut self,
+        options: TrackingOptions,
+        prefixes: Vec<Bytes>,
+    ) -> Result<(), String> {
+        use TrackingMode::{Broadcast, OptIn, OptOut};
         let client = self.session.client();
         let target = match options.redirect {
             Some(id) => self.shared.clients.find(id).ok_or(NO_TARGET)?,
             None => Arc::clone(client),
         };
+        let is_broadcast = options.mode == Broadcast;
+        if self
+            .tracking
+            .as_ref()
+            .is_some_and(|tracking| tracking.prefixes.is_empty() == is_broadcast)
+        {
+            return Err(OTHER_BROADCAST.to_owned());
+        }
+        let prefixes = joined(
+            self.tracking
+                .as_ref()
+                .map_or(&[], |tracking| &tracking.prefixes),
+            prefixes,
+        )?;
+        let watching = self
+            .shared
+            .coordinator
+            .watching()
+            .filter(|watching| watching.is_possible());
+        let watching = is_broadcast
+            .then(|| watching.ok_or(OLDER_NODES))
+            .transpose()?;
         let tracking = self.tracking.get_or_insert_with(|| {
-            let budget = Arc::clone(&self.shared.memory.buffers);
-            Box::new(Tracking {
+            Box::new(Tracking::new(
                 options,
-                has_opted: false,
-                tracker: Arc::new(Tracker::new(Arc::clone(client), budget)),
-                unfollowed: Vec::new(),
-            })
+                Tracker::new(Arc::clone(client), Arc::clone(&self.shared.memory.buffers)),
+            ))
         });
         if matches!(
             (tracking.options.mode, options.mode),
             (OptIn, OptOut) | (OptOut, OptIn)
         ) {
-            return Err(OTHER_MODE);
+            return Err(OTHER_MODE.to_owned());
+        }
+        tracking.tracker.set_target(&target);
+        target
+            .invalidations
+            .is_broadcast
+            .store(is_broadcast, Ordering::Relaxed);
+        if let Some(watching) = watching {
+            if !watching
+                .follow_prefixes(&tracking.follower(), prefixes.clone())
+                .await
+            {
+                self.tracking
+                    .take_if(|tracking| tracking.prefixes.is_empty());
+                return Err(
+                    "ERR the clients of a node can track at most 256 different prefixes".to_owned(),
+                );
+            }
+            tracking.prefixes = prefixes;
         }
         if options.redirect.is_some() {
             target.invalidations.set_target();
@@ -64,13 +113,16 @@ impl Executor<'_> {
             tracking.tracker.defer_all();
         }
         tracking.options = options;
-        tracking.tracker.set_target(&target);
         client.set_tracking(Some(options));
         Ok(())
     }
 
     pub(crate) fn stop_tracking(&mut self) {
-        self.tracking = None;
+        if self.tracking.take().is_some()
+            && let Some(watching) = self.shared.coordinator.watching()
+        {
+            watching.watches().on_follower_left();
+        }
         self.session.client().set_tracking(None);
     }
 
@@ -98,6 +150,7 @@ impl Executor<'_> {
         let flags = [
             ("on", self.tracking.is_some()),
             ("off", self.tracking.is_none()),
+            ("bcast", options.mode == TrackingMode::Broadcast),
             ("optin", options.mode == TrackingMode::OptIn),
             (
                 "caching-yes",
@@ -120,10 +173,47 @@ impl Executor<'_> {
         reply.bulk(b"redirect");
         reply.integer(client.redirect());
         reply.bulk(b"prefixes");
-        reply.array(0);
+        let prefixes = self
+            .tracking
+            .as_ref()
+            .map_or(&[][..], |tracking| &tracking.prefixes);
+        reply.array(prefixes.len());
+        prefixes.iter().for_each(|prefix| reply.bulk(prefix));
     }
 }
 
+/// The prefixes of a client after it has named these. None stands for the empty one.
+fn joined(existing: &[Bytes], mut named: Vec<Bytes>) -> Result<Vec<Bytes>, String> {
+    for (place, prefix) in named.iter().enumerate() {
+        if prefix.len() > PREFIX_BYTES_MAX {
+            return Err(format!("ERR a prefix has at most {PREFIX_BYTES_MAX} bytes"));
+        }
+        for (others, which) in [
+            (existing, "an existing"),
+            (&named[place + 1..], "another provided"),
+        ] {
+            if let Some(other) = others
+                .iter()
+                .find(|other| other.starts_with(prefix) || prefix.starts_with(other))
+            {
+                let [prefix, other] = [prefix, other].map(|text| String::from_utf8_lossy(text));
+                return Err(format!(
+                    "ERR Prefix '{prefix}' overlaps with {which} prefix '{other}'. Prefixes for a single client must not overlap."
+                ));
+            }
+        }
+    }
+    named.extend(named.is_empty().then(Bytes::new));
+    named.extend_from_slice(existing);
+    named.sort();
+    named.dedup();
+    Ok(named)
+}
+
+const PREFIX_BYTES_MAX: usize = 1_024;
+const OLDER_NODES: &str = "ERR BCAST works once all nodes of the ring are upgraded";
+const OTHER_BROADCAST: &str = "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then \
+    re-enabling it with a different mode.";
 const NO_TARGET: &str = "ERR The client ID you want redirect to does not exist";
 const OTHER_MODE: &str = "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then \
     re-enabling it with a different mode.";

@@ -1,7 +1,7 @@
-//! `CLIENT TRACKING`: invalidates the keys that a client caches when this node's leases on them end.
+//! `CLIENT TRACKING`: invalidates the keys that a client caches when they change.
 //!
-//! A key is followed before it is read, so no write falls between the two. One that gets no lease is invalidated right
-//! after the reply. A needless invalidation costs the client one read, so every doubt ends in one.
+//! A key is followed before it is read, so no write falls between the two. If that fails, it is invalidated right after the
+//! reply. Some libraries then keep the value for good, so that must not happen on a healthy ring.
 
 mod commands;
 mod own_writes;
@@ -10,22 +10,24 @@ pub(crate) mod state;
 mod tracker;
 
 use bytes::Bytes;
+use std::sync::atomic::Ordering;
 
 use self::state::Tracking;
 use super::executor::Executor;
 use super::state::session::Next;
 use crate::command::{
-    ClientCommand, Command, CommandError, CommandKind, DataCommand, RingCommand, ScriptReads,
-    SessionCommand, TrackingCommand, TrackingMode, is_unchanged,
+    ClientCommand, Command, CommandError, CommandKind, DataCommand, RingCommand, SessionCommand,
+    TrackingCommand, TrackingMode,
 };
 use crate::model::Database;
-use crate::node::leases::Follower;
+use crate::node::coordinator::Watching;
 use crate::resp::{Protocol, Received};
 
 impl Executor<'_> {
     /// Whether this connection tracks keys, or has invalidations to send for another one.
     pub(super) fn is_tracking(&self) -> bool {
-        self.tracking.is_some() || self.session.client().invalidations.has_any()
+        let queue = &self.session.client().invalidations;
+        self.tracking.is_some() || queue.has_any() || queue.is_target()
     }
 
     /// Whether the present command is tracked if it reads.
@@ -64,17 +66,8 @@ impl Executor<'_> {
         {
             self.push_invalidations().await;
         }
-        let prediction = match &command {
-            Ok(command) if self.skips_invalidations_of(command) => {
-                Box::pin(self.predict(request.args)).await
-            }
-            Ok(_) | Err(_) => None,
-        };
         self.begin_again();
         let next = self.take_as_requested(command, request).await;
-        if let Some(prediction) = prediction {
-            Box::pin(self.confirm(prediction)).await;
-        }
         if let Some(tracking) = &mut self.tracking {
             tracking.has_opted &= keeps_opted || self.session.is_queueing();
         }
@@ -113,7 +106,7 @@ impl Executor<'_> {
         }
     }
 
-    /// Gets leases for the keys that were noted.
+    /// Follows the keys that were noted.
     pub(super) async fn follow_planned(&mut self) {
         if let Some(tracking) = &mut self.tracking {
             let mut keys = std::mem::take(&mut tracking.unfollowed);
@@ -122,30 +115,6 @@ impl Executor<'_> {
             tracking
                 .follow(&keys, &self.shared.coordinator, &self.config.levels)
                 .await;
-        }
-    }
-
-    /// Tracks what scripts have read. Which keys they read is known only afterwards, so these
-    /// are followed now, and invalidated unless they are still as they were read.
-    pub(super) async fn track_past_reads(&mut self, reads: ScriptReads) {
-        self.track_keys(reads.keys().cloned());
-        self.follow_planned().await;
-        let Some(tracking) = self.tracking.as_ref().filter(|_| !reads.is_empty()) else {
-            return;
-        };
-        let present = self
-            .shared
-            .coordinator
-            .watch(reads.keys().cloned().collect())
-            .await;
-        let mut present = present.unwrap_or_default().into_iter();
-        for (key, seen) in reads {
-            if !seen
-                .zip(present.next())
-                .is_some_and(|(seen, now)| is_unchanged(seen, now.seen))
-            {
-                tracking.tracker.ended(&key);
-            }
         }
     }
 
@@ -159,6 +128,16 @@ impl Executor<'_> {
     /// Completes the replies so far, and adds the waiting invalidations to the output. Only between two commands.
     pub(super) async fn push_invalidations(&mut self) {
         self.flush().await;
+        if let Some(watches) = self.shared.coordinator.watching().map(Watching::watches)
+            && watches.has_locked()
+            && self.is_tracking()
+        {
+            let own = self
+                .tracking
+                .as_deref()
+                .filter(|_| !self.session.client().invalidations.is_target());
+            watches.unlocked(own.map(Tracking::follower).as_ref()).await;
+        }
         if let Some(tracking) = &self.tracking {
             if tracking.options.redirect.is_some() && tracking.tracker.holds_any() {
                 self.output.send().await;
@@ -169,8 +148,16 @@ impl Executor<'_> {
         if waiting.is_all {
             self.push_invalidation(None);
         }
-        for key in &waiting.keys {
-            self.push_invalidation(Some(Database::split(key).1));
+        let is_broadcast = self
+            .session
+            .client()
+            .invalidations
+            .is_broadcast
+            .load(Ordering::Relaxed);
+        for keys in
+            Vec::from_iter(waiting.keys).chunks(if is_broadcast { KEYS_A_MESSAGE } else { 1 })
+        {
+            self.push_invalidation(Some(keys));
             self.output.relieve().await;
         }
         if let (Some(id), Protocol::Resp3) = (waiting.broken_redirect, self.session.protocol()) {
@@ -188,7 +175,7 @@ impl Executor<'_> {
     }
 
     /// `None` invalidates all keys. In RESP2 only a subscriber can tell this from a reply.
-    pub(super) fn push_invalidation(&mut self, key: Option<&[u8]>) {
+    pub(super) fn push_invalidation(&mut self, keys: Option<&[Bytes]>) {
         let (protocol, queue) = (
             self.session.protocol(),
             &self.session.client().invalidations,
@@ -203,10 +190,11 @@ impl Executor<'_> {
         let mut push = self.reply();
         push.push(words.len() + 1);
         words.iter().for_each(|word| push.bulk(word));
-        match key {
-            Some(key) => {
-                push.array(1);
-                push.bulk(key);
+        match keys {
+            Some(keys) => {
+                push.array(keys.len());
+                keys.iter()
+                    .for_each(|key| push.bulk(Database::split(key).1));
             }
             None => push.null(),
         }
@@ -233,3 +221,5 @@ impl Executor<'_> {
             && (self.plan.is_read_only() || !may_read || !self.tracks_reads())
     }
 }
+
+const KEYS_A_MESSAGE: usize = 256;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 
@@ -21,6 +21,9 @@ pub(crate) struct InvalidationQueue {
     waker: AtomicWaker,
     /// Some `REDIRECT` has named this connection.
     is_target: AtomicBool,
+    /// It gets the changes of prefixes, which share a message.
+    pub(super) is_broadcast: AtomicBool,
+    last_cause: AtomicU64,
 }
 
 /// What a client has not been sent yet.
@@ -55,6 +58,13 @@ impl InvalidationQueue {
 
     pub(crate) fn push_all(&self) {
         self.change(Invalidations::set_all);
+    }
+
+    /// The same, unless it was done for this cause already.
+    pub(crate) fn push_all_once(&self, cause: u64) {
+        if self.last_cause.swap(cause, Ordering::SeqCst) != cause {
+            self.push_all();
+        }
     }
 
     pub(super) fn push_broken_redirect(&self, id: i64) {

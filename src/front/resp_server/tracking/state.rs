@@ -9,23 +9,36 @@ use crate::command::{TrackingMode, TrackingOptions};
 use crate::front::resp_server::LevelRules;
 use crate::model::Level;
 use crate::node::coordinator::Coordinator;
-use crate::node::leases::Follower;
+use crate::node::watches::Follower;
 
 /// The state of a connection with tracking on.
 #[derive(Debug)]
 pub(crate) struct Tracking {
     pub(super) options: TrackingOptions,
     /// `CLIENT CACHING` applies to the next command or transaction.
-    pub(super) has_opted: bool,
+    pub(crate) has_opted: bool,
+    /// With `BCAST`, at least one.
+    pub(crate) prefixes: Vec<Bytes>,
     pub(super) tracker: Arc<Tracker>,
-    /// Keys of planned reads. Those of a pipeline get their leases together.
+    /// Keys of planned reads. Those of a pipeline are followed together.
     pub(super) unfollowed: Vec<Bytes>,
 }
 
 impl Tracking {
+    pub(super) fn new(options: TrackingOptions, tracker: Tracker) -> Self {
+        Self {
+            options,
+            has_opted: false,
+            prefixes: Vec::new(),
+            tracker: Arc::new(tracker),
+            unfollowed: Vec::new(),
+        }
+    }
+
     pub(super) const fn tracks_reads(&self) -> bool {
         match self.options.mode {
             TrackingMode::All => true,
+            TrackingMode::Broadcast => false,
             TrackingMode::OptIn => self.has_opted,
             TrackingMode::OptOut => !self.has_opted,
         }
@@ -35,7 +48,7 @@ impl Tracking {
         Arc::<Tracker>::clone(&self.tracker)
     }
 
-    /// Follows held keys, and invalidates those that get no lease.
+    /// Follows held keys.
     pub(super) async fn follow(
         &self,
         keys: &[Bytes],
@@ -43,21 +56,14 @@ impl Tracking {
         rules: &LevelRules,
     ) {
         for keys in keys.chunks(FOLLOWED_TOGETHER) {
-            let granted = coordinator
+            coordinator
                 .follow(keys, &self.follower(), |key| rules.is_sloppy(key))
                 .await;
-            for (key, _) in keys
-                .iter()
-                .zip(granted)
-                .filter(|(_, is_granted)| !is_granted)
-            {
-                self.tracker.ended(key);
-            }
         }
     }
 }
 
-/// The level of a tracking client's reads. A lease says nothing about a value that was stale when it was read.
+/// The level of a tracking client's reads. A watch says nothing about a value that was stale when it was read.
 pub(crate) const fn read_level(level: Level) -> Level {
     match level {
         Level::One | Level::LocalQuorum => Level::Quorum,

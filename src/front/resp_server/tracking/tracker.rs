@@ -1,15 +1,17 @@
-//! Turns the end of a lease into an invalidation for one client.
+//! Turns the end of a watch into an invalidation for one client.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, Weak};
+use xxhash_rust::xxh3::xxh3_64;
 
 use bytes::Bytes;
 
 use super::queue::InvalidationQueue;
+use crate::command::{Sighting, TrackingMode};
 use crate::env::ByteBudget;
 use crate::front::resp_server::state::clients::Client;
-use crate::model::lock;
-use crate::node::leases::Follower;
+use crate::model::{Version, lock};
+use crate::node::watches::{Follower, WatchEnd};
 
 /// Follows the keys that a client has read. A key is *held* from its read until the reply is on its way: an invalidation
 /// that arrived first would leave the old value in the client's cache for good.
@@ -18,6 +20,7 @@ pub(super) struct Tracker {
     client: Arc<Client>,
     budget: Arc<ByteBudget>,
     state: Mutex<TrackerState>,
+    own: Mutex<OwnChanges>,
 }
 
 #[derive(Debug, Default)]
@@ -39,6 +42,7 @@ impl Tracker {
             client,
             budget,
             state: Mutex::default(),
+            own: Mutex::default(),
         }
     }
 
@@ -62,12 +66,53 @@ impl Tracker {
         lock(&self.state).is_all_deferred = true;
     }
 
-    /// Drops the deferred invalidation of a key. Returns whether there was one.
-    pub(super) fn take_deferred(&self, key: &[u8]) -> bool {
-        lock(&self.state)
-            .held
-            .get_mut(key)
-            .is_some_and(std::mem::take)
+    /// Keeps back all changes until it is known which are the client's own.
+    pub(super) fn begin_write(&self) {
+        lock(&self.own).unsorted = Some(Vec::new());
+    }
+
+    /// The client has made these changes. Returns those that were kept back.
+    pub(super) fn end_write(&self, written: &BTreeMap<Bytes, Sighting>) -> Vec<Bytes> {
+        let mut own = lock(&self.own);
+        let (skipped, others): (Vec<_>, Vec<_>) = own
+            .unsorted
+            .take()
+            .into_iter()
+            .flatten()
+            .partition(|(key, version)| {
+                written
+                    .get(key)
+                    .is_some_and(|seen| seen.version == *version)
+            });
+        if self.is_broadcast() {
+            own.expected.extend(
+                written
+                    .iter()
+                    .map(|(key, seen)| (seen.version, xxh3_64(key))),
+            );
+            while own.expected.len() > EXPECTED_MAX {
+                own.expected.pop_first();
+            }
+        }
+        drop(own);
+        others.iter().for_each(|(key, _)| self.invalidate(key));
+        skipped.into_iter().map(|(key, _)| key).collect()
+    }
+
+    fn is_broadcast(&self) -> bool {
+        self.client
+            .tracking()
+            .is_some_and(|options| options.mode == TrackingMode::Broadcast)
+    }
+
+    fn invalidate(&self, key: &Bytes) {
+        let mut state = lock(&self.state);
+        if let Some(is_deferred) = state.held.get_mut(key) {
+            *is_deferred = true;
+            state.has_deferred = true;
+        } else {
+            self.queue(&state.target, |queue| queue.push(key, &self.budget));
+        }
     }
 
     /// Releases all keys, and queues what was deferred.
@@ -112,16 +157,45 @@ impl Tracker {
 }
 
 impl Follower for Tracker {
-    fn ended(&self, key: &Bytes) {
-        let mut state = lock(&self.state);
-        if let Some(is_deferred) = state.held.get_mut(key) {
-            *is_deferred = true;
-            state.has_deferred = true;
-        } else {
-            self.queue(&state.target, |queue| queue.push(key, &self.budget));
+    fn ended(&self, key: &Bytes, why: WatchEnd) {
+        match why {
+            WatchEnd::Changed(state) if lock(&self.own).takes(key, state.stamp.content()) => {}
+            WatchEnd::Everything(cause) => {
+                let state = lock(&self.state);
+                self.queue(&state.target, |queue| queue.push_all_once(cause));
+                // That may overtake the reply.
+                if state.held.contains_key(key) {
+                    drop(state);
+                    self.invalidate(key);
+                }
+            }
+            WatchEnd::Changed(_) | WatchEnd::Other => self.invalidate(key),
         }
     }
 }
+
+/// Changes that may be the client's own.
+#[derive(Debug, Default)]
+struct OwnChanges {
+    /// Those that have arrived during its present write.
+    unsorted: Option<Vec<(Bytes, Option<Version>)>>,
+    /// Its latest writes, with the hashes of their keys. With `BCAST`, they are reported after their replies.
+    expected: BTreeSet<(Option<Version>, u64)>,
+}
+
+impl OwnChanges {
+    fn takes(&mut self, key: &Bytes, version: Option<Version>) -> bool {
+        if self.expected.contains(&(version, xxh3_64(key))) {
+            return true;
+        }
+        let unsorted = self.unsorted.as_mut().filter(|all| all.len() < HELD_MAX);
+        unsorted
+            .map(|all| all.push((key.clone(), version)))
+            .is_some()
+    }
+}
+
+const EXPECTED_MAX: usize = 1_024;
 
 /// More keys than the pipelined commands of one input usually have. They are held within milliseconds.
 const HELD_MAX: usize = 16_384;

@@ -6,6 +6,7 @@ pub(crate) mod log;
 use tracing::{info, warn};
 
 use self::log::Offence;
+use super::commands::topology::as_sentinel;
 use super::executor::Executor;
 use super::state::clients::Client;
 use super::state::login::{Attempt, Login};
@@ -27,6 +28,9 @@ impl Executor<'_> {
             && !rights.allows_plain(command)
         {
             self.apply_rights(rights, command, args);
+        }
+        if self.reached.is_sentinel {
+            as_sentinel(command);
         }
     }
 

@@ -111,6 +111,7 @@ impl ReplicaReply {
             | Answer::Clock(..)
             | Answer::Keys(..)
             | Answer::Listed(_)
+            | Answer::Watch(_)
             | Answer::Page(..)
             | Answer::PageOfRest(..)
             | Answer::SealedPage(..)

@@ -7,8 +7,6 @@
 pub(super) mod choice;
 mod commands;
 
-use std::sync::Arc;
-
 use self::commands::{commands_of, outcome_of, updates_of};
 use super::Coordinator;
 use super::as_update::AsUpdate;
@@ -16,9 +14,9 @@ use super::copies::Copies;
 use super::request::{Action, Barrier, Outcome, Request, RequestError, is_update};
 use super::together::Together;
 use crate::command::{Change, Reply};
-use crate::model::{LARGE_COLLECTION_BYTES, lock};
+use crate::model::LARGE_COLLECTION_BYTES;
 use crate::node::consensus::UpdateError;
-use crate::node::transactions::{Publisher, Work};
+use crate::node::transactions::Work;
 
 /// The outcome of a request, or the request if it still has to run.
 pub(super) type Attempted<T> = Result<T, Box<Request>>;
@@ -40,9 +38,6 @@ pub(super) fn fuse(requests: &[Request]) -> Request {
 impl Coordinator {
     pub(super) async fn run_group(&self, requests: Vec<Request>) -> Vec<Attempted<Outcome>> {
         let commands = Vec::from_iter(requests.iter().flat_map(commands_of));
-        let publishing = Vec::from_iter(
-            (0..commands.len()).filter(|place| commands[*place].1.message().is_some()),
-        );
         let plain = Vec::from_iter(
             requests
                 .iter()
@@ -52,7 +47,6 @@ impl Coordinator {
         Copies(&self.0).collect_hints(&self.view(), &plain).await;
         let adjust = |work: &mut Work| {
             work.replies_max = Some(replies_max(requests.len()));
-            work.publisher = Some(self.publisher(work));
         };
         let outcome = match self
             .run_adjusted(
@@ -64,16 +58,7 @@ impl Coordinator {
             )
             .await
         {
-            Ok((Ok(Reply::Array(mut replies)), notes)) => {
-                let receivers = std::mem::take(&mut lock(&notes).receivers);
-                for place in publishing {
-                    if let Reply::Integer(message) = replies[place]
-                        && let Ok(message) = usize::try_from(message)
-                    {
-                        replies[place] =
-                            Reply::integer(receivers.get(message).copied().unwrap_or(0));
-                    }
-                }
+            Ok((Ok(Reply::Array(replies)), _)) => {
                 Copies(&self.0).leave_hints(&plain).await;
                 Outcome::Updated(Reply::Array(replies))
             }
@@ -122,18 +107,6 @@ impl Coordinator {
             Ok(outcome)
         });
         outcomes.collect()
-    }
-
-    fn publisher(&self, work: &Work) -> Publisher {
-        let (this, notes) = (self.clone(), Arc::clone(&work.notes));
-        Publisher(Arc::new(move || {
-            let (this, notes) = (this.clone(), Arc::clone(&notes));
-            Box::pin(async move {
-                let messages = std::mem::take(&mut lock(&notes).messages);
-                let receivers = this.broadcast().deliver(&messages).await;
-                lock(&notes).receivers = receivers;
-            })
-        }))
     }
 }
 

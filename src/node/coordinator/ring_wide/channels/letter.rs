@@ -16,6 +16,8 @@ pub struct Letter {
     pub message: Published,
     /// See [`WireMessage::onward`].
     pub onward: Onward,
+    /// See [`WireMessage::is_probe`].
+    pub is_probe: bool,
 }
 
 impl Letter {
@@ -28,6 +30,7 @@ impl Letter {
             channel,
             text,
             onward: Onward::Clients,
+            is_probe: false,
         };
         let WireMessage {
             id,
@@ -35,6 +38,7 @@ impl Letter {
             channel,
             text,
             onward,
+            is_probe,
         } = match *operation {
             Operation::Message(message) => message,
             Operation::Publish(channel, text) => older(ChannelKind::Channel, channel, text),
@@ -55,6 +59,7 @@ impl Letter {
                 text,
             },
             onward,
+            is_probe,
         })
     }
 
@@ -70,6 +75,7 @@ impl Letter {
             channel: ByteSlice::new(channel),
             text: ByteSlice::new(text),
             onward,
+            is_probe: self.is_probe,
         })
     }
 

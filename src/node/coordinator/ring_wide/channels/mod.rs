@@ -45,22 +45,53 @@ impl Broadcast<'_> {
             channel: channel.clone(),
             text: message.clone(),
         };
-        self.publish_in_one_frame(&[message]).await[0]
+        self.publish_in_one_frame(&[message], false).await[0]
     }
 
     /// Delivers messages to the subscribers of all nodes, in their order. Returns how many clients received each.
     pub async fn deliver(self, messages: &[Published]) -> Vec<u64> {
+        self.reach(messages, false).await
+    }
+
+    /// How many clients would receive each of these messages.
+    pub(super) async fn count(self, messages: &[Published]) -> Vec<u64> {
+        if self.node.versions.oldest() >= ATTACH_SINCE {
+            return self.reach(messages, true).await;
+        }
+        // The previous release can count only the subscribers without a pattern, and only for a node.
+        let mut counts = Vec::from_iter(
+            messages
+                .iter()
+                .map(|message| self.channels.receivers(message) as u64),
+        );
+        let mut left = counts.iter_mut();
+        for same in Vec::from_iter(
+            messages
+                .chunk_by(|a, b| a.kind == b.kind)
+                .filter(|_| self.node.service.is_some()),
+        ) {
+            for some in same.chunks(AWAITED_A_FRAME) {
+                let names = Vec::from_iter(some.iter().map(|message| &message.channel[..]));
+                for (others, count) in self
+                    .subscribers(Respondents::Others, some[0].kind, &names)
+                    .await
+                    .into_iter()
+                    .zip(&mut left)
+                {
+                    *count += others;
+                }
+            }
+        }
+        counts
+    }
+
+    async fn reach(self, mut messages: &[Published], is_probe: bool) -> Vec<u64> {
         let mut received = Vec::with_capacity(messages.len());
-        for some in messages.chunks(AWAITED_A_FRAME) {
+        while let Some(some) = next_frame(&mut messages) {
             let (first, mut turn) = (received.len(), self.node.env.clock.monotonic());
-            for Published {
-                kind,
-                channel,
-                text,
-            } in some
-            {
+            for message in some {
                 let now = self.node.env.clock.monotonic();
-                received.push(self.channels.publish(*kind, channel, text, now) as u64);
+                received.push(self.channels.reach(message, is_probe, now) as u64);
                 if now > turn + TURN {
                     tokio::task::yield_now().await;
                     turn = self.node.env.clock.monotonic();
@@ -68,27 +99,27 @@ impl Broadcast<'_> {
             }
             for (sum, others) in received[first..]
                 .iter_mut()
-                .zip(self.publish_in_one_frame(some).await)
+                .zip(self.publish_in_one_frame(some, is_probe).await)
             {
                 *sum += others;
             }
+            tokio::task::consume_budget().await;
         }
         received
     }
 
     /// Frames that wait for a busy peer may overtake each other, so each peer gets only one.
-    async fn publish_in_one_frame(self, messages: &[Published]) -> Vec<u64> {
+    async fn publish_in_one_frame(self, messages: &[Published], is_probe: bool) -> Vec<u64> {
         let view = Arc::clone(&self.node.view.borrow());
         let bits = Vec::from_iter(
             messages
                 .iter()
                 .map(|message| ChannelBits::of(message.kind, &message.channel)),
         );
-        let letters = Vec::from_iter(
-            messages
-                .iter()
-                .map(|message| self.numbered(message.clone())),
-        );
+        let letters = Vec::from_iter(messages.iter().map(|message| Letter {
+            is_probe,
+            ..self.numbered(message.clone())
+        }));
         let frames = Vec::from_iter(self.peers(&view).into_iter().filter_map(|peer| {
             let routed = |place: usize| {
                 Some((
@@ -190,11 +221,6 @@ impl Broadcast<'_> {
         while let Ok(Some(_delivered)) = timeout_at(deadline, replies.recv()).await {}
     }
 
-    /// Sends these messages to the other nodes. The receiver yields a node for each frame that it has delivered.
-    pub(crate) fn send_all(self, messages: &[Published]) -> mpsc::Receiver<(NodeTag, ())> {
-        self.send(messages.iter().map(|message| (&Audience::Ring, message)))
-    }
-
     fn send<'m>(
         self,
         messages: impl Iterator<Item = (&'m Audience, &'m Published)>,
@@ -264,6 +290,7 @@ impl Broadcast<'_> {
             id: Some((self.node.writer, self.channels.next_number())),
             message,
             onward: Onward::Clients,
+            is_probe: false,
         }
     }
 
@@ -289,6 +316,16 @@ impl Broadcast<'_> {
     }
 }
 
+/// Splits off the messages that travel together. A long one is alone.
+fn next_frame<'m>(messages: &mut &'m [Published]) -> Option<&'m [Published]> {
+    let mut bytes = 0;
+    let fitting = messages.iter().take(AWAITED_A_FRAME).take_while(|message| {
+        bytes += message.bytes();
+        bytes <= FRAME_BYTES
+    });
+    messages.split_off(..fitting.count().max(1))
+}
+
 /// How many clients have received each message of a frame, where the node says so.
 fn read_counts(response: &mut Response<'_>) -> Result<Vec<Option<u32>>, FrameError> {
     (0..response.count)
@@ -305,5 +342,6 @@ fn read_counts(response: &mut Response<'_>) -> Result<Vec<Option<u32>>, FrameErr
 const MESSAGES_A_FRAME: usize = 8;
 /// The messages of a pipeline take one round trip for so many.
 const AWAITED_A_FRAME: usize = 64;
+const FRAME_BYTES: usize = 1024 * 1024;
 /// After this time other tasks run.
 const TURN: Duration = Duration::from_micros(500);

@@ -1,5 +1,6 @@
 //! Answers `PUBSUB`, and what else scripts ask about the whole ring.
 
+use futures_util::future::BoxFuture;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -9,8 +10,9 @@ use super::Respondents;
 use crate::command::{
     ChannelQuery, Command, Pattern, PatternTooLong, Reply, RingCommand, RingQuery,
 };
-use crate::model::ChannelKind;
+use crate::model::{ChannelKind, Published};
 use crate::node::coordinator::{ChannelNames, Coordinator, RequestError};
+use crate::node::transactions::Messenger;
 use crate::resp::KeptRequest;
 
 /// Why channels cannot be listed. The text is the error reply.
@@ -60,6 +62,16 @@ impl Coordinator {
             return Ok(self.channels(query).await);
         }
         self.databases().count(*database).await.map(Reply::integer)
+    }
+}
+
+impl Messenger for Coordinator {
+    fn deliver<'a>(&'a self, messages: &'a [Published]) -> BoxFuture<'a, Vec<u64>> {
+        Box::pin(self.broadcast().deliver(messages))
+    }
+
+    fn count<'a>(&'a self, messages: &'a [Published]) -> BoxFuture<'a, Vec<u64>> {
+        Box::pin(self.broadcast().count(messages))
     }
 }
 

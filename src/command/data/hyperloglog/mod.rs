@@ -1,0 +1,68 @@
+//! `PFADD` and `PFCOUNT`. A HyperLogLog is a string in the format of Redis, so it can be copied in both directions.
+
+mod estimate;
+pub(in crate::command) mod format;
+
+use serde::{Deserialize, Serialize};
+
+use self::format::{Registers, Sketch};
+use crate::command::{Call, CommandError, Context, DataCommand, Reply, State};
+use crate::model::Packed;
+
+/// An operation on a HyperLogLog.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HllUpdate {
+    /// `PFADD`
+    #[serde(rename = "a")]
+    Add(Packed),
+    /// `PFCOUNT`
+    #[serde(rename = "c")]
+    Count,
+}
+
+impl HllUpdate {
+    pub(in crate::command) fn apply(
+        &self,
+        state: &mut State,
+        context: Context<'_>,
+    ) -> Result<Reply, Reply> {
+        match (self, Sketch::of(state)?) {
+            (Self::Count, None) => Ok(Reply::Integer(0)),
+            (Self::Count, Some(sketch)) => Ok(Reply::integer(match sketch.cached_count() {
+                Some(count) => count,
+                None => sketch.registers()?.estimate(),
+            })),
+            (Self::Add(elements), Some(sketch)) if sketch.is_dense() => {
+                let edits = sketch.raised(elements.iter());
+                for (at, byte) in &edits {
+                    state.write_at(*at, &[*byte], context)?;
+                }
+                Ok((!edits.is_empty()).into())
+            }
+            (Self::Add(elements), sketch) => {
+                let mut is_changed = sketch.is_none();
+                let mut registers =
+                    sketch.map_or_else(|| Ok(Registers::default()), |sketch| sketch.registers())?;
+                for element in elements.iter() {
+                    is_changed |= registers.add(element);
+                }
+                if is_changed {
+                    state.rewrite(&registers.encode(), context)?;
+                }
+                Ok(is_changed.into())
+            }
+        }
+    }
+
+    pub(in crate::command) const fn bytes(&self) -> usize {
+        match self {
+            Self::Add(elements) => elements.bytes(),
+            Self::Count => 0,
+        }
+    }
+}
+
+/// `PFADD key [element...]`
+pub(crate) fn add(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+    call.update(HllUpdate::Add(call.args.pack(2)))
+}

@@ -1,0 +1,23 @@
+//! The keys that clients use as queues.
+
+use super::{Doctor, Finding, quantity};
+use crate::model::Database;
+use crate::text::excerpt;
+
+impl Doctor {
+    pub(super) fn queues(&self) -> Option<Finding> {
+        let replica = &self.status.replica;
+        let mut keys = self.status.coordinator.awaited_keys();
+        keys.retain(|key| replica.may_evict_lasting(key));
+        let example = Database::split(keys.first()?).1.escape_ascii().to_string();
+        Some(Finding::warning(
+            "queues",
+            format!(
+                "clients wait for elements of {} that can be evicted, such as `{}`",
+                quantity(keys.len(), "key"),
+                excerpt(&example)
+            ),
+            "on all nodes, add the prefix to keyspace_evict as PREFIX=never, or set eviction = \"volatile\": docs/queues.md",
+        ))
+    }
+}

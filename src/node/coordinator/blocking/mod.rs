@@ -1,0 +1,182 @@
+//! Blocking pops. One that finds nothing joins the lines of its keys, and the task of a line pops for it later.
+
+mod line;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use self::line::{Bell, Line};
+use super::{Coordinator, Outcome, RequestError};
+use crate::command::{BlockingPop, Reply, WRONG_TYPE};
+use crate::model::{Database, MemoryPart, MemoryShare, lock};
+use crate::protocol::{WaitPlace, WaitingLines};
+
+pub(super) type Waiters = WaitingLines<Waiter, Arc<Bell>>;
+type Popped = Result<Option<Reply>, RequestError>;
+
+pub(super) struct Waiter {
+    pop: Arc<BlockingPop>,
+    reply_to: oneshot::Sender<Result<Reply, RequestError>>,
+}
+
+/// How a blocking pop has begun.
+#[derive(Debug)]
+pub enum PopProgress<'a> {
+    /// It has its reply.
+    Done(Reply),
+    /// It waits.
+    Waiting(PopWait<'a>),
+}
+
+/// A place in the lines. If it is dropped without [`Self::leave`], an element may be lost.
+#[derive(Debug)]
+pub struct PopWait<'a> {
+    coordinator: &'a Coordinator,
+    database: Database,
+    pop: Arc<BlockingPop>,
+    place: WaitPlace,
+    reply: oneshot::Receiver<Result<Reply, RequestError>>,
+    /// It has found all its keys empty, rather than other clients ahead of it.
+    has_seen_nothing: bool,
+}
+
+impl Coordinator {
+    /// Begins a pop that has arrived at this microsecond.
+    ///
+    /// # Errors
+    /// If its keys cannot be read or changed.
+    pub async fn begin_pop(
+        &self,
+        database: Database,
+        pop: &BlockingPop,
+        since: u64,
+    ) -> Result<PopProgress<'_>, RequestError> {
+        if pop.sources().len() > SOURCES_MAX {
+            return Ok(PopProgress::Done(Reply::Error(format!(
+                "ERR a client waits for at most {SOURCES_MAX} keys"
+            ))));
+        }
+        let keys = Vec::from_iter(
+            pop.sources()
+                .iter()
+                .map(|key| Bytes::copy_from_slice(&database.key(key))),
+        );
+        let is_first = |key: &Bytes| lock(&self.0.waiters).waits_since(key).is_none();
+        let mut filled = Some(0);
+        if keys.len() > 1 || !is_first(&keys[0]) {
+            let outcomes = Box::pin(self.summaries(&keys, |_| false)).await;
+            filled = outcomes
+                .iter()
+                .position(|outcome| *outcome != Outcome::Summary(None));
+            match filled.map(|place| &outcomes[place]) {
+                Some(Outcome::Failed(error)) => return Err(*error),
+                Some(Outcome::Summary(Some(held))) if held.kind != pop.kind => {
+                    return Ok(PopProgress::Done(Reply::error(WRONG_TYPE)));
+                }
+                _ => {}
+            }
+        }
+        if let Some(place) = filled.filter(|place| is_first(&keys[*place])) {
+            if let Some(reply) = self.attempt_pop(database, pop, place).await? {
+                return Ok(PopProgress::Done(reply));
+            }
+            filled.take_if(|_| place + 1 == keys.len());
+        }
+        let mut waiters = lock(&self.0.waiters);
+        if !waiters.has_room(
+            &keys,
+            MemoryPart::new(self.memory(), MemoryShare::Requests, WAITERS_BYTES_MAX).bytes(),
+        ) {
+            return Err(RequestError::Overloaded);
+        }
+        let (pop, (reply_to, reply)) = (Arc::new(pop.clone()), oneshot::channel());
+        let place = waiters.join(
+            since,
+            keys,
+            pop.kind,
+            Waiter {
+                pop: Arc::clone(&pop),
+                reply_to,
+            },
+            |key| Line::open(self, key),
+        );
+        waiters.lines_of(place).for_each(|bell| bell.ring());
+        Ok(PopProgress::Waiting(PopWait {
+            coordinator: self,
+            database,
+            pop,
+            place,
+            reply,
+            has_seen_nothing: filled.is_none(),
+        }))
+    }
+
+    /// How many blocking pops wait.
+    #[must_use]
+    pub fn pop_waiters(&self) -> usize {
+        lock(&self.0.waiters).count()
+    }
+
+    /// The keys that they wait for, as the ring uses them.
+    #[must_use]
+    pub fn awaited_keys(&self) -> Vec<Bytes> {
+        lock(&self.0.waiters).keys().cloned().collect()
+    }
+
+    async fn attempt_pop(&self, database: Database, pop: &BlockingPop, last: usize) -> Popped {
+        Ok(
+            match Box::pin(self.execute(vec![(database, pop.attempt(last))])).await? {
+                Reply::Array(mut replies) => replies.pop().and_then(|reply| taken(pop, reply)),
+                error => Some(error),
+            },
+        )
+    }
+}
+
+impl PopWait<'_> {
+    /// Resolves with the reply, once. It can be cancelled and called again.
+    ///
+    /// # Errors
+    /// If a pop was refused, or its result is unknown.
+    pub async fn served(&mut self) -> Popped {
+        (&mut self.reply).await.ok().transpose()
+    }
+
+    /// Stops waiting. A pop that has begun is completed. After a timeout, `None` means that the keys were empty.
+    ///
+    /// # Errors
+    /// As for [`Self::served`].
+    pub async fn leave(mut self, is_timeout: bool) -> Popped {
+        self.leave_lines();
+        match self.served().await? {
+            None if is_timeout && !self.has_seen_nothing => {
+                self.coordinator
+                    .attempt_pop(self.database, &self.pop, self.pop.sources().len() - 1)
+                    .await
+            }
+            reply => Ok(reply),
+        }
+    }
+
+    fn leave_lines(&self) {
+        let mut waiters = lock(&self.coordinator.0.waiters);
+        waiters.lines_of(self.place).for_each(|bell| bell.ring());
+        waiters.leave(self.place);
+    }
+}
+
+impl Drop for PopWait<'_> {
+    fn drop(&mut self) {
+        self.leave_lines();
+    }
+}
+
+/// The reply of a pop, unless its attempt has found nothing.
+fn taken(pop: &BlockingPop, attempted: Reply) -> Option<Reply> {
+    Some(pop.reply(attempted)).filter(|reply| !matches!(reply, Reply::Nil | Reply::NoArray))
+}
+
+const SOURCES_MAX: usize = 4_096;
+const WAITERS_BYTES_MAX: usize = 256 * 1024 * 1024;

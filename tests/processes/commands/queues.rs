@@ -1,0 +1,107 @@
+//! Blocking pops while nodes die or are replaced.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use redis::{Commands, Direction};
+
+use super::users::{call, expect};
+use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, eventually};
+use crate::deployed::{Deployed, OTHER_PROXY, PROXY};
+
+#[test]
+#[ignore = "slow: real processes"]
+fn each_element_moves_once_while_a_home_is_killed() {
+    const ELEMENTS: usize = 10_000;
+    let (cluster, moved) = (&*Deployed::own(&[]), &AtomicUsize::new(0));
+    let (owners, _) = cluster.ask(PROXY, &["ring", "owners", "todo", "--json"]);
+    let first = serde_json::from_str::<serde_json::Value>(&owners).unwrap()["homes"][0].to_string();
+    let home = 1
+        + (0..5)
+            .find(|number| first.contains(&format!("node-{number}")))
+            .unwrap();
+    let work = move |node: usize| {
+        let mut worker = cluster.connect(node);
+        let next = || {
+            worker
+                .blmove("todo", "done", Direction::Left, Direction::Right, 0.0)
+                .unwrap()
+        };
+        let elements =
+            std::iter::repeat_with(next).take_while(|element: &usize| *element < ELEMENTS);
+        Vec::from_iter(elements.inspect(|_| _ = moved.fetch_add(1, Ordering::Relaxed)))
+    };
+    let mut taken: Vec<usize> = std::thread::scope(|scope| {
+        let workers = Vec::from_iter(
+            [PROXY, OTHER_PROXY]
+                .repeat(16)
+                .into_iter()
+                .map(|node| scope.spawn(move || work(node))),
+        );
+        eventually("the doctor warns", PATIENCE, || {
+            cluster.doctor(PROXY).0.contains("`todo`")
+        });
+        let mut producer = cluster.connect(PROXY);
+        for some in Vec::from_iter(0..ELEMENTS + workers.len()).chunks(100) {
+            eventually("the workers keep up", PATIENCE, || {
+                moved.load(Ordering::Relaxed) + 200 >= some[0]
+            });
+            let () = producer.rpush("todo", some).unwrap();
+            if some[0] == ELEMENTS / 2 {
+                cluster.kill(home);
+            }
+        }
+        workers
+            .into_iter()
+            .flat_map(|worker| worker.join().unwrap())
+            .collect()
+    });
+    taken.sort_unstable();
+    assert!(
+        taken.iter().copied().eq(0..ELEMENTS),
+        "{} were taken",
+        taken.len()
+    );
+    let done: Vec<usize> = cluster.connect(PROXY).lrange("done", 0, -1).unwrap();
+    assert!(done.into_iter().eq(0..ELEMENTS + 32));
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn a_take_over_keeps_waiters_in_order_and_scripts_and_prefixes() {
+    let mut cluster = Cluster::start(1, &[LOAD_TIMEOUT, "keyspace_evict=jobs=never"]);
+    let (mut client, mut tracking) = (cluster.connect(0), cluster.connect(0));
+    call(&mut client, "SCRIPT LOAD return(42)");
+    call(&mut tracking, "CLIENT TRACKING ON BCAST PREFIX page:");
+    let until_waiting = |cluster: &Cluster, count| {
+        eventually("they wait", PATIENCE, || {
+            cluster.metric(0, "quorate_pop_waiters") == Some(count)
+        })
+    };
+    let waiters = [1, 2, 3].map(|count| {
+        let mut waiter = cluster.connect(0);
+        waiter
+            .send_packed_command(b"BLPOP jobs 0\r\nECHO next\r\n")
+            .unwrap();
+        until_waiting(&cluster, count);
+        waiter
+    });
+    assert!(!cluster.doctor(0).0.contains("can be evicted"));
+    cluster.take_over(0);
+    eventually("it has taken over", PATIENCE, || {
+        cluster.log(0).contains("found an image")
+    });
+    until_waiting(&cluster, 3);
+    expect(
+        &mut client,
+        &format!("EVALSHA {} 0", quorate::command::script_name(b"return(42)")),
+        "42",
+    );
+    expect(&mut tracking, "CLIENT TRACKINGINFO", "page:");
+    call(&mut client, "RPUSH jobs one two three");
+    for (mut waiter, element) in waiters.into_iter().zip(["one", "two", "three"]) {
+        for part in [element, "next"] {
+            let reply = format!("{:?}", waiter.recv_response());
+            assert!(reply.contains(part), "{reply}");
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! What blocking pops cost, and whom they serve.
+
+use futures_util::future::{join, select_all};
+use tokio::time::sleep;
+
+use super::Listener;
+use crate::bystanders::with_ring;
+use crate::cluster::{Memory, now};
+use crate::deployed::{Deployed, SECOND};
+
+async fn waiter(ring: &Deployed, node: usize, command: &str) -> Listener {
+    let mut waiter = ring.listen(node, "PING").await;
+    waiter.begin(command).await;
+    waiter
+}
+
+#[test]
+fn a_push_reaches_a_waiter_on_another_node_in_few_round_trips() {
+    with_ring(0, 3, &[], async |ring| {
+        ring.set_delay(5);
+        let mut found = Vec::new();
+        for (pusher, node, command) in [
+            (0, 1, "BLPOP q 0"),
+            (0, 3, "BLPOP q later 0"),
+            (4, 3, "BLPOP q 0"),
+            (0, 1, "BLMOVE q done LEFT LEFT 0"),
+            (4, 3, "BLMOVE q done LEFT LEFT 0"),
+        ] {
+            let mut waiter = waiter(&ring, node, command).await;
+            sleep(SECOND).await;
+            let begun = now();
+            join(ring.must(pusher, "RPUSH q x"), waiter.next()).await;
+            found.push(begun.elapsed().as_millis().div_ceil(10));
+        }
+        // From the start of the push, which takes two of them for a new key or from a proxy. A move is a transaction, and
+        // one that empties its list replies only when its keys are unlocked.
+        assert!(
+            found
+                .iter()
+                .zip([3, 3, 4, 6, 8])
+                .all(|(trips, most)| *trips <= most),
+            "{found:?}"
+        );
+    });
+}
+
+#[test]
+fn nodes_take_turns_although_a_home_is_faster() {
+    with_ring(0, 3, &[], async |ring| {
+        ring.set_delay(1);
+        let mut waiters = Vec::new();
+        for node in 0..ring.spare {
+            waiters.push(waiter(&ring, node, "BLPOP q 0").await);
+            sleep(SECOND / 20).await;
+        }
+        for turn in 0..20 {
+            ring.must(0, "RPUSH q x").await;
+            let served = select_all(waiters.iter_mut().map(|waiter| Box::pin(waiter.next())))
+                .await
+                .1;
+            assert_eq!(served, turn % ring.spare);
+            waiters[served].begin("BLPOP q 0").await;
+            sleep(SECOND / 20).await;
+        }
+    });
+}
+
+#[test]
+fn a_thousand_waiters_cost_as_much_as_two() {
+    with_ring(0, 3, &[], async |ring| {
+        ring.set_delay(1);
+        let (mut waiters, mut costs) = (Vec::new(), Vec::new());
+        for count in [2, 1_000] {
+            for number in 0..count {
+                waiters.push(waiter(&ring, ring.proxies[number % 2], "BLPOP q 0").await);
+            }
+            sleep(10 * SECOND).await;
+            let before = ring.cluster().network.lock().bytes;
+            ring.must(0, "RPUSH q x").await;
+            sleep(8 * SECOND).await;
+            costs.push(ring.cluster().network.lock().bytes - before);
+            assert_eq!(ring.must(0, "LLEN q").await, "0");
+        }
+        assert!(costs[1] < costs[0] + 4_000, "{costs:?}");
+    });
+}
+
+#[test]
+fn a_waiter_outlasts_all_homes_and_a_dead_rival() {
+    with_ring(0, 3, &[], async |ring| {
+        let _rival = waiter(&ring, ring.proxies[1], "BLPOP q 0").await;
+        sleep(SECOND).await;
+        let mut waiter = waiter(&ring, ring.proxies[0], "BLPOP q 0").await;
+        for member in ring.members.clone() {
+            ring.restart(member, &Memory::Kept);
+            ring.settle().await.unwrap();
+        }
+        sleep(10 * SECOND).await;
+        ring.cluster_mut().crash(ring.proxies[1]);
+        let begun = now();
+        assert_eq!(
+            join(ring.must(0, "RPUSH q x"), waiter.next()).await.1,
+            "q x"
+        );
+        assert!(begun.elapsed() < SECOND / 2, "{:?}", begun.elapsed());
+    });
+}

@@ -1,0 +1,81 @@
+//! An invalidation means a change.
+
+use tokio::time::{sleep, timeout};
+
+use crate::bystanders::with_ring;
+use crate::cluster::now;
+use crate::deployed::SECOND;
+
+#[test]
+fn values_of_all_kinds_stay_cached_until_they_change() {
+    with_ring(
+        0,
+        5,
+        &["keyspace_local=off=off", "keyspace_conflict=sum=counter"],
+        async |ring| {
+            let large = "x".repeat(200_000);
+            ring.must(0, &format!("SET plain 1;SET off 1;INCR sum;SET large {large};HSET hash a 1 b 2;HEXPIRE hash 900 FIELDS 1 a")).await;
+            sleep(SECOND).await;
+            let mut client = ring
+                .listen(
+                    ring.proxies[0],
+                    "HELLO 3;CLIENT TRACKING ON;EXISTS plain off sum large hash none",
+                )
+                .await;
+            ring.must(1, "SETNX plain 2;DEL none;MULTI;MGET plain off none;HLEN hash;INCR other;EXEC;COPY large copy").await;
+            sleep(70 * SECOND).await;
+            ring.cluster_mut().crash(4);
+            sleep(10 * SECOND).await;
+            assert_eq!(client.received().await, [""; 0]);
+            for (key, write) in [
+                ("plain", "MULTI;INCR plain;INCR other;EXEC"),
+                ("off", "DEL off"),
+                ("sum", "INCR sum"),
+                ("large", "APPEND large x"),
+                ("hash", "HDEL hash b"),
+                ("none", "SET none 1"),
+            ] {
+                ring.must(ring.proxies[1], write).await;
+                client.begin("PING").await;
+                assert_eq!(
+                    [client.next().await, client.next().await],
+                    [format!(">2 invalidate {key}"), "PONG".to_owned()]
+                );
+            }
+            for write in [
+                "SET hash 1 PX 400",
+                "HSET hash a 1 b 2;HPEXPIRE hash 400 FIELDS 1 a",
+            ] {
+                let begun = now();
+                ring.must(0, write).await;
+                assert_eq!(client.pipeline("EXISTS hash").await, ["1"]);
+                timeout(SECOND, client.next()).await.unwrap();
+                assert!(
+                    (395..800).contains(&begun.elapsed().as_millis()),
+                    "{write}: {:?}",
+                    begun.elapsed()
+                );
+            }
+        },
+    );
+}
+
+#[test]
+fn a_node_that_is_cut_off_delays_writers_once_and_then_invalidates() {
+    with_ring(0, 3, &[], async |ring| {
+        let mut client = ring
+            .listen(ring.proxies[0], "HELLO 3;CLIENT TRACKING ON;MGET a b c d")
+            .await;
+        sleep(5 * SECOND).await;
+        for member in ring.members.clone() {
+            ring.cluster_mut().cut(member, ring.proxies[0], true);
+        }
+        let begun = now();
+        for key in ["a", "b", "c"] {
+            ring.must(0, &format!("SET {key} 1")).await;
+        }
+        assert!(begun.elapsed() < SECOND * 2 / 5, "{:?}", begun.elapsed());
+        sleep(3 * SECOND).await;
+        assert_eq!(client.received().await.len(), 4);
+    });
+}
