@@ -64,6 +64,9 @@ pub struct Operations {
     shared: Vec<(usize, Bytes)>,
     shared_bytes: usize,
     context: FrameContext,
+    /// The peer keeps it for seconds, until it has news. Its caller must keep the time itself: such a call does not count as
+    /// waiting, so its connection is neither probed nor checked for deadlines because of it.
+    pub is_held: bool,
 }
 
 impl Operations {

@@ -9,7 +9,7 @@
 //! (see `STREAM_WINDOW_BYTES`). The rest waits here. A frame whose caller has stopped waiting is dropped, unless a
 //! part of it was already sent.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -85,6 +85,8 @@ struct State {
     /// The waiting callers, oldest first. The frame of the first one has the number `first_id`.
     waiting: VecDeque<Option<Waiting>>,
     first_id: u64,
+    /// The calls that the peer holds, by their numbers. In `waiting`, each would keep the places of all later ones.
+    held: BTreeMap<u64, Waiting>,
     closed: bool,
 }
 
@@ -116,6 +118,7 @@ impl LaneQueue {
             buffer_bytes: 0,
             waiting: VecDeque::new(),
             first_id: 0,
+            held: BTreeMap::new(),
             closed: false,
         };
         Arc::new(Self {
@@ -152,7 +155,7 @@ impl LaneQueue {
         let is_full = state.queued_bytes > 0
             && (state.queued_bytes + bytes > QUEUE_BYTES_MAX
                 || taken + bytes > self.frames.queued_max.bytes());
-        if is_full || state.waiting.len() >= WAITING_MAX {
+        if is_full || state.waiting.len() + state.held.len() >= WAITING_MAX {
             return Err(CallError::Busy);
         }
         let id = state.first_id + state.waiting.len() as u64;
@@ -163,7 +166,13 @@ impl LaneQueue {
             operations: operations.count(),
             sink,
         };
-        state.waiting.push_back(Some(waiting));
+        if operations.is_held {
+            state.held.insert(id, waiting);
+            state.waiting.push_back(None);
+            state.drop_answered();
+        } else {
+            state.waiting.push_back(Some(waiting));
+        }
         self.frames.count(&mut state);
         drop(state);
         self.wake.notify_one();
@@ -184,6 +193,8 @@ impl LaneQueue {
                 expired.push(late.sink);
             }
         }
+        let overdue = state.held.extract_if(.., |_, held| held.deadline <= now);
+        expired.extend(overdue.map(|(_, held)| held.sink));
         state.drop_answered();
         if !expired.is_empty() {
             state.drop_unwanted();
@@ -199,12 +210,11 @@ impl LaneQueue {
         state.closed = true;
         state.queue = VecDeque::new();
         let waiting = std::mem::take(&mut state.waiting);
+        let held = std::mem::take(&mut state.held);
         drop(state);
         self.wake.notify_one();
-        fail_all(
-            waiting.into_iter().flatten().map(|w| w.sink),
-            CallError::ConnectionLost,
-        );
+        let all = waiting.into_iter().flatten().chain(held.into_values());
+        fail_all(all.map(|call| call.sink), CallError::ConnectionLost);
     }
 
     /// Writes what is queued until the lane or the stream ends.
@@ -483,9 +493,13 @@ impl State {
         let place = id.checked_sub(self.first_id);
         let place = place.and_then(|place| usize::try_from(place).ok());
         place.is_some_and(|place| matches!(self.waiting.get(place), Some(Some(_))))
+            || self.held.contains_key(&id)
     }
 
     fn take(&mut self, id: u64) -> Option<Waiting> {
+        if let Some(held) = self.held.remove(&id) {
+            return Some(held);
+        }
         let position = usize::try_from(id.checked_sub(self.first_id)?).ok()?;
         let waiting = self.waiting.get_mut(position)?.take();
         self.drop_answered();

@@ -46,6 +46,26 @@ async fn a_large_frame_that_nobody_waits_for_any_more_is_not_sent() {
     assert!(state.next().is_none());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_held_call_leaves_the_lane_idle_and_open_to_others() {
+    let lane = LaneQueue::new(usize::MAX, Arc::default());
+    let until = SystemClock.monotonic() + Duration::from_secs(9);
+    let mut poll = operations(10);
+    poll.is_held = true;
+    for _ in 0..2 {
+        let called = lane.call(&poll, until, Duration::ZERO, Box::new(Nobody));
+        assert_eq!(called, Ok(()));
+    }
+    assert!(lane.is_idle());
+    for id in (2..).take(WAITING_MAX + 1) {
+        call(&lane, 1, until).unwrap();
+        assert!(lane.lock().take(id).is_some());
+    }
+    assert!(lane.lock().take(1).is_some());
+    lane.expire(until);
+    assert!(lane.lock().take(0).is_none());
+}
+
 /// Regression test: requests failed for two seconds after a node had died.
 #[tokio::test(start_paused = true)]
 async fn a_dead_peer_leaves_room_for_the_others() {

@@ -20,6 +20,7 @@ pub(crate) struct PeerCall<'a> {
     deadline: Instant,
     ring: Option<u64>,
     is_timed: bool,
+    is_held: bool,
 }
 
 impl NodeContext {
@@ -32,6 +33,7 @@ impl NodeContext {
             deadline,
             ring: None,
             is_timed: false,
+            is_held: false,
         }
     }
 }
@@ -46,6 +48,12 @@ impl PeerCall<'_> {
     /// The peer answers at once, so a call in the foreground shows how fast it is, or that it is silent.
     pub(crate) const fn timed(mut self) -> Self {
         self.is_timed = matches!(self.lane, Lane::Foreground);
+        self
+    }
+
+    /// Sets [`Operations::is_held`] for a single operation.
+    pub(crate) const fn held(mut self, is_held: bool) -> Self {
+        self.is_held = is_held;
         self
     }
 
@@ -77,6 +85,7 @@ impl PeerCall<'_> {
             ring: self.ring,
             ..self.node.flushes.frame_context(self.node.env.clock.wall())
         });
+        operations.is_held = self.is_held;
         operations.push(operation);
         self.send(&operations, read)
     }

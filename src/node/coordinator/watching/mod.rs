@@ -237,11 +237,10 @@ impl Watching {
         }
         let mut encoded = node.speaks(member, WATCH_SINCE).then(Vec::new)?;
         encode(&request, &mut encoded);
-        let call = node.call(
-            member,
-            Lane::Foreground,
-            node.env.clock.monotonic() + hold + node.timeout,
-        );
+        let deadline = node.env.clock.monotonic() + hold + node.timeout;
+        let call = node
+            .call(member, Lane::Foreground, deadline)
+            .held(hold >= poll_hold(true));
         let read = |answer: Answer<'_>| {
             if let Answer::Watch(reply) = answer {
                 FrameReader::new(reply).read().ok()
@@ -249,8 +248,8 @@ impl Watching {
                 None
             }
         };
-        call.ask(&Operation::Watch(ByteSlice::new(&encoded)), read)
-            .await
+        let replied = call.ask(&Operation::Watch(ByteSlice::new(&encoded)), read);
+        timeout_at(deadline, replied).await.ok()?
     }
 
     fn change<T: Default>(
