@@ -4,8 +4,8 @@
 //! that it gives the replies of Redis.
 
 use bytes::Bytes;
-use quorate::command::{self, Command, CommandKind, Context, Joint, Limit, Part, States};
-use quorate::model::{Database, Millis};
+use quorate::command::{self, Command, CommandKind, Context, Host, Joint, Limit, Part, States};
+use quorate::model::{ChannelKind, Database, Millis};
 use quorate::resp::{KeptRequest, Reply};
 
 /// A command as it is sent.
@@ -38,7 +38,11 @@ impl Model {
             limit: &Limit::of_steps(),
         };
         let command = parse(words).unwrap_or_else(|| panic!("{words:?} is not valid"));
-        in_resp2(command.apply(&mut self.states, context))
+        // A script that publishes is incomplete until its receivers are counted. Nobody subscribes in a race.
+        let mut host = Host::default();
+        let channel = (ChannelKind::Channel, Bytes::from_static(b"raced"));
+        host.receivers.insert(channel, 0);
+        in_resp2(command.apply_in(&mut self.states, &mut host, context))
     }
 
     /// Everything that clients can see of a key. `None`: it does not exist.
