@@ -190,6 +190,20 @@ fn each_command_has_the_events_that_it_has_in_redis() {
     let Some(redis) = Redis::start() else {
         return skipped("events of commands", "redis-server is not installed");
     };
+    assert_same_events(&redis, COMMANDS);
+}
+
+/// Redis 7.0 refuses them in scripts.
+#[test]
+#[ignore = "slow: real processes"]
+fn blocking_pops_have_the_events_that_they_have_in_valkey() {
+    let Some(valkey) = Redis::valkey(&[]) else {
+        return skipped("events of blocking pops", "valkey-server is not installed");
+    };
+    assert_same_events(&valkey, BLOCKING);
+}
+
+fn assert_same_events(redis: &Redis, commands: &str) {
     let client = redis::Client::open(format!("redis://{}", redis.address)).unwrap();
     let mut theirs = Observed::new(
         client.get_connection().unwrap(),
@@ -212,13 +226,14 @@ fn each_command_has_the_events_that_it_has_in_redis() {
     for (classes, form) in forms {
         wants(&mut theirs.writer, classes);
         wants(&mut ours.writer, classes);
-        for command in COMMANDS.split('|') {
+        for command in commands.split('|') {
             let name = command.split(' ').next().unwrap();
             let filled = match CommandKind::of(name.as_bytes()).unwrap().facts().group {
                 "hash" => "HSET a x 1|HSET b x 1 y 2",
                 "list" => "RPUSH a x|RPUSH b x y",
                 "set" => "SADD a x|SADD b x y",
                 "sorted_set" => "ZADD a 1 x|ZADD b 1 x 2 y",
+                "hyperloglog" => "PFADD a x|PFADD b x y",
                 _ => "SET a 1 EX 500|SET b 2",
             };
             let form = form.replace('_', command);
@@ -236,7 +251,8 @@ fn each_command_has_the_events_that_it_has_in_redis() {
 
 #[test]
 fn the_events_of_all_commands_on_keys_are_tested() {
-    let tested = COMMANDS.split('|').chain(NEWER.map(|(command, _)| command));
+    let tested = COMMANDS.split('|').chain(BLOCKING.split('|'));
+    let tested = tested.chain(NEWER.map(|(command, _)| command));
     let tested: Vec<_> = tested
         .map(|command| command.split(' ').next().unwrap().to_lowercase())
         .collect();
@@ -323,7 +339,7 @@ const COMMANDS: &str = "\
     HDEL a x|HDEL a y|HDEL b x|HEXISTS a x|HLEN a|HSTRLEN a x|HINCRBY a x -1|HINCRBYFLOAT a x 1|LPUSH a x y|\
     RPUSH a x|LPUSHX a x|RPUSHX a x|LPOP a|LPOP a 0|RPOP b|RPOP b 5|LLEN a|LRANGE a 0 1|LINDEX a 0|LSET a 0 y|\
     LINSERT a BEFORE x y|LINSERT a AFTER q y|LREM a 0 x|LREM a 0 q|LTRIM a 0 -1|LTRIM a 1 0|LPOS a x|\
-    LMOVE a c LEFT RIGHT|LMOVE a a LEFT LEFT|RPOPLPUSH b a|LMPOP 2 c a LEFT|LMPOP 1 b RIGHT|BLPOP c a 0.01|PFADD c x|SADD a x|SREM a x|\
+    LMOVE a c LEFT RIGHT|LMOVE a a LEFT LEFT|RPOPLPUSH b a|LMPOP 2 c a LEFT|LMPOP 1 b RIGHT|SADD a x|SREM a x|\
     SREM a y|SMEMBERS a|SISMEMBER a x|SMISMEMBER a x|SCARD a|SPOP a|SPOP b 1|SPOP b 5|SRANDMEMBER a|SSCAN a 0|\
     SMOVE a b x|SMOVE b a y|SMOVE a c x|SMOVE a a x|SUNION a c|SINTER c a|SDIFF a c|SUNIONSTORE c a b|\
     SINTERSTORE a a b|SDIFFSTORE a a b|SDIFFSTORE c b a|SINTERCARD 2 a c|ZADD a 1 x|ZADD a 2 x|ZADD a INCR 1 x|\
@@ -335,7 +351,11 @@ const COMMANDS: &str = "\
     ZRANGESTORE a c 0 1|DEL a b a c|UNLINK a|EXISTS a c|TOUCH a|TYPE a|RENAME a b|RENAME a a|RENAMENX a b|\
     RENAMENX a c|COPY a b|COPY a b REPLACE|COPY a c DB 1 REPLACE|OBJECT ENCODING a|MEMORY USAGE a|EXPIRE a 900|\
     EXPIRE a 900 NX|PEXPIRE a 0|EXPIREAT a 1 LT|PEXPIREAT a 99999999999999|PERSIST a|PERSIST b|TTL a|PTTL a|\
-    EXPIRETIME a|PEXPIRETIME a";
+    EXPIRETIME a|PEXPIRETIME a|PFADD a x|PFADD c x|PFCOUNT a|PFCOUNT a c|PFMERGE a b|PFMERGE c a";
+
+const BLOCKING: &str = "\
+    BLPOP c a 0.01|BRPOP b 0.01|BLMOVE a c LEFT RIGHT 0.01|BRPOPLPUSH b a 0.01|BLMPOP 0.01 2 c a LEFT|\
+    BZPOPMIN c a 0.01|BZPOPMAX b 0.01|BZMPOP 0.01 2 c b MAX COUNT 2";
 
 /// A sequence of the commands that Redis 7.0 does not have, with their events.
 const NEWER: [(&str, &str); 16] = [
