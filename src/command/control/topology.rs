@@ -1,6 +1,6 @@
 //! What clients ask to find their server: `CLUSTER`, `SENTINEL` and `ROLE`.
 
-use crate::command::{Call, CommandError, CommandKind, SessionCommand};
+use crate::command::{Call, CommandError, SessionCommand};
 
 /// A question about the servers.
 #[derive(Debug, Clone, Copy)]
@@ -63,8 +63,8 @@ pub(crate) const fn routing(_: Call<'_>) -> Parsed<'_> {
     )))
 }
 
-/// `CLUSTER subcommand...`
-pub(crate) fn cluster(call: Call<'_>) -> Parsed<'_> {
+/// `CLUSTER subcommand...`. `exists` says whether Redis has a subcommand.
+pub(crate) fn cluster(call: Call<'_>, exists: fn(&[u8]) -> bool) -> Parsed<'_> {
     use ClusterQuery as Q;
     let (query, words) = match call.upper(1).as_slice() {
         b"INFO" => (Q::Info, 2),
@@ -75,7 +75,7 @@ pub(crate) fn cluster(call: Call<'_>) -> Parsed<'_> {
         b"SLOTS" => (Q::Slots, 2),
         b"LINKS" => (Q::Peers, 2),
         b"REPLICAS" | b"SLAVES" => (Q::Peers, 3),
-        _ if CommandKind::Cluster.subcommand(call.word(1)).is_some() => (Q::Other, call.len()),
+        _ if exists(call.word(1)) => (Q::Other, call.len()),
         _ => return Err(call.unknown_subcommand()),
     };
     with_words(call, words, TopologyQuery::Cluster(query))

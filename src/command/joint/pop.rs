@@ -28,6 +28,7 @@ pub(super) fn apply(
 }
 
 /// The reply for what was removed from one key.
+#[expect(clippy::wildcard_enum_match_arm, reason = "errors pass through")]
 pub(super) fn with_key(key: &Bytes, reply: Reply) -> Reply {
     let popped = match reply {
         Reply::Entries(popped) if !popped.is_empty() => popped,

@@ -739,7 +739,7 @@ commands! {
         => Session topology::routing();
     Cluster "cluster" -2 few (0 0 0) [] [slow]
         cluster "3.0.0" "O(1)" "Describes this node as a cluster of one."
-        => Session topology::cluster();
+        => Session topology::cluster(|name| CommandKind::Cluster.subcommand(name).is_some());
     ReadOnly "readonly" 1 few (0 0 0) [loading stale fast] [fast connection]
         cluster "3.0.0" "O(1)" "Does nothing: every node is a primary."
         => Session topology::routing();
