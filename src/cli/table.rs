@@ -3,6 +3,7 @@
 use std::io::{self, IsTerminal, Write};
 
 use clap::Args;
+use comfy_table::{CellAlignment, presets};
 
 use crate::text::escaped;
 
@@ -113,9 +114,18 @@ impl Table {
     /// Prints the first columns, as many as there is room for.
     pub(super) fn print(&self, style: TableStyle, out: &mut dyn Write) -> io::Result<()> {
         let columns = self.fitting(style.width);
-        for (number, row) in self.rows.iter().enumerate() {
-            let cells = columns.iter().map(|column| column.cell(row));
-            let line = cells.collect::<Vec<_>>().join(GAP);
+        let mut table = comfy_table::Table::new();
+        table.load_style(presets::NOTHING);
+        for row in &self.rows {
+            table.add_row(columns.iter().map(|column| column.cell(row)));
+        }
+        for (layout, column) in table.column_iter_mut().zip(&columns) {
+            layout.set_padding((0, GAP));
+            if column.is_numeric {
+                layout.set_cell_alignment(CellAlignment::Right);
+            }
+        }
+        for (number, line) in table.lines().enumerate() {
             let line = line.trim_end();
             match (style.is_coloured, number) {
                 (true, 0) => write_styled(out, BOLD, line)?,
@@ -139,7 +149,7 @@ impl Table {
         }
         let total = |columns: &[Column]| {
             let cells: usize = columns.iter().map(|column| column.width).sum();
-            cells + GAP.len() * columns.len().saturating_sub(1)
+            cells + usize::from(GAP) * columns.len().saturating_sub(1)
         };
         while columns.len() > 1 && total(&columns) > width {
             columns.pop();
@@ -171,11 +181,7 @@ impl Column {
             let start: String = text.chars().take(width.saturating_sub(1)).collect();
             return format!("{start}\u{2026}");
         }
-        if self.is_numeric {
-            format!("{text:>width$}")
-        } else {
-            format!("{text:<width$}")
-        }
+        text.to_owned()
     }
 }
 
@@ -224,7 +230,7 @@ pub(super) fn duration(seconds: u64) -> String {
     }
 }
 
-const GAP: &str = "  ";
+const GAP: u16 = 2;
 /// A text that is truncated to less is useless.
 const TEXT_CHARS_MIN: usize = 16;
 

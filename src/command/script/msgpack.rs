@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use mlua::{Error, Lua, MultiValue, Result, Table, Value};
+use rmp::{Marker, decode, encode};
 
 use super::library::Args;
 use super::limit::Meter;
@@ -51,19 +52,13 @@ enum Count {
 fn write(value: &Value, depth: usize, out: &mut Vec<u8>, meter: &Meter) -> Result<()> {
     meter.spend(STEPS_AN_ITEM).map_err(Error::external)?;
     match value {
-        Value::Boolean(is) => out.push(if *is { 0xc3 } else { 0xc2 }),
-        Value::Integer(number) => write_integer(*number, out),
-        Value::Number(number) => write_number(*number, out),
+        Value::Boolean(is) => encode::write_bool(out, *is)?,
+        Value::Integer(number) => drop(encode::write_sint(out, *number).map_err(Error::external)?),
+        Value::Number(number) => write_number(*number, out).map_err(Error::external)?,
         Value::String(text) => {
             let text = text.as_bytes();
             meter.spend_bytes(text.len()).map_err(Error::external)?;
-            write_length(
-                text.len(),
-                0xa0,
-                32,
-                [Some(0xd9), Some(0xda), Some(0xdb)],
-                out,
-            );
+            encode::write_str_len(out, as_length(text.len())).map_err(Error::external)?;
             if out.len() + text.len() > meter.memory_max() / 2 {
                 return Err(Error::external(meter.out_of_memory()));
             }
@@ -71,7 +66,7 @@ fn write(value: &Value, depth: usize, out: &mut Vec<u8>, meter: &Meter) -> Resul
         }
         // Deeper tables are left out, as in lua-cmsgpack.
         Value::Table(table) if depth < DEPTH_MAX => write_table(table, depth + 1, out, meter)?,
-        _ => out.push(0xc0),
+        _ => encode::write_nil(out)?,
     }
     Ok(())
 }
@@ -92,13 +87,13 @@ fn write_table(table: &Table, depth: usize, out: &mut Vec<u8>, meter: &Meter) ->
     }
     #[expect(clippy::cast_precision_loss, reason = "a table has less entries")]
     if is_array && (length - count as f64).abs() < 0.5 {
-        write_length(count, 0x90, 16, [None, Some(0xdc), Some(0xdd)], out);
+        encode::write_array_len(out, as_length(count)).map_err(Error::external)?;
         for place in 1..=count {
             write(&table.raw_get(place)?, depth, out, meter)?;
         }
         return Ok(());
     }
-    write_length(count, 0x80, 16, [None, Some(0xde), Some(0xdf)], out);
+    encode::write_map_len(out, as_length(count)).map_err(Error::external)?;
     for pair in table.pairs::<Value, Value>() {
         let (key, value) = pair?;
         write(&key, depth, out, meter)?;
@@ -107,45 +102,9 @@ fn write_table(table: &Table, depth: usize, out: &mut Vec<u8>, meter: &Meter) ->
     Ok(())
 }
 
-/// Writes a length: together with its type if it is short, otherwise behind the type for 8, 16 or 32 bits.
-fn write_length(
-    length: usize,
-    short: u8,
-    short_max: u8,
-    types: [Option<u8>; 3],
-    out: &mut Vec<u8>,
-) {
-    // Lengths are limited by the memory of a script.
-    let length = u32::try_from(length).unwrap_or(u32::MAX);
-    match (u8::try_from(length), u16::try_from(length), types) {
-        (Ok(length), ..) if length < short_max => out.push(short | length),
-        (Ok(length), _, [Some(of_8), ..]) => out.extend([of_8, length]),
-        (_, Ok(length), [_, Some(of_16), _]) => {
-            out.push(of_16);
-            out.extend(length.to_be_bytes());
-        }
-        (.., [.., of_32]) => {
-            out.extend(of_32);
-            out.extend(length.to_be_bytes());
-        }
-    }
-}
-
-fn write_integer(number: i64, out: &mut Vec<u8>) {
-    let bytes = number.to_be_bytes();
-    let (kind, length) = match number {
-        -0x20..=0x7f => return out.push(bytes[7]),
-        0x80..=0xff => (0xcc, 1),
-        0x100..=0xffff => (0xcd, 2),
-        0x1_0000..=0xffff_ffff => (0xce, 4),
-        0x1_0000_0000.. => (0xcf, 8),
-        -0x80..=-0x21 => (0xd0, 1),
-        -0x8000..=-0x81 => (0xd1, 2),
-        -0x8000_0000..=-0x8001 => (0xd2, 4),
-        ..-0x8000_0000 => (0xd3, 8),
-    };
-    out.push(kind);
-    out.extend_from_slice(&bytes[8 - length..]);
+/// Lengths are limited by the memory of a script.
+fn as_length(length: usize) -> u32 {
+    u32::try_from(length).unwrap_or(u32::MAX)
 }
 
 #[expect(
@@ -154,16 +113,17 @@ fn write_integer(number: i64, out: &mut Vec<u8>) {
     clippy::float_cmp,
     reason = "this checks whether the shorter form is exact"
 )]
-fn write_number(number: f64, out: &mut Vec<u8>) {
+fn write_number(
+    number: f64,
+    out: &mut Vec<u8>,
+) -> std::result::Result<(), encode::ValueWriteError> {
     let (whole, single) = (number as i64, number as f32);
     if whole as f64 == number && whole != i64::MAX {
-        write_integer(whole, out);
+        encode::write_sint(out, whole).map(drop)
     } else if f64::from(single) == number {
-        out.push(0xca);
-        out.extend(single.to_be_bytes());
+        encode::write_f32(out, single)
     } else {
-        out.push(0xcb);
-        out.extend(number.to_be_bytes());
+        encode::write_f64(out, number)
     }
 }
 
@@ -223,73 +183,42 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    #[expect(clippy::cast_precision_loss, reason = "numbers in Lua 5.1 are floats")]
     fn value(&mut self, depth: usize) -> Result<Value> {
+        use Marker as M;
         self.meter.spend(STEPS_AN_ITEM).map_err(Error::external)?;
-        let [kind] = self.take()?;
-        Ok(match kind {
-            0..=0x7f => Value::Number(f64::from(kind)),
-            0xe0.. => Value::Number(f64::from(kind.cast_signed())),
-            0x80..=0x8f => self.map(usize::from(kind & 0x0f), depth)?,
-            0x90..=0x9f => self.array(usize::from(kind & 0x0f), depth)?,
-            0xa0..=0xbf => self.text(usize::from(kind & 0x1f))?,
-            0xc0 => Value::Nil,
-            0xc2 | 0xc3 => Value::Boolean(kind == 0xc3),
-            0xca => Value::Number(f64::from(f32::from_be_bytes(self.take()?))),
-            0xcb => Value::Number(f64::from_be_bytes(self.take()?)),
-            0xcc => Value::Number(f64::from(u8::from_be_bytes(self.take()?))),
-            0xcd => Value::Number(f64::from(u16::from_be_bytes(self.take()?))),
-            0xce => Value::Number(f64::from(u32::from_be_bytes(self.take()?))),
-            0xcf => Value::Number(u64::from_be_bytes(self.take()?) as f64),
-            0xd0 => Value::Number(f64::from(i8::from_be_bytes(self.take()?))),
-            0xd1 => Value::Number(f64::from(i16::from_be_bytes(self.take()?))),
-            0xd2 => Value::Number(f64::from(i32::from_be_bytes(self.take()?))),
-            0xd3 => Value::Number(i64::from_be_bytes(self.take()?) as f64),
-            0xd9 => {
-                let [length] = self.take()?;
-                self.text(usize::from(length))?
+        let rest = &mut self.rest;
+        match M::from_u8(*rest.first().ok_or_else(|| missing(()))?) {
+            M::Null => decode::read_nil(rest).map(|()| Value::Nil).map_err(missing),
+            M::True | M::False => decode::read_bool(rest).map(Value::Boolean).map_err(missing),
+            M::FixPos(_)
+            | M::U8
+            | M::U16
+            | M::U32
+            | M::U64
+            | M::FixNeg(_)
+            | M::I8
+            | M::I16
+            | M::I32
+            | M::I64 => decode::read_int(rest).map(Value::Number).map_err(missing),
+            M::F32 => Ok(Value::Number(
+                decode::read_f32(rest).map_err(missing)?.into(),
+            )),
+            M::F64 => decode::read_f64(rest).map(Value::Number).map_err(missing),
+            M::FixStr(_) | M::Str8 | M::Str16 | M::Str32 => {
+                let length = decode::read_str_len(rest).map_err(missing)?;
+                self.text(length as usize)
             }
-            0xda => {
-                let length = self.length_16()?;
-                self.text(length)?
+            M::FixArray(_) | M::Array16 | M::Array32 => {
+                let length = decode::read_array_len(rest).map_err(missing)?;
+                self.array(length as usize, depth)
             }
-            0xdb => {
-                let length = self.length_32()?;
-                self.text(length)?
+            M::FixMap(_) | M::Map16 | M::Map32 => {
+                let length = decode::read_map_len(rest).map_err(missing)?;
+                self.map(length as usize, depth)
             }
-            0xdc => {
-                let length = self.length_16()?;
-                self.array(length, depth)?
-            }
-            0xdd => {
-                let length = self.length_32()?;
-                self.array(length, depth)?
-            }
-            0xde => {
-                let length = self.length_16()?;
-                self.map(length, depth)?
-            }
-            0xdf => {
-                let length = self.length_32()?;
-                self.map(length, depth)?
-            }
-            0xc1 | 0xc4..=0xc9 | 0xd4..=0xd8 => return Err(Error::runtime(BAD)),
-        })
-    }
-
-    fn take<const N: usize>(&mut self) -> Result<[u8; N]> {
-        let taken = self.rest.split_first_chunk();
-        let (taken, rest) = taken.ok_or_else(|| Error::runtime(MISSING))?;
-        self.rest = rest;
-        Ok(*taken)
-    }
-
-    fn length_16(&mut self) -> Result<usize> {
-        Ok(usize::from(u16::from_be_bytes(self.take()?)))
-    }
-
-    fn length_32(&mut self) -> Result<usize> {
-        Ok(usize::try_from(u32::from_be_bytes(self.take()?)).unwrap_or(usize::MAX))
+            // lua-cmsgpack knows neither binary strings nor extensions.
+            _ => Err(Error::runtime(BAD)),
+        }
     }
 
     fn text(&mut self, length: usize) -> Result<Value> {
@@ -323,6 +252,11 @@ impl Reader<'_> {
             _ => Err(Error::runtime(BAD)),
         }
     }
+}
+
+/// The marker was checked, so only the input can have ended.
+fn missing<E>(_: E) -> Error {
+    Error::runtime(MISSING)
 }
 
 const BAD: &str = "Bad data format in input.";
