@@ -61,6 +61,16 @@ impl Certificates {
         let credentials = Credentials::from_pem([authority, certificate, key], SystemClock.wall());
         credentials.map(Self).map_err(unusable)
     }
+
+    fn check_role(&self) -> Result<(), ConnectError> {
+        let identity = self.0.identity();
+        if identity.role() != Role::Client {
+            return Err(ConnectError::Certificates(format!(
+                "{identity} is not a client: `quorate certs issue --client NAME` makes one"
+            )));
+        }
+        Ok(())
+    }
 }
 
 fn unusable(error: TlsError) -> ConnectError {
@@ -135,12 +145,7 @@ impl ClientBuilder {
     /// # Ok(()) }
     /// ```
     pub async fn connect(mut self) -> Result<Client, ConnectError> {
-        let identity = self.certificates.0.identity();
-        if identity.role() != Role::Client {
-            return Err(ConnectError::Certificates(format!(
-                "{identity} is not a client: `quorate certs issue --client NAME` makes one"
-            )));
-        }
+        self.certificates.check_role()?;
         let env = Env {
             clock: Arc::new(SystemClock),
             rng: SeededRng::from_system()?,
@@ -151,8 +156,10 @@ impl ClientBuilder {
             self.seeds.push(LOCAL_NODE.to_owned());
         }
         let dialler = Arc::new(ClientEndpoint::new(&self.certificates.0, &env).map_err(unusable)?);
-        let nodes = Nodes::new(env, dialler, self.seeds);
-        assemble(nodes, self.near_bytes_max, self.in_flight_max).await
+        let nodes = Nodes::new(env, Arc::<ClientEndpoint>::clone(&dialler), self.seeds);
+        let client = assemble(nodes, self.near_bytes_max, self.in_flight_max).await?;
+        client.shared.endpoint.get_or_init(|| dialler);
+        Ok(client)
     }
 }
 
@@ -170,6 +177,31 @@ impl Client {
             near_bytes_max: 0,
             in_flight_max: IN_FLIGHT_MAX,
         }
+    }
+
+    /// Uses other certificates for all further connections, also of its clones. Open connections go on until a node
+    /// closes them, for example because the old certificate is revoked.
+    ///
+    /// ```no_run
+    /// # fn example(cache: quorate::Client) -> Result<(), quorate::client::ConnectError> {
+    /// cache.renew(&quorate::Certificates::read("certs", "shop")?)?;
+    /// # Ok(()) }
+    /// ```
+    pub fn renew(&self, certificates: &Certificates) -> Result<(), ConnectError> {
+        let refused = |why: String| Err(ConnectError::Certificates(why));
+        let Some(endpoint) = self.shared.endpoint.get() else {
+            return refused("the client of a node uses the certificates of that node".to_owned());
+        };
+        certificates.check_role()?;
+        let identity = certificates.0.identity();
+        let view = self.shared.coordinator.view();
+        if identity.cluster() != view.params().cluster {
+            return refused(format!(
+                "{identity} is not of the cluster `{}`",
+                view.params().cluster
+            ));
+        }
+        endpoint.renew(&certificates.0).map_err(unusable)
     }
 
     /// A client with another network and clock, for the simulator.

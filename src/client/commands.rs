@@ -11,7 +11,6 @@ use crate::command::{
     Change, Command, Condition, DataCommand, ExpiryArg, FillCommand, Known, Needs, NewExpiry,
     Reply, SetIf, SetReply, StringUpdate, Update,
 };
-use crate::model::Database;
 use crate::node::coordinator::{Action, Outcome, Request, Together};
 use crate::resp::KeptRequest;
 
@@ -71,10 +70,36 @@ impl Client {
         key: impl AsRef<[u8]>,
         mut change: impl FnMut(Option<Bytes>) -> V,
     ) -> Result<Bytes, Error> {
+        match self.try_update(key, |old| Ok(Some(change(old)))).await {
+            Ok(value) => value.ok_or_else(Error::unexpected),
+            Err(Error::Contended) => Err(Error::Busy),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Like [`Self::update`], but the function can fail, or return `None` to leave the key as it is. That is then the result.
+    /// After 32 calls the error is [`Error::Contended`].
+    ///
+    /// ```no_run
+    /// # async fn example(cache: quorate::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let take_one = |stock: Option<quorate::Bytes>| {
+    ///     let stock: u32 = str::from_utf8(&stock.unwrap_or_default())?.parse()?;
+    ///     Ok::<_, Box<dyn std::error::Error>>(stock.checked_sub(1).map(|left| left.to_string()))
+    /// };
+    /// let is_sold_out = cache.try_update("stock", take_one).await?.is_none();
+    /// # Ok(()) }
+    /// ```
+    pub async fn try_update<V: Into<Bytes>, E: From<Error>>(
+        &self,
+        key: impl AsRef<[u8]>,
+        mut change: impl FnMut(Option<Bytes>) -> Result<Option<V>, E>,
+    ) -> Result<Option<Bytes>, E> {
         let key = key.as_ref();
         let mut old = string(self.act(key, Action::Get).await?)?;
         for _ in 0..UPDATE_ATTEMPTS_MAX {
-            let value: Bytes = change(old.clone()).into();
+            let Some(value): Option<Bytes> = change(old.clone())?.map(Into::into) else {
+                return Ok(None);
+            };
             let set = StringUpdate::Set(SetIf {
                 value: value.clone(),
                 expiry: NewExpiry::Keep,
@@ -83,11 +108,11 @@ impl Client {
             });
             let found = self.apply(key, set.into()).await?.into_bytes();
             if found == old {
-                return Ok(value);
+                return Ok(Some(value));
             }
             old = found;
         }
-        Err(Error::Busy)
+        Err(Error::Contended.into())
     }
 
     /// Runs any command of Redis on keys: on hashes, lists, sets and sorted sets, or `EVAL`. One with several keys is
@@ -114,7 +139,7 @@ impl Client {
             .filter(|joint| joint.script().is_none_or(|script| !script.is_named));
         let joint = joint.ok_or_else(|| Error::Refused(NOT_ONE_KEY.to_owned()))?;
         self.check_length(joint.bytes())?;
-        let database = Database::default();
+        let database = self.database;
         // The empty key stands for those that a script uses without naming them.
         let keys = joint.ring_keys(database).into_iter().chain([Bytes::new()]);
         let written: Vec<_> = keys.filter(|_| !joint.is_read()).collect();
@@ -169,10 +194,7 @@ impl Client {
                 names.iter().map(ring_key).collect::<Result<_, Error>>()?
             }
         };
-        let running = self
-            .shared
-            .coordinator
-            .run_fill(Database::default(), command);
+        let running = self.shared.coordinator.run_fill(self.database, command);
         Value::of(self.limited(&written, running).await?.map_err(Error::of)?)
     }
 
@@ -190,7 +212,7 @@ impl Client {
         let is_mergeable = self
             .shared
             .coordinator
-            .is_mergeable(&Database::default().key(key));
+            .is_mergeable(&self.database.key(key));
         let (action, question) = match update.needs() {
             _ if is_delete => (Action::Delete, None),
             Needs::Summary(_) => (Action::Summary, Some(update)),

@@ -9,7 +9,7 @@ use tracing::debug;
 use super::error::Error;
 use super::{Client, string};
 use crate::command::{FetchArgs, FillClaim, FillUpdate, FillValue, Reply};
-use crate::model::{Database, FillId};
+use crate::model::FillId;
 use crate::node::coordinator::{Action, POLLS};
 
 impl Client {
@@ -46,7 +46,10 @@ impl Client {
         if let Some(value) = self.get(key).await? {
             return Ok(value);
         }
-        let member = self.shared.computations.join(Bytes::copy_from_slice(key));
+        let member = self
+            .shared
+            .computations
+            .join(Bytes::copy_from_slice(&self.database.key(key)));
         let round = match member.result_or_round().await {
             Ok(value) => return Ok(value),
             Err(round) => round,
@@ -179,7 +182,7 @@ impl Computation<'_> {
 
     fn has_leases(&self) -> bool {
         let coordinator = &self.client.shared.coordinator;
-        !coordinator.is_mergeable(&Database::default().key(self.key))
+        !coordinator.is_mergeable(&self.client.database.key(self.key))
     }
 }
 

@@ -26,9 +26,12 @@ pub enum Error {
     /// Too few home nodes have replied.
     #[error("{0}")]
     Unavailable(String),
-    /// Too many requests are in flight.
-    #[error("too many requests are in flight; nothing was changed")]
+    /// Too many requests are in flight, or others have kept changing the key of an `update`.
+    #[error("too many requests are in flight, or change this key; nothing was changed")]
     Busy,
+    /// Others have kept changing the key of a `try_update`.
+    #[error("other clients have kept changing the key; nothing was changed")]
+    Contended,
     /// The deadline of a read has passed.
     #[error("the deadline has passed")]
     TimedOut,
@@ -39,6 +42,25 @@ pub enum Error {
 }
 
 impl Error {
+    /// The word with which the error begins for Redis clients, such as `WRONGTYPE`, `OOM`, `NOQUORUM` or `UNCERTAIN`. They
+    /// know neither `TIMEOUT` nor `CONTENDED`.
+    ///
+    /// ```
+    /// let error = quorate::Error::Refused("OOM command not allowed".to_owned());
+    /// assert_eq!(error.code(), "OOM");
+    /// ```
+    #[must_use]
+    pub fn code(&self) -> &str {
+        match self {
+            Self::Uncertain(_) => "UNCERTAIN",
+            Self::Unavailable(_) => "NOQUORUM",
+            Self::Busy => "BUSY",
+            Self::Contended => "CONTENDED",
+            Self::TimedOut => "TIMEOUT",
+            Self::Refused(text) => text.split(' ').next().unwrap_or_default(),
+        }
+    }
+
     pub(super) fn of(error: RequestError) -> Self {
         match error {
             RequestError::Write(why)

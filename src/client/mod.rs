@@ -28,6 +28,7 @@ mod near;
 mod requests;
 mod routes;
 mod siblings;
+mod tags;
 mod topology;
 mod value;
 
@@ -57,6 +58,7 @@ use crate::node::coordinator::{Action, Outcome};
 #[derive(Debug, Clone)]
 pub struct Client {
     shared: Arc<Shared>,
+    database: Database,
     level: Option<Level>,
     deadline: Option<Duration>,
 }
@@ -92,6 +94,44 @@ impl Client {
             deadline: Some(deadline),
             ..self.clone()
         }
+    }
+
+    /// The same client for another database, from 0 to 15.
+    ///
+    /// ```no_run
+    /// # async fn example(cache: quorate::Client) -> Result<(), quorate::Error> {
+    /// let sessions = cache.database(1)?;
+    /// # Ok(()) }
+    /// ```
+    pub fn database(&self, number: u8) -> Result<Self, Error> {
+        let database = Database::try_from(i64::from(number))
+            .map_err(|_range| Error::Refused("ERR DB index is out of range".to_owned()))?;
+        Ok(Self {
+            database,
+            ..self.clone()
+        })
+    }
+
+    /// Reads several strings, with one message to each node. As with `MGET`, a value of another type is `None`, and the keys
+    /// are not read at one moment. It does not use the near cache.
+    ///
+    /// ```no_run
+    /// # async fn example(cache: quorate::Client) -> Result<(), quorate::Error> {
+    /// let names = cache.get_many(["user:1", "user:2"]).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn get_many(
+        &self,
+        keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> Result<Vec<Option<Bytes>>, Error> {
+        let requests: Result<_, _> = keys
+            .into_iter()
+            .map(|key| self.request(key.as_ref(), Action::Get))
+            .collect();
+        let outcomes = self.run_all(requests?).await?.into_iter();
+        outcomes
+            .map(|outcome| Ok(string(outcome?).ok().flatten()))
+            .collect()
     }
 
     /// Reads a string.
@@ -180,7 +220,7 @@ impl Client {
     /// ```
     #[must_use]
     pub fn homes(&self, key: impl AsRef<[u8]>) -> Vec<String> {
-        let key = Database::default().key(key.as_ref());
+        let key = self.database.key(key.as_ref());
         let (_, homes) = self.shared.coordinator.homes_of(&key);
         homes.into_iter().map(|(name, _)| name).collect()
     }

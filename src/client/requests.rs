@@ -1,7 +1,7 @@
 //! Runs requests within the limits of a client: in flight, in time, and in retries.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use super::near::NearCache;
 use crate::command::Change;
 use crate::env::Env;
 use crate::model::{Database, Level, check_key};
+use crate::net::ClientEndpoint;
 use crate::node::coordinator::{Action, Coordinator, Flights, Outcome, Request};
 use crate::protocol::ClientSettings;
 
@@ -25,6 +26,8 @@ pub(super) struct Shared {
     pub(super) env: Env,
     pub(super) near: Option<Arc<NearCache>>,
     pub(super) computations: Flights<Bytes>,
+    /// Empty for the client of a node.
+    pub(super) endpoint: OnceLock<Arc<ClientEndpoint>>,
     settings: watch::Receiver<ClientSettings>,
     in_flight: Semaphore,
     /// Each request adds one, and each retry costs [`RETRY_COST`].
@@ -51,12 +54,14 @@ impl Client {
             env,
             near,
             computations: Flights::default(),
+            endpoint: OnceLock::new(),
             settings,
             in_flight: Semaphore::new(in_flight_max.clamp(1, Semaphore::MAX_PERMITS)),
             retry_budget: AtomicU32::new(RETRY_BUDGET_MAX),
         };
         Self {
             shared: Arc::new(shared),
+            database: Database::default(),
             level: None,
             deadline: None,
         }
@@ -74,7 +79,7 @@ impl Client {
 
     /// Checks a request, and finds its level.
     pub(super) fn request(&self, key: &[u8], action: Action) -> Result<Request, Error> {
-        let ring_key = Database::default().key(key);
+        let ring_key = self.database.key(key);
         check_key(&ring_key).map_err(|error| Error::Refused(format!("ERR {error}")))?;
         self.check_length(action.bytes())?;
         let settings = self.shared.settings.borrow();

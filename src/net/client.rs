@@ -56,7 +56,7 @@ pub enum DialError {
 #[derive(Debug)]
 pub struct ClientEndpoint {
     env: Env,
-    dialling: quinn::ClientConfig,
+    dialling: Mutex<quinn::ClientConfig>,
     /// For IPv4 and for IPv6, each opened when it is needed.
     sockets: Mutex<[Option<quinn::Endpoint>; 2]>,
     nodes: Arc<Peers>,
@@ -67,17 +67,20 @@ pub struct ClientEndpoint {
 impl ClientEndpoint {
     /// An endpoint without connections.
     pub fn new(credentials: &Credentials, env: &Env) -> Result<Self, TlsError> {
-        let tls = quic_client(credentials, &Protocol::Client.alpns())?;
-        let mut dialling = quinn::ClientConfig::new(tls);
-        dialling.transport_config(Arc::new(quic::transport_config(None)));
         Ok(Self {
             env: env.clone(),
-            dialling,
+            dialling: Mutex::new(dialling(credentials)?),
             sockets: Mutex::default(),
             nodes: Arc::new(Peers::new()),
             frames: Arc::default(),
             last: Mutex::default(),
         })
+    }
+
+    /// Uses other credentials for all further connections.
+    pub fn renew(&self, credentials: &Credentials) -> Result<(), TlsError> {
+        *lock(&self.dialling) = dialling(credentials)?;
+        Ok(())
     }
 
     fn socket_for(&self, address: SocketAddr) -> io::Result<quinn::Endpoint> {
@@ -95,7 +98,8 @@ impl ClientEndpoint {
     async fn connect(&self, address: SocketAddr) -> Result<NodeTag, DialError> {
         let failed = |error: &dyn std::error::Error| DialError::Handshake(error.to_string());
         let socket = self.socket_for(address)?;
-        let connecting = socket.connect_with(self.dialling.clone(), address, SERVER_NAME);
+        let dialling = lock(&self.dialling).clone();
+        let connecting = socket.connect_with(dialling, address, SERVER_NAME);
         let connected = timeout(DIAL_MAX, connecting.map_err(|error| failed(&error))?).await;
         let connection = connected.or(Err(DialError::Silent))?.map_err(|error| {
             no_common_version(&error).map_or_else(|| failed(&error), DialError::Handshake)
@@ -129,6 +133,13 @@ impl ClientEndpoint {
         }
         Ok(link.id.tag())
     }
+}
+
+fn dialling(credentials: &Credentials) -> Result<quinn::ClientConfig, TlsError> {
+    let tls = quic_client(credentials, &Protocol::Client.alpns())?;
+    let mut dialling = quinn::ClientConfig::new(tls);
+    dialling.transport_config(Arc::new(quic::transport_config(None)));
+    Ok(dialling)
 }
 
 /// A connection in use. Dropping it closes the connection and fails its calls.

@@ -39,6 +39,7 @@ mod memory;
 mod moves;
 #[cfg(test)]
 mod native;
+mod native_api;
 #[cfg(test)]
 mod operation;
 #[cfg(test)]
