@@ -6,7 +6,7 @@
 //! on the state that a majority has agreed on, and in transactions and scripts.
 //!
 //! This module does not deal with replicas, connections or clocks: the state, the time and the limits are passed in.
-//! `docs/commands.md` documents the commands for users, and the differences from Redis.
+//! `docs/reference/commands.md` documents the commands for users, and the differences from Redis.
 
 #![warn(
     clippy::wildcard_enum_match_arm,
@@ -193,6 +193,15 @@ pub enum DataCommand<'a> {
 pub enum RingCommand<'a> {
     /// `SCAN`, `KEYS`, `RANDOMKEY`
     Keys(KeysQuery<'a>),
+    /// `QUORATE EXPORT`
+    Export {
+        /// As for `SCAN`.
+        cursor: u64,
+        /// Only keys that match it are returned.
+        pattern: &'a [u8],
+    },
+    /// `QUORATE INFO`
+    TransferFacts,
     /// `DBSIZE`
     DatabaseSize,
     /// `FLUSHDB`, `FLUSHALL`
@@ -516,7 +525,11 @@ impl RingCommand<'_> {
     const fn may_write(&self) -> bool {
         match self {
             Self::Flush { .. } | Self::Publish { .. } => true,
-            Self::Keys(_) | Self::DatabaseSize | Self::Channels(_) => false,
+            Self::Keys(_)
+            | Self::DatabaseSize
+            | Self::Channels(_)
+            | Self::Export { .. }
+            | Self::TransferFacts => false,
         }
     }
 }

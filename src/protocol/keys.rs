@@ -67,6 +67,10 @@ pub struct FoundKey {
     pub kind: Kind,
     /// The version of its value. A flush that arrives before the reply is sent may be newer.
     pub version: Version,
+    /// When it expires.
+    pub expires_at: Option<Millis>,
+    /// The length of its value.
+    pub value_bytes: u64,
 }
 
 /// The live keys of a partition.
@@ -211,6 +215,8 @@ impl KeysReplies {
                     key: key.clone(),
                     kind: held.kind,
                     version: held.stamp.value,
+                    expires_at: held.expires_at,
+                    value_bytes: held.value_bytes.unwrap_or(0),
                 })
                 .collect(),
             until,

@@ -19,6 +19,9 @@ pub enum SurveyTopic {
     /// A list of the hashes of hot keys, each with its recent requests.
     #[serde(rename = "f")]
     Frequencies,
+    /// How many keys the node has evicted. Only for nodes of [`QUERIES_SINCE`](super::QUERIES_SINCE) and later.
+    #[serde(rename = "e")]
+    Evictions,
 }
 
 /// What the Redis clients of a node do.

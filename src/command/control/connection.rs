@@ -1,7 +1,7 @@
 //! Commands on the client's connection.
 
 use super::tracking::{self, TrackingCommand};
-use crate::command::data::siblings;
+use crate::command::data::{keys, siblings};
 use crate::command::error::lossy;
 use crate::command::{Args, Call, Command, CommandError, SessionCommand, fill};
 use crate::model::Level;
@@ -306,6 +306,9 @@ fn pause(call: Call<'_>) -> Result<ClientCommand<'_>, CommandError> {
 pub(crate) fn quorate(call: Call<'_>) -> Result<Command<'_>, CommandError> {
     if let Some(command) = fill::parse::parse(call)? {
         return Ok(Command::Fill(call.kind, command));
+    }
+    if let Some(command) = keys::transfer(call)? {
+        return Ok(Command::Ring(call.kind, command));
     }
     Ok(match siblings::parse(call)? {
         Some(command) => Command::Data(call.kind, command),

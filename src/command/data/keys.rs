@@ -311,6 +311,26 @@ pub(crate) fn scan(call: Call<'_>) -> Result<RingCommand<'_>, CommandError> {
     }))
 }
 
+/// `QUORATE EXPORT cursor pattern | INFO`. `None`: it is another subcommand.
+pub(crate) fn transfer(call: Call<'_>) -> Result<Option<RingCommand<'_>>, CommandError> {
+    match (call.upper(1).as_slice(), call.len()) {
+        (b"EXPORT", 4) => Ok(Some(RingCommand::Export {
+            cursor: cursor(call.word(2))?,
+            pattern: checked(call.word(3))?,
+        })),
+        (b"INFO", 2) => Ok(Some(RingCommand::TransferFacts)),
+        (b"EXPORT" | b"INFO", _) => Err(call.subcommand_arity()),
+        _ => Ok(None),
+    }
+}
+
+fn cursor(word: &[u8]) -> Result<u64, CommandError> {
+    let text = str::from_utf8(word).ok();
+    text.filter(|text| !text.starts_with('+'))
+        .and_then(|text| text.parse().ok())
+        .ok_or(CommandError::Cursor)
+}
+
 /// The requested page of a collection, for `HSCAN` and similar commands.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScanPage {
@@ -355,11 +375,8 @@ struct ScanOptions<'a> {
 impl<'a> ScanOptions<'a> {
     /// Parses the options of a command whose cursor is at this position.
     fn of(call: Call<'a>, cursor_at: usize) -> Result<Self, CommandError> {
-        let cursor = str::from_utf8(call.word(cursor_at)).ok();
-        let cursor = cursor.filter(|text| !text.starts_with('+'));
-        let cursor = cursor.and_then(|text| text.parse().ok());
         let mut options = Self {
-            cursor: cursor.ok_or(CommandError::Cursor)?,
+            cursor: cursor(call.word(cursor_at))?,
             count: SCAN_COUNT,
             pattern: None,
             kind: None,

@@ -177,6 +177,7 @@ impl Calls<'_> {
                 }
                 Reply::Array(vec![Reply::bulk(b"0"), array(keys)])
             }
+            RingCommand::Export { .. } | RingCommand::TransferFacts => Reply::error(NOT_ALLOWED),
             // The ring has not seen these writes yet.
             RingCommand::DatabaseSize if self.host.has_written() => {
                 Reply::integer(self.list(b"*")?.len())

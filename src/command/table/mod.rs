@@ -1,7 +1,7 @@
 //! The table of all commands: what `COMMAND` returns for each, and how it is parsed.
 //!
 //! To add a command, add a row here, a parser in the file of its group (with its operation, if that is new), and a
-//! line in `docs/commands.md`.
+//! line in `docs/reference/commands.md`.
 
 pub(crate) mod kind;
 pub(crate) mod refused;

@@ -53,7 +53,9 @@ pub(super) fn key_places(kind: CommandKind, args: Args<'_>) -> Range<usize> {
     let has_key = matches!(
         kind,
         CommandKind::Memory | CommandKind::Object | CommandKind::Quorate
-    ) && !args.word(1).eq_ignore_ascii_case(b"level");
+    ) && !["export", "level"]
+        .iter()
+        .any(|name| args.word(1).eq_ignore_ascii_case(name.as_bytes()));
     if has_key { 2..args.len().min(3) } else { 0..0 }
 }
 
@@ -84,6 +86,7 @@ const ROWS: &[(CommandKind, &str, &str)] = &[
     (CommandKind::PubSub, "slow", "help"),
     (CommandKind::PubSub, "pubsub slow", "channels numpat numsub shardchannels shardnumsub"),
     (CommandKind::Quorate, "fast connection", "help last level"),
+    (CommandKind::Quorate, "keyspace read slow", "export info"),
     (CommandKind::Quorate, "read string slow", "sget"),
     (CommandKind::Quorate, "write string slow", "abandon fetch fill sdel sset"),
     (CommandKind::Quorate, "keyspace write slow", "invalidate"),

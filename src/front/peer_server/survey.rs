@@ -37,6 +37,7 @@ async fn report(topic: SurveyTopic, service: &ReplicaService, tasks: &Tasks) -> 
     match topic {
         SurveyTopic::Traffic => encode(&source()?.traffic(), &mut out),
         SurveyTopic::Frequencies => encode(&source()?.frequencies(), &mut out),
+        SurveyTopic::Evictions => encode(&source()?.evictions(), &mut out),
         SurveyTopic::Keyspace | SurveyTopic::Largest if service.is_barred() => return None,
         SurveyTopic::Largest => {
             encode(

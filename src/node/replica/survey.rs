@@ -18,6 +18,9 @@ pub trait TrafficSource: Debug + Send + Sync {
 
     /// The hashes of their hot keys, each with its recent requests.
     fn frequencies(&self) -> Vec<(u64, f64)>;
+
+    /// How many keys the node has evicted to make room for them.
+    fn evictions(&self) -> u64;
 }
 
 /// The sources of this node's reports.

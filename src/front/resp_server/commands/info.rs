@@ -374,10 +374,30 @@ fn quorate(shared: &Shared, text: &mut String) {
         load(&counted.superseded_writes)
     );
     line!(text, "quorums_not_met:{}", load(&counted.quorums_not_met));
-    line!(text, "incomplete_reads:{}", load(&counted.incomplete_reads));
+    transfer_facts(shared, text);
+}
+
+/// `QUORATE INFO`: what imports and exports need to know, for users that may not run `INFO`.
+pub(super) async fn text_for_transfers(shared: &Shared) -> String {
+    let mut text = String::new();
+    line!(text, "quorate_version:{}", env!("CARGO_PKG_VERSION"));
+    transfer_facts(shared, &mut text);
+    if let Some(evicted) = shared.ring_evictions().await {
+        line!(text, "ring_evicted_keys:{evicted}");
+    }
+    text
+}
+
+fn transfer_facts(shared: &Shared, text: &mut String) {
+    let incomplete = load(&shared.coordinator.stats().incomplete_reads);
+    line!(text, "incomplete_reads:{incomplete}");
     line!(text, "max_value_bytes:{}", shared.config().value_bytes_max);
-    let has_mergeable = !config.merging.conflicts.keyspaces.is_empty();
-    line!(text, "mergeable_enabled:{}", u8::from(has_mergeable));
+    let mergeable = &shared.coordinator.node().merging.conflicts.keyspaces;
+    line!(
+        text,
+        "mergeable_enabled:{}",
+        u8::from(!mergeable.is_empty())
+    );
 }
 
 pub(crate) fn load(counter: &std::sync::atomic::AtomicU64) -> u64 {

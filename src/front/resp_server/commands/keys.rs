@@ -81,26 +81,12 @@ pub(crate) async fn answer(
         database,
     };
     match *query {
-        KeysQuery::Scan {
-            cursor,
-            count,
-            pattern,
-            kind,
-        } => {
-            let (keys, next) = page(of, cursor, count).await?;
-            let pattern = pattern.map(Pattern::new).transpose()?;
-            let is_of_kind = |own: Kind| {
-                kind.is_none_or(|kind| kind.eq_ignore_ascii_case(own.name().as_bytes()))
-            };
-            let (mut wanted, mut steps) = (Vec::new(), 0);
-            for FoundKey { key, kind, .. } in keys {
-                let matches = |pattern: &Pattern| pattern.matches_counted(&key, &mut steps);
-                if is_of_kind(kind) && pattern.as_ref().is_none_or(matches) {
-                    wanted.push(key);
-                }
-                give_way(&mut steps).await;
-            }
-            Ok(Found::Page(next, wanted))
+        KeysQuery::Scan { cursor, count, .. } => {
+            let (keys, next) = matching(of, cursor, count).await?;
+            Ok(Found::Page(
+                next,
+                keys.into_iter().map(|found| found.key).collect(),
+            ))
         }
         KeysQuery::All { pattern } => all(&Pattern::new(pattern)?, of).await,
         KeysQuery::Random => random(of, env).await,
@@ -109,11 +95,35 @@ pub(crate) async fn answer(
 
 /// Where to look for keys, and in which database.
 #[derive(Clone, Copy)]
-struct Of<'a> {
-    coordinator: &'a Coordinator,
-    listings: &'a Listings,
-    wanted: &'a KeyQuery,
-    database: Database,
+pub(super) struct Of<'a> {
+    pub(super) coordinator: &'a Coordinator,
+    pub(super) listings: &'a Listings,
+    pub(super) wanted: &'a KeyQuery,
+    pub(super) database: Database,
+}
+
+/// The wanted keys of a page, and the next cursor. Homes of an earlier version do not filter.
+pub(super) async fn matching(
+    of: Of<'_>,
+    cursor: u64,
+    count: usize,
+) -> Result<(Vec<FoundKey>, u64), KeysError> {
+    let (keys, next) = page(of, cursor, count).await?;
+    let pattern = of.wanted.pattern.as_deref().map(Pattern::new).transpose()?;
+    let is_of_kind = |own: Kind| {
+        let kind = of.wanted.kind.as_ref();
+        kind.is_none_or(|kind| kind.eq_ignore_ascii_case(own.name().as_bytes()))
+    };
+    let mut wanted = Vec::new();
+    let mut steps = 0;
+    for found in keys {
+        let matches = |pattern: &Pattern| pattern.matches_counted(&found.key, &mut steps);
+        if is_of_kind(found.kind) && pattern.as_ref().is_none_or(matches) {
+            wanted.push(found);
+        }
+        give_way(&mut steps).await;
+    }
+    Ok((wanted, next))
 }
 
 async fn page(of: Of<'_>, cursor: u64, count: usize) -> Result<(Vec<FoundKey>, u64), KeysError> {

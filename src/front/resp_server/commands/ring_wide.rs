@@ -3,24 +3,33 @@
 use bytes::Bytes;
 
 use super::keys::{self, KeysError};
+use super::{export, info};
 use crate::command::{KeysQuery, Reply, RingCommand};
 use crate::front::resp_server::Shared;
 use crate::front::resp_server::executor::replier::Replier;
 use crate::front::resp_server::executor::replies::number;
 use crate::front::resp_server::plan::Plan;
+use crate::front::resp_server::state::session::Session;
 use crate::model::{ChannelKind, Database, Published};
 use crate::node::coordinator::error_text;
 
 /// Runs a command and replies to it. Returns whether it succeeded.
 pub(crate) async fn run(
     command: RingCommand<'_>,
-    database: Database,
+    session: &Session,
     plan: &Plan,
     shared: &Shared,
     mut out: Replier<'_>,
 ) -> bool {
+    let database = session.database();
     let reply = match command {
         RingCommand::Keys(query) => return list_keys(&query, database, shared, out).await,
+        RingCommand::Export { cursor, pattern } => {
+            return Box::pin(export::send_page(cursor, pattern, session, shared, out)).await;
+        }
+        RingCommand::TransferFacts => {
+            Reply::Bulk(Box::pin(info::text_for_transfers(shared)).await.into())
+        }
         RingCommand::DatabaseSize => {
             let count = shared.coordinator.databases().count(database).await;
             count.map_or_else(|error| Reply::Error(out.retry.error(error)), number)

@@ -547,7 +547,10 @@ const fn has_effect(command: &Command<'_>) -> bool {
 const fn is_about_keys(command: &RingCommand<'_>) -> bool {
     match command {
         RingCommand::Keys(_) | RingCommand::DatabaseSize | RingCommand::Flush { .. } => true,
-        RingCommand::Publish { .. } | RingCommand::Channels(_) => false,
+        RingCommand::Export { .. } => true,
+        RingCommand::Publish { .. } | RingCommand::Channels(_) | RingCommand::TransferFacts => {
+            false
+        }
     }
 }
 

@@ -450,8 +450,7 @@ impl Executor<'_> {
             retry: self.retry(),
             output: &mut self.output,
         };
-        let database = self.session.database();
-        ring_wide::run(command, database, &self.plan, self.shared, out).await
+        ring_wide::run(command, &self.session, &self.plan, self.shared, out).await
     }
 
     /// `OBJECT IDLETIME` and `FREQ`. They do not read the key, which would count as a use.

@@ -98,7 +98,7 @@ impl Coordinator {
         let inquiry = self.broadcast().inquiry(whom, &Operation::Survey(topic));
         let mut frames = inquiry.to_peers;
         frames.push(inquiry.to_proxies);
-        if matches!(topic, SurveyTopic::Keyspace | SurveyTopic::Largest) {
+        if !matches!(topic, SurveyTopic::Traffic | SurveyTopic::Frequencies) {
             frames.truncate(1);
             frames[0]
                 .0

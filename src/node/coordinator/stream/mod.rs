@@ -101,7 +101,7 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
     }
 
     /// For reads that must reach the homes.
-    pub(super) const fn without_copies(mut self) -> Self {
+    pub(crate) const fn without_copies(mut self) -> Self {
         self.has_copies = false;
         self
     }

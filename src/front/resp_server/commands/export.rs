@@ -1,0 +1,149 @@
+//! `QUORATE EXPORT`: a page of keys with their values, at one read for each.
+//!
+//! The reply is the next cursor and a list. An entry is `[key, type, expiry or -1, value]`, or only `[key]` if the client has
+//! to read it with other commands: it is large, mergeable or locked, its fields expire, or the user may not read it.
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+
+use super::keys::{KeysError, Of, matching};
+use crate::command::{Command, Reply, Rights};
+use crate::front::resp_server::Shared;
+use crate::front::resp_server::executor::replier::Replier;
+use crate::front::resp_server::state::session::Session;
+use crate::model::{Kind, Level, Millis};
+use crate::node::coordinator::{Action, Outcome, Request};
+use crate::protocol::FoundKey;
+use crate::resp::KeptRequest;
+use crate::wire::KeyQuery;
+
+/// Replies with a page. Returns whether it succeeded.
+pub(super) async fn send_page(
+    cursor: u64,
+    pattern: &[u8],
+    session: &Session,
+    shared: &Shared,
+    mut out: Replier<'_>,
+) -> bool {
+    let coordinator = &shared.coordinator;
+    let database = session.database();
+    let wanted = KeyQuery {
+        database: database.number(),
+        pattern: Some(Bytes::copy_from_slice(pattern)),
+        kind: None,
+    };
+    let of = Of {
+        coordinator,
+        listings: &shared.listings,
+        wanted: &wanted,
+        database,
+    };
+    let (keys, next) = match matching(of, cursor, PAGE_KEYS).boxed().await {
+        Ok(page) => page,
+        Err(KeysError::Request(error)) => return out.error(&out.retry.error(error)),
+        Err(error) => return out.error(&error.to_string()),
+    };
+    let mut room = PAGE_BYTES;
+    let mut requests = Vec::new();
+    let mut entries = Vec::new();
+    for found in keys {
+        let key = Bytes::copy_from_slice(&database.key(&found.key));
+        let is_read = found.value_bytes <= room.min(VALUE_BYTES_MAX)
+            && !coordinator.is_mergeable(&key)
+            && may_read(&found, session.limits());
+        if is_read {
+            room -= found.value_bytes;
+            requests.push(Request {
+                key,
+                action: Action::Get,
+                level: Level::Quorum,
+                is_sloppy: false,
+            });
+        }
+        entries.push((found, is_read));
+    }
+    let mut values = coordinator
+        .stream(requests.into_iter(), HELD_BYTES)
+        .without_events()
+        .without_copies();
+    let mut head = out.encoder();
+    head.array(2);
+    head.bulk(next.to_string().as_bytes());
+    head.array(entries.len());
+    let now = shared.env.clock.wall();
+    for (found, is_read) in entries {
+        let outcome = if is_read {
+            values.next().boxed().await
+        } else {
+            None
+        };
+        out.send(&entry(found, outcome, now)).await;
+        out.output.relieve().await;
+        if out.output.closed().is_some() {
+            break;
+        }
+    }
+    true
+}
+
+fn entry(found: FoundKey, outcome: Option<Outcome>, now: Millis) -> Reply {
+    let Some(value) = outcome.and_then(|outcome| value_of(found.kind, outcome, now)) else {
+        return Reply::Array(vec![Reply::Bulk(found.key)]);
+    };
+    let expires_at = found.expires_at.and_then(|at| i64::try_from(at.0).ok());
+    Reply::Array(vec![
+        Reply::Bulk(found.key),
+        Reply::bulk(found.kind.name().as_bytes()),
+        Reply::Integer(expires_at.unwrap_or(-1)),
+        value,
+    ])
+}
+
+/// `None`: the read has failed, or has found something else than the listing did.
+fn value_of(kind: Kind, outcome: Outcome, now: Millis) -> Option<Reply> {
+    if let Outcome::Value(value) = outcome {
+        return value.filter(|_| kind == Kind::String).map(Reply::Bulk);
+    }
+    let state = outcome.found()?;
+    if state.listed()?.0 != kind {
+        return None;
+    }
+    let request = whole_read(kind, b"key")?;
+    let Ok(Command::Data(_, command)) = Command::parse(request.args()) else {
+        return None;
+    };
+    let (_, read) = command.update()?;
+    Some(read.answer(state, now, 0)).filter(|reply| !matches!(reply, Reply::Error(_)))
+}
+
+/// Whether an ordinary command shows all of a value, and the user may run that.
+fn may_read(found: &FoundKey, rights: Option<&Rights>) -> bool {
+    let Some(rights) = rights else {
+        return WHOLE_READS.iter().any(|(kind, _)| *kind == found.kind);
+    };
+    whole_read(found.kind, &found.key).is_some_and(|request| {
+        let parsed = Command::parse(request.args());
+        parsed.is_ok() && rights.check_parsed(&parsed, request.args()).is_ok()
+    })
+}
+
+fn whole_read(kind: Kind, key: &[u8]) -> Option<KeptRequest> {
+    let (_, words) = WHOLE_READS.iter().find(|(own, _)| *own == kind)?;
+    let mut words = Vec::from_iter(words.iter().map(|word| word.as_bytes()));
+    words.insert(1, key);
+    Some(KeptRequest::of_words(&words))
+}
+
+/// Without their keys.
+const WHOLE_READS: [(Kind, &[&str]); 5] = [
+    (Kind::String, &["GET"]),
+    (Kind::Hash, &["HGETALL"]),
+    (Kind::Set, &["SMEMBERS"]),
+    (Kind::SortedSet, &["ZRANGE", "0", "-1", "WITHSCORES"]),
+    (Kind::List, &["LRANGE", "0", "-1"]),
+];
+const PAGE_KEYS: usize = 2_000;
+/// What the client holds at a time, and what this node does.
+const PAGE_BYTES: u64 = 4 << 20;
+const HELD_BYTES: usize = 1 << 20;
+const VALUE_BYTES_MAX: u64 = 256 << 10;
