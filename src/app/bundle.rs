@@ -7,6 +7,11 @@ use crate::net::{Identity, load_chain};
 
 /// Reads and loads the configuration in a file or a bundle, with the environment and `--set`.
 pub fn read_settings(path: Option<&Path>, set: Vec<String>) -> Result<Checked, ConfigErrors> {
+    load_settings(read_sources(path, set)?)
+}
+
+/// Reads the configuration in a file or a bundle, and the environment.
+pub fn read_sources(path: Option<&Path>, set: Vec<String>) -> Result<Sources, ConfigErrors> {
     let file = path.map(|path| {
         if path.is_dir() {
             path.join(CONFIG_FILE)
@@ -14,12 +19,13 @@ pub fn read_settings(path: Option<&Path>, set: Vec<String>) -> Result<Checked, C
             path.to_owned()
         }
     });
-    load_settings(Sources::read(file.as_deref(), set)?)
+    Sources::read(file.as_deref(), set)
 }
 
 /// Loads settings. Certificate files that are not set are those from systemd (`LoadCredential=`), or else those beside the
 /// configuration. `cluster` and `node` default to the names in the certificate.
 pub fn load_settings(mut sources: Sources) -> Result<Checked, ConfigErrors> {
+    find_files(&mut sources);
     imply_files(&mut sources);
     let unnamed = imply_names(&mut sources).err();
     Settings::load(&sources).map_err(|mut errors| {
@@ -48,6 +54,24 @@ pub fn is_bundle(dir: &Path) -> bool {
     [CERT_FILE, KEY_FILE]
         .iter()
         .any(|name| dir.join(name).exists())
+}
+
+/// Looks for files beside the configuration if their relative paths lead nowhere from the working directory.
+pub(super) fn find_files(sources: &mut Sources) {
+    let file = sources.file.as_ref();
+    let Some(dir) = file.and_then(|(file, _)| file.parent()).map(Path::to_owned) else {
+        return;
+    };
+    for key in FILE_KEYS {
+        if let Some(path) = sources.given(key).map(PathBuf::from)
+            && !path.exists()
+            && dir.join(&path).exists()
+        {
+            sources
+                .set
+                .push(format!("{key}={}", dir.join(path).display()));
+        }
+    }
 }
 
 fn imply_files(sources: &mut Sources) {
@@ -101,6 +125,18 @@ fn imply_names(sources: &mut Sources) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The files that a node reads. What it creates stays relative to the working directory.
+const FILE_KEYS: [&str; 9] = [
+    "ca_file",
+    "cert_file",
+    "key_file",
+    "crl_file",
+    "resp_password_file",
+    "acl_file",
+    "resp_tls_cert",
+    "resp_tls_key",
+    "discovery_file",
+];
 /// The configuration in a bundle.
 pub const CONFIG_FILE: &str = "quorate.toml";
 /// The certificate of the authority.

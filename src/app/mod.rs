@@ -6,10 +6,12 @@
 
 pub mod bundle;
 pub(crate) mod embedded;
+mod files;
 mod joined;
 mod parts;
 mod publisher;
 mod service;
+pub mod single;
 mod trust;
 mod versions;
 
@@ -18,9 +20,11 @@ use std::sync::{Arc, Mutex};
 use thiserror::Error;
 use tokio::sync::watch;
 
-pub use self::parts::{
-    Unusable, admin_socket, check_files, check_files_of_service, listen_addresses, tombstone_age,
+pub use self::files::{
+    Unusable, check_certificates, check_discovery_file, check_files, check_other_files,
+    file_warnings, has_certificates,
 };
+pub use self::parts::{admin_socket, listen_addresses, tombstone_age};
 pub use self::service::{Preloaded, Service, Stopped};
 use crate::cluster::anti_entropy::{self, AntiEntropy, DigestGossip, Responder};
 use crate::cluster::change::driver::{self, RingChanges};

@@ -6,9 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use rustix::fs::{Access, access};
 use rustls::ServerConfig;
-use thiserror::Error;
 
 use crate::cluster::anti_entropy;
 use crate::cluster::membership::{self, Shared};
@@ -19,15 +17,13 @@ use crate::front::admin::doctor;
 use crate::front::listen::address::ListenAddress;
 use crate::front::resp_server::{self, LevelRules, Password, SlowRules};
 use crate::model::{Conflicts, Keyspaces, Level, Millis, NODE_NAME_BYTES_MAX};
-use crate::net::{
-    self, CertificateEnd, CredentialFiles, Credentials, TlsError, load_chain, load_key,
-};
+use crate::net::{self, CertificateEnd, CredentialFiles, Credentials, load_chain, load_key};
 use crate::node::handoff;
 use crate::node::policy::ConfiguredPolicy;
 use crate::node::replica::EvictionTurns;
 use crate::protocol::{ClientSettings, HintLimits};
 use crate::ring::{Partitions, RingError, RingParams};
-use crate::text::{escaped, read_text};
+use crate::text::read_text;
 
 /// The files with the certificates of the node. If they are not set, they are looked for in the
 /// directory where systemd puts credentials (`LoadCredential=`).
@@ -88,107 +84,6 @@ pub(super) fn own_credentials(
         settings.cluster
     );
     Ok(credentials.clone().named(&settings.node)?)
-}
-
-/// The files, directories and sockets in the settings that cannot be used, one per line.
-#[derive(Debug, Error)]
-#[error("{}", .0.join("\n"))]
-pub struct Unusable(Vec<String>, bool);
-
-impl Unusable {
-    /// Whether it may pass by itself: the only fault is that a certificate is not valid yet. The clock of the machine may be
-    /// behind.
-    #[must_use]
-    pub const fn may_pass(&self) -> bool {
-        self.1
-    }
-}
-
-/// Checks whether this user can use the files and directories in the settings: certificates, keys,
-/// passwords and directories.
-///
-/// # Errors
-/// Returns everything that is wrong.
-pub fn check_files(settings: &Settings, now: Millis) -> Result<(), Unusable> {
-    let mut checks = vec![credentials(settings, now).map(drop)];
-    checks.extend(check_other_files(settings));
-    all_usable(checks)
-}
-
-/// The same for a node that is started by a service manager, which may provide the certificates
-/// (`LoadCredential=`) if the settings have none. Returns whether there were certificates to check.
-///
-/// # Errors
-/// Returns everything that is wrong.
-pub fn check_files_of_service(settings: &Settings, now: Millis) -> Result<bool, Unusable> {
-    let named = [&settings.ca_file, &settings.cert_file, &settings.key_file];
-    let are_handed_in = named.iter().all(|path| path.as_os_str().is_empty())
-        && std::env::var_os("CREDENTIALS_DIRECTORY").is_none();
-    if are_handed_in {
-        all_usable(check_other_files(settings)).map(|()| false)
-    } else {
-        check_files(settings, now).map(|()| true)
-    }
-}
-
-fn all_usable(checks: Vec<anyhow::Result<()>>) -> Result<(), Unusable> {
-    let errors: Vec<_> = checks.into_iter().filter_map(Result::err).collect();
-    let is_about_time = |error: &anyhow::Error| {
-        let cause = error.downcast_ref::<TlsError>();
-        matches!(cause, Some(TlsError::NotYetValid { .. }))
-    };
-    let may_pass = errors.iter().all(is_about_time);
-    let texts: Vec<_> = errors
-        .iter()
-        .map(|error| escaped(&format!("{error:#}")).into_owned())
-        .collect();
-    match texts.is_empty() {
-        true => Ok(()),
-        false => Err(Unusable(texts, may_pass)),
-    }
-}
-
-/// Checks everything except the certificates of the node.
-fn check_other_files(settings: &Settings) -> Vec<anyhow::Result<()>> {
-    let admin_socket = admin_socket(settings);
-    let sockets = [
-        ("admin_socket", Some(&admin_socket)),
-        ("resp_socket", settings.resp_socket.as_ref()),
-    ];
-    let mut checks = vec![
-        resp_config(settings).map(drop),
-        check_data_dir(&settings.data_dir),
-    ];
-    for (key, socket) in sockets {
-        let dir = socket.and_then(|socket| socket.parent());
-        let dir = dir.filter(|dir| *dir != settings.data_dir);
-        checks.extend(dir.map(|dir| check_directory(key, dir)));
-    }
-    checks
-}
-
-/// The node creates a missing `data_dir` with its parents, so this checks the nearest existing
-/// directory.
-fn check_data_dir(dir: &Path) -> anyhow::Result<()> {
-    let exists = |dir: &&Path| dir.as_os_str().is_empty() || dir.exists();
-    match dir.ancestors().find(exists) {
-        Some(above) if above != dir => check_directory("data_dir", above)
-            .with_context(|| format!("cannot create {}", dir.display())),
-        _ => check_directory("data_dir", dir),
-    }
-}
-
-/// Checks whether files can be created in a directory.
-fn check_directory(key: &str, dir: &Path) -> anyhow::Result<()> {
-    // The parent of a relative path with one component is empty.
-    let dir = match dir.as_os_str().is_empty() {
-        true => Path::new("."),
-        false => dir,
-    };
-    let place = || format!("cannot write to {} ({key})", dir.display());
-    let is_dir = std::fs::metadata(dir).with_context(place)?.is_dir();
-    ensure!(is_dir, "{}: it is not a directory", place());
-    access(dir, Access::WRITE_OK | Access::EXEC_OK).with_context(place)
 }
 
 pub(super) fn membership_config(settings: &Settings) -> Result<membership::Config, RingError> {

@@ -7,8 +7,11 @@ use anyhow::Context;
 use clap::{Args, Subcommand};
 
 use super::bounds::Bounds;
-use crate::app::bundle::read_settings;
-use crate::app::check_files_of_service;
+use crate::app::bundle::{load_settings, read_sources};
+use crate::app::single::{keeps_data_dir, load_single, sign_of_cluster};
+use crate::app::{
+    check_discovery_file, check_files, check_other_files, file_warnings, has_certificates,
+};
 use crate::config::{Checked, Settings};
 use crate::env::available_bytes;
 use crate::env::{Clock, SystemClock};
@@ -22,8 +25,8 @@ pub enum ConfigCommand {
     /// Check a configuration file, together with the environment variables and --set.
     #[command(
         after_help = "Also checks the files and directories that the configuration refers to, with \
-        the permissions of the current user: certificates, keys and their modes, the password file, \
-        data_dir. Exits 78 when something is wrong; 1 if it is only that a certificate is not valid \
+        the permissions of the current user: certificates, keys and their modes, passwords and users, \
+        discovery_file, data_dir. Exits 78 when something is wrong; 1 if it is only that a certificate is not valid \
         yet.\n\nExamples:\n  quorate config check /etc/quorate/quorate.toml\n  \
         quorate config check quorate.toml --set n=5 --settings-only"
     )]
@@ -54,8 +57,20 @@ pub fn run(command: &ConfigCommand, out: &mut dyn Write) -> anyhow::Result<()> {
         ConfigCommand::Check(args) => {
             let file = args.file.as_ref().or(args.config.as_ref());
             let file = file.context("name the configuration file")?;
-            let Checked { warnings, settings } = read_settings(Some(file), args.set.clone())?;
-            for warning in &warnings {
+            let sources = read_sources(Some(file), args.set.clone())?;
+            let is_single = sign_of_cluster(&sources).is_none();
+            let Checked { warnings, settings } = if is_single {
+                let mut checked = load_single(sources.clone(), &[])?;
+                if !keeps_data_dir(&sources, &checked.settings) {
+                    checked.settings.data_dir = std::env::temp_dir();
+                }
+                checked
+            } else {
+                load_settings(sources)?
+            };
+            let of_files = (!args.settings_only).then(|| file_warnings(&settings));
+            let warnings = warnings.iter().map(ToString::to_string);
+            for warning in warnings.chain(of_files.into_iter().flatten()) {
                 writeln!(out, "warning: {warning}")?;
             }
             if let Some(available) = available_bytes()
@@ -67,8 +82,9 @@ pub fn run(command: &ConfigCommand, out: &mut dyn Write) -> anyhow::Result<()> {
                     "warning: max_memory is more than the {available} bytes that are available here"
                 )?;
             }
-            let unchecked = check_machine(&settings, args.settings_only)?;
-            writeln!(out, "{}: the configuration is good", file.display())?;
+            let unchecked = check_machine(&settings, args, is_single)?;
+            let role = if is_single { ", for a single node" } else { "" };
+            writeln!(out, "{}: the configuration is good{role}", file.display())?;
             writeln!(out, "not checked: {}", unchecked.join("; "))?;
             for (key, meaning) in settings.explain() {
                 writeln!(out, "{key}: {meaning}")?;
@@ -85,18 +101,28 @@ pub fn run(command: &ConfigCommand, out: &mut dyn Write) -> anyhow::Result<()> {
 }
 
 /// Checks the files and directories that the settings refer to. Returns what was not checked.
-fn check_machine(settings: &Settings, settings_only: bool) -> anyhow::Result<Vec<&'static str>> {
+fn check_machine(
+    settings: &Settings,
+    args: &CheckArgs,
+    is_single: bool,
+) -> anyhow::Result<Vec<&'static str>> {
     let mut unchecked = vec!["whether the addresses are free and the seeds can be reached"];
-    if settings_only {
+    if args.settings_only {
         unchecked.push("certificates, keys, passwords and directories (--settings-only)");
         return Ok(unchecked);
     }
-    if !check_files_of_service(settings, SystemClock.wall())? {
+    if is_single {
+        check_other_files(settings)?;
+    } else if has_certificates(settings) {
+        check_files(settings, SystemClock.wall())?;
+    } else {
+        check_other_files(settings)?;
         unchecked.push(
             "certificates: none is configured, so the service must provide ca.pem, node.pem and \
              node.key (LoadCredential=)",
         );
     }
+    check_discovery_file(settings)?;
     if rustix::process::geteuid().is_root() {
         unchecked.push("whether a user other than root may use the files and directories");
     }

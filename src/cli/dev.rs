@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::ring::print_ring;
 use super::sockets::{DEV_DIR, LOCK_FILE, SOCKET_FILE};
 use crate::cluster::status::RingStatus;
-use crate::config::{Checked, Settings, Sources};
+use crate::config::{Checked, Persist, Settings, Sources};
 use crate::env::{Clock, SystemClock};
 use crate::front::admin::{AdminReply, AdminRequest, ask, ask_async};
 use crate::model::NodeId;
@@ -654,6 +654,16 @@ fn announce(
         .and_then(|node| node.planned.settings.http_listen)
     {
         writeln!(out, "the ring page is at http://{http}/")?;
+    }
+    let is_lost = |node: &Running| {
+        let Planned { dir, settings, .. } = &node.planned;
+        settings.persist == Persist::Shutdown && settings.data_dir.starts_with(dir)
+    };
+    if running.iter().any(is_lost) {
+        writeln!(
+            out,
+            "warning: the next `quorate dev` starts empty in spite of `persist`; `quorate run --set persist=shutdown` keeps its keys"
+        )?;
     }
     writeln!(
         out,

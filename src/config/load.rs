@@ -27,6 +27,23 @@ impl Sources {
             .map(str::to_owned)
     }
 
+    /// The keys that are given, even with an empty value, each with the name under which it was. That includes those that
+    /// an unknown environment variable resembles. `None`: the file is not TOML.
+    pub(crate) fn named(&self) -> Option<Vec<(String, &'static str)>> {
+        let given = Given::gather(self, SECTIONS, &mut Vec::new()).ok()?;
+        let keys = given.keys().filter(|key| given.text(key.name).is_some());
+        let named = keys.map(|key| (given.place(key.name).key_name(key.name), key.name));
+        Some(named.chain(given.misspelled.iter().cloned()).collect())
+    }
+
+    /// Sets a key unless it is given, even with an empty value.
+    pub(crate) fn set_default(&mut self, key: &str, value: impl Display) {
+        let given = Given::gather(self, SECTIONS, &mut Vec::new());
+        if given.is_ok_and(|given| given.text(key).is_none()) {
+            self.set.push(format!("{key}={value}"));
+        }
+    }
+
     /// Sets a key unless it has a value.
     pub(crate) fn imply(&mut self, key: &str, value: impl Display) {
         if self.given(key).is_none() {

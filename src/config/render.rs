@@ -61,7 +61,8 @@ const HEADER: &str = "\
 # and a key that is set nowhere has its default.
 #
 # Durations have units: 250ms, 0.5s, 1h 30m. Sizes are bytes, or have a unit: 64MiB, 512Mi and 4gb
-# count in 1024s, 16KB and 4G in 1000s. Relative paths start from the node's working directory.
+# count in 1024s, 16KB and 4G in 1000s. Relative paths start from the node's working directory;
+# a file that is not there is looked for beside this one.
 #
 # Keys marked `Changes with SIGHUP` can be changed without a restart (`systemctl reload quorate`);
 # the others need one. `quorate config check FILE` checks a file before a node uses it.

@@ -50,8 +50,8 @@ settings! {
     }
 
     "Files" {
-        /// The directory for the state that must survive a restart: the member table and hints, not
-        /// the data itself. Created if it does not exist. Each node needs its own.
+        /// The directory for the state that must survive a restart: the member table, hints, and
+        /// with `persist` all records, unencrypted. Created if it does not exist. Each node needs its own.
         /// If not set in a bundle of `quorate init` that is outside /etc: `data` in the bundle.
         pub data_dir: PathBuf = "/var/lib/quorate", like "/var/lib/quorate";
 
@@ -282,7 +282,8 @@ settings! {
         /// reached.
         pub discovery: Vec<HostPort> = [], like ["quorate.shop.svc:7479"];
 
-        /// Like `discovery`: a file of up to 1 MiB with one address:port per line. Replace it by renaming.
+        /// Like `discovery`: a file of up to 1 MiB with one name or address per line.
+        /// Replace it by renaming.
         pub discovery_file: Option<PathBuf> = "", like "/run/quorate/nodes";
     }
 

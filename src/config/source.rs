@@ -43,15 +43,6 @@ impl Sources {
             .collect();
         Ok(Self { file, env, set })
     }
-
-    /// The first environment variable that is meant as a setting, even if it is misspelled.
-    pub(crate) fn first_variable(&self) -> Option<&str> {
-        let mut settings = self
-            .env
-            .iter()
-            .filter(|(name, value)| is_for_node(name, value));
-        settings.next().map(|(name, _)| name.as_str())
-    }
 }
 
 /// The value in effect for each key that was given.
@@ -60,6 +51,8 @@ pub(super) struct Given {
     sections: &'static [Section],
     entries: BTreeMap<&'static str, Entry>,
     file: Option<PathBuf>,
+    /// Unknown environment variables, each with the key that it resembles.
+    pub(super) misspelled: Vec<(String, &'static str)>,
     /// What was ignored.
     pub(super) warnings: Vec<Warning>,
 }
@@ -83,6 +76,7 @@ impl Given {
             sections,
             entries: BTreeMap::new(),
             file: sources.file.as_ref().map(|(path, _)| path.clone()),
+            misspelled: Vec::new(),
             warnings: Vec::new(),
         };
         // In ascending order of precedence: a later value for a key replaces an earlier one.
@@ -233,6 +227,9 @@ impl Given {
             }
             if is_for_node(name, value) {
                 let like = suffix.to_ascii_lowercase();
+                let nearest = self.nearest_key(&like);
+                self.misspelled
+                    .extend(nearest.map(|key| (excerpt(name), key.name)));
                 let Problem { place, fault } = self.unknown_key(name, &like, Place::Environment);
                 let text = format!("{fault} (ignored)");
                 self.warnings.push(Warning { place, text });

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use tokio::net::lookup_host;
 
 use super::tasks::Tasks;
+use crate::text::{HostPort, QUIC_PORT, read_text};
 
 /// A list of all running nodes with data, kept by something outside the ring.
 #[async_trait]
@@ -24,45 +25,44 @@ pub trait Discovery: Debug + Send + Sync {
 pub struct SystemDiscovery {
     /// As `host:port`.
     pub names: Vec<String>,
-    /// It has one `address:port` per line, and perhaps comments.
+    /// It has one name or address per line, and perhaps comments.
     pub file: Option<PathBuf>,
 }
 
 #[async_trait]
 impl Discovery for SystemDiscovery {
     async fn list(&self, tasks: &Tasks) -> io::Result<BTreeSet<SocketAddr>> {
-        let mut all = BTreeSet::new();
-        for name in &self.names {
-            all.extend(lookup_host(name).await?);
-        }
+        let mut names = self.names.clone();
         if let Some(file) = self.file.clone() {
-            all.extend(
-                tasks
-                    .offload(move || read(&file))
-                    .await
-                    .map_err(io::Error::other)??,
+            let listed = tasks.offload(move || read_discovery_file(&file)).await;
+            names.extend(
+                listed
+                    .map_err(io::Error::other)??
+                    .iter()
+                    .map(HostPort::to_string),
             );
+        }
+        let mut all = BTreeSet::new();
+        for name in names {
+            all.extend(lookup_host(name).await?);
         }
         Ok(all)
     }
 }
 
-fn read(path: &Path) -> io::Result<Vec<SocketAddr>> {
-    let text = io::read_to_string(File::open(path)?.take(FILE_BYTES_MAX + 1))?;
-    if text.len() as u64 > FILE_BYTES_MAX {
-        return Err(io::Error::other("discovery_file is longer than 1 MiB"));
-    }
+/// Reads a list of nodes, without looking up their names.
+pub fn read_discovery_file(path: &Path) -> io::Result<Vec<HostPort>> {
+    let text = read_text(File::open(path)?, FILE_BYTES_MAX).map_err(io::Error::other)?;
     let lines = text
-        .trim_start_matches('\u{feff}')
         .lines()
         .map(|line| line.split('#').next().unwrap_or_default().trim());
     lines
         .zip(1..)
         .filter(|(line, _)| !line.is_empty())
         .map(|(line, number)| {
-            line.parse().map_err(|_malformed| {
+            HostPort::parse(line, QUIC_PORT).map_err(|why| {
                 io::Error::other(format!(
-                    "line {number} of discovery_file is not address:port"
+                    "line {number} of discovery_file is not an address: {why}"
                 ))
             })
         })

@@ -41,7 +41,7 @@ pub use background::{become_background, give_way, hurry_background};
 pub use byte_limits::{BudgetShare, ByteBudget, BytePermit, ByteSemaphore};
 pub use clock::{Clock, Now, SystemClock};
 pub use cpu_time::CpuTime;
-pub use discovery::{Discovery, SystemDiscovery};
+pub use discovery::{Discovery, SystemDiscovery, read_discovery_file};
 pub use disk::{AwaitedFile, Disk, DiskError, LongFile};
 #[cfg(feature = "server")]
 pub use handed_file::HandedFile;

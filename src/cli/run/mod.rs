@@ -22,26 +22,27 @@ use tracing::{Level, debug, error, info, warn};
 
 use self::activation::Activation;
 use self::log::Log;
-use self::standalone::Standalone;
+use self::standalone::{Standalone, announce};
 use self::takeover::{check_addresses, explain_conflict, release, supervisor_of_node, take_over};
-use crate::app::bundle::{load_settings, read_settings};
-use crate::app::{Preloaded, Service, Stopped, admin_socket, check_files};
-use crate::config::{Checked, LogFormat, Settings, Sources};
+use crate::app::bundle::{load_settings, read_sources};
+use crate::app::single::{load_single, sign_of_cluster};
+use crate::app::{Preloaded, Service, Stopped, admin_socket, check_files, file_warnings};
+use crate::config::{Checked, ConfigErrors, LogFormat, Settings, Sources};
 use crate::env::{
     Clock, Env, Listeners, RealDisk, SeededRng, SystemClock, Tasks, become_background,
     limit_arenas, reuse_freed_blocks, until_tick,
 };
-use crate::text::{RESP_PORT, excerpt};
 
 /// Arguments of `run`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Without a file, --set and QUORATE_* variables, it serves a single node on 127.0.0.1 at once.\n\n\
+    after_help = "Unless a setting belongs to a cluster (names, certificates, seeds, n), it serves a single node on 127.0.0.1 at once.\n\n\
     Exit codes: 0 after SIGTERM or SIGINT; 78 if the configuration or a file that it refers \
     to is wrong, so that a restart does not help; 1 after any other error, also if a certificate is not \
     valid yet.\n\nExamples:\n  \
     quorate run\n  \
     quorate run --port 6379\n  \
+    quorate run --set max_memory=256MiB --set persist=shutdown\n  \
     quorate run cache-1\n  \
     quorate run --config /etc/quorate/quorate.toml\n  \
     quorate run --config quorate.toml --set log=debug\n  \
@@ -74,70 +75,104 @@ impl RunArgs {
         self.file.as_deref().or(self.config.as_deref())
     }
 
-    /// What shows that a configured node is meant. A node that misses a part of its configuration must not serve alone.
-    fn configured_by(&self) -> Option<String> {
-        let flags = [
-            (self.path().is_some(), "FILE"),
-            (!self.set.is_empty(), "--set"),
-            (self.take_over, "--take-over"),
-        ];
-        let flag = flags
-            .into_iter()
-            .find_map(|(is_given, flag)| is_given.then(|| flag.to_owned()));
-        flag.or_else(|| {
-            Sources::read(None, Vec::new())
-                .ok()?
-                .first_variable()
-                .map(excerpt)
-        })
+    /// What shows that a node of a cluster is meant.
+    fn sign_of_cluster(&self, sources: &Sources) -> Option<String> {
+        let take_over = || self.take_over.then(|| "--take-over".to_owned());
+        let bundle = || {
+            self.path()
+                .filter(|path| path.is_dir())
+                .map(|_| "FILE".to_owned())
+        };
+        sign_of_cluster(sources).or_else(take_over).or_else(bundle)
+    }
+
+    /// Reads the configuration. `--port` replaces the port of `resp_listen`, which `load` finds.
+    fn sources(
+        &self,
+        load: impl FnOnce(Sources) -> Result<Checked, ConfigErrors>,
+    ) -> Result<Sources, ConfigErrors> {
+        let mut sources = read_sources(self.path(), self.set.clone())?;
+        if let Some(port) = self.port {
+            let listen = load(sources.clone())?.settings.resp_listen;
+            let ip = listen.map_or_else(|| Ipv4Addr::LOCALHOST.into(), |at| at.ip());
+            sources
+                .set
+                .push(format!("resp_listen={}", SocketAddr::new(ip, port)));
+        }
+        Ok(sources)
+    }
+
+    fn single_sources(&self) -> Result<Sources, ConfigErrors> {
+        self.sources(|sources| load_single(sources, &[]))
     }
 }
 
 /// How the node was started.
 struct Launch<'a> {
     args: &'a RunArgs,
-    /// `None`: it has a configuration.
-    standalone: Option<Standalone>,
+    kind: NodeKind,
     activation: Activation,
+}
+
+enum NodeKind {
+    Single(Standalone),
+    /// With the setting or argument that shows it.
+    OfCluster(String),
 }
 
 impl<'a> Launch<'a> {
     fn new(args: &'a RunArgs) -> anyhow::Result<Self> {
         let activation = Activation::from_systemd();
-        let standalone = args
-            .configured_by()
-            .is_none()
-            .then(|| Standalone::prepare(args.port.unwrap_or(RESP_PORT)));
+        let kind = match args.sign_of_cluster(&read_sources(args.path(), args.set.clone())?) {
+            Some(sign) => NodeKind::OfCluster(sign),
+            None => NodeKind::Single(Standalone::prepare(&args.single_sources()?)?),
+        };
         Ok(Self {
             args,
-            standalone: standalone.transpose()?,
+            kind,
             activation,
         })
     }
 
-    fn load(&self) -> anyhow::Result<Checked> {
-        if let Some(standalone) = &self.standalone {
-            return Ok(load_settings(standalone.sources())?);
+    const fn standalone(&self) -> Option<&Standalone> {
+        match &self.kind {
+            NodeKind::Single(standalone) => Some(standalone),
+            NodeKind::OfCluster(_) => None,
         }
-        let (path, mut set) = (self.args.path(), self.args.set.clone());
-        let checked = match read_settings(path, set.clone()) {
-            Err(errors) if path.is_none() => {
-                let cause = self.args.configured_by().unwrap_or_default();
-                return Err(errors).context(format!(
-                    "with {cause}, the configuration must be complete {SINGLE_NODE_ADVICE}"
-                ));
+    }
+
+    /// Whether clients need not wait for its start: it takes over, or has nothing on disk.
+    fn skips_start(&self) -> bool {
+        self.args.take_over || self.standalone().is_some_and(|single| !single.keeps_data)
+    }
+
+    /// Returns the settings, and the warnings about them and their files.
+    fn load(&self) -> anyhow::Result<(Settings, Vec<String>)> {
+        let Checked { settings, warnings } = match &self.kind {
+            NodeKind::Single(standalone) => {
+                let sources = self.args.single_sources()?;
+                if let Some(sign) = sign_of_cluster(&sources) {
+                    bail!(
+                        "with {sign}, this single node would be one of a cluster, which needs a restart"
+                    );
+                }
+                standalone.load(sources)?
             }
-            checked => checked?,
+            NodeKind::OfCluster(sign) => {
+                match self.args.sources(load_settings).and_then(load_settings) {
+                    Err(errors) if self.args.path().is_none() => {
+                        return Err(errors).context(format!(
+                        "with {sign}, this is a node of a cluster, whose configuration must be complete (a single node \
+                         needs neither names nor certificates)"
+                    ));
+                    }
+                    checked => checked?,
+                }
+            }
         };
-        let Some(port) = self.args.port else {
-            return Ok(checked);
-        };
-        let ip = checked
-            .settings
-            .resp_listen
-            .map_or_else(|| Ipv4Addr::LOCALHOST.into(), |at| at.ip());
-        set.push(format!("resp_listen={}", SocketAddr::new(ip, port)));
-        Ok(read_settings(path, set)?)
+        let warnings = warnings.iter().map(ToString::to_string);
+        let warnings = warnings.chain(file_warnings(&settings)).collect();
+        Ok((settings, warnings))
     }
 }
 
@@ -149,7 +184,7 @@ pub struct Logged;
 /// Runs a node until SIGTERM or SIGINT.
 pub fn run(args: &RunArgs) -> anyhow::Result<()> {
     let launch = Launch::new(args)?;
-    let Checked { settings, warnings } = launch.load()?;
+    let (settings, warnings) = launch.load()?;
     // Before this process, perhaps of another user, touches the files of the service.
     if args.take_over
         && let Some(supervisor) = supervisor_of_node(&settings)
@@ -229,7 +264,7 @@ fn listeners(
     settings: &Settings,
     disk: &RealDisk,
 ) -> anyhow::Result<Listeners> {
-    if let Some(standalone) = &launch.standalone {
+    if let Some(standalone) = launch.standalone() {
         return Ok(standalone.listeners()?);
     }
     if !launch.args.take_over {
@@ -274,7 +309,7 @@ async fn serve(
     .await?;
     launch.activation.on_started();
     log.report_suppressed(&env.tasks);
-    if launch.args.take_over || launch.standalone.is_some() {
+    if launch.skips_start() {
         node.skip_start();
     }
     let mut has_started = false;
@@ -289,7 +324,9 @@ async fn serve(
             () = node.taken_over() => break info!("stopping: another process takes over"),
             () = node.started(), if !has_started => {
                 has_started = true;
-                launch.standalone.iter().for_each(Standalone::announce);
+                if launch.standalone().is_some() {
+                    announce(settings);
+                }
                 notify::ready(&node.summary());
             }
             _ = hangup.recv() => {
@@ -317,7 +354,7 @@ async fn serve(
 }
 
 fn reload(launch: &Launch<'_>, node: &mut Service, log: &Log) -> anyhow::Result<()> {
-    let Checked { settings, warnings } = launch.load()?;
+    let (settings, warnings) = launch.load()?;
     for warning in &warnings {
         warn!("{warning}");
     }
@@ -394,8 +431,6 @@ fn thread_count(setting: u32) -> anyhow::Result<usize> {
     })
 }
 
-const SINGLE_NODE_ADVICE: &str =
-    "(a single node needs none: `quorate run`, or `quorate dev --nodes 1 --set KEY=VALUE`)";
 /// How long running computations may take to finish after the node has stopped.
 const COMPUTING_MAX: Duration = Duration::from_secs(1);
 /// How often certificate files are checked for changes, and the status is sent to systemd.

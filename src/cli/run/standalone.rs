@@ -1,16 +1,17 @@
-//! The node that runs without a configuration: one copy of each key, on loopback, with its files in a temporary bundle.
+//! The single node, which needs no configuration. Its certificates and its admin socket are in a temporary directory.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::unix::net::SocketAddr as UnixAddr;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 
-use crate::app::bundle::{CONFIG_FILE, is_bundle};
+use crate::app::bundle::{CA_FILE, CERT_FILE, DATA_DIR, KEY_FILE, is_bundle};
+use crate::app::single::{SINGLE_CLUSTER, SINGLE_NAME, keeps_data_dir, load_single};
 use crate::cli::private_dir::PrivateDir;
 use crate::cli::sockets::{SOCKET_FILE, STANDALONE_PREFIX, standalone_dirs, temporary_dirs};
-use crate::config::Sources;
+use crate::config::{Checked, Persist, Settings, Sources};
 use crate::env::{Clock, Listeners, SystemClock};
 use crate::net::{CertificateAuthority, Identity, Role};
 use crate::text::RESP_PORT;
@@ -18,21 +19,28 @@ use crate::text::RESP_PORT;
 /// Its ports and files. The files are removed when this is dropped.
 #[derive(Debug)]
 pub(super) struct Standalone {
-    resp: SocketAddr,
-    http: SocketAddr,
-    sockets: [TcpListener; 2],
-    dir: PrivateDir,
+    /// The settings that follow from its ports and files.
+    defaults: Vec<(&'static str, String)>,
+    /// Whether `data_dir` outlasts it.
+    pub(super) keeps_data: bool,
+    sockets: Vec<TcpListener>,
+    _dir: PrivateDir,
     /// Keeps other nodes, and the cleaner of systemd, from removing the directory.
     _lock: File,
 }
 
 impl Standalone {
     /// Listens first, so that early clients wait instead of being refused.
-    pub(super) fn prepare(port: u16) -> anyhow::Result<Self> {
+    pub(super) fn prepare(sources: &Sources) -> anyhow::Result<Self> {
+        let wanted = load_single(sources.clone(), &[])?.settings;
+        let resp = wanted.resp_listen.map(|address| {
+            TcpListener::bind(address).map_err(|cause| {
+                anyhow!("cannot listen on {address}: {cause}; choose another port with --port")
+            })
+        });
+        let resp = resp.transpose()?;
+        let port = wanted.resp_listen.map_or(0, |address| address.port());
         let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
-        let resp = bind(port).map_err(|cause| {
-            anyhow!("cannot listen on 127.0.0.1:{port}: {cause}; choose another port with --port")
-        })?;
         // Any port at a fixed distance from a chosen one may be the one that is chosen for the next node.
         let http =
             bind(if port == RESP_PORT { HTTP_PORT } else { 0 }).or_else(|_in_use| bind(0))?;
@@ -41,60 +49,85 @@ impl Standalone {
         let dir = create_dir(port)?;
         let lock = File::open(dir.path())?;
         lock.lock()?;
+        let keeps_data = keeps_data_dir(sources, &wanted);
+        let name = if keeps_data {
+            SINGLE_NAME.to_owned()
+        } else {
+            format!("{SINGLE_NAME}-{port}")
+        };
         // The key of the authority is not kept, so nothing can ever join this node.
         let now = SystemClock.wall();
-        let authority = CertificateAuthority::create(CLUSTER, CERTIFICATE_DAYS, now)?;
-        let identity = Identity::new(CLUSTER, Role::Node, format!("local-{port}").parse()?)?;
+        let authority = CertificateAuthority::create(SINGLE_CLUSTER, CERTIFICATE_DAYS, now)?;
+        let identity = Identity::new(SINGLE_CLUSTER, Role::Node, name.parse()?)?;
         dir.write_certificates(
             &authority,
             &authority.issue(&identity, &[], CERTIFICATE_DAYS, now)?,
         )?;
+        let path = |name: &str| dir.path().join(name).display().to_string();
+        let mut defaults = vec![
+            ("node", name),
+            ("http_listen", http.local_addr()?.to_string()),
+            ("ca_file", path(CA_FILE)),
+            ("cert_file", path(CERT_FILE)),
+            ("key_file", path(KEY_FILE)),
+            ("admin_socket", path(SOCKET_FILE)),
+        ];
+        defaults.extend((!keeps_data).then(|| ("data_dir", path(DATA_DIR))));
+        let own_http = load_single(sources.clone(), &defaults)?
+            .settings
+            .http_listen;
+        let http = (own_http == Some(http.local_addr()?)).then_some(http);
         Ok(Self {
-            resp: resp.local_addr()?,
-            http: http.local_addr()?,
-            sockets: [resp, http],
-            dir,
+            defaults,
+            keeps_data,
+            sockets: resp.into_iter().chain(http).collect(),
+            _dir: dir,
             _lock: lock,
         })
     }
 
-    pub(super) fn sources(&self) -> Sources {
-        let dir = self.dir.path();
-        Sources {
-            file: Some((dir.join(CONFIG_FILE), String::new())),
-            env: Vec::new(),
-            set: vec![
-                "n=1".to_owned(),
-                "hint_max_bytes=0".to_owned(),
-                "quic_listen=127.0.0.1:0".to_owned(),
-                format!("resp_listen={}", self.resp),
-                format!("http_listen={}", self.http),
-                format!("admin_socket={}", dir.join(SOCKET_FILE).display()),
-            ],
-        }
+    pub(super) fn load(&self, sources: Sources) -> anyhow::Result<Checked> {
+        let checked = load_single(sources, &self.defaults)?;
+        ensure!(
+            self.keeps_data || checked.settings.persist == Persist::Off,
+            "this node has a temporary data_dir, so `persist` needs a restart; `quorate export` saves its keys meanwhile"
+        );
+        Ok(checked)
     }
 
     pub(super) fn listeners(&self) -> io::Result<Listeners> {
-        let [resp, http] = &self.sockets;
-        Ok(Listeners::inherited([
-            resp.try_clone()?.into(),
-            http.try_clone()?.into(),
-        ]))
+        let sockets = self
+            .sockets
+            .iter()
+            .map(|socket| Ok(socket.try_clone()?.into()));
+        Ok(Listeners::inherited(
+            sockets.collect::<io::Result<Vec<_>>>()?,
+        ))
     }
+}
 
-    pub(super) fn announce(&self) {
-        let Self { resp, http, .. } = self;
-        let port = resp.port();
-        // The node also serves if nobody reads this.
-        drop(writeln!(
-            io::stdout(),
-            "One node without a configuration. Its keys are lost when it stops (Ctrl-C).\n  \
-             Redis clients  {resp}    redis-cli -p {port}\n  \
-             ring page      http://{http}/\n  \
-             more nodes     `quorate dev` on this machine, `quorate init` for several\n\
-             ready"
-        ));
-    }
+/// Prints how to use the node.
+pub(super) fn announce(settings: &Settings) {
+    let keys = match settings.persist {
+        Persist::Off => {
+            "are lost when it stops (Ctrl-C); --set persist=shutdown keeps them".to_owned()
+        }
+        Persist::Shutdown => format!(
+            "are saved in {} when it stops (Ctrl-C)",
+            settings.data_dir.display()
+        ),
+    };
+    let resp = |at: SocketAddr| format!("  Redis clients  {at}    redis-cli -p {}\n", at.port());
+    let page = |at: SocketAddr| format!("  ring page      http://{at}/\n");
+    // The node also serves if nobody reads this.
+    drop(writeln!(
+        io::stdout(),
+        "One node without a cluster. Its keys {keys}.\n{}{}  \
+         more nodes     `quorate dev` on this machine, `quorate init` for several\n\
+         ready",
+        settings.resp_listen.map(resp).unwrap_or_default(),
+        settings.http_listen.map(page).unwrap_or_default(),
+    ));
 }
 
 fn create_dir(port: u16) -> anyhow::Result<PrivateDir> {
@@ -118,7 +151,6 @@ fn remove_abandoned() {
     }
 }
 
-const CLUSTER: &str = "standalone";
 const CERTIFICATE_DAYS: u32 = 3650;
 /// The default of `http_listen`.
 const HTTP_PORT: u16 = 7579;

@@ -3,8 +3,10 @@
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 
+use redis::Commands;
+
 use super::{Started, assert_serves_at_once, command, expect, names};
-use crate::common::{free_ports, http_get};
+use crate::common::{connect, free_ports, http_get};
 
 fn start(temporary: &Path, port: u16) -> Started {
     let mut run = command(temporary, &format!("run --port {port}"));
@@ -50,12 +52,60 @@ fn nodes_without_a_configuration_serve_at_once_and_leave_nothing() {
     expect(
         &mut command(dir, &format!("get c --port {port}")),
         1,
-        "runs no `quorate run",
+        "no node of this user",
     );
     start(dir, port).stop();
     expect(&mut command(dir, &format!("get c --port {other}")), 0, "5");
     second.stop();
     assert_eq!(names(dir), [""; 0]);
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn settings_apply_on_top_of_the_defaults() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let port = free_ports(2);
+    std::fs::create_dir(dir.join("etc")).unwrap();
+    std::fs::write(
+        dir.join("etc/users.acl"),
+        "user reader on >secret ~* +@read",
+    )
+    .unwrap();
+    std::fs::write(
+        dir.join("etc/one.toml"),
+        "persist = \"shutdown\"\nacl_file = \"users.acl\"",
+    )
+    .unwrap();
+    expect(
+        &mut command(dir, "config check etc/one.toml"),
+        0,
+        "good, for a single node",
+    );
+    // The keys outlast a change of the port.
+    for (count, port, args) in [
+        (1, port, "--set persist=shutdown"),
+        (2, port + 1, "etc/one.toml"),
+    ] {
+        let mut run = command(dir, &format!("run {args} --port {port}"));
+        let mut node = Started::new(
+            run.env("QUORATE_MAX_MEMORY", "256MiB")
+                .env("QUORATE_URL", "x"),
+        );
+        let lines = BufReader::new(node.0.stdout.take().unwrap())
+            .lines()
+            .map(Result::unwrap);
+        let text = String::from_iter(lines.take_while(|line| line != "ready"));
+        assert!(text.contains("saved in quorate-data"), "{text}");
+        let client = &mut connect(&format!("127.0.0.1:{port}"));
+        assert_eq!(client.incr("starts", 1), Ok(count));
+        let limit = redis::cmd("CONFIG").arg(("GET", "maxmemory")).query(client);
+        assert_eq!(limit, Ok(("maxmemory".to_owned(), 256 << 20)));
+        let users: Vec<String> = redis::cmd("ACL").arg("USERS").query(client).unwrap();
+        assert_eq!(users.len(), count);
+        node.stop();
+    }
+    assert_eq!(names(dir), ["etc", "quorate-data"]);
 }
 
 #[test]
@@ -66,7 +116,8 @@ fn a_partial_configuration_is_refused() {
     for args in [
         "run empty.toml",
         "run --config empty.toml --port 7000",
-        "run --set n=1",
+        "run --set n=3",
+        "run --set role=proxy",
         "run --take-over",
     ] {
         expect(&mut command(dir, args), 78, "cert_file is not set");

@@ -108,6 +108,14 @@ impl Password {
         }
     }
 
+    /// The password itself, unless only its hash is known.
+    pub(crate) fn into_plain(self) -> Option<String> {
+        match self.0 {
+            Kept::Plain(password) => Some(password),
+            Kept::Hash(_) => None,
+        }
+    }
+
     /// A single line is the password, whatever it begins with. Its spaces are a part of it.
     fn of_plain(text: &str) -> Result<Self, PasswordError> {
         let mut lines: Vec<_> = text
