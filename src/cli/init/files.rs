@@ -9,7 +9,7 @@ use super::AUTHORITY_DIR;
 use super::inventory::{BundlePlan, Inventory};
 use crate::app::bundle::{CONFIG_FILE, CRL_FILE};
 use crate::cli::private_dir::PrivateDir;
-use crate::model::Millis;
+use crate::model::{Millis, NodeId};
 use crate::net::{CertificateAuthority, Identity, Role};
 use crate::text::read_text;
 
@@ -21,6 +21,14 @@ pub(super) struct ClusterDir {
     pub(super) inventory: Inventory,
     /// Keeps other calls out. `None`: the cluster is new, and only one call can move its authority into place.
     lock: Option<File>,
+}
+
+/// The result of [`ClusterDir::write`].
+pub(super) struct WrittenBundles {
+    /// When their certificates expire.
+    pub(super) until: Millis,
+    /// Where those of the replaced machines are now.
+    pub(super) old_certificates: Vec<PathBuf>,
 }
 
 impl ClusterDir {
@@ -71,13 +79,14 @@ impl ClusterDir {
         self.lock.is_none()
     }
 
-    /// Writes all of these bundles, or none. Returns when their certificates expire.
+    /// Writes all of these bundles, or none. The files of replaced machines are kept under other names.
     pub(super) fn write(
         &self,
         plans: &[BundlePlan],
+        replaced: &[NodeId],
         days: u32,
         now: Millis,
-    ) -> anyhow::Result<Millis> {
+    ) -> anyhow::Result<WrittenBundles> {
         fs::create_dir_all(&self.dir)
             .with_context(|| format!("cannot create {}", self.dir.display()))?;
         let certs = self.dir.join(AUTHORITY_DIR);
@@ -121,7 +130,9 @@ impl ClusterDir {
                 moves.push((new_certs.path().join(&copy), certs.join(copy)));
             }
         }
-        if let Some((_, taken)) = moves.iter().find(|(_, to)| to.symlink_metadata().is_ok()) {
+        let (aside, old_certificates) = self.moves_aside(replaced)?;
+        let is_taken = |to: &PathBuf| exists(to) && aside.iter().all(|(from, _)| from != to);
+        if let Some((_, taken)) = moves.iter().find(|(_, to)| is_taken(to)) {
             bail!("{} exists already and is not overwritten", taken.display());
         }
         moves.push(if self.is_new() {
@@ -132,17 +143,47 @@ impl ClusterDir {
                 certs.join(INVENTORY_FILE),
             )
         });
-        move_all(&moves)?;
+        move_all(&[aside, moves].concat())?;
         drop(bundles);
-        Ok(until)
+        Ok(WrittenBundles {
+            until,
+            old_certificates,
+        })
+    }
+
+    /// How the bundles and certificates of these machines are renamed, and the new names of the certificates.
+    fn moves_aside(&self, names: &[NodeId]) -> anyhow::Result<(Vec<Move>, Vec<PathBuf>)> {
+        let files = |name: &str| {
+            let certificate = self.dir.join(AUTHORITY_DIR).join(format!("{name}.pem"));
+            [self.dir.join(name), certificate]
+        };
+        let mut moves = Vec::new();
+        let mut certificates = Vec::new();
+        for name in names {
+            let old = (1..=REPLACEMENTS_MAX)
+                .map(|number| files(&format!("{name}.old-{number}")))
+                .find(|old| !old.iter().any(|path| exists(path)))
+                .with_context(|| format!("delete the files named {name}.old-* first"))?;
+            certificates.push(old[1].clone());
+            let all = files(name.as_str()).into_iter().zip(old);
+            moves.extend(all.filter(|(from, _)| exists(from)));
+        }
+        Ok((moves, certificates))
     }
 }
 
+/// From where to where.
+type Move = (PathBuf, PathBuf);
+
+fn exists(path: &Path) -> bool {
+    path.symlink_metadata().is_ok()
+}
+
 /// Renames all, or takes back those that it has renamed.
-fn move_all(moves: &[(PathBuf, PathBuf)]) -> anyhow::Result<()> {
+fn move_all(moves: &[Move]) -> anyhow::Result<()> {
     for (done, (from, to)) in moves.iter().enumerate() {
         if let Err(error) = fs::rename(from, to) {
-            for (from, to) in &moves[..done] {
+            for (from, to) in moves[..done].iter().rev() {
                 drop(fs::rename(to, from));
             }
             return Err(error).with_context(|| format!("cannot create {}", to.display()));
@@ -158,5 +199,6 @@ fn read(path: &Path) -> anyhow::Result<String> {
 
 const INVENTORY_FILE: &str = "machines.json";
 const UNFINISHED: &str = ".unfinished-";
+const REPLACEMENTS_MAX: u32 = 1_000;
 const AUTHORITY_DAYS: u32 = 3650;
 const FILE_BYTES_MAX: u64 = 1 << 20;

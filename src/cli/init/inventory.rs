@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::machine::Machine;
 use crate::config::{Checked, Settings, Sources};
+use crate::model::NodeId;
 
 /// What `quorate init` remembers for the machines that are added later.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -28,6 +29,25 @@ pub(super) struct BundlePlan {
 }
 
 impl Inventory {
+    pub(super) const fn is_empty(&self) -> bool {
+        self.machines.is_empty()
+    }
+
+    /// Forgets machines.
+    pub(super) fn remove(&mut self, names: &[NodeId]) -> anyhow::Result<()> {
+        for name in names {
+            let place = self
+                .machines
+                .iter()
+                .position(|machine| machine.name == *name);
+            let place = place.with_context(|| {
+                format!("this cluster has no machine {name}: check the name and --dir")
+            })?;
+            self.machines.remove(place);
+        }
+        Ok(())
+    }
+
     /// Adds the machines that it does not have yet, and plans their bundles.
     pub(super) fn add(
         &mut self,
@@ -52,7 +72,8 @@ impl Inventory {
             "these machines have their bundles already, and nothing is overwritten"
         );
         if before == 0 {
-            self.set = set.to_vec();
+            // There are earlier ones if all machines are replaced.
+            self.set.extend_from_slice(set);
         }
         let given = Sources {
             set: [&self.set, set].concat(),

@@ -37,7 +37,7 @@ impl Machine {
             .map(|(a, b)| (a.is_ipv4(), b.is_ipv4()));
         // Some file systems ignore case.
         let why = if self.name.as_str().eq_ignore_ascii_case(other.name.as_str()) {
-            "have the same name: each machine needs its own"
+            "have the same name: each machine needs its own, unless one takes the place of the other (--replace)"
         } else if self.address == other.address {
             "have the same address: nodes on one machine need different ports"
         } else if self.loopback().is_some() != other.loopback().is_some() {

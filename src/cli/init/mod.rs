@@ -8,6 +8,7 @@ use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use anyhow::ensure;
 use clap::Args;
 
 use self::files::ClusterDir;
@@ -15,7 +16,8 @@ use self::inventory::BundlePlan;
 use self::machine::Machine;
 use super::dev::shell_word;
 use super::flags;
-use crate::model::Millis;
+use super::sockets::CLUSTER_DIR;
+use crate::model::{Millis, NodeId};
 use crate::net::utc_text;
 
 /// Arguments of `init`.
@@ -26,15 +28,23 @@ use crate::net::utc_text;
     --dir.\n\nExamples:\n  \
     quorate init cache-1=10.0.0.5 cache-2=10.0.0.6 cache-3=10.0.0.7\n  \
     quorate init cache-4=10.0.0.8\n  \
+    quorate init --replace cache-3=10.0.0.9\n  \
+    quorate init --remove cache-2\n  \
     quorate init --cluster blue --set max_memory=4GiB a=fd00::5 b=fd00::6 'c=[fd00::7]:7480'"
 )]
 pub struct InitArgs {
     /// The name of each node, and the IP address or host name at which the others reach it, with its UDP port if that is
     /// not 7479
-    #[arg(value_name = "NAME=ADDRESS", required = true)]
+    #[arg(value_name = "NAME=ADDRESS", required_unless_present_any = ["replace", "remove"])]
     machines: Vec<Machine>,
+    /// Write a new bundle for a machine that the cluster has, at its new address; can be repeated
+    #[arg(long, value_name = "NAME=ADDRESS")]
+    replace: Vec<Machine>,
+    /// Forget a machine, so that later bundles do not name it; can be repeated. The ring itself does not change
+    #[arg(long, value_name = "NAME")]
+    remove: Vec<NodeId>,
     /// Directory for the bundles and the certificate authority
-    #[arg(long, value_name = "DIR", default_value = DIR)]
+    #[arg(long, value_name = "DIR", default_value = CLUSTER_DIR)]
     dir: PathBuf,
     /// Name of a new cluster [default: quorate]
     #[arg(long, value_name = "NAME")]
@@ -51,9 +61,59 @@ pub struct InitArgs {
 /// Runs the subcommand.
 pub fn run(args: &InitArgs, now: Millis, out: &mut dyn Write) -> anyhow::Result<()> {
     let mut cluster = ClusterDir::open(&args.dir, args.cluster.as_deref(), now)?;
-    let plans = cluster.inventory.add(&args.machines, &args.set)?;
-    let until = cluster.write(&plans, args.days, now)?;
+    let replaced = Vec::from_iter(args.replace.iter().map(|machine| machine.name.clone()));
+    cluster
+        .inventory
+        .remove(&[&args.remove[..], &replaced].concat())?;
+    let machines = [&args.replace[..], &args.machines].concat();
+    let plans = if machines.is_empty() {
+        ensure!(args.set.is_empty(), "--set applies only to new bundles");
+        ensure!(
+            !cluster.inventory.is_empty(),
+            "a cluster needs a machine: to end it, delete its directory"
+        );
+        Vec::new()
+    } else {
+        cluster.inventory.add(&machines, &args.set)?
+    };
+    let written = cluster.write(&plans, &replaced, args.days, now)?;
+    if !plans.is_empty() {
+        print_bundles(&cluster, &args.dir, &plans, written.until, out)?;
+    }
+    let certs = args.dir.join(AUTHORITY_DIR);
+    let revoke = |file: &Path| {
+        format!(
+            "quorate certs revoke --dir {} {}",
+            shell_word(&certs),
+            shell_word(file)
+        )
+    };
+    for (name, old) in replaced.iter().zip(&written.old_certificates) {
+        writeln!(
+            out,
+            "\nThe new {name} takes the place of the old one, which must not run any more. If that machine is out of your \
+             hands:\n  {}",
+            revoke(old)
+        )?;
+    }
+    for name in &args.remove {
+        writeln!(
+            out,
+            "Removed {name} from the list of machines. If it is still in the ring, run `quorate ring leave` on it, or \
+             `quorate ring remove {name}` on another one. Then:\n  {}",
+            revoke(&certs.join(format!("{name}.pem")))
+        )?;
+    }
+    Ok(())
+}
 
+fn print_bundles(
+    cluster: &ClusterDir,
+    dir: &Path,
+    plans: &[BundlePlan],
+    until: Millis,
+    out: &mut dyn Write,
+) -> io::Result<()> {
     let done = if cluster.is_new() {
         "Created"
     } else {
@@ -67,7 +127,7 @@ pub fn run(args: &InitArgs, now: Millis, out: &mut dyn Write) -> anyhow::Result<
     )?;
     for BundlePlan {
         machine, checked, ..
-    } in &plans
+    } in plans
     {
         let shown = |address: Option<SocketAddr>| {
             address.map_or_else(|| "off".to_owned(), |at| at.to_string())
@@ -82,7 +142,7 @@ pub fn run(args: &InitArgs, now: Millis, out: &mut dyn Write) -> anyhow::Result<
             machine.name, machine.address
         )?;
     }
-    print_steps(&args.dir, &plans, out)?;
+    print_steps(dir, plans, out)?;
 
     let checked = &plans[0].checked;
     for warning in &checked.warnings {
@@ -140,7 +200,7 @@ fn print_steps(dir: &Path, plans: &[BundlePlan], out: &mut dyn Write) -> io::Res
             "\nA host name must resolve to the same address on its own machine: check that /etc/hosts has no 127.0.1.1 for it."
         )?;
     }
-    let option = if dir == Path::new(DIR) {
+    let option = if dir == Path::new(CLUSTER_DIR) {
         String::new()
     } else {
         format!(" --dir {}", shell_word(dir))
@@ -153,6 +213,5 @@ fn print_steps(dir: &Path, plans: &[BundlePlan], out: &mut dyn Write) -> io::Res
     )
 }
 
-const DIR: &str = "quorate-cluster";
 /// Beside the bundles. It is the default directory of `quorate certs`.
 const AUTHORITY_DIR: &str = "certs";
