@@ -46,7 +46,26 @@ pub const TARGETS: &[Target] = &[
     ("client_frame", client_frame),
     ("image", image),
     ("acl_file", acl_file),
+    ("saved_keys", saved_keys),
 ];
+
+/// A file for `quorate import`. A low limit must skip values, but lose no key.
+pub fn saved_keys(input: &[u8]) {
+    // zstd allocates the window that a frame declares, up to a limit of its own.
+    if input
+        .get(1..4)
+        .is_some_and(|magic| magic == b"\xb5\x2f\xfd" || magic == b"\x2a\x4d\x18")
+    {
+        return;
+    }
+    let [low, high] = [8, 4096].map(|limit| quorate::cli::transfer::count_keys(input, limit));
+    if let Ok(keys) = high {
+        assert!(
+            low.is_ok_and(|found| found >= keys),
+            "a limit has lost keys"
+        );
+    }
+}
 
 /// A file of users. Each must stay the same when it is listed or sent. Comments are tried as requests.
 pub fn acl_file(input: &[u8]) {

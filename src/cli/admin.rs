@@ -11,10 +11,8 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::Args;
 
-use super::sockets::{
-    DEV_DIR, NoReply, SOCKET_VARIABLE, default_sockets, first_live, socket_of_config,
-    socket_of_port,
-};
+use super::node_name::NodeName;
+use super::sockets::NoReply;
 use crate::client::{Certificates, Client};
 use crate::cluster::status::KeyOwners;
 use crate::env::{Clock, SystemClock};
@@ -26,20 +24,11 @@ use crate::text::{HostPort, QUIC_PORT};
 /// How to reach the node and how to print.
 #[derive(Debug, Clone, Args)]
 pub struct AdminArgs {
-    /// The node's admin socket [default: environment variable `QUORATE_SOCKET`; else the first with a
-    /// running node of ./quorate-dev, a bundle here, `quorate run` without a configuration, /run/quorate/admin.sock and
-    /// /var/lib/quorate/admin.sock]
-    #[arg(long, value_name = "PATH")]
-    socket: Option<PathBuf>,
-    /// The configuration file or the bundle of the node: it says where the admin socket is
-    #[arg(long, value_name = "FILE")]
-    pub(super) config: Option<PathBuf>,
-    /// The port of a node that runs without a configuration (`quorate run --port`)
-    #[arg(long, conflicts_with_all = ["socket", "config", "connect"])]
-    port: Option<u16>,
+    #[command(flatten)]
+    pub(super) node: NodeName,
     /// QUIC address of a node on another machine; needs an admin certificate, or that of a client for `get`,
     /// `set`, `del` and `ring owners`
-    #[arg(long, value_name = "HOST:PORT", conflicts_with = "socket")]
+    #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["socket", "port", "address"])]
     connect: Option<String>,
     /// With --connect: directory that contains ca.pem and the admin certificate and key
     #[arg(
@@ -81,21 +70,11 @@ impl AdminArgs {
 
     /// The one socket to use. It stays the same if its node ends: a command that has begun with one
     /// cluster must not go on with another.
-    fn socket(&self) -> Result<PathBuf, NoReply> {
-        if let Some(given) = self.socket.as_ref().or_else(|| self.found.get()) {
-            return Ok(given.clone());
+    fn socket(&self) -> anyhow::Result<PathBuf> {
+        if let Some(found) = self.found.get() {
+            return Ok(found.clone());
         }
-        let named = std::env::var_os(SOCKET_VARIABLE).filter(|path| !path.is_empty());
-        if let Some(named) = named
-            && self.port.is_none()
-        {
-            return Ok(named.into());
-        }
-        let found = match (&self.config, self.port) {
-            (Some(config), _) => socket_of_config(config)?,
-            (None, Some(port)) => socket_of_port(port)?,
-            (None, None) => first_live(default_sockets(&Path::new(".").join(DEV_DIR)))?,
-        };
+        let found = self.node.admin_socket()?;
         Ok(self.found.get_or_init(|| found).clone())
     }
 

@@ -10,7 +10,8 @@ use super::admin::AdminArgs;
 use super::sockets::{NoReply, SERVICE_CONFIG};
 use super::table::write_styled;
 use crate::app::bundle::read_settings;
-use crate::app::check_files;
+use crate::app::single::single_node_settings;
+use crate::app::{check_certificates, check_discovery_file, check_other_files, file_warnings};
 use crate::config::Checked;
 use crate::env::{Clock, SystemClock};
 use crate::front::admin::doctor::{DoctorReport, Finding, Severity};
@@ -37,7 +38,7 @@ pub struct DoctorArgs {
 
 /// Runs the subcommand.
 pub fn run(args: &DoctorArgs, out: &mut dyn Write) -> anyhow::Result<()> {
-    let config = args.admin.config.as_deref();
+    let config = args.admin.node.config.as_deref();
     let report = match args.admin.request(&AdminRequest::Doctor) {
         Ok(AdminReply::Doctor(report)) => report,
         Ok(_) => bail!("unexpected reply: the node runs another version of quorate"),
@@ -76,6 +77,10 @@ fn without_node(error: &anyhow::Error, config: Option<&Path>) -> DoctorReport {
 fn without_node_from(config: &Path) -> Vec<Finding> {
     const CHECK: &str = "configuration";
     let advice = "correct the configuration, then check it with `quorate config check FILE`";
+    if single_node_settings(config).is_some() {
+        let found = format!("{} is for a single node", config.display());
+        return vec![Finding::ok(CHECK, found)];
+    }
     let Checked { settings, warnings } = match read_settings(Some(config), Vec::new()) {
         Ok(checked) => checked,
         Err(error) => {
@@ -90,13 +95,26 @@ fn without_node_from(config: &Path) -> Vec<Finding> {
         .iter()
         .map(|warning| Finding::warning(CHECK, warning.to_string(), advice))
         .collect();
-    if let Err(error) = check_files(&settings, SystemClock.wall()) {
-        let found = format!("{error:#}");
-        let advice = "correct these files; docs/certificates.md explains how to create them";
+    let of_files = file_warnings(&settings).into_iter();
+    findings.extend(of_files.map(|warning| Finding::warning(CHECK, warning, advice)));
+    let of_certificates = "correct these files; docs/security.md explains how to create them";
+    for (check, result, advice) in [
+        (
+            "certificates",
+            check_certificates(&settings, SystemClock.wall()),
+            of_certificates,
+        ),
+        (CHECK, check_other_files(&settings), advice),
+        (CHECK, check_discovery_file(&settings), advice),
+    ] {
+        let found = result
+            .err()
+            .map(|error| error.to_string())
+            .unwrap_or_default();
         findings.extend(
             found
                 .lines()
-                .map(|line| Finding::problem("certificates", line, advice)),
+                .map(|line| Finding::problem(check, line, advice)),
         );
     }
     if findings.is_empty() {

@@ -1,6 +1,7 @@
 //! Subcommands of `quorate`.
 
 pub mod admin;
+mod bar;
 #[cfg(feature = "bench")]
 pub mod bench;
 pub mod bounds;
@@ -15,6 +16,7 @@ pub mod hints;
 pub mod init;
 pub mod kv;
 pub mod memory;
+mod node_name;
 pub mod passwd;
 mod private_dir;
 pub mod repair;
@@ -94,7 +96,7 @@ enum Command {
     Set(kv::SetArgs),
     /// Delete keys.
     Del(kv::DelArgs),
-    /// Copy keys from a running Redis or Valkey, or from an export, into the cluster.
+    /// Copy keys from a running Redis or Valkey, an RDB file or an export into the cluster.
     Import(transfer::ImportArgs),
     /// Write the keys of the whole cluster to a file that Quorate and Redis can load.
     Export(transfer::ExportArgs),

@@ -9,6 +9,7 @@ use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::admin::AdminArgs;
+use super::bar::progress_bar;
 use super::ring::repeat;
 use super::table::{Table, WideArgs, bytes, duration};
 use crate::cluster::anti_entropy::{PeerRepair, RepairReport};
@@ -210,12 +211,14 @@ fn compare(args: &RunArgs, out: &mut dyn Write) -> anyhow::Result<()> {
 fn follow(admin: &AdminArgs, count: usize, signals: &mut Signals) -> anyhow::Result<RepairReport> {
     let mut err = std::io::stderr();
     let has_bar = !admin.json && err.is_terminal();
+    let bar =
+        has_bar.then(|| progress_bar(count as u64, "[{bar:20}] {percent:>3} % {pos} of {len}"));
     let mut line_at = SystemClock.monotonic() + LINE_INTERVAL;
     let ended = loop {
         let now = report(admin)?;
         let done = count.saturating_sub(now.wanted);
-        if has_bar {
-            bar(done, count)?;
+        if let Some(bar) = &bar {
+            bar.set_position(done as u64);
         } else if !admin.json && SystemClock.monotonic() >= line_at {
             line_at = SystemClock.monotonic() + LINE_INTERVAL;
             writeln!(err, "{done} of {count} comparisons have ended")?;
@@ -227,7 +230,8 @@ fn follow(admin: &AdminArgs, count: usize, signals: &mut Signals) -> anyhow::Res
             break None;
         }
     };
-    if has_bar {
+    if let Some(bar) = bar {
+        bar.abandon();
         writeln!(err)?;
     }
     let Some(last) = ended else {
@@ -293,19 +297,6 @@ impl Signals {
             }
         })
     }
-}
-
-fn bar(ended: usize, count: usize) -> std::io::Result<()> {
-    let percent = (ended * 100).checked_div(count).unwrap_or(100);
-    let done = percent / 5;
-    let mut err = std::io::stderr();
-    write!(
-        err,
-        "\r[{}{}] {percent:>3} % {ended} of {count}",
-        "#".repeat(done),
-        ".".repeat(20 - done)
-    )?;
-    err.flush()
 }
 
 const POLL: Duration = Duration::from_millis(200);

@@ -1,14 +1,19 @@
 //! Finds the admin socket of a node on this machine, and explains why a node does not reply.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use thiserror::Error;
 
 use crate::app::bundle::{CONFIG_FILE, DATA_DIR, is_bundle, read_settings};
+use crate::app::single::single_node_settings;
+use crate::front::admin::{self, AdminReply, AdminRequest};
+use crate::front::listen::address::ListenAddress;
 use crate::text::RESP_PORT;
 
 /// Why there is no reply from a node on this machine.
@@ -17,15 +22,16 @@ pub(super) enum NoReply {
     /// No process listens on any of these sockets.
     #[error(
         "cannot reach a node at {}; is it running? If its socket has another path, set --socket or \
-         {SOCKET_VARIABLE}",
+         {SOCKET_VARIABLE}. For a node on another machine, use --connect",
         any_of(.0)
     )]
     NotRunning(Vec<PathBuf>),
-    /// This user runs no node without a configuration on this port.
+    /// No node that this user can find serves Redis clients at the given port or address.
     #[error(
-        "this user runs no `quorate run --port {0}`; for a node with a configuration, use --config or --socket"
+        "no node of this user serves Redis clients there: name its configuration with --config, or a node on \
+         another machine with --connect"
     )]
-    NoStandalone(u16),
+    NotHere,
     /// The permissions of this socket keep the user out.
     #[error(
         "this user may not administer the node at {0}: use sudo, or join the group of the node (`quorate`)"
@@ -51,7 +57,7 @@ impl NoReply {
                 "start a node with `quorate run`, or a test cluster with `quorate dev`; if it is a service, `systemctl status \
                  quorate` and `journalctl -u quorate` show why it is not running"
             }
-            Self::NoStandalone(_) => "start it, or leave out --port",
+            Self::NotHere => "start it, or leave out --port and --node",
             Self::Forbidden(_) => "run `sudo quorate doctor`",
             Self::Silent(_) => {
                 "if `ps -C quorate -o pid,stat,args` shows the state T, continue the process with \
@@ -86,14 +92,20 @@ pub(super) fn default_sockets(dev_dir: &Path) -> Vec<PathBuf> {
     }
     // Also if all its nodes are down: a command that is meant for a test cluster must not change a real one.
     if !is_dev_running(dev_dir) {
-        sockets.extend(dev_dir.parent().into_iter().flat_map(bundle_sockets));
-        sockets.extend(
-            standalone_dirs()
-                .into_iter()
-                .map(|(_, dir)| dir.join(SOCKET_FILE)),
-        );
-        sockets.extend([SERVICE_DIR, DEFAULT_DATA_DIR].map(|dir| Path::new(dir).join(SOCKET_FILE)));
+        sockets.extend(real_sockets(dev_dir.parent().unwrap_or(dev_dir)));
     }
+    sockets
+}
+
+/// The sockets of nodes other than a test cluster, for a command that runs in this directory.
+fn real_sockets(dir: &Path) -> Vec<PathBuf> {
+    let mut sockets = bundle_sockets(dir);
+    let standalone = standalone_dirs().into_iter();
+    sockets.extend(standalone.map(|(_, dir)| dir.join(SOCKET_FILE)));
+    sockets.extend([SERVICE_DIR, DEFAULT_DATA_DIR].map(|dir| Path::new(dir).join(SOCKET_FILE)));
+    // Last, so that they take the place of no other node. Most of these bundles run elsewhere.
+    let of_init = bundle_sockets(&dir.join(CLUSTER_DIR)).into_iter();
+    sockets.extend(of_init.filter(|socket| socket.exists()));
     sockets
 }
 
@@ -101,6 +113,13 @@ pub(super) fn default_sockets(dev_dir: &Path) -> Vec<PathBuf> {
 pub(super) fn socket_of_config(config: &Path) -> Result<PathBuf, NoReply> {
     let loaded = read_settings(Some(config), Vec::new());
     let mut sockets = Vec::from_iter(loaded.ok().map(|it| it.settings.admin_socket(None)));
+    if let Some(alone) = single_node_settings(config) {
+        let port = alone.resp_listen.map_or(0, |at| at.port());
+        // Unless the file names a socket, it is in a temporary directory.
+        let named =
+            Some(alone.admin_socket(Some(Path::new("")))).filter(|at| at != Path::new(SOCKET_FILE));
+        return named.map_or_else(|| socket_of_port(port), |named| first_live(vec![named]));
+    }
     // The service has its socket in a directory that systemd chooses, not the file.
     if std::path::absolute(config)
         .is_ok_and(|path| [path.join(CONFIG_FILE), path].contains(&SERVICE_CONFIG.into()))
@@ -113,11 +132,36 @@ pub(super) fn socket_of_config(config: &Path) -> Result<PathBuf, NoReply> {
     first_live(sockets)
 }
 
-/// The socket of the node that runs on this port without a configuration.
+/// The socket of the node that serves Redis clients on this port.
 pub(super) fn socket_of_port(port: u16) -> Result<PathBuf, NoReply> {
+    // A single node is found by the name of its directory, even if it does not reply.
     let dirs = standalone_dirs().into_iter().filter(|(of, _)| *of == port);
+    let has_port = |own: &ListenAddress| matches!(own, ListenAddress::Tcp(at) if at.port() == port);
     first_live(dirs.map(|(_, dir)| dir.join(SOCKET_FILE)).collect())
-        .or(Err(NoReply::NoStandalone(port)))
+        .or_else(|_| socket_of_listener(has_port).ok_or(NoReply::NotHere))
+}
+
+/// The socket of the first node that listens on such an address.
+pub(super) fn socket_of_listener(is_wanted: impl Fn(&ListenAddress) -> bool) -> Option<PathBuf> {
+    let mut sockets = Vec::from_iter(std::env::var_os(SOCKET_VARIABLE).map(PathBuf::from));
+    sockets.extend(default_sockets(&Path::new(".").join(DEV_DIR)));
+    sockets.extend(real_sockets(Path::new(".")));
+    let mut seen = BTreeSet::new();
+    sockets.retain(|socket| seen.insert(socket.clone()));
+    sockets
+        .into_iter()
+        .find(|socket| addresses_at(socket).is_some_and(|all| all.iter().any(&is_wanted)))
+}
+
+/// Where the node with this admin socket listens.
+pub(super) fn addresses_at(socket: &Path) -> Option<Vec<ListenAddress>> {
+    let stream = UnixStream::connect(socket).ok()?;
+    stream.set_read_timeout(Some(ADDRESSES_WAIT_MAX)).ok()?;
+    let AdminReply::Addresses(addresses) = admin::ask(&stream, &AdminRequest::Addresses).ok()?
+    else {
+        return None;
+    };
+    Some(addresses)
 }
 
 /// Where a node without a configuration may create its directory, the best place first.
@@ -192,6 +236,10 @@ pub(super) const SOCKET_VARIABLE: &str = "QUORATE_SOCKET";
 pub(super) const SOCKET_FILE: &str = "admin.sock";
 /// The default directory of `quorate dev`.
 pub(super) const DEV_DIR: &str = "quorate-dev";
+/// The default directory of `quorate init`.
+pub(super) const CLUSTER_DIR: &str = "quorate-cluster";
+/// A node that is suspended delays the search for another one by this much.
+const ADDRESSES_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The file in its directory that `quorate dev` keeps locked while it runs.
 pub(super) const LOCK_FILE: &str = "dev.lock";
 /// The configuration of a node that runs as a service.

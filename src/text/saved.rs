@@ -98,6 +98,10 @@ pub fn other_format(head: &[u8]) -> Option<&'static str> {
         [b'B', b'Z', b'h', _, rest @ ..] if rest.starts_with(b"1AY&SY") => {
             "compressed with bzip2: unpack it first"
         }
+        [0x04, 0x22, 0x4d, 0x18, ..] => "compressed with lz4: unpack it first",
+        _ if head.get(257..262) == Some(b"ustar") && head.contains(&0) => {
+            "a tar archive: unpack it first"
+        }
         [b'P', b'K', 3, 4, ..] => {
             "a zip archive or an office document: unpack it, or save it as text"
         }

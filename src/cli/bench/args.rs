@@ -23,9 +23,12 @@ pub struct BenchArgs {
         long,
         value_name = "HOST:PORT|PATH",
         default_value = "127.0.0.1:7379",
-        conflicts_with = "compare"
+        conflicts_with_all = ["compare", "port", "address", "config", "socket"]
     )]
     pub(super) target: Vec<TargetGroup>,
+
+    #[command(flatten)]
+    pub(super) node: crate::cli::node_name::NodeName,
 
     /// Servers to test in turns (A B A B ...) and compare with the first
     #[arg(long, value_name = "ADDR", num_args = 1..)]

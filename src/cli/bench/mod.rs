@@ -38,6 +38,7 @@ use self::progress::{Progress, grouped};
 use self::report::Rounds;
 use self::round::Outcome;
 use self::socket::{Loss, PASSWORD_VARIABLE};
+use super::node_name::ClientAddress;
 
 /// Runs the load that `args` describes and writes the results to `out`. Blocks until it is done.
 ///
@@ -54,8 +55,26 @@ pub fn run(
     progress: Option<&mut dyn Write>,
 ) -> anyhow::Result<()> {
     let password = std::env::var(PASSWORD_VARIABLE).ok();
-    let plan = Plan::new(args, password)
+    let mut plan = Plan::new(args, password)
         .map_err(|problem| clap::Error::raw(ErrorKind::ValueValidation, format!("{problem}\n")))?;
+    if args.node.is_given() {
+        anyhow::ensure!(
+            args.compare.is_empty() && args.native.is_none(),
+            "with --compare and --native, give the address of each server there"
+        );
+        plan.groups = vec![match args.node.client_address()? {
+            ClientAddress::Tcp {
+                address,
+                has_tls: false,
+            } => address.parse()?,
+            ClientAddress::Unix(path) => {
+                std::path::absolute(path)?.display().to_string().parse()?
+            }
+            ClientAddress::Tcp { .. } | ClientAddress::Url(_) => {
+                anyhow::bail!("`bench` needs HOST:PORT or a Unix socket, without TLS")
+            }
+        }];
+    }
     // Checks all servers before the first measurement: half a comparison is useless.
     for group in &plan.groups {
         check_reachable(&plan, group)?;

@@ -13,7 +13,7 @@ use crate::text::escaped;
 /// Why a copy of a server would lack keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub(super) enum Incomplete {
-    #[error("is a Sentinel, which holds no keys: name the primary, which `SENTINEL MASTERS` shows")]
+    #[error("is a Sentinel, which holds no keys")]
     Sentinel,
     #[error("is still loading its data")]
     Loading,

@@ -1,53 +1,100 @@
 //! `quorate export`: writes the keys of the whole cluster to a file.
 
 use std::ffi::OsString;
-use std::io::Write;
-use std::path::PathBuf;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{anyhow, bail, ensure};
 use clap::Args;
 
-use super::file::ExportWriter;
+use super::files::{Compression, Destination, ExportWriter, is_standard_output};
 use super::key_copy::{Scanned, quoted};
+use super::login::NodeAccess;
 use super::progress::TransferProgress;
-use super::server::NodeAccess;
 use super::source::LiveSource;
+use crate::text::Escaping;
 
 /// Arguments of `export`.
 #[derive(Debug, Args)]
 #[command(
     after_help = "The file holds Redis commands: load it with `quorate import` or `redis-cli --pipe`. It appears only \
     when it is complete. It is not a snapshot of one moment: each key is read at its own time.\n\nExamples:\n  \
-    quorate export cache.resp\n  quorate export sessions.resp --match 'session:*' --node 127.0.0.1:7380"
+    quorate export cache.resp\n  quorate export cache.resp.zst --compress\n  \
+    quorate export - --match 'session:*' --node 127.0.0.1:7380 | redis-cli --pipe"
 )]
 pub struct ExportArgs {
-    /// The file to create or replace.
+    /// The file to create or replace, or `-` for standard output.
     file: PathBuf,
     /// Only keys that match this pattern, as in SCAN.
     #[arg(long = "match", value_name = "PATTERN", default_value = "*")]
     pattern: OsString,
+    /// Compress it [default format: gzip if the name ends in .gz, otherwise zstd]
+    #[arg(long, value_name = "FORMAT", require_equals = true)]
+    compress: Option<Option<Compression>>,
     #[command(flatten)]
     node: NodeAccess,
 }
 
 /// Runs the subcommand. It fails if any key cannot be read.
 pub fn export(args: &ExportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
-    let name = args.file.display().to_string();
+    let mut name = args.file.display().to_string();
     ensure!(
         !name.contains("://"),
         "an export goes to a file; name the node with --node"
     );
-    let mut progress = TransferProgress::new(out);
-    write_file(args, &mut progress).with_context(|| format!("cannot export to {name}"))?;
+    let named = Compression::named_by(&args.file);
+    let compression = args
+        .compress
+        .map(|chosen| chosen.or(named).unwrap_or(Compression::Zstd));
+    let errors = &mut Escaping(io::stderr());
+    if let Some(advice) = false_promise(&args.file, compression) {
+        writeln!(
+            errors,
+            "warning: {name} will not be what its name says: {advice}"
+        )?;
+    }
+    let mut progress = if is_standard_output(&args.file) {
+        "standard output".clone_into(&mut name);
+        TransferProgress::new(errors)
+    } else {
+        TransferProgress::new(out)
+    };
+    // Not as an I/O error: a closed pipe would end the program as a success.
+    write_file(args, compression, &mut progress)
+        .map_err(|error| anyhow!("cannot export to {name}: {error:#}"))?;
     Ok(progress.finish(&format!("exported {} keys to {name}", progress.copied))?)
 }
 
-fn write_file(args: &ExportArgs, progress: &mut TransferProgress<'_>) -> anyhow::Result<()> {
-    let source = LiveSource::connect(&args.node.login()?)?;
-    let mut file = ExportWriter::create(&args.file)?;
-    if args.pattern == "*" {
-        progress.total = source.keys();
+/// Why the name of the file suggests another format than it gets.
+fn false_promise(file: &Path, compression: Option<Compression>) -> Option<&'static str> {
+    let extension = |path: &Path| Some(path.extension()?.to_str()?.to_ascii_lowercase());
+    let named = Compression::named_by(file);
+    let content = named.map_or_else(|| extension(file), |_| extension(&file.with_extension("")));
+    match content.as_deref() {
+        Some(
+            "rdb" | "json" | "jsonl" | "csv" | "tar" | "tgz" | "zip" | "7z" | "xz" | "bz2" | "lz4",
+        ) => Some("an export holds Redis commands, so name it .resp, .resp.gz or .resp.zst"),
+        _ if named.is_some() && compression.is_none() => Some("add --compress"),
+        _ if named.is_some() && named != compression => Some("--compress names another format"),
+        Some("resp") if named.is_none() && compression.is_some() => {
+            Some("it is compressed, so add .gz or .zst")
+        }
+        _ => None,
     }
+}
+
+fn write_file(
+    args: &ExportArgs,
+    compression: Option<Compression>,
+    progress: &mut TransferProgress<'_>,
+) -> anyhow::Result<()> {
+    let source = LiveSource::connect(&args.node.login()?, None)?;
+    let mut file = ExportWriter::new(Destination::create(&args.file, compression)?)?;
+    progress.begin(if args.pattern == "*" {
+        source.keys()
+    } else {
+        0
+    });
     source.read(
         args.pattern.as_encoded_bytes(),
         usize::MAX,
@@ -65,5 +112,5 @@ fn write_file(args: &ExportArgs, progress: &mut TransferProgress<'_>) -> anyhow:
             } => bail!("{}: {reason}", quoted(database, &key)),
         },
     )?;
-    file.finish()
+    file.finish()?.finish()
 }

@@ -16,6 +16,19 @@ pub(super) enum Scanned {
     },
 }
 
+impl Scanned {
+    /// The name of the key, if it is about one.
+    pub(super) fn key(&self) -> Option<&[u8]> {
+        match self {
+            Self::Copy(KeyCopy { key, .. }) | Self::Skipped { key, .. } => Some(key),
+            Self::Computed | Self::Unread(_) => None,
+        }
+    }
+}
+
+/// Takes what a source finds.
+pub(super) type Visit<'a> = dyn FnMut(Scanned) -> anyhow::Result<()> + 'a;
+
 /// A key, and the commands that replace whatever a server has under its name.
 pub(super) struct KeyCopy {
     pub(super) database: u32,
@@ -40,6 +53,62 @@ impl KeyCopy {
     pub(super) fn push(&mut self, verb: Verb, args: &[&[u8]]) {
         let words = [&[verb.name().as_bytes(), &self.key[..]][..], args].concat();
         self.commands.push((verb, encoded(&words)));
+    }
+
+    /// Adds a string, or one of its siblings. The expiry must be known by now.
+    pub(super) fn set(&mut self, value: &[u8]) {
+        match self.expires_at {
+            Some(at) => self.push(Verb::Set, &[value, b"PXAT", at.to_string().as_bytes()]),
+            None => self.push(Verb::Set, &[value]),
+        }
+    }
+
+    /// Adds elements to a collection, in commands of limited size. A name comes before its value or score.
+    pub(super) fn add<'a>(&mut self, verb: Verb, elements: impl Iterator<Item = &'a [Vec<u8>]>) {
+        let mut words = Vec::<&'a [u8]>::new();
+        let mut bytes = 0;
+        for element in elements {
+            if bytes >= PAGE_BYTES || words.len() >= PAGE_ITEMS_MAX {
+                self.push(verb, &std::mem::take(&mut words));
+                bytes = 0;
+            }
+            bytes += element.iter().map(Vec::len).sum::<usize>();
+            if verb == Verb::AddScores {
+                words.extend(element.iter().rev().map(Vec::as_slice));
+            } else {
+                words.extend(element.iter().map(Vec::as_slice));
+            }
+        }
+        if !words.is_empty() {
+            self.push(verb, &words);
+        }
+    }
+
+    pub(super) fn expire_field(&mut self, name: &[u8], at: u64) {
+        let at = at.to_string();
+        self.push(Verb::ExpireFields, &[at.as_bytes(), b"FIELDS", b"1", name]);
+    }
+
+    /// Completes the commands. `None`: there was no value.
+    pub(super) fn finish(mut self) -> Option<Scanned> {
+        if self.commands.first()?.0 != Verb::Set {
+            self.push(Verb::Delete, &[]);
+            if let Some(at) = self.expires_at {
+                self.push(Verb::Expire, &[at.to_string().as_bytes()]);
+            }
+        }
+        self.commands.sort_by_key(|(verb, _)| *verb);
+        Some(Scanned::Copy(self))
+    }
+
+    pub(super) fn too_large(self, bytes_max: usize) -> Scanned {
+        self.skipped(format!(
+            "the value is larger than the node's limit of {bytes_max} bytes (max_value_bytes)"
+        ))
+    }
+
+    pub(super) fn of_other_type(self, name: &str) -> Scanned {
+        self.skipped(format!("the type {name} is not supported"))
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -81,6 +150,15 @@ impl Verb {
             Self::Expire,
         ];
         all.into_iter().find(|verb| verb.name().as_bytes() == name)
+    }
+
+    /// How many words one element of its collection has.
+    pub(super) const fn width(self) -> usize {
+        if matches!(self, Self::SetFields | Self::AddScores) {
+            2
+        } else {
+            1
+        }
     }
 
     const fn name(self) -> &'static str {
@@ -127,3 +205,7 @@ pub(super) const BATCH_KEYS: usize = 1000;
 pub(super) const BATCH_BYTES: usize = 1 << 20;
 /// The number of databases that Quorate has.
 pub(super) const DATABASES: u32 = 16;
+/// The intended size of a page of a collection, and of a command.
+pub(super) const PAGE_BYTES: usize = 256 << 10;
+/// Even, so that pairs stay together.
+pub(super) const PAGE_ITEMS_MAX: usize = 16_384;

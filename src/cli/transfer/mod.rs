@@ -3,14 +3,18 @@
 
 mod completeness;
 mod export;
-mod file;
+mod files;
 mod import;
 mod key_copy;
+mod login;
 mod progress;
+mod sentinel;
 mod server;
 mod source;
 mod target;
 mod values;
 
 pub use export::{ExportArgs, export};
+#[cfg(feature = "testing")]
+pub use files::count_keys;
 pub use import::{ImportArgs, import};

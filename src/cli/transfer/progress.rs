@@ -1,13 +1,12 @@
 //! Counts keys, lists the skipped ones, and draws a progress bar on a terminal.
 
-use std::io::{self, IsTerminal, Write};
-use std::time::Duration;
+use std::io::{self, Write};
 
 use anyhow::anyhow;
-use tokio::time::Instant;
+use indicatif::{ProgressBar, ProgressFinish};
 
 use super::key_copy::quoted;
-use crate::env::{Clock, SystemClock};
+use crate::cli::bar::progress_bar;
 
 /// What an import or export has done so far.
 pub(super) struct TransferProgress<'a> {
@@ -15,45 +14,36 @@ pub(super) struct TransferProgress<'a> {
     pub(super) skipped: u64,
     pub(super) expired: u64,
     pub(super) computed: u64,
-    /// An estimate; 0: unknown.
-    pub(super) total: u64,
     out: &'a mut dyn Write,
-    /// `None`: standard error is not a terminal.
-    draw_at: Option<Instant>,
+    bar: ProgressBar,
 }
 
 impl<'a> TransferProgress<'a> {
     pub(super) fn new(out: &'a mut dyn Write) -> Self {
-        let draw_at = io::stderr().is_terminal().then(|| SystemClock.monotonic());
         Self {
             copied: 0,
             skipped: 0,
             expired: 0,
             computed: 0,
-            total: 0,
             out,
-            draw_at,
+            bar: ProgressBar::hidden(),
         }
+    }
+
+    /// Shows the bar. `total` is an estimate; 0: unknown.
+    pub(super) fn begin(&mut self, total: u64) {
+        let template = if total == 0 {
+            "{pos} keys"
+        } else {
+            "[{bar:30}] {pos} of {len} keys"
+        };
+        self.bar = progress_bar(total, template).with_finish(ProgressFinish::AndClear);
     }
 
     pub(super) fn on_copied(&mut self) {
         self.copied += 1;
-        if self.draw_at.is_none_or(|at| SystemClock.monotonic() < at) {
-            return;
-        }
-        self.draw_at = Some(SystemClock.monotonic() + INTERVAL);
-        let done = self.copied + self.skipped + self.expired + self.computed;
-        if done > self.total {
-            return self.draw(&format!("{done} keys"));
-        }
-        let bar = String::from_iter((0..WIDTH).map(|at| {
-            if at < done * WIDTH / self.total {
-                '#'
-            } else {
-                '-'
-            }
-        }));
-        self.draw(&format!("[{bar}] {done} of {} keys", self.total));
+        self.bar
+            .set_position(self.copied + self.skipped + self.expired + self.computed);
     }
 
     pub(super) fn on_skipped(
@@ -74,6 +64,7 @@ impl<'a> TransferProgress<'a> {
     }
 
     pub(super) fn finish(&mut self, summary: &str) -> io::Result<()> {
+        self.bar.finish_and_clear();
         if self.computed > 0 {
             self.print(&format!(
                 "left out {} entries of QUORATE FETCH, which applications compute again",
@@ -84,22 +75,6 @@ impl<'a> TransferProgress<'a> {
     }
 
     pub(super) fn print(&mut self, line: &str) -> io::Result<()> {
-        self.draw("");
-        writeln!(self.out, "{line}")
-    }
-
-    fn draw(&self, line: &str) {
-        if self.draw_at.is_some() {
-            drop(write!(io::stderr(), "\r\x1b[K{line}"));
-        }
+        self.bar.suspend(|| writeln!(self.out, "{line}"))
     }
 }
-
-impl Drop for TransferProgress<'_> {
-    fn drop(&mut self) {
-        self.draw("");
-    }
-}
-
-const INTERVAL: Duration = Duration::from_millis(200);
-const WIDTH: u64 = 30;

@@ -1,172 +1,83 @@
-//! A connection to Redis or to a node. No message contains its URL, which may hold a password.
+//! A connection to Redis or to a node.
 
-use std::fs::File;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail, ensure};
-use clap::Args;
-use redis::{
-    Client, ConnectionAddr, ConnectionInfo, FromRedisValue, IntoConnectionInfo, ProtocolVersion,
-    TlsCertificates, Value,
-};
+use anyhow::{Context, anyhow};
+use redis::{FromRedisValue, Value};
 use thiserror::Error;
+use tokio::time::Instant;
 
 use super::key_copy::{BATCH_KEYS, encoded};
+use super::login::ServerLogin;
+use crate::env::{Clock, SystemClock};
 use crate::model::Backoff;
-use crate::text::{HostPort, RESP_PORT, escaped, read_text};
+use crate::text::escaped;
 
-/// How to reach the cluster.
-#[derive(Debug, Args)]
-pub(super) struct NodeAccess {
-    /// Where any node serves Redis clients: HOST:PORT, or a URL with the scheme redis, rediss (TLS) or unix.
-    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7379")]
-    node: String,
-    /// A file with the node's password.
-    #[arg(long, value_name = "FILE")]
-    password_file: Option<PathBuf>,
-    /// The authority of the node's TLS certificate, PEM. Default: those of the system.
-    #[arg(long, value_name = "FILE")]
-    ca_file: Option<PathBuf>,
-}
-
-impl NodeAccess {
-    pub(super) fn login(&self) -> anyhow::Result<ServerLogin> {
-        let url = if self.node.contains("://") {
-            self.node.clone()
-        } else {
-            let address = HostPort::parse(&self.node, RESP_PORT).ok();
-            format!(
-                "redis://{}",
-                address.context("--node must be HOST:PORT or a URL")?
-            )
-        };
-        let login = ServerLogin::new(&url, self.password_file.as_deref(), self.ca_file.as_deref())?;
-        ensure!(
-            login.database.is_none(),
-            "--node cannot name a database: each key stays in its own"
-        );
-        Ok(login)
-    }
-}
-
-/// The address of a server, with the credentials.
-#[derive(Clone)]
-pub(super) struct ServerLogin {
-    info: ConnectionInfo,
-    authority: Option<String>,
-    /// The database that the URL names.
-    pub(super) database: Option<u32>,
-}
-
-impl ServerLogin {
-    pub(super) fn new(
-        url: &str,
-        password_file: Option<&Path>,
-        ca_file: Option<&Path>,
-    ) -> anyhow::Result<Self> {
-        let url = redis::parse_redis_url(url).filter(|url| url.fragment().is_none());
-        let url = url.context(INVALID_URL)?;
-        let in_query = url.query_pairs().find(|(name, _)| name == "db");
-        let in_query = in_query.and_then(|(_, number)| number.parse().ok());
-        let database = url.path().trim_matches('/').parse().ok().or(in_query);
-        let info = url.into_connection_info().ok().context(INVALID_URL)?;
-        let mut settings = info
-            .redis_settings()
-            .clone()
-            .set_protocol(ProtocolVersion::RESP2)
-            .set_db(0);
-        if let Some(file) = password_file {
-            settings = settings.set_password(text_of(file)?.trim_end_matches(['\r', '\n']));
-        }
-        let has_tls = matches!(info.addr(), ConnectionAddr::TcpTls { .. });
-        ensure!(
-            has_tls || ca_file.is_none(),
-            "a CA file needs an address that begins with rediss://"
-        );
-        Ok(Self {
-            info: info.set_redis_settings(settings),
-            authority: ca_file.map(text_of).transpose()?,
-            database,
-        })
-    }
-
-    /// The login for another server of the same Redis Cluster. An empty host is the same host.
-    pub(super) fn at(&self, other: &HostPort) -> anyhow::Result<Self> {
-        let mut address = self.info.addr().clone();
-        let (ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. }) =
-            &mut address
-        else {
-            bail!("a Redis Cluster must be read over TCP");
-        };
-        if !other.host.is_empty() {
-            host.clone_from(&other.host);
-        }
-        *port = other.port;
-        Ok(Self {
-            info: self.info.clone().set_addr(address),
-            ..self.clone()
-        })
-    }
-
-    pub(super) fn connect(&self) -> anyhow::Result<RespClient> {
-        let name = self.info.addr().to_string();
-        let connection = self
-            .open()
-            .map_err(|error| anyhow!("cannot connect to {name}: {error}"))?;
-        let mut client = RespClient {
-            connection,
-            name,
-            info: String::new(),
-            database: 0,
-        };
-        client.refresh_info()?;
-        if client.is_quorate() {
-            // The listener may have a weaker level, at which a read can miss a key.
-            client.query::<()>(&[
-                b"QUORATE", b"LEVEL", b"READ", b"quorum", b"WRITE", b"quorum",
-            ])?;
-        }
-        Ok(client)
-    }
-
-    fn open(&self) -> redis::RedisResult<redis::Connection> {
-        let client = match &self.authority {
-            Some(pem) => {
-                let root_cert = Some(pem.clone().into_bytes());
-                Client::build_with_tls(
-                    self.info.clone(),
-                    TlsCertificates {
-                        client_tls: None,
-                        root_cert,
-                    },
-                )?
-            }
-            None => Client::open(self.info.clone())?,
-        };
-        let connection = client.get_connection_with_timeout(CONNECT_TIMEOUT)?;
-        connection.set_read_timeout(Some(REPLY_TIMEOUT))?;
-        connection.set_write_timeout(Some(REPLY_TIMEOUT))?;
-        Ok(connection)
-    }
-}
-
-fn text_of(path: &Path) -> anyhow::Result<String> {
-    let context = || format!("cannot read {}", path.display());
-    read_text(File::open(path).with_context(context)?, FILE_BYTES_MAX).with_context(context)
-}
-
-/// An open connection.
+/// An open connection. If the server has closed it while it was idle, it is opened again.
 pub(super) struct RespClient {
+    login: ServerLogin,
     connection: redis::Connection,
+    /// How many were opened. A new one has no `WATCH`.
+    pub(super) connections: u64,
+    used_at: Instant,
     pub(super) name: String,
     info: String,
+    /// Whether it is a node with `QUORATE INFO` and `EXPORT`, which have the same rights.
+    pub(super) has_export: bool,
     database: u32,
 }
 
 impl RespClient {
+    pub(super) fn connect(login: &ServerLogin) -> anyhow::Result<Self> {
+        let mut client = Self {
+            login: login.clone(),
+            connection: login.connect()?,
+            connections: 1,
+            used_at: SystemClock.monotonic(),
+            name: login.name(),
+            info: String::new(),
+            has_export: false,
+            database: 0,
+        };
+        client.refresh_info()?;
+        client.set_level()?;
+        Ok(client)
+    }
+
+    /// The listener may have a weaker level, at which a read can miss a key.
+    fn set_level(&mut self) -> anyhow::Result<()> {
+        if self.is_quorate() {
+            self.query::<()>(&[
+                b"QUORATE", b"LEVEL", b"READ", b"quorum", b"WRITE", b"quorum",
+            ])?;
+        }
+        Ok(())
+    }
+
+    /// Only between pipelines: part of one must not be sent twice.
+    fn reopen_if_closed(&mut self) -> anyhow::Result<()> {
+        let now = SystemClock.monotonic();
+        let idle = now - std::mem::replace(&mut self.used_at, now);
+        if idle < IDLE_MAX || self.exchange(&[encoded(&[b"PING"])]).is_ok() {
+            return Ok(());
+        }
+        self.connection = self.login.connect()?;
+        self.connections += 1;
+        self.used_at = SystemClock.monotonic();
+        let database = std::mem::take(&mut self.database);
+        self.set_level()?;
+        self.select(database)
+    }
+
     /// Returns one reply for each command, error replies included.
     pub(super) fn pipeline(&mut self, commands: &[impl AsRef<[u8]>]) -> anyhow::Result<Vec<Value>> {
+        if !commands.is_empty() {
+            self.reopen_if_closed()?;
+        }
+        self.exchange(commands)
+    }
+
+    fn exchange(&mut self, commands: &[impl AsRef<[u8]>]) -> anyhow::Result<Vec<Value>> {
         let lost = |error| anyhow!("the connection to {} failed: {error}", self.name);
         let mut replies = Vec::with_capacity(commands.len());
         for part in commands.chunks(BATCH_KEYS) {
@@ -181,6 +92,7 @@ impl RespClient {
             for _ in part {
                 replies.push(self.connection.recv_response().map_err(lost)?);
             }
+            self.used_at = SystemClock.monotonic();
         }
         Ok(replies)
     }
@@ -205,11 +117,15 @@ impl RespClient {
     }
 
     pub(super) fn refresh_info(&mut self) -> anyhow::Result<()> {
-        self.info = match self.query(&[b"INFO"]) {
-            Err(error) if error.is::<ServerRefusal>() && !self.knows(b"QUORATE")? => {
+        let own = parsed::<String>(self.call(&[b"QUORATE", b"INFO"])?);
+        self.has_export = own.is_ok();
+        self.info = match (self.query::<String>(&[b"INFO"]), own) {
+            (Ok(info), own) => info + &own.unwrap_or_default(),
+            (Err(error), Ok(own)) if error.is::<ServerRefusal>() => own,
+            (Err(error), Err(_)) if error.is::<ServerRefusal>() && !self.knows(b"QUORATE")? => {
                 self.infer_info()?
             }
-            info => info?,
+            (Err(error), _) => return Err(error),
         };
         Ok(())
     }
@@ -260,8 +176,12 @@ impl RespClient {
         self.info.lines().filter_map(|line| line.split_once(':'))
     }
 
+    pub(super) fn info_text(&self, field: &str) -> Option<&str> {
+        Some(self.info().find(|(name, _)| *name == field)?.1)
+    }
+
     pub(super) fn info_number(&self, field: &str) -> Option<usize> {
-        self.info().find(|(name, _)| *name == field)?.1.parse().ok()
+        self.info_text(field)?.parse().ok()
     }
 
     pub(super) fn is_quorate(&self) -> bool {
@@ -333,11 +253,8 @@ pub(super) fn with_retries<T>(mut action: impl FnMut() -> anyhow::Result<T>) -> 
     action()
 }
 
-const INVALID_URL: &str = "the URL is invalid: write redis://[USER:PASSWORD@]HOST[:PORT], or rediss:// for TLS, and \
-    percent-encode special characters in the password";
 const RETRIES_MAX: u32 = 8;
 const RETRY_PAUSE: Backoff = Backoff::millis(100, 3000);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Half the shortest `timeout` that Redis has for idle clients.
+const IDLE_MAX: Duration = Duration::from_millis(500);
 const SEND_BYTES: usize = 64 << 10;
-const FILE_BYTES_MAX: u64 = 4 << 20;

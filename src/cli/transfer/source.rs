@@ -6,8 +6,10 @@ use anyhow::{Context, bail, ensure};
 use redis::Value;
 
 use super::completeness::{Incomplete, wait_until_complete};
-use super::key_copy::{BATCH_KEYS, DATABASES, Scanned};
-use super::server::{RespClient, ServerLogin, ServerRefusal, parsed};
+use super::key_copy::{DATABASES, Scanned, Visit};
+use super::login::ServerLogin;
+use super::sentinel;
+use super::server::{RespClient, ServerRefusal, parsed};
 use super::values::ValueReader;
 use crate::text::HostPort;
 
@@ -22,8 +24,9 @@ pub(super) struct LiveSource {
 type Slots = BTreeMap<(u16, u16), HostPort>;
 
 impl LiveSource {
-    pub(super) fn connect(login: &ServerLogin) -> anyhow::Result<Self> {
-        let mut first = login.connect()?;
+    /// `primary` chooses among those that a Sentinel monitors.
+    pub(super) fn connect(login: &ServerLogin, primary: Option<&str>) -> anyhow::Result<Self> {
+        let mut first = sentinel::connect_through(login, primary)?;
         if Incomplete::of(&first) == Some(Incomplete::Loading) {
             // It may not answer `CLUSTER SLOTS` yet.
             wait_until_complete(&mut first)?;
@@ -32,7 +35,9 @@ impl LiveSource {
         let mut primaries = Vec::from_iter(slots.values());
         primaries.sort_by_key(|primary| (primary.host.clone(), primary.port));
         primaries.dedup();
-        let servers = primaries.iter().map(|primary| login.at(primary)?.connect());
+        let servers = primaries
+            .iter()
+            .map(|primary| RespClient::connect(&login.at(primary)?));
         let mut servers = servers.collect::<anyhow::Result<Vec<_>>>()?;
         if servers.is_empty() {
             servers.push(first);
@@ -57,37 +62,29 @@ impl LiveSource {
         mut self,
         pattern: &[u8],
         value_bytes_max: usize,
-        visit: &mut dyn FnMut(Scanned) -> anyhow::Result<()>,
+        visit: &mut Visit<'_>,
     ) -> anyhow::Result<()> {
-        let count = BATCH_KEYS.to_string();
         for server in &mut self.servers {
+            // Other shards may have taken long.
+            server.refresh_info()?;
+            wait_until_complete(server)?;
             let incomplete_reads = server.info_number("incomplete_reads");
+            let run = server.info_text("run_id").map(str::to_owned);
             let databases = match self.database {
                 Some(only) => vec![only],
                 None => open_databases(server, visit)?,
             };
             let mut reader = ValueReader::new(server, value_bytes_max)?;
             for database in databases {
-                reader.select(database)?;
-                let mut cursor = b"0".to_vec();
-                loop {
-                    let scan: [&[u8]; 6] = [
-                        b"SCAN",
-                        &cursor,
-                        b"MATCH",
-                        pattern,
-                        b"COUNT",
-                        count.as_bytes(),
-                    ];
-                    let (next, keys): (Vec<u8>, Vec<Vec<u8>>) = reader.server.query(&scan)?;
-                    reader.read(keys, visit)?;
-                    cursor = next;
-                    if cursor == b"0" {
-                        break;
-                    }
-                }
+                reader.read_database(database, pattern, visit)?;
             }
             server.refresh_info()?;
+            // The cursors of a node are valid everywhere.
+            ensure!(
+                server.is_quorate() || server.info_text("run_id") == run.as_deref(),
+                "keys may have been missed, because {} has restarted",
+                server.name
+            );
             if let Some(why) = Incomplete::of(server) {
                 bail!("keys may have been missed, because {} {why}", server.name);
             }
@@ -106,10 +103,7 @@ impl LiveSource {
 }
 
 /// The databases that may have keys. Those that the user may not select are reported instead.
-fn open_databases(
-    server: &mut RespClient,
-    visit: &mut dyn FnMut(Scanned) -> anyhow::Result<()>,
-) -> anyhow::Result<Vec<u32>> {
+fn open_databases(server: &mut RespClient, visit: &mut Visit<'_>) -> anyhow::Result<Vec<u32>> {
     let is_listed = server.lists_databases();
     let candidates = if is_listed {
         key_counts(server).map(|(database, _)| database).collect()
@@ -124,7 +118,7 @@ fn open_databases(
         };
         match error.downcast_ref::<ServerRefusal>() {
             Some(refusal) if refusal.is_denial() && (is_listed || database < DATABASES) => {
-                denied.push(database)
+                denied.push(database);
             }
             Some(refusal) if !is_listed && (refusal.is_denial() || refusal.code == "ERR") => break,
             _ => return Err(error),

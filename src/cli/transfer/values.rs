@@ -3,7 +3,10 @@
 use anyhow::{Context, bail, ensure};
 use redis::Value;
 
-use super::key_copy::{BATCH_BYTES, KeyCopy, Scanned, Verb, encoded, quoted};
+use super::key_copy::{
+    BATCH_BYTES, BATCH_KEYS, KeyCopy, PAGE_BYTES, PAGE_ITEMS_MAX, Scanned, Verb, Visit, encoded,
+    quoted,
+};
 use super::server::{RespClient, ServerRefusal, parsed, with_retries};
 use crate::env::{Clock, SystemClock};
 use crate::model::Kind;
@@ -11,7 +14,7 @@ use crate::text::excerpt;
 
 /// Turns the names of keys into copies.
 pub(super) struct ValueReader<'a> {
-    pub(super) server: &'a mut RespClient,
+    server: &'a mut RespClient,
     database: u32,
     value_bytes_max: usize,
     /// `PEXPIRETIME` came with Redis 7.0.
@@ -46,30 +49,75 @@ impl<'a> ValueReader<'a> {
         })
     }
 
-    pub(super) fn select(&mut self, database: u32) -> anyhow::Result<()> {
+    /// Visits each matching key of a database that exists all the time, at least once.
+    pub(super) fn read_database(
+        &mut self,
+        database: u32,
+        pattern: &[u8],
+        visit: &mut Visit<'_>,
+    ) -> anyhow::Result<()> {
         self.database = database;
-        self.server.select(database)
+        self.server.select(database)?;
+        let count = BATCH_KEYS.to_string();
+        let mut cursor = b"0".to_vec();
+        loop {
+            let keys;
+            if self.server.has_export {
+                let entries;
+                (cursor, entries) = self
+                    .server
+                    .query(&[b"QUORATE", b"EXPORT", &cursor, pattern])?;
+                keys = self.take_records(entries, visit)?;
+            } else {
+                let count = count.as_bytes();
+                (cursor, keys) = self
+                    .server
+                    .query(&[b"SCAN", &cursor, b"MATCH", pattern, b"COUNT", count])?;
+            }
+            self.read(keys, visit)?;
+            if cursor == b"0" {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Visits the entries of `QUORATE EXPORT` that have their values. Returns the other keys.
+    fn take_records(
+        &self,
+        entries: Vec<Vec<Value>>,
+        visit: &mut Visit<'_>,
+    ) -> anyhow::Result<Items> {
+        let mut left = Items::new();
+        for entry in entries {
+            let [key, name, expiry, value] = match <[Value; 4]>::try_from(entry) {
+                Ok(record) => record,
+                Err(key) => {
+                    left.push(parsed(
+                        key.into_iter().next().context("an entry has no key")?,
+                    )?);
+                    continue;
+                }
+            };
+            let shape = Shape::named(&parsed::<String>(name)?).context("an entry has no type")?;
+            let mut copy = KeyCopy::new(self.database, &parsed::<Vec<u8>>(key)?);
+            copy.expires_at = u64::try_from(parsed::<i64>(expiry)?).ok();
+            shape.add(&mut copy, items_of(value)?, None)?;
+            copy.finish().map_or(Ok(()), &mut *visit)?;
+        }
+        Ok(left)
     }
 
     /// Visits those of the keys that still exist.
-    pub(super) fn read(
-        &mut self,
-        keys: Items,
-        visit: &mut dyn FnMut(Scanned) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
+    fn read(&mut self, keys: Items, visit: &mut Visit<'_>) -> anyhow::Result<()> {
         let types = Vec::from_iter(keys.iter().map(|key| encoded(&[b"TYPE", key])));
-        let sizes = Vec::from_iter(keys.iter().map(|key| encoded(&[b"MEMORY", b"USAGE", key])));
-        let facts = self
-            .server
-            .pipeline(&types)?
-            .into_iter()
-            .zip(self.server.pipeline(&sizes)?);
+        let names = self.server.pipeline(&types)?.into_iter();
+        let names = Vec::from_iter(names.map(|name| parsed::<String>(name).unwrap_or_default()));
+        let sizes = self.sizes(&keys, &names)?;
         let (mut batch, mut batch_bytes) = (Vec::new(), 0);
-        for (key, (name, size)) in keys.into_iter().zip(facts) {
-            let name = parsed::<String>(name).unwrap_or_default();
-            match (Shape::named(&name), parsed::<usize>(size)) {
+        for ((key, name), size) in keys.into_iter().zip(names).zip(sizes) {
+            match (Shape::named(&name), size) {
                 _ if name == Kind::Cached.name() => visit(Scanned::Computed)?,
-                (Some(shape), Ok(bytes)) if bytes <= PAGE_BYTES => {
+                (Some(shape), Some(bytes)) if bytes <= PAGE_BYTES => {
                     batch.push((key, shape));
                     batch_bytes += bytes;
                 }
@@ -83,10 +131,35 @@ impl<'a> ValueReader<'a> {
         self.read_batch(&batch, visit)
     }
 
+    /// About how many bytes each value has. Some servers and users lack `MEMORY`: then its length has to do.
+    fn sizes(&mut self, keys: &Items, types: &[String]) -> anyhow::Result<Vec<Option<usize>>> {
+        let usages = Vec::from_iter(keys.iter().map(|key| encoded(&[b"MEMORY", b"USAGE", key])));
+        let usages = self.server.pipeline(&usages)?.into_iter();
+        let mut sizes = Vec::from_iter(usages.map(|usage| parsed::<usize>(usage).ok()));
+        let unknown = (0..keys.len()).filter(|place| sizes[*place].is_none());
+        let unknown = unknown.filter_map(|place| Some((place, Shape::named(&types[place])?)));
+        let unknown = Vec::from_iter(unknown);
+        let lengths = unknown
+            .iter()
+            .map(|(place, shape)| encoded(&[shape.length, &keys[*place]]));
+        let lengths = self.server.pipeline(&Vec::from_iter(lengths))?;
+        for ((place, shape), length) in unknown.into_iter().zip(lengths) {
+            let unit = if shape.verb == Verb::Set {
+                1
+            } else {
+                ELEMENT_BYTES
+            };
+            sizes[place] = parsed::<usize>(length)
+                .ok()
+                .map(|length| length.saturating_mul(unit));
+        }
+        Ok(sizes)
+    }
+
     fn read_batch(
         &mut self,
         batch: &[(Vec<u8>, &Shape)],
-        visit: &mut dyn FnMut(Scanned) -> anyhow::Result<()>,
+        visit: &mut Visit<'_>,
     ) -> anyhow::Result<()> {
         let values = Vec::from_iter(batch.iter().map(|(key, shape)| shape.read_whole(key)));
         let expiries = Vec::from_iter(
@@ -114,7 +187,7 @@ impl<'a> ValueReader<'a> {
                     return Ok(None);
                 }
                 shape.add(&mut copy, items, details)?;
-                Ok(shape.finish(copy))
+                Ok(copy.finish())
             });
             // After an error, such as a change of the type, the key is read again.
             scanned
@@ -158,21 +231,18 @@ impl<'a> ValueReader<'a> {
             return Ok(Some(Scanned::Computed));
         }
         let Some(shape) = Shape::named(&name) else {
-            let reason = format!("the type {} is not supported", excerpt(&name));
-            return Ok((name != "none").then(|| copy.skipped(reason)));
+            return Ok((name != "none").then(|| copy.of_other_type(&excerpt(&name))));
         };
         let length: usize = parsed(self.server.call(&[shape.length, key])?)?;
         let is_paged = shape.verb != Verb::Set;
         let is_watched = is_paged && self.server.call(&[b"WATCH", key])? == Value::Okay;
+        let connection = self.server.connections;
         let fits =
             length <= self.value_bytes_max && (!is_paged || self.read_pages(&mut copy, shape)?);
-        let is_consistent = is_watched && self.is_unchanged(key)?;
+        let is_consistent =
+            is_watched && self.is_unchanged(key)? && self.server.connections == connection;
         if !fits {
-            let reason = format!(
-                "the value is larger than the node's limit of {} bytes (max_value_bytes)",
-                self.value_bytes_max
-            );
-            return Ok(Some(copy.skipped(reason)));
+            return Ok(Some(copy.too_large(self.value_bytes_max)));
         }
         // Pages of a changing collection may not fit together. One reply always does, but takes more memory.
         let mut whole = Items::new();
@@ -185,7 +255,7 @@ impl<'a> ValueReader<'a> {
             return Ok(None);
         }
         self.add(&mut copy, shape, whole)?;
-        Ok(shape.finish(copy))
+        Ok(copy.finish())
     }
 
     /// Returns whether the collection fits. Otherwise it stops at the limit.
@@ -303,56 +373,21 @@ impl Shape {
         if self.verb == Verb::Set {
             return add_string(copy, items, details);
         }
-        let width = if matches!(self.verb, Verb::SetFields | Verb::AddScores) {
-            2
-        } else {
-            1
-        };
+        let width = self.verb.width();
         let expiries: Vec<i64> = details.map(parsed).transpose()?.unwrap_or_default();
         ensure!(
             items.len().is_multiple_of(width),
             "the reply has an odd length"
         );
-        let (mut words, mut bytes) = (Vec::<&[u8]>::new(), 0);
-        for (place, element) in items.chunks(width).enumerate() {
-            match expiries.get(place) {
-                Some(&MISSING) => continue,
-                Some(at @ 0..) => copy.push(
-                    Verb::ExpireFields,
-                    &[at.to_string().as_bytes(), b"FIELDS", b"1", &element[0]],
-                ),
-                _ => {}
-            }
-            if bytes >= PAGE_BYTES || words.len() >= PAGE_ITEMS_MAX {
-                copy.push(self.verb, &std::mem::take(&mut words));
-                bytes = 0;
-            }
-            bytes += element.iter().map(Vec::len).sum::<usize>();
-            if self.verb == Verb::AddScores {
-                words.extend(element.iter().rev().map(Vec::as_slice));
-            } else {
-                words.extend(element.iter().map(Vec::as_slice));
+        for (element, at) in items.chunks(width).zip(&expiries) {
+            if let Ok(at) = u64::try_from(*at) {
+                copy.expire_field(&element[0], at);
             }
         }
-        if !words.is_empty() {
-            copy.push(self.verb, &words);
-        }
+        let elements = items.chunks(width).enumerate();
+        let live = elements.filter(|(place, _)| expiries.get(*place) != Some(&MISSING));
+        copy.add(self.verb, live.map(|(_, element)| element));
         Ok(())
-    }
-
-    /// `None`: there was no value.
-    fn finish(&self, mut copy: KeyCopy) -> Option<Scanned> {
-        if copy.commands.is_empty() {
-            return None;
-        }
-        if self.verb != Verb::Set {
-            copy.push(Verb::Delete, &[]);
-            if let Some(at) = copy.expires_at {
-                copy.push(Verb::Expire, &[at.to_string().as_bytes()]);
-            }
-        }
-        copy.commands.sort_by_key(|(verb, _)| *verb);
-        Some(Scanned::Copy(copy))
     }
 }
 
@@ -370,12 +405,7 @@ fn add_string(
             Some(refusal) => bail!(refusal),
         }
     }
-    for value in values.iter().rev() {
-        match copy.expires_at {
-            Some(at) => copy.push(Verb::Set, &[value, b"PXAT", at.to_string().as_bytes()]),
-            None => copy.push(Verb::Set, &[value]),
-        }
-    }
+    values.iter().rev().for_each(|value| copy.set(value));
     Ok(())
 }
 
@@ -397,10 +427,8 @@ static SHAPES: [Shape; 5] = [
 ];
 /// The expiry of a key or field that does not exist.
 const MISSING: i64 = -2;
-/// The intended size of a page, and of a command.
-const PAGE_BYTES: usize = 256 << 10;
+/// The assumed size of an element of a collection.
+const ELEMENT_BYTES: usize = 1 << 10;
 /// Few, because the size of the elements is not known yet.
 const PAGE_ITEMS_FIRST: usize = 8;
-/// Even, so that pairs stay together.
-const PAGE_ITEMS_MAX: usize = 16_384;
 const TYPE_CHANGES_MAX: usize = 32;

@@ -15,6 +15,7 @@ pub(crate) mod pipelines;
 pub(crate) mod queues;
 pub(crate) mod races;
 pub(crate) mod replies;
+pub(crate) mod saved_files;
 pub(crate) mod scripts;
 pub(crate) mod tracking;
 pub(crate) mod transactions;

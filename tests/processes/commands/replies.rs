@@ -31,13 +31,13 @@ impl Redis {
 
     /// The same with Valkey, if `tests/clients/install` has found it.
     pub(crate) fn valkey(args: &[&str]) -> Option<Self> {
-        Self::run(
-            concat!(
-                env!("CARGO_MANIFEST_DIR"),
-                "/target/clients/valkey/bin/valkey-server"
-            ),
-            args,
-        )
+        Self::installed("valkey/bin/valkey-server", args)
+    }
+
+    /// Starts a server that `tests/clients/install` has put at this path.
+    pub(crate) fn installed(program: &str, args: &[&str]) -> Option<Self> {
+        let root = env!("CARGO_MANIFEST_DIR");
+        Self::run(&format!("{root}/target/clients/{program}"), args)
     }
 
     fn run(program: &str, args: &[&str]) -> Option<Self> {

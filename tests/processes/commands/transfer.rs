@@ -450,15 +450,169 @@ fn a_user_with_few_rights_copies_what_it_may_read_and_the_rest_is_listed() {
     assert!(contents(&mut cluster.connect(0)) == contents(source));
 }
 
+#[test]
+#[ignore = "slow: real processes"]
+fn a_sentinel_leads_to_its_primary() {
+    let (Some(primary), Some(sentinel)) = (
+        Redis::start_with(&["--requirepass", SECRET]),
+        Redis::start_with(&["--sentinel"]),
+    ) else {
+        return skipped("import through a Sentinel", NO_REDIS);
+    };
+    let cluster = Cluster::start(1, &[FEW_PARTITIONS]);
+    run::<()>(
+        &mut connect(&format!(":{SECRET}@{}", primary.address)),
+        "SET a 1",
+    );
+    let monitor = |name: &str| {
+        let address = primary.address.replace(':', " ");
+        run::<()>(
+            &mut connect(&sentinel.address),
+            &format!("SENTINEL MONITOR {name} {address} 1"),
+        );
+    };
+    let import = format!("import redis://:{SECRET}@{}", sentinel.address);
+    monitor("cache");
+    assert!(succeeds(&cluster, 0, &import).contains("imported 1 keys"));
+    monitor("jobs");
+    fails(&cluster, &import, "with --primary");
+    fails(
+        &cluster,
+        &format!("{import} --primary other"),
+        "no primary `other`",
+    );
+    assert!(succeeds(&cluster, 0, &format!("{import} --primary jobs")).contains("imported 1 keys"));
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn a_source_without_memory_is_read_in_pipelines_although_it_closes_idle_connections() {
+    let args = [
+        "--rename-command",
+        "MEMORY",
+        "",
+        "--timeout",
+        "1",
+        "--enable-debug-command",
+        "yes",
+    ];
+    let Some(redis) = Redis::start_with(&args) else {
+        return skipped("import from a limited source", NO_REDIS);
+    };
+    let cluster = Cluster::start(1, &[FEW_PARTITIONS, LONG_TIMEOUT]);
+    for line in ["SELECT 2;DEBUG POPULATE 3000", "SELECT 2;HSET hash a 1"] {
+        let source = &mut connect(&redis.address);
+        line.split(';')
+            .for_each(|command| run::<()>(source, command));
+    }
+    // The first batch waits for so long that the source closes its connection.
+    run::<()>(&mut cluster.connect(0), "CLIENT PAUSE 4000 WRITE");
+    let text = succeeds(&cluster, 0, &format!("import redis://{}", redis.address));
+    assert!(text.contains("imported 3001 keys, 0 skipped"), "{text}");
+    let info: redis::InfoDict = run(&mut connect(&redis.address), "INFO stats");
+    let reads: u64 = info.get("total_reads_processed").unwrap();
+    assert!(reads < 300, "{reads} round trips");
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn evictions_are_reported_through_a_proxy() {
+    let Some(redis) = Redis::start_with(&["--enable-debug-command", "yes"]) else {
+        return skipped("import into a full cluster", NO_REDIS);
+    };
+    let cluster = Cluster::start_dev(
+        2,
+        &["--nodes=1", "--proxies=1"],
+        &["max_memory=96MiB", FEW_PARTITIONS, LONG_TIMEOUT],
+    );
+    let proxy = (0..2)
+        .find(|node| cluster.log(*node).contains("attached to a ring"))
+        .unwrap();
+    let import = format!("import redis://{}", redis.address);
+    let source = &mut connect(&redis.address);
+    run::<()>(source, "DEBUG POPULATE 100 key 10000");
+    assert!(!succeeds(&cluster, proxy, &import).contains("evicted"));
+    run::<()>(source, "DEBUG POPULATE 12000 key 10000");
+    let text = succeeds(&cluster, proxy, &import);
+    assert!(text.contains("has evicted keys"), "{text}");
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn users_without_info_export_what_they_may_read_at_one_command_per_page() {
+    let (_users, users) = temporary("users.acl");
+    let rules = [
+        "reports on >s %R~* +@read +@connection -@dangerous",
+        "shop on >s ~shop:* +@all -@dangerous",
+        "blind on >s ~* +@all -get",
+    ];
+    fs::write(
+        &users,
+        String::from_iter(rules.map(|user| format!("user {user}\n"))),
+    )
+    .unwrap();
+    let cluster = Cluster::start(
+        1,
+        &[&format!("acl_file={users}"), FEW_PARTITIONS, LONG_TIMEOUT],
+    );
+    let node = &mut cluster.connect(0);
+    let pairs = Vec::from_iter((0..3000).map(|number| (format!("shop:{number}"), number)));
+    node.mset::<_, _, ()>(&pairs).unwrap();
+    run::<()>(node, "SET secret 1");
+    let (_dir, file) = temporary("all.resp");
+    let (_password, password) = temporary("password");
+    let export = |user: &str| format!("export {file} --user {user} --password-file {password}");
+    for (text, reason) in [
+        ("", "no password"),
+        ("s\nt\n", "several lines"),
+        ("$argon2id$v=19$x", "a hash"),
+    ] {
+        fs::write(&password, text).unwrap();
+        fails(&cluster, &export("reports"), reason);
+    }
+    fs::write(&password, "\u{feff}# for backups\r\n  \r\ns\r\n").unwrap();
+    run::<()>(node, "CONFIG RESETSTAT");
+    assert!(succeeds(&cluster, 0, &export("reports")).contains("exported 3001 keys"));
+    let info: redis::InfoDict = run(node, "INFO stats");
+    let commands: u64 = info.get("total_commands_processed").unwrap();
+    assert!(commands < 100, "{commands} commands");
+    assert!(
+        succeeds(&cluster, 0, &(export("shop") + " --match shop:*")).contains("exported 3000 keys")
+    );
+    fails(
+        &cluster,
+        &export("shop"),
+        "\"secret\" in database 0: NOPERM",
+    );
+    fails(&cluster, &(export("blind") + " --match secret"), "NOPERM");
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn tls_to_a_port_without_it_is_named() {
+    let Some(redis) = Redis::start() else {
+        return skipped("import without TLS", NO_REDIS);
+    };
+    let cluster = Cluster::start(1, &[FEW_PARTITIONS]);
+    for address in [&redis.address, &cluster.nodes[0].resp] {
+        fails(
+            &cluster,
+            &format!("import rediss://{address}"),
+            "does not answer with TLS",
+        );
+    }
+}
+
 /// All types, with and without expiry. The collections of database 15 need several pages.
-fn fill(server: &mut Connection) {
+pub(super) fn fill(server: &mut Connection) {
     let binary = Vec::from_iter(0..=u8::MAX);
     for (database, length) in [(0, 3), (15, 1500)] {
         run::<()>(server, &format!("SELECT {database}"));
         let mut pipe = redis::pipe();
         pipe.set(&binary, &binary)
             .set("", "")
-            .set_ex("string", binary.repeat(length), 5000);
+            .set("string", binary.repeat(length))
+            .pexpire_at("string", 9_000_000_000_001);
         for number in 0..length {
             let element = [&binary, number.to_string().as_bytes()].concat();
             pipe.rpush("list", &element)
@@ -467,7 +621,7 @@ fn fill(server: &mut Connection) {
             pipe.zadd("zset", &element, format!("{number}.25"));
         }
         pipe.zadd("zset", "", "-inf")
-            .expire("hash", 6000)
+            .pexpire_at("hash", 9_000_000_000_002)
             .exec(server)
             .unwrap();
     }
@@ -476,7 +630,7 @@ fn fill(server: &mut Connection) {
 /// The type, expiry and elements of each key of each database.
 type Contents = BTreeMap<(u32, Vec<u8>), (String, i64, Vec<Vec<u8>>)>;
 
-fn contents(server: &mut Connection) -> Contents {
+pub(super) fn contents(server: &mut Connection) -> Contents {
     let mut all = Contents::new();
     for database in (0..16).rev() {
         run::<()>(server, &format!("SELECT {database}"));
@@ -501,7 +655,7 @@ fn contents(server: &mut Connection) -> Contents {
     all
 }
 
-fn run<T: FromRedisValue>(server: &mut Connection, line: &str) -> T {
+pub(super) fn run<T: FromRedisValue>(server: &mut Connection, line: &str) -> T {
     redis::Cmd::new()
         .arg(Vec::from_iter(line.split(' ')))
         .query(server)
@@ -517,22 +671,22 @@ fn transfer(cluster: &Cluster, node: usize, line: &str) -> (String, bool) {
     (text, output.status.success())
 }
 
-fn succeeds(cluster: &Cluster, node: usize, line: &str) -> String {
+pub(super) fn succeeds(cluster: &Cluster, node: usize, line: &str) -> String {
     let (text, is_done) = transfer(cluster, node, line);
     assert!(is_done, "{line}: {text}");
     text
 }
 
-fn fails(cluster: &Cluster, line: &str, reason: &str) {
+pub(super) fn fails(cluster: &Cluster, line: &str, reason: &str) {
     let (text, is_done) = transfer(cluster, 0, line);
     assert!(!is_done && text.contains(reason), "{reason}: {text}");
 }
 
-fn temporary(name: &str) -> (TempDir, String) {
+pub(super) fn temporary(name: &str) -> (TempDir, String) {
     let dir = TempDir::new().unwrap();
     let path = dir.path().join(name).display().to_string();
     (dir, path)
 }
 
 const SECRET: &str = "open-sesame";
-const NO_REDIS: &str = "redis-server is not installed";
+pub(super) const NO_REDIS: &str = "redis-server is not installed";

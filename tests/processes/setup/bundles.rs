@@ -253,3 +253,143 @@ fn init_writes_nothing_if_anything_is_wrong() {
     refused("c=10.0.0.3 --set n=5", 1, "cannot change");
     assert_eq!(state(), before);
 }
+
+#[test]
+fn machines_are_replaced_and_removed() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let init = |args: &str, code, part| {
+        expect(
+            &mut command(dir, &format!("init --dir . {args}")),
+            code,
+            part,
+        )
+    };
+    let read = |path: &str| fs::read_to_string(dir.join(path)).unwrap();
+    init(
+        "a=10.0.0.1 b=10.0.0.2 c=10.0.0.3 --set persist=shutdown",
+        0,
+        "Created",
+    );
+    let old = read("c/node.pem");
+    init("c=10.0.0.9", 1, "--replace");
+    init("--replace d=10.0.0.9", 1, "no machine d");
+    init("--replace c=10.0.0.2", 1, "same address");
+    init(
+        "--replace c=10.0.0.9",
+        0,
+        "quorate certs revoke --dir ./certs ./certs/c.old-1.pem",
+    );
+    assert_eq!(
+        [read("c.old-1/node.pem"), read("certs/c.old-1.pem")],
+        [old.as_str(); 2]
+    );
+    expect(
+        &mut command(dir, "certs revoke --dir ./certs ./certs/c.old-1.pem"),
+        0,
+        "Revoked",
+    );
+    init("--replace c=10.0.0.9", 0, "c.old-2.pem");
+    expect(
+        &mut command(dir, "config check c --set data_dir=."),
+        0,
+        "is good",
+    );
+    let config = read("c/quorate.toml");
+    assert!(
+        ["10.0.0.9", "join_only = true", "shutdown"]
+            .iter()
+            .all(|part| config.contains(part)),
+        "{config}"
+    );
+
+    init("--remove c", 0, "quorate ring remove c");
+    init("--remove c", 1, "no machine c");
+    init("--remove a --remove b", 1, "needs a machine");
+    init("d=10.0.0.4", 0, "Added");
+    let config = read("d/quorate.toml");
+    assert!(
+        config.contains("10.0.0.2") && !config.contains("10.0.0.9") && !config.contains("10.0.0.3"),
+        "{config}"
+    );
+}
+
+#[test]
+fn files_are_found_beside_the_configuration_and_all_are_checked() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let init =
+        "init --dir . a=10.0.0.1 b=10.0.0.2 --set acl_file=users.acl --set discovery_file=nodes";
+    expect(&mut command(dir, init), 0, "Created");
+    let check = |code, part| expect(&mut command(dir, "config check a"), code, part);
+    let write = |path: &str, text: &str| {
+        fs::write(dir.join(path), text).unwrap();
+        fs::set_permissions(dir.join(path), fs::Permissions::from_mode(0o644)).unwrap();
+    };
+    check(78, "(acl_file)");
+    expect(
+        &mut command(dir, "doctor --config a"),
+        1,
+        "PROBLEM configuration: cannot use users.acl",
+    );
+    write("a/users.acl", "user shop on >secret ~* +@all");
+    check(78, "(discovery_file)");
+    write("a/nodes", "10.0.0.1:7479\r\nhttp://b\r\n");
+    check(78, "line 2 of discovery_file");
+    write(
+        "a/nodes",
+        "\u{feff}10.0.0.1 # without a port\r\ncache-2:7480\r\n",
+    );
+    check(
+        0,
+        "warning: every user of this machine can read the passwords",
+    );
+    // A path that leads somewhere from the working directory keeps its meaning.
+    write("users.acl", "wrong");
+    check(78, "cannot use users.acl");
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn every_subcommand_names_a_node_in_the_same_ways() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let port = free_ports(1);
+    expect(
+        &mut command(dir, &format!("init --set n=1 a=localhost:{}", port + 100)),
+        0,
+        "Created",
+    );
+    let node = Started::new(&mut command(dir, "run quorate-cluster/a"));
+    assert_serves_at_once(&format!("127.0.0.1:{port}"));
+    expect(&mut command(dir, "get c"), 0, "5");
+    for name in [
+        format!("--port {port}"),
+        format!("--node localhost:{port}"),
+        "--config quorate-cluster/a".to_owned(),
+        "--socket quorate-cluster/a/data/admin.sock".to_owned(),
+    ] {
+        let mut commands = vec![
+            ("get c", "5"),
+            ("ring status", "quorate"),
+            ("export keys.resp --match c", "exported 1 keys"),
+            ("import keys.resp", "imported 1 keys"),
+        ];
+        commands
+            .extend(cfg!(feature = "bench").then_some(("bench --duration 100ms --keys 10", "GET")));
+        for (args, part) in commands {
+            expect(&mut command(dir, &format!("{args} {name}")), 0, part);
+        }
+    }
+    expect(
+        &mut command(dir, &format!("get c --node redis://127.0.0.1:{port}")),
+        0,
+        "5",
+    );
+    expect(
+        &mut command(dir, &format!("get c --node 127.0.0.2:{port}")),
+        1,
+        "--connect",
+    );
+    node.stop();
+}

@@ -1,0 +1,100 @@
+//! RDB files of Redis and Valkey.
+//!
+//! The crate `rdb` unpacks compressed strings and the compact encodings of collections. The file itself is read here, because
+//! that crate holds values of any size, drops the expiry of hash fields, skips some keys silently, checks no checksum and
+//! does not know Valkey 9.
+
+mod foreign;
+mod primitives;
+mod values;
+
+use std::io::BufRead;
+
+use ::rdb::constants::op_code;
+use anyhow::{anyhow, bail};
+
+use self::primitives::{Dialect, RdbInput};
+use super::input::{LOAD_IT, NAME_BYTES_MAX, damaged};
+use crate::cli::transfer::key_copy::{KeyCopy, Scanned, Visit};
+
+/// Visits the keys of a file. A value is skipped as soon as its declared lengths exceed the limit.
+pub(super) fn read(
+    input: &mut dyn BufRead,
+    value_bytes_max: usize,
+    visit: &mut Visit<'_>,
+) -> anyhow::Result<()> {
+    let mut input = RdbInput::open(input)?;
+    let mut database = 0;
+    let mut expires_at = None;
+    loop {
+        let code = input.byte()?;
+        match code {
+            op_code::EOF => return finish(input),
+            op_code::SELECTDB => database = u32::try_from(input.length()?).map_err(damaged)?,
+            op_code::EXPIRETIME_MS => expires_at = Some(input.time()?.unwrap_or(0)),
+            op_code::EXPIRETIME => expires_at = Some(input.seconds()? * 1000),
+            op_code::IDLE => input.skip_lengths(1)?,
+            op_code::FREQ => input.skip(1)?,
+            op_code::RESIZEDB => input.skip_lengths(2)?,
+            op_code::SLOT_INFO => input.skip_lengths(3)?,
+            op_code::AUX => {
+                let name = input.string(AUX_BYTES_MAX)?.unwrap_or_default();
+                let value = input.string(AUX_BYTES_MAX)?.unwrap_or_default();
+                if name == b"aof-base" && value == b"1" {
+                    visit(Scanned::Unread(LATER_WRITES.to_owned()))?;
+                }
+            }
+            op_code::MODULE_AUX => foreign::skip_module(&mut input)?,
+            op_code::FUNCTION2 => {
+                input.skip_string()?;
+                visit(Scanned::Unread(FUNCTIONS.to_owned()))?;
+            }
+            op_code::KEY_META if input.dialect == Dialect::Valkey => {
+                bail!(
+                    "it was saved during a migration of slots, and has only some of their keys: save it again afterwards"
+                )
+            }
+            op_code::KEY_META => foreign::skip_metadata(&mut input)?,
+            _ if !values::is_type(code, input.dialect) => return Err(unknown(code, &input)),
+            _ => {
+                let key = input.string(NAME_BYTES_MAX)?;
+                let mut copy = KeyCopy::new(database, key.as_deref().unwrap_or_default());
+                copy.expires_at = expires_at.take();
+                let scanned = values::read(code, copy, value_bytes_max, &mut input)?;
+                if key.is_none() {
+                    let what = format!("a key in database {database}: its name is too long");
+                    visit(Scanned::Unread(what))?;
+                } else if let Some(scanned) = scanned {
+                    visit(scanned)?;
+                }
+            }
+        }
+    }
+}
+
+fn finish(input: RdbInput<'_>) -> anyhow::Result<()> {
+    match &input.finish()?[..] {
+        [] => Ok(()),
+        // `redis-cli --rdb -` leaves the mark with which a replica finds the end.
+        mark if mark.len() == 40 && mark.iter().all(u8::is_ascii_hexdigit) => Ok(()),
+        [b'*' | b'#', ..] => {
+            bail!("it is an append-only file that begins with a snapshot: {LOAD_IT}")
+        }
+        _ => Err(damaged("something follows its end")),
+    }
+}
+
+fn unknown(code: u8, input: &RdbInput<'_>) -> anyhow::Error {
+    if input.is_newer {
+        anyhow!(
+            "it comes from a newer server, and has a record of the unknown type {code}: {LOAD_IT}"
+        )
+    } else {
+        damaged(format!("it has a record of the unknown type {code}"))
+    }
+}
+
+const AUX_BYTES_MAX: usize = 64;
+const FUNCTIONS: &str = "a library of functions: they are not supported";
+const LATER_WRITES: &str =
+    "any writes since the last rewrite: this is only the base of an append-only directory";
