@@ -6,10 +6,10 @@
 //!   built.
 //! - A `Node` runs inside their process (feature `server`).
 //!
-//! [`guide::commands`] lists the Redis commands and how they differ from Redis. [`guide::consistency`] says what reads
+//! [`guide::commands`] says how to use the Redis commands, and how they differ. [`guide::consistency`] says what reads
 //! and writes promise.
 //!
-//! `docs/architecture.md` in the source has the paths of requests and the glossary.
+//! `docs/design/architecture.md` in the source has the paths of requests.
 //!
 //! # Internals
 //!
@@ -44,34 +44,13 @@
 
 pub mod client;
 
-/// The guides for users. The rest of the manual is in the source: see `docs/README.md`.
-// The guides link to each other as files. Of two definitions of a link the first counts, so here they lead to modules.
+/// The guides for users. The rest of the manual is in the source: see `README.md`.
 #[cfg(doc)]
 pub mod guide {
-    /// [levels]: crate::guide::consistency#levels
-    /// [mergeable-values]: crate::guide::consistency#mergeable-values
-    /// [atomic-updates]: #atomic-updates
-    /// [transactions]: #transactions
-    /// [scripts]: #scripts
-    /// [errors-that-clients-get]: crate::guide
-    ///
     #[doc = include_str!("../docs/commands.md")]
-    ///
-    #[doc = include_str!("../docs/transactions.md")]
     pub mod commands {}
 
-    /// [atomic-updates]: crate::guide::commands#atomic-updates
-    /// [transactions]: crate::guide::commands#transactions
-    /// [differences-from-redis]: crate::guide::commands#differences-from-redis
-    /// [stand-ins-and-hints]: #stand-ins-and-hints
-    /// [glossary]: crate::guide
-    /// [recovery]: crate::guide
-    ///
     #[doc = include_str!("../docs/consistency.md")]
-    ///
-    #[doc = include_str!("../docs/repair.md")]
-    ///
-    #[doc = include_str!("../docs/mergeable-values.md")]
     pub mod consistency {}
 }
 

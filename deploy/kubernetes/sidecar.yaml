@@ -193,7 +193,7 @@ data:
     quic_background_port = 7480
     # Resolved repeatedly, because the pods behind the name change.
     seeds = ["quorate:7479"]
-    # To give up lost pods without an administrator (docs/losses.md):
+    # To give up lost pods without an administrator (docs/troubleshooting.md#carry-on-after-losses):
     # on_loss = "continue"
     # auto_remove_after = "45s"
     # discovery = ["quorate:7479"]

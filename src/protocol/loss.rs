@@ -1,4 +1,4 @@
-//! When a ring gives up what it has lost, and what that is. `docs/losses.md` has the argument.
+//! When a ring gives up what it has lost, and what that is. `docs/design/losses.md` has the argument.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

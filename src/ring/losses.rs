@@ -1,4 +1,4 @@
-//! The epochs with which a ring gives up what it has lost. `docs/losses.md` has the argument.
+//! The epochs with which a ring gives up what it has lost. `docs/design/losses.md` has the argument.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-// Runs the Node helper of docs/cache-aside.md, which the caller saves as helper.mjs. The arguments are nodes.
+// Runs the Node helper of docs/caching.md, which the caller saves as helper.mjs. The arguments are nodes.
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
 import { createClient } from "redis";
@@ -23,5 +23,14 @@ assert.deepEqual(await cached(cache, "page", slow, options), [null]);
 
 await assert.rejects(cached(cache, "failed", () => Promise.reject(new RangeError()), options), RangeError);
 assert.equal(await cache.exists("failed"), 0);
+
+// The value in hand is returned: beside a key of old code, if it is too large, and if the source fails.
+await cache.set("old", "x");
+assert.equal(await cached(cache, "old", () => 1, options), 1);
+assert.equal((await cached(cache, "large", () => "x".repeat(17_000_000), options)).length, 17_000_000);
+assert.equal(await cache.exists("large"), 0);
+assert.equal(await cached(cache, "stale", () => 2, { ttlMs: 1, staleMs: 600_000 }), 2);
+await sleep(100);
+assert.equal(await cached(cache, "stale", () => Promise.reject(new RangeError()), options), 2);
 await Promise.all(caches.map((own) => own.close()));
 console.log("all passed");

@@ -1,4 +1,4 @@
-"""Runs the Python helper of docs/cache-aside.md, which the caller saves as helper.py. The arguments are nodes."""
+"""Runs the Python helper of docs/caching.md, which the caller saves as helper.py. The arguments are nodes."""
 
 import sys
 import time
@@ -37,4 +37,12 @@ assert cached(cache, "page", slow, 600_000) == [None]
 
 TestCase().assertRaises(ZeroDivisionError, cached, cache, "failed", lambda: 1 / 0, 600_000)
 assert not cache.exists("failed")
+
+# The value in hand is returned: beside a key of old code, if it is too large, and if the source fails.
+cache.set("old", "x")
+assert cached(cache, "old", lambda: 1, 600_000) == 1
+assert len(cached(cache, "large", lambda: "x" * 17_000_000, 600_000)) == 17_000_000 and not cache.exists("large")
+assert cached(cache, "stale", lambda: 2, 1, stale_ms=600_000) == 2
+time.sleep(0.1)
+assert cached(cache, "stale", lambda: 1 / 0, 600_000) == 2
 print("all passed")

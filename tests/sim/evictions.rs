@@ -231,7 +231,7 @@ impl World {
         let (at, what) = (self.started.elapsed().as_millis(), format!("{action:?}"));
         let request = Request {
             key: Bytes::from(key.to_owned()),
-            // With stand-ins a read may be stale while a home is down: docs/repair.md documents this.
+            // With stand-ins a read may be stale while a home is down: docs/design/repair.md documents this.
             is_sloppy: false,
             action,
             level,

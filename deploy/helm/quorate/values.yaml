@@ -85,9 +85,9 @@ proxies:
   # These override `settings`.
   settings: {}
 
-# For all nodes: see docs/settings.md.
+# For all nodes: see docs/reference/settings.md.
 settings:
-  # Gives up what is lost and carries on: see docs/losses.md.
+  # Gives up what is lost and carries on: see docs/troubleshooting.md#carry-on-after-losses.
   on_loss: continue
   # At least 5 s more than the greatest age of a DNS answer. This allows 30 s in caches, and 10 s to publish a pod.
   auto_remove_after: 45s
@@ -96,7 +96,7 @@ settings:
   # IPv4 and IPv6. Write 0.0.0.0:7579 if the kernel has no IPv6. The probe needs this port.
   http_listen: "[::]:7579"
 
-# A Secret whose key users.acl is the acl_file of all nodes: see docs/users.md. Empty: none.
+# A Secret whose key users.acl is the acl_file of all nodes: see docs/security.md#users. Empty: none.
 aclSecret: ""
 
 # A headless Service through which Prometheus finds the sidecars.

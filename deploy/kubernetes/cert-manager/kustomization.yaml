@@ -6,7 +6,7 @@
 #   kubectl kustomize --load-restrictor LoadRestrictionsNone deploy/kubernetes/cert-manager | kubectl apply -f -
 #
 # It includes networkpolicy.yaml: add the traffic of the application to that first.
-# docs/certificates.md describes what a certificate must contain.
+# docs/reference/certificates.md describes what a certificate must contain.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -1,4 +1,4 @@
-//! The image of a node's records, from a clean stop or a take-over. `docs/restarts.md` has the argument.
+//! The image of a node's records, from a clean stop or a take-over. `docs/design/images.md` has the argument.
 //!
 //! A sealed image is a replica that has paused. Any other one only saves downloads. Nothing of either reaches the store before
 //! [`sync`](super::sync) has compared it with other homes.

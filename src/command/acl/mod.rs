@@ -1,4 +1,4 @@
-//! Users and their rights, in the ACL format of Redis. `docs/users.md` describes it.
+//! Users and their rights, in the ACL format of Redis. `docs/security.md#users` describes it.
 
 mod commands;
 mod denial;

@@ -1,4 +1,4 @@
-//! The subscriptions of proxies, on the proxy and on its relays. `docs/proxies.md` describes how messages travel.
+//! The subscriptions of proxies, on the proxy and on its relays. `docs/design/proxies.md` describes how messages travel.
 
 use std::sync::atomic::Ordering;
 

@@ -58,7 +58,7 @@
 //!   compared with the version of the value that arrives. Once a partition has a floor, freeing an expired record raises
 //!   it too: the record that it replaced may have been evicted here, and still be held elsewhere.
 //! - **Crashes.** Floors are in memory, like records. A node that has lost them is syncing, and is not counted among the
-//!   r replicas until it is complete. (A read that cannot reach r complete replicas promises less: see `docs/consistency.md`.)
+//!   r replicas until it is complete. (A read that cannot reach r complete replicas promises less: see `docs/design/memory.md`.)
 //! - **Catch-up.** A syncing node copies from enough homes to meet one of each write quorum. From each it takes over the
 //!   floor, and drops the records up to that floor which that home does not hold ([`Store::merge_floor`]). So each
 //!   version that was acknowledged is either copied or below its floor.

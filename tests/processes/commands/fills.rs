@@ -280,8 +280,9 @@ fn the_helpers_of_the_manual_work() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let (libraries, page) = (
         root.join("target/clients"),
-        include_str!("../../../docs/cache-aside.md"),
+        include_str!("../../../docs/caching.md"),
     );
+    let (_, page) = page.split_once("## Compute a value once").unwrap();
     if !["venv", "node_modules/redis"]
         .iter()
         .all(|name| libraries.join(name).exists())

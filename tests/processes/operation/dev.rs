@@ -349,7 +349,7 @@ fn config_check_checks_files_and_directories() {
     assert!(output.contains("(--settings-only)"), "{output}");
 }
 
-/// docs/certificates.md describes what a certificate must contain.
+/// docs/reference/certificates.md describes what a certificate must contain.
 #[test]
 #[ignore = "slow: real processes"]
 fn certificates_of_other_tools_are_taken() {

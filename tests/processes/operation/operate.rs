@@ -637,12 +637,12 @@ fn metrics_are_well_formed_and_include_those_of_dashboards_and_alerts() {
         }
     }
     // Every metric must be in the table for operators.
-    let reference = root("docs/metrics.md");
+    let reference = root("docs/reference/metrics.md");
     let exported: BTreeSet<_> = types.keys().cloned().collect();
     for name in &exported {
         assert!(
             reference.contains(name.as_str()),
-            "{name} is not in docs/metrics.md"
+            "{name} is not in docs/reference/metrics.md"
         );
     }
 }

@@ -175,7 +175,7 @@ fn is_sum_of_many_digits(command: &Words, expected: &[u8]) -> bool {
     digits.count() > 17
 }
 
-/// Intended differences, documented in `docs/commands.md`.
+/// Intended differences, documented in `docs/reference/commands.md`.
 fn is_meant(command: &Words, expected: &[u8], got: &[u8]) -> bool {
     let none = [
         &b":0\r\n"[..],

@@ -1,6 +1,7 @@
 //! The first steps of a user: `quorate run` without a configuration, and `quorate init`.
 
 mod bundles;
+mod first_steps;
 mod standalone;
 
 use std::fs;

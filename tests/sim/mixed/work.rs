@@ -159,7 +159,7 @@ impl Job {
             action: self.action(),
             level: self.level,
             // With fewer than r replies, a sloppy read returns the newest value it has, which may be old. The
-            // docs/repair.md documents this exception. A strict read fails with NOQUORUM.
+            // docs/design/repair.md documents this exception. A strict read fails with NOQUORUM.
             is_sloppy: !matches!(self.what, What::Get),
         }
     }

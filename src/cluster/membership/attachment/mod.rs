@@ -1,4 +1,4 @@
-//! The [`Directory`] of a proxy. It does not gossip or vote: members brief it. `docs/proxies.md` has the argument.
+//! The [`Directory`] of a proxy. It does not gossip or vote: members brief it. `docs/design/proxies.md` has the argument.
 
 mod check_ins;
 mod search;

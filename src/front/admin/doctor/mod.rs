@@ -183,7 +183,8 @@ impl Doctor {
             let (whose, advice) = match which {
                 "ca" => (
                     "an authority in ca_file".to_owned(),
-                    "replace the authority in three steps: docs/certificates.md".to_owned(),
+                    "replace the authority in three steps: docs/security.md#replace-the-authority"
+                        .to_owned(),
                 ),
                 "resp" => (
                     "the certificate for Redis clients (resp_tls_cert)".to_owned(),

@@ -17,7 +17,7 @@ impl Doctor {
                 quantity(keys.len(), "key"),
                 excerpt(&example)
             ),
-            "on all nodes, add the prefix to keyspace_evict as PREFIX=never, or set eviction = \"volatile\": docs/queues.md",
+            "on all nodes, add the prefix to keyspace_evict as PREFIX=never, or set eviction = \"volatile\": docs/commands.md#queues",
         ))
     }
 }

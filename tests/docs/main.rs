@@ -1,8 +1,13 @@
 //! The links of the manual lead somewhere, and its references are complete.
 //!
-//! Metrics need a running node, so the process tests check `docs/metrics.md`.
+//! Metrics need a running node, so the process tests check `docs/reference/metrics.md`.
 
 #![cfg(test)]
+
+#[cfg(feature = "bench")]
+mod command_line;
+mod generated;
+mod settings;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -46,38 +51,26 @@ fn pages_named_in_sources_exist() {
 }
 
 #[test]
-fn both_indexes_list_every_page() {
-    let (readme, index) = (read("README.md"), read("docs/README.md"));
+fn the_contents_list_every_page() {
+    let readme = read("README.md");
     let pages = files(&root().join("docs"));
     assert_all(
-        "not in both indexes",
+        "not in README.md",
         pages.iter().filter(|file| is_markdown(file)),
         |page| {
-            let name = page.file_name().unwrap().to_str().unwrap();
-            name == "README.md"
-                || (readme.contains(&format!("(docs/{name})"))
-                    && index.contains(&format!("({name})")))
+            readme.contains(&format!(
+                "({})",
+                page.strip_prefix(root()).unwrap().display()
+            ))
         },
     );
-}
-
-#[test]
-fn every_setting_is_listed_with_its_default() {
-    let (page, defaults) = (read("docs/settings.md"), quorate(&["config", "default"]));
-    let lines = defaults.lines().filter(|line| !line.starts_with('#'));
-    let settings = lines.filter_map(|line| line.split_once(" = "));
-    let rows = settings.map(|(name, default)| match default.trim_matches('"') {
-        "" | "[]" => format!("| `{name}` | empty |"),
-        value => format!("| `{name}` | `{value}` |"),
-    });
-    assert_all("not in docs/settings.md", rows, |row| page.contains(row));
 }
 
 #[test]
 fn every_redis_command_is_listed() {
     let table = command_table();
     let names = commands().map(|facts| format!("`{}`", facts.name.to_uppercase()));
-    assert_all("not in docs/commands.md", names, |name| {
+    assert_all("not in docs/reference/commands.md", names, |name| {
         table.contains(name)
     });
 }
@@ -87,24 +80,20 @@ fn every_redis_subcommand_is_listed() {
     let table = command_table();
     let pairs =
         commands().flat_map(|facts| redis_subcommands(facts.name).map(|sub| (facts.name, sub)));
-    assert_all("not in docs/commands.md", pairs, |(name, subcommand)| {
-        // The subcommands stand between the name of their command and the next name.
-        let name = format!("`{}`", name.to_uppercase());
-        let lists = table
-            .split(&name)
-            .skip(1)
-            .filter_map(|rest| rest.split('`').next());
-        let mut words = lists.flat_map(|list| list.split([' ', ',', '(', ')']));
-        words.any(|word| word == *subcommand)
-    });
-}
-
-#[test]
-fn every_subcommand_of_the_program_is_listed() {
-    let page = read("docs/cli.md");
-    assert_all("not in docs/cli.md", program_subcommands(&[]), |words| {
-        page.contains(&format!("\nquorate {words} "))
-    });
+    assert_all(
+        "not in docs/reference/commands.md",
+        pairs,
+        |(name, subcommand)| {
+            // The subcommands stand between the name of their command and the next name.
+            let name = format!("`{}`", name.to_uppercase());
+            let lists = table
+                .split(&name)
+                .skip(1)
+                .filter_map(|rest| rest.split('`').next());
+            let mut words = lists.flat_map(|list| list.split([' ', ',', '(', ')']));
+            words.any(|word| word == *subcommand)
+        },
+    );
 }
 
 #[test]
@@ -131,7 +120,7 @@ fn assert_all<T: std::fmt::Debug>(
 
 /// The first table of the page. The text below it also names commands that are not supported.
 fn command_table() -> String {
-    let page = read("docs/commands.md");
+    let page = read("docs/reference/commands.md");
     let table = page.split("\n\n").find(|block| block.starts_with('|'));
     table.unwrap().to_owned()
 }
@@ -148,27 +137,6 @@ fn redis_subcommands(name: &'static str) -> impl Iterator<Item = &'static str> {
         .skip(1)
         .filter_map(|line| line.split(' ').next());
     words.filter(|word| word.starts_with(char::is_uppercase) && *word != "HELP")
-}
-
-/// All subcommands below `parent`, such as `ring` and `ring status`.
-fn program_subcommands(parent: &[&str]) -> Vec<String> {
-    let help = quorate(&[parent, &["--help"]].concat());
-    let section = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    let names = section.map_while(|line| line.strip_prefix("  ")?.split(' ').next());
-    let mut found = Vec::new();
-    for name in names.filter(|name| !matches!(*name, "" | "help")) {
-        let words = [parent, &[name]].concat();
-        found.push(words.join(" "));
-        found.extend(program_subcommands(&words));
-    }
-    found
-}
-
-fn quorate(args: &[&str]) -> String {
-    let mut program = std::process::Command::new(env!("CARGO_BIN_EXE_quorate"));
-    let output = program.args(args).output().unwrap();
-    assert!(output.status.success(), "{args:?}: {output:?}");
-    String::from_utf8(output.stdout).unwrap()
 }
 
 /// Whether `path` or `path#anchor` exists, relative to `dir`.
