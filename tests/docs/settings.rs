@@ -34,6 +34,6 @@ fn setting_row(block: &str) -> String {
         value => format!("`{value}`"),
     };
     let reload = if form.contains("SIGHUP") { "yes" } else { "no" };
-    let meaning = cell(&meaning[2..].replace("\n#", ""));
+    let meaning = cell(&meaning.trim_start_matches("# ").replace("\n#", ""));
     format!("| `{name}` | {default} | {reload} | {meaning} |")
 }

@@ -146,6 +146,12 @@ impl<'a> Launch<'a> {
         self.args.take_over || self.standalone().is_some_and(|single| !single.keeps_data)
     }
 
+    fn on_ready(&self, settings: &Settings) {
+        if self.standalone().is_some() {
+            announce(settings);
+        }
+    }
+
     /// Returns the settings, and the warnings about them and their files.
     fn load(&self) -> anyhow::Result<(Settings, Vec<String>)> {
         let Checked { settings, warnings } = match &self.kind {
@@ -324,9 +330,7 @@ async fn serve(
             () = node.taken_over() => break info!("stopping: another process takes over"),
             () = node.started(), if !has_started => {
                 has_started = true;
-                if launch.standalone().is_some() {
-                    announce(settings);
-                }
+                launch.on_ready(settings);
                 notify::ready(&node.summary());
             }
             _ = hangup.recv() => {

@@ -51,20 +51,13 @@ fn rdb_files_of_each_server_give_equal_data() {
         let extras = add_extras(source);
         run::<()>(node, "FLUSHALL");
         let text = succeeds(&cluster, 0, &format!("import {}", save(source)));
-        assert!(
-            text.contains("\"stream\" in database 0: the type stream"),
-            "{name}: {text}"
-        );
-        assert_eq!(
-            text.contains("the type array"),
-            extras.contains(&"ARSET"),
-            "{name}: {text}"
-        );
-        assert_eq!(
-            text.contains("functions"),
-            extras.contains(&"FUNCTION"),
-            "{name}: {text}"
-        );
+        for (notice, is_there) in [
+            ("\"stream\" in database 0: the type stream", true),
+            ("the type array", extras.contains(&"ARSET")),
+            ("functions", extras.contains(&"FUNCTION")),
+        ] {
+            assert_eq!(text.contains(notice), is_there, "{name}: {text}");
+        }
         assert_eq!(
             extras.contains(&"HPEXPIREAT"),
             name == "Redis 8" || name == "Valkey"

@@ -263,7 +263,7 @@ fn machines_are_replaced_and_removed() {
             &mut command(dir, &format!("init --dir . {args}")),
             code,
             part,
-        )
+        );
     };
     let read = |path: &str| fs::read_to_string(dir.join(path)).unwrap();
     init(
