@@ -130,12 +130,14 @@ fn a_truncated_or_damaged_rdb_file_is_refused_before_anything_is_written() {
     assert!(succeeds(&cluster, 0, &import).contains("imported 1104 keys"));
     fails(&cluster, &format!("export {file}"), "it is an RDB file");
     assert_eq!(fs::read(&file).unwrap(), gzipped(&whole));
+    // Valkey sends no fields that expire to a redis-cli that does not know them.
+    run::<()>(source, "DEL timed timed-large");
     let (host, port) = server.address.split_once(':').unwrap();
     let (text, is_done) = shell(
         &cluster,
         &format!("redis-cli -h {host} -p {port} --rdb - | $Q import - $NODE"),
     );
-    assert!(is_done && text.contains("imported 1104 keys"), "{text}");
+    assert!(is_done && text.contains("imported 1102 keys"), "{text}");
 }
 
 #[test]
