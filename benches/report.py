@@ -40,6 +40,7 @@ def method() -> str:
 def section(command: str, trace: Path) -> str:
     script, *arguments = (word.format(trace=trace) for word in command.split())
     text = output_of(sys.executable, f"benches/{script}", *arguments)
+    text = "\n".join(line.rstrip() for line in text.splitlines())
     shown = text if "| --- |" in text else f"```text\n{text}\n```"
     return f"`benches/{command.format(trace=trace.name)}`:\n\n{shown}"
 

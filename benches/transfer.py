@@ -44,7 +44,8 @@ def measure(*command: str) -> str:
             time.sleep(0.005)
         if process.returncode:
             raise SystemExit(f"{command[1]} failed")
-        return f"{time.monotonic() - start:6.2f} s {peak:4.0f} MiB  {process.communicate()[0].splitlines()[-1]}"
+        summary = process.communicate()[0].splitlines()[-1].partition(" to ")[0]
+        return f"{time.monotonic() - start:6.2f} s {peak:4.0f} MiB  {summary}"
 
 
 def main() -> None:
