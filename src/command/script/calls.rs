@@ -10,7 +10,7 @@ use super::tally::ScriptTally;
 use crate::command::number::general;
 use crate::command::{
     Command, CommandError, CommandKind, Context, FillCommand, Host, KeysQuery, Reply, Rights,
-    RingCommand, ServerCommand, SessionCommand, States,
+    RingCommand, ServerCommand, SessionCommand, States, TopologyQuery,
 };
 use crate::model::Database;
 use crate::resp::{Args, KeptRequest};
@@ -121,6 +121,8 @@ impl Calls<'_> {
                 }
                 Err(_) => Reply::Error(CommandError::Database.to_string()),
             },
+            // A script may run on any node, so it sees no cluster even where clients do.
+            SessionCommand::Topology(TopologyQuery::Cluster(_)) => Reply::error(NO_CLUSTER),
             _ => Reply::error(NOT_ALLOWED),
         }
     }
@@ -270,6 +272,7 @@ fn words_of(words: MultiValue, meter: &Meter) -> mlua::Result<Option<Vec<Bytes>>
 const RECENT_RIGHTS_MAX: usize = 8;
 const UNKNOWN_RIGHTS: &str =
     "NOPERM the node that runs the script does not understand the rules of its user";
+const NO_CLUSTER: &str = "ERR This instance has cluster support disabled in scripts";
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
 const NO_SERVER: &str = "ERR the node that runs the script does not serve Redis clients, so it cannot answer this command";

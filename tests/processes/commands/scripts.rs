@@ -71,7 +71,7 @@ fn scripts_publish_to_sharded_channels() {
     let mut lines = BufReader::new(reader).lines().map(Result::unwrap);
     assert_eq!(lines.by_ref().take(6).last().as_deref(), Some(":1"));
     let source = "return redis.call('SPUBLISH', 'news', 'hello')";
-    assert_eq!(run::<i64>(&mut cluster.connect(0), source), 0);
+    assert_eq!(run::<i64>(&mut cluster.connect(0), source), 1);
     let message: Vec<String> = lines.take(7).collect();
     assert_eq!(message[2..], ["smessage", "$4", "news", "$5", "hello"]);
 }
@@ -239,14 +239,16 @@ fn scripts_may_call_what_redis_lets_them_call() {
             panic!("{info:?}")
         };
         let mut words: Vec<&str> = name.split('|').collect();
-        if quorate::command::CommandKind::of(words[0].as_bytes()).is_none() {
+        let Some(kind) = quorate::command::CommandKind::of(words[0].as_bytes()) else {
             continue;
-        }
+        };
+        // Redis 7.0 refuses blocking pops, which later versions and Valkey allow.
+        let is_pop = kind.is_write() && kind.facts().flags.contains(&"blocking");
         words.resize(arity.unsigned_abs().try_into().unwrap(), "1");
         let [theirs, ours] = both
             .each_mut()
             .map(|side| call::<String>(side, ("EVAL", source, 0, &words)));
-        if theirs.contains("not allowed") {
+        if theirs.contains("not allowed") && !is_pop {
             assert_ne!(ours, "", "{name}");
         } else {
             assert!(!ours.contains("not allowed"), "{name}");
