@@ -19,6 +19,29 @@ fn the_oracle_accepts_what_redis_does() {
     let Some(redis) = Redis::start() else {
         return skipped("races on Redis", "redis-server is not installed");
     };
+    let known = redis::cmd("COMMAND")
+        .arg("LIST")
+        .query(&mut connect(&redis.address));
+    let known: Vec<String> = known.unwrap();
+    // Redis defines ranges of names only among equal scores, and rounds long sums.
+    let is_raced = |name: &str| {
+        known.contains(&name.to_lowercase()) && !name.contains("LEX") && name != "INCRBYFLOAT"
+    };
+    // Redis 7.0 refuses blocking pops in scripts, so Valkey is their control.
+    let blocks = |name: &str| {
+        let kind = quorate::command::CommandKind::of(name.as_bytes());
+        kind.is_some_and(|kind| kind.facts().flags.contains(&"blocking"))
+    };
+    check_control(&redis, Table::of(|name| is_raced(name) && !blocks(name)));
+    // Unlike Redis, it takes a `BITCOUNT` with a start and no end.
+    let for_valkey = Table::of(|name| is_raced(name) && name != "BITCOUNT");
+    match Redis::valkey(&[]) {
+        Some(valkey) => check_control(&valkey, for_valkey),
+        None => skipped("races of blocking pops", "valkey-server is not installed"),
+    }
+}
+
+fn check_control(server: &Redis, table: Table) {
     // Otherwise Redis returns long entries in any order.
     redis::cmd("CONFIG")
         .arg(&[
@@ -28,17 +51,9 @@ fn the_oracle_accepts_what_redis_does() {
             "zset-max-listpack-value",
             "65536",
         ])
-        .exec(&mut connect(&redis.address))
+        .exec(&mut connect(&server.address))
         .unwrap();
-    let known = redis::cmd("COMMAND")
-        .arg("LIST")
-        .query(&mut connect(&redis.address));
-    let known: Vec<String> = known.unwrap();
-    // Redis defines ranges of names only among equal scores, and rounds long sums.
-    let table = Table::of(|name| {
-        known.contains(&name.to_lowercase()) && !name.contains("LEX") && name != "INCRBYFLOAT"
-    });
-    let races = Races::new(table, vec![redis.address.clone()]);
+    let races = Races::new(table, vec![server.address.clone()]);
     check(&races.run_while(|| races.go_on(4)), Sets::Once);
 }
 
