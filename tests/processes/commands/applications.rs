@@ -71,7 +71,10 @@ fn run(probe: [&str; 3], program: &str, settings: &[&str]) {
         .join("tests/clients")
         .join(program);
     let passes_on = |server: &str, addresses: Vec<&String>| {
+        // Workers that are killed leave their temporary files behind.
+        let dir = tempfile::tempdir().unwrap();
         let output = Command::new(probe[0])
+            .env("TMPDIR", dir.path())
             .arg(&path)
             .args(addresses)
             .output()
