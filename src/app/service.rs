@@ -117,7 +117,9 @@ impl Service {
             endpoint,
             until,
         } = Box::pin(Joined::start(settings, env, &credentials, memory, ring)).await?;
-        env.tasks.spawn(trim_after_growth(env.tasks.clone()));
+        let store = Arc::clone(&node.status.store);
+        env.tasks
+            .spawn(trim_after_growth(env.tasks.clone(), move || store.bytes()));
         env.tasks.spawn(measure_memory(node.status.clone()));
         env.tasks.spawn(node.status.clone().finish_start());
         let certificates = Arc::new(CertificateWatch::default());

@@ -1,15 +1,14 @@
 //! Connections that outlive this process: another one takes over the node, and gets their sockets and their state. To the
 //! client this is a short pause.
 //!
-//! A connection moves between two commands, or while it waits in a blocking pop.
-//! It does not during a transaction, with subscriptions, with redirected
-//! invalidations, or with TLS: then it is closed.
+//! A connection moves between two commands, or while it waits in a blocking pop. It does not during a transaction, with
+//! subscriptions, with redirected invalidations, or with TLS: then it is closed.
 
-use bytes::Bytes;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpStream, UnixStream};
 use tracing::debug;

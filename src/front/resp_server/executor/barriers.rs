@@ -17,7 +17,7 @@ impl Executor<'_> {
             && joint.uses() <= USES_MAX
             && joint.bytes() <= BYTES_MAX
             && (joint.is_read() || !self.skips_own())
-// What a script has read is tracked right after it.
+            // What a script has read is tracked right after it.
             && !(joint.script().is_some() && self.tracks_reads())
             && !joint.keys.iter().any(|key| self.is_mergeable(key))
     }

@@ -1,9 +1,9 @@
 //! Answers `PUBSUB`, and what else scripts ask about the whole ring.
 
-use futures_util::future::BoxFuture;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use thiserror::Error;
 
 use super::Respondents;
