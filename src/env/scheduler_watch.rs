@@ -113,7 +113,7 @@ impl SchedulerWatch {
         });
         HistogramFamily {
             name: "scheduler_delay_seconds",
-            help: "Scheduling delay of worker threads and of the whole process, in seconds",
+            help: "How long a thread that serves requests (worker) or the whole process did not run because the machine was busy, in seconds",
             bounds_us: &DELAY_BOUNDS_US,
             series: series.into(),
         }

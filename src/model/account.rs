@@ -109,7 +109,7 @@ impl MemoryAccount {
     /// The rows `quorate_memory_bytes{kind}` in `/metrics`.
     #[must_use]
     pub fn metrics(&self) -> Vec<Metric> {
-        let help = "Resident memory of the process by use";
+        let help = "Resident memory of the process by use, as the subcommand memory shows it";
         let row = |(used_for, bytes): &(MemoryUse, u64)| {
             Metric::gauge("memory_bytes", help, *bytes).of("kind", used_for.name())
         };

@@ -1,6 +1,6 @@
 //! The links of the manual lead somewhere, and its references are complete.
 //!
-//! Metrics need a running node, so the process tests check `docs/reference/metrics.md`.
+//! Metrics need a running node, so a process test generates `docs/reference/metrics.md`.
 
 #![cfg(test)]
 
@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 
 use quorate::command::{Command, ServerCommand, commands};
 use quorate::resp::KeptRequest;
+
+use self::generated::{read, root};
 
 #[test]
 fn relative_links_and_anchors_exist() {
@@ -197,14 +199,4 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 
 fn is_markdown(file: &Path) -> bool {
     file.extension().is_some_and(|extension| extension == "md")
-}
-
-fn read(path: impl AsRef<Path>) -> String {
-    let path = root().join(path);
-    let bytes = fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    String::from_utf8_lossy(&bytes).into_owned()
-}
-
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
 }

@@ -26,6 +26,9 @@ mod deployment;
 #[cfg(test)]
 mod embedded;
 #[cfg(test)]
+#[path = "../docs/generated.rs"]
+mod generated;
+#[cfg(test)]
 mod history;
 #[cfg(test)]
 mod idle;

@@ -167,11 +167,11 @@ struct Progress {
 counters! {
     /// The counters of anti-entropy.
     pub struct Stats {
-        compare_bytes = "entropy_bytes" { kind: "compare" }, "Bytes that repairs sent and received";
-        record_bytes = "entropy_bytes" { kind: "records" }, "Bytes that repairs sent and received";
-        repaired = "entropy_sessions" { outcome: "repaired" }, "Repair sessions begun by this node";
-        equal = "entropy_sessions" { outcome: "equal" }, "Repair sessions begun by this node";
-        failed = "entropy_sessions" { outcome: "failed" }, "Repair sessions begun by this node";
+        compare_bytes = "entropy_bytes" { kind: "compare" }, "Bytes that repairs sent and received. Kind: compare or records";
+        record_bytes = "entropy_bytes" { kind: "records" }, "Bytes that repairs sent and received. Kind: compare or records";
+        repaired = "entropy_sessions" { outcome: "repaired" }, "Repair sessions begun by this node. Outcome: repaired, equal (not needed) or failed";
+        equal = "entropy_sessions" { outcome: "equal" }, "Repair sessions begun by this node. Outcome: repaired, equal (not needed) or failed";
+        failed = "entropy_sessions" { outcome: "failed" }, "Repair sessions begun by this node. Outcome: repaired, equal (not needed) or failed";
         differences = "entropy_differences", "Keys whose replicas differed";
         fixed = "entropy_fixed", "Records brought up to date by repairs";
         late_writes = "entropy_late_writes", "Writes refused below an eviction floor and checked with the other homes";
@@ -262,7 +262,7 @@ impl AntiEntropy {
         rows.push(Metric::count("entropy_rounds", help, rounds));
         let help = "Partitions that differed from a peer's and agree again";
         rows.push(Metric::count("entropy_agreements", help, agreements));
-        let help = "Comparisons until those partitions agreed again";
+        let help = "Comparisons that partitions needed to agree again";
         let name = "entropy_rounds_to_agreement";
         rows.push(Metric::count(name, help, agreement_rounds));
         let help = "Partitions whose digest differs from a peer's now";

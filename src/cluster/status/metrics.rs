@@ -29,10 +29,10 @@ impl NodeStatus {
                 "Seconds since the node started",
                 self.uptime_s(),
             ),
-            gauge("store_keys", "Values held", self.store.keys()),
+            gauge("store_keys", "Keys that this node holds", self.store.keys()),
             gauge(
                 "store_tombstones",
-                "Tombstones held",
+                "Tombstones that this node holds",
                 self.store.tombstones(),
             ),
             gauge(
@@ -43,12 +43,12 @@ impl NodeStatus {
             gauge("partitions_held", "Partitions this node is a home of", held),
             gauge(
                 "partitions_syncing",
-                "Partitions that are not complete yet after a start",
+                "Partitions of this node that are still syncing",
                 syncing,
             ),
             gauge(
                 "peers_with_other_parameters",
-                "Nodes kept out of the ring for their parameters, or because they belong to another ring",
+                "Nodes kept out of the ring because their n, partitions or protocol version differ, or because they belong to another ring",
                 incompatible,
             ),
             count(
@@ -58,7 +58,7 @@ impl NodeStatus {
             ),
             count(
                 "clock_drift_refusals",
-                "Writes too far ahead of the clock",
+                "Writes refused because their version is too far ahead of the clock",
                 drift,
             ),
         ];
@@ -81,7 +81,7 @@ impl NodeStatus {
         [
             Metric::gauge(
                 "ring_epoch",
-                "How many epochs the ring has had; 0 until the first one is decided",
+                "The current epoch of the ring; 0 until the first is decided. It rises with each phase of a change, and by a million or more with a forced removal",
                 view.epoch().unwrap_or(0),
             ),
             Metric::gauge(
@@ -91,7 +91,7 @@ impl NodeStatus {
             ),
             Metric::gauge(
                 "ring_stuck",
-                "1 while a change of the ring cannot begin or makes no progress, or nodes disagree about the ring",
+                "1 while a change of the ring cannot begin or makes no progress, or nodes disagree about the ring. The subcommand doctor says why",
                 u64::from(is_stuck),
             ),
             Metric::gauge(
@@ -131,7 +131,7 @@ impl NodeStatus {
             .iter()
             .filter(|member| member.id != self.self_id);
         rows.extend(others.map(|member| {
-            let help = "Whether this node can reach a peer";
+            let help = "1 if this node can reach a peer";
             let is_reachable = u64::from(member.reachable);
             Metric::gauge("peer_reachable", help, is_reachable).of("peer", member.id.as_str())
         }));

@@ -60,7 +60,7 @@ impl CertificateWatch {
             [
                 Metric::gauge(
                     "certificate_expiry_timestamp_seconds",
-                    "When a certificate expires, in seconds since 1970",
+                    "When a certificate expires, in seconds since 1970. Certificate: node, ca or resp",
                     end.until.0 / 1_000,
                 ),
                 Metric::gauge(

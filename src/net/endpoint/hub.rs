@@ -24,8 +24,8 @@ use crate::net::trust::Credentials;
 counters! {
     /// The counters of the endpoint.
     pub struct NetStats {
-        refused_connections = "peer_connections_refused", "Connections refused";
-        malformed_frames = "peer_malformed_frames", "Connections closed because of a malformed frame";
+        refused_connections = "peer_connections_refused", "Connections of other nodes that were refused";
+        malformed_frames = "peer_malformed_frames", "Connections of other nodes that were closed because of an invalid message";
         busy_calls = "peer_busy_calls", "Calls refused because the queue to the peer was full";
         sent_gossip = "gossip_sent", "Gossip messages sent";
         received_gossip = "gossip_received", "Gossip messages received";

@@ -288,8 +288,7 @@ impl Endpoint {
         let help = "Connections that use an earlier certificate of this node and will be replaced";
         let outdated = self.outdated_connections() as u64;
         rows.push(Metric::gauge("peer_connections_outdated", help, outdated));
-        let help =
-            "Connections to peers for large values and background work (quic_background_port)";
+        let help = "Connections to peers for large values and background work. If it stays 0 while large values are written, a firewall may block quic_background_port";
         let links = self.0.peers.all();
         let second = links.iter().filter(|link| link.has_second()).count() as u64;
         rows.push(Metric::gauge("peer_background_connections", help, second));
@@ -298,7 +297,7 @@ impl Endpoint {
         let clients = self.0.connected_clients() as u64;
         rows.push(Metric::gauge(
             "native_clients",
-            "Native clients connected",
+            "Native clients connected; at most 4096",
             clients,
         ));
         for peer in self.peer_facts() {

@@ -6,17 +6,17 @@ counters! {
     /// What the coordinator counts.
     pub struct CoordinatorStats {
         read_repairs = "read_repairs", "Stale replicas that a read repaired";
-        superseded_writes = "superseded_writes", "Writes retried as an update or with a newer version";
+        superseded_writes = "superseded_writes", "Writes that met another write of their key, and were retried as an update or with a newer version";
         split_writes = "split_writes", "Writes retried while the deciding home node did not reply, which may take effect twice";
         uncertain_updates = "updates_uncertain", "Atomic updates that were answered with UNCERTAIN";
         quorums_not_met = "quorums_not_met", "Requests without a quorum";
-        hedged_reads = "hedged_reads", "Reads sent to one more replica because the first was slow";
+        hedged_reads = "hedged_reads", "Reads sent to one more replica because another was slower than its own 95th percentile";
         sloppy_writes = "sloppy_writes", "Writes acknowledged with the help of stand-ins";
         sloppy_reads = "sloppy_reads", "Reads answered with the help of stand-ins, which may be stale";
-        incomplete_reads = "incomplete_reads", "Reads answered by fewer than r complete home nodes, which may be stale";
+        incomplete_reads = "incomplete_reads", "Reads answered by fewer than r complete home nodes, as when one has just restarted and another is down. They may be stale";
         floor_misses = "floor_misses", "Reads that found a record on too few replicas, because others had evicted it";
         siblings_hidden = "siblings_hidden", "Plain reads that returned only the newest of several siblings";
-        siblings_refused = "siblings_refused", "Writes refused because their key had too many siblings";
+        siblings_refused = "siblings_refused", "Writes refused because their key has reached siblings_max";
     } and {
         /// Outcomes of the quorums that reads needed.
         pub reads: QuorumOutcomes,
@@ -28,8 +28,8 @@ counters! {
 counters! {
     /// Outcomes of quorums.
     pub struct QuorumOutcomes {
-        met = "quorums" { outcome: "met" }, "Quorums that requests needed";
-        sloppy = "quorums" { outcome: "sloppy" }, "Quorums that requests needed";
-        not_met = "quorums" { outcome: "not_met" }, "Quorums that requests needed";
+        met = "quorums" { outcome: "met" }, "Quorums of reads and writes. Outcome: met, sloppy (with stand-ins) or not_met";
+        sloppy = "quorums" { outcome: "sloppy" }, "Quorums of reads and writes. Outcome: met, sloppy (with stand-ins) or not_met";
+        not_met = "quorums" { outcome: "not_met" }, "Quorums of reads and writes. Outcome: met, sloppy (with stand-ins) or not_met";
     }
 }

@@ -86,13 +86,13 @@ counters! {
     /// The counters of hinted handoff.
     pub struct HandoffStats {
         stored = "hints_stored", "Hints stored";
-        refused_full = "hints_refused" { reason: "full" }, "Hints refused";
-        refused_failed = "hints_refused" { reason: "disk" }, "Hints refused";
+        refused_full = "hints_refused" { reason: "full" }, "Hints refused. Reason: full or disk";
+        refused_failed = "hints_refused" { reason: "disk" }, "Hints refused. Reason: full or disk";
         replayed = "hints_replayed", "Hints that their home nodes acknowledged";
-        readdressed = "hints_readdressed", "Hints sent to the present home nodes in place of a removed one";
-        expired = "hints_dropped" { reason: "expired" }, "Hints dropped before their home nodes had them";
-        too_old = "hints_dropped" { reason: "window" }, "Hints dropped before their home nodes had them";
-        dropped = "hints_dropped" { reason: "dropped" }, "Hints dropped before their home nodes had them";
+        readdressed = "hints_readdressed", "Hints sent to the present home nodes because theirs was removed, or is down while this node leaves";
+        expired = "hints_dropped" { reason: "expired" }, "Hints dropped before their home nodes had them. Reason: expired (nothing is lost), window or dropped";
+        too_old = "hints_dropped" { reason: "window" }, "Hints dropped before their home nodes had them. Reason: expired (nothing is lost), window or dropped";
+        dropped = "hints_dropped" { reason: "dropped" }, "Hints dropped before their home nodes had them. Reason: expired (nothing is lost), window or dropped";
     } and {
         /// Bytes of hints that their homes acknowledged.
         pub replayed_bytes: AtomicU64,
@@ -350,7 +350,7 @@ impl Handoff {
         rows.push(Metric::gauge("hint_disk_failing", help, is_failing));
         let help = "Failed writes of hints to disk";
         rows.push(Metric::count("hint_disk_failures", help, health.failures));
-        let help = "Damaged hints found on disk at the start";
+        let help = "Damaged hints found on disk at the start, and ignored";
         rows.push(Metric::gauge("hints_damaged", help, health.damaged));
         let of_home = |(home, hints): (NodeTag, HintSummary)| {
             let row = Metric::gauge("hints_held_for", "Hints held for a home node", hints.count);

@@ -360,7 +360,7 @@ impl Leases {
         let grants = lock(&self.grantor).bytes() + queued;
         let barred = lock(&self.grantor).barred(self.now()) + slow_homes;
         let bytes = |(part, bytes): (&str, usize)| {
-            Metric::gauge("lease_bytes", "Memory of read leases", bytes as u64).of("part", part)
+            Metric::gauge("lease_bytes", "Memory of leases. Part: copies on this node, grants to others, or watches for tracking and blocking pops", bytes as u64).of("part", part)
         };
         let mut rows = self.stats.metrics();
         rows.extend(
@@ -374,7 +374,7 @@ impl Leases {
         rows.extend(self.waits.metrics());
         rows.push(Metric::gauge(
             "lease_sessions_barred",
-            "Sessions that this node refuses because their holders have delayed requests",
+            "Lease sessions that this node refuses because their holders have delayed requests",
             barred as u64,
         ));
         rows

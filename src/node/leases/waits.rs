@@ -140,7 +140,11 @@ impl RecallWaits {
                 "Times that writes, or reads of their keys, waited for leases to end",
                 &self.count,
             ),
-            Metric::total("lease_wait_seconds", "The duration of these waits", seconds),
+            Metric::total(
+                "lease_wait_seconds",
+                "How long requests have waited for leases to end, in seconds",
+                seconds,
+            ),
         ]
     }
 }

@@ -88,10 +88,10 @@ counters! {
     /// What is counted about transactions.
     pub struct TransactionStats {
         committed = "transactions", "Transactions on several keys that have changed something";
-        groups = "transaction_groups", "Groups in which these transactions were committed";
+        groups = "transaction_groups", "Groups in which transactions on several keys were committed";
         repeated = "transactions_repeated", "Attempts of transactions on several keys that others have prevented";
         reruns = "transaction_reruns", "Times that a transaction was evaluated again because a script had used undeclared keys";
-        not_atomic = "transactions_not_atomic", "Transactions that exceeded a limit and ran in parts";
+        not_atomic = "transactions_not_atomic", "Transactions that exceeded a limit and ran in parts. The log names the client and the limit";
     } and {}
 }
 

@@ -586,8 +586,7 @@ impl Store {
     #[must_use]
     pub fn eviction_metrics(&self) -> Vec<Metric> {
         let stats = &self.evictions;
-        let help =
-            "Records evicted: by this node's decision, or because another home node evicted them";
+        let help = "Records evicted. Reason: memory (this node decided it), expired or followed (another home node decided it)";
         let by_reason = [
             ("memory", &stats.evicted),
             ("expired", &stats.expired),
@@ -601,7 +600,7 @@ impl Store {
         let help =
             "Records written again soon after their eviction: more memory would have kept them";
         let returned = Metric::counter("evicted_records_returned", help, &stats.returned);
-        let help = "The age of the youngest record that was evicted last";
+        let help = "The age of the youngest record that was evicted last, in seconds";
         let age = self.evicted_age().unwrap_or_default().as_secs_f64();
         let age = Metric::fraction("evicted_age_seconds", help, age);
         by_reason

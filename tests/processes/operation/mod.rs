@@ -5,6 +5,7 @@ pub(crate) mod console;
 pub(crate) mod dev;
 pub(crate) mod doors;
 pub(crate) mod info;
+mod metrics;
 pub(crate) mod operate;
 pub(crate) mod outside;
 mod overrides;

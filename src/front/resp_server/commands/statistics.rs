@@ -32,7 +32,7 @@ impl RespServer {
     /// How often access was denied, by reason.
     #[must_use]
     pub fn denial_metrics(&self) -> Vec<Metric> {
-        let help = "Logins and commands that were denied";
+        let help = "Logins and commands that were denied. Reason: auth, command, key or channel";
         let row = |(reason, _)| {
             Metric::count("acl_denied", help, self.0.denials.count(reason)).of("reason", reason)
         };

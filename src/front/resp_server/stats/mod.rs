@@ -218,7 +218,7 @@ impl RespStats {
         });
         HistogramFamily {
             name: "request_seconds",
-            help: "Latency of commands, in seconds; pipelined commands that ran together count with their total",
+            help: "Latency of commands, in seconds. Pipelined commands that ran together count with their total; commands about the connection have level none",
             bounds_us: &BOUNDS_US,
             series: series.collect(),
         }
@@ -236,17 +236,17 @@ impl RespStats {
             of("failed_logins", "Wrong passwords", &self.failed_logins),
             of(
                 "refused_logins",
-                "Passwords refused unchecked, soon after a wrong one",
+                "Passwords refused unchecked, soon after a wrong one from the same address",
                 &self.refused_logins,
             ),
             of(
                 "protocol_errors",
-                "Clients closed because of protocol errors",
+                "Clients closed because they sent invalid RESP",
                 &self.protocol_errors,
             ),
             of(
                 "refused_commands",
-                "Commands unknown or misused",
+                "Commands that are unknown or have wrong arguments",
                 &self.refused,
             ),
             of(
@@ -261,12 +261,12 @@ impl RespStats {
             ),
             of(
                 "unread_closed",
-                "Clients closed because they did not read their replies",
+                "Clients closed because they did not read their replies within unread_timeout",
                 &self.unread_closed,
             ),
             of(
                 "replies_truncated",
-                "Clients closed in the middle of a reply",
+                "Clients closed in the middle of a long MGET, because the rest could not be read",
                 &self.replies_truncated,
             ),
         ];
@@ -278,7 +278,12 @@ impl RespStats {
             let (answered, failed) = self.of(kind);
             for (outcome, counted) in [("ok", answered), ("error", failed)] {
                 if counted > 0 {
-                    let row = commands("requests", "Commands that have run", counted, kind.name());
+                    let row = commands(
+                        "requests",
+                        "Commands that have run. Outcome: ok or error",
+                        counted,
+                        kind.name(),
+                    );
                     rows.push(row.of("outcome", outcome));
                 }
             }

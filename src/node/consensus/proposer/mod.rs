@@ -824,12 +824,12 @@ impl fmt::Debug for Proposer {
 counters! {
     /// What a proposer counts.
     pub struct ProposerStats {
-        applied = "updates_applied", "Atomic updates that this node has applied, or that changed nothing";
+        applied = "updates_applied", "Atomic updates that this node has applied for any node's clients, or that changed nothing";
         not_applied = "updates_not_applied", "Atomic updates that this node could not apply";
-        prepares = "update_prepares", "Round trips in which home nodes were to promise a ballot";
+        prepares = "update_prepares", "Round trips in which home nodes were to promise a ballot. One goes to a majority first, and counts again if the others have to be asked";
         accepts = "update_accepts", "Round trips in which home nodes were to accept a result";
         fast_accepts = "update_fast_accepts", "Accepts that needed no prepare, because a home node proposed them";
-        retries = "update_retries", "Rounds of updates that were retried";
+        retries = "update_retries", "Rounds of updates that were retried because of other updates or missing replies";
         preemptions = "update_preemptions", "Rounds of this node's clients that another proposer has preempted";
         handovers = "update_handovers", "Contended keys that were handed over to their first home node";
     } and {

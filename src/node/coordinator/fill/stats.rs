@@ -6,9 +6,9 @@ counters! {
     /// What a node counts about fills.
     pub struct FillStats {
         tokens = "fill_tokens", "Fetches that got a token to compute a value";
-        saved = "fill_computations_saved", "Fetches that got a value without computing it, although there was no fresh one";
+        saved = "fill_computations_saved", "Fetches that waited for another client's value, or got a stale one without a token";
         stale = "fill_stale_replies", "Fetches that got a stale value";
-        timeouts = "fill_wait_timeouts", "Fetches that got neither a value nor a token";
+        timeouts = "fill_wait_timeouts", "Fetches that got neither a value nor a token, also with WAIT 0";
         stored = "fills_stored", "Fills that stored their value";
         refused = "fills_refused", "Fills that were refused";
     } and {
