@@ -109,6 +109,14 @@ impl Operations {
         self.count += 1;
     }
 
+    /// The same for an operation that may contain this record.
+    pub(crate) fn push_with_record(&mut self, operation: &impl Serialize, record: Option<&Record>) {
+        match record.and_then(Record::whole) {
+            Some(value) => self.push_sharing(operation, value),
+            None => self.push(operation),
+        }
+    }
+
     /// How many there are.
     #[must_use]
     pub const fn count(&self) -> u32 {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use redis::Commands;
 
-use crate::common::{Cluster, LOAD_TIMEOUT, LONG_TIMEOUT, PATIENCE, eventually, signal};
+use crate::common::{Cluster, LOAD_TIMEOUT, LONG_TIMEOUT, PATIENCE, eventually, signal, suspend};
 
 /// Regression test: after a flush, the resident memory of a node did not shrink.
 #[test]
@@ -364,9 +364,8 @@ fn deletions_of_missing_keys_do_not_exceed_the_limit() {
 #[test]
 #[ignore = "slow: real processes"]
 fn bits_of_a_long_string_are_set_within_the_limit() {
-    const BYTES: usize = 12_000_000;
-    const LIMIT_KIB: u64 = 128 * 1024;
-    let cluster = Cluster::start(4, &["max_memory=128MiB", LONG_TIMEOUT]);
+    const BYTES: usize = LONG_STRING_BYTES;
+    let cluster = Cluster::start(4, &LONG_STRING_SETTINGS);
     redis::cmd("SET")
         .arg("bloom")
         .arg(vec![0_u8; BYTES])
@@ -389,30 +388,55 @@ fn bits_of_a_long_string_are_set_within_the_limit() {
             });
         }
     });
-    for (number, node) in cluster.nodes.iter().enumerate() {
+    for number in 0..4 {
         assert_eq!(
             redis::cmd("BITCOUNT")
                 .arg("bloom")
                 .query(&mut cluster.connect(number)),
             Ok(8 * BYTES / 20_000)
         );
-        let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid)).unwrap();
-        let kib = |name| {
-            status
-                .split_once(name)
-                .unwrap()
-                .1
-                .split_whitespace()
-                .next()
-                .unwrap()
-                .parse::<u64>()
-                .unwrap()
-        };
-        // The code of a test build is much larger than that of a release.
-        let peak = kib("VmHWM:") - kib("RssFile:");
-        println!("node {number}: {peak} KiB");
-        assert!(peak < LIMIT_KIB * 3 / 4);
+        assert_peak_is_within_the_limit(&cluster, number);
     }
+}
+
+/// Regression test: the stand-in made a copy for each home, and took 136 MiB.
+#[test]
+#[ignore = "slow: real processes"]
+fn a_stand_in_stores_and_delivers_a_long_string_within_the_limit() {
+    let cluster = Cluster::start(4, &LONG_STRING_SETTINGS);
+    let () = cluster.connect(0).set("bloom", "").unwrap();
+    let holds = |node: &usize| cluster.metric(*node, "quorate_store_keys") == Some(1);
+    eventually("all homes have it", PATIENCE, || {
+        (0..4).filter(holds).count() == 3
+    });
+    let (homes, others): (Vec<_>, Vec<_>) = (0..4).partition(holds);
+    let pids = [homes[1], homes[2]].map(|home| cluster.nodes[home].pid);
+    pids.into_iter().for_each(suspend);
+    let value = vec![0_u8; LONG_STRING_BYTES];
+    let () = cluster.connect(homes[0]).set("bloom", value).unwrap();
+    pids.into_iter().for_each(|pid| signal(pid, "-CONT"));
+    eventually("the hint is delivered", PATIENCE, || {
+        cluster.metric(others[0], "quorate_hints_held") == Some(0)
+    });
+    assert!(cluster.metric(others[0], "quorate_hints_replayed_total") >= Some(1));
+    for node in 0..4 {
+        assert_eq!(cluster.connect(node).strlen("bloom"), Ok(LONG_STRING_BYTES));
+        assert_peak_is_within_the_limit(&cluster, node);
+    }
+}
+
+fn assert_peak_is_within_the_limit(cluster: &Cluster, node: usize) {
+    let path = format!("/proc/{}/status", cluster.nodes[node].pid);
+    let status = std::fs::read_to_string(path).unwrap();
+    let kib = |name| -> u64 {
+        let (_, rest) = status.split_once(name).unwrap();
+        rest.split_whitespace().next().unwrap().parse().unwrap()
+    };
+    // The code of a test build is much larger than that of a release.
+    let peak = kib("VmHWM:") - kib("RssFile:");
+    let limit = cluster.metric(node, "quorate_memory_limit_bytes").unwrap();
+    println!("node {node}: {peak} KiB");
+    assert!(peak * 1024 < limit * 3 / 4);
 }
 
 #[test]
@@ -652,6 +676,9 @@ fn watched_keys_count_as_unfinished_input() {
 
 /// Clients that do not read their replies.
 const CLIENTS_MAX: usize = 1_000;
+/// About the longest value that nodes with these settings take.
+const LONG_STRING_BYTES: usize = 12_000_000;
+const LONG_STRING_SETTINGS: [&str; 2] = ["max_memory=128MiB", LONG_TIMEOUT];
 const FILLED_BYTES: u64 = 150_000_000;
 const PIPELINE_BYTES: usize = 500_000;
 /// Short values share segments. The others have their own allocations, above and below the size that an allocator

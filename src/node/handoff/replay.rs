@@ -317,7 +317,9 @@ impl Replay {
         let mut counts = Vec::new();
         for (key, missed) in hints {
             let before = operations.count();
-            operations_of(key, missed).for_each(|operation| operations.push(&operation));
+            for operation in operations_of(key, missed) {
+                operations.push_with_record(&operation, missed.write());
+            }
             counts.push(operations.count() - before);
         }
         let deadline = self.node.env.clock.monotonic() + CALL_MAX;

@@ -179,10 +179,11 @@ impl Replay {
                     let (operations, numbers) = frames
                         .entry(home)
                         .or_insert_with(|| (Operations::new(context()), Vec::new()));
-                    operations.push(&Operation::WriteOnce(
+                    let write = Operation::WriteOnce(
                         ByteSlice::new(hint.key),
                         RecordRef::from(hint.record).into(),
-                    ));
+                    );
+                    operations.push_with_record(&write, Some(hint.record));
                     numbers.push((number, hint.record.version));
                 }
             }

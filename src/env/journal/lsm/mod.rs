@@ -353,7 +353,7 @@ impl Worker {
             puts: found.entries.clone(),
             removes: Vec::new(),
         };
-        match tree.write(&[&changes], true) {
+        match tree.write(vec![changes], true) {
             Ok(()) => true,
             Err(why) => {
                 self.fail(&why);
@@ -422,7 +422,7 @@ impl Worker {
 
     /// Commits a job, and all others that are queued, with one sync.
     fn commit(&mut self, first: Job, jobs: &Receiver<Job>) {
-        let group = self.gather(first, jobs);
+        let mut group = self.gather(first, jobs);
         let bytes: usize = group.iter().map(|job| job.bytes).sum();
         let is_synced = group
             .iter()
@@ -433,9 +433,9 @@ impl Worker {
         if self.tree.is_none() {
             self.open_again();
         }
-        let changes: Vec<&Changes> = group.iter().map(|job| &job.changes).collect();
+        let changes = group.iter_mut().map(|job| std::mem::take(&mut job.changes));
         let result = match &self.tree {
-            Some(tree) => tree.write(&changes, is_synced),
+            Some(tree) => tree.write(changes.collect(), is_synced),
             None => Err(String::new()),
         };
         let outcome = match result {
@@ -553,15 +553,18 @@ impl Tree {
     }
 
     /// Writes changes atomically.
-    fn write(&self, changes: &[&Changes], is_synced: bool) -> Result<(), String> {
+    fn write(&self, changes: Vec<Changes>, is_synced: bool) -> Result<(), String> {
         let write = || {
             let mut batch = self.database.batch();
             for Changes { puts, removes } in changes {
                 for (key, value) in puts {
-                    batch.insert(&self.entries, &*tree_key(key), frame(key, value));
+                    let framed = frame(&key, &value);
+                    // It may have megabytes, and the database makes two more copies.
+                    drop(value);
+                    batch.insert(&self.entries, &*tree_key(&key), framed);
                 }
                 for key in removes {
-                    batch.remove(&self.entries, &*tree_key(key));
+                    batch.remove(&self.entries, &*tree_key(&key));
                 }
             }
             if batch.is_empty() {
