@@ -16,7 +16,7 @@ counters! {
         incomplete_reads = "incomplete_reads", "Reads answered by fewer than r complete home nodes, as when one has just restarted and another is down. They may be stale";
         floor_misses = "floor_misses", "Reads that found a record on too few replicas, because others had evicted it";
         siblings_hidden = "siblings_hidden", "Plain reads that returned only the newest of several siblings";
-        siblings_refused = "siblings_refused", "Writes refused because their key has reached siblings_max";
+        siblings_refused = "siblings_refused", "Writes refused because their key has reached `siblings_max`";
     } and {
         /// Outcomes of the quorums that reads needed.
         pub reads: QuorumOutcomes,
@@ -28,8 +28,8 @@ counters! {
 counters! {
     /// Outcomes of quorums.
     pub struct QuorumOutcomes {
-        met = "quorums" { outcome: "met" }, "Quorums of reads and writes. Outcome: met, sloppy (with stand-ins) or not_met";
-        sloppy = "quorums" { outcome: "sloppy" }, "Quorums of reads and writes. Outcome: met, sloppy (with stand-ins) or not_met";
-        not_met = "quorums" { outcome: "not_met" }, "Quorums of reads and writes. Outcome: met, sloppy (with stand-ins) or not_met";
+        met = "quorums" { outcome: "met" }, "Quorums of reads and writes. Outcome: met, sloppy (with stand-ins) or `not_met`";
+        sloppy = "quorums" { outcome: "sloppy" }, "Quorums of reads and writes. Outcome: met, sloppy (with stand-ins) or `not_met`";
+        not_met = "quorums" { outcome: "not_met" }, "Quorums of reads and writes. Outcome: met, sloppy (with stand-ins) or `not_met`";
     }
 }
