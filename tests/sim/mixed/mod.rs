@@ -152,10 +152,11 @@ impl Swarm {
             timeout: self.timeout,
             partitions: self.partitions,
             // Breakages are searched for without a limit: evictions would explain what they lose.
-            // Its hashes grow to some 30 kB, or to 200 kB if clients hardly pause or do little else, and are never evicted.
+            // The tagged collections are never evicted. They grow with the rate of tags, and large ones store their names
+            // twice: with a tag every 96 ms, they take 200 kB.
             memory: full::memory_of_seed(seed)
                 .filter(|_| variant == Variant::Usual)
-                .map(|memory| memory * if tags_every_ms < 64 { 256 } else { 64 }),
+                .map(|memory| memory * if tags_every_ms < 256 { 256 } else { 64 }),
             has_small: false,
             has_ring_changes: ring::changes_in(seed, variant.target()),
             has_all_changes: variant == Variant::Usual,
