@@ -33,7 +33,8 @@ fn racing_commands_take_effect_in_one_order() {
 
 #[test]
 #[ignore = "belongs to the series above"]
-fn a_seed_that_once_found_a_fault_passes() {
+fn seeds_that_once_found_a_fault_pass() {
+    Family::Races.check(68);
     Family::Races.check(81);
 }
 

@@ -14,6 +14,35 @@ fn settled(nodes: u16) -> Cluster {
     cluster
 }
 
+/// Regression test: the command ran once for each mention of its key, and other clients got between.
+#[test]
+#[ignore = "slow: real processes"]
+fn a_transaction_of_one_command_that_repeats_its_key_is_atomic() {
+    let cluster = settled(3);
+    let mut writer = cluster.connect(0);
+    let mut client = cluster.connect(1);
+    // With notifications, the deletes of a pipeline are separate updates.
+    let events = ["SET", "notify-keyspace-events", "KEA"];
+    redis::cmd("CONFIG").arg(&events).exec(&mut client).unwrap();
+    let mut listener = cluster.connect(1);
+    let mut listener = listener.as_pubsub();
+    listener.subscribe("__keyevent@0__:expired").unwrap();
+    let mut delete = redis::pipe();
+    delete.atomic().del(&["repeated"; 2]);
+    let is_done = AtomicBool::new(false);
+    let counts = thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                let () = writer.set("repeated", "value").unwrap();
+            }
+        });
+        let counts: RedisResult<Vec<(u8,)>> = (0..300).map(|_| delete.query(&mut client)).collect();
+        is_done.store(true, Ordering::Relaxed);
+        counts.unwrap()
+    });
+    assert_eq!(counts.into_iter().max(), Some((1,)));
+}
+
 /// Regression test: the command ran twice, in the atomic update of database 0 and on its own in database 1.
 #[test]
 #[ignore = "slow: real processes"]

@@ -67,7 +67,8 @@ impl Executor<'_> {
         let is_single = on_keys.len() <= 1
             && on_keys.iter().all(|joint| {
                 joint.has_one_key() && !(has_messages && self.may_lock(&joint.keys[0]))
-            });
+            })
+            && !has_wide_command(queue);
         // Of these, the parts may exceed a limit too, and then need plans of their own.
         let may_split = |(kind, _): &(CommandKind, Joint)| {
             matches!(
@@ -153,6 +154,19 @@ impl Executor<'_> {
     fn plans_barriers(&self) -> bool {
         self.local.is_none() && !self.is_ordered && !self.is_strict() && !self.listening.is_active()
     }
+}
+
+/// Whether a queued command names more than one key. Outside a transaction it runs once for each, even if all are the same.
+fn has_wide_command(queue: &Queue) -> bool {
+    let mut reader = queue.requests.reader();
+    while let Some(request) = reader.read() {
+        if let Ok(Command::Data(_, command)) = queue.parse(request.args)
+            && command.keys().nth(1).is_some()
+        {
+            return true;
+        }
+    }
+    false
 }
 
 /// The message of a `PUBLISH`, unless it is longer than this.
