@@ -399,7 +399,7 @@ fn bits_of_a_long_string_are_set_within_the_limit() {
     }
 }
 
-/// Regression test: the stand-in made a copy for each home, and took 136 MiB.
+/// Regression test: the stand-in made a copy for each home.
 #[test]
 #[ignore = "slow: real processes"]
 fn a_stand_in_stores_and_delivers_a_long_string_within_the_limit() {
