@@ -43,6 +43,8 @@ mod update;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 pub use self::acl::{
@@ -550,6 +552,13 @@ impl<'a> Keys<'a> {
     /// All of them, in order.
     pub fn iter(self) -> impl ExactSizeIterator<Item = &'a [u8]> {
         self.0.iter()
+    }
+
+    /// The first mention of each.
+    pub fn distinct(self) -> impl Iterator<Item = &'a [u8]> {
+        let mut named = BTreeSet::new();
+        self.iter()
+            .filter(move |key| self.len() == 1 || named.insert(*key))
     }
 }
 

@@ -6,7 +6,7 @@ use std::thread;
 use redis::{Commands, ConnectionLike, RedisResult};
 
 use crate::common::{Cluster, LOAD_TIMEOUT, LONG_TIMEOUT, PATIENCE, connect, eventually};
-use crate::deployed::Deployed;
+use crate::deployed::{Deployed, MEMBER, PROXY};
 
 fn settled(nodes: u16) -> Cluster {
     let cluster = Cluster::start(nodes, &[LOAD_TIMEOUT]);
@@ -17,18 +17,20 @@ fn settled(nodes: u16) -> Cluster {
 /// Regression test: the command ran once for each mention of its key, and other clients got between.
 #[test]
 #[ignore = "slow: real processes"]
-fn a_transaction_of_one_command_that_repeats_its_key_is_atomic() {
-    let cluster = settled(3);
-    let mut writer = cluster.connect(0);
-    let mut client = cluster.connect(1);
+fn a_delete_that_repeats_its_key_counts_it_once() {
+    let cluster = Deployed::own(&[]);
+    let mut writer = cluster.connect(MEMBER);
+    let mut client = cluster.connect(PROXY);
     // With notifications, the deletes of a pipeline are separate updates.
     let events = ["SET", "notify-keyspace-events", "KEA"];
     redis::cmd("CONFIG").arg(&events).exec(&mut client).unwrap();
-    let mut listener = cluster.connect(1);
+    let mut listener = cluster.connect(PROXY);
     let mut listener = listener.as_pubsub();
     listener.subscribe("__keyevent@0__:expired").unwrap();
-    let mut delete = redis::pipe();
-    delete.atomic().del(&["repeated"; 2]);
+    let mut deletes = [redis::pipe(), redis::pipe(), redis::pipe()];
+    deletes[0].atomic().del(&["repeated"; 2]);
+    deletes[1].del(&["repeated"; 2]);
+    deletes[2].del(vec!["repeated"; 1100]);
     let is_done = AtomicBool::new(false);
     let counts = thread::scope(|scope| {
         scope.spawn(|| {
@@ -36,7 +38,9 @@ fn a_transaction_of_one_command_that_repeats_its_key_is_atomic() {
                 let () = writer.set("repeated", "value").unwrap();
             }
         });
-        let counts: RedisResult<Vec<(u8,)>> = (0..300).map(|_| delete.query(&mut client)).collect();
+        let deletes = (0..300).flat_map(|_| &deletes);
+        let counts: RedisResult<Vec<(u16,)>> =
+            deletes.map(|delete| delete.query(&mut client)).collect();
         is_done.store(true, Ordering::Relaxed);
         counts.unwrap()
     });

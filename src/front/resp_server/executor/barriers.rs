@@ -156,7 +156,7 @@ impl Executor<'_> {
     }
 }
 
-/// Whether a queued command names more than one key. Outside a transaction it runs once for each, even if all are the same.
+/// Whether a queued command names more than one key. Outside a transaction it may run once for each, even if all are the same.
 fn has_wide_command(queue: &Queue) -> bool {
     let mut reader = queue.requests.reader();
     while let Some(request) = reader.read() {

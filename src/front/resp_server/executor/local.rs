@@ -73,7 +73,9 @@ pub(super) fn run_local(
         DataCommand::Del { keys }
             if keys.len() == 1 || (keys.len() <= KEYS_MAX && !local.may_have_locks()) =>
         {
-            let deleted = keys.iter().map(|key| delete(local, key, keys.len() == 1));
+            let deleted = keys
+                .distinct()
+                .map(|key| delete(local, key, keys.len() == 1));
             (deleted.collect::<Option<_>>()?, Shape::Count)
         }
         DataCommand::Exists { keys } if keys.len() <= KEYS_MAX => {

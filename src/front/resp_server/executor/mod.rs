@@ -10,6 +10,7 @@ pub(crate) mod replier;
 pub(crate) mod replies;
 pub(crate) mod retry;
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -493,8 +494,12 @@ impl Executor<'_> {
     /// Adds a command with many keys to the plan, and lets other connections run in between.
     async fn plan_wide(&mut self, kind: CommandKind, wide: Wide<'_>) {
         let first = self.plan.begin_wide();
+        let mut deleted = BTreeSet::new();
         for (key, value) in wide.parts() {
-            self.plan.add(&wide, key, value);
+            // A second delete of a key could count a value that was written after the first.
+            if !matches!(wide, Wide::Delete(_)) || deleted.insert(key) {
+                self.plan.add(&wide, key, value);
+            }
             self.output.spend(value.len() / BYTES_PER_COMMAND);
             self.output.relieve().await;
             if self.output.closed().is_some() && (!self.is_ordered || self.is_stopping()) {

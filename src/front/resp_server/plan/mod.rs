@@ -251,7 +251,7 @@ impl Plan {
                 Shape::Ok
             }
             DataCommand::Del { keys } => {
-                keys.iter()
+                keys.distinct()
                     .for_each(|key| _ = self.step(key, Verb::Delete, Shape::Count));
                 Shape::Count
             }
