@@ -234,7 +234,7 @@ fn checked(outcome: Outcome) -> Result<Outcome, Error> {
 
 const fn is_read(action: &Action) -> bool {
     match action {
-        Action::Query(_) | Action::Get | Action::Summary => true,
+        Action::Query(_) | Action::Get | Action::Dump | Action::Summary => true,
         Action::Update(Change::Update(update)) => update.is_read(),
         Action::Set { .. }
         | Action::Delete

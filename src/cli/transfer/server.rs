@@ -24,6 +24,8 @@ pub(super) struct RespClient {
     info: String,
     /// Whether it is a node with `QUORATE INFO` and `EXPORT`, which have the same rights.
     pub(super) has_export: bool,
+    /// Whether this user may run them; `None` until one is needed.
+    has_transactions: Option<bool>,
     database: u32,
 }
 
@@ -37,6 +39,7 @@ impl RespClient {
             name: login.name(),
             info: String::new(),
             has_export: false,
+            has_transactions: None,
             database: 0,
         };
         client.refresh_info()?;
@@ -95,6 +98,33 @@ impl RespClient {
             self.used_at = SystemClock.monotonic();
         }
         Ok(replies)
+    }
+
+    /// Runs two reads at a time, with no write between them unless the server refuses that transaction.
+    pub(super) fn read_pairs(&mut self, pairs: &[[Vec<u8>; 2]]) -> anyhow::Result<Vec<[Value; 2]>> {
+        let mut replies = vec![None; pairs.len()];
+        let (multi, exec) = (encoded(&[b"MULTI"]), encoded(&[b"EXEC"]));
+        if self.has_transactions.is_none() {
+            let reply = self.pipeline(&[&multi, &exec])?.pop();
+            self.has_transactions = Some(matches!(reply, Some(Value::Array(_))));
+        }
+        if self.has_transactions == Some(true) {
+            let commands = pairs
+                .iter()
+                .flat_map(|[first, second]| [&multi, first, second, &exec]);
+            let all = self.pipeline(&Vec::from_iter(commands))?;
+            replies = all.into_iter().skip(3).step_by(4).map(executed).collect();
+        }
+        let refused = pairs
+            .iter()
+            .zip(&replies)
+            .filter(|(_, reply)| reply.is_none());
+        let commands = Vec::from_iter(refused.flat_map(|(pair, _)| pair));
+        let mut plain = self.pipeline(&commands)?.into_iter();
+        let replies = replies
+            .into_iter()
+            .filter_map(|pair| pair.or_else(|| Some([plain.next()?, plain.next()?])));
+        Ok(replies.collect())
     }
 
     /// Returns the reply, which may be an error reply.
@@ -191,6 +221,20 @@ impl RespClient {
     /// Nodes of earlier releases do not report whether they have mergeable values.
     pub(super) fn may_have_siblings(&self) -> bool {
         self.is_quorate() && self.info_number("mergeable_enabled") != Some(0)
+    }
+}
+
+/// The two replies in that of `EXEC`, or its temporary error twice. `None`: the commands must run outside a transaction.
+fn executed(reply: Value) -> Option<[Value; 2]> {
+    let is_refused = |reply: &Value| {
+        ServerRefusal::of(reply)
+            .is_some_and(|refusal| !refusal.is_temporary() && refusal.code != "WRONGTYPE")
+    };
+    match reply {
+        Value::Array(pair) if !pair.iter().any(is_refused) => pair.try_into().ok(),
+        reply => ServerRefusal::of(&reply)?
+            .is_temporary()
+            .then(|| [reply.clone(), reply]),
     }
 }
 

@@ -161,14 +161,15 @@ impl<'a> ValueReader<'a> {
         batch: &[(Vec<u8>, &Shape)],
         visit: &mut Visit<'_>,
     ) -> anyhow::Result<()> {
-        let values = Vec::from_iter(batch.iter().map(|(key, shape)| shape.read_whole(key)));
-        let expiries = Vec::from_iter(
+        let reads = Vec::from_iter(
             batch
                 .iter()
-                .map(|(key, _)| encoded(&[self.expiry_command(), key])),
+                .map(|(key, shape)| self.read_with_expiry(key, shape)),
         );
-        let values = Vec::from_iter(self.server.pipeline(&values)?.into_iter().map(items_of));
-        let expiries = self.server.pipeline(&expiries)?;
+        let replies = self.server.read_pairs(&reads)?.into_iter();
+        let (values, expiries): (Vec<_>, Vec<_>) = replies
+            .map(|[value, expiry]| (items_of(value), expiry))
+            .unzip();
         let requests = batch
             .iter()
             .zip(&values)
@@ -239,19 +240,25 @@ impl<'a> ValueReader<'a> {
         let connection = self.server.connections;
         let fits =
             length <= self.value_bytes_max && (!is_paged || self.read_pages(&mut copy, shape)?);
-        let is_consistent =
-            is_watched && self.is_unchanged(key)? && self.server.connections == connection;
+        let unchanged = if is_watched {
+            self.expiry_if_unchanged(key)?
+        } else {
+            None
+        };
         if !fits {
             return Ok(Some(copy.too_large(self.value_bytes_max)));
         }
         // Pages of a changing collection may not fit together. One reply always does, but takes more memory.
-        let mut whole = Items::new();
-        if !is_consistent {
-            copy.commands.clear();
-            whole = items_of(self.server.pipeline(&[shape.read_whole(key)])?.remove(0))?;
-        }
-        let expiry = parsed(self.server.call(&[self.expiry_command(), key])?)?;
-        if !self.set_expiry(&mut copy, expiry) {
+        let [whole, expiry] = match unchanged {
+            Some(expiry) if self.server.connections == connection => [Value::Nil, expiry],
+            _ => {
+                copy.commands.clear();
+                let reads = [self.read_with_expiry(key, shape)];
+                self.server.read_pairs(&reads)?.remove(0)
+            }
+        };
+        let whole = items_of(whole)?;
+        if !self.set_expiry(&mut copy, parsed(expiry)?) {
             return Ok(None);
         }
         self.add(&mut copy, shape, whole)?;
@@ -303,16 +310,23 @@ impl<'a> ValueReader<'a> {
     }
 
     /// Ends a `WATCH`.
-    fn is_unchanged(&mut self, key: &[u8]) -> anyhow::Result<bool> {
+    fn expiry_if_unchanged(&mut self, key: &[u8]) -> anyhow::Result<Option<Value>> {
         let commands = [
             encoded(&[b"MULTI"]),
-            encoded(&[b"EXISTS", key]),
+            encoded(&[self.expiry_command(), key]),
             encoded(&[b"EXEC"]),
         ];
-        Ok(matches!(
-            self.server.pipeline(&commands)?.pop(),
-            Some(Value::Array(_))
-        ))
+        Ok(match self.server.pipeline(&commands)?.pop() {
+            Some(Value::Array(mut replies)) => replies.pop(),
+            _ => None,
+        })
+    }
+
+    fn read_with_expiry(&self, key: &[u8], shape: &Shape) -> [Vec<u8>; 2] {
+        [
+            shape.read_whole(key),
+            encoded(&[self.expiry_command(), key]),
+        ]
     }
 
     fn add(&mut self, copy: &mut KeyCopy, shape: &Shape, items: Items) -> anyhow::Result<()> {

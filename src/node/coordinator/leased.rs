@@ -92,6 +92,7 @@ impl Coordinator {
             if let Some(reads) = &self.0.local_reads
                 && has_copies
                 && request.is_read()
+                && !matches!(request.action, Action::Dump)
                 && takes_copies(request.level)
             {
                 match look_up(

@@ -321,6 +321,7 @@ impl Coordinator {
                 Action::Query(_)
                 | Action::Barrier(_)
                 | Action::Get
+                | Action::Dump
                 | Action::Summary
                 | Action::Delete
                 | Action::Expire { .. } => {}

@@ -166,6 +166,7 @@ struct Access {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Class {
     Get(Level),
+    Dump(Level),
     Summary(Level),
     Query(Level),
     Write,
@@ -182,6 +183,7 @@ impl Class {
     fn of(request: &Request) -> Self {
         match &request.action {
             Action::Get => Self::Get(request.level),
+            Action::Dump => Self::Dump(request.level),
             Action::Summary => Self::Summary(request.level),
             Action::Query(_) => Self::Query(request.level),
             Action::Barrier(_) => Self::Transaction,
@@ -197,7 +199,10 @@ impl Class {
     }
 
     const fn is_read(self) -> bool {
-        matches!(self, Self::Get(_) | Self::Summary(_) | Self::Query(_))
+        matches!(
+            self,
+            Self::Get(_) | Self::Dump(_) | Self::Summary(_) | Self::Query(_)
+        )
     }
 
     fn travels_with(self, other: Self) -> bool {
@@ -221,7 +226,7 @@ impl WriteKind {
 
     const fn of(action: &Action) -> Option<Self> {
         match action {
-            Action::Query(_) | Action::Get | Action::Summary => None,
+            Action::Query(_) | Action::Get | Action::Dump | Action::Summary => None,
             Action::Set { .. } => Some(Self::Set),
             Action::Delete => Some(Self::Delete),
             Action::Update(Change::Update(update)) if update.is_read() => None,

@@ -40,6 +40,8 @@ impl Request {
 pub enum Action {
     /// Read the value.
     Get,
+    /// Read the value together with its kind and expiry. Not for mergeable values or a stream that combines requests.
+    Dump,
     /// Read everything but the value.
     Summary,
     /// Read the value for these commands. If it is large, a home may evaluate them instead.
@@ -79,7 +81,10 @@ pub enum Barrier {
 
 impl Action {
     pub(super) const fn is_read(&self) -> bool {
-        matches!(self, Self::Get | Self::Summary | Self::Query(_))
+        matches!(
+            self,
+            Self::Get | Self::Dump | Self::Summary | Self::Query(_)
+        )
     }
 
     /// About how many bytes of it are sent to each home.
@@ -92,6 +97,7 @@ impl Action {
             Self::Query(_)
             | Self::Barrier(_)
             | Self::Get
+            | Self::Dump
             | Self::Summary
             | Self::Delete
             | Self::Expire { .. } => 0,
@@ -109,6 +115,7 @@ pub enum Outcome {
     /// Of `Get`: the value, which is a large collection.
     Large(Box<LargeCollection>),
     /// Of `Query`, if a home has evaluated it: the replies. Otherwise it has the outcome of `Get`.
+    /// Of `Dump`: one [`Reply::Seen`].
     Answered(Vec<Reply>),
     /// Of `Summary`: a live value's summary, if there is one.
     Summary(Option<Summary>),
@@ -197,6 +204,7 @@ pub(super) fn is_update(request: &Request) -> bool {
         Action::Query(_)
         | Action::Barrier(_)
         | Action::Get
+        | Action::Dump
         | Action::Summary
         | Action::Merge(_) => false,
     }
@@ -211,12 +219,14 @@ pub(super) enum OutcomeShape {
     Delete,
     Expire,
     Get,
+    Dump,
     Summary,
 }
 
 pub(super) fn change(action: Action) -> (Change, OutcomeShape) {
     match action {
         Action::Get | Action::Query(_) => (Change::Read, OutcomeShape::Get),
+        Action::Dump => (Change::Read, OutcomeShape::Dump),
         // A delta or a barrier never becomes an update.
         Action::Barrier(_) | Action::Summary | Action::Merge(_) => {
             (Change::Read, OutcomeShape::Summary)
@@ -247,6 +257,7 @@ impl OutcomeShape {
                 Outcome::Value(Some(value))
             }
             (Self::Get, Reply::Seen(Some((value, kind, _)), _)) => Outcome::Collection(kind, value),
+            (Self::Dump, seen @ Reply::Seen(..)) => Outcome::Answered(vec![seen]),
             (Self::Summary, Reply::Seen(seen, version)) => {
                 Outcome::Summary(seen.map(|(value, kind, expires_at)| Summary {
                     stamp: Stamp::fresh(version.unwrap_or_default()),

@@ -1,6 +1,7 @@
 //! What applications see: the replies to commands, alone and in races.
 
 pub(crate) mod applications;
+mod busy_sources;
 pub(crate) mod clients;
 pub(crate) mod discovery;
 pub(crate) mod fills;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 
 use super::keys::{KeysError, Of, matching};
-use crate::command::{Command, Reply, Rights};
+use crate::command::{Command, Reply, Rights, State};
 use crate::front::resp_server::Shared;
 use crate::front::resp_server::executor::replier::Replier;
 use crate::front::resp_server::state::session::Session;
@@ -55,7 +55,7 @@ pub(super) async fn send_page(
             room -= found.value_bytes;
             requests.push(Request {
                 key,
-                action: Action::Get,
+                action: Action::Dump,
                 level: Level::Quorum,
                 is_sloppy: false,
             });
@@ -64,8 +64,7 @@ pub(super) async fn send_page(
     }
     let mut values = coordinator
         .stream(requests.into_iter(), HELD_BYTES)
-        .without_events()
-        .without_copies();
+        .without_events();
     let mut head = out.encoder();
     head.array(2);
     head.bulk(next.to_string().as_bytes());
@@ -87,10 +86,11 @@ pub(super) async fn send_page(
 }
 
 fn entry(found: FoundKey, outcome: Option<Outcome>, now: Millis) -> Reply {
-    let Some(value) = outcome.and_then(|outcome| value_of(found.kind, outcome, now)) else {
+    let Some((value, expires_at)) = outcome.and_then(|outcome| dumped(found.kind, outcome, now))
+    else {
         return Reply::Array(vec![Reply::Bulk(found.key)]);
     };
-    let expires_at = found.expires_at.and_then(|at| i64::try_from(at.0).ok());
+    let expires_at = expires_at.and_then(|at| i64::try_from(at.0).ok());
     Reply::Array(vec![
         Reply::Bulk(found.key),
         Reply::bulk(found.kind.name().as_bytes()),
@@ -99,15 +99,23 @@ fn entry(found: FoundKey, outcome: Option<Outcome>, now: Millis) -> Reply {
     ])
 }
 
-/// `None`: the read has failed, or has found something else than the listing did.
-fn value_of(kind: Kind, outcome: Outcome, now: Millis) -> Option<Reply> {
-    if let Outcome::Value(value) = outcome {
-        return value.filter(|_| kind == Kind::String).map(Reply::Bulk);
-    }
-    let state = outcome.found()?;
-    if state.listed()?.0 != kind {
+/// The value and its expiry. `None`: the read has failed, or has found another kind than the listing did.
+fn dumped(listed: Kind, outcome: Outcome, now: Millis) -> Option<(Reply, Option<Millis>)> {
+    let Outcome::Answered(replies) = outcome else {
         return None;
-    }
+    };
+    let [seen @ Reply::Seen(Some((value, kind, expires_at)), _)] = &replies[..] else {
+        return None;
+    };
+    let value = match *kind {
+        kind if kind != listed => return None,
+        Kind::String => Reply::Bulk(value.clone()),
+        kind => elements(kind, State::of_reply(seen, None)?, now)?,
+    };
+    Some((value, *expires_at))
+}
+
+fn elements(kind: Kind, state: State, now: Millis) -> Option<Reply> {
     let request = whole_read(kind, b"key")?;
     let Ok(Command::Data(_, command)) = Command::parse(request.args()) else {
         return None;

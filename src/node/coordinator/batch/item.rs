@@ -79,11 +79,12 @@ pub(crate) enum Deferred {
     Large { bytes: usize },
 }
 
-/// The consistency that a request asks for.
+/// What a request asks for, besides its operation.
 #[derive(Debug, Clone, Copy)]
 struct Wanted {
     level: Level,
     is_sloppy: bool,
+    is_dump: bool,
 }
 
 /// A request to retry, and what its earlier attempts have left behind.
@@ -184,6 +185,7 @@ impl Item {
         } = request;
         let partial = PartialRead::of(start, &mut action);
         let is_read = action.is_read();
+        let is_dump = matches!(action, Action::Dump);
         let level = if is_read {
             level
         } else {
@@ -224,7 +226,7 @@ impl Item {
             Op::Write { op, payload }
         };
         let operation = match action {
-            Action::Get | Action::Query(_) => Op::Read(read(reads, Want::Record)),
+            Action::Get | Action::Dump | Action::Query(_) => Op::Read(read(reads, Want::Record)),
             Action::Set { value, expires_at } => write(Some(value), expires_at),
             Action::Delete => write(None, None),
             Action::Merge(record) => homes.copy(level, writes, &record),
@@ -254,7 +256,11 @@ impl Item {
             deferred: None,
             is_to_retry,
             partial,
-            wanted: Wanted { level, is_sloppy },
+            wanted: Wanted {
+                level,
+                is_sloppy,
+                is_dump,
+            },
             operation,
         }
     }
@@ -264,6 +270,7 @@ impl Item {
         let is_summary = matches!(&self.operation, Op::Read(op) if !op.wants_record());
         self.request(match &self.partial {
             _ if is_summary => Action::Summary,
+            _ if self.wanted.is_dump => Action::Dump,
             Some(partial) if !partial.needs_whole => Action::Query(partial.queries.reads.clone()),
             Some(_) | None => Action::Get,
         })
@@ -451,6 +458,17 @@ impl Item {
             Op::Read(op) => match op.outcome() {
                 Some(Ok(held)) if op.wants_record() => {
                     let record = live(held).and_then(|_| op.answered());
+                    if self.wanted.is_dump {
+                        let seen = record.zip(*held).and_then(|(record, held)| {
+                            let value = match &record.body {
+                                Body::Value(value) => value.clone(),
+                                Body::Large(large) => large.entries().encode(),
+                                Body::Tombstone => return None,
+                            };
+                            Some((value, record.kind, held.expires_at))
+                        });
+                        return Outcome::Answered(vec![Reply::Seen(seen, None)]);
+                    }
                     if let Some(replies) = record.and_then(|record| self.replies_for(record)) {
                         return Outcome::Answered(replies.to_vec());
                     }

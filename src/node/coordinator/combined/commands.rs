@@ -27,7 +27,9 @@ pub(super) fn updates_of(action: &Action) -> Vec<Update> {
         }
         Action::Expire { at: None } => ExpiryUpdate::Persist.into(),
         Action::Update(Change::Update(update)) => update.clone(),
-        Action::Update(_) | Action::Merge(_) | Action::Barrier(_) => return Vec::new(),
+        Action::Dump | Action::Update(_) | Action::Merge(_) | Action::Barrier(_) => {
+            return Vec::new();
+        }
     }]
 }
 

@@ -44,7 +44,7 @@ impl Intent {
         action: Action,
     ) -> Result<Self, MergeError> {
         let goal = match action {
-            Action::Get | Action::Query(_) => Goal::Value,
+            Action::Get | Action::Dump | Action::Query(_) => Goal::Value,
             Action::Summary => Goal::Summary,
             Action::Set { value, expires_at } if kind == Kind::Siblings => {
                 Goal::Edit(Edit::Put(Dots::default(), value, expires_at), |_, _| {
