@@ -589,6 +589,32 @@ fn users_without_info_export_what_they_may_read_at_one_command_per_page() {
 
 #[test]
 #[ignore = "slow: real processes"]
+fn a_page_of_an_export_ends_where_it_is_full() {
+    let cluster = Cluster::start(1, &[FEW_PARTITIONS, LONG_TIMEOUT]);
+    let node = &mut cluster.connect(0);
+    run::<()>(node, "SELECT 3");
+    for key in 0..1000 {
+        let () = node.set(key, vec![b'x'; 10_000]).unwrap();
+    }
+    let (mut cursor, mut keys) = (0_u64, Vec::new());
+    loop {
+        let page: Vec<Vec<String>>;
+        (cursor, page) = run(node, &format!("QUORATE EXPORT {cursor} *"));
+        assert!(page.len() * 10_000 <= 4 << 20, "{} keys", page.len());
+        for entry in page {
+            assert_eq!(entry.get(3).map(String::len), Some(10_000));
+            keys.push(entry[0].parse::<u32>().unwrap());
+        }
+        if cursor == 0 {
+            break;
+        }
+    }
+    keys.sort_unstable();
+    assert_eq!(keys, Vec::from_iter(0..1000));
+}
+
+#[test]
+#[ignore = "slow: real processes"]
 fn tls_to_a_port_without_it_is_named() {
     let Some(redis) = Redis::start() else {
         return skipped("import without TLS", NO_REDIS);

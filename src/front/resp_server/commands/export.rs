@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 
 use super::keys::{KeysError, Of, matching};
-use crate::command::{Command, Reply, Rights, State};
+use crate::command::{Command, Cursor, Reply, Rights, State};
 use crate::front::resp_server::Shared;
 use crate::front::resp_server::executor::replier::Replier;
 use crate::front::resp_server::state::session::Session;
@@ -38,11 +38,13 @@ pub(super) async fn send_page(
         wanted: &wanted,
         database,
     };
-    let (keys, next) = match matching(of, cursor, PAGE_KEYS).boxed().await {
+    let (mut keys, next) = match matching(of, cursor, PAGE_KEYS).boxed().await {
         Ok(page) => page,
         Err(KeysError::Request(error)) => return out.error(&out.retry.error(error)),
         Err(error) => return out.error(&error.to_string()),
     };
+    let position = |found: &FoundKey| coordinator.keyspace().position(&database.key(&found.key));
+    let next = end_where_full(&mut keys, position).map_or(next, |end| end.0);
     let mut room = PAGE_BYTES;
     let mut requests = Vec::new();
     let mut entries = Vec::new();
@@ -83,6 +85,23 @@ pub(super) async fn send_page(
         }
     }
     true
+}
+
+/// Leaves the keys whose values do not fit to the next page, and returns its cursor. The first position always stays.
+fn end_where_full(
+    keys: &mut Vec<FoundKey>,
+    position: impl Fn(&FoundKey) -> Cursor,
+) -> Option<Cursor> {
+    let mut bytes = 0;
+    let mut small = keys
+        .iter()
+        .filter(|found| found.value_bytes <= VALUE_BYTES_MAX);
+    let end = position(small.find(|found| {
+        bytes += found.value_bytes;
+        bytes > PAGE_BYTES && position(found) > position(&keys[0])
+    })?);
+    keys.retain(|found| position(found) < end);
+    Some(end)
 }
 
 fn entry(found: FoundKey, outcome: Option<Outcome>, now: Millis) -> Reply {

@@ -140,6 +140,11 @@ impl<'a> Keyspace<'a> {
         Ok(page)
     }
 
+    /// The cursor from which [`Self::scan`] lists a key.
+    pub(crate) fn position(self, key: &[u8]) -> Cursor {
+        Cursor::of_hash(self.node.hasher.hash(key))
+    }
+
     /// Pages of the keys that one other node holds, as background work. `None`: it has not replied before `deadline`.
     pub async fn keys_of(
         self,
