@@ -141,6 +141,7 @@ impl<'a> Keyspace<'a> {
     }
 
     /// The cursor from which [`Self::scan`] lists a key.
+    #[cfg(feature = "server")]
     pub(crate) fn position(self, key: &[u8]) -> Cursor {
         Cursor::of_hash(self.node.hasher.hash(key))
     }
