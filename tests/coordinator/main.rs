@@ -3,6 +3,7 @@
 
 #![cfg(test)]
 
+mod bulk;
 mod clocks;
 mod edges;
 mod failover;

@@ -69,8 +69,14 @@ impl Attempt {
             .unwrap_or(0)
     }
 
-    pub(super) fn has_script(&self) -> bool {
+    fn has_script(&self) -> bool {
         self.updates.changes.iter().any(Change::is_script)
+    }
+
+    /// Whether a healthy home may need long to apply them, whatever the key holds.
+    pub(super) fn is_slow(&self) -> bool {
+        let is_slow = |change: &Change| change.is_script() || change.is_slow(self.sent_bytes);
+        self.updates.changes.iter().any(is_slow)
     }
 
     /// The timeout of these updates, where updates of small values have the timeout `small`.

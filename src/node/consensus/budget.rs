@@ -15,6 +15,8 @@ pub(crate) struct Budget {
     /// Bytes of large values whose transfer has started or finished.
     moved: usize,
     largest: usize,
+    /// The length of the changes, once their evaluation has started.
+    evaluated: usize,
 }
 
 impl Budget {
@@ -25,6 +27,7 @@ impl Budget {
             timeout,
             moved: 0,
             largest: 0,
+            evaluated: 0,
         }
     }
 
@@ -37,9 +40,15 @@ impl Budget {
         }
     }
 
+    /// The evaluation of changes of this length starts. It may take as long as their coordinator waits.
+    pub(super) const fn on_evaluation(&mut self, bytes: usize) {
+        self.evaluated = bytes;
+    }
+
     /// When the updates must be finished.
     pub(crate) fn deadline(&self) -> Instant {
-        self.begun + time_budget(self.timeout, self.moved)
+        let for_changes = of_coordinator(self.timeout, self.evaluated);
+        self.begun + time_budget(self.timeout, self.moved).max(for_changes)
     }
 
     /// Until when to wait for homes in a round that starts now and transfers this many bytes.

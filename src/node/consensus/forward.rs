@@ -13,7 +13,7 @@ use super::Updater;
 use super::attempt::{Attempt, CallOutcome, Replied, read_updated};
 use crate::command::Change;
 use crate::model::NodeTag;
-use crate::net::{CallError, LARGE_BYTES, Lane, Operations, Response};
+use crate::net::{CallError, LARGE_BYTES, Lane, Operations, Response, time_budget};
 use crate::protocol::times::{SILENCE_CHECK, SILENCE_MIN, absent_after};
 use crate::protocol::{Updated, Updates};
 use crate::wire::{FrameReader, Operation, WireUpdates, encode};
@@ -71,8 +71,9 @@ impl Updater {
             node.contacts.on_sent(home, sent);
         }
         let mut reply = Box::pin(replied);
-        let replied = if attempt.has_script() || (is_on_large && operations.bytes() < LARGE_BYTES) {
-            self.reply_while_alive(home, end, &mut reply).await
+        let replied = if attempt.is_slow() || (is_on_large && operations.bytes() < LARGE_BYTES) {
+            self.reply_while_alive(home, operations.bytes(), end, &mut reply)
+                .await
         } else if lane == Lane::Foreground {
             self.reply_by(home, end, &mut reply).await
         } else {
@@ -141,18 +142,20 @@ impl Updater {
         }
     }
 
-    /// Waits for the reply to a script or to an update of a large value, for as long as its home answers other requests.
+    /// Waits for the reply to a slow update or to one of a large value, for as long as its home answers other requests.
     /// These may take long, and a second proposer would only preempt the first.
     async fn reply_while_alive<T>(
         &self,
         home: NodeTag,
+        request_bytes: usize,
         end: Instant,
         reply: impl Future<Output = T>,
     ) -> Option<T> {
         let node = &self.0.node;
         let silence = async {
+            // A long request may fill the link, and so delay a probe.
+            tokio::time::sleep(time_budget(SILENCE_MIN, request_bytes)).await;
             loop {
-                tokio::time::sleep(SILENCE_MIN).await;
                 let deadline = node.env.clock.monotonic() + absent_after(node.timeout);
                 let probe = Operation::Summary(ByteSlice::new(PROBED_KEY));
                 let answered = node
@@ -162,6 +165,7 @@ impl Updater {
                     return;
                 }
                 node.contacts.on_sign(home);
+                tokio::time::sleep(SILENCE_MIN).await;
             }
         };
         tokio::select! {

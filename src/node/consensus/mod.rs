@@ -513,8 +513,7 @@ impl Updater {
                 continue;
             };
             let is_own = home == node.self_tag;
-            // A script may take long.
-            let end = if is_own || attempt.has_script() {
+            let end = if is_own || attempt.is_slow() {
                 deadline
             } else {
                 self.patience(home, now, &attempt).min(deadline)

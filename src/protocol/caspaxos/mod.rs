@@ -411,6 +411,12 @@ impl UpdateOp {
         })
     }
 
+    /// The total length of the changes.
+    pub(crate) fn changes_bytes(&self) -> usize {
+        let changes = self.of.iter().flat_map(|updates| &updates.changes);
+        changes.map(Change::bytes).sum()
+    }
+
     /// The evaluation is done.
     pub fn on_evaluated(&mut self, evaluated: Evaluated) -> Option<UpdateAction> {
         let Phase::Evaluating { basis, .. } = self.phase else {

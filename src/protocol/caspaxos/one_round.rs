@@ -48,7 +48,14 @@ impl UpdateOp {
                 .of
                 .iter()
                 .all(|of| !of.is_open && of.proposed.is_empty());
-        if is_possible && is_first_try && !self.of.iter().all(are_reads) {
+        // The result of long changes is seldom short enough for an offer, and then they would be applied a second time.
+        let is_short = || {
+            self.of
+                .iter()
+                .flat_map(|of| &of.changes)
+                .all(|change| change.bytes() <= VALUE_BYTES_MAX)
+        };
+        if is_possible && is_first_try && is_short() && !self.of.iter().all(are_reads) {
             self.one_round = OneRound::Asking(own);
         }
     }

@@ -396,6 +396,7 @@ impl Proposer {
                     continue;
                 }
                 UpdateAction::Evaluate => {
+                    round.budget.on_evaluation(op.changes_bytes());
                     action = self.evaluate(op, round).await;
                     continue;
                 }

@@ -535,6 +535,20 @@ fn transaction(commands: Vec<Update>) -> Updates {
 }
 
 #[test]
+fn a_long_change_begins_with_a_prepare() {
+    for (bytes, asks_others) in [(100, false), (100_000, true)] {
+        let change = Change::Update(update(&["SADD", "k", &"m".repeat(bytes)]));
+        let of = Updates {
+            changes: vec![change],
+            ..updates(1, &[])
+        };
+        let mut op = begun(vec![of], 20);
+        op.try_one_round(0);
+        assert_eq!(op.to_ask().contains(1), asks_others, "{bytes} bytes");
+    }
+}
+
+#[test]
 fn changes_without_time_left_are_not_started() {
     let evaluated = evaluation(vec![updates(1, &["INCR k"; 9]), incr(2)]).run(&four_readings());
     let [Updated::Applied(replies), after] = &evaluated.outcomes[..] else {
