@@ -15,7 +15,6 @@ use crate::env::until_tick;
 use crate::model::{NodeId, lock};
 use crate::node::handoff::Owed;
 use crate::node::pubsub::KeyEvent;
-use crate::wire::ATTACH_SINCE;
 
 /// Runs for as long as the environment's tasks run.
 pub(super) async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>) {
@@ -82,17 +81,14 @@ pub(super) async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>) 
 
 fn follow_policy(status: &NodeStatus, loads: &BTreeMap<NodeId, Load>) {
     let (policy, view) = (&status.policy, status.coordinator.view());
-    let (mut of_peers, mut of_older) = (0, 0);
+    let mut of_peers = 0;
     for (id, load) in loads {
         policy.merge(&load.details.overrides);
-        if load.wire_version < ATTACH_SINCE {
-            of_older |= load.key_events;
-            load.policy.inspect(|change| policy.merge_older(*change));
-        } else if view.is_reachable(id.tag()) {
+        if view.is_reachable(id.tag()) {
             of_peers |= load.key_events;
         }
     }
-    policy.follow_events(of_peers, of_older);
+    policy.follow_events(of_peers);
     let events = status.coordinator.broadcast().channels.key_events();
     status
         .store

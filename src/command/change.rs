@@ -9,7 +9,6 @@ use super::{Context, Held, Reply, State, Step, StepReply};
 use crate::model::{
     Database, Flushes, HlcTime, KeyLock, Kind, Millis, StoredCollection, TransactionId, Version,
 };
-use crate::wire::{QUERIES_SINCE, TRY_SCRIPT_SINCE};
 
 /// A change of a key that is decided by consensus.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -213,9 +212,9 @@ impl Change {
     pub fn wire_version(&self) -> u32 {
         let own = match self {
             Self::Step(step) => step.wire_version(),
-            Self::TryScript(_) => TRY_SCRIPT_SINCE,
-            Self::Combined(..) => QUERIES_SINCE,
-            Self::Plain(_)
+            Self::TryScript(_)
+            | Self::Combined(..)
+            | Self::Plain(_)
             | Self::ReadUpTo(..)
             | Self::LiveTransaction(..)
             | Self::Together(_)
@@ -226,7 +225,7 @@ impl Change {
             | Self::Put(_)
             | Self::Expire(_)
             | Self::Update(_)
-            | Self::Transaction(..) => 13,
+            | Self::Transaction(..) => 14,
         };
         let versions = self.updates().iter().map(Update::wire_version);
         versions.fold(own, u32::max)

@@ -230,8 +230,7 @@ impl Update {
             Self::SortedSet(update) => update.wire_version(),
             Self::List(update) => update.wire_version(),
             Self::Siblings(update) => update.wire_version(),
-            Self::Script(_) | Self::Fill(_) => 13,
-            Self::Hll(_) => 14,
+            Self::Script(_) | Self::Fill(_) | Self::Hll(_) => 14,
             Self::Reporting(update) => update.wire_version(),
         }
     }

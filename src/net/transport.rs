@@ -242,11 +242,6 @@ pub trait Transport: Debug + Send + Sync + 'static {
 
     /// Ends the [`connection`](Self::connection) to a peer.
     fn disconnect(&self, _from: NodeTag) {}
-
-    /// The wire version of the connection to a peer, if that is known.
-    fn wire_version(&self, _to: NodeTag) -> Option<u32> {
-        None
-    }
 }
 
 /// Receives the response to a call. Runs on the lane's task, so it must not block.

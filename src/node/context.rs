@@ -118,14 +118,6 @@ impl NodeContext {
         }
     }
 
-    /// Whether a peer knows this version of the wire format.
-    pub(crate) fn speaks(&self, peer: NodeTag, version: u32) -> bool {
-        self.transport
-            .wire_version(peer)
-            .unwrap_or_else(|| self.versions.oldest())
-            >= version
-    }
-
     /// Its read leases. A native client has none.
     #[must_use]
     pub fn leases(&self) -> Option<&Leases> {

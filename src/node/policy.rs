@@ -37,8 +37,6 @@ struct PolicyState {
     overrides: Overrides,
     /// The events that other nodes want. They count unless there is an override.
     peer_events: u16,
-    /// The same for nodes of the previous release, which know no overrides.
-    older_events: u16,
 }
 
 impl RingPolicy {
@@ -55,7 +53,6 @@ impl RingPolicy {
             configured,
             overrides: Overrides::default(),
             peer_events: 0,
-            older_events: 0,
         };
         let policy = Self {
             env: env.clone(),
@@ -115,26 +112,9 @@ impl RingPolicy {
         });
     }
 
-    /// The same for what a node of the previous release publishes: see [`Self::for_older_nodes`].
-    pub fn merge_older(&self, change: u64) {
-        self.change(|state| {
-            state
-                .overrides
-                .eviction
-                .merge(&Override::new(Millis(change >> 2), (change & 3) as u16));
-        });
-    }
-
-    /// The override of the eviction policy: the time in milliseconds, and two bits for the policy.
-    #[must_use]
-    pub fn for_older_nodes(&self) -> Option<u64> {
-        let eviction = &self.state.borrow().overrides.eviction;
-        Some(eviction.at.0 << 2 | u64::from(eviction.value? & 3))
-    }
-
-    /// Sets the events that other nodes want, and those that nodes of the previous release want.
-    pub fn follow_events(&self, of_peers: u16, of_older: u16) {
-        self.change(|state| (state.peer_events, state.older_events) = (of_peers, of_older));
+    /// Sets the events that other nodes want.
+    pub fn follow_events(&self, of_peers: u16) {
+        self.change(|state| state.peer_events = of_peers);
     }
 
     /// The events that this node asks others for.
@@ -229,7 +209,7 @@ impl RingPolicy {
             .unwrap_or_else(|| state.configured.events.bits() | state.peer_events);
         self.channels
             .key_events()
-            .set(EventClasses::of_bits(events | state.older_events));
+            .set(EventClasses::of_bits(events));
     }
 }
 

@@ -20,7 +20,7 @@ pub struct NodeCensus {
     pub has_leases: bool,
     /// It has not restarted since the ring reopened, so it can copy from former homes.
     pub saw_reopening: bool,
-    /// Its complete copies need no others to hold all acknowledged writes. Since [`CARRY_OVER_SINCE`](super::CARRY_OVER_SINCE).
+    /// Its complete copies need no others to hold all acknowledged writes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_proven: bool,
 }

@@ -33,14 +33,6 @@ pub enum LeaseRequest {
     Settled(Vec<SettledNotice>),
 }
 
-impl LeaseRequest {
-    /// Whether it is about standing grants.
-    #[must_use]
-    pub const fn is_of_standing(&self) -> bool {
-        !matches!(self, Self::Renew(..) | Self::Recall(..) | Self::End(..))
-    }
-}
-
 /// A key that a holder asks for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WantedGrant {

@@ -11,7 +11,7 @@ pub type MessageId = (NodeTag, u64);
 /// The argument of [`Operation::Message`](super::Operation::Message).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireMessage<'a> {
-    /// `None`: it was published by an earlier release.
+    /// `None`: an older native client has published it.
     pub id: Option<MessageId>,
     /// Whether the channel is sharded.
     pub kind: ChannelKind,
@@ -33,10 +33,7 @@ pub enum Onward {
     /// Nobody.
     #[serde(rename = "n")]
     Nobody,
-    /// The receiver's clients.
-    #[serde(rename = "c")]
+    /// The receiver's clients. `o` is what 0.2.0 sends while its epoch names a proxy.
+    #[serde(rename = "c", alias = "o")]
     Clients,
-    /// Those, and the proxies of the previous release, which are in the ring.
-    #[serde(rename = "o")]
-    OlderProxies,
 }

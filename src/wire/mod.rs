@@ -68,39 +68,23 @@ use crate::model::{
 /// know it. Structs are encoded as arrays, so a new field comes last, and is left out while it has its default. Only a
 /// change that cannot wait for that raises the oldest version too. A field of the JSON in gossip needs no new version, if it
 /// has a default and earlier nodes can do without it.
-pub const WIRE_VERSION: u32 = 14;
+pub const WIRE_VERSION: u32 = 15;
 /// The oldest version of a node that this one works with: that of the previous release.
-pub const WIRE_VERSION_OLDEST: u32 = 13;
+pub const WIRE_VERSION_OLDEST: u32 = 14;
 /// The oldest version of a native client that is served. Applications are upgraded on their own schedule, so this stays. Such
 /// a client is a full proposer: every operation that it sends, and the encodings of changes and lineages, must stay too.
 pub const CLIENT_VERSION_OLDEST: u32 = 12;
 /// What to do about a node that is older than [`WIRE_VERSION_OLDEST`].
-pub const UPGRADE_PATH: &str = "upgrade all nodes to release 6ac89314 (protocol 13) first, and then to 0.2.0: see docs/upgrades.md";
+pub const UPGRADE_PATH: &str = "upgrade all nodes to release 0.2.0 (protocol 14) first, and then to 0.3.0: see docs/upgrades.md";
 
 /// The first version whose native clients put all writes of a key in one order.
 pub const ORDER_SINCE: u32 = 13;
-/// The first version with fill leases and tags.
+/// The first version whose native clients know fill leases and tags.
 pub const FILL_SINCE: u32 = 13;
-
-/// The first version with read leases.
+/// The first version whose native clients can read the marks of read leases.
 pub const LEASES_SINCE: u32 = 13;
-/// The first version whose proposers say that a script needs further keys, other than by an error.
-pub const TRY_SCRIPT_SINCE: u32 = 14;
-/// The first version whose proxies attach to members instead of joining the ring.
-pub const ATTACH_SINCE: u32 = 14;
-/// The first version that keeps leases and proven copies across epochs, and renames a ring that goes on without its voters.
-pub const CARRY_OVER_SINCE: u32 = 14;
-
-/// The first version whose homes evaluate parts of large values, filter listings, and catch up by several differences.
-pub const QUERIES_SINCE: u32 = 14;
-/// The first version whose homes promise and accept in one step, and promise no ballots in advance.
-pub const ONE_ROUND_SINCE: u32 = 14;
-/// The first version whose reads carry the requests for their leases.
-pub const FIRST_READ_SINCE: u32 = 14;
-/// The first version with standing grants between homes, and with recalls ahead of a deletion.
+/// The first version whose native clients respect standing grants between homes.
 pub const STANDING_SINCE: u32 = 14;
-/// Homes report the changes of watched keys.
-pub const WATCH_SINCE: u32 = 14;
 
 /// The maximum size of all values in one response frame, in bytes. For further values the replica
 /// replies with summaries. Many large values are then fetched a few at a time, so that the size of
@@ -341,7 +325,7 @@ pub enum Operation<'a> {
     /// A notice from proposers of wire version 13, which is ignored.
     #[serde(rename = "F")]
     Decided(#[serde(borrow)] &'a Bytes, WireVersion),
-    /// An encoded [`LeaseRequest`]. This is the last operation in its frame, and before [`FIRST_READ_SINCE`] the only one.
+    /// An encoded [`LeaseRequest`]. This is the last operation in its frame.
     /// Since [`LEASES_SINCE`].
     #[serde(rename = "G", borrow)]
     Lease(&'a Bytes),
@@ -374,24 +358,23 @@ pub enum Operation<'a> {
     /// Report statistics. This is the only operation in its frame. Since wire version 13.
     #[serde(rename = "sv")]
     Survey(SurveyTopic),
-    /// Like `Publish`, with a number. `Released` is the answer if it has reached its subscribers by another way. Since
-    /// [`ATTACH_SINCE`].
+    /// Like `Publish`, with a number. `Released` is the answer if it has reached its subscribers by another way.
     #[serde(rename = "ms", borrow)]
     Message(WireMessage<'a>),
-    /// An encoded request about the attachment of proxies. This is the only operation in its frame. Since [`ATTACH_SINCE`].
+    /// An encoded request about the attachment of proxies. This is the only operation in its frame.
     #[serde(rename = "px", borrow)]
     Proxy(&'a Bytes),
     /// Put this encoded `Channels`, `Subscribers` or `Survey` to all proxies but the sender, and merge their answers. This is
-    /// the only operation in its frame. Since [`ATTACH_SINCE`].
+    /// the only operation in its frame.
     #[serde(rename = "ga", borrow)]
     Gather(&'a Bytes),
-    /// Like `Read`, but of a large value return only the replies to these encoded `Queries`. Since [`QUERIES_SINCE`].
+    /// Like `Read`, but of a large value return only the replies to these encoded `Queries`.
     #[serde(rename = "rq")]
     Query(#[serde(borrow)] &'a Bytes, #[serde(borrow)] &'a Bytes),
-    /// The same, even if that takes long. This is the only operation in its frame. Since [`QUERIES_SINCE`].
+    /// The same, even if that takes long. This is the only operation in its frame.
     #[serde(rename = "gq")]
     QueryLarge(#[serde(borrow)] &'a Bytes, #[serde(borrow)] &'a Bytes),
-    /// Like `AcceptChange`, with a list of differences, each with the kind of its result. Since [`QUERIES_SINCE`].
+    /// Like `AcceptChange`, with a list of differences, each with the kind of its result.
     #[serde(rename = "Cs")]
     AcceptChanges(
         #[serde(borrow)] &'a Bytes,
@@ -399,10 +382,10 @@ pub enum Operation<'a> {
         Stamp,
         u64,
     ),
-    /// Return the keys that an encoded `KeysRequest` asks for. This is the only operation in its frame. Since [`QUERIES_SINCE`].
+    /// Return the keys that an encoded `KeysRequest` asks for. This is the only operation in its frame.
     #[serde(rename = "ls", borrow)]
     List(&'a Bytes),
-    /// An encoded [`WatchRequest`]. This is the only operation in its frame. Since [`WATCH_SINCE`].
+    /// An encoded [`WatchRequest`]. This is the only operation in its frame.
     #[serde(rename = "wa", borrow)]
     Watch(&'a Bytes),
 }
@@ -443,7 +426,7 @@ pub struct WireProposal<'a> {
     pub base: Option<Stamp>,
     /// A ballot that an earlier version wants promised in advance. It never is.
     next: Option<WireVersion>,
-    /// An encoded [`OwnPromise`], if no other home has promised the ballot yet. Since [`ONE_ROUND_SINCE`].
+    /// An encoded [`OwnPromise`], if no other home has promised the ballot yet.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     pub own: Option<&'a Bytes>,
 }

@@ -19,7 +19,7 @@ pub enum SurveyTopic {
     /// A list of the hashes of hot keys, each with its recent requests.
     #[serde(rename = "f")]
     Frequencies,
-    /// How many keys the node has evicted. Only for nodes of [`QUERIES_SINCE`](super::QUERIES_SINCE) and later.
+    /// How many keys the node has evicted.
     #[serde(rename = "e")]
     Evictions,
 }

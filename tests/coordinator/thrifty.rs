@@ -8,22 +8,38 @@ use super::*;
 
 const DELAY: Duration = Duration::from_millis(1);
 
-/// A ring in which node 0 knows how fast its peers are. It takes them for the previous release, so it prepares.
-async fn known_ring() -> Ring {
-    let ring = Ring::with_delay(3, 2, 2, DELAY);
-    ring.nodes[0].replica.versions.set_oldest_peer(13);
-    assert_eq!(ring.set(0, "1").await, Outcome::Written);
-    settle().await;
-    ring
+/// Three homes, and a proposer that knows how fast they are. It is no home, so it prepares.
+struct KnownRing {
+    ring: Ring,
+    proposer: usize,
+    homes: Vec<usize>,
 }
 
-async fn increment(ring: &Ring) -> Outcome {
-    ring.run(0, Action::Update(Change::of("INCR key"))).await
-}
+impl KnownRing {
+    async fn new() -> Self {
+        let ring = Ring::in_zones(&[""; 4], Quorum::majority(3).unwrap(), DELAY);
+        let tags = ring.view.homes(ring.key().partition);
+        let (homes, others): (Vec<_>, Vec<_>) =
+            (0..4).partition(|node| tags.contains(&ring.nodes[*node].tag));
+        let proposer = others[0];
+        assert_eq!(ring.set(proposer, "1").await, Outcome::Written);
+        settle().await;
+        Self {
+            ring,
+            proposer,
+            homes,
+        }
+    }
 
-fn prepares(ring: &Ring) -> u64 {
-    let stats = ring.nodes[0].coordinator.updater().proposer().stats();
-    stats.prepares.load(Ordering::Relaxed)
+    async fn run(&self, command: &str) -> Outcome {
+        let action = Action::Update(Change::of(command));
+        self.ring.run(self.proposer, action).await
+    }
+
+    fn prepares(&self) -> u64 {
+        let updater = self.ring.nodes[self.proposer].coordinator.updater();
+        updater.proposer().stats().prepares.load(Ordering::Relaxed)
+    }
 }
 
 /// Whether a home has promised a ballot: it refuses one that is only just newer than its record.
@@ -38,49 +54,68 @@ fn has_promised(ring: &Ring, home: usize) -> bool {
 
 #[tokio::test(start_paused = true)]
 async fn a_majority_promises_and_all_homes_get_the_result() {
-    let ring = known_ring().await;
+    let known = KnownRing::new().await;
+    let KnownRing { ring, homes, .. } = &known;
     let promised = async {
         // The requests have arrived, the result has not.
         tokio::time::sleep(2 * DELAY).await;
-        (1..3).filter(|home| has_promised(&ring, *home)).count()
+        homes
+            .iter()
+            .filter(|home| has_promised(ring, **home))
+            .count()
     };
-    let (outcome, promised) = tokio::join!(increment(&ring), promised);
+    let (outcome, promised) = tokio::join!(known.run("INCR key"), promised);
     assert_eq!(outcome, Outcome::Updated(Reply::Integer(2)));
-    assert_eq!((promised, prepares(&ring)), (1, 1));
+    assert_eq!((promised, known.prepares()), (2, 1));
     settle().await;
-    assert!((1..3).all(|home| ring.held(home) == ring.held(0)));
+    assert!(homes.iter().all(|home| {
+        ring.held(*home)
+            .is_some_and(|held| held.whole() == value("2").as_ref())
+    }));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_home_that_has_died_costs_a_few_round_trips_and_is_soon_left_out() {
     let mut most_prepares = 0;
-    for dead in 1..3 {
-        let ring = known_ring().await;
-        ring.isolate(dead);
+    for dead in 0..3 {
+        let known = KnownRing::new().await;
+        let KnownRing { ring, homes, .. } = &known;
+        ring.isolate(homes[dead]);
         let begun = SystemClock.monotonic();
-        assert_eq!(increment(&ring).await, Outcome::Updated(Reply::Integer(2)));
+        assert_eq!(
+            known.run("INCR key").await,
+            Outcome::Updated(Reply::Integer(2))
+        );
         let took = begun.elapsed();
         assert!(took <= 12 * DELAY, "{took:?} of virtual time");
-        let before = prepares(&ring);
+        let before = known.prepares();
         tokio::time::sleep(Duration::from_millis(30)).await;
-        assert_eq!(increment(&ring).await, Outcome::Updated(Reply::Integer(3)));
-        assert_eq!(prepares(&ring), before + 1);
+        assert_eq!(
+            known.run("INCR key").await,
+            Outcome::Updated(Reply::Integer(3))
+        );
+        assert_eq!(known.prepares(), before + 1);
         most_prepares = most_prepares.max(before);
     }
     assert_eq!(most_prepares, 2, "one of them was asked first");
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_other_home_is_asked_at_once_if_the_first_refuses() {
-    for refusing in 1..3 {
-        let ring = known_ring().await;
+async fn the_last_home_is_asked_at_once_if_another_refuses() {
+    for place in 0..3 {
+        let known = KnownRing::new().await;
+        let KnownRing { ring, homes, .. } = &known;
+        let refusing = homes[place];
         let mut ballot = ring.held(refusing).unwrap().version;
         let now = ballot.hlc;
         ballot.hlc = HlcTime::from_millis(now.millis().saturating_add(Duration::from_secs(5)));
         let store = &ring.nodes[refusing].store;
         store.promise(ring.key(), ballot, now, |_, _, _| ());
         let begun = SystemClock.monotonic();
-        assert_eq!(increment(&ring).await, Outcome::Updated(Reply::Integer(2)));
+        assert_eq!(
+            known.run("INCR key").await,
+            Outcome::Updated(Reply::Integer(2))
+        );
         let took = begun.elapsed();
         assert!(took <= 6 * DELAY, "{took:?} of virtual time");
     }
@@ -88,16 +123,15 @@ async fn the_other_home_is_asked_at_once_if_the_first_refuses() {
 
 #[tokio::test(start_paused = true)]
 async fn updates_that_change_nothing_count_as_uses_at_all_homes() {
-    let ring = known_ring().await;
+    let known = KnownRing::new().await;
+    let KnownRing { ring, homes, .. } = &known;
     for _ in 0..40 {
-        let outcome = ring
-            .run(0, Action::Update(Change::of("SET key 2 NX")))
-            .await;
+        let outcome = known.run("SET key 2 NX").await;
         assert_eq!(outcome, Outcome::Updated(Reply::Nil));
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let is_used = |node: &Node| node.store.usage(ring.key()).unwrap().is_used;
-    assert!(ring.nodes.iter().all(is_used));
+    let is_used = |home: &usize| ring.nodes[*home].store.usage(ring.key()).unwrap().is_used;
+    assert!(homes.iter().all(is_used));
 }
 
 /// Regression test: a home whose offer was declined left a forwarded update to the next one, which fared no better.

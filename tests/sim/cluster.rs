@@ -24,7 +24,6 @@ use quorate::node::coordinator::{
     CheckedTags, Coordinator, Outcome, Request, RequestError, Together,
 };
 use quorate::node::transactions::WatchedKey;
-use quorate::node::watches::Follower;
 use quorate::protocol::RingProgress;
 use quorate::resp::KeptRequest;
 use quorate::ring::{Member, Partitions, Phase, RingParams, RingRecord, Role, Share, View};
@@ -232,16 +231,6 @@ impl Door {
             biased;
             () = self.tasks.stopped() => None,
             watched = self.coordinator.watch(keys) => watched.ok(),
-        }
-    }
-
-    /// Whether the follower will be notified of the next change of a key.
-    pub(crate) async fn follow(&self, key: bytes::Bytes, follower: Arc<dyn Follower>) -> bool {
-        let keys = [key];
-        tokio::select! {
-            biased;
-            () = self.tasks.stopped() => false,
-            left = self.coordinator.follow_leased(&keys, &follower, |_| true) => left.is_empty(),
         }
     }
 
@@ -541,27 +530,26 @@ impl Cluster {
         let is_failing = node.disk.is_failing();
         node.disk.set_failing(false);
         let params = self.view().params().clone();
-        let membership: Arc<dyn Directory> =
-            if node.role == Role::Proxy && !self.has_previous_release {
-                let dialler = Arc::new(self.network.transport(node.id.tag(), node.epoch));
-                Arc::new(
-                    Attachment::open(
-                        self.contacts.of_proxy(&node.id, number, params),
-                        env,
-                        dialler,
-                    )
-                    .expect("the disk works"),
-                )
-            } else {
-                Arc::new(gossip::start(
-                    gossip,
-                    number,
-                    node,
-                    params,
-                    &self.contacts,
+        let membership: Arc<dyn Directory> = if node.role == Role::Proxy {
+            let dialler = Arc::new(self.network.transport(node.id.tag(), node.epoch));
+            Arc::new(
+                Attachment::open(
+                    self.contacts.of_proxy(&node.id, number, params),
                     env,
-                ))
-            };
+                    dialler,
+                )
+                .expect("the disk works"),
+            )
+        } else {
+            Arc::new(gossip::start(
+                gossip,
+                number,
+                node,
+                params,
+                &self.contacts,
+                env,
+            ))
+        };
         node.disk.set_failing(is_failing);
         Some(membership)
     }

@@ -4,17 +4,16 @@
 //! read before it began, and a transaction that shows on one key must show on the other.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use quorate::command::{Change, Reply};
 use quorate::env::{Clock, SeededRng};
 use quorate::model::{Database, Level, lock};
 use quorate::node::coordinator::{Action, Outcome, Request, Together};
-use quorate::node::watches::Follower;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -40,14 +39,13 @@ fn no_lease_serves_an_older_value() {
         local: sum(|of| of.local),
         writes: sum(|of| of.writes),
         flushes: sum(|of| of.flushes),
-        followed: sum(|of| of.followed),
         evicted: sum(|of| of.evicted),
         rings: sum(|of| of.rings),
     };
     println!("seeds {seeds:?}: {total:?}");
     assert!(total.local > total.reads / 4, "{total:?}");
     assert!(
-        ![total.flushes, total.followed, total.evicted, total.rings].contains(&0),
+        ![total.flushes, total.evicted, total.rings].contains(&0),
         "{total:?}"
     );
 }
@@ -58,7 +56,6 @@ pub(crate) struct Tally {
     local: u64,
     writes: u64,
     flushes: u64,
-    followed: u64,
     evicted: u64,
     rings: u64,
 }
@@ -86,15 +83,6 @@ struct World {
     rng: SeededRng,
     is_full: bool,
     until: Instant,
-}
-
-#[derive(Default)]
-struct Flag(AtomicBool);
-
-impl Follower for Flag {
-    fn ended(&self, _key: &Bytes, _: quorate::node::watches::WatchEnd) {
-        self.0.store(true, Ordering::Relaxed);
-    }
 }
 
 pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String> {
@@ -139,14 +127,13 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
         ..Scenario::USUAL
     };
     let mut faults = Faults::new(seed, kinds.collect()).during(&scenario);
-    let (read, written, (), ()) = tokio::join!(
+    let (read, ..) = tokio::join!(
         try_join_all((0..nodes).map(|node| world.read(node))),
-        try_join_all((0..KEYS.len() / 2).map(|pair| world.write(pair))),
+        join_all((0..KEYS.len() / 2).map(|pair| world.write(pair))),
         world.flush(),
         faults.run(&world.cluster, until),
     );
-    read.and(written)
-        .map_err(|why| format!("{why}\n{:?}", faults.log))?;
+    read.map_err(|why| format!("{why}\n{:?}", faults.log))?;
     let (cluster, tally) = (
         lock(&world.cluster),
         std::mem::take(&mut *lock(&world.tally)),
@@ -209,35 +196,20 @@ impl World {
         is_fresh
     }
 
-    async fn write(&self, pair: usize) -> Result<(), String> {
+    async fn write(&self, pair: usize) {
         let mut number = 0;
         while self.pause(500).await {
-            let (Some(door), Some(watcher)) = (self.any_door(), self.any_door()) else {
+            let Some(door) = self.any_door() else {
                 continue;
             };
             // A flush takes the number in between.
             number += 2;
-            let (key, flag) = (2 * pair + self.below(2), Arc::new(Flag::default()));
-            let is_followed =
-                self.below(3) == 0 && watcher.follow(KEYS[key].into(), flag.clone()).await;
-            if Box::pin(self.write_once(&door, key, number)).await
-                && is_followed
-                && watcher.is_open()
-            {
-                lock(&self.tally).followed += 1;
-                if !flag.0.load(Ordering::Relaxed) {
-                    return Err(format!(
-                        "a follower of {} has not learned of {number}",
-                        KEYS[key]
-                    ));
-                }
-            }
+            let key = 2 * pair + self.below(2);
+            Box::pin(self.write_once(&door, key, number)).await;
         }
-        Ok(())
     }
 
-    /// Returns whether it has certainly stored a value.
-    async fn write_once(&self, door: &Door, key: usize, number: u64) -> bool {
+    async fn write_once(&self, door: &Door, key: usize, number: u64) {
         let set = |expires_at| Action::Set {
             value: number.to_string().into(),
             expires_at,
@@ -297,7 +269,6 @@ impl World {
             }
         }
         lock(&self.tally).writes += u64::from(is_done);
-        is_done && !removes
     }
 
     async fn flush(&self) {

@@ -17,14 +17,9 @@ use crate::cluster::{Cluster, Memory, Node};
 use crate::merging::plain_plan;
 use crate::run::run_seed;
 
-/// Whether the run of a seed has such nodes. Its proxies are then those of that release too, which join the ring.
+/// Whether the run of a seed has such nodes.
 pub(crate) const fn is_in(seed: u64) -> bool {
     seed % 7 >= 5
-}
-
-/// The seed with this number among those that have none.
-pub(crate) const fn seed_without(number: u64) -> u64 {
-    number / 5 * 7 + number % 5
 }
 
 /// Whether a node runs the previous release now. Half of the nodes begin with it, and each restart switches.
@@ -56,12 +51,6 @@ pub(crate) fn assert_all_were_readable() {
 pub(crate) fn check_request(request: &Bytes) -> Result<(), String> {
     for operation in parse(request).1 {
         check(&operation, OPERATIONS)?;
-        if let Operation::Accept(_, proposal, _) | Operation::AcceptChange(_, proposal, ..) =
-            operation
-            && proposal.own.is_some()
-        {
-            return Err(format!("{operation:?}"));
-        }
         if let Operation::Update(_, updates) = operation {
             let changes: Vec<Change> = FrameReader::new(updates.changes)
                 .read()
@@ -130,8 +119,8 @@ fn a_ring_names_its_older_node_and_speaks_its_protocol_until_it_is_upgraded() {
     });
 }
 
-pub(crate) const WIRE_VERSION: u32 = 13;
+pub(crate) const WIRE_VERSION: u32 = 14;
 // The names of the variants in that version.
-const OPERATIONS: &str = "A B C D E F G H I J K L M N O P Q R S T U W X Y a b c d e f g h i j k l m n o p pd pl q r s si sv sw t u v w x y z";
-const ANSWERS: &str = "A B D E G H I J K L M N O P Ps Pu R S Us W X Y a b c d e f g h i k l m n o p q r s si sv t u v w x y z";
+const OPERATIONS: &str = "A B C Cs D E F G H Hc Hr I J K L M N O P Q R S T U W X Y a b c d e f g ga gq h i j k l ls m ms n o p pd pl px q r rq s si sv sw t u v w wa x y z";
+const ANSWERS: &str = "A B D E G H I J K L M N O P Ps Pu R S Us W X Y a b c d e f g ga h i k l ls m n o p px q r rq s si sv t u v w wa x y z";
 const REFUSALS: &str = "B M V b c d f g l m o r v";

@@ -67,7 +67,6 @@ impl Proposing {
             value_bytes_max: usize::MAX,
             ring: epoch,
             is_ordered: false,
-            has_older_nodes: false,
         };
         let mut op = UpdateOp::new(plan, vec![self.updates(value)]);
         let mut action = UpdateAction::Retry {

@@ -14,7 +14,7 @@ use crate::node::peers::call::Collector;
 use crate::node::replica::serve::ReplicaService;
 use crate::protocol::PERMIT_AT_HOLDER;
 use crate::ring::RingRecord;
-use crate::wire::{Answer, CARRY_OVER_SINCE, NodeCensus, Operation};
+use crate::wire::{Answer, NodeCensus, Operation};
 
 impl Proposing {
     /// Runs for as long as the environment's tasks run. `continues`: the setting of this node. It counts even before the
@@ -114,9 +114,7 @@ pub(crate) fn own_census(service: &ReplicaService, keeper: &RingKeeper) -> NodeC
             .collect(),
         permits: keeper.permit_holders(service.clock.monotonic()),
         saw_reopening: replica.saw_reopening(),
-        is_proven: service.is_proven(&view)
-            && view.has_few_homes()
-            && replica.versions.oldest() >= CARRY_OVER_SINCE,
+        is_proven: service.is_proven(&view) && view.has_few_homes(),
         has_leases: service.has_leases_before(epoch),
     }
 }

@@ -93,11 +93,6 @@ pub enum BirthWait {
         "this node has `join_only`, and waits for a ring: start its members, and check `seeds`"
     )]
     JoinsOnly,
-    /// This proxy has met a member of the previous release.
-    #[error(
-        "members run an earlier release, to which this proxy cannot attach: upgrade all members first"
-    )]
-    OlderMembers,
     /// This proxy has the name of a member.
     #[error(
         "a member with data has the name of this proxy: choose another `node`, or remove that member"

@@ -14,7 +14,7 @@ use crate::model::{NodeId, NodeTag};
 use crate::net::{CallError, Lane};
 use crate::node::context::NodeContext;
 use crate::ring::{LossState, Member, Phase, epoch_of};
-use crate::wire::{ATTACH_SINCE, Answer, FrameReader, Operation};
+use crate::wire::{Answer, FrameReader, Operation};
 
 /// The argument of [`Operation::Proxy`].
 #[derive(Debug, Serialize, Deserialize)]
@@ -98,7 +98,8 @@ pub struct Outline {
     pub(crate) candidates: Vec<Candidate>,
     /// The oldest wire version in the ring.
     pub(crate) oldest_peer: u32,
-    /// A member with data cannot take proxies yet.
+    /// Always `false`. A proxy of 0.2.0 cannot read an outline without this field.
+    #[serde(default)]
     pub(crate) has_older_member: bool,
     /// The [conflict rules](Details::conflict_rules) of proxies, where they are not the node's own.
     pub(crate) proxy_rules: BTreeSet<Vec<u32>>,
@@ -124,23 +125,17 @@ impl ProxyRequest {
     ) -> impl Future<Output = Result<T, CallError>> + use<T> {
         let (hybrid, clock) = (node.clock.clone(), node.env.clock.clone());
         let call = node.call(to, Lane::Foreground, clock.monotonic() + wait);
-        let sent = node.speaks(to, ATTACH_SINCE).then(|| {
-            call.send_one(
-                &Operation::Proxy(ByteSlice::new(&with_names(self))),
-                move |response| {
-                    hybrid.note_of(false, response.clock, clock.wall());
-                    Ok(match response.answers.read()? {
-                        Answer::Proxy(reply) => Some(FrameReader::new(reply).read()?),
-                        _ => None,
-                    })
-                },
-            )
-        });
-        async {
-            sent.ok_or(CallError::Unreachable)??
-                .await?
-                .ok_or(CallError::Busy)
-        }
+        let sent = call.send_one(
+            &Operation::Proxy(ByteSlice::new(&with_names(self))),
+            move |response| {
+                hybrid.note_of(false, response.clock, clock.wall());
+                Ok(match response.answers.read()? {
+                    Answer::Proxy(reply) => Some(FrameReader::new(reply).read()?),
+                    _ => None,
+                })
+            },
+        );
+        async { sent?.await?.ok_or(CallError::Busy) }
     }
 }
 

@@ -102,10 +102,6 @@ pub struct Load {
     /// The keyspace notifications that its clients want, one bit for each class.
     #[serde(default, skip_serializing_if = "is_none")]
     pub key_events: u16,
-    /// The eviction policy that a client has set: the time in milliseconds, and two bits for the policy. Only the previous
-    /// release needs it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub policy: Option<u64>,
     /// The number of its data directory, if the ring names another one. Until the ring names this one, it cannot vote.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new_disk: Option<u64>,
@@ -280,7 +276,6 @@ impl Load {
             || self.has_sloppy != other.has_sloppy
             || self.flushes != other.flushes
             || self.key_events != other.key_events
-            || self.policy != other.policy
             || self.details.overrides != other.details.overrides
     }
 
@@ -342,7 +337,6 @@ mod tests {
             certificate_until: Some(Millis(1 << 41)),
             flushes: vec![(15, 1 << 57, number); 16],
             key_events: u16::MAX,
-            policy: Some(1 << 43),
             settings: Shared {
                 r: 10,
                 w: 10,

@@ -21,7 +21,6 @@ use super::published::SUSPECTS_KEY;
 use super::{Gossip, Inner};
 use crate::env::until_tick;
 use crate::model::{NodeId, NodeTag, lock};
-use crate::ring::Role;
 
 /// What the task remembers between its steps.
 pub(super) struct Rounds {
@@ -215,15 +214,8 @@ impl Rounds {
     }
 
     fn doubted(&self, now: Instant) -> Vec<GossipId> {
-        self.liveness.doubted(now, |peer| {
-            let is_expected = self.partners.contact_of(peer) == Some(self.gossip.id.tag);
-            self.interval()
-                * if is_expected {
-                    QUIET_INTERVALS + 2
-                } else {
-                    OVERDUE_INTERVALS
-                }
-        })
+        self.liveness
+            .doubted(now, self.interval() * OVERDUE_INTERVALS)
     }
 
     /// Updates the roster, acts on it, and publishes the view and this node's state.
@@ -296,13 +288,7 @@ impl Rounds {
             }
         }
         unproven.remove(&own.addr);
-        let view = Arc::clone(&inner.view.borrow());
-        let proxies = view
-            .members()
-            .iter()
-            .filter(|of| of.role == Role::Proxy && of.reachable);
-        let proxies = proxies.map(|of| of.tag).collect();
-        self.partners = Partners::new(own.tag, live, proxies, unproven.into_iter().collect());
+        self.partners = Partners::new(own.tag, live, unproven.into_iter().collect());
     }
 
     /// Gossips with a few nodes, and with some of those that are in doubt.
@@ -339,7 +325,7 @@ impl Rounds {
         let number = u64::try_from((wall_ms + period_ms / 2) / period_ms).unwrap_or(0);
         let stale = self
             .liveness
-            .doubted(now, |_| self.interval() * STALE_INTERVALS);
+            .doubted(now, self.interval() * STALE_INTERVALS);
         let stale = sample(stale, 1, &self.inner.env.rng)
             .into_iter()
             .map(|id| id.tag);

@@ -574,7 +574,8 @@ fn the_files_and_the_gossip_of_version_11_are_read() {
     let works_with = |text: &str| Params::of(&params).works_with(&text.parse().unwrap());
     assert!(!works_with(gossip[2]), "no release has this version");
     assert!(!works_with("wire=12 partitions=4096 n=3 wire-oldest=9"));
-    assert!(works_with("wire=13 partitions=4096 n=3 wire-oldest=12"));
+    assert!(!works_with("wire=13 partitions=4096 n=3 wire-oldest=12"));
+    assert!(works_with("wire=14 partitions=4096 n=3 wire-oldest=13"));
 }
 
 /// What one node sends per second, on average over nodes and time: with digests that change in every

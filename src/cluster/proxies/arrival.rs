@@ -8,7 +8,6 @@ use tokio::time::{sleep, timeout};
 
 use crate::cluster::membership::briefing::{BRIEFING_MAX, Company, ProxyRequest};
 use crate::node::context::NodeContext;
-use crate::wire::ATTACH_SINCE;
 
 /// Marks the node as arriving now, and until the future ends.
 pub(super) fn arrive(node: NodeContext) -> impl Future<Output = ()> {
@@ -31,11 +30,6 @@ async fn meet_all(node: &NodeContext) {
         sleep(ARRIVAL_POLL).await;
         let peers = node.neighbours.peers(own, &node.view.borrow());
         awaited.extend(&peers);
-        met.extend(
-            peers
-                .iter()
-                .filter(|peer| !node.speaks(**peer, ATTACH_SINCE)),
-        );
         let asked = Vec::from_iter(peers.into_iter().filter(|peer| !met.contains(peer)));
         let replies = Vec::from_iter(
             asked

@@ -10,7 +10,6 @@ use crate::cluster::membership::briefing::{Outline, with_names};
 use crate::cluster::status::NodeStatus;
 use crate::model::NodeId;
 use crate::ring::{MemberState, Role};
-use crate::wire::ATTACH_SINCE;
 
 #[derive(Debug)]
 pub(super) struct Bulletin {
@@ -59,7 +58,6 @@ fn outline(status: &NodeStatus) -> Outline {
         view.member(of.entry.id.tag()).is_some()
             || (of.is_reachable && of.entry.state != MemberState::Left)
     });
-    let mut with_data = view.members().iter().filter(|of| of.role == Role::Member);
     Outline {
         n: view.params().n,
         partitions: view.params().partitions.count(),
@@ -75,11 +73,7 @@ fn outline(status: &NodeStatus) -> Outline {
             .collect(),
         candidates,
         oldest_peer: node.versions.oldest(),
-        has_older_member: with_data.any(|of| {
-            node.transport
-                .wire_version(of.tag)
-                .is_some_and(|version| version < ATTACH_SINCE)
-        }),
+        has_older_member: false,
         proxy_rules: status.proxy_rules(),
         background_port: directory.background_port(),
         is_arriving: *node.neighbours.is_arriving.borrow(),

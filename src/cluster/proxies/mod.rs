@@ -23,7 +23,7 @@ use crate::model::{NodeTag, lock};
 use crate::node::coordinator::Coordinator;
 use crate::node::handoff::Owed;
 use crate::ring::{Member, Role};
-use crate::wire::{ATTACH_SINCE, FrameReader};
+use crate::wire::FrameReader;
 
 /// Answers the requests that concern proxies.
 #[derive(Debug)]
@@ -278,8 +278,7 @@ impl ProxyHost {
         visits.retain(|&proxy, last| {
             last.silent_ticks += 1;
             let is_silent = last.silent_ticks > SILENT_TICKS_MAX;
-            let has_ended = (last.had_connection && node.transport.connection(proxy).is_none())
-                || !node.speaks(proxy, ATTACH_SINCE);
+            let has_ended = last.had_connection && node.transport.connection(proxy).is_none();
             if is_silent {
                 node.transport.disconnect(proxy);
             }

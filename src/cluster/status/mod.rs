@@ -143,7 +143,6 @@ impl NodeStatus {
             flushes: self.flushes(),
             is_stopping: false,
             key_events: self.policy.own_events().bits(),
-            policy: self.policy.for_older_nodes(),
             new_disk: keeper.and_then(|keeper| keeper.new_disk()),
             is_syncing: self.syncing_partitions() > 0,
             missing: self.partition_counts().missing,

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::NodeStatus;
 use crate::net::RefusedConnection;
 use crate::wire::{
-    FILL_SINCE, LEASES_SINCE, ORDER_SINCE, STANDING_SINCE, UPGRADE_PATH, WATCH_SINCE, WIRE_VERSION,
+    FILL_SINCE, LEASES_SINCE, ORDER_SINCE, STANDING_SINCE, UPGRADE_PATH, WIRE_VERSION,
     WIRE_VERSION_OLDEST,
 };
 
@@ -141,12 +141,9 @@ impl fmt::Display for OlderProtocol {
     }
 }
 
-const FIRST_READS: &str = "local reads of newly written keys on their home nodes";
-
 /// Who must speak which version for a feature to work.
-const FEATURES: [(Speaker, u32, &str); 8] = [
+const FEATURES: [(Speaker, u32, &str); 5] = [
     (Speaker::Node, WIRE_VERSION_OLDEST, "all connections to it"),
-    (Speaker::Node, 14, "the report of its older native clients"),
     (
         Speaker::Client,
         LEASES_SINCE,
@@ -158,11 +155,9 @@ const FEATURES: [(Speaker, u32, &str); 8] = [
         "the order of writes that race with its own",
     ),
     (Speaker::Client, FILL_SINCE, "its fill leases"),
-    (Speaker::Node, STANDING_SINCE, FIRST_READS),
-    (Speaker::Client, STANDING_SINCE, FIRST_READS),
     (
-        Speaker::Node,
-        WATCH_SINCE,
-        "BCAST, NOLOOP and exact invalidations",
+        Speaker::Client,
+        STANDING_SINCE,
+        "local reads of newly written keys on their home nodes",
     ),
 ];

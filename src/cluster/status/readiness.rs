@@ -105,8 +105,7 @@ impl NodeStatus {
             // A proxy has no data to wait for, and an outage of the cache must not keep its application out of service. But a
             // rollout must not replace proxies that work by ones that the ring does not take.
             let is_unfit = self.birth_wait().is_some_and(|why| {
-                matches!(why, BirthWait::OlderMembers | BirthWait::NameTaken)
-                    || !self.membership.incompatible_peers().is_empty()
+                why == BirthWait::NameTaken || !self.membership.incompatible_peers().is_empty()
             });
             return self.serves() || (*self.has_started.borrow() && !is_unfit);
         }

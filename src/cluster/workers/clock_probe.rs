@@ -136,7 +136,7 @@ impl ClockProbe {
                 .get(&peer)
                 .is_some_and(|read| read.ahead_ms.abs_diff(expected) > STEP_MS)
         });
-        let (drift_max, members) = (self.replica.clock.drift_max_ms(), self.judges(view));
+        let (drift_max, members) = (self.replica.clock.drift_max_ms(), Self::judges(view));
         let verdict = Verdict::of(known.into_values(), 0, drift_max, members);
         let is_fine = |of: Verdict| of.refusing == 0 && of.correction_ms.is_none_or(|ms| ms == 0);
         let is_confirmed = !is_stepped
@@ -162,14 +162,14 @@ impl ClockProbe {
     pub async fn probe_all(&self) {
         let view = Arc::clone(&self.node.view.borrow());
         self.read(&view, |_| true).await;
-        self.judge(self.judges(&view));
+        self.judge(Self::judges(&view));
     }
 
-    /// How many clocks count. A proxy cannot ask those of the previous release, which are in the ring.
-    fn judges(&self, view: &View) -> usize {
+    /// How many clocks count. An epoch from before 0.2.0 may still name proxies, which are not asked.
+    fn judges(view: &View) -> usize {
         view.members()
             .iter()
-            .filter(|of| of.role == Role::Member || !self.node.neighbours.is_proxy())
+            .filter(|of| of.role == Role::Member)
             .count()
     }
 

@@ -193,7 +193,7 @@ impl ExpiryUpdate {
     /// The oldest supported wire version that has it.
     pub(crate) const fn wire_version(&self) -> u32 {
         match self {
-            Self::Expire(..) | Self::Persist => 13,
+            Self::Expire(..) | Self::Persist => 14,
         }
     }
 }

@@ -162,7 +162,7 @@ impl FieldsUpdate {
             | Self::Persist(..)
             | Self::Get(..)
             | Self::Take(..)
-            | Self::Set(..) => 13,
+            | Self::Set(..) => 14,
         }
     }
 }

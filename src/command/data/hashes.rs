@@ -200,7 +200,7 @@ impl HashUpdate {
             Self::GetMany(names) => {
                 Reply::Array(names.iter().map(|name| fields.get(name).into()).collect())
             }
-            // Nodes of the previous version understand this.
+            // Older native clients understand this.
             Self::All => {
                 let shared = |part: &[u8]| Bytes::copy_from_slice(part);
                 let pairs = fields
@@ -237,7 +237,7 @@ impl HashUpdate {
             | Self::Delete(..)
             | Self::Add(..)
             | Self::AddDecimal(..)
-            | Self::Pick(..) => 13,
+            | Self::Pick(..) => 14,
         }
     }
 }

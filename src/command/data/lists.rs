@@ -194,7 +194,7 @@ impl ListUpdate {
             | Self::Insert(..)
             | Self::Remove(..)
             | Self::Trim(..)
-            | Self::Find(..) => 13,
+            | Self::Find(..) => 14,
         }
     }
 }

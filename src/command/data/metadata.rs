@@ -129,8 +129,12 @@ impl MetadataQuery {
     /// The oldest supported wire version that has it.
     pub(crate) const fn wire_version(&self) -> u32 {
         match self {
-            Self::Ttl(..) | Self::Type | Self::Length | Self::Usage(..) | Self::Exists(..) => 13,
-            Self::Summary => 14,
+            Self::Ttl(..)
+            | Self::Type
+            | Self::Length
+            | Self::Usage(..)
+            | Self::Exists(..)
+            | Self::Summary => 14,
         }
     }
 }

@@ -32,7 +32,7 @@ impl SiblingsUpdate {
     /// The oldest supported wire version that has it.
     pub(crate) const fn wire_version(&self) -> u32 {
         match self {
-            Self::Get | Self::Put(..) | Self::Remove(..) => 13,
+            Self::Get | Self::Put(..) | Self::Remove(..) => 14,
         }
     }
 }

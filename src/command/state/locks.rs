@@ -116,9 +116,16 @@ impl Step {
     /// The oldest supported wire version that has it.
     pub(crate) const fn wire_version(&self) -> u32 {
         match self {
-            Self::LockUpTo(..) | Self::Lock(_) | Self::Unlock(..) | Self::Commit(..) => 13,
-            Self::Abort(..) | Self::Finish(_) | Self::Inspect(..) => 13,
-            Self::Evaluate(_) | Self::UnlockAndShow(..) | Self::Replay(_) => 14,
+            Self::LockUpTo(..)
+            | Self::Lock(_)
+            | Self::Unlock(..)
+            | Self::Commit(..)
+            | Self::Abort(..)
+            | Self::Finish(_)
+            | Self::Inspect(..)
+            | Self::Evaluate(_)
+            | Self::UnlockAndShow(..)
+            | Self::Replay(_) => 14,
         }
     }
 

@@ -344,10 +344,6 @@ impl Transport for Endpoint {
             link.close(CloseCode::Silent);
         }
     }
-
-    fn wire_version(&self, to: NodeTag) -> Option<u32> {
-        Some(self.0.peers.link(to)?.wire_version)
-    }
 }
 
 impl Endpoint {

@@ -14,11 +14,6 @@ use crate::net::LARGE_BYTES;
 use crate::node::context::NodeContext;
 
 impl Updater {
-    /// Up to which length a read or a lock must return the value, for [`Self::state_of`]; `None`: any.
-    pub(in crate::node) fn bytes_wanted(&self, key: &Bytes) -> Option<u32> {
-        self.has_large_copy(key).then_some(SENT_BYTES_MAX)
-    }
-
     /// The state in a reply that has this summary in place of its value, which is not fetched.
     pub(in crate::node) async fn own_or_remote(
         &self,

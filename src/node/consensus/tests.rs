@@ -27,7 +27,6 @@ const PLAN: UpdatePlan = UpdatePlan {
     value_bytes_max: 100_000,
     ring: 1,
     is_ordered: true,
-    has_older_nodes: false,
 };
 
 fn key() -> HashedKey<'static> {

@@ -1,4 +1,4 @@
-//! Follows keys for caches: by watches, or beside nodes of the previous release by leases, whose end may mean a change.
+//! Follows keys for the caches of clients, by watches on their homes.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::{Action, Coordinator, Outcome, Request};
 use crate::model::{Database, Level};
 use crate::node::leases::requests::CopyReason;
 use crate::node::watches::{Follower, WatchEnd};
-use crate::protocol::{SESSION_AT_HOLDER, WatchTable};
+use crate::protocol::WatchTable;
 
 impl Coordinator {
     /// Has a follower notified of the next change of these keys, or at once if that is not possible.
@@ -19,7 +19,7 @@ impl Coordinator {
         follower: &Arc<dyn Follower>,
         is_sloppy: impl Fn(&[u8]) -> bool,
     ) {
-        match self.watching().filter(|watching| watching.is_possible()) {
+        match self.watching() {
             Some(watching) if self.local().is_some() => {
                 drop(watching.follow(keys, None, follower).await);
             }
@@ -32,35 +32,11 @@ impl Coordinator {
                 .await,
             ),
             None => {
-                for key in Box::pin(self.follow_leased(keys, follower, is_sloppy)).await {
-                    follower.ended(&key, WatchEnd::Other);
+                for key in keys {
+                    follower.ended(key, WatchEnd::Other);
                 }
             }
         }
-    }
-
-    /// Has a follower notified when the leases on these keys end. Returns the keys that get none.
-    pub async fn follow_leased(
-        &self,
-        keys: &[Bytes],
-        follower: &Arc<dyn Follower>,
-        is_sloppy: impl Fn(&[u8]) -> bool,
-    ) -> Vec<Bytes> {
-        let mut left = keys.to_vec();
-        let Some(reads) = &self.0.local_reads else {
-            return left;
-        };
-        // The first read may have to repair the homes, wait for open recalls, or show which homes answer.
-        for _ in 0..2 {
-            self.lease(&left, &is_sloppy).await;
-            let until = self.0.node.env.clock.monotonic() + SESSION_AT_HOLDER;
-            for key in std::mem::take(&mut left) {
-                if !reads.follow(&key, follower, until).await {
-                    left.push(key);
-                }
-            }
-        }
-        left
     }
 
     /// Whether a follower is still to be notified of the next change of a key.
@@ -68,25 +44,14 @@ impl Coordinator {
     pub fn is_followed(&self, key: &[u8], follower: &Arc<dyn Follower>) -> bool {
         self.watching()
             .is_some_and(|watching| watching.is_followed(key, follower))
-            || self
-                .0
-                .local_reads
-                .as_ref()
-                .is_some_and(|reads| reads.is_followed(key, follower))
     }
 
     /// How many keys have followers, and how many these are in all.
     #[must_use]
     pub fn followed(&self) -> (usize, usize) {
-        let watched = self.watching().map_or((0, 0), |watching| {
+        self.watching().map_or((0, 0), |watching| {
             watching.watches().table(WatchTable::followed)
-        });
-        let leased = self
-            .0
-            .local_reads
-            .as_ref()
-            .map_or((0, 0), |reads| reads.followed());
-        (watched.0 + leased.0, watched.1 + leased.1)
+        })
     }
 
     /// Asks for copies of these keys.

@@ -12,7 +12,7 @@ use crate::command::{
 use crate::model::{Database, Level, lock};
 use crate::node::consensus::{PendingUpdate, UpdateError};
 use crate::node::transactions::{KEYS_MAX, Notes, SLICE_COMMANDS, Transactions, WatchedKey, Work};
-use crate::wire::{KeyQuery, TRY_SCRIPT_SINCE};
+use crate::wire::KeyQuery;
 
 /// Commands that are executed together.
 #[derive(Debug)]
@@ -176,11 +176,9 @@ impl Coordinator {
         &self,
         KeyScript { key, script, tried }: KeyScript,
     ) -> Result<Reply, UpdateError> {
-        if let Some(pending) = tried {
-            let reply = self.0.wait_for_update(pending).await?;
-            if reply != Reply::Step(StepReply::Aborted) {
-                return Ok(reply);
-            }
+        let reply = self.0.wait_for_update(tried).await?;
+        if reply != Reply::Step(StepReply::Aborted) {
+            return Ok(reply);
         }
         let (work, _) = self.work(Together {
             commands: vec![(Database::split(&key).0, Joint::of_script(script))],
@@ -305,7 +303,7 @@ pub(super) struct KeyScript {
     key: Bytes,
     script: Script,
     /// Its run on that key alone.
-    tried: Option<Result<PendingUpdate, UpdateError>>,
+    tried: Result<PendingUpdate, UpdateError>,
 }
 
 impl KeyScript {
@@ -315,15 +313,11 @@ impl KeyScript {
             return None;
         };
         let script = update.script()?.clone();
-        let change = if shared.node.versions.oldest() >= TRY_SCRIPT_SINCE {
-            Some(Change::TryScript(update.clone()))
-        } else {
-            script.is_confined().then(|| Change::Update(update.clone()))
-        };
+        let change = Change::TryScript(update.clone());
         Some(Self {
             key: request.key.clone(),
             script,
-            tried: change.map(|change| shared.updater.submit(&request.key, change)),
+            tried: shared.updater.submit(&request.key, change),
         })
     }
 }

@@ -11,8 +11,7 @@ use crate::net::{CallError, FrameContext, Lane, Response};
 use crate::node::context::NodeContext;
 use crate::protocol::{SESSION_AT_HOLDER, SESSION_AT_HOME};
 use crate::wire::{
-    Answer, FrameError, LeaseRequest, OPERATIONS_MAX, Operation, STANDING_SINCE, encode,
-    pack_hashes,
+    Answer, FrameError, LeaseRequest, OPERATIONS_MAX, Operation, encode, pack_hashes,
 };
 
 impl NodeContext {
@@ -23,10 +22,6 @@ impl NodeContext {
         request: &LeaseRequest,
         on_answer: impl FnOnce(Option<Answer<'_>>) -> Result<(), FrameError> + Send + 'static,
     ) -> Result<(), CallError> {
-        // The node may have been replaced by an earlier release.
-        if request.is_of_standing() && !self.speaks(to, STANDING_SINCE) {
-            return Err(CallError::Unreachable);
-        }
         let (now, mut encoded) = (self.env.clock.now(), Vec::with_capacity(128));
         encode(request, &mut encoded);
         let mut operations = self.frame(now.wall);

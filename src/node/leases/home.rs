@@ -13,9 +13,8 @@ use crate::node::replica::serve::ReplicaService;
 use crate::protocol::{ALL_KEYS, as_granted, may_serve};
 use crate::ring::View;
 use crate::wire::{
-    Answer, FIRST_READ_SINCE, Granted, HoldWords, LeaseMarks, LeaseRequest, Operation,
-    OperationRole, OwnMarks, RESPONSE_VALUES_BYTES_MAX, Refusal, Renewal, Renewed, WantedGrant,
-    encode,
+    Answer, Granted, HoldWords, LeaseMarks, LeaseRequest, Operation, OperationRole, OwnMarks,
+    RESPONSE_VALUES_BYTES_MAX, Refusal, Renewal, Renewed, WantedGrant, encode,
 };
 
 impl ReplicaService {
@@ -133,8 +132,7 @@ impl ReplicaService {
                 {
                     return None;
                 }
-                let is_long = leases.grant(session, key.hash, expires_at, wanted.only_live)?
-                    && self.replica.versions.oldest() >= FIRST_READ_SINCE;
+                let is_long = leases.grant(session, key.hash, expires_at, wanted.only_live)?;
                 let is_small = held
                     .and_then(|held| held.value_bytes)
                     .is_some_and(|bytes| bytes < LARGE_BYTES as u64);

@@ -26,7 +26,7 @@ use crate::model::{
     Database, HashedKey, Keyspaces, MemoryLimit, MemoryPart, MemoryShare, Metric, Millis, NodeTag,
     Quorum, Stamp, Summary, counters, lock, read_lock, write_lock,
 };
-use crate::node::watches::{Follower, WatchEnd, Watches, WeakFollower};
+use crate::node::watches::Watches;
 use crate::protocol::{
     ALL_KEYS, Grantor, Holder, SESSION_AT_HOME, StandingGrantor, Uptime, grants_needed,
 };
@@ -41,7 +41,7 @@ pub struct Leases {
     grantor: Mutex<Grantor>,
     /// Without sessions, a write pays for one load.
     has_sessions: AtomicBool,
-    holder: Mutex<Holder<WeakFollower>>,
+    holder: Mutex<Holder>,
     standing: StandingGrants,
     /// Their notices count as recalls, and they share the memory.
     pub watches: Watches,
@@ -53,12 +53,10 @@ pub struct Leases {
     is_ticking: AtomicBool,
     keyspaces: RwLock<Keyspaces<bool>>,
     is_stopping: AtomicBool,
-    /// Wakes the task that sends recalls and renews sessions for followers.
+    /// Wakes the task that sends recalls and renews sessions.
     wake: Notify,
     /// Signals that recalls were acknowledged.
     acknowledged: Notify,
-    /// Signals that a home has replied to a request for grants.
-    replied: Notify,
     /// Signals that notices wait to be sent.
     noticed: Notify,
     pub(crate) waits: Arc<RecallWaits>,
@@ -105,7 +103,6 @@ impl Leases {
             is_stopping: AtomicBool::new(false),
             wake: Notify::new(),
             acknowledged: Notify::new(),
-            replied: Notify::new(),
             noticed: Notify::new(),
             waits: Arc::default(),
             stats: LeaseStats::default(),
@@ -322,18 +319,13 @@ impl Leases {
         });
     }
 
-    /// Changes the copies. Followers are notified under the lock, so before any recall of their copies is acknowledged.
-    fn with_holder<T>(&self, change: impl FnOnce(&mut Holder<WeakFollower>) -> T) -> T {
+    /// Changes the copies, and wakes the task if there were none.
+    fn with_holder<T>(&self, change: impl FnOnce(&mut Holder) -> T) -> T {
         let mut holder = lock(&self.holder);
-        let was_idle = (holder.is_empty(), !holder.has_followers());
+        let was_empty = holder.is_empty();
         let result = change(&mut holder);
         self.copies_bytes.store(holder.bytes(), Ordering::Relaxed);
-        for (key, followers) in holder.take_ended() {
-            followers
-                .iter()
-                .for_each(|follower| follower.ended(&key, WatchEnd::Other));
-        }
-        if (holder.is_empty(), !holder.has_followers()) < was_idle {
+        if was_empty && !holder.is_empty() {
             self.wake.notify_one();
         }
         result

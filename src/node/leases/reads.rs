@@ -5,9 +5,8 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
 
-use super::{Follower, Leases, TIMEOUT_MIN, WeakFollower};
+use super::{Leases, TIMEOUT_MIN};
 use crate::model::{Body, HashedKey, Kind, Millis, NodeTag, Summary, lock};
 use crate::net::LARGE_BYTES;
 use crate::node::context::NodeContext;
@@ -15,7 +14,7 @@ use crate::node::handoff::Owed;
 use crate::node::replica::serve::ReplicaService;
 use crate::protocol::{Holder, LeaseCall, Lookup};
 use crate::ring::View;
-use crate::wire::{CARRY_OVER_SINCE, Granted, LeaseRequest, WantedGrant};
+use crate::wire::{Granted, LeaseRequest, WantedGrant};
 
 /// A node as a holder of leases.
 pub(crate) struct LocalReads {
@@ -120,13 +119,10 @@ impl LocalReads {
     }
 
     /// Drops the copies whose homes change.
-    pub(super) fn follow_ring(&self, holder: &mut Holder<WeakFollower>, view: &View) {
+    pub(super) fn follow_ring(&self, holder: &mut Holder, view: &View) {
         holder.on_ring(view.version(), |hash, home| {
             let partition = self.service.partitions.of(hash);
-            // A home of the previous release forgets its grants with each epoch.
-            self.node.versions.oldest() >= CARRY_OVER_SINCE
-                && view.others(partition).is_none()
-                && view.homes(partition).contains(&home)
+            view.others(partition).is_none() && view.homes(partition).contains(&home)
         });
     }
 
@@ -162,44 +158,6 @@ impl LocalReads {
         if sent.is_err() {
             self.leases().on_renewed(&unsent, None);
         }
-    }
-
-    /// Adds a follower to the copy of a key, as soon as that has arrived. Returns whether there is one.
-    pub(crate) async fn follow(
-        &self,
-        key: &[u8],
-        follower: &Arc<dyn Follower>,
-        until: Instant,
-    ) -> bool {
-        let (leases, hash) = (self.leases(), self.node.hasher.hash(key));
-        loop {
-            let (replied, follower) = (
-                leases.replied.notified(),
-                WeakFollower(Arc::downgrade(follower)),
-            );
-            let (clock, now) = (self.clock(), leases.now());
-            let followed = leases.with_holder(|holder| match holder.has(key, hash, clock, now) {
-                true => holder.follow(hash, follower, clock, now, leases.copies_max()),
-                false => Some(false),
-            });
-            if let Some(is_followed) = followed {
-                return is_followed;
-            }
-            if timeout_at(until, replied).await.is_err() {
-                return false;
-            }
-        }
-    }
-
-    pub(crate) fn is_followed(&self, key: &[u8], follower: &Arc<dyn Follower>) -> bool {
-        let follower = WeakFollower(Arc::downgrade(follower));
-        lock(&self.leases().holder)
-            .followers(self.node.hasher.hash(key))
-            .contains(&follower)
-    }
-
-    pub(crate) fn followed(&self) -> (usize, usize) {
-        lock(&self.leases().holder).followed()
     }
 
     pub(super) fn clock(&self) -> Millis {

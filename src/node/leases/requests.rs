@@ -12,7 +12,7 @@ use super::{KEYS_MAX, Leases};
 use crate::model::{NodeTag, PartitionId, Stamp};
 use crate::protocol::{LeaseCall, Voters, Wish, grants_needed};
 use crate::ring::View;
-use crate::wire::{Answer, FIRST_READ_SINCE, FrameError, FrameReader, Renewed, WantedGrant};
+use crate::wire::{Answer, FrameError, FrameReader, Renewed, WantedGrant};
 
 /// A read that is about to be sent.
 pub(crate) struct StartedRead<'a> {
@@ -41,16 +41,13 @@ impl LocalReads {
             self.follow_ring(holder, &view);
             for (key, hash, reason) in keys.iter().filter(|(key, ..)| self.allows(key)) {
                 let wish = match reason {
-                    CopyReason::LacksValue => {
-                        holder.followers(*hash).is_empty().then_some(Wish::Value)
-                    }
                     CopyReason::Read | CopyReason::Followed
                         if holder.has(key, *hash, clock, now) =>
                     {
                         None
                     }
                     CopyReason::Read => holder.wish(),
-                    CopyReason::Followed => Some(Wish::Value),
+                    CopyReason::LacksValue | CopyReason::Followed => Some(Wish::Value),
                 };
                 if let Some(wish) = wish {
                     holder.reserve(
@@ -73,10 +70,7 @@ impl LocalReads {
         reads: &[StartedRead<'_>],
         mut attach: impl FnMut(LeaseCall, Vec<WantedGrant>) -> Option<(LeaseCall, Vec<WantedGrant>)>,
     ) {
-        let (leases, is_current) = (
-            self.leases(),
-            self.node.versions.oldest() >= FIRST_READ_SINCE,
-        );
+        let leases = self.leases();
         for reads in reads.chunks(KEYS_MAX) {
             let calls =
                 leases.with_holder(|holder| {
@@ -95,10 +89,10 @@ impl LocalReads {
                             let grant = WantedGrant {
                                 key: read.key.clone(),
                                 // A home reads the value from its own store. A grant in a frame of its own may come after the read.
-                                with_value: (wish == Wish::Value || !is_current)
+                                with_value: wish == Wish::Value
                                     && number == 0
                                     && home != self.node.self_tag,
-                                only_live: wish == Wish::Live && is_current,
+                                only_live: wish == Wish::Live,
                             };
                             wanted.entry(home).or_default().extend([(read.hash, grant)]);
                         }
@@ -108,12 +102,7 @@ impl LocalReads {
                     }))
                 });
             for (call, keys) in calls {
-                let left = if is_current {
-                    attach(call, keys)
-                } else {
-                    Some((call, keys))
-                };
-                if let Some((call, keys)) = left {
+                if let Some((call, keys)) = attach(call, keys) {
                     self.send(call, keys);
                 }
             }
@@ -186,6 +175,5 @@ impl Leases {
         if must_wake {
             self.wake.notify_one();
         }
-        self.replied.notify_waiters();
     }
 }

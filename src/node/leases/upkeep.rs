@@ -48,7 +48,7 @@ impl Leases {
         self.is_ticking.store(false, Ordering::SeqCst);
         let is_standing_warm = lock(&self.standing.holder).is_warm(self.now());
         let holder = lock(&self.holder);
-        let ticks = is_standing_warm || holder.has_followers() || holder.is_warm(self.now());
+        let ticks = is_standing_warm || holder.is_warm(self.now());
         self.is_ticking.store(ticks, Ordering::SeqCst);
         if ticks {
             return Some(TICK);
@@ -62,8 +62,8 @@ impl Leases {
 
 impl LocalReads {
     pub(super) async fn keep_up(self: Arc<Self>) {
-        let (leases, flushes) = (self.leases(), &self.node.flushes);
-        let (mut swept, mut flushed) = (leases.now(), flushes.encoded());
+        let leases = self.leases();
+        let mut swept = leases.now();
         loop {
             match leases.next_work() {
                 Some(wait) => drop(timeout(wait, leases.wake.notified()).await),
@@ -74,14 +74,8 @@ impl LocalReads {
             if leases.is_stopping.load(Ordering::SeqCst) {
                 self.end_sessions();
             }
-            if std::mem::replace(&mut flushed, flushes.encoded()) != flushed {
-                leases
-                    .with_holder(|holder| holder.on_flush(|key, stamp| flushes.covers(key, stamp)));
-            }
             let now = leases.now();
-            for home in leases.with_holder(|holder| {
-                [holder.tick(now), holder.keep_warm(self.node.self_tag, now)].concat()
-            }) {
+            for home in leases.with_holder(|holder| holder.keep_warm(self.node.self_tag, now)) {
                 self.renew(home);
             }
             if now >= swept + SWEEP_EVERY {
@@ -160,7 +154,7 @@ impl LocalReads {
     }
 }
 
-/// Followers learn that a session has lapsed before its home stops honouring it.
+/// Short enough to renew a session in the second half of its time.
 const TICK: Duration = Duration::from_millis(40);
 const NOTICE_WAIT: Duration = Duration::from_millis(1);
 const SWEEP_EVERY: Duration = Duration::from_secs(10);

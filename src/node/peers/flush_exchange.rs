@@ -47,10 +47,6 @@ impl Transport for FlushExchange {
         self.transport.connection(to)
     }
 
-    fn wire_version(&self, to: NodeTag) -> Option<u32> {
-        self.transport.wire_version(to)
-    }
-
     fn disconnect(&self, from: NodeTag) {
         self.transport.disconnect(from);
     }

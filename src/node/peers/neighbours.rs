@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::model::{NodeTag, read_lock, write_lock};
 use crate::protocol::Contacts;
-use crate::ring::{Role, View};
+use crate::ring::View;
 
 /// Whom messages and questions about clients must reach.
 #[derive(Debug, Default)]
@@ -78,10 +78,7 @@ impl Neighbours {
 
     /// The other nodes that this one addresses directly, without its attached proxies.
     pub(crate) fn peers(&self, own: NodeTag, view: &View) -> Vec<NodeTag> {
-        let is_direct = |tag| {
-            view.member(tag)
-                .is_some_and(|of| of.reachable && !(self.is_proxy() && of.role == Role::Proxy))
-        };
+        let is_direct = |tag| view.is_reachable(tag);
         let mut peers = Vec::from_iter(
             view.members()
                 .iter()
@@ -97,12 +94,4 @@ impl Neighbours {
         peers.retain(|peer| *peer != own && !proxies.contains(peer));
         peers
     }
-}
-
-/// The reachable proxies of the previous release.
-pub(crate) fn older_proxies(view: &View) -> impl Iterator<Item = NodeTag> {
-    view.members()
-        .iter()
-        .filter(|of| of.reachable && of.role == Role::Proxy)
-        .map(|of| of.tag)
 }

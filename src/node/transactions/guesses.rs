@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
+use super::snapshot::bytes_wanted;
 use super::work::{Need, Work};
 use super::{KEYS_MAX, Transactions};
 use crate::command::{Change, Guess, State};
@@ -61,10 +62,7 @@ impl Guesses {
         }
         let node = &self.transactions.0.node;
         let (updater, key) = (self.transactions.0.updater.clone(), key.clone());
-        let change = self
-            .transactions
-            .bytes_wanted(&key, Need::Value)
-            .map_or(Change::Read, |bytes| Change::ReadUpTo(bytes, None));
+        let change = Change::ReadUpTo(bytes_wanted(Need::Value), None);
         let read = async move { updater.submit(&key, change).ok()?.await.ok()?.ok() };
         State::of_reply(
             &node

@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
+use super::snapshot::bytes_wanted;
 use super::work::{Need, Work};
 use super::{KEYS_AT_ONCE, Setback, Transactions, not_applied};
 use crate::command::{Lack, Reply, State, States, Step, StepReply};
@@ -213,14 +214,12 @@ impl<'a> LockSet<'a> {
     }
 
     /// Locks those of these keys that are free.
-    async fn try_lock(&mut self, mut keys: &[(Bytes, Need)]) -> Result<(), Setback> {
+    async fn try_lock(&mut self, keys: &[(Bytes, Need)]) -> Result<(), Setback> {
         let (transactions, lock) = (self.transactions, self.lease.lock);
         let updater = &transactions.0.updater;
-        while let Some(round) = transactions.next_round(&mut keys) {
+        for round in keys.chunks(KEYS_AT_ONCE) {
             let steps = Vec::from_iter(round.iter().map(|(key, need)| {
-                let step = transactions
-                    .bytes_wanted(key, *need)
-                    .map_or(Step::Lock(lock), |bytes| Step::LockUpTo(lock, bytes));
+                let step = Step::LockUpTo(lock, bytes_wanted(*need));
                 (key.clone(), step)
             }));
             let replies = updater.steps(steps, transactions.step_deadline()).await;

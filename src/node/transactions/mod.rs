@@ -79,7 +79,6 @@ use self::unlocking::Unlocking;
 pub(crate) use self::work::{Messenger, Notes, Work};
 pub use self::work::{SLICE_COMMANDS, WatchedKey};
 use super::consensus::{UPDATED_BYTES_MAX, UpdateError, Updater};
-use super::replica::Replica;
 use crate::command::Reply;
 use crate::model::{MemoryPart, MemoryShare, Metric, counters};
 use crate::node::context::NodeContext;
@@ -207,13 +206,6 @@ impl Transactions {
         Ok(())
     }
 
-    /// How many values are read before their lengths are checked: few if there are long ones.
-    fn values_at_once(&self) -> usize {
-        let longest = usize::try_from(self.0.node.replica().map_or(0, Replica::longest))
-            .unwrap_or(usize::MAX);
-        (self.memory_share() / longest.max(1)).clamp(LONG_AT_ONCE, KEYS_AT_ONCE)
-    }
-
     /// The bytes of this node's memory that are meant for updates.
     fn memory_share(&self) -> usize {
         let memory = &self.0.node.memory;
@@ -255,7 +247,6 @@ impl fmt::Debug for Transactions {
 pub const KEYS_MAX: usize = 32_768;
 /// Keys that are locked or read in one round: about a millisecond of work.
 const KEYS_AT_ONCE: usize = 128;
-const LONG_AT_ONCE: usize = 8;
 /// Commands on values of this length take less than a millisecond.
 const SHORT_BYTES: usize = 256 * 1024;
 const PAUSE: Duration = Duration::from_millis(1);

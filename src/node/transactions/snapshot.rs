@@ -11,7 +11,6 @@ use super::{KEYS_AT_ONCE, PAUSE, Setback, Transactions, not_applied};
 use crate::command::{Change, Reply, Sighting, State, States};
 use crate::model::{Database, KeyLock, LARGE_COLLECTION_BYTES, Millis};
 use crate::node::consensus::{PendingUpdate, UpdateError};
-use crate::wire::QUERIES_SINCE;
 
 impl Transactions {
     /// The content version of each key. Waits for transactions that have locked them.
@@ -20,8 +19,8 @@ impl Transactions {
     /// If one of them cannot be read.
     pub async fn sightings(&self, keys: &[Bytes]) -> Result<Vec<Sighting>, UpdateError> {
         let wanted = Vec::from_iter(keys.iter().map(|key| (key.clone(), Need::Version)));
-        let (mut rest, mut sightings) = (&wanted[..], Vec::with_capacity(keys.len()));
-        while let Some(round) = self.next_round(&mut rest) {
+        let mut sightings = Vec::with_capacity(keys.len());
+        for round in wanted.chunks(KEYS_AT_ONCE) {
             for reply in self.read_round(round).await? {
                 sightings.push(reply.sighting().ok_or(UpdateError::Unanswered)?);
             }
@@ -64,8 +63,7 @@ impl Transactions {
         let reply = loop {
             let unread = work.keys.iter().filter(|(key, _)| states.of(key).is_none());
             let unread = Vec::from_iter(unread.map(|(key, need)| (key.clone(), *need)));
-            let mut rest = &unread[..];
-            while let Some(round) = self.next_round(&mut rest) {
+            for round in unread.chunks(KEYS_AT_ONCE) {
                 for ((key, need), reply) in round.iter().zip(self.read_round(round).await?) {
                     let state = self.state_of(key, *need, reply, None).await?;
                     bytes += key.len() + state.held_bytes();
@@ -99,25 +97,6 @@ impl Transactions {
         Ok((!is_torn).then_some(reply))
     }
 
-    /// Splits off as many keys as are read or locked at once.
-    pub(super) fn next_round<'a>(
-        &self,
-        rest: &mut &'a [(Bytes, Need)],
-    ) -> Option<&'a [(Bytes, Need)]> {
-        let values_max = if self.has_remote_values() {
-            KEYS_AT_ONCE
-        } else {
-            self.values_at_once()
-        };
-        let mut values = 0;
-        let fitting = rest.iter().take(KEYS_AT_ONCE).take_while(|(_, need)| {
-            values += usize::from(*need != Need::Version);
-            values <= values_max
-        });
-        rest.split_off(..fitting.count())
-            .filter(|round| !round.is_empty())
-    }
-
     /// The state that a read, or this lock, has found.
     pub(super) async fn state_of(
         &self,
@@ -130,7 +109,7 @@ impl Transactions {
             return Ok(State::without_value(&summary));
         }
         let updater = &self.0.updater;
-        if let Some(summary) = reply.omitted().filter(|_| self.has_remote_values()) {
+        if let Some(summary) = reply.omitted() {
             return Ok(updater.own_or_remote(key, &reply, summary).await);
         }
         let state = updater
@@ -146,9 +125,7 @@ impl Transactions {
         }
         let until = self.step_deadline();
         let submitted = Vec::from_iter(keys.iter().map(|(key, need)| {
-            let change = self
-                .bytes_wanted(key, *need)
-                .map_or(Change::Read, |bytes| Change::ReadUpTo(bytes, None));
+            let change = Change::ReadUpTo(bytes_wanted(*need), None);
             (key, change.clone(), self.0.updater.submit(key, change))
         }));
         let mut replies = Vec::with_capacity(keys.len());
@@ -178,20 +155,13 @@ impl Transactions {
             }
         }
     }
+}
 
-    /// Up to which length a read or a lock returns the value; `None`: any.
-    pub(super) fn bytes_wanted(&self, key: &Bytes, need: Need) -> Option<u32> {
-        match need {
-            Need::Version => Some(0),
-            Need::Value if self.has_remote_values() => {
-                u32::try_from(LARGE_COLLECTION_BYTES - 1).ok()
-            }
-            Need::Value => self.0.updater.bytes_wanted(key),
-        }
-    }
-
-    fn has_remote_values(&self) -> bool {
-        self.0.node.versions.oldest() >= QUERIES_SINCE
+/// Up to which length a read or a lock returns the value. A longer one stays on its homes.
+pub(super) fn bytes_wanted(need: Need) -> u32 {
+    match need {
+        Need::Version => 0,
+        Need::Value => u32::try_from(LARGE_COLLECTION_BYTES - 1).unwrap_or(u32::MAX),
     }
 }
 

@@ -123,27 +123,8 @@ impl Lineage {
         self.is_flushed
     }
 
-    /// Whether it has the updates that were added to another lineage at this time, or later ones of their coordinators.
-    pub(super) fn follows(&self, earlier: &Self, at: HlcTime) -> bool {
-        let has = |added: &Applied| {
-            self.applied.iter().any(|own| {
-                own.coordinator == added.coordinator
-                    && (own.at == at || own.sequence > added.sequence)
-            })
-        };
-        earlier
-            .applied
-            .iter()
-            .filter(|added| added.at == at)
-            .all(has)
-    }
-
-    /// The same lineage, for the next result. If it is `doubtful` whether a result counts, its updates become unknown.
-    pub(super) fn carried_on(mut self, doubtful: Option<Version>) -> Self {
-        if let Some(ballot) = doubtful {
-            self.applied.retain(|applied| applied.at != ballot.hlc);
-            self.known_from = self.known_from.max(ballot.hlc);
-        }
+    /// The same lineage, for the next result.
+    pub(super) fn carried_on(self) -> Self {
         Self {
             is_flushed: false,
             ..self

@@ -42,7 +42,7 @@ impl UpdateOp {
     /// Tries to decide the round that has just begun without a prepare. The proposer is the home with this number.
     pub fn try_one_round(&mut self, own: usize) {
         let plan = &self.plan;
-        let is_possible = plan.need == 2 && plan.voters.others.is_none() && !plan.has_older_nodes;
+        let is_possible = plan.need == 2 && plan.voters.others.is_none();
         let is_first_try = self.rounds == 1
             && self
                 .of

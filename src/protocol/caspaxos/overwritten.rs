@@ -4,8 +4,7 @@
 //! the write that has replaced it. They had begun before that write completed, because a majority promised their ballot
 //! before it took the write.
 //!
-//! The same holds for a flush, except beside nodes that promise ballots in advance. An update under such a ballot may begin
-//! after the flush, and reach only a home that has missed it. Then a flushed result counts only if a majority has accepted it.
+//! The same holds for a flush.
 
 use super::votes::Vote;
 use super::{Lineage, Promise, UpdatePlan};
@@ -43,34 +42,12 @@ impl HomeLineages {
                 .any(|(of, lineage)| of == home && scope_of(lineage).ballot == Some(ballot))
         };
         let is_decided = plan.voters.count(plan.homes, holds) >= plan.need;
-        let doubtful = is_doubtful(&lineages, ballot, plan).then_some(ballot);
         let mut lineages = self.0.into_iter().map(|(_, lineage)| lineage);
         let newest = lineages
             .find(|lineage| scope_of(lineage).ballot == Some(ballot))
             .unwrap_or_default();
-        (newest.carried_on(doubtful), is_decided)
+        (newest.carried_on(), is_decided)
     }
-}
-
-/// Whether the result of this ballot was flushed, and no majority is known to have accepted its updates.
-fn is_doubtful<'a, L: Iterator<Item = (usize, &'a Lineage)> + Clone>(
-    lineages: &L,
-    ballot: Version,
-    plan: &UpdatePlan,
-) -> bool {
-    let mut flushed = lineages
-        .clone()
-        .filter(|(_, lineage)| plan.has_older_nodes && lineage.is_flushed());
-    let Some((_, own)) = flushed.find(|(_, lineage)| scope_of(lineage).ballot == Some(ballot))
-    else {
-        return false;
-    };
-    let has_them = |home| {
-        lineages
-            .clone()
-            .any(|(of, other)| of == home && other.follows(own, ballot.hlc))
-    };
-    plan.voters.count(plan.homes, has_them) < plan.need
 }
 
 /// The ballot up to which only further homes can say what was applied.
@@ -79,10 +56,8 @@ pub(super) fn gap(votes: &Votes, plan: &UpdatePlan) -> Option<Version> {
         .filter_map(|(_, promise)| promise.stamp())
         .max();
     let lineages = promises(votes).map(|(home, promise)| (home, &promise.lineage));
-    match newest_ballot(lineages.clone(), state, plan) {
-        Ok(ballot) => is_doubtful(&lineages, ballot, plan).then_some(ballot),
-        Err(gap) => (gap > Version::default()).then_some(gap),
-    }
+    let gap = newest_ballot(lineages, state, plan).err();
+    gap.filter(|gap| *gap > Version::default())
 }
 
 /// The ballot of the lineage that counts for a state. `Err`: a result up to this one may be decided, and none of

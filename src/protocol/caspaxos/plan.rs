@@ -22,8 +22,6 @@ pub struct UpdatePlan {
     pub ring: u64,
     /// Plain writes may replace results, so lineages are kept apart from records. Only the epochs of a ring have none.
     pub is_ordered: bool,
-    /// Some nodes have an earlier version: they promise ballots in advance, and accept nothing without a prepare.
-    pub has_older_nodes: bool,
 }
 
 impl UpdatePlan {

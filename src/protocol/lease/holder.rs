@@ -12,12 +12,12 @@ use super::{
     EXPIRY_MARGIN, GRANT_AT_HOLDER, HITS_REPORTED, LONG_GRANT_FACTOR, RENEWAL_GAP, REPORT_EVERY,
     SESSION_AT_HOLDER, Uptime, WARM_FOR, WARM_SESSIONS,
 };
-use crate::model::{Millis, NodeTag, Stamp, Summary};
+use crate::model::{Millis, NodeTag, Stamp};
 use crate::wire::{Granted, Renewal, Renewed};
 
-/// The copies of one node. A *follower* `F` wants to know when a copy ends.
+/// The copies of one node.
 #[derive(Debug)]
-pub struct Holder<F> {
+pub struct Holder {
     payoff: Payoff,
     writer: NodeTag,
     need: usize,
@@ -25,11 +25,7 @@ pub struct Holder<F> {
     /// Numbers slots and calls in the order of their creation.
     last_ticket: u64,
     sessions: BTreeMap<NodeTag, Session>,
-    slots: HashMap<u64, Box<Slot<F>>>,
-    /// The ends and key hashes of the copies that have followers.
-    followed: BTreeSet<(Uptime, u64)>,
-    followers: usize,
-    ended: Vec<(Bytes, Vec<F>)>,
+    slots: HashMap<u64, Box<Slot>>,
     bytes: usize,
 }
 
@@ -41,15 +37,13 @@ struct Session {
     /// Replies to calls up to this ticket are void: the home has since learned that the session is over.
     void_up_to: u64,
     renewed_at: Uptime,
-    /// Until then it is renewed even without hits.
-    followed_until: Uptime,
-    /// The same, if it is one of those that were used last.
+    /// Until then it is renewed even without hits, if it is one of those that were used last.
     warm_until: Uptime,
 }
 
 /// A copy, or the place for one that has been requested.
 #[derive(Debug)]
-struct Slot<F> {
+struct Slot {
     key: Bytes,
     ticket: u64,
     /// The homes have not been asked yet.
@@ -61,7 +55,6 @@ struct Slot<F> {
     state: Granted,
     hits: u8,
     reported_at: Uptime,
-    followers: Vec<F>,
 }
 
 /// A request to a home that is on its way.
@@ -99,7 +92,7 @@ pub struct LeaseHit {
     pub to_renew: SmallVec<[NodeTag; 2]>,
 }
 
-impl<F: PartialEq> Holder<F> {
+impl Holder {
     /// The holder of the process with this writer ID. A copy needs so many grants.
     #[must_use]
     pub fn new(writer: NodeTag, need: usize) -> Self {
@@ -111,9 +104,6 @@ impl<F: PartialEq> Holder<F> {
             last_ticket: 0,
             sessions: BTreeMap::new(),
             slots: HashMap::new(),
-            followed: BTreeSet::new(),
-            followers: 0,
-            ended: Vec::new(),
             bytes: 0,
         }
     }
@@ -200,7 +190,7 @@ impl<F: PartialEq> Holder<F> {
         bytes_max: usize,
     ) -> bool {
         self.remove(key_hash);
-        if self.bytes + Slot::<F>::BYTES + key.len() > bytes_max {
+        if self.bytes + Slot::BYTES + key.len() > bytes_max {
             return false;
         }
         self.last_ticket += 1;
@@ -215,7 +205,6 @@ impl<F: PartialEq> Holder<F> {
             state: Granted::default(),
             hits: 0,
             reported_at: now,
-            followers: Vec::new(),
         };
         self.bytes += slot.bytes();
         self.slots.insert(key_hash, Box::new(slot));
@@ -368,9 +357,6 @@ impl<F: PartialEq> Holder<F> {
                 self.remove(hash);
             }
         }
-        if is_new {
-            self.end_followed(|slot| slot.is_from(call.home));
-        }
         true
     }
 
@@ -384,129 +370,23 @@ impl<F: PartialEq> Holder<F> {
 
     /// Drops the copy of a key, or its slot.
     pub fn remove(&mut self, key_hash: u64) {
-        let Some(slot) = self.slots.remove(&key_hash) else {
-            return;
-        };
-        self.bytes -= slot.bytes();
-        if !slot.followers.is_empty() {
-            self.followed.remove(&(slot.until, key_hash));
-            self.followers -= slot.followers.len();
-            self.ended.push((slot.key, slot.followers));
+        if let Some(slot) = self.slots.remove(&key_hash) {
+            self.bytes -= slot.bytes();
         }
     }
 
     /// Ends the session with a home, and with it all its grants.
     pub fn end_session(&mut self, home: NodeTag) {
         self.sessions.remove(&home);
-        self.end_followed(|slot| slot.is_from(home));
     }
 
     /// Drops everything. Returns the homes and their sessions.
     pub fn end_all(&mut self) -> Vec<(NodeTag, u64)> {
-        self.end_followed(|_| true);
         (self.slots, self.bytes) = (HashMap::new(), 0);
         let sessions = std::mem::take(&mut self.sessions).into_iter();
         sessions
             .filter_map(|(home, session)| Some((home, session.id?)))
             .collect()
-    }
-
-    /// Ends the followed copies whose states were flushed.
-    pub fn on_flush(&mut self, is_flushed: impl Fn(&[u8], Stamp) -> bool) {
-        self.end_followed(|slot| {
-            slot.stamp()
-                .is_some_and(|stamp| is_flushed(&slot.key, stamp))
-        });
-    }
-
-    fn end_followed(&mut self, has_ended: impl Fn(&Slot<F>) -> bool) {
-        let hashes = self.followed.iter().map(|(_, hash)| *hash);
-        for hash in Vec::from_iter(
-            hashes.filter(|hash| self.slots.get(hash).is_some_and(|slot| has_ended(slot))),
-        ) {
-            self.remove(hash);
-        }
-    }
-
-    /// Adds a follower to a copy that it [has](Self::has). Returns whether there is room. `None`: the copy is on its way.
-    pub fn follow(
-        &mut self,
-        key_hash: u64,
-        follower: F,
-        clock: Millis,
-        now: Uptime,
-        bytes_max: usize,
-    ) -> Option<bool> {
-        let slot = self
-            .slots
-            .get_mut(&key_hash)
-            .filter(|slot| slot.grants.len() >= self.need)?;
-        if slot.followers.contains(&follower) {
-            return Some(true);
-        }
-        if self.bytes + size_of::<F>() > bytes_max {
-            return Some(false);
-        }
-        if slot.followers.is_empty() {
-            // No long grant: its sessions are renewed to its end, even if the followers have left.
-            slot.until = slot
-                .until
-                .min(now + slot.time_to_live(clock).min(GRANT_AT_HOLDER));
-            self.followed.insert((slot.until, key_hash));
-        }
-        slot.followers.push(follower);
-        self.bytes += size_of::<F>();
-        for (home, _) in &slot.grants {
-            let session = self.sessions.entry(*home);
-            session.and_modify(|session| {
-                session.followed_until = session.followed_until.max(slot.until);
-            });
-        }
-        self.followers += 1;
-        Some(true)
-    }
-
-    /// The followers of a key.
-    #[must_use]
-    pub fn followers(&self, key_hash: u64) -> &[F] {
-        self.slots
-            .get(&key_hash)
-            .map_or(&[], |slot| &slot.followers)
-    }
-
-    /// How many keys have followers, and how many these are in all.
-    #[must_use]
-    pub fn followed(&self) -> (usize, usize) {
-        (self.followed.len(), self.followers)
-    }
-
-    /// Ends the followed copies that have run out. Returns the homes whose sessions must be renewed for the others.
-    pub fn tick(&mut self, now: Uptime) -> Vec<NodeTag> {
-        while let Some(&(_, hash)) = self.followed.first().filter(|(until, _)| *until <= now) {
-            self.remove(hash);
-        }
-        let (mut lapsed, mut due) = (Vec::new(), Vec::new());
-        for (home, session) in self
-            .sessions
-            .iter_mut()
-            .filter(|(_, of)| now < of.followed_until)
-        {
-            if session.until <= now {
-                session.followed_until = Uptime::ZERO;
-                lapsed.push(*home);
-            } else if session.take_turn(now) {
-                due.push(*home);
-            }
-        }
-        for home in lapsed {
-            self.end_followed(|slot| slot.is_from(home));
-        }
-        due
-    }
-
-    /// The keys whose copies have ended since the last call, with their followers.
-    pub fn take_ended(&mut self) -> Vec<(Bytes, Vec<F>)> {
-        std::mem::take(&mut self.ended)
     }
 
     /// Frees what has run out.
@@ -515,18 +395,11 @@ impl<F: PartialEq> Holder<F> {
             .retain(|_, session| now < session.renewed_at + GRANT_AT_HOLDER);
         self.slots.retain(|_, slot| {
             // A session that has only lapsed can be renewed.
-            let stays = !slot.followers.is_empty()
-                || (now < slot.until && slot.has_sessions(&self.sessions, Uptime::ZERO));
+            let stays = now < slot.until && slot.has_sessions(&self.sessions, Uptime::ZERO);
             self.bytes -= if stays { 0 } else { slot.bytes() };
             stays
         });
         self.slots.shrink_to(2 * self.slots.len());
-    }
-
-    /// Whether [`Self::tick`] has anything to do.
-    #[must_use]
-    pub fn has_followers(&self) -> bool {
-        !self.followed.is_empty()
     }
 
     /// Whether it has no sessions and no copies.
@@ -558,13 +431,13 @@ impl Session {
     }
 }
 
-impl<F> Slot<F> {
+impl Slot {
     /// With its entry in the table and the headers of its allocations.
     const BYTES: usize = size_of::<Self>() + 64;
 
     fn bytes(&self) -> usize {
         let value = self.state.value.as_ref().map_or(0, Bytes::len);
-        Self::BYTES + self.key.len() + value + self.followers.len() * size_of::<F>()
+        Self::BYTES + self.key.len() + value
     }
 
     /// Adds a grant, unless it is for another state than those before: a state that too few homes hold may never be decided.
@@ -604,10 +477,6 @@ impl<F> Slot<F> {
 
     fn is_from(&self, home: NodeTag) -> bool {
         self.grants.iter().any(|(of, _)| *of == home)
-    }
-
-    fn stamp(&self) -> Option<Stamp> {
-        self.state.held.map(|Summary { stamp, .. }| stamp)
     }
 
     /// For how long the expiry of its value allows hits.

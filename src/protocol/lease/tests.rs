@@ -22,7 +22,7 @@ fn stamp(number: u64) -> Stamp {
 
 /// One holder and two homes. The tests carry the messages, with times in milliseconds.
 struct World {
-    holder: Holder<u8>,
+    holder: Holder,
     homes: [Grantor; 2],
     stamps: [u64; 2],
     is_long: bool,
@@ -230,32 +230,13 @@ fn a_copy_ends_with_an_epoch_only_if_its_homes_change() {
 }
 
 #[test]
-fn a_copy_and_its_followers_end_before_the_value_expires() {
+fn a_copy_ends_before_the_value_expires() {
     let mut world = World {
         expires_at: Some(Millis(600)),
         ..World::new()
     }
     .with_copy(0);
     assert!(world.hits(99) && !world.hits(100));
-    assert_eq!(
-        world.holder.follow(KEY, 1, Millis(0), ms(0), ROOM),
-        Some(true)
-    );
-    world.holder.tick(ms(100));
-    assert_eq!(world.holder.take_ended(), [("key".into(), vec![1])]);
-}
-
-#[test]
-fn followers_keep_sessions_renewed_and_learn_when_one_lapses() {
-    let mut world = World::new().with_copy(0);
-    assert_eq!(world.holder.tick(ms(130)), []);
-    world.holder.follow(KEY, 1, Millis(0), ms(130), ROOM);
-    assert_eq!(world.holder.tick(ms(130)), [NodeTag(0), NodeTag(1)]);
-    world.holder.tick(ms(250));
-    assert_eq!(
-        (world.holder.take_ended().len(), world.holder.followed()),
-        (1, (0, 0))
-    );
 }
 
 #[test]

@@ -23,9 +23,7 @@ const VALUE_BYTES: usize = 900_000;
 
 #[test]
 fn readers_and_writers_on_all_nodes_never_move_the_value() {
-    for (seed, [make, increment, read]) in crate::seeds::series(4)
-        .map(crate::previous::seed_without)
-        .zip(COUNTERS.into_iter().cycle())
+    for (seed, [make, increment, read]) in crate::seeds::series(4).zip(COUNTERS.into_iter().cycle())
     {
         with_ring(seed, 4, &[], async move |ring| {
             ring.make(make).await;

@@ -130,28 +130,12 @@ fn subscribers_are_counted_once_and_events_arrive_once_on_every_node() {
 }
 
 #[test]
-fn new_proxies_wait_for_the_members_and_then_work_beside_old_ones() {
+fn proxies_of_this_release_and_the_previous_one_exchange_messages() {
     with_ring(5, 3, &[], async |ring| {
-        ring.cluster_mut().has_previous_release = false;
-        let [old, new] = ring.proxies;
-        ring.restart(new, &Memory::Kept);
-        let status = ring.cluster().status(new).unwrap().clone();
-        status.clone().finish_start().await;
-        assert!(!status.has_joined());
-        assert!(
-            status
-                .readiness()
-                .unwrap_err()
-                .to_string()
-                .contains("upgrade all members first")
-        );
-
-        ring.restart(1, &Memory::Kept);
-        ring.settle().await.unwrap();
-        assert!(
-            status.has_joined() && ring.cluster().is_member(old) && !ring.cluster().is_member(new)
-        );
-        assert_delivered(&ring, &[old, 0], new, async {}).await;
-        assert_delivered(&ring, &[new, 0], old, async {}).await;
+        let [first, second] = ring.proxies;
+        let version = |node| ring.cluster().status(node).unwrap().replica.versions.own();
+        assert_ne!(version(first), version(second));
+        assert_delivered(&ring, &[first, 0], second, async {}).await;
+        assert_delivered(&ring, &[second, 0], first, async {}).await;
     });
 }

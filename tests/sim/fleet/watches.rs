@@ -28,7 +28,6 @@ fn no_change_is_missed() {
                 let world = World {
                     until: now() + 12 * SECOND,
                     rng: SeededRng::from_seed(seed),
-                    has_prefixes: !crate::previous::is_in(seed),
                     ring,
                     taken: RefCell::default(),
                     unknown: Cell::new(0),
@@ -62,8 +61,6 @@ struct World {
     ring: Deployed,
     rng: SeededRng,
     until: Instant,
-    /// `BCAST` is refused beside nodes of the previous release.
-    has_prefixes: bool,
     taken: RefCell<BTreeSet<String>>,
     /// Pops whose result is unknown.
     unknown: Cell<usize>,
@@ -101,7 +98,7 @@ impl World {
 
     /// What the client still has at the end. Each key changes at most once after its read, so nothing hides a missed notice.
     async fn cache(&self, node: usize) -> Option<BTreeMap<String, String>> {
-        let mode = if self.below(3) == 0 && self.has_prefixes {
+        let mode = if self.below(3) == 0 {
             format!(" BCAST PREFIX {node}:")
         } else {
             String::new()

@@ -114,7 +114,7 @@ impl Run {
             if self.below(3) == 0 {
                 self.restart(self.below(5));
             }
-            if self.below(3) == 0 && !ring.cluster().has_previous_release {
+            if self.below(3) == 0 {
                 let proxy = ring.proxies[self.below(2)];
                 ring.cluster_mut().crash(proxy);
                 ring.cluster_mut().start_node(proxy, &Memory::Kept);

@@ -39,13 +39,7 @@ const CHANGES: [(&str, &str, &str); 7] = [
 /// A home is cut off just before a change. It must not serve the old value once a client knows of the new one.
 pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<u64, String> {
     run_seed_with(seed, async move || {
-        let ring = Box::pin(Deployed::start(
-            crate::previous::seed_without(seed),
-            3,
-            breakage,
-            &[],
-        ))
-        .await;
+        let ring = Box::pin(Deployed::start(seed, 3, breakage, &[])).await;
         let (change, showing, reply) = CHANGES[usize::try_from(seed).unwrap() % CHANGES.len()];
         ring.settled("SET k old").await;
         assert_eq!(ring.local(2, "GET k").await.as_deref(), Some("old"));

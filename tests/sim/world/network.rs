@@ -573,14 +573,6 @@ impl Dialler for SimTransport {
 }
 
 impl Transport for SimTransport {
-    fn wire_version(&self, to: NodeTag) -> Option<u32> {
-        let state = self.network.lock();
-        [self.from, to]
-            .iter()
-            .filter_map(|end| Some(state.peers.get(end)?.wire_version))
-            .min()
-    }
-
     fn call(
         &self,
         to: NodeTag,

@@ -20,7 +20,7 @@ use super::gossip::Contacts;
 use super::network::{Network, spawn};
 use crate::cluster::{Cluster, Door, Plan, SimClock};
 
-/// Whether the usual run of a seed has sidecars. Those with nodes of the previous release cannot.
+/// Whether the usual run of a seed has sidecars. Those with nodes of the previous release have none.
 pub(crate) fn are_in(seed: u64) -> bool {
     !crate::previous::is_in(seed)
         && !SeededRng::from_seed(seed ^ 0x7369_6465)

@@ -15,8 +15,8 @@ use crate::cluster::membership::{Candidate, Wanted};
 use crate::model::{NodeId, NodeTag};
 use crate::node::peers::call::Collector;
 use crate::protocol::Survey;
-use crate::ring::{LossState, MemberState, RingMember, RingRecord, Role, View};
-use crate::wire::{Answer, CARRY_OVER_SINCE, FrameReader, NodeCensus, Operation};
+use crate::ring::{LossState, MemberState, RingMember, RingRecord, View};
+use crate::wire::{Answer, FrameReader, NodeCensus, Operation};
 
 impl RingChanges {
     /// Whether these members want to continue, if all with data agree and all nodes could read such an epoch.
@@ -101,7 +101,7 @@ impl RingChanges {
             lasted(&mut seen.broken_since, record.epoch, self.now()),
         );
         let next = if is_closed {
-            let renames = survey.is_unanimous() && node.versions.oldest() >= CARRY_OVER_SINCE;
+            let renames = survey.is_unanimous();
             survey
                 .reopening(broken_for, node.clock.tick(node.env.clock.wall()))
                 .map(|next| {
@@ -179,10 +179,6 @@ impl RingChanges {
         let here = nodes
             .iter()
             .filter(|node| present.contains_key(&node.entry.id.tag()));
-        let is_here = |node: &&Candidate| {
-            present.contains_key(&node.entry.id.tag())
-                || (node.is_reachable && node.entry.role == Role::Proxy)
-        };
         let listed = self.directory.discovered();
         Survey {
             record,
@@ -195,13 +191,7 @@ impl RingChanges {
                 .map(NodeId::tag)
                 .collect(),
             is_everyone: listed.is_some_and(|listed| {
-                listed.is_subset(
-                    &nodes
-                        .iter()
-                        .filter(is_here)
-                        .map(|node| node.entry.quic)
-                        .collect(),
-                )
+                listed.is_subset(&here.clone().map(|node| node.entry.quic).collect())
             }),
             spare: here
                 .filter(|node| node.entry.state != MemberState::Left)
@@ -224,9 +214,10 @@ impl RingChanges {
         });
         let mut operations = node.frame(now.wall);
         operations.push(&Operation::Census);
-        for peer in nodes.iter().filter(|of| {
-            of.is_reachable && of.entry.role == Role::Member && of.entry.id != self.self_id
-        }) {
+        for peer in nodes
+            .iter()
+            .filter(|of| of.is_reachable && of.entry.id != self.self_id)
+        {
             collector.call(
                 &node.transport,
                 peer.entry.id.tag(),

@@ -218,7 +218,6 @@ impl RingChanges {
                 BirthWait::NoMajority { .. }
                 | BirthWait::TooFew(_)
                 | BirthWait::JoinsOnly
-                | BirthWait::OlderMembers
                 | BirthWait::NameTaken
                 | BirthWait::MembersUnborn
                 | BirthWait::NotDiscovered

@@ -25,7 +25,6 @@ use crate::net::GossipNet;
 use crate::node::context::NodeContext;
 use crate::node::pubsub::Channels;
 use crate::ring::{MemberState, MemberTable, Role};
-use crate::wire::ATTACH_SINCE;
 
 /// Where addresses come from. Each has a task, so that a slow name service holds up no other.
 enum Lead {
@@ -170,14 +169,6 @@ impl Attending {
         let Ok(seed) = state.dialler.dial(&address.to_string(), None).await else {
             return;
         };
-        if self
-            .node
-            .transport
-            .wire_version(seed)
-            .is_some_and(|version| version < ATTACH_SINCE)
-        {
-            return self.revise(|sightings| sightings.wait = BirthWait::OlderMembers);
-        }
         if let Ok(outline) = ProxyRequest::Outline
             .send(&self.node, seed, BRIEFING_MAX)
             .await
@@ -196,8 +187,7 @@ impl Attending {
         let (late, mut logged, mut refused) = (clock.monotonic() + WARN_AFTER, None, false);
         while state.view.borrow().epoch().is_none() {
             let why = lock(&state.sightings).wait.clone();
-            if (clock.monotonic() >= late
-                || matches!(why, BirthWait::OlderMembers | BirthWait::NameTaken))
+            if (clock.monotonic() >= late || why == BirthWait::NameTaken)
                 && logged.as_ref() != Some(&why)
             {
                 warn!("no ring yet: {why}");

@@ -122,12 +122,8 @@ impl Sightings {
         }
         let is_better = match self.adopted.as_ref().filter(|known| known.ring().is_some()) {
             None => {
-                self.wait = if outline.has_older_member {
-                    BirthWait::OlderMembers
-                } else {
-                    BirthWait::MembersUnborn
-                };
-                !outline.has_older_member
+                self.wait = BirthWait::MembersUnborn;
+                true
             }
             Some(known) if known.ring() == outline.ring() => outline.version >= known.version,
             Some(known) => outline.ring().is_some() && self.has_ended(known),
@@ -202,8 +198,8 @@ impl Sightings {
 
     fn is_reachable(&self, tag: NodeTag) -> bool {
         let Some(node) = self.nodes.get(&tag) else {
-            // A proxy of the previous release.
-            return tag == self.own || self.is_vouched_for(tag);
+            // A proxy that an epoch from before 0.2.0 still names.
+            return tag == self.own;
         };
         self.is_connected(node)
             && !node.is_stopping()

@@ -172,16 +172,12 @@ impl Liveness {
         words.collect::<Vec<_>>().join(" ")
     }
 
-    /// The live nodes that are suspected, or whose heartbeat is older than `age_max` allows.
-    pub(crate) fn doubted(
-        &self,
-        now: Instant,
-        age_max: impl Fn(NodeTag) -> Duration,
-    ) -> Vec<GossipId> {
-        let is_doubted = |(id, pulse): &(&GossipId, &Pulse)| {
+    /// The live nodes that are suspected, or whose heartbeat is older than `age_max`.
+    pub(crate) fn doubted(&self, now: Instant, age_max: Duration) -> Vec<GossipId> {
+        let is_doubted = |(_, pulse): &(&GossipId, &Pulse)| {
             self.is_late(pulse, now)
                 || pulse.suspected_since.is_some()
-                || now >= pulse.advanced_at + age_max(id.tag)
+                || now >= pulse.advanced_at + age_max
         };
         let live = self.nodes.iter().filter(|(_, pulse)| pulse.is_live);
         live.filter(is_doubted).map(|(id, _)| *id).collect()

@@ -1,6 +1,6 @@
 //! With whom a node gossips. Pure: randomness and time are arguments.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use xxhash_rust::xxh3::xxh3_64;
@@ -15,48 +15,31 @@ pub(crate) struct Partners {
     pub(crate) live: BTreeMap<NodeTag, SocketAddr>,
     /// Seeds and nodes that are not known to be alive.
     pub(crate) unproven: Vec<SocketAddr>,
-    /// The live nodes that are not proxies, in order, this one included.
+    /// The live nodes, in order, this one included.
     members: Vec<NodeTag>,
-    /// Those of the previous release, which gossip.
-    proxies: BTreeSet<NodeTag>,
 }
 
 impl Partners {
     pub(crate) fn new(
         own: NodeTag,
         live: BTreeMap<NodeTag, SocketAddr>,
-        mut proxies: BTreeSet<NodeTag>,
         unproven: Vec<SocketAddr>,
     ) -> Self {
         let mut members: Vec<_> = live.keys().copied().chain([own]).collect();
-        if members.iter().all(|tag| proxies.contains(tag)) {
-            // No member is left to pass on their gossip.
-            proxies.clear();
-        }
-        members.retain(|tag| !proxies.contains(tag));
         members.sort_unstable();
         Self {
             live,
             unproven,
             members,
-            proxies,
         }
     }
 
     /// The one partner of a node in a quiet round. All members go the same distance along their list in the round of this
     /// number, so each of them is contacted once.
     pub(crate) fn quiet_partner(&self, own: NodeTag, round: u64) -> Option<NodeTag> {
-        let Ok(place) = self.members.binary_search(&own) else {
-            return self.contact_of(own);
-        };
+        let place = self.members.binary_search(&own).ok()?;
         let distance = 1 + below(xxh3_64(&round.to_le_bytes()), self.members.len() - 1)?;
         Some(self.members[(place + distance) % self.members.len()])
-    }
-
-    /// The member that a proxy contacts in each quiet round, and that notices if it does not.
-    pub(crate) fn contact_of(&self, proxy: NodeTag) -> Option<NodeTag> {
-        let place = below(self.proxies.get(&proxy)?.0, self.members.len())?;
-        Some(self.members[place])
     }
 }
 
@@ -72,18 +55,14 @@ fn below(number: u64, bound: usize) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
-    /// Nodes 7 to 9 are proxies.
     fn partners(own: u64, live: std::ops::Range<u64>) -> Partners {
         let others = live.filter(|tag| *tag != own);
         let live = others.map(|tag| (NodeTag(tag), ([127, 0, 0, 1], 1).into()));
-        Partners::new(
-            NodeTag(own),
-            live.collect(),
-            (7..10).map(NodeTag).collect(),
-            Vec::new(),
-        )
+        Partners::new(NodeTag(own), live.collect(), Vec::new())
     }
 
     #[test]
@@ -95,8 +74,8 @@ mod tests {
                     .unwrap()
                     .0
             };
-            assert!((0..10).all(|own| partner(own) != own && partner(own) < 7));
-            assert_eq!((0..7).map(partner).collect::<BTreeSet<_>>().len(), 7);
+            assert!((0..10).all(|own| partner(own) != own));
+            assert_eq!((0..10).map(partner).collect::<BTreeSet<_>>().len(), 10);
         }
     }
 }

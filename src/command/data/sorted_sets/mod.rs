@@ -177,7 +177,7 @@ impl SortedSetUpdate {
             | Self::RemoveRange(..)
             | Self::Pop(..)
             | Self::Pick(..)
-            | Self::Scan(..) => 13,
+            | Self::Scan(..) => 14,
         }
     }
 }

@@ -382,9 +382,8 @@ pub(super) async fn text_for_transfers(shared: &Shared) -> String {
     let mut text = String::new();
     line!(text, "quorate_version:{}", env!("CARGO_PKG_VERSION"));
     transfer_facts(shared, &mut text);
-    if let Some(evicted) = shared.ring_evictions().await {
-        line!(text, "ring_evicted_keys:{evicted}");
-    }
+    let evicted = shared.ring_evictions().await;
+    line!(text, "ring_evicted_keys:{evicted}");
     text
 }
 

@@ -16,7 +16,7 @@ use crate::model::{Database, KeyLabel, Metric, TOP_KEYS};
 use crate::node::coordinator::RingKeys;
 use crate::node::replica::survey::TrafficSource;
 use crate::store::Inventory;
-use crate::wire::{NodeTraffic, QUERIES_SINCE, SurveyTopic};
+use crate::wire::{NodeTraffic, SurveyTopic};
 
 /// What was last found out about the ring.
 #[derive(Debug, Default)]
@@ -83,17 +83,14 @@ impl Shared {
             .await
     }
 
-    /// How many keys the members have evicted. `None`: some have an earlier version, and cannot tell.
-    pub(super) async fn ring_evictions(&self) -> Option<u64> {
-        if self.coordinator.node().versions.oldest() < QUERIES_SINCE {
-            return None;
-        }
+    /// How many keys the members have evicted.
+    pub(super) async fn ring_evictions(&self) -> u64 {
         let mut sum = self.evictions();
         let mut replies = self.coordinator.survey::<u64>(SurveyTopic::Evictions);
         while let Some((_, evicted)) = replies.next().await {
             sum = sum.saturating_add(evicted.unwrap_or(0));
         }
-        Some(sum)
+        sum
     }
 
     /// For `OBJECT FREQ`: a logarithmic count of a key's recent requests on all nodes, up to 255. 0 if there were few.

@@ -34,7 +34,7 @@ pub(crate) struct Moved {
     pub(crate) rest: MovedRest,
 }
 
-/// What the previous release does not know of a connection.
+/// What releases before 0.2.0 do not know of a connection.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MovedRest {
     pub(crate) is_sentinel: bool,
@@ -111,7 +111,7 @@ impl Moving {
     }
 
     /// The connections, after the scripts that their clients have loaded. These travel with a socket that leads nowhere, which
-    /// the previous release closes.
+    /// releases before 0.2.0 close.
     pub(crate) fn take(&self, scripts: &Scripts) -> Vec<MovedConnection> {
         let (mut state, connections) = (
             SCRIPTS.to_vec(),

@@ -67,14 +67,7 @@ impl Executor<'_> {
                 .map_or(&[], |tracking| &tracking.prefixes),
             prefixes,
         )?;
-        let watching = self
-            .shared
-            .coordinator
-            .watching()
-            .filter(|watching| watching.is_possible());
-        let watching = is_broadcast
-            .then(|| watching.ok_or(OLDER_NODES))
-            .transpose()?;
+        let watching = self.shared.coordinator.watching().filter(|_| is_broadcast);
         let tracking = self.tracking.get_or_insert_with(|| {
             Box::new(Tracking::new(
                 options,
@@ -211,7 +204,6 @@ fn joined(existing: &[Bytes], mut named: Vec<Bytes>) -> Result<Vec<Bytes>, Strin
 }
 
 const PREFIX_BYTES_MAX: usize = 1_024;
-const OLDER_NODES: &str = "ERR BCAST works once all nodes of the ring are upgraded";
 const OTHER_BROADCAST: &str = "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then \
     re-enabling it with a different mode.";
 const NO_TARGET: &str = "ERR The client ID you want redirect to does not exist";

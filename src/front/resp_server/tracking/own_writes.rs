@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::command::{Commands, DataCommand, Reply, ScriptReads, is_unchanged};
 use crate::front::resp_server::executor::Executor;
-use crate::node::coordinator::{Footprint, RequestError, Together, Watching};
+use crate::node::coordinator::{Footprint, RequestError, Together};
 use crate::node::watches::{Follower, WatchEnd};
 use crate::protocol::PrefixLog;
 
@@ -16,11 +16,6 @@ impl Executor<'_> {
         self.tracking
             .as_ref()
             .is_some_and(|tracking| tracking.options.skips_own)
-            && self
-                .shared
-                .coordinator
-                .watching()
-                .is_some_and(Watching::is_possible)
     }
 
     /// Whether a command must become a transaction for `NOLOOP`.

@@ -24,7 +24,7 @@ use crate::node::replica::own::{NO_VALUE, OwnReply, OwnRequest, SlowOperation};
 use crate::node::replica::serve::{CallerRing, accept_answer};
 use crate::protocol::{JointVoters, Lineage, Proposed, Voters};
 use crate::ring::View;
-use crate::wire::{Operation, STANDING_SINCE, WireProposal, to_wire};
+use crate::wire::{Operation, WireProposal, to_wire};
 
 /// The ways by which a proposer's requests leave.
 pub(crate) struct Senders {
@@ -133,17 +133,15 @@ impl<'a> Homes<'a> {
 
     /// Has all homes recall the copies of the key now, so that this overlaps with the two rounds of its deletion.
     pub(super) fn recall_copies(&self, deadline: Instant) {
-        if self.node.versions.oldest() >= STANDING_SINCE {
-            let to = self
-                .peers(Voters::EVERYONE)
-                .map(|(_, tag)| (tag, Waiting::default()));
-            self.senders.outbox.send(
-                to,
-                &Operation::RecallCopies(ByteSlice::new(self.key.bytes)),
-                &NO_VALUE,
-                deadline,
-            );
-        }
+        let to = self
+            .peers(Voters::EVERYONE)
+            .map(|(_, tag)| (tag, Waiting::default()));
+        self.senders.outbox.send(
+            to,
+            &Operation::RecallCopies(ByteSlice::new(self.key.bytes)),
+            &NO_VALUE,
+            deadline,
+        );
     }
 
     /// Runs an operation, with the value in it, on this node's own copy if it is a home. Returns the reply, unless that

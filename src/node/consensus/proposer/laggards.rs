@@ -20,7 +20,7 @@ use crate::net::{Lane, Operations, time_budget};
 use crate::node::context::NodeContext;
 use crate::node::replica::is_short_change;
 use crate::protocol::{DifferenceLog, Proposed};
-use crate::wire::{Answer, Operation, QUERIES_SINCE, Refusal, WireProposal, encode};
+use crate::wire::{Answer, Operation, Refusal, WireProposal, encode};
 
 /// The laggards of one proposer. Its mutexes are never held across an await.
 #[derive(Debug)]
@@ -291,9 +291,7 @@ impl Delivery {
             });
         }
         let chain = lock(&result.laggards.log).between(result.key_hash, held, record.stamp());
-        let (operations, _turn) = if let Some(chain) =
-            chain.filter(|_| self.may_retry() && node.speaks(self.to, QUERIES_SINCE))
-        {
+        let (operations, _turn) = if let Some(chain) = chain.filter(|_| self.may_retry()) {
             let mut changes = Vec::new();
             encode(&chain, &mut changes);
             let changes = Bytes::from(changes);

@@ -43,7 +43,7 @@ use crate::protocol::{
     Evaluated, Promise, UpdateAction, UpdateOp, UpdatePlan, Updated, Updates, Voters,
 };
 use crate::ring::View;
-use crate::wire::{ONE_ROUND_SINCE, Refusal};
+use crate::wire::Refusal;
 
 /// Applies updates. Clones share their queues.
 #[derive(Clone)]
@@ -333,7 +333,6 @@ impl Proposer {
             value_bytes_max: self.0.node.result_bytes_max(),
             ring: homes.ring(),
             is_ordered: true,
-            has_older_nodes: self.0.node.versions.oldest() < ONE_ROUND_SINCE,
         }
     }
 

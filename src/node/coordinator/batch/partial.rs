@@ -15,7 +15,7 @@ use crate::net::LARGE_BYTES;
 use crate::node::coordinator::request::Action;
 use crate::node::replica::Written;
 use crate::protocol::{ReadOp, ReadReply};
-use crate::wire::{QUERIES_SINCE, encode};
+use crate::wire::encode;
 
 impl PartialRead {
     /// Takes the reads out of an action. `None`: where it needs a record, it gets all of it.
@@ -36,7 +36,7 @@ impl PartialRead {
         } else {
             0
         };
-        (start.mode == Mode::Ordered && node.versions.oldest() >= QUERIES_SINCE).then(|| {
+        (start.mode == Mode::Ordered).then(|| {
             Box::new(Self {
                 queries: Queries { reads, seed },
                 ..Self::default()

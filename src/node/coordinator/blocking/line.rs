@@ -122,11 +122,7 @@ impl Line {
             Arc::<Bell>::clone(&self.bell) as _,
         );
         let mut base = None;
-        if let Some(watching) = self
-            .coordinator
-            .watching()
-            .filter(|watching| watching.is_possible())
-        {
+        if let Some(watching) = self.coordinator.watching() {
             // Homes do not report that a queue has become empty, so the base of an earlier watch may be outdated.
             watching.leave_queue(&self.key);
             lock(&self.bell.news).take();
@@ -135,14 +131,8 @@ impl Line {
                 .await
                 .pop()
                 .flatten();
-            self.is_watched = base.is_some();
-        } else {
-            self.is_watched = self
-                .coordinator
-                .follow_leased(keys, &follower, |_| false)
-                .await
-                .is_empty();
         }
+        self.is_watched = base.is_some();
         self.kind = match base.filter(|base| base.kind != Some(Kind::Locked)) {
             Some(base) => base.kind,
             None => {

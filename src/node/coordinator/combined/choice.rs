@@ -10,7 +10,6 @@ use crate::node::coordinator::order::is_full_barrier;
 use crate::node::coordinator::request::{Action, Barrier, Request, is_update};
 use crate::node::coordinator::together::only_key;
 use crate::ring::View;
-use crate::wire::QUERIES_SINCE;
 
 /// What becomes of the first requests.
 #[derive(Debug)]
@@ -76,8 +75,7 @@ impl Coordinator {
     }
 
     fn combines(&self) -> bool {
-        let node = &self.0.node;
-        node.versions.oldest() >= QUERIES_SINCE && node.clock.refused_ahead_ms().is_none()
+        self.0.node.clock.refused_ahead_ms().is_none()
     }
 
     /// Whether one transaction takes less time than the waves of these requests.

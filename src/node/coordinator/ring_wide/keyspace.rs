@@ -23,9 +23,7 @@ use crate::node::replica::Replica;
 use crate::node::replica::key_pages::{KeysWanted, key_pages};
 use crate::protocol::{FoundKey, HomeKeys, KeysPage, KeysReplies};
 use crate::ring::View;
-use crate::wire::{
-    Answer, FrameError, FrameReader, KeyQuery, KeysRequest, Operation, QUERIES_SINCE, encode,
-};
+use crate::wire::{Answer, FrameError, FrameReader, KeyQuery, KeysRequest, Operation, encode};
 
 /// A page of keys, and the next cursor.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -46,11 +44,11 @@ pub struct Keyspace<'a> {
 }
 
 impl<'a> Keyspace<'a> {
-    /// Lets the homes leave out other keys than these. While some have an earlier version, they return all.
+    /// Lets the homes leave out other keys than these.
     #[must_use]
     pub fn narrowed(self, query: &'a KeyQuery) -> Self {
         Self {
-            query: (self.node.versions.oldest() >= QUERIES_SINCE).then_some(query),
+            query: Some(query),
             ..self
         }
     }

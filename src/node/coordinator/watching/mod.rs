@@ -21,8 +21,8 @@ use crate::node::replica::serve::ReplicaService;
 use crate::node::watches::{Follower, Watches, WeakFollower};
 use crate::protocol::{SESSION_AT_HOME, WatchCall, WatchEnd, WatchRing, WatchTable, poll_hold};
 use crate::wire::{
-    Answer, FrameReader, Operation, WATCH_SINCE, WatchEdits, WatchId, WatchReply, WatchRequest,
-    WatchedState, Watcher, encode,
+    Answer, FrameReader, Operation, WatchEdits, WatchId, WatchReply, WatchRequest, WatchedState,
+    Watcher, encode,
 };
 
 /// Watches keys for the clients of a node.
@@ -55,12 +55,6 @@ impl Watching {
     #[must_use]
     pub fn watches(&self) -> &Watches {
         &self.service.leases.watches
-    }
-
-    /// Whether all nodes know watches.
-    #[must_use]
-    pub fn is_possible(&self) -> bool {
-        self.node.versions.oldest() >= WATCH_SINCE
     }
 
     /// Has a follower notified of the next change of these keys. `waits_since` makes them queues. Returns their states;
@@ -235,7 +229,7 @@ impl Watching {
         if member == node.self_tag {
             return Box::pin(self.service.serve_watch(request)).await;
         }
-        let mut encoded = node.speaks(member, WATCH_SINCE).then(Vec::new)?;
+        let mut encoded = Vec::new();
         encode(&request, &mut encoded);
         let deadline = node.env.clock.monotonic() + hold + node.timeout;
         let call = node

@@ -19,7 +19,6 @@ const PLAN: UpdatePlan = UpdatePlan {
     value_bytes_max: 1_000,
     ring: 7,
     is_ordered: IS_ORDERED,
-    has_older_nodes: false,
 };
 
 fn version(hlc: u64) -> Version {

@@ -12,7 +12,6 @@ use crate::command::CHANNEL_BYTES_MAX;
 use crate::model::{ChannelKind, NodeTag};
 use crate::net::{Operations, Response};
 use crate::node::peers::canvass::canvass;
-use crate::node::peers::neighbours::older_proxies;
 use crate::wire::{Answer, FrameError, FrameReader, Operation, encode};
 
 /// Names of channels that clients are subscribed to, in order.
@@ -135,7 +134,6 @@ impl Broadcast<'_> {
         let (mut to_peers, mut proxies) = (Vec::new(), self.node.neighbours.proxies());
         let direct = frame(question);
         if let Respondents::ProxiesBut(asking) = whom {
-            proxies.extend(older_proxies(&view));
             proxies.remove(&asking);
         } else {
             to_peers.push((self.peers(&view), frame(question)));

@@ -78,16 +78,4 @@ impl Letter {
             is_probe: self.is_probe,
         })
     }
-
-    /// For a node of the previous release.
-    pub(super) fn older_operation(&self) -> Operation<'_> {
-        let (to, text) = (
-            ByteSlice::new(&self.message.channel),
-            ByteSlice::new(&self.message.text),
-        );
-        match self.message.kind {
-            ChannelKind::Shard => Operation::PublishSharded(to, text),
-            ChannelKind::Channel | ChannelKind::Pattern => Operation::Publish(to, text),
-        }
-    }
 }

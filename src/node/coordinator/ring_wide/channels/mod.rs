@@ -24,11 +24,10 @@ use crate::net::{Operations, Response};
 use crate::node::context::NodeContext;
 use crate::node::peers::call::Collector;
 use crate::node::peers::canvass::canvass;
-use crate::node::peers::neighbours::older_proxies;
 use crate::node::pubsub::interest::ChannelBits;
 use crate::node::pubsub::{Audience, Channels};
 use crate::ring::View;
-use crate::wire::{ATTACH_SINCE, Answer, FrameError, Onward};
+use crate::wire::{Answer, FrameError, Onward};
 
 /// The subscribers on the other nodes.
 #[derive(Debug, Clone, Copy)]
@@ -55,34 +54,7 @@ impl Broadcast<'_> {
 
     /// How many clients would receive each of these messages.
     pub(super) async fn count(self, messages: &[Published]) -> Vec<u64> {
-        if self.node.versions.oldest() >= ATTACH_SINCE {
-            return self.reach(messages, true).await;
-        }
-        // The previous release can count only the subscribers without a pattern, and only for a node.
-        let mut counts = Vec::from_iter(
-            messages
-                .iter()
-                .map(|message| self.channels.receivers(message) as u64),
-        );
-        let mut left = counts.iter_mut();
-        for same in Vec::from_iter(
-            messages
-                .chunk_by(|a, b| a.kind == b.kind)
-                .filter(|_| self.node.service.is_some()),
-        ) {
-            for some in same.chunks(AWAITED_A_FRAME) {
-                let names = Vec::from_iter(some.iter().map(|message| &message.channel[..]));
-                for (others, count) in self
-                    .subscribers(Respondents::Others, some[0].kind, &names)
-                    .await
-                    .into_iter()
-                    .zip(&mut left)
-                {
-                    *count += others;
-                }
-            }
-        }
-        counts
+        self.reach(messages, true).await
     }
 
     async fn reach(self, mut messages: &[Published], is_probe: bool) -> Vec<u64> {
@@ -131,7 +103,7 @@ impl Broadcast<'_> {
                 ))
             };
             let (places, routed): (Vec<_>, Vec<_>) = (0..letters.len()).filter_map(routed).unzip();
-            (!places.is_empty()).then(|| (peer, self.frame(peer, &routed), places))
+            (!places.is_empty()).then(|| (peer, self.frame(&routed), places))
         }));
         let replies = join_all(frames.iter().map(|(peer, frame, _)| {
             canvass(self.node, vec![*peer], frame, frame.bytes(), read_counts)
@@ -165,12 +137,9 @@ impl Broadcast<'_> {
     ) -> impl Future<Output = Vec<u32>> + Send + use<> {
         let mut wanted = BTreeMap::<NodeTag, Vec<usize>>::new();
         for (place, letter) in letters.iter().enumerate() {
-            let mut proxies = self
+            let proxies = self
                 .channels
                 .relayed_to(letter.message.kind, &letter.message.channel);
-            if letter.onward == Onward::OlderProxies {
-                proxies.extend(older_proxies(&self.node.view.borrow()));
-            }
             for proxy in proxies.into_iter().filter(|proxy| *proxy != from) {
                 wanted.entry(proxy).or_default().push(place);
             }
@@ -179,14 +148,11 @@ impl Broadcast<'_> {
         let calls = Vec::from_iter(wanted.into_iter().map(|(proxy, places)| {
             let node =
                 Arc::clone(shared.get_or_insert_with(|| Arc::new(self.node.towards_proxies())));
-            let frame = self.frame(
-                proxy,
-                &Vec::from_iter(
-                    places
-                        .iter()
-                        .map(|place| (&letters[*place], Onward::Clients)),
-                ),
-            );
+            let frame = self.frame(&Vec::from_iter(
+                places
+                    .iter()
+                    .map(|place| (&letters[*place], Onward::Clients)),
+            ));
             let mut call = Box::pin(maybe_done(async move {
                 canvass(&node, vec![proxy], &frame, frame.bytes(), read_counts).await
             }));
@@ -258,7 +224,7 @@ impl Broadcast<'_> {
         let (collector, replies) = Collector::new(frames, |_: &mut Response<'_>| Ok(()));
         for (to, letters) in wanted {
             for some in letters.chunks(MESSAGES_A_FRAME) {
-                collector.call(&self.node.transport, to, &self.frame(to, some), deadline);
+                collector.call(&self.node.transport, to, &self.frame(some), deadline);
             }
         }
         replies
@@ -272,14 +238,10 @@ impl Broadcast<'_> {
         audience: Audience,
         bits: &ChannelBits,
     ) -> Option<Onward> {
-        if self.channels.first_relay() == Some(peer) && older_proxies(view).next().is_some() {
-            return Some(Onward::OlderProxies);
-        }
         let onward = match audience {
-            Audience::NonHomes(partition) if view.homes(partition).contains(&peer) => self
-                .node
-                .speaks(peer, ATTACH_SINCE)
-                .then_some(Onward::Nobody)?,
+            Audience::NonHomes(partition) if view.homes(partition).contains(&peer) => {
+                Onward::Nobody
+            }
             _ => Onward::Clients,
         };
         self.may_listen(peer, bits).then_some(onward)
@@ -294,14 +256,10 @@ impl Broadcast<'_> {
         }
     }
 
-    fn frame(self, to: NodeTag, letters: &[(&Letter, Onward)]) -> Operations {
-        let (mut operations, has_numbers) = (self.operations(), self.node.speaks(to, ATTACH_SINCE));
+    fn frame(self, letters: &[(&Letter, Onward)]) -> Operations {
+        let mut operations = self.operations();
         for (letter, onward) in letters {
-            let operation = if has_numbers {
-                letter.operation(*onward)
-            } else {
-                letter.older_operation()
-            };
+            let operation = letter.operation(*onward);
             operations.push_sharing(&operation, &letter.message.text);
         }
         operations
