@@ -19,6 +19,7 @@
 //!
 //! ```text
 //! F0  model     keys and their hash, hybrid logical clock, versions, records and how they merge
+//!     msgpack   encoding and decoding of `MessagePack`
 //! F1  ring      partitions, placement, the immutable View, the member table        pure
 //!     digest    digests of partitions, rateless set reconciliation                 pure
 //!     store     records by partition and key, TTL, counters; `now` passed in       pure
@@ -77,6 +78,8 @@ pub mod env;
 pub mod front;
 #[cfg_attr(not(feature = "testing"), doc(hidden))]
 pub mod model;
+#[cfg_attr(not(feature = "testing"), doc(hidden))]
+pub mod msgpack;
 #[cfg_attr(not(feature = "testing"), doc(hidden))]
 pub mod net;
 #[cfg_attr(not(feature = "testing"), doc(hidden))]

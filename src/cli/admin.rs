@@ -92,7 +92,7 @@ impl AdminArgs {
         if credentials.identity().role() == Role::Client {
             return runtime.block_on(send_to_homes(credentials, address, request));
         }
-        let request = admin::encode_request(request)?;
+        let request = admin::encode_request(request);
         let answer = runtime.block_on(call_node(&credentials, addr, &request))?;
         admin::decode_reply(&answer)
             .context("unexpected reply: the node runs another version of quorate")

@@ -9,7 +9,8 @@ use tracing::warn;
 use super::pubsub::{Channels, EventClasses};
 use crate::env::Env;
 use crate::model::{EvictionPolicy, MemoryLimit, Millis};
-use crate::protocol::{Override, Overrides};
+use crate::msgpack::{decode_named, encode_named};
+use crate::protocol::Overrides;
 
 /// The eviction policy and the keyspace events of a node.
 #[derive(Debug)]
@@ -64,7 +65,7 @@ impl RingPolicy {
         };
         policy.apply(&policy.state.borrow());
         if let Ok(Some(stored)) = env.disk.read(OVERRIDES_FILE) {
-            match rmp_serde::from_slice(&stored) {
+            match decode_named(&stored) {
                 Ok(overrides) => policy.merge(&overrides),
                 Err(error) => {
                     warn!(%error, "the file `overrides` in the data directory is damaged, and is ignored");
@@ -157,7 +158,7 @@ impl RingPolicy {
             .is_ok()
         {
             let (overrides, disk) = (self.overrides(), Arc::clone(&self.env.disk));
-            let bytes = rmp_serde::to_vec_named(&overrides).unwrap_or_default();
+            let bytes = encode_named(&overrides);
             if let Ok(Err(error)) = self
                 .env
                 .tasks

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Conflicts, Keyspaces, Levels, NodeTag, Quorum};
+use crate::msgpack::{decode_named, encode_named};
 use crate::ring::{LossState, Member, Partitions, Phase};
 
 /// The cluster as one node sees it.
@@ -75,14 +76,13 @@ impl Description {
     /// Encodes it with the names of its fields, so that later versions can add some.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        // This cannot fail: it contains only text and numbers.
-        rmp_serde::to_vec_named(self).unwrap_or_default()
+        encode_named(self)
     }
 
     /// Decodes it; `None`: it is malformed, or no node can have such settings.
     #[must_use]
     pub fn decode(encoded: &[u8]) -> Option<Self> {
-        let description: Self = crate::wire::FrameReader::new(encoded).read().ok()?;
+        let description: Self = decode_named(encoded).ok()?;
         let settings = &description.settings;
         let is_possible = description.members.len() <= MEMBERS_MAX
             && settings.timeout.max(settings.drift_max) <= DURATION_MAX

@@ -14,8 +14,9 @@ pub(super) fn bytes_hash(bytes: &[u8]) -> u64 {
     SipHasher13::new().hash(bytes)
 }
 
-/// The `MessagePack` encoding of a value that consists of text, numbers, lists and addresses. This
-/// cannot fail: only maps of unknown length and failing writers cause errors.
+/// The `MessagePack` encoding of a value.
 pub(super) fn packed(value: &impl Serialize) -> Vec<u8> {
-    rmp_serde::to_vec(value).unwrap_or_default()
+    let mut bytes = Vec::new();
+    crate::msgpack::encode(value, &mut bytes);
+    bytes
 }

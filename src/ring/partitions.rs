@@ -92,8 +92,8 @@ mod tests {
 
     #[test]
     fn an_invalid_number_is_refused_when_it_is_decoded() {
-        let bytes = |count: u32| rmp_serde::to_vec(&count).unwrap();
-        let read = |count| rmp_serde::from_slice::<Partitions>(&bytes(count));
+        let bytes = |count: u32| super::super::content::packed(&count);
+        let read = |count| crate::msgpack::decode::<Partitions>(&bytes(count));
         assert_eq!(read(64).unwrap(), Partitions::new(64).unwrap());
         assert!(read(65).is_err());
     }

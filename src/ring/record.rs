@@ -12,6 +12,7 @@ use super::content::{bytes_hash, content_hash, packed};
 use super::losses::{Emptied, LossState, Losses};
 use super::{MemberState, Phase, Role, Share};
 use crate::model::{NodeId, NodeTag, PartitionId};
+use crate::msgpack;
 
 /// A member, and what decides its share of the data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -354,7 +355,7 @@ impl RingRecord {
         if bytes.len() > RECORD_BYTES_MAX || u64::from_le_bytes(*sum) != bytes_hash(body) {
             return None;
         }
-        let (format, record): (u32, Self) = rmp_serde::from_slice(body).ok()?;
+        let (format, record): (u32, Self) = msgpack::decode(body).ok()?;
         (format == FORMAT && record.epoch <= EPOCH_MAX).then_some(record)
     }
 

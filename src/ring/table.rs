@@ -15,6 +15,7 @@ use thiserror::Error;
 use super::content::{bytes_hash, content_hash, packed};
 use super::{Member, MemberState, Role};
 use crate::model::{NodeId, NodeTag};
+use crate::msgpack;
 
 /// What the ring knows about one node.
 ///
@@ -243,12 +244,12 @@ impl MemberTable {
             return Err(TableError::Damaged("wrong checksum"));
         }
         let Format(found) =
-            rmp_serde::from_slice(body).map_err(|_not_one| TableError::Damaged("malformed"))?;
+            msgpack::decode(body).map_err(|_not_one| TableError::Damaged("malformed"))?;
         if found != FORMAT {
             return Err(TableError::Format { found });
         }
         let (_, found_cluster, found, entries): (u32, String, u32, Vec<MemberEntry>) =
-            rmp_serde::from_slice(body).map_err(|_error| TableError::Damaged("malformed"))?;
+            msgpack::decode(body).map_err(|_error| TableError::Damaged("malformed"))?;
         if found_cluster != cluster {
             let expected = cluster.to_owned();
             return Err(TableError::Cluster {

@@ -1,12 +1,12 @@
 //! Frames: finding their end in a stream of bytes, and decoding their content.
 
 use bytes::{Buf, Bytes, BytesMut};
-use rmp_serde::decode::ReadRefReader;
 use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes as ByteSlice;
 use thiserror::Error;
 
 use super::{RequestHeader, ResponseHeader};
+use crate::msgpack::{DecodeError, Decoder, encode};
 
 /// The size of the length field at the start of a frame.
 pub const LENGTH_BYTES: usize = 4;
@@ -24,7 +24,7 @@ pub enum FrameError {
     },
     /// It is not the expected `MessagePack`.
     #[error("malformed frame: {0}")]
-    Malformed(#[from] rmp_serde::decode::Error),
+    Malformed(#[from] DecodeError),
     /// A frame announces more operations than a request thread may carry out at once.
     #[error("frame of {count} operations announced, the limit is {limit}")]
     TooMany {
@@ -55,25 +55,6 @@ pub enum FrameError {
         /// How many there should be.
         want: u32,
     },
-}
-
-/// Appends one header or operation.
-pub fn encode(item: &impl Serialize, out: &mut Vec<u8>) {
-    // Writing to a Vec cannot fail, and the wire types have no shape that MessagePack lacks.
-    let encoded = rmp_serde::encode::write(out, item);
-    debug_assert!(
-        encoded.is_ok(),
-        "wire types are always encodable: {encoded:?}"
-    );
-}
-
-/// Appends one header or operation to `out`, which must be a writer that never fails.
-pub fn encode_to(item: &impl Serialize, out: &mut impl std::io::Write) {
-    let encoded = rmp_serde::encode::write(out, item);
-    debug_assert!(
-        encoded.is_ok(),
-        "wire types are always encodable: {encoded:?}"
-    );
 }
 
 /// Starts a frame at the end of `out`. Returns its start, for [`finish_frame`].
@@ -182,14 +163,14 @@ pub fn split_frame(
 /// Reads the header and the operations of a frame, in order.
 #[derive(Debug)]
 pub struct FrameReader<'a> {
-    decoder: rmp_serde::Deserializer<ReadRefReader<'a, [u8]>>,
+    decoder: Decoder<'a, false>,
 }
 
 impl<'a> FrameReader<'a> {
     /// A reader of a frame without its length.
     #[must_use]
     pub fn new(frame: &'a [u8]) -> Self {
-        let decoder = rmp_serde::Deserializer::from_read_ref(frame);
+        let decoder = Decoder::new(frame);
         Self { decoder }
     }
 
@@ -208,15 +189,10 @@ impl<'a> FrameReader<'a> {
 
     /// The next header or operation.
     pub fn read<T: Deserialize<'a>>(&mut self) -> Result<T, FrameError> {
-        // The wire types have only a few levels, and deeply nested input must not exhaust the stack.
-        // The limit is set before each item, because after an error the decoder does not restore its
-        // depth, which would then underflow.
-        self.decoder.set_max_depth(DEPTH_MAX);
-        Ok(T::deserialize(&mut self.decoder)?)
+        Ok(self.decoder.read()?)
     }
 }
 
-const DEPTH_MAX: usize = 256;
 /// The maximum number of operations in one request frame. It is a few milliseconds of work for a
 /// replica, and several times as many as any node sends together.
 pub const OPERATIONS_MAX: u32 = 16_384;

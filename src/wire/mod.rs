@@ -28,8 +28,8 @@ pub(crate) use class::{OperationClass, OperationRole};
 pub use client::{LogPosition, WireRelay};
 pub use comparison::WireComparison;
 pub use frame::{
-    FrameError, FrameReader, LENGTH_BYTES, OPERATIONS_MAX, ResponseFrame, encode, encode_to,
-    finish_frame, split_frame, start_frame,
+    FrameError, FrameReader, LENGTH_BYTES, OPERATIONS_MAX, ResponseFrame, finish_frame,
+    split_frame, start_frame,
 };
 pub use lease::{
     CopyMark, Granted, LeaseMarks, LeaseRequest, OwnMarks, Renewal, Renewed, WantedGrant,
@@ -49,6 +49,8 @@ pub use watch::{
     ChangedKey, PrefixPosition, WantedWatch, WatchEdits, WatchId, WatchNotice, WatchReply,
     WatchRequest, WatchedState, Watcher,
 };
+
+pub use crate::msgpack::{encode, encode_to};
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes;

@@ -19,6 +19,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::records::RecordSet;
 use crate::env::LongFile;
 use crate::model::{HlcTime, KeyHasher, Millis, NodeTag, PartitionId, Version};
+use crate::msgpack;
 use crate::wire::encode;
 
 /// Whose image it is, and what holds for all its partitions.
@@ -196,7 +197,7 @@ impl Reader<'_> {
             Some(self.take(bytes.into())?).filter(|body| xxh3_64_with_seed(body, seed) == checksum);
         Ok((
             intact
-                .and_then(|body| rmp_serde::from_slice(&body).ok())
+                .and_then(|body| msgpack::decode(&body).ok())
                 .ok_or(damaged)?,
             checksum,
         ))

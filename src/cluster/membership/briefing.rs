@@ -11,10 +11,11 @@ use serde_bytes::{ByteBuf, Bytes as ByteSlice};
 use crate::cluster::membership::published::{Details, Load};
 use crate::cluster::membership::roster::Candidate;
 use crate::model::{NodeId, NodeTag};
+use crate::msgpack::{decode_named, encode_named};
 use crate::net::{CallError, Lane};
 use crate::node::context::NodeContext;
 use crate::ring::{LossState, Member, Phase, epoch_of};
-use crate::wire::{Answer, FrameReader, Operation};
+use crate::wire::{Answer, Operation};
 
 /// The argument of [`Operation::Proxy`].
 #[derive(Debug, Serialize, Deserialize)]
@@ -126,11 +127,11 @@ impl ProxyRequest {
         let (hybrid, clock) = (node.clock.clone(), node.env.clock.clone());
         let call = node.call(to, Lane::Foreground, clock.monotonic() + wait);
         let sent = call.send_one(
-            &Operation::Proxy(ByteSlice::new(&with_names(self))),
+            &Operation::Proxy(ByteSlice::new(&encode_named(self))),
             move |response| {
                 hybrid.note_of(false, response.clock, clock.wall());
                 Ok(match response.answers.read()? {
-                    Answer::Proxy(reply) => Some(FrameReader::new(reply).read()?),
+                    Answer::Proxy(reply) => Some(decode_named(reply)?),
                     _ => None,
                 })
             },
@@ -166,12 +167,6 @@ impl From<WholeLoad> for (Load, Details) {
         let details = std::mem::take(&mut load.details);
         (load, details)
     }
-}
-
-/// Encodes a request or a reply.
-pub(crate) fn with_names(message: &impl Serialize) -> Vec<u8> {
-    // This cannot fail: they contain only text and numbers.
-    rmp_serde::to_vec_named(message).unwrap_or_default()
 }
 
 /// As long as gossip waits for a reply.

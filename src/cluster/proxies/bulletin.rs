@@ -6,9 +6,10 @@ use std::sync::atomic::Ordering;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cluster::membership::Load;
-use crate::cluster::membership::briefing::{Outline, with_names};
+use crate::cluster::membership::briefing::Outline;
 use crate::cluster::status::NodeStatus;
 use crate::model::NodeId;
+use crate::msgpack::encode_named;
 use crate::ring::{MemberState, Role};
 
 #[derive(Debug)]
@@ -22,7 +23,7 @@ pub(super) struct Bulletin {
 
 impl Bulletin {
     pub(super) fn of(status: &NodeStatus) -> Self {
-        let outline = with_names(&outline(status));
+        let outline = encode_named(&outline(status));
         Self {
             hash: xxh3_64(&outline),
             outline,

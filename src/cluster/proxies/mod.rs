@@ -13,17 +13,15 @@ use tokio::time::{sleep_until, timeout};
 use tracing::{debug, warn};
 
 use self::bulletin::Bulletin;
-use super::membership::briefing::{
-    BRIEFING_MAX, Briefing, CheckIn, Company, ProxyRequest, with_names,
-};
+use super::membership::briefing::{BRIEFING_MAX, Briefing, CheckIn, Company, ProxyRequest};
 use super::membership::{Wanted, WholeLoad};
 use super::status::NodeStatus;
 use crate::env::until_tick;
 use crate::model::{NodeTag, lock};
+use crate::msgpack::{decode_named, encode_named};
 use crate::node::coordinator::Coordinator;
 use crate::node::handoff::Owed;
 use crate::ring::{Member, Role};
-use crate::wire::FrameReader;
 
 /// Answers the requests that concern proxies.
 #[derive(Debug)]
@@ -76,33 +74,31 @@ impl ProxyHost {
     /// The encoded reply to an encoded request. `None`: it is refused.
     pub async fn answer(&self, from: NodeTag, request: &[u8]) -> Option<Vec<u8>> {
         let (status, node) = (&self.status, self.coordinator().node());
-        let request = FrameReader::new(request.get(..REQUEST_BYTES_MAX).unwrap_or(request))
-            .read()
-            .ok()?;
+        let request = decode_named(request.get(..REQUEST_BYTES_MAX).unwrap_or(request)).ok()?;
         Some(match (request, status.membership.attachment()) {
             (ProxyRequest::Prompt, Some(attachment)) => {
                 attachment.prompt(from);
-                with_names(&())
+                encode_named(&())
             }
-            (ProxyRequest::Outline, Some(attachment)) => with_names(&*attachment.outline()?),
+            (ProxyRequest::Outline, Some(attachment)) => encode_named(&*attachment.outline()?),
             (ProxyRequest::Prompt, None) | (_, Some(_)) => return None,
             (ProxyRequest::Outline, None) => Bulletin::of(status).outline,
             (ProxyRequest::CheckIn(check_in), None) => {
-                with_names(&Box::pin(self.brief(from, check_in)).await?)
+                encode_named(&Box::pin(self.brief(from, check_in)).await?)
             }
-            (ProxyRequest::List, None) => with_names(&Vec::from_iter(
+            (ProxyRequest::List, None) => encode_named(&Vec::from_iter(
                 status.attached_proxies().iter().map(Arc::as_ref),
             )),
             (ProxyRequest::Change(request), None) => {
-                let request = FrameReader::new(&request).read().ok()?;
-                with_names(
+                let request = decode_named(&request).ok()?;
+                encode_named(
                     &Box::pin(status.ring_admin().change_ring(request))
                         .await
                         .err()
                         .map(|why| why.to_string()),
                 )
             }
-            (ProxyRequest::Company, None) => with_names(&Company {
+            (ProxyRequest::Company, None) => encode_named(&Company {
                 peers: node
                     .neighbours
                     .peers(node.self_tag, &status.coordinator.view()),

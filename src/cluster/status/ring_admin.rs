@@ -6,7 +6,8 @@ use crate::cluster::change::error::RingRequestError;
 use crate::cluster::change::plan::{PlanRequest, RingPlan};
 use crate::cluster::change::requests::{RingDesk, RingLoss, RingRequest, StuckRing};
 use crate::cluster::membership::Wanted;
-use crate::cluster::membership::briefing::{BRIEFING_MAX, ProxyRequest, with_names};
+use crate::cluster::membership::briefing::{BRIEFING_MAX, ProxyRequest};
+use crate::msgpack::encode_named;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -77,7 +78,7 @@ impl RingAdmin<'_> {
                     .channels
                     .first_relay()
                     .ok_or(RingRequestError::Unanswered)?;
-                let request = ProxyRequest::Change(with_names(&request).into());
+                let request = ProxyRequest::Change(encode_named(&request).into());
                 let refusal: Option<String> = request
                     .send(coordinator.node(), member, 2 * BRIEFING_MAX)
                     .await

@@ -39,6 +39,7 @@ use crate::env::{Env, Supervisor};
 use crate::model::{
     Database, Kind, Millis, NodeId, NodeTag, PartitionId, check_key, check_key_name,
 };
+use crate::msgpack::{decode_named, encode_named};
 use crate::net::{AdminAnswer, AdminService};
 use crate::node::coordinator::staleness::StalenessReport;
 use crate::node::coordinator::{Action, Outcome, Request};
@@ -265,7 +266,7 @@ pub fn serve(path: &Path, desk: AdminDesk, env: &Env) -> io::Result<()> {
 
 /// Sends a request to a node and waits for its reply. Blocks the thread.
 pub fn ask(mut stream: impl Read + Write, request: &AdminRequest) -> io::Result<AdminReply> {
-    stream.write_all(&framed(encode_body(request)?)?)?;
+    stream.write_all(&framed(encode_named(request))?)?;
     let mut length = [0; LENGTH_BYTES];
     stream.read_exact(&mut length)?;
     let mut body = vec![0; checked_length(length)?];
@@ -275,7 +276,7 @@ pub fn ask(mut stream: impl Read + Write, request: &AdminRequest) -> io::Result<
 
 /// Sends a request to a node through its socket and waits for its reply.
 pub async fn ask_async(stream: &mut UnixStream, request: &AdminRequest) -> io::Result<AdminReply> {
-    stream.write_all(&framed(encode_body(request)?)?).await?;
+    stream.write_all(&framed(encode_named(request))?).await?;
     let mut length = [0; LENGTH_BYTES];
     stream.read_exact(&mut length).await?;
     let mut body = vec![0; checked_length(length)?];
@@ -294,12 +295,13 @@ async fn answer_encoded(request: &[u8], desk: &AdminDesk) -> Vec<u8> {
         Ok(request) => answer(request, desk).await,
         Err(error) => AdminReply::Error(format!("not an admin request: {error}")),
     };
-    encode_body(&reply).unwrap_or_default()
+    encode_named(&reply)
 }
 
 /// Encodes a request for [`crate::net::call_node`].
-pub fn encode_request(request: &AdminRequest) -> io::Result<Vec<u8>> {
-    encode_body(request)
+#[must_use]
+pub fn encode_request(request: &AdminRequest) -> Vec<u8> {
+    encode_named(request)
 }
 
 /// Decodes the reply that [`crate::net::call_node`] has returned.
@@ -330,7 +332,7 @@ async fn talk(mut stream: UnixStream, desk: &AdminDesk, turns: &Semaphore) -> io
                 let error = AdminReply::Error(
                     "the request is too long: its value exceeds max_value_bytes".to_owned(),
                 );
-                stream.write_all(&framed(encode_body(&error)?)?).await?;
+                stream.write_all(&framed(encode_named(&error))?).await?;
                 return Ok(false);
             }
             let mut body = Vec::new();
@@ -342,7 +344,7 @@ async fn talk(mut stream: UnixStream, desk: &AdminDesk, turns: &Semaphore) -> io
                 let reply = supervisor.map_or(AdminReply::TakenOver, |by| {
                     AdminReply::Error(by.advice().to_owned())
                 });
-                stream.write_all(&framed(encode_body(&reply)?)?).await?;
+                stream.write_all(&framed(encode_named(&reply))?).await?;
                 return Ok(supervisor.is_none());
             }
             if turn.is_none() && matches!(decode(&body), Ok(AdminRequest::Get { .. })) {
@@ -573,17 +575,13 @@ fn on_hints(node: &str, status: &NodeStatus, act: impl FnOnce(&Handoff, NodeTag)
     AdminReply::HintsCount(hints.count)
 }
 
-fn encode_body(message: &impl Serialize) -> io::Result<Vec<u8>> {
-    rmp_serde::to_vec_named(message).map_err(io::Error::other)
-}
-
 fn framed(body: Vec<u8>) -> io::Result<Vec<u8>> {
     let length = u32::try_from(body.len()).map_err(io::Error::other)?;
     Ok([&length.to_le_bytes(), &body[..]].concat())
 }
 
 fn decode<T: DeserializeOwned>(body: &[u8]) -> io::Result<T> {
-    rmp_serde::from_slice(body).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    decode_named(body).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 fn checked_length(length: [u8; LENGTH_BYTES]) -> io::Result<usize> {
@@ -640,9 +638,9 @@ mod tests {
             joining: vec!["a".to_owned()],
             ..PlanRequest::default()
         });
-        let read: AdminRequest = decode(&encode_body(&previous).unwrap()).unwrap();
+        let read: AdminRequest = decode(&encode_named(&previous)).unwrap();
         assert_eq!(read, present);
-        let read: Previous = decode(&encode_body(&present).unwrap()).unwrap();
+        let read: Previous = decode(&encode_named(&present)).unwrap();
         assert_eq!(read, previous);
     }
 }

@@ -21,11 +21,11 @@ use crate::cluster::membership::peer::LOST_GRACE;
 use crate::cluster::membership::views::log_changes;
 use crate::env::until_tick;
 use crate::model::{Backoff, NodeTag, lock};
+use crate::msgpack::decode_named;
 use crate::net::CallError;
 use crate::node::context::NodeContext;
 use crate::node::pubsub::Channels;
 use crate::ring::View;
-use crate::wire::FrameReader;
 
 /// An attachment with the node that it serves.
 #[derive(Debug)]
@@ -208,8 +208,7 @@ impl Attending {
         let briefing: Box<Briefing> = request.send(&self.node, member, BRIEFING_MAX).await?;
         self.channels
             .on_offer_ended(member, if briefing.is_announced { &filter } else { &[] });
-        let outline = FrameReader::new(&briefing.outline)
-            .read::<Outline>()
+        let outline = decode_named::<Outline>(&briefing.outline)
             .ok()
             .map(Arc::new);
         if let Some(outline) = &outline {

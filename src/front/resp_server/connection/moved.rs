@@ -21,6 +21,7 @@ use crate::front::resp_server::state::scripts::Scripts;
 use crate::front::resp_server::state::session::SessionState;
 use crate::front::resp_server::{Ends, Shared};
 use crate::model::lock;
+use crate::msgpack::{DecodeError, decode_named, encode_named};
 
 /// What another process needs to continue with a connection.
 #[derive(Debug, Serialize, Deserialize)]
@@ -53,28 +54,28 @@ struct Guarded<M> {
 }
 
 impl Moved {
-    fn encode(&self) -> Result<Vec<u8>, rmp_serde::encode::Error> {
+    fn encode(&self) -> Vec<u8> {
         if self.rest != MovedRest::default() {
-            return rmp_serde::to_vec_named(&Guarded {
+            return encode_named(&Guarded {
                 connection: Guarded { connection: self },
             });
         }
         match self.tracking.is_some() || self.session.user.is_some() {
-            true => rmp_serde::to_vec_named(&Guarded { connection: self }),
-            false => rmp_serde::to_vec_named(self),
+            true => encode_named(&Guarded { connection: self }),
+            false => encode_named(self),
         }
     }
 
-    fn decode(state: &[u8]) -> Result<Self, rmp_serde::decode::Error> {
+    fn decode(state: &[u8]) -> Result<Self, DecodeError> {
         if let Ok(Guarded {
             connection: Guarded { connection },
-        }) = rmp_serde::from_slice(state)
+        }) = decode_named(state)
         {
             return Ok(connection);
         }
-        match rmp_serde::from_slice(state) {
+        match decode_named(state) {
             Ok(Guarded { connection }) => Ok(connection),
-            Err(_) => rmp_serde::from_slice(state),
+            Err(_) => decode_named(state),
         }
     }
 }
@@ -100,13 +101,12 @@ impl Moving {
         let Some(socket) = stream.into_descriptor() else {
             return;
         };
-        match moved.encode() {
-            Ok(state) if state.len() <= STATE_BYTES_MAX => {
-                lock(&self.connections).push(MovedConnection { socket, state });
-            }
+        let state = moved.encode();
+        if state.len() <= STATE_BYTES_MAX {
+            lock(&self.connections).push(MovedConnection { socket, state });
+        } else {
             // Dropping the socket closes the connection.
-            Ok(_) => debug!("the state of a connection is too long for another process"),
-            Err(error) => debug!(%error, "cannot encode the state of a connection"),
+            debug!("the state of a connection is too long for another process");
         }
     }
 
@@ -138,7 +138,7 @@ impl Shared {
         if let Some(sources) = state.strip_prefix(SCRIPTS) {
             return self
                 .scripts
-                .restore(&rmp_serde::from_slice::<Vec<Bytes>>(sources).unwrap_or_default());
+                .restore(&decode_named::<Vec<Bytes>>(sources).unwrap_or_default());
         }
         let moved = match Moved::decode(&state) {
             Ok(moved) => moved,
