@@ -3,6 +3,9 @@
 
 use std::ptr;
 
+/// How many keys are loaded together: about as many loads as a processor has in flight.
+pub const PREFETCH_KEYS: usize = 16;
+
 /// Begins to load the cache line in which this value begins, and does not wait for it.
 #[inline]
 pub(crate) fn fetch<T: ?Sized>(value: &T) {

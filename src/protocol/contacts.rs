@@ -340,7 +340,9 @@ const FIRST_SAMPLES: u8 = 20;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::{Clock, SystemClock};
+
+    /// Any moment.
+    const START: Duration = Duration::from_hours(1);
 
     #[test]
     fn the_estimate_nears_the_95th_percentile() {
@@ -358,7 +360,7 @@ mod tests {
         let (contacts, new) = (Contacts::default(), NodeTag(1));
         assert_eq!(contacts.slow_after([new].into_iter()), SLOW_MAX);
         for ms in [2, 9, 3] {
-            contacts.on_answer(new, Duration::from_millis(ms), SystemClock.monotonic());
+            contacts.on_answer(new, Duration::from_millis(ms), START);
         }
         let slow_after = contacts.slow_after([new].into_iter());
         assert_eq!(slow_after, Duration::from_millis(9));
@@ -366,7 +368,7 @@ mod tests {
 
     #[test]
     fn a_new_or_silent_peer_does_not_prolong_a_refused_request() {
-        let (contacts, now) = (Contacts::default(), SystemClock.monotonic());
+        let (contacts, now) = (Contacts::default(), START);
         let (known, new) = (NodeTag(1), NodeTag(2));
         contacts.on_answer(known, Duration::from_millis(2), now);
         contacts.on_sent(new, now);
@@ -385,7 +387,7 @@ mod tests {
 
     #[test]
     fn the_fastest_peers_are_known_to_vote() {
-        let (contacts, now) = (Contacts::default(), SystemClock.monotonic());
+        let (contacts, now) = (Contacts::default(), START);
         let [slow, fast, new] = [1, 2, 3].map(NodeTag);
         let millis = Duration::from_millis;
         contacts.on_answer(slow, millis(9), now);
@@ -411,8 +413,8 @@ mod tests {
         let contacts = Contacts::default();
         let (fast, slow) = (NodeTag(1), NodeTag(2));
         for _ in 0..2_000 {
-            contacts.on_answer(fast, Duration::from_micros(300), SystemClock.monotonic());
-            contacts.on_answer(slow, Duration::from_millis(8), SystemClock.monotonic());
+            contacts.on_answer(fast, Duration::from_micros(300), START);
+            contacts.on_answer(slow, Duration::from_millis(8), START);
         }
         assert_eq!(contacts.slow_after([fast].into_iter()), SLOW_MIN);
         let both = contacts.slow_after([fast, slow].into_iter());
@@ -422,7 +424,7 @@ mod tests {
     #[test]
     fn a_peer_is_recently_unreachable_for_five_seconds() {
         let contacts = Contacts::default();
-        let (peer, start) = (NodeTag(1), SystemClock.monotonic());
+        let (peer, start) = (NodeTag(1), START);
         let at = |ms| start + Duration::from_millis(ms);
         for ms in (0..5_000).step_by(500) {
             assert!(contacts.on_unreachable(peer, at(ms)), "{ms}");
@@ -437,7 +439,7 @@ mod tests {
 
     #[test]
     fn a_peer_is_just_back_for_twice_an_unusual_silence() {
-        let (peer, start) = (NodeTag(1), SystemClock.monotonic());
+        let (peer, start) = (NodeTag(1), START);
         let millis = Duration::from_millis;
         for (usual, silence, expected) in
             [(1, 200, 0), (1, 300, 600), (1, 9_000, 3_000), (300, 400, 0)]

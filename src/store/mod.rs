@@ -72,7 +72,7 @@ pub use listing::ListedKey;
 pub use merge::Merge;
 pub use observed::ChangeObserver;
 pub use packed::ReadyRecord;
-pub use prefetch::{PREFETCH_KEYS, PrefetchedHashes};
+pub use prefetch::PrefetchedHashes;
 pub use purge::{CopySource, Origin, PurgeVote, TombstoneId};
 pub use scan::{KeyList, KeyState, ListedRecord, ScanSlice, SizedRecord};
 pub use settled::SettledState;

@@ -35,6 +35,7 @@ use crate::cluster::sync::buckets::Buckets;
 use crate::cluster::sync::record_pages::{Comparisons, PageReader, RecordPages};
 use crate::command::{Change, Reply};
 use crate::env::{ByteSemaphore, Now, Tasks};
+use crate::model::cache_line::PREFETCH_KEYS;
 use crate::model::{DatabaseSet, MemoryShare, Millis, NodeTag, Stamp};
 use crate::net::{LARGE_BYTES, LateResponse, PeerService};
 use crate::node::consensus::Proposer;
@@ -42,7 +43,7 @@ use crate::node::replica::Replica;
 use crate::node::replica::serve::{CallerRing, Context, ReplicaService, hint_answer, new_hint};
 use crate::protocol::{RingProgress, UpdateId, Updated, Updates};
 use crate::ring::RingRecord;
-use crate::store::{PREFETCH_KEYS, ScanSlice};
+use crate::store::ScanSlice;
 use crate::wire::{
     Answer, FrameError, FrameReader, OlderClient, Operation, OperationClass, OperationRole,
     RESPONSE_VALUES_BYTES_MAX, Refusal, RequestHeader, ResponseFrame, ResponseHeader, WireUpdates,

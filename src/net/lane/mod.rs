@@ -27,8 +27,8 @@ use super::transport::{
     CallError, LARGE_BYTES, Operations, PeerService, ReplySink, Response, time_budget,
 };
 use crate::env::{BytePermit, ByteSemaphore, give_way};
+use crate::model::cache_line::PREFETCH_KEYS;
 use crate::model::{Announced, MemoryLimit, MemoryPart, MemoryShare, NodeTag, lock};
-use crate::store::PREFETCH_KEYS;
 use crate::wire::{
     self, FrameError, FrameReader, LENGTH_BYTES, RequestHeader, ResponseHeader, finish_frame,
     split_frame, start_frame,

@@ -1,6 +1,6 @@
 //! The memory limit of a replica.
 //!
-//! Close to its limit, a node evicts records in the background ([`crate::cluster::workers::evictor`]), and at the limit before
+//! Close to its limit, a node evicts records in the background (`cluster::workers::evictor`), and at the limit before
 //! it takes a new one. If no record may be evicted, it refuses what needs more memory: new records and longer values.
 //! Reads, deletions, changes of expiry and values that are not longer than before are still served. Only the
 //! deletion of a missing key takes memory, for its tombstone. It may exceed the limit half as much as a repair.

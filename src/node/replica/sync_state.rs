@@ -16,7 +16,7 @@ use crate::store::Store;
 /// For which partitions a replica is complete, that is, holds everything that it ever acknowledged.
 ///
 /// A node starts with an empty store, but may have acknowledged writes before. So a missing key
-/// means nothing until its partition has been synced from other homes (see [`crate::cluster::sync`]).
+/// means nothing until its partition has been synced from other homes (see `cluster::sync`).
 #[derive(Debug)]
 pub struct SyncState {
     pub(super) is_complete: Box<[AtomicBool]>,

@@ -384,8 +384,10 @@ const READS_MAX: f64 = 200_000.0;
 
 #[cfg(test)]
 mod tests {
+    use rand::rngs::StdRng;
+    use rand::{Rng, SeedableRng};
+
     use super::*;
-    use crate::env::SeededRng;
 
     const KEYS: u64 = 20_000;
     const BYTES: u64 = 100;
@@ -398,7 +400,7 @@ mod tests {
 
     /// Requests for random keys, all equally likely, of which the store holds every second one.
     fn request(estimate: &Estimate, count: usize, expires_at: Option<Millis>) {
-        let rng = SeededRng::from_seed(7);
+        let mut rng = StdRng::seed_from_u64(7);
         for _ in 0..count {
             let key = (rng.next_u64() % KEYS).wrapping_mul(0x9E37_79B9_7F4A_7C15);
             let key_hash = key ^ (key >> 29);

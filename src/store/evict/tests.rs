@@ -1,9 +1,10 @@
 use bytes::Bytes;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 
 use super::super::{Limits, Promised};
 use super::follow::FOLLOWED_MAX;
 use super::*;
-use crate::env::SeededRng;
 use crate::model::{Expiry, HlcTime, KeyHasher, NodeTag, Prior, Record, Stamp};
 
 /// All keys of these stores are in one group.
@@ -348,7 +349,7 @@ fn a_filter_drops_exactly_what_was_evicted_and_not_written_again() {
 #[ignore = "slow without optimisation"]
 fn keys_that_are_written_again_and_again_cost_two_bits_per_write() {
     let stores = [(); 3].map(|()| store());
-    let (rng, mut turns, mut bits) = (SeededRng::from_seed(1), 0, 0);
+    let (mut rng, mut turns, mut bits) = (StdRng::seed_from_u64(1), 0, 0);
     for write in 0..150_000 {
         let (number, now) = (rng.next_u64() % 27_000, 1_000 + 2 * write);
         stores.iter().for_each(|store| _ = put(store, number, now));
@@ -551,7 +552,7 @@ fn a_record_that_has_just_returned_leaves_last() {
 fn homes_that_take_turns_have_the_hit_ratio_of_a_single_store() {
     let hits = |homes: usize| {
         let stores: Vec<_> = (0..homes).map(|_| store()).collect();
-        let (rng, mut hits, mut turns) = (SeededRng::from_seed(1), 0, 0);
+        let (mut rng, mut hits, mut turns) = (StdRng::seed_from_u64(1), 0, 0);
         for request in 0..60_000 {
             let now = 1_000 + 10 * request;
             // Half of the keys are never requested again, so the others seldom get two requests while they are small.

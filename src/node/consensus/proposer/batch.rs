@@ -25,11 +25,11 @@ use super::reply_queue::ReplyQueue;
 use super::round::Round;
 use crate::env::Now;
 use crate::model::Version;
+use crate::model::cache_line::PREFETCH_KEYS;
 use crate::net::LARGE_BYTES;
 use crate::node::consensus::budget::Budget;
 use crate::protocol::{UpdateAction, UpdateOp, Updated, Updates, Voters};
 use crate::ring::View;
-use crate::store::PREFETCH_KEYS;
 
 /// How the attempt to decide updates of a key has ended.
 #[derive(Debug)]

@@ -9,12 +9,12 @@ use tokio::time::Instant;
 use super::outbox::{Outbox, Own, ReplicaRequest};
 use super::{Batch, Expected, Op, Purpose, ReplicaReply, State, count};
 use crate::env::Now;
+use crate::model::cache_line::PREFETCH_KEYS;
 use crate::model::{Expiry, RecordRef, Version};
 use crate::net::LARGE_BYTES;
 use crate::node::replica::own::{NO_VALUE, OwnReply, OwnRequest};
 use crate::node::replica::serve::CallerRing;
 use crate::protocol::{ReadOp, ReadReply, Voters};
-use crate::store::PREFETCH_KEYS;
 use crate::wire::{Operation, to_wire};
 
 impl Batch {

@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering;
 use smallvec::SmallVec;
 
 use crate::env::Now;
+use crate::model::cache_line::PREFETCH_KEYS;
 use crate::model::{NodeTag, PartitionId, lock};
 use crate::node::replica::serve::ReplicaService;
 use crate::ring::View;
-use crate::store::PREFETCH_KEYS;
 use crate::wire::{
     HomeReports, KeyReport, RecallPosition, STANDING_SINCE, SettledNotice, StandingRecalls,
     StandingRenewal, StandingRenewed,

@@ -10,10 +10,10 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use crate::model::cache_line::PREFETCH_KEYS;
 use crate::model::{NodeTag, lock};
 use crate::node::context::NodeContext;
 use crate::protocol::{SESSION_AT_HOME, Settlement, grants_needed};
-use crate::store::PREFETCH_KEYS;
 use crate::wire::{HomeReports, LeaseRequest, OPERATIONS_MAX};
 
 /// Marks that a request waits for.
