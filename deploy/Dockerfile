@@ -4,8 +4,8 @@ WORKDIR /src
 COPY Cargo.toml Cargo.lock ./
 COPY src src
 COPY benches benches
-# Cargo.toml names it.
-COPY tests/what_was_skipped.rs tests/
+# Cargo.toml names these.
+COPY tests/skipped tests/skipped
 COPY tests/upgrade/client.rs tests/upgrade/
 RUN cargo build --profile dist --locked --bin quorate && strip target/dist/quorate && mkdir /data
 

@@ -13,35 +13,8 @@
 //!
 //! # Internals
 //!
-//! All other modules may change with any version. `cargo doc --features testing` shows them.
-//!
-//! The modules ("rooms") are on floors. A room imports only from floors below its own:
-//!
-//! ```text
-//! F0  model     keys and their hash, hybrid logical clock, versions, records and how they merge
-//!     msgpack   encoding and decoding of `MessagePack`
-//! F1  ring      partitions, placement, the immutable View, the member table        pure
-//!     digest    digests of partitions, rateless set reconciliation                 pure
-//!     store     records by partition and key, TTL, counters; `now` passed in       pure
-//!     wire      peer messages, size limits, protocol version                       pure
-//!     resp      RESP2 and RESP3: bytes to arguments, replies to bytes              pure
-//!     text      values and files as people write them; text that is safe to print  pure
-//! F2  command   every command of Redis: its arguments, and its effect on a key     pure
-//! F3  protocol  one small state machine per operation; hints, agreement, staleness pure
-//! F4  env       the only access to clocks, random numbers, threads and files
-//!     config    the configuration file: defaults, checks and messages
-//! F5  net       QUIC endpoint, lanes, trait Transport, gossip messages; net::trust: certificates
-//! F6  node      the path of a request: coordinator, consensus, transactions, replica, handoff, pubsub
-//! F7  cluster   upkeep: membership, changes of the ring, sync, anti-entropy, eviction, status
-//!     client    the native client: the coordinator of `node`, driven from outside the ring
-//! F8  front     the servers: RESP, peers, native clients, HTTP, admin socket
-//! F9  app       assembles a node from its parts, for `run`, the simulator and the tests
-//! F10 cli       subcommands
-//! ```
-//!
-//! Decisions (is this quorum met, which replica is stale) are made on floors 0 to 3. These modules
-//! receive events and return actions, and use no `async`, clock, randomness or log ("pure"). Modules
-//! that do I/O carry the actions out. `tests/tidy.rs` checks this map.
+//! This crate has the program, the native client, and `app`, which assembles a node. The parts are in the crates named
+//! `quorate-*`. They and all other modules may change with any version.
 
 pub mod client;
 
@@ -61,41 +34,18 @@ pub mod app;
 #[cfg(feature = "server")]
 #[cfg_attr(not(feature = "testing"), doc(hidden))]
 pub mod cli;
+
+// The parts, for tests and benchmarks.
+#[doc(hidden)]
+pub use quorate_core::{digest, model, msgpack, resp, ring, text, wire};
+#[doc(hidden)]
 #[cfg(feature = "server")]
-#[cfg_attr(not(feature = "testing"), doc(hidden))]
-pub mod cluster;
-#[cfg_attr(not(feature = "testing"), doc(hidden))]
-pub mod command;
-#[cfg(feature = "server")]
-#[cfg_attr(not(feature = "testing"), doc(hidden))]
-pub mod config;
-#[cfg_attr(not(feature = "testing"), doc(hidden))]
-pub mod digest;
-#[cfg_attr(not(feature = "testing"), doc(hidden))]
-pub mod env;
-#[cfg(feature = "server")]
-#[cfg_attr(not(feature = "testing"), doc(hidden))]
-pub mod front;
-#[cfg_attr(not(feature = "testing"), doc(hidden))]
-pub mod model;
-#[cfg_attr(not(feature = "testing"), doc(hidden))]
-pub mod msgpack;
-#[cfg_attr(not(feature = "testing"), doc(hidden))]
-pub mod net;
-#[cfg_attr(not(feature = "testing"), doc(hidden))]
-pub mod node;
-#[cfg_attr(not(feature = "testing"), doc(hidden))]
-pub mod protocol;
-#[cfg_attr(not(feature = "testing"), doc(hidden))]
-pub mod resp;
-#[cfg_attr(not(feature = "testing"), doc(hidden))]
-pub mod ring;
-#[cfg_attr(not(feature = "testing"), doc(hidden))]
-pub mod store;
-#[cfg_attr(not(feature = "testing"), doc(hidden))]
-pub mod text;
-#[cfg_attr(not(feature = "testing"), doc(hidden))]
-pub mod wire;
+pub use {quorate_cluster as cluster, quorate_config as config, quorate_front as front};
+#[doc(hidden)]
+pub use {
+    quorate_command as command, quorate_env as env, quorate_net as net, quorate_node as node,
+    quorate_protocol as protocol, quorate_store as store,
+};
 
 #[cfg(feature = "server")]
 #[doc(inline)]
@@ -103,4 +53,4 @@ pub use app::embedded::{Node, NodeBuilder, StartError};
 pub use bytes::Bytes;
 pub use client::{Certificates, Client, Error, Value};
 #[doc(inline)]
-pub use model::Level;
+pub use quorate_core::model::Level;

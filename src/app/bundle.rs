@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::config::{Checked, ConfigErrors, Fault, Settings, Sources};
-use crate::net::{Identity, load_chain};
+use quorate_config::{Checked, ConfigErrors, Fault, Settings, Sources};
+use quorate_net::{Identity, load_chain};
 
 /// Reads and loads the configuration in a file or a bundle, with the environment and `--set`.
 pub fn read_settings(path: Option<&Path>, set: Vec<String>) -> Result<Checked, ConfigErrors> {

@@ -13,11 +13,11 @@ use super::joined::{Joined, stop_and_persist};
 use super::parts;
 use super::service::leave;
 use crate::client::{Certificates, Client, Error};
-use crate::cluster::status::NodeStatus;
-use crate::config::{Checked, OnShutdown, Settings, Sources};
-use crate::env::{Env, RealDisk, SeededRng, SystemClock, Tasks, available_bytes};
-use crate::model::MemoryLimit;
-use crate::net::Endpoint;
+use quorate_cluster::status::NodeStatus;
+use quorate_config::{Checked, OnShutdown, Settings, Sources};
+use quorate_core::model::MemoryLimit;
+use quorate_env::{Env, RealDisk, SeededRng, SystemClock, Tasks, available_bytes};
+use quorate_net::Endpoint;
 
 /// A node of a cluster inside this process. It has all methods of a [`Client`], and stops when it is dropped.
 ///

@@ -9,12 +9,12 @@ use rustix::fs::{Access, access};
 use thiserror::Error;
 
 use super::parts::{admin_socket, credentials, resp_config};
-use crate::command::ACL_BYTES_MAX;
-use crate::config::Settings;
-use crate::env::read_discovery_file;
-use crate::model::Millis;
-use crate::net::TlsError;
-use crate::text::{escaped, read_text};
+use quorate_command::ACL_BYTES_MAX;
+use quorate_config::Settings;
+use quorate_core::model::Millis;
+use quorate_core::text::{escaped, read_text};
+use quorate_env::read_discovery_file;
+use quorate_net::TlsError;
 
 /// The files, directories and sockets in the settings that cannot be used, one per line.
 #[derive(Debug, Error)]

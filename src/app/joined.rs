@@ -7,13 +7,13 @@ use tokio::sync::watch;
 use tokio::time::{timeout, timeout_at};
 
 use super::{Doors, Memory, Node, Work, assemble, parts};
-use crate::cluster::membership::{Attachment, Config, Directory, Membership, PreparedRing};
-use crate::cluster::status::NodeStatus;
-use crate::config::Settings;
-use crate::env::{Clock, Env, bind_when_free};
-use crate::model::{MemoryLimit, NodeTag, Quorum};
-use crate::net::{self, CertificateEnd, Credentials, Endpoint, NetError, PeerService};
-use crate::ring::{Role, View};
+use quorate_cluster::membership::{Attachment, Config, Directory, Membership, PreparedRing};
+use quorate_cluster::status::NodeStatus;
+use quorate_config::Settings;
+use quorate_core::model::{MemoryLimit, NodeTag, Quorum};
+use quorate_core::ring::{Role, View};
+use quorate_env::{Clock, Env, bind_when_free};
+use quorate_net::{self as net, CertificateEnd, Credentials, Endpoint, NetError, PeerService};
 
 /// A node with its connections to the others.
 #[derive(Debug)]
@@ -169,11 +169,11 @@ mod tests {
     use tokio::time::sleep_until;
 
     use super::*;
-    use crate::config::Sources;
-    use crate::env::{MemoryDisk, SeededRng, SystemClock, Tasks};
-    use crate::net::{CertificateAuthority, PEER_ALPN, SERVER_NAME, quic_client};
-    use crate::ring::{Member, Partitions, RingParams};
-    use crate::wire::WIRE_VERSION;
+    use quorate_config::Sources;
+    use quorate_core::ring::{Member, Partitions, RingParams};
+    use quorate_core::wire::WIRE_VERSION;
+    use quorate_env::{MemoryDisk, SeededRng, SystemClock, Tasks};
+    use quorate_net::{CertificateAuthority, PEER_ALPN, SERVER_NAME, quic_client};
 
     /// For how many milliseconds of virtual time `a` waits if the other nodes are connected at these times.
     async fn waited_ms(connected: &[(&str, u64)]) -> u128 {

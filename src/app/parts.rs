@@ -8,22 +8,24 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use rustls::ServerConfig;
 
-use crate::cluster::anti_entropy;
-use crate::cluster::membership::{self, Shared};
-use crate::command::{ACL_BYTES_MAX, Users};
-use crate::config::{self, ClusterMode, Settings};
-use crate::env::{Discovery, Durability, SystemDiscovery};
-use crate::front::admin::doctor;
-use crate::front::listen::address::ListenAddress;
-use crate::front::resp_server::{self, LevelRules, Password, SlowRules};
-use crate::model::{Conflicts, Keyspaces, Level, Millis, NODE_NAME_BYTES_MAX};
-use crate::net::{self, CertificateEnd, CredentialFiles, Credentials, load_chain, load_key};
-use crate::node::handoff;
-use crate::node::policy::ConfiguredPolicy;
-use crate::node::replica::EvictionTurns;
-use crate::protocol::{ClientSettings, HintLimits};
-use crate::ring::{Partitions, RingError, RingParams};
-use crate::text::read_text;
+use quorate_cluster::anti_entropy;
+use quorate_cluster::membership::{self, Shared};
+use quorate_command::{ACL_BYTES_MAX, Users};
+use quorate_config::{self as config, ClusterMode, Settings};
+use quorate_core::model::{Conflicts, Keyspaces, Level, Millis, NODE_NAME_BYTES_MAX};
+use quorate_core::ring::{Partitions, RingError, RingParams};
+use quorate_core::text::read_text;
+use quorate_env::{Discovery, Durability, SystemDiscovery};
+use quorate_front::admin::doctor;
+use quorate_front::listen::address::ListenAddress;
+use quorate_front::resp_server::{self, LevelRules, Password, SlowRules};
+use quorate_net::{
+    self as net, CertificateEnd, CredentialFiles, Credentials, load_chain, load_key,
+};
+use quorate_node::handoff;
+use quorate_node::policy::ConfiguredPolicy;
+use quorate_node::replica::EvictionTurns;
+use quorate_protocol::{ClientSettings, HintLimits};
 
 /// The files with the certificates of the node. If they are not set, they are looked for in the
 /// directory where systemd puts credentials (`LoadCredential=`).

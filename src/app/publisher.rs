@@ -9,12 +9,12 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use super::versions::PeerVersions;
-use crate::cluster::membership::Load;
-use crate::cluster::status::{Mismatch, NodeStatus};
-use crate::env::until_tick;
-use crate::model::{NodeId, lock};
-use crate::node::handoff::Owed;
-use crate::node::pubsub::KeyEvent;
+use quorate_cluster::membership::Load;
+use quorate_cluster::status::{Mismatch, NodeStatus};
+use quorate_core::model::{NodeId, lock};
+use quorate_env::until_tick;
+use quorate_node::handoff::Owed;
+use quorate_node::pubsub::KeyEvent;
 
 /// Runs for as long as the environment's tasks run.
 pub(super) async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>) {

@@ -13,27 +13,27 @@ use tracing::{debug, error, info, warn};
 use super::joined::{Joined, stop_and_persist};
 use super::trust::{TrustFiles, reread};
 use super::{Node, parts};
-use crate::cluster::image::Saving;
-use crate::cluster::membership::{Membership, PreparedRing};
-use crate::cluster::status::{Departure, Mismatch, NodeStatus};
-use crate::config::{MemorySize, OnShutdown, Persist, Settings};
-use crate::env::{
+use quorate_cluster::image::Saving;
+use quorate_cluster::membership::{Membership, PreparedRing};
+use quorate_cluster::status::{Departure, Mismatch, NodeStatus};
+use quorate_config::{MemorySize, OnShutdown, Persist, Settings};
+use quorate_core::model::{MemoryLimit, MemoryUse, Millis};
+use quorate_core::ring::Share;
+use quorate_env::{
     Disk, Env, Listeners, MovedConnection, SchedulerWatch, available_bytes, hurry_background,
     resident_bytes, trim_after_growth, trim_memory, until_tick,
 };
-use crate::front::admin::certificates::CertificateWatch;
-use crate::front::admin::doctor::{Doctor, ReloadWatch};
-use crate::front::admin::metrics::Metrics;
-use crate::front::admin::{self, AdminDesk, http};
-use crate::front::listen::takeover::Takeover;
-use crate::front::resp_server::{self, LocalFacts, NodeFacts, RespServer};
-use crate::model::{MemoryLimit, MemoryUse, Millis};
-use crate::net::{CertificateEnd, Credentials, Endpoint, utc_text};
-use crate::node::policy::RingPolicy;
-use crate::node::pubsub::Channels;
-use crate::protocol::ClientSettings;
-use crate::ring::Share;
-use crate::store::{EvictionReport, HitEstimate};
+use quorate_front::admin::certificates::CertificateWatch;
+use quorate_front::admin::doctor::{Doctor, ReloadWatch};
+use quorate_front::admin::metrics::Metrics;
+use quorate_front::admin::{self, AdminDesk, http};
+use quorate_front::listen::takeover::Takeover;
+use quorate_front::resp_server::{self, LocalFacts, NodeFacts, RespServer};
+use quorate_net::{CertificateEnd, Credentials, Endpoint, utc_text};
+use quorate_node::policy::RingPolicy;
+use quorate_node::pubsub::Channels;
+use quorate_protocol::ClientSettings;
+use quorate_store::{EvictionReport, HitEstimate};
 
 /// A running node with its servers: QUIC, RESP, HTTP and the admin socket.
 #[derive(Debug)]

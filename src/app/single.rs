@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::bundle::{find_files, is_bundle};
-use crate::config::{Checked, ConfigErrors, Persist, Settings, Sources};
+use quorate_config::{Checked, ConfigErrors, Persist, Settings, Sources};
 
 /// What shows that a node of a cluster is meant: one that misses a part of its configuration must not serve alone.
 #[must_use]

@@ -9,11 +9,11 @@ use tokio::sync::watch;
 use tracing::{error, warn};
 
 use super::parts;
-use crate::cluster::status::NodeStatus;
-use crate::config::Settings;
-use crate::front::admin::certificates::{CertificateWatch, ending, ignored};
-use crate::model::{Millis, NodeId};
-use crate::net::{CertificateEnd, Credentials, Endpoint};
+use quorate_cluster::status::NodeStatus;
+use quorate_config::Settings;
+use quorate_core::model::{Millis, NodeId};
+use quorate_front::admin::certificates::{CertificateWatch, ending, ignored};
+use quorate_net::{CertificateEnd, Credentials, Endpoint};
 
 /// The watched files, and the last warnings about them.
 #[derive(Debug)]

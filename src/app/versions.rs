@@ -5,7 +5,7 @@
 //! published theirs since the start.
 //!
 //! Besides, each connection has a version of its own, which counts from before its first request until it ends: see
-//! [`PeerService::on_oldest_connection`](crate::net::PeerService::on_oldest_connection).
+//! [`PeerService::on_oldest_connection`](quorate_net::PeerService::on_oldest_connection).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::debug;
 
-use crate::env::{Disk, Env};
-use crate::model::NodeTag;
-use crate::ring::View;
-use crate::wire::WIRE_VERSION;
+use quorate_core::model::NodeTag;
+use quorate_core::ring::View;
+use quorate_core::wire::WIRE_VERSION;
+use quorate_env::{Disk, Env};
 
 /// The wire versions of the other nodes.
 #[derive(Debug)]
@@ -97,8 +97,8 @@ const FILE: &str = "wire_version";
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::{MemoryDisk, SeededRng, SystemClock, Tasks};
-    use crate::ring::{Member, Partitions, RingParams};
+    use quorate_core::ring::{Member, Partitions, RingParams};
+    use quorate_env::{MemoryDisk, SeededRng, SystemClock, Tasks};
 
     #[tokio::test]
     async fn a_restarted_node_remembers_that_a_member_is_older() {

@@ -14,12 +14,12 @@ use clap::Args;
 use super::node_name::NodeName;
 use super::sockets::NoReply;
 use crate::client::{Certificates, Client};
-use crate::cluster::status::KeyOwners;
-use crate::env::{Clock, SystemClock};
-use crate::front::admin::{self, AdminReply, AdminRequest};
-use crate::net::{CredentialFiles, Credentials, Role, call_node};
-use crate::node::coordinator::Action;
-use crate::text::{HostPort, QUIC_PORT};
+use quorate_cluster::status::KeyOwners;
+use quorate_core::text::{HostPort, QUIC_PORT};
+use quorate_env::{Clock, SystemClock};
+use quorate_front::admin::{self, AdminReply, AdminRequest};
+use quorate_net::{CredentialFiles, Credentials, Role, call_node};
+use quorate_node::coordinator::Action;
 
 /// How to reach the node and how to print.
 #[derive(Debug, Clone, Args)]

@@ -7,22 +7,22 @@
 use std::fmt;
 
 use super::table;
-use crate::command::script_bytes_max;
-use crate::config::Settings;
-use crate::env::{JOURNAL_BYTES_MAX, JOURNAL_QUEUE_BYTES_MAX, pool_threads};
-use crate::front::admin::http::HTTP_BYTES_MAX;
-use crate::front::admin::messages_bytes_max;
-use crate::front::peer_server::TAKING_BYTES_MAX;
-use crate::front::resp_server::{
+use quorate_command::script_bytes_max;
+use quorate_config::Settings;
+use quorate_core::model::{MemoryShare, changed_bytes_max};
+use quorate_env::{JOURNAL_BYTES_MAX, JOURNAL_QUEUE_BYTES_MAX, pool_threads};
+use quorate_front::admin::http::HTTP_BYTES_MAX;
+use quorate_front::admin::messages_bytes_max;
+use quorate_front::peer_server::TAKING_BYTES_MAX;
+use quorate_front::resp_server::{
     BUFFERS_BYTES_MAX, KEYS_BYTES_MAX, OWN_BUFFER_BYTES, OWN_PLAN_BYTES, PAGES_BYTES_MAX,
     PLANS_BYTES_MAX, Password, SCRIPTS_KEPT_BYTES_MAX, SLOW_LOG_BYTES_MAX, UNREAD_BYTES_MAX,
 };
-use crate::model::{MemoryShare, changed_bytes_max};
-use crate::net::{CLIENT_ANSWERS_MAX, QUEUES_BYTES_MAX, RECEIVED_BYTES_MAX};
-use crate::node::LARGE_UNDER_WAY_BYTES_MAX;
-use crate::node::consensus::UPDATED_BYTES_MAX;
-use crate::node::leases::LEASES_BYTES_MAX;
-use crate::node::pubsub::{SHORT_BYTES_MAX, SUBSCRIPTION_BYTES_MAX, WAITING_BYTES_MAX};
+use quorate_net::{CLIENT_ANSWERS_MAX, QUEUES_BYTES_MAX, RECEIVED_BYTES_MAX};
+use quorate_node::LARGE_UNDER_WAY_BYTES_MAX;
+use quorate_node::consensus::UPDATED_BYTES_MAX;
+use quorate_node::leases::LEASES_BYTES_MAX;
+use quorate_node::pubsub::{SHORT_BYTES_MAX, SUBSCRIPTION_BYTES_MAX, WAITING_BYTES_MAX};
 
 /// The limit of one use of memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -221,7 +221,7 @@ const CONNECTION_BYTES: usize = 16 * 1024;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Sources;
+    use quorate_config::Sources;
 
     fn of(more: &str) -> Bounds {
         let text =

@@ -11,8 +11,8 @@ use serde::Serialize;
 
 use super::flags;
 use super::table::{Table, TableStyle, WideArgs};
-use crate::model::{Millis, NodeId};
-use crate::net::{
+use quorate_core::model::{Millis, NodeId};
+use quorate_net::{
     AuthorityError, CertificateAuthority, CertificateFacts, Existing, Holder, Identity,
     IssuedFiles, PemFileError, REPLACED_DIR, ReplacedCertificate, Revocations, Role, load_chain,
     utc_text,

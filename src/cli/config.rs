@@ -12,9 +12,9 @@ use crate::app::single::{keeps_data_dir, load_single, sign_of_cluster};
 use crate::app::{
     check_discovery_file, check_files, check_other_files, file_warnings, has_certificates,
 };
-use crate::config::{Checked, Settings};
-use crate::env::available_bytes;
-use crate::env::{Clock, SystemClock};
+use quorate_config::{Checked, Settings};
+use quorate_env::available_bytes;
+use quorate_env::{Clock, SystemClock};
 
 /// Show and check configuration.
 #[derive(Debug, Subcommand)]

@@ -17,13 +17,13 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::ring::print_ring;
 use super::sockets::{DEV_DIR, LOCK_FILE, SOCKET_FILE};
-use crate::cluster::status::RingStatus;
-use crate::config::{Checked, Persist, Settings, Sources};
-use crate::env::{Clock, SystemClock};
-use crate::front::admin::{AdminReply, AdminRequest, ask, ask_async};
-use crate::model::NodeId;
-use crate::net::{CertificateAuthority, Existing, Identity, Role};
-use crate::ring;
+use quorate_cluster::status::RingStatus;
+use quorate_config::{Checked, Persist, Settings, Sources};
+use quorate_core::model::NodeId;
+use quorate_core::ring;
+use quorate_env::{Clock, SystemClock};
+use quorate_front::admin::{AdminReply, AdminRequest, ask, ask_async};
+use quorate_net::{CertificateAuthority, Existing, Identity, Role};
 
 /// Arguments of `dev`.
 #[derive(Debug, Args)]

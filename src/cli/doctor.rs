@@ -12,11 +12,11 @@ use super::table::write_styled;
 use crate::app::bundle::read_settings;
 use crate::app::single::single_node_settings;
 use crate::app::{check_certificates, check_discovery_file, check_other_files, file_warnings};
-use crate::config::Checked;
-use crate::env::{Clock, SystemClock};
-use crate::front::admin::doctor::{DoctorReport, Finding, Severity};
-use crate::front::admin::{AdminReply, AdminRequest};
-use crate::text::escaped;
+use quorate_config::Checked;
+use quorate_core::text::escaped;
+use quorate_env::{Clock, SystemClock};
+use quorate_front::admin::doctor::{DoctorReport, Finding, Severity};
+use quorate_front::admin::{AdminReply, AdminRequest};
 
 /// Find problems of a node and its cluster, and suggest what to do. Exits 1 if there is a problem.
 #[derive(Debug, Args)]

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::ensure;
 
-use crate::net::DAYS_MAX;
-use crate::text::parse_duration_in;
+use quorate_core::text::parse_duration_in;
+use quorate_net::DAYS_MAX;
 
 pub(super) fn seconds(text: &str) -> anyhow::Result<Duration> {
     match text.parse() {

@@ -6,7 +6,7 @@ use anyhow::bail;
 use clap::Args;
 
 use super::admin::AdminArgs;
-use crate::front::admin::{AdminReply, AdminRequest};
+use quorate_front::admin::{AdminReply, AdminRequest};
 
 /// Check whether a node is alive. Exits 1 if it is not.
 #[derive(Debug, Args)]

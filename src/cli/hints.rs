@@ -8,8 +8,8 @@ use clap::{Args, Subcommand};
 use super::admin::AdminArgs;
 use super::ring::repeat;
 use super::table::{Table, TableStyle, WideArgs, bytes, duration};
-use crate::front::admin::{AdminReply, AdminRequest};
-use crate::node::handoff::{HintsReport, HomeHints};
+use quorate_front::admin::{AdminReply, AdminRequest};
+use quorate_node::handoff::{HintsReport, HomeHints};
 
 /// Show, replay or drop the hints that a node stores for other nodes.
 #[derive(Debug, Args)]

@@ -12,9 +12,9 @@ use serde_json::{Map, Value, json};
 
 use super::admin::AdminArgs;
 use super::flags;
-use crate::front::admin::{AdminReply, AdminRequest};
-use crate::model::Kind;
-use crate::text::{escaped, read_limited};
+use quorate_core::model::Kind;
+use quorate_core::text::{escaped, read_limited};
+use quorate_front::admin::{AdminReply, AdminRequest};
 
 /// Arguments of `get`.
 #[derive(Debug, Args)]

@@ -8,8 +8,8 @@ use clap::Args;
 use super::admin::AdminArgs;
 use super::ring::repeat;
 use super::table::{Table, TableStyle, WideArgs, bytes, duration};
-use crate::front::admin::{AdminReply, AdminRequest};
-use crate::front::resp_server::MemoryReport;
+use quorate_front::admin::{AdminReply, AdminRequest};
+use quorate_front::resp_server::MemoryReport;
 
 /// Show what a node uses its memory for, what it evicts, and the hit ratio with more or less memory.
 #[derive(Debug, Args)]
@@ -129,8 +129,8 @@ fn percent(part: u64, of: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{MemoryAccount, MemoryUse};
-    use crate::store::{EvictionReport, HitEstimate};
+    use quorate_core::model::{MemoryAccount, MemoryUse};
+    use quorate_store::{EvictionReport, HitEstimate};
 
     #[test]
     fn the_tables_show_each_use_and_each_limit() {

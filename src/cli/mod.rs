@@ -35,10 +35,10 @@ use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::app::Unusable;
-use crate::cluster::membership::MembershipError;
-use crate::config::ConfigErrors;
-use crate::env::{Clock, SystemClock};
-use crate::text::{Escaping, escaped, excerpt};
+use quorate_cluster::membership::MembershipError;
+use quorate_config::ConfigErrors;
+use quorate_core::text::{Escaping, escaped, excerpt};
+use quorate_env::{Clock, SystemClock};
 
 /// A leaderless peer-to-peer cache that speaks the Redis protocol.
 #[derive(Debug, Parser)]

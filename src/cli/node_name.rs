@@ -13,8 +13,8 @@ use super::sockets::{
 use crate::app::bundle::read_settings;
 use crate::app::listen_addresses;
 use crate::app::single::single_node_settings;
-use crate::front::listen::address::ListenAddress;
-use crate::text::{HostPort, RESP_PORT};
+use quorate_core::text::{HostPort, RESP_PORT};
+use quorate_front::listen::address::ListenAddress;
 
 /// Which node is meant.
 #[derive(Debug, Clone, Args)]

@@ -6,8 +6,8 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
-use crate::front::resp_server::{PASSWORD_BYTES_MAX, Password, PasswordError};
-use crate::text::{lines, read_text};
+use quorate_core::text::{lines, read_text};
+use quorate_front::resp_server::{PASSWORD_BYTES_MAX, Password, PasswordError};
 
 /// Hash a password for Redis clients (Argon2id), to be stored in `resp_password_file`.
 #[derive(Debug, Args)]

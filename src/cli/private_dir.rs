@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 
 use crate::app::bundle::{CA_FILE, CERT_FILE, KEY_FILE};
-use crate::env::SeededRng;
-use crate::net::{CertificateAuthority, IssuedCertificate};
+use quorate_env::SeededRng;
+use quorate_net::{CertificateAuthority, IssuedCertificate};
 
 #[derive(Debug)]
 pub(super) struct PrivateDir(PathBuf);

@@ -12,9 +12,9 @@ use super::admin::AdminArgs;
 use super::bar::progress_bar;
 use super::ring::repeat;
 use super::table::{Table, WideArgs, bytes, duration};
-use crate::cluster::anti_entropy::{PeerRepair, RepairReport};
-use crate::env::{Clock, SystemClock};
-use crate::front::admin::{AdminReply, AdminRequest};
+use quorate_cluster::anti_entropy::{PeerRepair, RepairReport};
+use quorate_env::{Clock, SystemClock};
+use quorate_front::admin::{AdminReply, AdminRequest};
 
 /// Show whether a node's replicas agree with other nodes, or compare and repair them now.
 #[derive(Debug, Args)]

@@ -7,10 +7,10 @@ use clap::Args;
 
 use super::admin::AdminArgs;
 use super::table::{Table, WideArgs};
-use crate::front::admin::{AdminReply, AdminRequest};
-use crate::front::resp_server::SlowEntry;
-use crate::model::Millis;
-use crate::net::utc_text;
+use quorate_core::model::Millis;
+use quorate_front::admin::{AdminReply, AdminRequest};
+use quorate_front::resp_server::SlowEntry;
+use quorate_net::utc_text;
 
 /// Show the requests of a node that were slow or failed, newest first.
 #[derive(Debug, Args)]

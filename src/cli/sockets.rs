@@ -12,9 +12,9 @@ use thiserror::Error;
 
 use crate::app::bundle::{CONFIG_FILE, DATA_DIR, is_bundle, read_settings};
 use crate::app::single::single_node_settings;
-use crate::front::admin::{self, AdminReply, AdminRequest};
-use crate::front::listen::address::ListenAddress;
-use crate::text::RESP_PORT;
+use quorate_core::text::RESP_PORT;
+use quorate_front::admin::{self, AdminReply, AdminRequest};
+use quorate_front::listen::address::ListenAddress;
 
 /// Why there is no reply from a node on this machine.
 #[derive(Debug, PartialEq, Eq, Error)]

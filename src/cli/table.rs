@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal, Write};
 use clap::Args;
 use comfy_table::{CellAlignment, presets};
 
-use crate::text::escaped;
+use quorate_core::text::escaped;
 
 /// The option for the width of tables.
 #[derive(Debug, Clone, Copy, Default, Args)]

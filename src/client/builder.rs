@@ -13,18 +13,18 @@ use super::near::NearCache;
 use super::requests::IN_FLIGHT_MAX;
 use super::routes::Routes;
 use super::topology::{Nodes, Topology};
-use crate::env::{Clock, Env, NoDisk, SeededRng, SystemClock, Tasks};
-use crate::model::{Hlc, KeyHasher, NodeTag};
-use crate::net::{ClientEndpoint, CredentialFiles, Credentials, Dialler, Role, TlsError};
-use crate::node::clock::NodeClock;
-use crate::node::context::NodeContext;
-use crate::node::coordinator::Coordinator;
-use crate::node::flushes::KnownFlushes;
-use crate::node::pubsub::Channels;
-use crate::node::replica::Merging;
-use crate::protocol::Description;
-use crate::text::{HostPort, QUIC_PORT};
-use crate::wire::{UPGRADE_PATH, WIRE_VERSION, WIRE_VERSION_OLDEST};
+use quorate_core::model::{Hlc, KeyHasher, NodeTag};
+use quorate_core::text::{HostPort, QUIC_PORT};
+use quorate_core::wire::{UPGRADE_PATH, WIRE_VERSION, WIRE_VERSION_OLDEST};
+use quorate_env::{Clock, Env, NoDisk, SeededRng, SystemClock, Tasks};
+use quorate_net::{ClientEndpoint, CredentialFiles, Credentials, Dialler, Role, TlsError};
+use quorate_node::clock::NodeClock;
+use quorate_node::context::NodeContext;
+use quorate_node::coordinator::Coordinator;
+use quorate_node::flushes::KnownFlushes;
+use quorate_node::pubsub::Channels;
+use quorate_node::replica::Merging;
+use quorate_protocol::Description;
 
 /// The certificate of a client or node, with its key and the authority of its cluster. `quorate certs issue` makes them.
 ///

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::env::{Clock, Now};
-use crate::model::{Millis, NodeTag, lock};
-use crate::node::clock::agreed_clock::AgreedClock;
+use quorate_core::model::{Millis, NodeTag, lock};
+use quorate_env::{Clock, Now};
+use quorate_node::clock::agreed_clock::AgreedClock;
 
 /// The last reading of each node's wall clock.
 #[derive(Debug)]

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use super::error::Error;
 use super::value::Value;
 use super::{Client, string};
-use crate::command::{
+use quorate_command::{
     Change, Command, Condition, DataCommand, ExpiryArg, FillCommand, Known, Needs, NewExpiry,
     Reply, SetIf, SetReply, StringUpdate, Update,
 };
-use crate::node::coordinator::{Action, Outcome, Request, Together};
-use crate::resp::KeptRequest;
+use quorate_core::resp::KeptRequest;
+use quorate_node::coordinator::{Action, Outcome, Request, Together};
 
 impl Client {
     /// Adds to a number atomically, and returns the result.

@@ -8,9 +8,9 @@ use tracing::debug;
 
 use super::error::Error;
 use super::{Client, string};
-use crate::command::{FetchArgs, FillClaim, FillUpdate, FillValue, Reply};
-use crate::model::FillId;
-use crate::node::coordinator::{Action, POLLS};
+use quorate_command::{FetchArgs, FillClaim, FillUpdate, FillValue, Reply};
+use quorate_core::model::FillId;
+use quorate_node::coordinator::{Action, POLLS};
 
 impl Client {
     /// Reads a string. If there is none, computes it and stores it for `ttl`.

@@ -2,9 +2,9 @@
 
 use thiserror::Error;
 
-use crate::node::consensus::UpdateError;
-use crate::node::coordinator::{RequestError, error_text};
-use crate::wire::Refusal;
+use quorate_core::wire::Refusal;
+use quorate_node::consensus::UpdateError;
+use quorate_node::coordinator::{RequestError, error_text};
 
 /// Why a request has failed. After any error but [`Error::Uncertain`], nothing was changed.
 ///

@@ -42,9 +42,9 @@ pub use self::error::{ConnectError, Error};
 use self::requests::Shared;
 pub use self::siblings::{CausalContext, Siblings};
 pub use self::value::Value;
-use crate::command::WRONG_TYPE;
-use crate::model::{Database, Level, Millis};
-use crate::node::coordinator::{Action, Outcome};
+use quorate_command::WRONG_TYPE;
+use quorate_core::model::{Database, Level, Millis};
+use quorate_node::coordinator::{Action, Outcome};
 
 /// The access to a cluster. Clones share their connections, which are closed when the last one is dropped.
 ///
@@ -227,7 +227,7 @@ impl Client {
 
     /// The ring as it knows it.
     #[cfg(feature = "server")]
-    pub(crate) fn view(&self) -> Arc<crate::ring::View> {
+    pub(crate) fn view(&self) -> Arc<quorate_core::ring::View> {
         self.shared.coordinator.view()
     }
 

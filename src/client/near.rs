@@ -12,9 +12,9 @@ use bytes::Bytes;
 use hashlink::LinkedHashMap;
 use tokio::time::Instant;
 
-use crate::env::Now;
-use crate::model::{Flushes, KeyHasher, Millis, NodeTag, PartitionId, lock};
-use crate::ring::View;
+use quorate_core::model::{Flushes, KeyHasher, Millis, NodeTag, PartitionId, lock};
+use quorate_core::ring::View;
+use quorate_env::Now;
 
 #[derive(Debug)]
 pub(super) struct NearCache {
@@ -250,8 +250,8 @@ const VALUE_PART: usize = 8;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::{Clock, SystemClock};
-    use crate::ring::{Partitions, RingParams};
+    use quorate_core::ring::{Partitions, RingParams};
+    use quorate_env::{Clock, SystemClock};
 
     fn empty() -> (NearCache, View, Now) {
         let params = RingParams {

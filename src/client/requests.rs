@@ -12,12 +12,12 @@ use tracing::{Instrument, debug, debug_span};
 use super::Client;
 use super::error::Error;
 use super::near::NearCache;
-use crate::command::Change;
-use crate::env::Env;
-use crate::model::{Database, Level, check_key};
-use crate::net::ClientEndpoint;
-use crate::node::coordinator::{Action, Coordinator, Flights, Outcome, Request};
-use crate::protocol::ClientSettings;
+use quorate_command::Change;
+use quorate_core::model::{Database, Level, check_key};
+use quorate_env::Env;
+use quorate_net::ClientEndpoint;
+use quorate_node::coordinator::{Action, Coordinator, Flights, Outcome, Request};
+use quorate_protocol::ClientSettings;
 
 /// What the clones of a client share.
 #[derive(Debug)]

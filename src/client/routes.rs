@@ -7,9 +7,9 @@ use serde_bytes::Bytes as ByteSlice;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::model::NodeTag;
-use crate::net::{CallError, LARGE_BYTES, Lane, Operations, ReplySink, Response, Transport};
-use crate::wire::{Answer, FrameError, FrameReader, Operation, ResponseHeader, WireRelay};
+use quorate_core::model::NodeTag;
+use quorate_core::wire::{Answer, FrameError, FrameReader, Operation, ResponseHeader, WireRelay};
+use quorate_net::{CallError, LARGE_BYTES, Lane, Operations, ReplySink, Response, Transport};
 
 /// The transport of a client's coordinator. A relayed update has the same ID as a direct one, so the route can change at
 /// any time.

@@ -8,7 +8,7 @@ use super::Client;
 use super::commands::expiry;
 use super::error::Error;
 use super::value::Value;
-use crate::command::SiblingsUpdate;
+use quorate_command::SiblingsUpdate;
 
 /// The concurrent values of a key in a keyspace with `keyspace_conflict = ["PREFIX=siblings"]`.
 ///

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tracing::debug;
 
 use super::{Client, Error, Value};
-use crate::command::FetchArgs;
+use quorate_command::FetchArgs;
 
 impl Client {
     /// Like [`Self::get_or_compute`], but [`Self::invalidate_tags`] with any of these tags also ends the value. Name the same

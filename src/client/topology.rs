@@ -19,16 +19,16 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::clock::ClockReadings;
 use super::near::{Invalidation, NearCache, POLL_INTERVAL};
 use super::routes::Reach;
-use crate::env::{Env, Tasks};
-use crate::model::{Flushes, HlcTime, NodeTag, lock};
-use crate::net::{CallError, Dialler, Lane, Operations, Response, Transport};
-use crate::node::clock::agreed_clock::AgreedClock;
-use crate::node::handoff::Owed;
-use crate::node::peers::call::call;
-use crate::node::peers::versions::WireVersions;
-use crate::protocol::{ClientSettings, Description};
-use crate::ring::{RingParams, View, epoch_of};
-use crate::wire::{Answer, FrameError, LogPosition, Operation, WIRE_VERSION};
+use quorate_core::model::{Flushes, HlcTime, NodeTag, lock};
+use quorate_core::ring::{RingParams, View, epoch_of};
+use quorate_core::wire::{Answer, FrameError, LogPosition, Operation, WIRE_VERSION};
+use quorate_env::{Env, Tasks};
+use quorate_net::{CallError, Dialler, Lane, Operations, Response, Transport};
+use quorate_node::clock::agreed_clock::AgreedClock;
+use quorate_node::handoff::Owed;
+use quorate_node::peers::call::call;
+use quorate_node::peers::versions::WireVersions;
+use quorate_protocol::{ClientSettings, Description};
 
 /// The way to the nodes.
 #[derive(Debug)]

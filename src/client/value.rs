@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::error::Error;
-use crate::command::{Part, Reply, Typed};
+use quorate_command::{Part, Reply, Typed};
 
 /// The reply to a command, with the types of RESP2: a map is a list of names and values in turn.
 ///

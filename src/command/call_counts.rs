@@ -30,7 +30,7 @@ pub struct CallTally {
 
 impl CallTally {
     /// Scripts can invent error codes. Further ones count as `ERR`.
-    pub const CODES_MAX: usize = 128;
+    pub(crate) const CODES_MAX: usize = 128;
 
     /// The figures of a name.
     #[inline]

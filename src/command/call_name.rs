@@ -3,7 +3,7 @@
 use super::CommandKind;
 use super::call_counts::CallName;
 use super::table::subcommands::SUBCOMMANDS;
-use crate::resp::Args;
+use quorate_core::resp::Args;
 
 impl CallName {
     /// The name that a request counts for. `None`: there is no such command or subcommand.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::state::locks::LOCAL_BYTES;
 use super::update::{REPLIES_BYTES_MAX, SLOW_BYTES, TOO_LONG, Update};
 use super::{Context, Held, Reply, State, Step, StepReply};
-use crate::model::{
+use quorate_core::model::{
     Database, Flushes, HlcTime, KeyLock, Kind, Millis, StoredCollection, TransactionId, Version,
 };
 

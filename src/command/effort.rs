@@ -9,7 +9,7 @@ use super::data::sets::SetUpdate;
 use super::data::sorted_sets::SortedSetUpdate;
 use super::data::strings::{StringUpdate, byte_range};
 use super::update::Update;
-use crate::model::{Collection, SCANNED_AT_ONCE, StoredCollection};
+use quorate_core::model::{Collection, SCANNED_AT_ONCE, StoredCollection};
 
 impl Update {
     /// Whether it takes less than a millisecond on this large value.

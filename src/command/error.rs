@@ -4,8 +4,8 @@ use thiserror::Error;
 
 use super::glob::PatternTooLong;
 use super::table::refused::refused;
-use crate::model::{KeyError, LevelError};
-use crate::resp::Args;
+use quorate_core::model::{KeyError, LevelError};
+use quorate_core::resp::Args;
 
 /// A command that cannot be executed. The text is the whole reply without the leading `-`.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -258,13 +258,13 @@ impl CommandError {
 
     /// No command has this name.
     #[must_use]
-    pub const fn is_unknown(&self) -> bool {
+    pub(crate) const fn is_unknown(&self) -> bool {
         matches!(self, Self::Unknown { .. })
     }
 
     /// Whether there are too few or too many arguments.
     #[must_use]
-    pub const fn is_arity(&self) -> bool {
+    pub(crate) const fn is_arity(&self) -> bool {
         matches!(self, Self::Arity(_))
     }
 
@@ -358,7 +358,7 @@ const ARGS_SHOWN_BYTES_MAX: usize = 128;
 pub const CHANNEL_BYTES_MAX: usize = 1_024;
 /// The maximum length of a script's source text. Limited because the Lua compiler cannot be interrupted. The
 /// scripts of frameworks have about ten thousand bytes.
-pub const SCRIPT_SOURCE_BYTES_MAX: usize = 64 * 1024;
+pub(crate) const SCRIPT_SOURCE_BYTES_MAX: usize = 64 * 1024;
 /// More than the number of settings.
 pub(super) const CONFIG_PATTERNS_MAX: usize = 128;
 /// This many can be checked in a few microseconds.

@@ -37,7 +37,8 @@ impl EventClasses {
         Some(1 << place)
     }
 
-    pub(crate) fn has(self, letter: u8) -> bool {
+    /// Whether the class with this letter of `notify-keyspace-events` is included.
+    pub fn has(self, letter: u8) -> bool {
         Self::bit(letter).is_some_and(|bit| self.0 & bit != 0)
     }
 }

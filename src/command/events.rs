@@ -8,7 +8,7 @@ use super::{
     KeyEvent, KeyUpdate, ListUpdate, MetadataQuery, NewExpiry, Reply, Selection, SetIf, SetReply,
     SetUpdate, SiblingsUpdate, SortedSetUpdate, State, StringUpdate, Update, script,
 };
-use crate::model::Millis;
+use quorate_core::model::Millis;
 
 /// What a command did to its key.
 #[derive(Debug, Clone, Copy)]

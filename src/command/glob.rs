@@ -86,7 +86,7 @@ impl Pattern {
     }
 
     /// Checks the length of a pattern.
-    pub const fn check(pattern: &[u8]) -> Result<(), PatternTooLong> {
+    pub(crate) const fn check(pattern: &[u8]) -> Result<(), PatternTooLong> {
         if pattern.len() > PATTERN_BYTES_MAX {
             return Err(PatternTooLong);
         }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::{KeyEvent, Reply, Sighting};
-use crate::model::{ChannelKind, Database};
+use quorate_core::model::{ChannelKind, Database};
 
 /// A command of a script that only the whole ring can answer: its database and its words.
 pub type RingQuery = (Database, Vec<Bytes>);
@@ -98,13 +98,13 @@ impl Host {
 
     /// Whether a script needs something from the ring. Then nothing of this run may be written.
     #[must_use]
-    pub fn is_incomplete(&self) -> bool {
+    pub(crate) fn is_incomplete(&self) -> bool {
         self.must_stop() || !self.run.uncounted.is_empty()
     }
 
     /// Whether that cannot even be guessed.
     #[must_use]
-    pub const fn must_stop(&self) -> bool {
+    pub(crate) const fn must_stop(&self) -> bool {
         self.run.query.is_some()
     }
 

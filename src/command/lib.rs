@@ -57,7 +57,7 @@ pub use self::control::acl::AclQuery;
 pub use self::control::connection::{ClientCommand, ClientFilter, ClientType, KillFilter, Replies};
 use self::control::help;
 pub use self::control::pubsub::ChannelQuery;
-pub use self::control::scripting::{Access, ScriptQuery};
+pub use self::control::scripting::ScriptQuery;
 pub use self::control::server::{CommandFilter, CommandQuery, SlowLogQuery};
 pub use self::control::topology::{ClusterQuery, SentinelQuery, TopologyQuery};
 pub use self::control::tracking::{
@@ -77,10 +77,11 @@ pub use self::data::metadata::{Known, MetadataQuery, TtlFormat};
 pub use self::data::sets::SetUpdate;
 pub use self::data::siblings::SiblingsUpdate;
 pub use self::data::sorted_sets::{
-    AddOptions, Compared, NameBound, Page, ScoreBound, Selection, SortedSetUpdate,
+    AddOptions, NameBound, Page, ScoreBound, Selection, SortedSetUpdate,
 };
 pub use self::data::strings::{NewExpiry, SetIf, SetReply, StringUpdate};
-pub use self::error::{CHANNEL_BYTES_MAX, CommandError, SCRIPT_SOURCE_BYTES_MAX};
+pub(crate) use self::error::SCRIPT_SOURCE_BYTES_MAX;
+pub use self::error::{CHANNEL_BYTES_MAX, CommandError};
 pub use self::event_classes::EventClasses;
 pub use self::fill::parse::{FetchArgs, FillArgs, FillCommand, Invalidated};
 pub use self::fill::update::{FillClaim, FillUpdate, FillValue};
@@ -96,7 +97,7 @@ pub use self::script::{
     Ended, Limit, Script, ScriptError, Watch, check_script, script_bytes_max, script_name,
 };
 pub use self::shown::{Part, Show, Shown};
-pub(crate) use self::state::LOCKED_MS_MAX;
+pub use self::state::LOCKED_MS_MAX;
 pub use self::state::content_version::{Sighting, is_unchanged};
 pub use self::state::held::{Held, StepReply, Write, WrittenValue};
 pub use self::state::locks::{Step, committed_writes};
@@ -106,8 +107,8 @@ pub use self::state::{Context, State};
 pub use self::table::kind::{commands, keys_in};
 pub use self::table::{CommandFacts, CommandKind};
 pub use self::update::{Needs, Update};
-use crate::model::{ChannelKind, Level, check_key_name};
-use crate::resp::{Args, integer};
+use quorate_core::model::{ChannelKind, Level, check_key_name};
+use quorate_core::resp::{Args, integer};
 
 /// The version of Redis that is reported to clients. Replies have the form of this version. redis-py refuses
 /// client-side caching with an earlier one.

@@ -1,6 +1,6 @@
 //! Decimal addition for `INCRBYFLOAT`, and numbers in the format of C.
 
-use crate::model::Score;
+use quorate_core::model::Score;
 
 /// The result of an addition.
 pub(super) enum Sum {

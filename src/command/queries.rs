@@ -8,7 +8,7 @@ use super::data::sets::SetUpdate;
 use super::effort::{QUICK_BYTES, SEARCH_BYTES};
 use super::reply::Reply;
 use super::update::Update;
-use crate::model::{Kind, LargeCollection, Millis};
+use quorate_core::model::{Kind, LargeCollection, Millis};
 
 /// Reads of one key.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

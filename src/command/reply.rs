@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::shown::Shown;
 use super::state::held::StepReply;
-use crate::model::{Kind, Millis, Version};
+use quorate_core::model::{Kind, Millis, Version};
 
 /// The reply to a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -141,7 +141,7 @@ impl Reply {
     }
 
     /// An error with this text.
-    pub(crate) fn error(text: &str) -> Self {
+    pub fn error(text: &str) -> Self {
         Self::Error(text.to_owned())
     }
 
@@ -158,11 +158,13 @@ impl Reply {
         ))
     }
 
-    pub(crate) fn bulk(bytes: &[u8]) -> Self {
+    /// A bulk string with a copy of these bytes.
+    pub fn bulk(bytes: &[u8]) -> Self {
         Self::Bulk(Bytes::copy_from_slice(bytes))
     }
 
-    pub(crate) fn integer(number: impl TryInto<i64>) -> Self {
+    /// An integer reply.
+    pub fn integer(number: impl TryInto<i64>) -> Self {
         Self::Integer(number.try_into().unwrap_or(i64::MAX))
     }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::number::score_text;
-use crate::model::{Collected, Entries, Form, Kind, Parts, Score};
+use quorate_core::model::{Collected, Entries, Form, Kind, Parts, Score};
 
 /// Entries of a collection, as a reply. They stay encoded, because decoded they would take many times as much memory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -163,7 +163,7 @@ impl Shown {
 
     /// Their size in bytes.
     #[must_use]
-    pub const fn bytes(&self) -> usize {
+    pub(crate) const fn bytes(&self) -> usize {
         self.entries.len()
     }
 }

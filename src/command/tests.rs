@@ -4,8 +4,8 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
-use crate::model::{Database, Millis, Version};
-use crate::resp::{KeptRequest, Limits, Parsed, Parser};
+use quorate_core::model::{Database, Millis, Version};
+use quorate_core::resp::{KeptRequest, Limits, Parsed, Parser};
 
 const LIMITS: Limits = Limits {
     value_bytes_max: 1 << 20,
@@ -512,8 +512,8 @@ proptest! {
     ])) {
         let change = Change::of(update);
         let mut sent = Vec::new();
-        crate::wire::encode(&change, &mut sent);
-        let received = crate::wire::FrameReader::new(&sent).read::<Change>();
+        quorate_core::wire::encode(&change, &mut sent);
+        let received = quorate_core::wire::FrameReader::new(&sent).read::<Change>();
         prop_assert_eq!(received.ok(), Some(change));
     }
 }

@@ -8,7 +8,7 @@ use super::{
     Host, KeyUpdate, Limit, ListUpdate, MetadataQuery, Reply, Script, SetUpdate, SortedSetUpdate,
     State, StringUpdate, script,
 };
-use crate::model::{Database, Millis};
+use quorate_core::model::{Database, Millis};
 
 /// The operation of a command on its key: a read or a change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -217,7 +217,7 @@ impl Update {
 
     /// The oldest supported wire version that has it. Nodes of earlier versions cannot read it.
     #[must_use]
-    pub const fn wire_version(&self) -> u32 {
+    pub(crate) const fn wire_version(&self) -> u32 {
         match self {
             Self::Metadata(query) => query.wire_version(),
             Self::Key(update) => update.wire_version(),
@@ -341,7 +341,7 @@ impl Update {
     /// # Errors
     /// The error reply, if the command is wrong or not on one key.
     pub fn of_words<W: AsRef<[u8]>>(words: &[W]) -> Result<Self, Reply> {
-        let request = crate::resp::KeptRequest::of_words(words);
+        let request = quorate_core::resp::KeptRequest::of_words(words);
         let update = match super::Command::parse(request.args()) {
             Ok(super::Command::Data(_, command)) => command.update(),
             Ok(_) => None,

@@ -6,8 +6,8 @@ use std::sync::{Mutex, mpsc};
 use std::time::Duration;
 
 use super::value::{Raw, Value, ValueRefusal, bad, list, list_to_toml, names, optional, quote};
-use crate::model::lock;
-use crate::text::{HostPort, QUIC_PORT, excerpt, is_word, parse_bool};
+use quorate_core::model::lock;
+use quorate_core::text::{HostPort, QUIC_PORT, excerpt, is_word, parse_bool};
 
 impl Value for SocketAddr {
     const FORM: &'static str = "a host, a port or \"host:port\"";

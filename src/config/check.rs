@@ -9,8 +9,8 @@ use super::rules::COMMAND_VALUES;
 use super::settings::Draft;
 use super::source::Given;
 use super::value::OnLoss;
-use crate::model::{Quorum, QuorumError, majority_u8};
-use crate::text::{HostPort, excerpt};
+use quorate_core::model::{Quorum, QuorumError, majority_u8};
+use quorate_core::text::{HostPort, excerpt};
 
 /// The result of these checks.
 #[derive(Debug)]

@@ -1,6 +1,6 @@
 //! The description of a configuration key.
 
-use crate::text::is_word;
+use quorate_core::text::is_word;
 
 /// A group of keys under one heading.
 #[derive(Debug)]

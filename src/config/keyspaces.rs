@@ -3,8 +3,8 @@
 use std::fmt;
 
 use super::value::{Raw, Value, ValueRefusal, bad, list, list_to_toml};
-use crate::model::{EvictionTurn, Kind, Levels};
-use crate::text::{excerpt, is_word, parse_bool, unquoted};
+use quorate_core::model::{EvictionTurn, Kind, Levels};
+use quorate_core::text::{excerpt, is_word, parse_bool, unquoted};
 
 /// A setting for the keys with a prefix.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

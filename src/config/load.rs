@@ -19,7 +19,7 @@ pub struct Checked {
 
 impl Sources {
     /// The value of a key, unchecked. `None`: it is not given or empty, or the file is not TOML.
-    pub(crate) fn given(&self, key: &str) -> Option<String> {
+    pub fn given(&self, key: &str) -> Option<String> {
         let given = Given::gather(self, SECTIONS, &mut Vec::new()).ok()?;
         given
             .text(key)
@@ -29,7 +29,7 @@ impl Sources {
 
     /// The keys that are given, even with an empty value, each with the name under which it was. That includes those that
     /// an unknown environment variable resembles. `None`: the file is not TOML.
-    pub(crate) fn named(&self) -> Option<Vec<(String, &'static str)>> {
+    pub fn named(&self) -> Option<Vec<(String, &'static str)>> {
         let given = Given::gather(self, SECTIONS, &mut Vec::new()).ok()?;
         let keys = given.keys().filter(|key| given.text(key.name).is_some());
         let named = keys.map(|key| (given.place(key.name).key_name(key.name), key.name));
@@ -37,7 +37,7 @@ impl Sources {
     }
 
     /// Sets a key unless it is given, even with an empty value.
-    pub(crate) fn set_default(&mut self, key: &str, value: impl Display) {
+    pub fn set_default(&mut self, key: &str, value: impl Display) {
         let given = Given::gather(self, SECTIONS, &mut Vec::new());
         if given.is_ok_and(|given| given.text(key).is_none()) {
             self.set.push(format!("{key}={value}"));
@@ -45,7 +45,7 @@ impl Sources {
     }
 
     /// Sets a key unless it has a value.
-    pub(crate) fn imply(&mut self, key: &str, value: impl Display) {
+    pub fn imply(&mut self, key: &str, value: impl Display) {
         if self.given(key).is_none() {
             self.set.push(format!("{key}={value}"));
         }

@@ -1,7 +1,7 @@
 //! The setting `log`.
 
 use super::value::{Raw, Value, ValueRefusal, bad, list, quote};
-use crate::text::excerpt;
+use quorate_core::text::excerpt;
 
 /// Log levels, each alone or as `TARGET=LEVEL`, with commas between them.
 ///

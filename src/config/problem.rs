@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use thiserror::Error;
 
-use crate::model::QuorumError;
-use crate::text::escaped;
+use quorate_core::model::QuorumError;
+use quorate_core::text::escaped;
 
 /// Everything that is wrong with a configuration: at least one problem. Ordered by place: first the
 /// file, then the environment, then the command line. Displayed one per line.

@@ -2,7 +2,7 @@
 
 use thiserror::Error;
 
-use crate::model::NodeId;
+use quorate_core::model::NodeId;
 
 /// What is wrong with a value.
 #[derive(Debug, Error)]

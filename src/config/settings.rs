@@ -15,10 +15,10 @@ use super::value::{
     ClusterMode, HintSync, LogFormat, MemorySize, OnLoss, OnShutdown, Persist, PipelineOrder,
     Replies, Value,
 };
-use crate::command::EventClasses;
-use crate::model::{EvictionPolicy, EvictionTurn, Kind, Levels, NodeId, Quorum};
-use crate::ring::Role;
-use crate::text::{ByteSize, HostPort};
+use quorate_command::EventClasses;
+use quorate_core::model::{EvictionPolicy, EvictionTurn, Kind, Levels, NodeId, Quorum};
+use quorate_core::ring::Role;
+use quorate_core::text::{ByteSize, HostPort};
 
 settings! {
     /// All settings of one node, validated: only [`Settings::load`] creates them.
@@ -416,7 +416,7 @@ impl Settings {
     }
 
     /// The keys that should be the same on all members, and can differ from those of the first ones.
-    pub(crate) fn ring_wide() -> impl Iterator<Item = &'static str> {
+    pub fn ring_wide() -> impl Iterator<Item = &'static str> {
         let others = [
             "r",
             "w",

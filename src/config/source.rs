@@ -11,7 +11,7 @@ use toml::de::{DeTable, DeValue};
 use super::addresses::host_port;
 use super::key::{Key, Section, counterpart};
 use super::problem::{ConfigErrors, Fault, Place, Problem, VARIABLE_PREFIX, Warning, variable};
-use crate::text::{self, FileError, QUIC_PORT, excerpt, is_word};
+use quorate_core::text::{self, FileError, QUIC_PORT, excerpt, is_word};
 
 use super::value::Raw;
 

@@ -68,7 +68,7 @@ macro_rules! settings {
 
         impl Settings {
             /// Every key that does not have its default, with its value as TOML.
-            pub(crate) fn chosen(&self) -> Vec<(&'static str, String)> {
+            pub fn chosen(&self) -> Vec<(&'static str, String)> {
                 let mut chosen = Vec::new();
                 $( $( if !is_default(&self.$key, stringify!($default)) {
                     chosen.push((stringify!($key), self.$key.to_toml()));
@@ -87,7 +87,7 @@ macro_rules! settings {
             }
 
             /// Every key with its value as TOML.
-            pub(crate) fn all(&self) -> Vec<(&'static str, String)> {
+            pub fn all(&self) -> Vec<(&'static str, String)> {
                 vec![ $( $( (stringify!($key), self.$key.to_toml()) ),+ ),+ ]
             }
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use toml::de::{DeInteger, DeValue};
 
-use crate::command::EventClasses;
-use crate::model::{EvictionPolicy, Levels, MEMORY_MIN, NodeId, majority_u8};
-use crate::ring::{Role, VOTERS_MAX};
-use crate::text::{self, ByteSize, SizeUnits, UnitError, is_word, unquoted};
+use quorate_command::EventClasses;
+use quorate_core::model::{EvictionPolicy, Levels, MEMORY_MIN, NodeId, majority_u8};
+use quorate_core::ring::{Role, VOTERS_MAX};
+use quorate_core::text::{self, ByteSize, SizeUnits, UnitError, is_word, unquoted};
 
 /// The value as given for a key, before it is parsed as the key's type.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,7 +77,7 @@ pub enum Replies {
 impl Replies {
     /// The number if there are n copies.
     #[must_use]
-    pub const fn of(self, n: u8) -> u8 {
+    pub(crate) const fn of(self, n: u8) -> u8 {
         match self {
             Self::Majority => majority_u8(n),
             Self::Exactly(replies) => replies,

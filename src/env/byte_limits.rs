@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::model::{MemoryLimit, MemoryPart, MemoryShare};
+use quorate_core::model::{MemoryLimit, MemoryPart, MemoryShare};
 
 /// Hands out bytes in order of arrival: a request does not overtake a larger one. A request above the limit takes
 /// all bytes, so it runs alone.

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::Instant;
 
-use crate::model::Millis;
+use quorate_core::model::Millis;
 
 /// The time of both clocks.
 #[derive(Debug, Clone, Copy)]

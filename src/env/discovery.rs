@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use tokio::net::lookup_host;
 
 use super::tasks::Tasks;
-use crate::text::{HostPort, QUIC_PORT, read_text};
+use quorate_core::text::{HostPort, QUIC_PORT, read_text};
 
 /// A list of all running nodes with data, kept by something outside the ring.
 #[async_trait]

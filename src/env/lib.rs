@@ -45,8 +45,6 @@ pub use discovery::{Discovery, SystemDiscovery, read_discovery_file};
 pub use disk::{AwaitedFile, Disk, DiskError, LongFile};
 #[cfg(feature = "server")]
 pub use handed_file::HandedFile;
-#[cfg(any(test, feature = "testing"))]
-pub use journal::MemoryJournal;
 #[doc(hidden)]
 #[cfg(feature = "server")]
 pub use journal::count_entries;
@@ -66,12 +64,12 @@ pub use memory::{
 #[cfg(any(test, feature = "testing"))]
 pub use memory_disk::MemoryDisk;
 pub use moving::RunsOn;
-pub(crate) use no_disk::NoDisk;
+pub use no_disk::NoDisk;
 pub use rationed::Rationed;
 #[cfg(feature = "server")]
 pub use real_disk::RealDisk;
 pub use rng::SeededRng;
-pub use scheduler_watch::{DELAY_BOUNDS_US, Delays, LONG_DELAY, LongDelay, SchedulerWatch};
+pub use scheduler_watch::{LONG_DELAY, LongDelay, SchedulerWatch};
 pub use supervisor::Supervisor;
 pub use tasks::{ComputeError, Tasks, WAITING_MAX, pool_threads};
 pub use watchdog::{CallObserver, Watchdog};
@@ -79,7 +77,7 @@ pub use when_woken::WhenWoken;
 
 use std::sync::Arc;
 
-use crate::command::Limit;
+use quorate_command::Limit;
 
 /// The environment of one node.
 #[derive(Debug, Clone)]

@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::time::sleep;
 use tracing::warn;
 
-use crate::model::lock;
+use quorate_core::model::lock;
 
 /// The listening sockets of a process.
 #[derive(Debug, Default)]

@@ -57,7 +57,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
     use super::*;
-    use crate::env::Tasks;
+    use crate::Tasks;
 
     /// Counts how often a task that is always ready is polled before an expired timer is noticed.
     #[tokio::test]

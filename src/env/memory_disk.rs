@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use super::disk::{Disk, DiskError};
 use super::journal::{Found, Journal, MemoryJournal};
-use crate::model::lock;
+use quorate_core::model::lock;
 
 /// Files in memory, which end with the process.
 #[derive(Debug, Default)]

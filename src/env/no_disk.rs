@@ -7,7 +7,7 @@ use super::journal::{Changes, Committed, Durability, Found, Journal, JournalBusy
 
 /// Discards what is written. Files and journals are read only at a start, and a client always starts with nothing.
 #[derive(Debug)]
-pub(crate) struct NoDisk;
+pub struct NoDisk;
 
 impl Disk for NoDisk {
     fn read(&self, _name: &str) -> Result<Option<Vec<u8>>, DiskError> {

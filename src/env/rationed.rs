@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Clock;
-use crate::model::lock;
+use quorate_core::model::lock;
 
 /// A value that is fresh for occasional callers, and shared by frequent ones.
 ///

@@ -15,7 +15,7 @@ use tracing::warn;
 use super::disk::{Disk, DiskError};
 use super::journal::{Found, Journal, JournalThread, LsmJournal};
 use super::{AwaitedFile, HandedFile, LongFile};
-use crate::model::{lock, read_lock};
+use quorate_core::model::{lock, read_lock};
 
 /// A directory of the real file system.
 #[derive(Debug)]

@@ -17,7 +17,7 @@ use tokio::runtime::{Handle, RuntimeMetrics};
 use tokio::time::Instant;
 
 use super::Clock;
-use crate::model::{HistogramFamily, HistogramSeries, Metric, lock};
+use quorate_core::model::{HistogramFamily, HistogramSeries, Metric, lock};
 
 /// The measured delays.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub struct SchedulerWatch {
 
 /// A histogram of delays.
 #[derive(Debug, Default)]
-pub struct Delays {
+pub(crate) struct Delays {
     counts: [AtomicU64; DELAY_BOUNDS_US.len() + 1],
     sum_us: AtomicU64,
 }
@@ -76,13 +76,13 @@ impl SchedulerWatch {
 
     /// Delays of single workers.
     #[must_use]
-    pub const fn workers(&self) -> &Delays {
+    pub(crate) const fn workers(&self) -> &Delays {
         &self.workers
     }
 
     /// Delays of the whole process.
     #[must_use]
-    pub const fn process(&self) -> &Delays {
+    pub(crate) const fn process(&self) -> &Delays {
         &self.process
     }
 
@@ -146,7 +146,7 @@ impl SchedulerWatch {
 impl Delays {
     /// The number of delays for each of [`DELAY_BOUNDS_US`], and of longer ones. Each delay is counted once.
     #[must_use]
-    pub fn counts(&self) -> [u64; DELAY_BOUNDS_US.len() + 1] {
+    pub(crate) fn counts(&self) -> [u64; DELAY_BOUNDS_US.len() + 1] {
         self.counts
             .each_ref()
             .map(|count| count.load(Ordering::Relaxed))
@@ -154,7 +154,7 @@ impl Delays {
 
     /// The sum of all delays, in microseconds.
     #[must_use]
-    pub fn sum_us(&self) -> u64 {
+    pub(crate) fn sum_us(&self) -> u64 {
         self.sum_us.load(Ordering::Relaxed)
     }
 
@@ -275,7 +275,7 @@ fn micros(duration: Duration) -> u64 {
 }
 
 /// Upper bounds of [`Delays::counts`], in microseconds.
-pub const DELAY_BOUNDS_US: [u64; 9] = [
+pub(crate) const DELAY_BOUNDS_US: [u64; 9] = [
     10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000, 10_000_000,
 ];
 /// Clients notice such delays, and after several of them peers consider the node down.
@@ -290,7 +290,7 @@ const BUSY_SHARE: u32 = 20;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::SystemClock;
+    use crate::SystemClock;
 
     #[test]
     fn a_worker_is_blocked_while_its_counters_do_not_change() {
@@ -327,7 +327,7 @@ mod tests {
         runtime.block_on(async {
             let watch = SchedulerWatch::start(Arc::new(SystemClock)).unwrap();
             tokio::time::sleep(Duration::from_millis(50)).await;
-            let tasks = crate::env::Tasks::new();
+            let tasks = crate::Tasks::new();
             tasks.spawn(async {
                 #[expect(clippy::disallowed_methods, reason = "the test blocks it on purpose")]
                 std::thread::sleep(Duration::from_millis(400));
@@ -353,7 +353,7 @@ mod tests {
         runtime.block_on(async {
             let watch = SchedulerWatch::start(Arc::new(SystemClock)).unwrap();
             tokio::time::sleep(Duration::from_millis(50)).await;
-            let tasks = crate::env::Tasks::new();
+            let tasks = crate::Tasks::new();
             tasks.spawn(async {
                 #[expect(clippy::disallowed_methods, reason = "the test blocks it on purpose")]
                 std::thread::sleep(Duration::from_millis(400));

@@ -9,9 +9,9 @@ use tokio::time::Instant;
 
 use super::Clock;
 use super::script_clock::ScriptClock;
-use crate::command::{CallTally, Denial, Limit, Reply, ServerCommand, Watch};
-use crate::model::{Database, MemoryLimit, lock};
-use crate::resp::Args;
+use quorate_command::{CallTally, Denial, Limit, Reply, ServerCommand, Watch};
+use quorate_core::model::{Database, MemoryLimit, lock};
+use quorate_core::resp::Args;
 
 /// Shows the commands that scripts call, and answers those about this node.
 pub trait CallObserver: Debug + Send + Sync {
@@ -71,7 +71,7 @@ impl Watchdog {
 
     /// The limit for a batch of updates that begins now, on this thread.
     #[must_use]
-    pub fn limit(&self, clock: &Arc<dyn Clock>) -> Limit {
+    pub(crate) fn limit(&self, clock: &Arc<dyn Clock>) -> Limit {
         let running = Running {
             watchdog: Arc::clone(&self.0),
             clock: Arc::clone(clock),

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use tokio::time::{Sleep, sleep, timeout};
 
-use crate::model::Announced;
+use quorate_core::model::Announced;
 
 /// Waits until eviction has made room for a value, if it was announced. The wait is a small part of the time that a
 /// request of this size may take: there may be nothing to evict.
-pub async fn wait_for_eviction(announced: Option<&Announced>) {
+pub(crate) async fn wait_for_eviction(announced: Option<&Announced>) {
     let Some(announced) = announced else { return };
     let room = async {
         while !announced.has_room() {
@@ -58,7 +58,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::model::{EvictionPolicy, MemoryLimit};
+    use quorate_core::model::{EvictionPolicy, MemoryLimit};
 
     #[tokio::test(start_paused = true)]
     async fn a_value_that_does_not_arrive_loses_its_room() {

@@ -19,9 +19,9 @@ use super::quic::alpn::{Protocol, no_common_version};
 use super::quic::tls::{SERVER_NAME, peer_identity, quic_client};
 use super::transport::{CallError, Lane, Operations, ReplySink, Transport};
 use super::trust::{Credentials, TlsError};
-use crate::env::Env;
-use crate::model::{NodeTag, lock};
-use crate::wire::frame_bytes_max;
+use quorate_core::model::{NodeTag, lock};
+use quorate_core::wire::frame_bytes_max;
+use quorate_env::Env;
 
 /// A transport whose connections are opened by its user.
 #[async_trait]

@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::transport::CallError;
-use crate::model::{NodeId, NodeTag};
+use quorate_core::model::{NodeId, NodeTag};
 
 /// A received message and its sender.
 #[derive(Debug, Clone)]

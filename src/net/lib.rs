@@ -21,14 +21,16 @@ mod trust;
 
 pub use self::endpoint::admin::{AdminCallError, call_node};
 pub use self::endpoint::background::CLIENTS_MAX;
-pub use self::endpoint::hub::NetStats;
 pub use self::endpoint::peers::PeerFacts;
 pub use self::endpoint::refusals::RefusedConnection;
-pub use self::quic::alpn::{ADMIN_ALPN, PEER_ALPN};
-pub use self::quic::tls::{
-    AdmitError, SERVER_NAME, admit, negotiated_alpn, peer_identity, quic_client, quic_server,
-};
-pub use announced::{Reservation, wait_for_eviction};
+#[cfg(test)]
+pub(crate) use self::quic::alpn::ADMIN_ALPN;
+pub use self::quic::alpn::PEER_ALPN;
+pub(crate) use self::quic::tls::peer_identity;
+#[cfg(test)]
+pub(crate) use self::quic::tls::quic_server;
+pub use self::quic::tls::{SERVER_NAME, quic_client};
+pub use announced::Reservation;
 pub use client::{ClientEndpoint, DialError, Dialler};
 pub use endpoint::{Config, Endpoint, NetError};
 pub use gossip::{GossipMessage, GossipNet, OnSilence};

@@ -11,9 +11,9 @@ use bytes::{Bytes, BytesMut};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::transport::{CallError, Lane, Operations, PeerService, ReplySink, Response, Transport};
-use crate::env::{SeededRng, Tasks};
-use crate::model::{NodeTag, lock};
-use crate::wire::{FrameReader, ResponseHeader, finish_frame, split_frame, start_frame};
+use quorate_core::model::{NodeTag, lock};
+use quorate_core::wire::{FrameReader, ResponseHeader, finish_frame, split_frame, start_frame};
+use quorate_env::{SeededRng, Tasks};
 
 /// A network in memory. Clones share it.
 #[derive(Debug, Clone)]
@@ -161,7 +161,7 @@ impl Transport for MemoryTransport {
         let start = start_frame(&operations.header(0, 0), &mut frame);
         frame.extend_from_slice(&operations.encoded());
         finish_frame(start, &mut frame);
-        let request = Bytes::from(frame).slice(crate::wire::LENGTH_BYTES..);
+        let request = Bytes::from(frame).slice(quorate_core::wire::LENGTH_BYTES..);
         let Self { network, from } = self.clone();
         self.network.tasks.spawn(async move {
             let reply = tokio::select! {

@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::gossip::{GossipMessage, GossipNet};
 use super::transport::CallError;
-use crate::model::{NodeId, lock};
+use quorate_core::model::{NodeId, lock};
 
 /// A network in memory that carries gossip. Clones share it.
 #[derive(Debug, Clone, Default)]

@@ -13,12 +13,12 @@ use super::endpoint::refusals::RefusalReason;
 use super::endpoint::{namesakes, peers};
 use super::quic::alpn;
 use super::*;
-use crate::env::{Clock, Env, MemoryDisk, SeededRng, SystemClock, Tasks};
-use crate::model::{HlcTime, NodeId, NodeTag, lock};
-use crate::wire::{
+use quorate_core::model::{HlcTime, NodeId, NodeTag, lock};
+use quorate_core::wire::{
     Answer, FrameError, FrameReader, Operation, RequestHeader, ResponseHeader, WIRE_VERSION,
     encode, finish_frame, start_frame,
 };
+use quorate_env::{Clock, Env, MemoryDisk, SeededRng, SystemClock, Tasks};
 
 /// Replies to `Members` with its own name, and to everything else with garbage. It notes the oldest wire version.
 #[derive(Debug)]

@@ -13,8 +13,8 @@ use serde_bytes::Bytes as ByteSlice;
 use thiserror::Error;
 use tokio::time::Instant;
 
-use crate::model::{HlcTime, NodeTag, Record, RecordRef};
-use crate::wire::{self, FrameError, FrameReader, RequestHeader};
+use quorate_core::model::{HlcTime, NodeTag, Record, RecordRef};
+use quorate_core::wire::{self, FrameError, FrameReader, RequestHeader};
 
 /// The stream that carries a call to a peer. There are several so that background work does not
 /// delay requests, and a large value does not delay small ones behind it.
@@ -48,7 +48,7 @@ pub fn time_budget(timeout: Duration, bytes: usize) -> Duration {
 pub struct FrameContext {
     /// Its clock.
     pub clock: HlcTime,
-    /// The flushes that it knows; see [`crate::model::Flushes::encode`].
+    /// The flushes that it knows; see [`quorate_core::model::Flushes::encode`].
     pub flushes: Option<Bytes>,
     /// The version of the ring that it used to choose the home nodes, for writes of clients.
     pub ring: Option<u64>,
@@ -110,7 +110,7 @@ impl Operations {
     }
 
     /// The same for an operation that may contain this record.
-    pub(crate) fn push_with_record(&mut self, operation: &impl Serialize, record: Option<&Record>) {
+    pub fn push_with_record(&mut self, operation: &impl Serialize, record: Option<&Record>) {
         match record.and_then(Record::whole) {
             Some(value) => self.push_sharing(operation, value),
             None => self.push(operation),
@@ -121,12 +121,6 @@ impl Operations {
     #[must_use]
     pub const fn count(&self) -> u32 {
         self.count
-    }
-
-    /// Whether there are none.
-    #[must_use]
-    pub const fn is_empty(&self) -> bool {
-        self.count == 0
     }
 
     /// What their frame contains about its sender.
@@ -361,8 +355,8 @@ mod tests {
     use serde_bytes::Bytes as ByteSlice;
 
     use super::*;
-    use crate::model::{Expiry, Kind, Version};
-    use crate::wire::Operation;
+    use quorate_core::model::{Expiry, Kind, Version};
+    use quorate_core::wire::Operation;
 
     #[test]
     fn a_shared_value_makes_the_encoding_that_a_copied_one_makes() {

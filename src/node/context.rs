@@ -15,15 +15,15 @@ use super::peers::neighbours::Neighbours;
 use super::peers::versions::WireVersions;
 use super::replica::serve::ReplicaService;
 use super::replica::{Merging, Replica, Voting};
-use crate::env::Env;
-use crate::model::{HashedKey, KeyHasher, MemoryLimit, Millis, NodeTag, Quorum};
-use crate::net::{Operations, Response, Transport};
-use crate::node::leases::Leases;
-use crate::node::leases::waits::RecallWaits;
-use crate::node::peers::uses::UseReports;
-use crate::protocol::{Contacts, Liveness, Presence};
-use crate::ring::View;
-use crate::wire::FrameError;
+use crate::leases::Leases;
+use crate::leases::waits::RecallWaits;
+use crate::peers::uses::UseReports;
+use quorate_core::model::{HashedKey, KeyHasher, MemoryLimit, Millis, NodeTag, Quorum};
+use quorate_core::ring::View;
+use quorate_core::wire::FrameError;
+use quorate_env::Env;
+use quorate_net::{Operations, Response, Transport};
+use quorate_protocol::{Contacts, Liveness, Presence};
 
 /// A node or a native client: who it is, what it knows of the cluster, and how it reaches the others.
 #[derive(Debug, Clone)]
@@ -35,7 +35,7 @@ pub struct NodeContext {
     pub writer: NodeTag,
     /// The number of copies, of replies that a read needs, and of acknowledgements that a write needs.
     pub quorum: Quorum,
-    /// The timeout of a small request. For large ones see [`crate::net::time_budget`].
+    /// The timeout of a small request. For large ones see [`quorate_net::time_budget`].
     pub timeout: Duration,
     /// The machine's clock, tasks, randomness and disk.
     pub env: Env,
@@ -45,24 +45,35 @@ pub struct NodeContext {
     pub transport: Arc<dyn Transport>,
     /// Its proxies, and other nodes outside the ring.
     pub neighbours: Arc<Neighbours>,
-    pub(crate) hasher: KeyHasher,
-    pub(crate) clock: Arc<NodeClock>,
-    pub(crate) versions: Arc<WireVersions>,
-    pub(crate) flushes: Arc<KnownFlushes>,
-    pub(crate) hedging: Arc<Hedging>,
-    pub(crate) contacts: Arc<Contacts<Instant>>,
-    pub(crate) recalls: Arc<RecallWaits>,
-    pub(crate) uses: Arc<UseReports>,
-    pub(crate) merging: Arc<Merging>,
-    pub(crate) memory: Arc<MemoryLimit>,
-    pub(crate) value_bytes_max: usize,
+    /// Hashes keys onto the ring.
+    pub hasher: KeyHasher,
+    /// Its hybrid logical clock.
+    pub clock: Arc<NodeClock>,
+    /// The wire versions of the other nodes and of native clients.
+    pub versions: Arc<WireVersions>,
+    /// The flushes that it knows.
+    pub flushes: Arc<KnownFlushes>,
+    /// When a read asks a further home.
+    pub hedging: Arc<Hedging>,
+    /// How its peers have answered lately.
+    pub contacts: Arc<Contacts<Instant>>,
+    /// How long its requests have waited for recalls.
+    pub recalls: Arc<RecallWaits>,
+    /// The uses of keys that their homes are yet to learn of.
+    pub uses: Arc<UseReports>,
+    /// Which keys are mergeable, and the state for writing them.
+    pub merging: Arc<Merging>,
+    /// Its memory limit.
+    pub memory: Arc<MemoryLimit>,
+    /// `max_value_bytes`
+    pub value_bytes_max: usize,
     /// Its own records and hints. A native client has none, and is in no preference list.
-    pub(crate) service: Option<Arc<ReplicaService>>,
+    pub service: Option<Arc<ReplicaService>>,
 }
 
 impl NodeContext {
     /// Whether this node must not answer from its own records: see [`ReplicaService::is_barred`].
-    pub(crate) fn is_barred(&self) -> bool {
+    pub fn is_barred(&self) -> bool {
         self.service.as_ref().is_some_and(|own| own.is_barred())
     }
 
@@ -102,7 +113,7 @@ impl NodeContext {
     }
 
     /// For work that evaluates the records of peers: each response first adds the flushes that its sender knows.
-    pub(crate) fn exchanging_flushes(self) -> Self {
+    pub fn exchanging_flushes(self) -> Self {
         Self {
             transport: FlushExchange::over(self.transport, &self.flushes, &self.env.clock),
             ..self
@@ -124,7 +135,8 @@ impl NodeContext {
         self.service.as_ref().map(|service| &*service.leases)
     }
 
-    pub(crate) fn replica(&self) -> Option<&Replica> {
+    /// Its own records. A native client has none.
+    pub fn replica(&self) -> Option<&Replica> {
         self.service.as_ref().map(|service| &*service.replica)
     }
 
@@ -180,13 +192,13 @@ impl NodeContext {
     }
 
     /// Begins a frame to a peer.
-    pub(crate) fn frame(&self, wall: Millis) -> Operations {
+    pub fn frame(&self, wall: Millis) -> Operations {
         Operations::new(self.flushes.frame_context(wall))
     }
 
     /// The maximum length of the result of an update, in bytes: see [`MemoryLimit::longest_value`].
     #[must_use]
-    pub fn result_bytes_max(&self) -> usize {
+    pub(crate) fn result_bytes_max(&self) -> usize {
         self.memory.longest_value(self.value_bytes_max)
     }
 
@@ -217,10 +229,10 @@ impl NodeContext {
     }
 }
 
-#[cfg(test)]
+#[cfg(any(test, feature = "testing"))]
 impl NodeContext {
     /// A node with this replica and no hints.
-    pub(crate) fn for_tests(
+    pub fn for_tests(
         self_tag: NodeTag,
         replica: &Arc<Replica>,
         view: watch::Receiver<Arc<View>>,
@@ -229,7 +241,7 @@ impl NodeContext {
     ) -> Self {
         let params = view.borrow().params().clone();
         let merging = Merging::new(
-            crate::model::Conflicts::default(),
+            quorate_core::model::Conflicts::default(),
             self_tag,
             params.partitions,
             Box::new(|| 0),

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use super::clock::NodeClock;
-use crate::model::{Database, DatabaseSet, Flushes, Millis, NotFlushes, Stamp, Version};
-use crate::net::FrameContext;
-use crate::store::HeldFlushes;
-use crate::wire::Refusal;
+use quorate_core::model::{Database, DatabaseSet, Flushes, Millis, NotFlushes, Stamp, Version};
+use quorate_core::wire::Refusal;
+use quorate_net::FrameContext;
+use quorate_store::HeldFlushes;
 
 /// The last flush of each database. A new one is checked against the clock.
 #[derive(Debug)]
@@ -66,13 +66,13 @@ impl KnownFlushes {
 
     /// The last flush of each database that another node has applied.
     #[must_use]
-    pub fn shared(&self) -> Flushes {
+    pub(crate) fn shared(&self) -> Flushes {
         self.held.shared()
     }
 
     /// Flushes databases completely, where this copy is the only one. `stamp` is called while no
     /// update of a held record is in progress.
-    pub fn flush_alone(&self, databases: DatabaseSet, stamp: impl FnOnce() -> Version) {
+    pub(crate) fn flush_alone(&self, databases: DatabaseSet, stamp: impl FnOnce() -> Version) {
         if self.held.flush_all(databases, stamp) {
             self.flushed.notify_one();
         }
@@ -125,13 +125,13 @@ impl KnownFlushes {
 
     /// Up to which version the database of a key was flushed; `None` if no database ever was.
     #[must_use]
-    pub fn of(&self, key: &[u8]) -> Option<Version> {
+    pub(crate) fn of(&self, key: &[u8]) -> Option<Version> {
         self.held.of(key)
     }
 
     /// Whether the record of this key with this stamp was flushed.
     #[must_use]
-    pub fn covers(&self, key: &[u8], stamp: Stamp) -> bool {
+    pub(crate) fn covers(&self, key: &[u8], stamp: Stamp) -> bool {
         self.held.covers(key, stamp)
     }
 }

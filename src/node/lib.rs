@@ -14,6 +14,4 @@ pub mod replica;
 pub mod transactions;
 pub mod watches;
 
-pub use self::coordinator::admission::{
-    UNDER_WAY_BYTES_MAX as LARGE_UNDER_WAY_BYTES_MAX, WAITING_BYTES_MAX as LARGE_WAITING_BYTES_MAX,
-};
+pub use self::coordinator::admission::UNDER_WAY_BYTES_MAX as LARGE_UNDER_WAY_BYTES_MAX;

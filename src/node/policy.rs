@@ -7,10 +7,10 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use super::pubsub::{Channels, EventClasses};
-use crate::env::Env;
-use crate::model::{EvictionPolicy, MemoryLimit, Millis};
-use crate::msgpack::{decode_named, encode_named};
-use crate::protocol::Overrides;
+use quorate_core::model::{EvictionPolicy, MemoryLimit, Millis};
+use quorate_core::msgpack::{decode_named, encode_named};
+use quorate_env::Env;
+use quorate_protocol::Overrides;
 
 /// The eviction policy and the keyspace events of a node.
 #[derive(Debug)]

@@ -12,9 +12,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::digest::DigestSet;
-use crate::model::{Digest, Epoch, NodeTag, PartitionId};
-use crate::ring::View;
+use quorate_core::digest::DigestSet;
+use quorate_core::model::{Digest, Epoch, NodeTag, PartitionId};
+use quorate_core::ring::View;
 
 /// What one node knows about agreement with its peers.
 #[derive(Debug, Default)]
@@ -352,8 +352,8 @@ const ROUNDS_PATIENCE: u32 = 6;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::NodeId;
-    use crate::ring::{Member, Partitions, RingParams};
+    use quorate_core::model::NodeId;
+    use quorate_core::ring::{Member, Partitions, RingParams};
 
     const P: PartitionId = PartitionId(0);
 

@@ -11,12 +11,12 @@ use super::times::{
     LATE_FACTOR, LATE_MAX, LATE_MIN, NEWS_FOR, NO_VOTE_FOR, RECONNECTED_WITHIN, SLOW_MAX, SLOW_MIN,
     UNWATCHED_MAX, absent_after, late_after,
 };
-use crate::model::{NodeTag, lock};
-use crate::ring::View;
+use quorate_core::model::{NodeTag, lock};
+use quorate_core::ring::View;
 
 /// The history of each peer. All requests of a node share it.
 #[derive(Debug)]
-pub(crate) struct Contacts<T> {
+pub struct Contacts<T> {
     peers: Mutex<BTreeMap<NodeTag, Peer<T>>>,
     /// When the ring, or the reachability of its members, last changed.
     view_changed: Mutex<Option<T>>,
@@ -33,7 +33,7 @@ impl<T> Default for Contacts<T> {
 
 impl<T: TimePoint> Contacts<T> {
     /// A request was sent to a peer.
-    pub(crate) fn on_sent(&self, peer: NodeTag, now: T) {
+    pub fn on_sent(&self, peer: NodeTag, now: T) {
         let mut peers = self.peers();
         let peer = peers.entry(peer).or_default();
         if peer.silent_since.is_none()
@@ -46,12 +46,12 @@ impl<T: TimePoint> Contacts<T> {
     }
 
     /// Drops what is known of a peer.
-    pub(crate) fn forget(&self, peer: NodeTag) {
+    pub fn forget(&self, peer: NodeTag) {
         self.peers().remove(&peer);
     }
 
     /// A peer replied after this time.
-    pub(crate) fn on_answer(&self, peer: NodeTag, took: Duration, now: T) {
+    pub fn on_answer(&self, peer: NodeTag, took: Duration, now: T) {
         let mut peers = self.peers();
         let peer = peers.entry(peer).or_default();
         let since = peer.silent_since.and(peer.watched_since);
@@ -66,7 +66,7 @@ impl<T: TimePoint> Contacts<T> {
     }
 
     /// The ring has changed, or what gossip says about its members.
-    pub(crate) fn on_view(&self, before: &View, view: &View, now: T) {
+    pub fn on_view(&self, before: &View, view: &View, now: T) {
         *lock(&self.view_changed) = Some(now);
         for member in before.members() {
             if !member.reachable && view.is_reachable(member.tag) {
@@ -77,12 +77,12 @@ impl<T: TimePoint> Contacts<T> {
     }
 
     /// Whether that was so recent that more nodes may be reachable in a moment.
-    pub(crate) fn is_settling(&self, now: T) -> bool {
+    pub fn is_settling(&self, now: T) -> bool {
         lock(&self.view_changed).is_some_and(|at| now < at + NEWS_FOR)
     }
 
     /// A home has failed as a proposer.
-    pub(crate) fn avoid(&self, home: NodeTag, until: T) {
+    pub fn avoid(&self, home: NodeTag, until: T) {
         self.peers().entry(home).or_default().avoided_until = Some(until);
     }
 
@@ -93,7 +93,7 @@ impl<T: TimePoint> Contacts<T> {
     }
 
     /// Whether a peer has not replied for longer than it usually takes.
-    pub(crate) fn is_late(&self, peer: NodeTag, now: T) -> bool {
+    pub fn is_late(&self, peer: NodeTag, now: T) -> bool {
         self.peers()
             .get(&peer)
             .is_some_and(|peer| peer.is_silent(now))
@@ -107,18 +107,18 @@ impl<T: TimePoint> Contacts<T> {
     }
 
     /// A peer replied, but the time that it took does not depend on the peer alone and is not recorded.
-    pub(crate) fn on_sign(&self, peer: NodeTag) {
+    pub fn on_sign(&self, peer: NodeTag) {
         self.peers().entry(peer).or_default().silent_since = None;
     }
 
     /// A peer has refused to vote on an update, or has failed to.
-    pub(crate) fn on_no_vote(&self, peer: NodeTag, now: T) {
+    pub fn on_no_vote(&self, peer: NodeTag, now: T) {
         self.peers().entry(peer).or_default().votes_from = Some(now + NO_VOTE_FOR);
     }
 
     /// A request could not be sent because there is no connection to the peer. Returns whether this is
     /// recent, so that a new connection is likely within the time of a request.
-    pub(crate) fn on_unreachable(&self, peer: NodeTag, now: T) -> bool {
+    pub fn on_unreachable(&self, peer: NodeTag, now: T) -> bool {
         let mut peers = self.peers();
         let peer = peers.entry(peer).or_default();
         let known = peer.unreachable.filter(|known| now < known.last + NEWS_FOR);
@@ -147,7 +147,7 @@ impl<T: TimePoint> Contacts<T> {
     }
 
     /// A peer has refused to vote because it has not synced yet.
-    pub(crate) fn on_syncing(&self, peer: NodeTag, now: T) {
+    pub fn on_syncing(&self, peer: NodeTag, now: T) {
         self.peers().entry(peer).or_default().syncs_until = Some(now + NO_VOTE_FOR);
     }
 
@@ -159,7 +159,7 @@ impl<T: TimePoint> Contacts<T> {
     }
 
     /// Since when none of these peers has replied to a request; `now` if one has replied to its last one.
-    pub(crate) fn silent_since(&self, asked: impl Iterator<Item = NodeTag>, now: T) -> T {
+    pub fn silent_since(&self, asked: impl Iterator<Item = NodeTag>, now: T) -> T {
         let peers = self.peers();
         let since = |tag| peers.get(&tag).and_then(|peer| peer.silent_since);
         asked
@@ -169,7 +169,7 @@ impl<T: TimePoint> Contacts<T> {
     }
 
     /// Since when a peer has been asked again and again without a reply; `now` if it has not.
-    pub(crate) fn failing_since(&self, peer: NodeTag, now: T) -> T {
+    pub fn failing_since(&self, peer: NodeTag, now: T) -> T {
         self.peers()
             .get(&peer)
             .and_then(|peer| peer.silent_since.and(peer.watched_since))
@@ -180,7 +180,7 @@ impl<T: TimePoint> Contacts<T> {
     ///
     /// One that has never replied is taken to be like the slowest other peer. That is common: a node without clients sends
     /// requests only for the keys of which it is the first home.
-    pub(crate) fn silent_from(&self, asked: impl Iterator<Item = NodeTag>, now: T) -> T {
+    pub fn silent_from(&self, asked: impl Iterator<Item = NodeTag>, now: T) -> T {
         let peers = self.peers();
         let p95 = |peer: &Peer<T>| (peer.latency.samples > 0).then(|| peer.latency.p95());
         let slowest = || peers.values().filter_map(p95).max();
@@ -198,15 +198,12 @@ impl<T: TimePoint> Contacts<T> {
     }
 
     /// How long to wait for any of these peers before it counts as slow.
-    pub(crate) fn slow_after(&self, asked: impl Iterator<Item = NodeTag>) -> Duration {
+    pub fn slow_after(&self, asked: impl Iterator<Item = NodeTag>) -> Duration {
         self.known_slow_after(asked).unwrap_or(SLOW_MAX)
     }
 
     /// The same, if any of them has ever replied. One that has not does not prolong the wait for the others.
-    pub(crate) fn known_slow_after(
-        &self,
-        asked: impl Iterator<Item = NodeTag>,
-    ) -> Option<Duration> {
+    pub fn known_slow_after(&self, asked: impl Iterator<Item = NodeTag>) -> Option<Duration> {
         // A batch has many requests for the same few peers.
         let mut distinct = SmallVec::<[NodeTag; 8]>::new();
         for peer in asked {

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Conflicts, Keyspaces, Levels, NodeTag, Quorum};
-use crate::msgpack::{decode_named, encode_named};
-use crate::ring::{LossState, Member, Partitions, Phase};
+use quorate_core::model::{Conflicts, Keyspaces, Levels, NodeTag, Quorum};
+use quorate_core::msgpack::{decode_named, encode_named};
+use quorate_core::ring::{LossState, Member, Partitions, Phase};
 
 /// The cluster as one node sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,7 +15,7 @@ pub struct Description {
     pub settings: ClientSettings,
     /// The random number that the ring drew when it was created; 0 before that.
     pub ring_id: u64,
-    /// See [`View::version`](crate::ring::View::version).
+    /// See [`View::version`](quorate_core::ring::View::version).
     pub version: u64,
     /// How far the present change of the ring is.
     pub phase: Phase,

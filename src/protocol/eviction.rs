@@ -6,7 +6,7 @@
 //!
 //! If w is less than a majority, a majority can miss an acknowledged write. Then it takes as many homes as a read does.
 
-use crate::model::{Quorum, Stamp, Version, majority};
+use quorate_core::model::{Quorum, Stamp, Version, majority};
 
 /// What a home holds of a key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -67,7 +67,7 @@ pub fn fate_of(states: &[Option<HomeState>], quorum: Quorum) -> Fate {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{HlcTime, NodeTag};
+    use quorate_core::model::{HlcTime, NodeTag};
 
     fn version(hlc: u64) -> Version {
         Version {

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::digest::{CodedSymbol, Decoder, Item, SYMBOL_BYTES, SessionKey};
+use quorate_core::digest::{CodedSymbol, Decoder, Item, SYMBOL_BYTES, SessionKey};
 
 /// One comparison.
 #[derive(Debug)]
@@ -170,7 +170,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::digest::Encoder;
+    use quorate_core::digest::Encoder;
 
     fn items(states: &[(u64, u64)]) -> BTreeSet<Item> {
         let items = states.iter().map(|&(key, state)| Item { key, state });

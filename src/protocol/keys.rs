@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use super::quorum::QuorumNotMet;
 use super::read::rank;
-use crate::model::{Kind, Millis, PartitionId, Stamp, Summary, Version};
-use crate::wire::ListedKeys;
+use quorate_core::model::{Kind, Millis, PartitionId, Stamp, Summary, Version};
+use quorate_core::wire::ListedKeys;
 
 /// What one home holds of a partition, starting from some key hash.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -230,7 +230,7 @@ const SUMMARY_BYTES: usize = 32;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{HlcTime, NodeTag};
+    use quorate_core::model::{HlcTime, NodeTag};
 
     const P: PartitionId = PartitionId(0);
 

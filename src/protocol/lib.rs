@@ -24,49 +24,47 @@ mod read;
 mod ring_change;
 mod staleness;
 mod time_point;
-pub(crate) mod times;
+pub mod times;
 mod waiting;
 mod watch;
 mod write;
 
 pub use agreement::{Agreement, PeerAgreement};
-pub(crate) use caspaxos::differences::DifferenceLog;
+pub use caspaxos::differences::DifferenceLog;
 pub use caspaxos::{
     Evaluated, Evaluation, Lineage, Promise, Proposed, UpdateAction, UpdateId, UpdateOp,
     UpdatePlan, Updated, Updates,
 };
-pub(crate) use contacts::Contacts;
+pub use contacts::Contacts;
 pub use description::{ClientSettings, Description};
 pub use eviction::{Fate, HomeState, fate_of};
 pub use exchange::{ComparisonStep, Differences, Exchange, STATE_BYTES};
-pub use hints::{
-    Ended, HINT_BYTES, Hint, HintLimits, HintQueues, HintSummary, Kept, Missed, MissedExpiry,
-};
+pub use hints::{Ended, Hint, HintLimits, HintQueues, HintSummary, Kept, Missed, MissedExpiry};
 pub use keys::{FoundKey, HomeKeys, KeysPage, KeysReplies, MergedKeys};
 pub use lease::{
-    ALL_KEYS, EXPIRY_MARGIN, GrantScope, Grantor, HITS_REPORTED, Holder, LeaseCall, LeaseHit,
-    Lookup, MEMBERS_PER_HOME_MAX, MarkTally, RecallPush, SESSION_AT_HOLDER, SESSION_AT_HOME,
-    Settlement, StandingCall, StandingGrantor, StandingHolder, StandingPush, StandingState, Uptime,
-    Wish, as_granted, grants_needed, may_serve,
+    ALL_KEYS, GrantScope, Grantor, HITS_REPORTED, Holder, LeaseCall, LeaseHit, Lookup,
+    MEMBERS_PER_HOME_MAX, MarkTally, RecallPush, SESSION_AT_HOLDER, SESSION_AT_HOME, Settlement,
+    StandingCall, StandingGrantor, StandingHolder, StandingPush, StandingState, Uptime, Wish,
+    as_granted, grants_needed, may_serve,
 };
-pub(crate) use liveness::{Contact, Liveness, Precedence};
+pub use liveness::{Contact, Liveness, Precedence};
 pub use loss::{PERMIT_AT_HOLDER, PERMIT_AT_VOTER, Survey};
 pub use merge::{
     ContextKey, Edit, EditLimits, Issuer, MergeError, MergeRead, MergeReply, Observed, Planned,
     Source, reduce,
 };
 pub use overrides::{Override, Overrides};
-pub(crate) use plain::{FirstTry, PlainOp, PlainStep, UpdateEnd};
+pub use plain::{FirstTry, PlainOp, PlainStep, UpdateEnd};
 pub use presence::{Presence, Standing, needs_synced_homes};
-pub use quorum::{JointVoters, QuorumNotMet, StandIn, Voters, other_side_counts};
+pub use quorum::{JointVoters, QuorumNotMet, StandIn, Voters};
 pub use read::{OtherHomes, ReadAction, ReadOp, ReadPlan, ReadReply, StandIns, Want};
 pub use ring_change::{
     RingProgress, RingProgresses, is_blocked, may_abort, may_advance, may_roll_back,
 };
 pub use staleness::{Samples, WriteSample};
+pub use time_point::TimePoint;
 pub use waiting::{WaitPlace, WaitingLines};
 pub use watch::{
-    POLL_GRACE, PrefixLog, PrefixTally, WatchCall, WatchEnd, WatchHost, WatchRing, WatchTable,
-    poll_hold,
+    PrefixLog, PrefixTally, WatchCall, WatchEnd, WatchHost, WatchRing, WatchTable, poll_hold,
 };
 pub use write::{WriteAction, WriteOp, WritePlan};

@@ -8,35 +8,45 @@ use super::contacts::Contacts;
 use super::presence::{Presence, Standing};
 use super::quorum::QuorumNotMet;
 use super::time_point::TimePoint;
-use crate::model::{NodeTag, PartitionId, majority};
-use crate::ring::View;
+use quorate_core::model::{NodeTag, PartitionId, majority};
+use quorate_core::ring::View;
 
 /// How well a node answers. [`times`](super::times) says when it goes from one to the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Contact {
+pub enum Contact {
+    /// It is unreachable.
     Down,
+    /// It has been silent for a whole timeout.
     TimedOut,
+    /// It answers, but not in its usual time.
     Late,
+    /// It answers in its usual time.
     Prompt,
 }
 
 /// The ring as one node judges it at one moment.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Liveness<'a, T> {
-    pub(crate) own: NodeTag,
-    pub(crate) view: &'a View,
-    pub(crate) contacts: &'a Contacts<T>,
-    pub(crate) timeout: Duration,
-    pub(crate) now: T,
+pub struct Liveness<'a, T> {
+    /// The node that judges.
+    pub own: NodeTag,
+    /// Its view of the ring.
+    pub view: &'a View,
+    /// How its peers have answered lately.
+    pub contacts: &'a Contacts<T>,
+    /// `request_timeout`
+    pub timeout: Duration,
+    /// The moment.
+    pub now: T,
 }
 
 impl<T: TimePoint> Liveness<'_, T> {
     /// Whether a node is the whole ring, and so every quorum.
-    pub(crate) fn is_alone(own: NodeTag, view: &View) -> bool {
+    pub fn is_alone(own: NodeTag, view: &View) -> bool {
         matches!(view.members(), [member] if member.tag == own) && !view.waits_for_ring()
     }
 
-    pub(crate) fn contact(&self, node: NodeTag) -> Contact {
+    /// How well a node answers.
+    pub fn contact(&self, node: NodeTag) -> Contact {
         if node == self.own {
             Contact::Prompt
         } else if !self.is_up(node) {
@@ -51,12 +61,12 @@ impl<T: TimePoint> Liveness<'_, T> {
     }
 
     /// Whether a node is not [`Contact::Down`].
-    pub(crate) fn is_up(&self, node: NodeTag) -> bool {
+    pub fn is_up(&self, node: NodeTag) -> bool {
         node == self.own || self.view.is_reachable(node)
     }
 
     /// The nodes that are late or worse. Usually there are none.
-    pub(crate) fn missing(&self) -> SmallVec<[NodeTag; 2]> {
+    pub fn missing(&self) -> SmallVec<[NodeTag; 2]> {
         let mut missing = self.contacts.silent(self.now);
         if !self.view.is_whole() {
             let members = self.view.members().iter();
@@ -70,12 +80,7 @@ impl<T: TimePoint> Liveness<'_, T> {
     }
 
     /// Who is there for a partition. `votes`: whether this node does, if it is a home.
-    pub(crate) fn presence(
-        &self,
-        partition: PartitionId,
-        votes: bool,
-        is_sloppy: bool,
-    ) -> Presence {
+    pub fn presence(&self, partition: PartitionId, votes: bool, is_sloppy: bool) -> Presence {
         let view = self.view;
         let answers = |node: NodeTag| self.contact(node) >= Contact::Late;
         let standing = |home| {
@@ -96,7 +101,7 @@ impl<T: TimePoint> Liveness<'_, T> {
     }
 
     /// How many homes are up, and how many an update needs.
-    pub(crate) fn reach(&self, partition: PartitionId) -> QuorumNotMet {
+    pub fn reach(&self, partition: PartitionId) -> QuorumNotMet {
         let view = self.view;
         let homes = view.homes(partition);
         let others = view.others(partition);
@@ -116,7 +121,7 @@ impl<T: TimePoint> Liveness<'_, T> {
     }
 
     /// Whether a home of a partition is down, and not expected back in a moment.
-    pub(crate) fn has_lost_home(&self, partition: PartitionId) -> bool {
+    pub fn has_lost_home(&self, partition: PartitionId) -> bool {
         !self
             .view
             .homes(partition)
@@ -126,7 +131,7 @@ impl<T: TimePoint> Liveness<'_, T> {
     }
 
     /// Whether the ring may go on without this node's side of a split. If homes there refuse a request, retries do not help.
-    pub(crate) fn is_shut_out(&self) -> bool {
+    pub fn is_shut_out(&self) -> bool {
         let view = self.view;
         if !view.continues() || view.is_whole() || self.contacts.is_settling(self.now) {
             return false;
@@ -144,7 +149,7 @@ impl<T: TimePoint> Liveness<'_, T> {
 
     /// So many of the peers among these homes that are likely to vote first, and after how long they count as slow. `None`: too
     /// few are known to vote.
-    pub(crate) fn fastest(
+    pub fn fastest(
         &self,
         homes: impl Iterator<Item = NodeTag>,
         count: usize,
@@ -158,7 +163,7 @@ impl<T: TimePoint> Liveness<'_, T> {
     ///
     /// Nodes learn from gossip that a home stops or is back, but some hundred milliseconds apart. Two homes would propose
     /// meanwhile, and preempt each other. So a home refuses updates at these times, and all nodes learn it at once.
-    pub(crate) fn proposer(
+    pub fn proposer(
         &self,
         partition: PartitionId,
         tried: &[NodeTag],
@@ -188,7 +193,7 @@ impl<T: TimePoint> Liveness<'_, T> {
     }
 
     /// Whether a prompt home comes before this node in the preference list.
-    pub(crate) fn is_preceded(&self, partition: PartitionId) -> bool {
+    pub fn is_preceded(&self, partition: PartitionId) -> bool {
         let mut before = self
             .view
             .homes(partition)
@@ -199,7 +204,7 @@ impl<T: TimePoint> Liveness<'_, T> {
 
     /// Whether all peers among these nodes were out of reach a moment ago. Then it was probably this node that was cut off.
     /// Its connections come back one by one, and the homes that it still misses are up and may have taken writes.
-    pub(crate) fn is_reconnecting(&self, replied: impl Iterator<Item = NodeTag>) -> bool {
+    pub fn is_reconnecting(&self, replied: impl Iterator<Item = NodeTag>) -> bool {
         let mut peers = replied.filter(|node| *node != self.own).peekable();
         peers.peek().is_some()
             && peers.all(|peer| !self.is_up(peer) || self.contacts.is_just_back(peer, self.now))
@@ -208,8 +213,11 @@ impl<T: TimePoint> Liveness<'_, T> {
 
 /// The place of a home among the proposers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Precedence {
+pub enum Precedence {
+    /// This node comes before the other homes.
     First,
+    /// The homes come in the order of the preference list.
     InOrder,
+    /// The home comes after the others.
     Avoided,
 }

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::model::{HlcTime, NodeTag, PartitionId, majority};
-use crate::ring::{Emptied, FORCED_AHEAD, RingMember, RingRecord, View};
-use crate::wire::NodeCensus;
+use quorate_core::model::{HlcTime, NodeTag, PartitionId, majority};
+use quorate_core::ring::{Emptied, FORCED_AHEAD, RingMember, RingRecord, View};
+use quorate_core::wire::NodeCensus;
 
 /// How long a permit lasts, from asking for it.
 pub const PERMIT_AT_HOLDER: Duration = Duration::from_secs(5);
@@ -185,7 +185,7 @@ impl Survey<'_> {
 mod tests {
     use super::*;
 
-    use crate::ring::{Member, MemberState, Phase, RingParams, Role};
+    use quorate_core::ring::{Member, MemberState, Phase, RingParams, Role};
 
     /// A ring in which all members are present and complete.
     fn with_survey(size: usize, test: impl FnOnce(Survey<'_>, &[NodeTag])) {
@@ -202,7 +202,7 @@ mod tests {
         let record = RingRecord::first(1, (0..size).map(member).collect()).continuing(true);
         let params = RingParams {
             cluster: "test".to_owned(),
-            partitions: crate::ring::Partitions::new(16).unwrap(),
+            partitions: quorate_core::ring::Partitions::new(16).unwrap(),
             n: 3,
         };
         let members = Vec::from_iter(record.members.iter().map(|of| Member::new(of.id.clone())));

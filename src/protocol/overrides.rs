@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::Millis;
+use quorate_core::model::Millis;
 
 /// The last change of each setting.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +33,7 @@ pub struct Override {
 impl Override {
     /// A change at this time.
     #[must_use]
-    pub const fn new(at: Millis, value: u16) -> Self {
+    pub(crate) const fn new(at: Millis, value: u16) -> Self {
         Self {
             at,
             value: Some(value),

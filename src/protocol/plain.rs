@@ -13,12 +13,12 @@ use std::time::Duration;
 use super::presence::Presence;
 use super::time_point::TimePoint;
 use super::times::MAJORITY_CHECK;
-use crate::model::Version;
-use crate::wire::Refusal;
+use quorate_core::model::Version;
+use quorate_core::wire::Refusal;
 
 /// What came of sending a request once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum FirstTry {
+pub enum FirstTry {
     /// It is a read, and a write in progress has prevented it.
     Prevented,
     /// It is a write that was not sent.
@@ -31,7 +31,7 @@ pub(crate) enum FirstTry {
 
 /// How an update has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum UpdateEnd {
+pub enum UpdateEnd {
     /// With a reply, or an error that nothing here can mend.
     Final,
     /// The homes answer, but its time was over. Their clocks may be ahead, or the key was busy.
@@ -44,7 +44,7 @@ pub(crate) enum UpdateEnd {
 
 /// What the driver has to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PlainStep {
+pub enum PlainStep {
     /// After this pause, call [`PlainOp::begin_update`] and submit the request as an update.
     Update(Duration),
     /// Wait for the update, and call [`PlainOp::on_wake`] if it has not ended by [`PlainOp::wakes_at`].
@@ -57,7 +57,7 @@ pub(crate) enum PlainStep {
 
 /// One request.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct PlainOp<T> {
+pub struct PlainOp<T> {
     first: FirstTry,
     begun: T,
     timeout: Duration,
@@ -68,7 +68,8 @@ pub(crate) struct PlainOp<T> {
 }
 
 impl<T: TimePoint> PlainOp<T> {
-    pub(crate) const fn new(
+    /// A write that has begun at this time.
+    pub const fn new(
         first: FirstTry,
         begun: T,
         timeout: Duration,
@@ -84,7 +85,7 @@ impl<T: TimePoint> PlainOp<T> {
     }
 
     /// The first step. `presence` is `None` if all nodes are prompt.
-    pub(crate) fn start(&self, presence: Option<Presence>) -> PlainStep {
+    pub fn start(&self, presence: Option<Presence>) -> PlainStep {
         match self.first {
             FirstTry::NoMajority => PlainStep::StandIns,
             FirstTry::Skipped | FirstTry::Undecided(_)
@@ -97,7 +98,7 @@ impl<T: TimePoint> PlainOp<T> {
     }
 
     /// The version with which the write may have taken effect before.
-    pub(crate) const fn tried(&self) -> Option<Version> {
+    pub const fn tried(&self) -> Option<Version> {
         match self.first {
             FirstTry::Undecided(version) => Some(version),
             _ => None,
@@ -105,17 +106,18 @@ impl<T: TimePoint> PlainOp<T> {
     }
 
     /// Returns the time limit of an update that is submitted now.
-    pub(crate) fn begin_update(&mut self, now: T) -> Option<Duration> {
+    pub fn begin_update(&mut self, now: T) -> Option<Duration> {
         self.wakes_at = self.patience.map(|patience| now + patience);
         self.patience
     }
 
-    pub(crate) const fn wakes_at(&self) -> Option<T> {
+    /// When the driver must call it even without a reply.
+    pub const fn wakes_at(&self) -> Option<T> {
         self.wakes_at
     }
 
     /// The update is past its limit, and has not ended.
-    pub(crate) fn on_wake(&mut self, presence: Presence, now: T) -> PlainStep {
+    pub fn on_wake(&mut self, presence: Presence, now: T) -> PlainStep {
         let due = self.wakes_at.replace(now + MAJORITY_CHECK);
         let has_stalled = due.is_none_or(|due| now >= due + MAJORITY_CHECK);
         if has_stalled || presence.has_voters() {
@@ -130,7 +132,7 @@ impl<T: TimePoint> PlainOp<T> {
     }
 
     /// The update has ended.
-    pub(crate) fn on_end(
+    pub fn on_end(
         &mut self,
         end: UpdateEnd,
         presence: impl FnOnce() -> Presence,
@@ -165,7 +167,7 @@ impl<T: TimePoint> PlainOp<T> {
 mod tests {
     use super::PlainStep::{Reply, StandIns, Update, Wait};
     use super::*;
-    use crate::protocol::Standing;
+    use crate::Standing;
 
     const PATIENCE: Duration = Duration::from_millis(250);
 

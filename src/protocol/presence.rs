@@ -1,7 +1,7 @@
 //! Who answers, votes or stands in for a partition, given what is known about each node.
 
 use super::quorum::{QuorumNotMet, other_side_counts};
-use crate::model::{Level, majority};
+use quorate_core::model::{Level, majority};
 
 /// What can be expected of a home.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,7 +60,7 @@ impl Presence {
 
     /// Adds one of these nodes for each home that is away.
     #[must_use]
-    pub fn with_stand_ins(self, answering: impl Iterator) -> Self {
+    pub(crate) fn with_stand_ins(self, answering: impl Iterator) -> Self {
         let away = usize::from(self.homes - self.answering);
         Self {
             stand_ins: narrow(answering.take(away).count()),
@@ -104,13 +104,13 @@ impl Presence {
 
     /// Whether a quorum is possible if stand-ins and syncing homes count.
     #[must_use]
-    pub fn has_sloppy_quorum(self) -> bool {
+    pub(crate) fn has_sloppy_quorum(self) -> bool {
         self.answering + self.stand_ins >= self.majority()
     }
 
     /// Whether there is a quorum only with stand-ins.
     #[must_use]
-    pub fn needs_stand_ins(self) -> bool {
+    pub(crate) fn needs_stand_ins(self) -> bool {
         self.answering < self.majority() && self.has_sloppy_quorum()
     }
 

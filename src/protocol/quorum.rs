@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::model::majority;
-use crate::wire::Refusal;
+use quorate_core::model::majority;
+use quorate_core::wire::Refusal;
 
 /// Too few replicas replied in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error, Serialize, Deserialize)]
@@ -44,7 +44,7 @@ impl Voters {
 
     /// These and one more.
     #[must_use]
-    pub const fn with(self, replica: usize) -> Self {
+    pub(crate) const fn with(self, replica: usize) -> Self {
         Self(self.0 | Self::bit(replica))
     }
 
@@ -86,7 +86,7 @@ impl JointVoters {
 
     /// How many replicas of each group are so, at least.
     #[must_use]
-    pub fn count(self, replicas: usize, is_so: impl Fn(usize) -> bool) -> u8 {
+    pub(crate) fn count(self, replicas: usize, is_so: impl Fn(usize) -> bool) -> u8 {
         let of = |voters: Voters| {
             count(0..replicas, |number| {
                 voters.contains(number) && is_so(number)
@@ -106,7 +106,7 @@ impl JointVoters {
 
     /// The size of the larger group.
     #[must_use]
-    pub fn size(self, replicas: usize) -> usize {
+    pub(crate) fn size(self, replicas: usize) -> usize {
         let of = |voters: Voters| {
             (0..replicas)
                 .filter(|number| voters.contains(*number))
@@ -119,7 +119,7 @@ impl JointVoters {
 /// What `got` replies from the other side of a change count for, where quorums are sized for the side that reads ask. The two
 /// differ in size only below n members. All of a smaller side are enough, and a larger one needs its own majority.
 #[must_use]
-pub fn other_side_counts(got: u8, others: usize, homes: usize) -> u8 {
+pub(crate) fn other_side_counts(got: u8, others: usize, homes: usize) -> u8 {
     let all = u8::try_from(homes).unwrap_or(u8::MAX);
     if got > 0 && usize::from(got) == others {
         got.max(all)

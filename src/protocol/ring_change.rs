@@ -66,8 +66,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::model::{NodeTag, PartitionId, Quorum};
-use crate::ring::{MemberState, Phase, View};
+use quorate_core::model::{NodeTag, PartitionId, Quorum};
+use quorate_core::ring::{MemberState, Phase, View};
 
 /// What a node has replied about its part in a change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -233,8 +233,8 @@ const REPAIRED_AFTER: Duration = Duration::from_secs(30);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::NodeId;
-    use crate::ring::{Member, Partitions, RingParams};
+    use quorate_core::model::NodeId;
+    use quorate_core::ring::{Member, Partitions, RingParams};
 
     fn member(name: &str, state: MemberState) -> Member {
         Member {

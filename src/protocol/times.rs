@@ -10,19 +10,19 @@
 use std::time::Duration;
 
 /// After how long a home node counts as late, so that a stand-in is asked as well.
-pub(crate) fn late_after(p95: Duration) -> Duration {
+pub fn late_after(p95: Duration) -> Duration {
     (p95 * LATE_FACTOR).clamp(LATE_MIN, LATE_MAX)
 }
 
 /// After how long a write goes on without a home on which its place in the order of writes depends. A home that is only
 /// busy must not count as down, and most of the timeout must be left for stand-ins.
-pub(crate) fn absent_after(timeout: Duration) -> Duration {
+pub fn absent_after(timeout: Duration) -> Duration {
     timeout / 4
 }
 
 /// How long a home with this 95th percentile may take for a small update before the next one is tried. An update takes two
 /// round trips, and a home that is only busy would compete with the next one.
-pub(crate) fn proposer_patience(p95: Duration, timeout: Duration) -> Duration {
+pub fn proposer_patience(p95: Duration, timeout: Duration) -> Duration {
     LATE_MAX.min(timeout / 5).max(2 * late_after(p95))
 }
 
@@ -34,18 +34,18 @@ pub(crate) const LATE_FACTOR: u32 = 4;
 pub(crate) const LATE_MIN: Duration = Duration::from_millis(25);
 pub(crate) const LATE_MAX: Duration = Duration::from_millis(200);
 /// From then on, a wait for a proposer checks whether it has fallen silent.
-pub(crate) const SILENCE_MIN: Duration = Duration::from_millis(30);
+pub const SILENCE_MIN: Duration = Duration::from_millis(30);
 /// The pause between these checks. If one comes this much too late, the node itself has stalled, and replies may be waiting in
 /// its socket.
-pub(crate) const SILENCE_CHECK: Duration = Duration::from_millis(5);
+pub const SILENCE_CHECK: Duration = Duration::from_millis(5);
 /// The same for a plain write that waits for a majority.
 pub(crate) const MAJORITY_CHECK: Duration = Duration::from_millis(10);
 /// A proposer that has failed is passed over for a few rounds.
-pub(crate) const AVOIDED_MIN: Duration = Duration::from_millis(20);
+pub const AVOIDED_MIN: Duration = Duration::from_millis(20);
 /// Or for this long, if another try would be costly.
-pub(crate) const AVOIDED_MAX: Duration = Duration::from_secs(1);
+pub const AVOIDED_MAX: Duration = Duration::from_secs(1);
 /// For this long, gossip may be wrong that a majority is down.
-pub(crate) const CUT_OFF_FOR: Duration = Duration::from_millis(100);
+pub const CUT_OFF_FOR: Duration = Duration::from_millis(100);
 /// A refusal to vote is remembered for this long. A node that has started does not vote for some seconds.
 pub(crate) const NO_VOTE_FOR: Duration = Duration::from_secs(1);
 /// A peer that was not asked for longer may have been back meanwhile.

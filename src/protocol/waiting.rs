@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::model::Kind;
+use quorate_core::model::Kind;
 
 /// Orders waiters: the microsecond of their arrival, and a number.
 pub type WaitPlace = (u64, u64);

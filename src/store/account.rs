@@ -2,7 +2,7 @@
 
 use super::evict::FACTORS;
 use super::{EvictionReport, HitEstimate, Slot, Store};
-use crate::model::{MemoryLimit, MemoryUse, Millis};
+use quorate_core::model::{MemoryLimit, MemoryUse, Millis};
 
 impl Store {
     /// The memory that it takes, by use.

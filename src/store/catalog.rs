@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::digests::GROUP;
 use super::packed::Packed;
-use crate::model::{Database, KeyCounts, KeyHasher, Kind, Millis, Version};
+use quorate_core::model::{Database, KeyCounts, KeyHasher, Kind, Millis, Version};
 
 /// Follows each change of a slab.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::Store;
-use crate::model::{PartitionId, lock};
+use quorate_core::model::{PartitionId, lock};
 
 /// The hashes of the last changed keys. Its size does not depend on the number of readers: each knows its own position.
 #[derive(Debug, Default)]
@@ -79,8 +79,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::model::KeyHasher;
-    use crate::store::Limits;
+    use crate::Limits;
+    use quorate_core::model::KeyHasher;
 
     #[test]
     fn a_reader_gets_all_changes_or_learns_that_it_has_missed_some() {

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use super::digests::{DigestShare, Digests, GROUP};
 use super::{Due, Group, Held, Packed, Slot, Store, group_of, place_in_group, table_hash};
-use crate::model::{Digest, Epoch, HashedKey, Kind, Millis, PartitionId, RecordRef, Stamp};
+use quorate_core::model::{Digest, Epoch, HashedKey, Kind, Millis, PartitionId, RecordRef, Stamp};
 
 /// The state of each key: the hash of the key, and a hash of its record.
 pub type States = Vec<(u64, u64)>;
@@ -366,7 +366,7 @@ impl Store {
 
     /// Checks every record of a group for damage, removes damaged ones, and recomputes the digests. It reads the whole group
     /// under its lock.
-    pub fn scrub(&self, number: u16) -> Scrubbed {
+    pub(crate) fn scrub(&self, number: u16) -> Scrubbed {
         self.scrub_all(number, true)
     }
 

@@ -11,8 +11,8 @@
 //! purged. When that begins depends only on the record and the digest epoch. So replicas agree on it
 //! even if their clocks differ, or if one of them frees expired records earlier.
 
-use crate::model::cache_line::fetch;
-use crate::model::{Digest, Epoch, Millis};
+use quorate_core::model::cache_line::fetch;
+use quorate_core::model::{Digest, Epoch, Millis};
 
 /// The share of one record in the digest of its partition, and for how long it is counted.
 #[derive(Debug, Clone, Copy)]

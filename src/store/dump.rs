@@ -1,7 +1,7 @@
 //! All records of a node that has stopped, for its image.
 
 use super::{Packed, Store};
-use crate::model::{PartitionId, RecordRef, Version};
+use quorate_core::model::{PartitionId, RecordRef, Version};
 
 /// What a store holds of one partition.
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::packed::Packed;
 use super::{Store, group_of};
-use crate::model::{HashedKey, Kind, Millis, PartitionId, RecordRef};
+use quorate_core::model::{HashedKey, Kind, Millis, PartitionId, RecordRef};
 
 /// Learns of expired values that are overwritten before a scan has found them.
 pub trait ExpiryObserver: Debug + Send + Sync {

@@ -2,7 +2,7 @@
 
 use super::slab::Slot;
 use super::{Group, Held, Store, covers, group_of, place_in_group, table_hash};
-use crate::model::{Expiry, HashedKey, Millis, RecordRef, Stamp, Summary, Version};
+use quorate_core::model::{Expiry, HashedKey, Millis, RecordRef, Stamp, Summary, Version};
 
 /// The result of a change of expiry alone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +24,13 @@ pub enum ExpiryChange {
 impl Store {
     /// Changes the expiry of a live value and nothing else. `version` is that of the change: a newer
     /// write or change of expiry wins.
-    pub fn change_expiry(&self, key: HashedKey<'_>, expiry: Expiry, now: Millis) -> ExpiryChange {
+    #[cfg(test)]
+    pub(crate) fn change_expiry(
+        &self,
+        key: HashedKey<'_>,
+        expiry: Expiry,
+        now: Millis,
+    ) -> ExpiryChange {
         self.change_expiry_of(key, expiry, None, now)
     }
 

@@ -11,7 +11,7 @@ use std::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use bytes::Bytes;
 
 use super::{Held, Store};
-use crate::model::{
+use quorate_core::model::{
     Database, DatabaseSet, Flushes, KeyHasher, Millis, PartitionId, Prior, Stamp, Version,
     read_lock, write_lock,
 };
@@ -247,7 +247,8 @@ impl Store {
 
     /// The number of live values of a database in a group, by partition.
     #[must_use]
-    pub fn count_live(
+    #[cfg(test)]
+    pub(crate) fn count_live(
         &self,
         number: u16,
         database: Database,
@@ -270,7 +271,7 @@ mod tests {
 
     use super::super::{Applied, ExpiryChange, Limits};
     use super::*;
-    use crate::model::{Digest, Expiry, HashedKey, HlcTime, KeyHasher, NodeTag, Record};
+    use quorate_core::model::{Digest, Expiry, HashedKey, HlcTime, KeyHasher, NodeTag, Record};
 
     fn version(hlc: u64) -> Version {
         Version {

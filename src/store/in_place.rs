@@ -2,7 +2,7 @@
 
 use super::packed::ReadyRecord;
 use super::{Applied, Arriving, Held, Store, group_of};
-use crate::model::{
+use quorate_core::model::{
     Body, HashedKey, Kind, LARGE_COLLECTION_BYTES, Millis, Record, StoredCollection, Version,
 };
 

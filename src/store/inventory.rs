@@ -2,7 +2,7 @@
 
 use super::Store;
 use super::packed::Packed;
-use crate::model::{Database, KeyLabel, Kind, LargeKey, Millis, PartitionKeys, TOP_KEYS};
+use quorate_core::model::{Database, KeyLabel, Kind, LargeKey, Millis, PartitionKeys, TOP_KEYS};
 
 /// What a store holds for clients. Its size does not depend on the number of records.
 #[derive(Debug, Default)]

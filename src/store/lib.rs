@@ -54,10 +54,6 @@ use self::packed::Layout;
 use self::purge::{Churn, Purges};
 use self::slab::Arrival;
 use self::spread::Spread;
-use crate::model::{
-    Body, Epoch, HashedKey, KeyHasher, KeyUsage, Kind, Millis, PartitionId, Prior, Record,
-    RecordRef, Summary, Tag, Version,
-};
 pub use acceptor::{Accepted, Floors, Promised, PromisedRecord, Proposal};
 pub use compare::{Rolled, Scrubbed, States};
 pub use dump::PartitionDump;
@@ -74,6 +70,10 @@ pub use observed::ChangeObserver;
 pub use packed::ReadyRecord;
 pub use prefetch::PrefetchedHashes;
 pub use purge::{CopySource, Origin, PurgeVote, TombstoneId};
+use quorate_core::model::{
+    Body, Epoch, HashedKey, KeyHasher, KeyUsage, Kind, Millis, PartitionId, Prior, Record,
+    RecordRef, Summary, Tag, Version,
+};
 pub use scan::{KeyList, KeyState, ListedRecord, ScanSlice, SizedRecord};
 pub use settled::SettledState;
 
@@ -709,7 +709,7 @@ struct Arriving<'a> {
     record: RecordRef<'a>,
     /// The same record, packed already.
     ready: Option<ReadyRecord>,
-    /// A majority of the homes held it when this was the eviction floor: see [`Store::restore`].
+    /// A majority of the homes held it when this was the eviction floor: see `CopySource::confirmed_at`.
     confirmed_at: Option<Version>,
     /// It includes the record that is held, whatever their stamps are.
     is_merged: bool,

@@ -5,7 +5,7 @@ use std::ops::{ControlFlow, RangeInclusive};
 use super::catalog::Catalog;
 use super::packed::Packed;
 use super::{Group, Store, table_hash};
-use crate::model::{Database, Millis, PartitionId, PartitionKeys, Summary, lock};
+use quorate_core::model::{Database, Millis, PartitionId, PartitionKeys, Summary, lock};
 
 /// A record in a listing.
 #[derive(Debug, Clone, Copy)]
@@ -121,7 +121,7 @@ impl Store {
 
     /// Adds the live keys of each partition of a group. Returns how many of its values have expired since the start, and how
     /// many records had to be read for this: usually none. Unless `is_exact`, expired keys may count until they are freed.
-    pub fn count_keys(
+    pub(crate) fn count_keys(
         &self,
         number: u16,
         now: Millis,

@@ -1,7 +1,7 @@
 //! Mergeable values: what arrives is merged with what is held.
 
 use super::{Applied, Arriving, Store, group_of, place_in_group, table_hash};
-use crate::model::{
+use quorate_core::model::{
     HashedKey, Kind, Mergeable, Millis, PartitionId, Prior, Record, RecordRef, Version,
 };
 
@@ -12,7 +12,7 @@ pub struct Merge {
     pub state: Mergeable,
     /// The result may have so many bytes.
     pub bytes_max: usize,
-    /// A majority of the homes held it when this was the eviction floor: see [`Store::restore`].
+    /// A majority of the homes held it when this was the eviction floor: see `CopySource::confirmed_at`.
     pub confirmed_at: Option<Version>,
 }
 
@@ -125,8 +125,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::model::{Epoch, HlcTime, KeyHasher};
-    use crate::store::Limits;
+    use crate::Limits;
+    use quorate_core::model::{Epoch, HlcTime, KeyHasher};
 
     #[test]
     fn a_change_that_is_refused_counts_as_evicted() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Store;
-use crate::model::{HashedKey, Stamp, Summary};
+use quorate_core::model::{HashedKey, Stamp, Summary};
 
 /// Learns of each key that is written or evicted.
 pub trait ChangeObserver: Debug + Send + Sync {

@@ -23,7 +23,7 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
-use crate::model::{
+use quorate_core::model::{
     Body, Collection, Expiry, HlcTime, KEY_BYTES_MAX, KeyLock, Kind, LARGE_COLLECTION_BYTES,
     LockedValue, Millis, NodeTag, PagedString, Record, RecordRef, Stamp, StoredCollection, Summary,
     Version,
@@ -294,7 +294,7 @@ pub(super) struct Long {
 impl ReadyRecord {
     /// Packs a record: copies it and computes its checksum.
     #[must_use]
-    pub fn new(key: &[u8], record: RecordRef<'_>) -> Self {
+    pub(crate) fn new(key: &[u8], record: RecordRef<'_>) -> Self {
         Self::in_parts(key, record, || {})
     }
 
@@ -715,7 +715,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::model::{Body, Record};
+    use quorate_core::model::{Body, Record};
 
     fn record() -> impl Strategy<Value = Record> {
         let version = || (any::<u64>(), any::<u64>());

@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 
 use super::slab::RECORD_BYTES_USUAL;
 use super::{Group, Store, group_of, place_in_group, table_hash};
-use crate::model::cache_line::{PREFETCH_KEYS, fetch};
+use quorate_core::model::cache_line::{PREFETCH_KEYS, fetch};
 
 /// So few records stay in the processor's cache.
 const CACHED_BYTES: u64 = 2 << 20;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::compare::EXPIRED_KEPT_MS;
 use super::digests::GROUP;
 use super::{Applied, Arriving, Held, Packed, Slot, Store, group_of, place_in_group, table_hash};
-use crate::model::{
+use quorate_core::model::{
     Epoch, HashedKey, HlcTime, Millis, NodeTag, PartitionId, RecordRef, Version, lock,
 };
 
@@ -262,7 +262,9 @@ impl Store {
 pub struct CopySource {
     /// For the purge floor.
     pub origin: Origin,
-    /// For the eviction floor: see [`Store::restore`].
+    /// Admits a record although its version is not above the eviction floor. The caller has seen that a majority of the
+    /// homes holds it, while the floor was this one and this store did not hold the key. If the floor has risen since,
+    /// this store may have acknowledged and evicted a newer version.
     pub confirmed_at: Option<Version>,
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::packed::Packed;
 use super::{Store, group_of, place_in_group, table_hash};
-use crate::model::{
+use quorate_core::model::{
     Digest, KeyLock, Kind, Millis, PartitionId, RecordRef, StoredCollection, Summary,
 };
 

@@ -2,7 +2,7 @@
 
 use super::slab::Slot;
 use super::{Group, Store, group_of, table_hash};
-use crate::model::{HashedKey, Stamp, Summary};
+use quorate_core::model::{HashedKey, Stamp, Summary};
 
 /// A record, as standing grants see it.
 #[derive(Debug)]

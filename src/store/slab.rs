@@ -13,8 +13,8 @@ use smallvec::SmallVec;
 
 use super::catalog::{Catalog, Span};
 use super::packed::{Layout, Long, Packed, ReadyRecord, kill};
-use crate::model::cache_line::{fetch, fetch_bytes};
-use crate::model::{Millis, RecordRef, StoredCollection, Version};
+use quorate_core::model::cache_line::{fetch, fetch_bytes};
+use quorate_core::model::{Millis, RecordRef, StoredCollection, Version};
 
 /// The position of a record in its slab.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -353,7 +353,8 @@ impl Slab {
         };
         if !is_collection && layout.write_over(record, run) {
             // It has the same flags and the same kind.
-            let is_same = record.expiry.at.is_none() && record.kind != crate::model::Kind::Locked;
+            let is_same =
+                record.expiry.at.is_none() && record.kind != quorate_core::model::Kind::Locked;
             return if is_same {
                 place
             } else {
@@ -652,7 +653,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::model::{HlcTime, NodeTag, Record, Version};
+    use quorate_core::model::{HlcTime, NodeTag, Record, Version};
 
     fn record(hlc: u64, length: usize) -> Record {
         let version = Version {
@@ -668,7 +669,7 @@ mod tests {
         fn a_slab_holds_what_a_map_does(
             steps in prop::collection::vec((0u16..400, prop_oneof![Just(None), (0usize..1_200).prop_map(Some)]), 1..1_500)
         ) {
-            let mut slab = Slab::new(Catalog::new(crate::model::KeyHasher::new("test"), 16));
+            let mut slab = Slab::new(Catalog::new(quorate_core::model::KeyHasher::new("test"), 16));
             let mut held: BTreeMap<Vec<u8>, (SlabPlace, Record)> = BTreeMap::new();
             for (step, (key, length)) in steps.into_iter().enumerate() {
                 let key = key.to_string().into_bytes();
@@ -707,7 +708,10 @@ mod tests {
 
     #[test]
     fn a_record_of_the_same_length_is_overwritten_in_place() {
-        let mut slab = Slab::new(Catalog::new(crate::model::KeyHasher::new("test"), 16));
+        let mut slab = Slab::new(Catalog::new(
+            quorate_core::model::KeyHasher::new("test"),
+            16,
+        ));
         for length in [0, 100, 5_000] {
             let place = slab.insert(b"k", (&record(1, length)).into());
             assert_eq!(slab.replace(place, (&record(2, length)).into()), place);

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
-use crate::model::{
+use quorate_core::model::{
     Body, Digest, Expiry, HlcTime, KeyLock, Kind, LockedValue, NodeTag, Record, Stamp,
     TransactionId, Version,
 };
@@ -560,7 +560,7 @@ proptest! {
     fn counts_and_listings_are_those_of_a_pass(
         steps in prop::collection::vec((0..120_u8, 0..8_u8, 0..400_u64, 0..3_usize), 300..600),
     ) {
-        use crate::model::Database;
+        use quorate_core::model::Database;
         let store = store();
         for (time, (name, action, ttl, length)) in (1_000..).zip(steps) {
             let database = Database::try_from(i64::from(name % 10 == 0)).unwrap();

@@ -3,7 +3,7 @@
 
 use super::slab::Slot;
 use super::{Store, group_of, table_hash};
-use crate::model::HashedKey;
+use quorate_core::model::HashedKey;
 
 impl Store {
     /// How many requests count for a record, and one more if it has proved useful.

@@ -707,7 +707,7 @@ impl Clients {
 }
 
 /// Reports that a test cannot run here, and why. It is printed directly to the terminal, because the harness hides
-/// the output of tests that pass, and again by `tests/what_was_skipped.rs` at the end of `cargo test`.
+/// the output of tests that pass, and again by `tests/skipped` at the end of `cargo test`.
 pub(crate) fn skipped(name: &str, why: &str) {
     let noted = format!("{} {name}: {why}\n", parent_id());
     let shown = format!("SKIPPED: {name}: {why}\n");

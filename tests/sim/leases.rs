@@ -4,11 +4,9 @@
 //! read before it began, and a transaction that shows on one key must show on the other.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use quorate::command::{Change, Reply};
 use quorate::env::{Clock, SeededRng};

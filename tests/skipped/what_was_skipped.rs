@@ -1,6 +1,4 @@
 //! Prints at the end of `cargo test` which tests were skipped, and why.
-//!
-//! Cargo runs test programs in the order of their names, and this name is the last.
 
 #![expect(
     clippy::print_stdout,

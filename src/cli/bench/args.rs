@@ -10,8 +10,8 @@ use clap::Args;
 
 use super::commands::WriteCommand;
 use crate::cli::flags;
-use crate::model::KEY_BYTES_MAX;
-use crate::text::{AddressError, HostPort, RESP_PORT, SizeUnits, parse_size};
+use quorate_core::model::KEY_BYTES_MAX;
+use quorate_core::text::{AddressError, HostPort, RESP_PORT, SizeUnits, parse_size};
 
 /// Put load on any RESP server and measure throughput, latency and hit ratio
 #[derive(Debug, Clone, Args)]

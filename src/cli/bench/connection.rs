@@ -14,7 +14,7 @@ use super::replay::Replay;
 use super::socket::{Channel, Loss};
 use super::workload::{Batch, Mix, Sweep};
 use crate::client::Client;
-use crate::env::{Clock, SystemClock};
+use quorate_env::{Clock, SystemClock};
 
 /// Where a connection's requests come from.
 #[derive(Debug)]

@@ -14,9 +14,9 @@ use super::scanner::{Malformed, ScannedReply, Scanner};
 use super::socket::{Channel, Loss, SILENCE_MAX, Socket};
 use super::workload::{Batch, Kind};
 use crate::client::{Client, Value};
-use crate::env::{Clock, SystemClock};
-use crate::model::lock;
-use crate::resp::{Limits, Parsed, Parser};
+use quorate_core::model::lock;
+use quorate_core::resp::{Limits, Parsed, Parser};
+use quorate_env::{Clock, SystemClock};
 
 /// The counters that all connections of one thread share.
 #[derive(Debug)]

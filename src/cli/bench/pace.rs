@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::env::Clock;
+use quorate_env::Clock;
 
 /// Evenly spaced requests, assigned round robin to connections: request k is due k / rate seconds
 /// after the start and belongs to connection k mod connections.
@@ -135,7 +135,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::env::SystemClock;
+    use quorate_env::SystemClock;
 
     proptest! {
         /// Each request is due exactly from its own time on, and the counts of all connections add up.

@@ -21,7 +21,7 @@ use super::replay::{CHUNKS_WAITING_MAX, Chunk, Replay, deal};
 use super::socket::{Loss, Socket};
 use super::trace::{Trace, TraceError};
 use super::workload::{Mix, Sweep};
-use crate::env::{Clock, SystemClock};
+use quorate_env::{Clock, SystemClock};
 
 /// The result of a round.
 #[derive(Debug)]

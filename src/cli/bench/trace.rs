@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 
 use super::args::{TTL_SECONDS_MAX, VALUE_BYTES_MAX};
-use crate::model::{KEY_BYTES_MAX, KeyError, check_key};
-use crate::text::{FileError, is_comment, other_format, without_bom};
+use quorate_core::model::{KEY_BYTES_MAX, KeyError, check_key};
+use quorate_core::text::{FileError, is_comment, other_format, without_bom};
 
 /// Why a trace cannot be read.
 #[derive(Debug, Error)]

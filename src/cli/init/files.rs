@@ -9,9 +9,9 @@ use super::AUTHORITY_DIR;
 use super::inventory::{BundlePlan, Inventory};
 use crate::app::bundle::{CONFIG_FILE, CRL_FILE};
 use crate::cli::private_dir::PrivateDir;
-use crate::model::{Millis, NodeId};
-use crate::net::{CertificateAuthority, Identity, Role};
-use crate::text::read_text;
+use quorate_core::model::{Millis, NodeId};
+use quorate_core::text::read_text;
+use quorate_net::{CertificateAuthority, Identity, Role};
 
 /// A directory with the authority of a cluster and its bundles. It need not exist yet.
 #[derive(Debug)]

@@ -7,8 +7,8 @@ use anyhow::{Context, bail, ensure};
 use serde::{Deserialize, Serialize};
 
 use super::machine::Machine;
-use crate::config::{Checked, Settings, Sources};
-use crate::model::NodeId;
+use quorate_config::{Checked, Settings, Sources};
+use quorate_core::model::NodeId;
 
 /// What `quorate init` remembers for the machines that are added later.
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -7,8 +7,8 @@ use std::str::FromStr;
 use anyhow::{Context, anyhow, bail, ensure};
 use serde::{Deserialize, Serialize};
 
-use crate::model::NodeId;
-use crate::text::{HostPort, QUIC_PORT};
+use quorate_core::model::NodeId;
+use quorate_core::text::{HostPort, QUIC_PORT};
 
 /// A node, and the address at which the others reach it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -17,8 +17,8 @@ use self::machine::Machine;
 use super::dev::shell_word;
 use super::flags;
 use super::sockets::CLUSTER_DIR;
-use crate::model::{Millis, NodeId};
-use crate::net::utc_text;
+use quorate_core::model::{Millis, NodeId};
+use quorate_net::utc_text;
 
 /// Arguments of `init`.
 #[derive(Debug, Args)]

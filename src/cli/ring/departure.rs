@@ -7,8 +7,8 @@ use anyhow::bail;
 use serde_json::json;
 
 use super::{AdminArgs, AdminReply, AdminRequest, CHANGE_INTERVAL, escaped};
-use crate::cluster::status::Departure;
-use crate::env::{Clock, SystemClock};
+use quorate_cluster::status::Departure;
+use quorate_env::{Clock, SystemClock};
 
 /// Waits until the node has left or must stay, and prints what it waits for.
 pub(super) fn depart(admin: &AdminArgs, out: &mut dyn Write) -> anyhow::Result<()> {

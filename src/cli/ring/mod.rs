@@ -20,13 +20,13 @@ use super::admin::AdminArgs;
 use super::table::{
     RED, Table, TableStyle, WideArgs, bytes, duration, sum_up_proxies, write_styled,
 };
-use crate::cluster::change::requests::{RingLoss, RingRequest};
-use crate::cluster::status::{NodeRow, NodeState, RingStatus};
-use crate::env::{Clock, SystemClock};
-use crate::front::admin::{AdminReply, AdminRequest};
-use crate::node::coordinator::staleness::StalenessReport;
-use crate::ring::Role;
-use crate::text::escaped;
+use quorate_cluster::change::requests::{RingLoss, RingRequest};
+use quorate_cluster::status::{NodeRow, NodeState, RingStatus};
+use quorate_core::ring::Role;
+use quorate_core::text::escaped;
+use quorate_env::{Clock, SystemClock};
+use quorate_front::admin::{AdminReply, AdminRequest};
+use quorate_node::coordinator::staleness::StalenessReport;
 
 /// Show the nodes of the ring, the home nodes of a key, or how fresh reads are.
 #[derive(Debug, Subcommand)]

@@ -8,8 +8,8 @@ use clap::Args;
 use super::text::nodes_text;
 use crate::cli::admin::AdminArgs;
 use crate::cli::table::{Table, TableStyle, WideArgs, bytes, duration};
-use crate::cluster::change::plan::{PLANNED_MAX, PlanRequest, PlannedNode, Replacement, RingPlan};
-use crate::front::admin::{AdminReply, AdminRequest};
+use quorate_cluster::change::plan::{PLANNED_MAX, PlanRequest, PlannedNode, Replacement, RingPlan};
+use quorate_front::admin::{AdminReply, AdminRequest};
 
 /// Arguments of `ring plan`.
 #[derive(Debug, Args)]
@@ -162,7 +162,7 @@ fn parse_replacement(text: &str) -> Result<Replacement, &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::sync::transfers::CopySpeed;
+    use quorate_cluster::sync::transfers::CopySpeed;
 
     #[test]
     fn a_plan_says_what_is_estimated() {

@@ -1,8 +1,8 @@
 //! Changes of the ring in words.
 
 use crate::cli::table::{bytes, duration};
-use crate::cluster::change::progress::{RingChange, reported_title};
-use crate::cluster::status::RingStatus;
+use quorate_cluster::change::progress::{RingChange, reported_title};
+use quorate_cluster::status::RingStatus;
 
 /// How far a change is, in one line.
 pub(super) fn change_text(change: &RingChange) -> String {

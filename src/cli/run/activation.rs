@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 
 use socket2::Socket;
 
-use crate::env::Listeners;
+use quorate_env::Listeners;
 
 /// If this is dropped before [`Self::on_started`], the clients that wait at the sockets get an error. Otherwise they would
 /// hang, and systemd would keep starting the node for them.

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use tracing::callsite::Identifier;
 use tracing::field::Field;
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Metadata, Subscriber, warn};
-use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
+use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::{Writer, debug_fn};
@@ -21,11 +21,12 @@ use tracing_subscriber::layer::{Context as LayerContext, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, fmt, reload};
 
-use super::log_targets::with_moved;
-use crate::config::LogFormat;
-use crate::env::{Clock, SystemClock, Tasks};
-use crate::model::lock;
-use crate::text::{Escaping, escaped};
+use super::log_lines::LogLines;
+use super::log_targets::{shown, with_moved};
+use quorate_config::LogFormat;
+use quorate_core::model::lock;
+use quorate_core::text::escaped;
+use quorate_env::{Clock, SystemClock, Tasks};
 
 /// The running log of this process.
 #[derive(Debug)]
@@ -48,16 +49,10 @@ impl Log {
             .thread_name("log")
             .finish(io::stderr());
         let lost = lines.error_counter();
-        let json_lines = lines.clone();
-        let lines = fmt::layer().with_writer(lines);
+        let lines = fmt::layer().with_writer(LogLines { out: lines, format });
         let fields = debug_fn(write_field).delimited(" ");
         let lines: Box<dyn Layer<_> + Send + Sync> = match format {
-            LogFormat::Json => Box::new(
-                lines
-                    .json()
-                    .flatten_event(true)
-                    .with_writer(move || JsonLines(json_lines.clone())),
-            ),
+            LogFormat::Json => Box::new(lines.json().flatten_event(true)),
             // The journal adds the time itself.
             LogFormat::Text if is_for_journal() => {
                 Box::new(lines.with_ansi(false).without_time().fmt_fields(fields))
@@ -129,19 +124,6 @@ fn write_field(
     out.write_str(&escaped(&format!("{value:?}")))
 }
 
-/// Escapes the control characters that JSON allows in a string. Each write is one event.
-struct JsonLines(NonBlocking);
-
-impl Write for JsonLines {
-    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        write!(Escaping(&mut self.0), "{}", String::from_utf8_lossy(event)).map(|()| event.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
-    }
-}
-
 fn is_for_journal() -> bool {
     std::env::var_os("JOURNAL_STREAM").is_some() && !io::stderr().is_terminal()
 }
@@ -164,7 +146,11 @@ impl Flood {
     fn lets_through(&self, metadata: &Metadata<'_>, now: Instant) -> bool {
         let mut places = self.lock();
         let place = places.entry(metadata.callsite()).or_insert_with(|| Place {
-            name: format!("{}:{}", metadata.target(), metadata.line().unwrap_or(0)),
+            name: format!(
+                "{}:{}",
+                shown(metadata.target()),
+                metadata.line().unwrap_or(0)
+            ),
             since: now,
             let_through: 0,
             left_out: 0,
@@ -241,10 +227,10 @@ mod tests {
             .with(counted.clone());
         let events = || {
             *counted.0.lock().unwrap() = 0;
-            tracing::info!(target: "quorate::node", "left out");
-            tracing::warn!(target: "quorate::node", "logged");
-            tracing::debug!(target: "quorate::net::lane", "logged");
-            tracing::trace!(target: "quorate::net", "left out");
+            tracing::info!(target: "quorate_node", "left out");
+            tracing::warn!(target: "quorate_node", "logged");
+            tracing::debug!(target: "quorate_net::lane", "logged");
+            tracing::trace!(target: "quorate_net", "left out");
             *counted.0.lock().unwrap()
         };
         tracing::subscriber::with_default(subscriber, || {

@@ -1,13 +1,33 @@
-//! Keeps filters working that name modules by their paths in a release.
+//! The targets of log events, as users name them: `quorate::node::sync`, whichever crate has that module.
+
+use std::borrow::Cow;
 
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
 
-/// Gives each module that has moved the level of its released path, unless the filter names its present one more exactly.
+/// Adds the targets that events really have to a filter that names modules as any release did.
 pub(super) fn with_moved(filter: &Targets) -> Targets {
+    let moved = MOVED
+        .iter()
+        .map(|(released, present)| [released, present].map(|path| format!("quorate::{path}")));
+    let in_crates = CRATES
+        .iter()
+        .map(|name| [format!("quorate::{name}"), format!("quorate_{name}")]);
+    with_aliases(&with_aliases(filter, moved), in_crates)
+}
+
+/// The target that the log shows for an event.
+pub(super) fn shown(target: &str) -> Cow<'_, str> {
+    match target.strip_prefix("quorate_") {
+        Some(path) => format!("quorate::{path}").into(),
+        None => target.into(),
+    }
+}
+
+/// Gives the second path of each pair the level of the first, unless the filter names it more exactly.
+fn with_aliases(filter: &Targets, pairs: impl Iterator<Item = [String; 2]>) -> Targets {
     let mut all = filter.clone();
-    for (released, present) in MOVED {
-        let [released, present] = [released, present].map(|path| format!("quorate::{path}"));
+    for [released, present] in pairs {
         let named = closest(filter, &present).filter(|(target, _)| !released.starts_with(target));
         if let Some((_, level)) = named.or_else(|| closest(filter, &released)) {
             all = all.with_target(&present, level);
@@ -30,6 +50,9 @@ fn closest<'a>(filter: &'a Targets, path: &str) -> Option<(&'a str, LevelFilter)
         .filter(|(target, _)| path.starts_with(target))
         .max_by_key(|(target, _)| target.len())
 }
+
+/// The crates that log.
+const CRATES: [&str; 5] = ["cluster", "env", "front", "net", "node"];
 
 /// The modules that log: their released paths, and their present ones.
 #[rustfmt::skip]
@@ -71,6 +94,12 @@ mod tests {
             ("warn", false),
             ("warn,quorate::node=debug", true),
             ("warn,quorate::cluster=debug", true),
+            ("warn,quorate=debug", true),
+            ("warn,quorate::cluster::membership=debug", true),
+            (
+                "quorate=debug,quorate::cluster::membership::seeds=info",
+                false,
+            ),
             ("warn,quorate::node::membership::seeds=debug", true),
             ("debug,quorate::node=warn", false),
             ("quorate::node=debug,quorate::node::membership=info", false),
@@ -78,10 +107,7 @@ mod tests {
         ] {
             let targets = with_moved(&filter.parse().unwrap());
             assert_eq!(
-                targets.would_enable(
-                    "quorate::cluster::membership::seeds",
-                    &tracing::Level::DEBUG
-                ),
+                targets.would_enable("quorate_cluster::membership::seeds", &tracing::Level::DEBUG),
                 is_logged,
                 "{filter}"
             );

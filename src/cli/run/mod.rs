@@ -2,6 +2,7 @@
 
 mod activation;
 mod log;
+mod log_lines;
 mod log_targets;
 mod notify;
 mod standalone;
@@ -27,8 +28,8 @@ use self::takeover::{check_addresses, explain_conflict, release, supervisor_of_n
 use crate::app::bundle::{load_settings, read_sources};
 use crate::app::single::{load_single, sign_of_cluster};
 use crate::app::{Preloaded, Service, Stopped, admin_socket, check_files, file_warnings};
-use crate::config::{Checked, ConfigErrors, LogFormat, Settings, Sources};
-use crate::env::{
+use quorate_config::{Checked, ConfigErrors, LogFormat, Settings, Sources};
+use quorate_env::{
     Clock, Env, Listeners, RealDisk, SeededRng, SystemClock, Tasks, become_background,
     limit_arenas, reuse_freed_blocks, until_tick,
 };

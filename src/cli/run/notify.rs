@@ -8,8 +8,8 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 use tracing::{debug, error};
 
-use crate::env::Tasks;
-use crate::front::admin::{self, AdminRequest};
+use quorate_env::Tasks;
+use quorate_front::admin::{self, AdminRequest};
 
 /// Notifies systemd. Does nothing if the node does not run under systemd.
 pub(super) fn notify(states: &[NotifyState<'_>]) {

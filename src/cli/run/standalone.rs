@@ -11,10 +11,10 @@ use crate::app::bundle::{CA_FILE, CERT_FILE, DATA_DIR, KEY_FILE, is_bundle};
 use crate::app::single::{SINGLE_CLUSTER, SINGLE_NAME, keeps_data_dir, load_single};
 use crate::cli::private_dir::PrivateDir;
 use crate::cli::sockets::{SOCKET_FILE, STANDALONE_PREFIX, standalone_dirs, temporary_dirs};
-use crate::config::{Checked, Persist, Settings, Sources};
-use crate::env::{Clock, Listeners, SystemClock};
-use crate::net::{CertificateAuthority, Identity, Role};
-use crate::text::RESP_PORT;
+use quorate_config::{Checked, Persist, Settings, Sources};
+use quorate_core::text::RESP_PORT;
+use quorate_env::{Clock, Listeners, SystemClock};
+use quorate_net::{CertificateAuthority, Identity, Role};
 
 /// Its ports and files. The files are removed when this is dropped.
 #[derive(Debug)]

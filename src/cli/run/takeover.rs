@@ -12,15 +12,15 @@ use tracing::{info, warn};
 
 use crate::app::{admin_socket, listen_addresses};
 use crate::cli::sockets::{SERVICE_DIR, SOCKET_FILE};
-use crate::cluster::image::Saving;
-use crate::config::Settings;
-use crate::env::{
+use quorate_cluster::image::Saving;
+use quorate_config::Settings;
+use quorate_env::{
     Clock, HandedFile, Listeners, MovedConnection, RealDisk, Supervisor, SystemClock,
 };
-use crate::front::admin::{self, AdminReply, AdminRequest};
-use crate::front::listen::takeover::{Takeover, receive_connections, receive_sockets};
-use crate::net::NetError;
-use crate::node::handoff::JOURNAL;
+use quorate_front::admin::{self, AdminReply, AdminRequest};
+use quorate_front::listen::takeover::{Takeover, receive_connections, receive_sockets};
+use quorate_net::NetError;
+use quorate_node::handoff::JOURNAL;
 
 /// The supervisor of the process that runs this node now. A process of 0.1.0 would hand over in spite of it.
 pub(super) fn supervisor_of_node(settings: &Settings) -> Option<Supervisor> {

@@ -9,7 +9,7 @@ use ratatui::crossterm::event::{self, KeyCode, KeyModifiers};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::screen::Screen;
-use crate::front::admin::top::TopSample;
+use quorate_front::admin::top::TopSample;
 
 enum Event {
     Sample(anyhow::Result<TopSample>),

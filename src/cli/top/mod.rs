@@ -12,9 +12,9 @@ use clap::Args;
 
 use super::admin::AdminArgs;
 use super::table::{Table, TableStyle};
-use crate::front::admin::top::TopSample;
-use crate::front::admin::{AdminReply, AdminRequest};
-use crate::text::parse_duration_in;
+use quorate_core::text::parse_duration_in;
+use quorate_front::admin::top::TopSample;
+use quorate_front::admin::{AdminReply, AdminRequest};
 
 /// Watch the nodes of the ring, and its hottest and largest keys.
 #[derive(Debug, Args)]

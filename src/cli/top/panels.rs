@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use crate::cli::table::{bytes, sum_up_proxies};
-use crate::cluster::status::NodeState;
-use crate::front::admin::top::{TopKey, TopNode, TopReport, TopSample};
-use crate::text::escaped;
+use quorate_cluster::status::NodeState;
+use quorate_core::text::escaped;
+use quorate_front::admin::top::{TopKey, TopNode, TopReport, TopSample};
 
 /// One table. Its first column has names of any length.
 pub(super) struct Panel {

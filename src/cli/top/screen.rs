@@ -8,8 +8,8 @@ use ratatui::text::Line;
 use ratatui::widgets::{Block, Borders, Row, Table};
 
 use super::panels::{self, Panel};
-use crate::front::admin::top::TopSample;
-use crate::text::escaped;
+use quorate_core::text::escaped;
+use quorate_front::admin::top::TopSample;
 
 pub(super) struct Screen {
     sample: TopSample,

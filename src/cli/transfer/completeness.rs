@@ -7,8 +7,8 @@ use anyhow::bail;
 use thiserror::Error;
 
 use super::server::RespClient;
-use crate::env::{Clock, SystemClock};
-use crate::text::escaped;
+use quorate_core::text::escaped;
+use quorate_env::{Clock, SystemClock};
 
 /// Why a copy of a server would lack keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]

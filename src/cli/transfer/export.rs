@@ -12,7 +12,7 @@ use super::key_copy::{Scanned, quoted};
 use super::login::NodeAccess;
 use super::progress::TransferProgress;
 use super::source::LiveSource;
-use crate::text::Escaping;
+use quorate_core::text::Escaping;
 
 /// Arguments of `export`.
 #[derive(Debug, Args)]

@@ -14,7 +14,7 @@ use super::progress::TransferProgress;
 use super::server::RespClient;
 use super::source::LiveSource;
 use super::target::ImportTarget;
-use crate::command::Pattern;
+use quorate_command::Pattern;
 
 /// Arguments of `import`.
 #[derive(Debug, Args)]

@@ -12,8 +12,8 @@ use redis::{
 };
 
 use crate::cli::node_name::{ClientAddress, NodeName};
-use crate::front::resp_server::{Password, PasswordError};
-use crate::text::{HostPort, read_text};
+use quorate_core::text::{HostPort, read_text};
+use quorate_front::resp_server::{Password, PasswordError};
 
 /// How to reach the cluster.
 #[derive(Debug, Args)]

@@ -7,7 +7,7 @@ use anyhow::{Context, bail, ensure};
 use super::completeness::Incomplete;
 use super::login::ServerLogin;
 use super::server::RespClient;
-use crate::text::{HostPort, excerpt};
+use quorate_core::text::{HostPort, excerpt};
 
 /// Connects to a server, or to its primary if it is a Sentinel. `name` is needed if that monitors several.
 pub(super) fn connect_through(

@@ -9,9 +9,9 @@ use tokio::time::Instant;
 
 use super::key_copy::{BATCH_KEYS, encoded};
 use super::login::ServerLogin;
-use crate::env::{Clock, SystemClock};
-use crate::model::Backoff;
-use crate::text::escaped;
+use quorate_core::model::Backoff;
+use quorate_core::text::escaped;
+use quorate_env::{Clock, SystemClock};
 
 /// An open connection. If the server has closed it while it was idle, it is opened again.
 pub(super) struct RespClient {

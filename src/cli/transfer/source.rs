@@ -11,7 +11,7 @@ use super::login::ServerLogin;
 use super::sentinel;
 use super::server::{RespClient, ServerRefusal, parsed};
 use super::values::ValueReader;
-use crate::text::HostPort;
+use quorate_core::text::HostPort;
 
 /// A server to copy from. It is only read.
 pub(super) struct LiveSource {

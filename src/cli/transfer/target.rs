@@ -7,7 +7,7 @@ use anyhow::{Context, bail};
 use super::key_copy::{BATCH_BYTES, BATCH_KEYS, DATABASES, KeyCopy, Scanned, Verb, quoted};
 use super::progress::TransferProgress;
 use super::server::{RespClient, ServerRefusal, with_retries};
-use crate::env::{Clock, SystemClock};
+use quorate_env::{Clock, SystemClock};
 
 /// The cluster that an import writes to.
 pub(super) struct ImportTarget<'a> {

@@ -8,9 +8,9 @@ use super::key_copy::{
     quoted,
 };
 use super::server::{RespClient, ServerRefusal, parsed, with_retries};
-use crate::env::{Clock, SystemClock};
-use crate::model::Kind;
-use crate::text::excerpt;
+use quorate_core::model::Kind;
+use quorate_core::text::excerpt;
+use quorate_env::{Clock, SystemClock};
 
 /// Turns the names of keys into copies.
 pub(super) struct ValueReader<'a> {

@@ -11,14 +11,14 @@ use tokio::time::{sleep, sleep_until};
 
 use super::AntiEntropy;
 use super::session::{CALL_MAX, FRAME_BYTES};
-use crate::model::{Epoch, HashedKey, NodeTag, Record, RecordRef, Version, check_key};
-use crate::net::{Lane, Operations, Response};
-use crate::protocol::{Fate, HomeState, fate_of};
-use crate::ring::View;
-use crate::store::{CopySource, Origin, Store};
-use crate::wire::{
+use quorate_core::model::{Epoch, HashedKey, NodeTag, Record, RecordRef, Version, check_key};
+use quorate_core::ring::View;
+use quorate_core::wire::{
     Answer, FrameError, FrameReader, Operation, WireEviction, WireRecord, from_wire, to_wire,
 };
+use quorate_net::{Lane, Operations, Response};
+use quorate_protocol::{Fate, HomeState, fate_of};
+use quorate_store::{CopySource, Origin, Store};
 
 /// A key, and what its homes hold.
 pub(super) struct Doubtful<'a> {

@@ -20,11 +20,11 @@ use serde_bytes::Bytes as ByteSlice;
 use super::AntiEntropy;
 use super::evicted::{Doubtful, EvictionReply, Frames, KEYS_A_CALL};
 use super::session::FRAME_BYTES;
-use crate::model::{PartitionId, RecordRef, Stamp, lock};
-use crate::protocol::HomeState;
-use crate::ring::{Phase, View};
-use crate::store::Store;
-use crate::wire::Operation;
+use quorate_core::model::{PartitionId, RecordRef, Stamp, lock};
+use quorate_core::ring::{Phase, View};
+use quorate_core::wire::Operation;
+use quorate_protocol::HomeState;
+use quorate_store::Store;
 
 impl AntiEntropy {
     /// Checks a few groups in each digest epoch, for as long as the environment's tasks run.

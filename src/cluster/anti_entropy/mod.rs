@@ -50,16 +50,18 @@ pub use self::responder::Responder;
 use self::rest::{REST_EPOCHS, Rest};
 use self::session::SessionError;
 pub use self::status::{PeerRepair, RepairReport};
-use crate::digest::DigestSet;
-use crate::env::trim_memory;
-use crate::model::{Backoff, Digest, Epoch, Metric, NodeTag, PartitionId, Quorum, counters, lock};
-use crate::node::context::NodeContext;
-use crate::node::handoff::Owed;
-use crate::node::peers::pace::Pace;
-use crate::node::replica::Replica;
-use crate::protocol::Agreement;
-use crate::ring::{FORCED_AHEAD, Phase, View};
-use crate::store::Store;
+use quorate_core::digest::DigestSet;
+use quorate_core::model::{
+    Backoff, Digest, Epoch, Metric, NodeTag, PartitionId, Quorum, counters, lock,
+};
+use quorate_core::ring::{FORCED_AHEAD, Phase, View};
+use quorate_env::trim_memory;
+use quorate_node::context::NodeContext;
+use quorate_node::handoff::Owed;
+use quorate_node::peers::pace::Pace;
+use quorate_node::replica::Replica;
+use quorate_protocol::Agreement;
+use quorate_store::Store;
 
 /// A partition that this node is not a home of.
 #[derive(Debug, Clone, Copy)]
@@ -255,7 +257,7 @@ impl AntiEntropy {
 
     /// Its rows in `/metrics`.
     #[must_use]
-    pub fn metrics(&self) -> Vec<Metric> {
+    pub(crate) fn metrics(&self) -> Vec<Metric> {
         let (rounds, agreements, agreement_rounds) = self.rounds();
         let mut rows = self.stats.metrics();
         let help = "Comparisons of a partition's digest with a peer's";
@@ -278,7 +280,7 @@ impl AntiEntropy {
     /// The number of digest comparisons with peers; how often a partition that differed was found to agree
     /// again; and how many comparisons passed until then.
     #[must_use]
-    pub fn rounds(&self) -> (u64, u64, u64) {
+    pub(crate) fn rounds(&self) -> (u64, u64, u64) {
         let agreement = lock(&self.agreement);
         (
             agreement.rounds,

@@ -5,11 +5,11 @@ use std::sync::{Arc, Mutex};
 
 use serde_bytes::Bytes as ByteSlice;
 
-use crate::digest::{Encoder, Item, SYMBOL_BYTES, SessionKey};
-use crate::model::{Digest, Epoch, PartitionId, Stamp, lock};
-use crate::protocol::STATE_BYTES;
-use crate::store::{States, Store};
-use crate::wire::{Answer, Refusal, SessionWords, StateWords, WireRecord, encode};
+use quorate_core::digest::{Encoder, Item, SYMBOL_BYTES, SessionKey};
+use quorate_core::model::{Digest, Epoch, PartitionId, Stamp, lock};
+use quorate_core::wire::{Answer, Refusal, SessionWords, StateWords, WireRecord, encode};
+use quorate_protocol::STATE_BYTES;
+use quorate_store::{States, Store};
 
 /// The comparisons that peers have begun with this node.
 #[derive(Debug)]

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::model::{Digest, PartitionId};
-use crate::ring::View;
+use quorate_core::model::{Digest, PartitionId};
+use quorate_core::ring::View;
 
 /// For how long the ring and the data of this node have been the same.
 #[derive(Debug, Default)]
@@ -52,7 +52,7 @@ pub(super) const REST_EPOCHS: u64 = 15;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ring::{Partitions, RingParams};
+    use quorate_core::ring::{Partitions, RingParams};
 
     #[test]
     fn a_new_view_a_write_or_pending_work_ends_the_rest() {

@@ -11,13 +11,13 @@ use tokio::time::sleep_until;
 use tracing::{debug, warn};
 
 use super::{AntiEntropy, lock};
-use crate::digest::{CodedSymbol, Item, SessionKey};
-use crate::model::{Epoch, HashedKey, NodeTag, PartitionId, RecordRef, Stamp, check_key};
-use crate::net::{CallError, Lane, Operations, Response};
-use crate::node::replica::Written;
-use crate::protocol::{ComparisonStep, Differences, Exchange, STATE_BYTES};
-use crate::store::{States, Store};
-use crate::wire::{Answer, FrameError, FrameReader, Operation, Refusal, WireRecord};
+use quorate_core::digest::{CodedSymbol, Item, SessionKey};
+use quorate_core::model::{Epoch, HashedKey, NodeTag, PartitionId, RecordRef, Stamp, check_key};
+use quorate_core::wire::{Answer, FrameError, FrameReader, Operation, Refusal, WireRecord};
+use quorate_net::{CallError, Lane, Operations, Response};
+use quorate_node::replica::Written;
+use quorate_protocol::{ComparisonStep, Differences, Exchange, STATE_BYTES};
+use quorate_store::{States, Store};
 
 /// Why a comparison with a peer has failed.
 #[derive(Debug, Error)]

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use serde::{Deserialize, Serialize};
 
 use super::{AntiEntropy, Wanted, lock};
-use crate::model::Epoch;
-use crate::ring::View;
+use quorate_core::model::Epoch;
+use quorate_core::ring::View;
 
 /// The repairs of one node. This is the JSON of `quorate repair status`: its names must stay stable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,17 +9,17 @@ use std::time::Duration;
 
 use serde_bytes::Bytes as ByteSlice;
 
-use crate::env::give_way;
-use crate::model::{Expiry, PartitionId, RecordRef, Summary};
-use crate::node::replica::key_pages::KeysWanted;
-use crate::protocol::HomeKeys;
-use crate::store::Store;
-use crate::wire::{WireRecord, encode_to};
+use quorate_core::model::{Expiry, PartitionId, RecordRef, Summary};
+use quorate_core::wire::{WireRecord, encode_to};
+use quorate_env::give_way;
+use quorate_node::replica::key_pages::KeysWanted;
+use quorate_protocol::HomeKeys;
+use quorate_store::Store;
 
 /// The sizes of some partitions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct CopySizes {
-    /// The bytes of their [pages](crate::cluster::sync::record_pages), before compression.
+pub(crate) struct CopySizes {
+    /// The bytes of their [pages](crate::sync::record_pages), before compression.
     pub(crate) sent: BTreeMap<PartitionId, u64>,
     /// The bytes of all their records in the store.
     pub(crate) stored: u64,
@@ -34,7 +34,7 @@ impl CopySizes {
     /// Measures the partitions that a store holds, or as many of them as it can in about a second. It reads no values, but it
     /// must not run on a thread that serves requests.
     #[must_use]
-    pub fn measure(store: &Store, is_held: impl Fn(PartitionId) -> bool) -> Self {
+    pub(crate) fn measure(store: &Store, is_held: impl Fn(PartitionId) -> bool) -> Self {
         let (mut sizes, mut records) = (Self::default(), 0);
         for group in 0..store.groups() {
             if records >= RECORDS_MAX {
@@ -172,8 +172,8 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::model::{Kind, Stamp};
-    use crate::protocol::KeysPage;
+    use quorate_core::model::{Kind, Stamp};
+    use quorate_protocol::KeysPage;
 
     /// Lists partitions 0 to 2 on a node that answers so many requests, each with one page. Partition 0 has two pages with
     /// a value of 200 bytes each, 1 is empty, and 2 has two pages too.

@@ -2,8 +2,8 @@
 
 use thiserror::Error;
 
-use crate::env::ComputeError;
-use crate::model::{NODE_NAME_BYTES_MAX, NodeId};
+use quorate_core::model::{NODE_NAME_BYTES_MAX, NodeId};
+use quorate_env::ComputeError;
 
 /// Why a request about the ring is refused. Each text says what to do.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]

@@ -1,6 +1,6 @@
 //! Changes of the ring, from the request of an administrator to their outcome.
 
-pub mod copy_sizes;
+pub(crate) mod copy_sizes;
 pub mod driver;
 pub mod error;
 pub mod outcome;

@@ -10,8 +10,8 @@ use std::sync::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::progress::{ChangeNodes, reported_title};
-use crate::model::{NodeId, lock};
-use crate::ring::{FORCED_AHEAD, MemberState, RingMember, RingRecord, Share};
+use quorate_core::model::{NodeId, lock};
+use quorate_core::ring::{FORCED_AHEAD, MemberState, RingMember, RingRecord, Share};
 
 /// A change of the ring that has ended. Field names are part of the JSON output: do not change them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,7 +58,7 @@ type Shares = BTreeMap<NodeId, Share>;
 
 impl ChangeWatch {
     /// Notes an epoch, unless a later one is known. Returns the last change that has ended since the first call.
-    pub fn note(&self, record: &RingRecord) -> Option<EndedChange> {
+    pub(crate) fn note(&self, record: &RingRecord) -> Option<EndedChange> {
         let mut followed = lock(&self.0);
         followed.take_if(|(ring, _)| *ring != record.ring);
         let (_, followed) = followed
@@ -150,7 +150,7 @@ impl fmt::Display for EndedChange {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ring::{Difference, Role};
+    use quorate_core::ring::{Difference, Role};
 
     fn id(name: &str) -> NodeId {
         name.parse().unwrap()

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::membership::{Candidate, Directory};
-use crate::model::{NodeId, Quorum};
-use crate::protocol::is_blocked;
-use crate::ring::{Member, MemberState, Phase, Share, View};
+use crate::membership::{Candidate, Directory};
+use quorate_core::model::{NodeId, Quorum};
+use quorate_core::ring::{Member, MemberState, Phase, Share, View};
+use quorate_protocol::is_blocked;
 
 /// The nodes that wait to join.
 pub(crate) fn waiting_joins<'a>(

@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 use super::copy_sizes::CopySizes;
 use super::error::{RingRequestError, parse_name};
 use super::progress::{Stored, scaled, sources};
-use crate::cluster::membership::Candidate;
-use crate::cluster::sync::transfers::CopySpeed;
-use crate::config::Settings;
-use crate::model::{NodeId, NodeTag, PartitionId, Quorum};
-use crate::ring::{Member, MemberState, Phase, Role, View, free_place};
+use crate::membership::Candidate;
+use crate::sync::transfers::CopySpeed;
+use quorate_config::Settings;
+use quorate_core::model::{NodeId, NodeTag, PartitionId, Quorum};
+use quorate_core::ring::{Member, MemberState, Phase, Role, View, free_place};
 
 /// The most nodes that can join in one plan: placement takes longer the more there are.
 pub const PLANNED_MAX: usize = 100;
@@ -136,7 +136,7 @@ impl RingPlan {
     ///
     /// # Errors
     /// Says why this is not possible.
-    pub fn new(
+    pub(crate) fn new(
         view: &View,
         stored: Stored,
         sizes: &CopySizes,
@@ -211,7 +211,7 @@ impl PlanRequest {
     ///
     /// # Errors
     /// Says why the change would be refused.
-    pub fn check_rest(
+    pub(crate) fn check_rest(
         &self,
         view: &View,
         known: &[Candidate],
@@ -335,8 +335,10 @@ const FIXED_TIME: Duration = Duration::from_secs(2);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::membership::Load;
-    use crate::ring::{Difference, MemberEntry, Partitions, RingMember, RingParams, RingRecord};
+    use crate::membership::Load;
+    use quorate_core::ring::{
+        Difference, MemberEntry, Partitions, RingMember, RingParams, RingRecord,
+    };
 
     fn ring(names: &[&str]) -> View {
         let member = |name: &&str| Member::new(name.parse().unwrap());

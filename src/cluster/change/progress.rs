@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::cluster::membership::Load;
-use crate::model::{NodeTag, PartitionId, lock};
-use crate::ring::{Member, MemberState, Phase, View, replaced_home};
+use crate::membership::Load;
+use quorate_core::model::{NodeTag, PartitionId, lock};
+use quorate_core::ring::{Member, MemberState, Phase, View, replaced_home};
 
 /// A change of the ring that is in progress. Field names are part of the JSON output: do not change them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,7 +41,7 @@ pub struct RingChange {
 
 /// The data of the ring, as its nodes have published it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Stored {
+pub(crate) struct Stored {
     /// The bytes of the records in some complete copies of partitions.
     pub bytes: u64,
     /// How many copies these are.
@@ -56,7 +56,7 @@ impl Stored {
     /// Sums up what the members have published. Bytes and copies come from the same moment of each, so it does not matter
     /// whether it has deleted its former partitions yet, or how old its load is.
     #[must_use]
-    pub fn of<'a>(view: &View, load: impl Fn(&Member) -> Option<&'a Load>) -> Self {
+    pub(crate) fn of<'a>(view: &View, load: impl Fn(&Member) -> Option<&'a Load>) -> Self {
         let mut stored = Self::default();
         for member in view.members() {
             let Some(load) = load(member) else {
@@ -112,7 +112,7 @@ struct Begun {
 
 impl ChangeTimer {
     /// Notes what is missing in this version of the ring. Returns the time until all copies are made.
-    pub fn note(&self, version: u64, stored: Stored, now: Instant) -> Option<Duration> {
+    pub(crate) fn note(&self, version: u64, stored: Stored, now: Instant) -> Option<Duration> {
         let Stored { missing, hints, .. } = stored;
         let mut begun = lock(&self.0);
         let same = begun.filter(|begun| begun.version == version && begun.missing >= missing);
@@ -136,7 +136,7 @@ impl ChangeTimer {
 
     /// Whether this version of the ring has lasted for a minute without progress: see [`RingChange::stalled`].
     #[must_use]
-    pub fn has_stalled(&self, version: u64, now: Instant) -> bool {
+    pub(crate) fn has_stalled(&self, version: u64, now: Instant) -> bool {
         lock(&self.0)
             .is_some_and(|begun| begun.version == version && now >= begun.advanced + STALLED_AFTER)
     }
@@ -148,7 +148,7 @@ pub struct SyncProgress(Mutex<Option<(usize, Instant)>>);
 
 impl SyncProgress {
     /// Notes how many partitions are missing. Returns for how long it was as many.
-    pub fn note(&self, missing: usize, now: Instant) -> Duration {
+    pub(crate) fn note(&self, missing: usize, now: Instant) -> Duration {
         let mut last = lock(&self.0);
         let (before, since) = *last.get_or_insert((missing, now));
         if before != missing {
@@ -162,7 +162,7 @@ impl SyncProgress {
 impl RingChange {
     /// The change in a ring; `None` if it does not change. `left`: the time until all copies are made.
     #[must_use]
-    pub fn of(view: &View, stored: Stored, left: Option<Duration>) -> Option<Self> {
+    pub(crate) fn of(view: &View, stored: Stored, left: Option<Duration>) -> Option<Self> {
         let in_state = |state| {
             let members = view.members().iter();
             let members = members.filter(move |member| member.state == state);
@@ -258,7 +258,7 @@ pub fn reported_title(title: &str, kind: &str, nodes: &[String]) -> String {
 }
 
 /// The nodes from which a new home copies a partition. It is one if the home that it replaces is up. Otherwise it is all
-/// homes that are up: see [`sync`](crate::cluster::sync).
+/// homes that are up: see [`sync`](crate::sync).
 pub(crate) fn sources(view: &View, partition: PartitionId, next: NodeTag) -> Vec<NodeTag> {
     let is_up = |tag: &NodeTag| view.member(*tag).is_some_and(|member| member.reachable);
     let [before, after] = sides(view, partition);
@@ -309,8 +309,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::env::{Clock, SystemClock};
-    use crate::ring::{Partitions, RingParams};
+    use quorate_core::ring::{Partitions, RingParams};
+    use quorate_env::{Clock, SystemClock};
 
     fn params() -> RingParams {
         RingParams {

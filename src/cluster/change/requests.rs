@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::error::{RingRequestError, listed, parse_name};
 use super::outlook::{blocking_members, forked_members, waiting_joins};
 use super::progress::{RingChange, Stored};
-use crate::cluster::membership::{Directory, Wanted};
-use crate::model::{NodeId, NodeTag, PartitionId, Quorum, majority};
-use crate::ring::{
+use crate::membership::{Directory, Wanted};
+use quorate_core::model::{NodeId, NodeTag, PartitionId, Quorum, majority};
+use quorate_core::ring::{
     FORCED_AHEAD, Member, MemberState, Phase, RingMember, Role, Share, VOTERS_MAX, View,
 };
 
@@ -44,7 +44,7 @@ pub struct RingLoss {
 impl RingLoss {
     /// The loss of the nodes with these names, if `w` homes acknowledge a write.
     #[must_use]
-    pub fn of(view: &View, w: u8, names: &[String]) -> Self {
+    pub(crate) fn of(view: &View, w: u8, names: &[String]) -> Self {
         let members = view.members().iter();
         let lost = members.filter(|member| names.iter().any(|name| name == member.id.as_str()));
         let lost: BTreeSet<NodeTag> = lost.map(|member| member.tag).collect();
@@ -193,7 +193,7 @@ impl RingDesk<'_> {
 
     /// Why the ring does not change although it should. `has_stalled`: nothing was copied for a minute.
     #[must_use]
-    pub fn why_stuck(&self, has_stalled: bool) -> Option<StuckRing> {
+    pub(crate) fn why_stuck(&self, has_stalled: bool) -> Option<StuckRing> {
         let forked = forked_members(self.view, self.directory);
         if !forked.is_empty() {
             return Some(StuckRing::forked(&forked));
@@ -666,8 +666,8 @@ mod tests {
     use tokio::sync::watch;
 
     use super::*;
-    use crate::cluster::membership::{MemoryBoard, MemoryDirectory};
-    use crate::ring::{Member, Partitions, RingParams};
+    use crate::membership::{MemoryBoard, MemoryDirectory};
+    use quorate_core::ring::{Member, Partitions, RingParams};
 
     fn view(phase: Phase, states: &[MemberState]) -> View {
         let member = |(number, state): (usize, &MemberState)| Member {

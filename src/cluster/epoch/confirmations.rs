@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use tokio::time::Instant;
 
-use crate::model::NodeTag;
-use crate::protocol::PERMIT_AT_VOTER;
+use quorate_core::model::NodeTag;
+use quorate_protocol::PERMIT_AT_VOTER;
 
 /// Who may be serving on the word of this voter.
 #[derive(Debug, Default)]

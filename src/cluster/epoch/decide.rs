@@ -7,16 +7,16 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
 use super::keeper::RingKeeper;
-use crate::command::{Change, Copied, Limit, Reply};
-use crate::model::{Backoff, Database, Flushes, Kind, NodeTag, Record, RecordRef, Version};
-use crate::net::{CallError, Lane, Response};
-use crate::node::consensus::proposer::answer::{HomeReply, failed, home_reply};
-use crate::node::consensus::proposer::reply_queue::{ReplyQueue, Waiting};
-use crate::node::context::NodeContext;
-use crate::protocol::{
+use quorate_command::{Change, Copied, Limit, Reply};
+use quorate_core::model::{Backoff, Database, Flushes, Kind, NodeTag, Record, RecordRef, Version};
+use quorate_core::wire::{Operation, WireProposal, to_wire};
+use quorate_net::{CallError, Lane, Response};
+use quorate_node::consensus::proposer::answer::{HomeReply, failed, home_reply};
+use quorate_node::consensus::proposer::reply_queue::{ReplyQueue, Waiting};
+use quorate_node::context::NodeContext;
+use quorate_protocol::{
     JointVoters, UpdateAction, UpdateId, UpdateOp, UpdatePlan, Updated, Updates,
 };
-use crate::wire::{Operation, WireProposal, to_wire};
 
 /// What a proposer of an epoch needs from its node.
 #[derive(Debug, Clone)]
@@ -258,13 +258,17 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::env::{Clock, Disk, Env, MemoryDisk, SeededRng, SystemClock, Tasks};
-    use crate::model::{Hlc, HlcTime, KeyHasher, Millis, NodeId, lock};
-    use crate::net::{LateResponse, MemoryNetwork, PeerService};
-    use crate::node::replica::{Replica, SyncState};
-    use crate::ring::{MemberState, Partitions, RingMember, RingParams, RingRecord, Role, View};
-    use crate::store::{Limits, Store};
-    use crate::wire::{FrameError, FrameReader, ResponseHeader, encode, finish_frame, start_frame};
+    use quorate_core::model::{Hlc, HlcTime, KeyHasher, Millis, NodeId, lock};
+    use quorate_core::ring::{
+        MemberState, Partitions, RingMember, RingParams, RingRecord, Role, View,
+    };
+    use quorate_core::wire::{
+        FrameError, FrameReader, ResponseHeader, encode, finish_frame, start_frame,
+    };
+    use quorate_env::{Clock, Disk, Env, MemoryDisk, SeededRng, SystemClock, Tasks};
+    use quorate_net::{LateResponse, MemoryNetwork, PeerService};
+    use quorate_node::replica::{Replica, SyncState};
+    use quorate_store::{Limits, Store};
 
     #[tokio::test(start_paused = true)]
     #[ignore = "slow without optimisation"]
@@ -473,7 +477,7 @@ mod tests {
                     members.for_each(|member| member.role = Role::Proxy);
                 }
                 let voters = Vec::from_iter(known.voters().into_iter().map(|(tag, _)| tag));
-                let need = u8::try_from(crate::model::majority(voters.len())).unwrap();
+                let need = u8::try_from(quorate_core::model::majority(voters.len())).unwrap();
                 let value = node
                     .decide(next.epoch, &voters, need, next.to_bytes().into(), 0)
                     .await;

@@ -6,8 +6,8 @@ use std::sync::Mutex;
 
 use tokio::sync::{Notify, watch};
 
-use crate::model::{NodeTag, lock};
-use crate::ring::UNDECIDED;
+use quorate_core::model::{NodeTag, lock};
+use quorate_core::ring::UNDECIDED;
 
 /// What requests have shown. The task that changes the ring closes these gaps.
 #[derive(Debug, Default)]

@@ -15,12 +15,12 @@ use tracing::{info, warn};
 
 use super::confirmations::Confirmations;
 use super::gaps::EpochGaps;
-use crate::env::{Disk, DiskError, SeededRng};
-use crate::model::{NodeId, NodeTag, PartitionId, Record, RecordRef, Version, lock};
-use crate::ring::RingRecord;
-use crate::wire::{
+use quorate_core::model::{NodeId, NodeTag, PartitionId, Record, RecordRef, Version, lock};
+use quorate_core::ring::RingRecord;
+use quorate_core::wire::{
     Answer, FrameReader, Operation, Refusal, WireRecord, WireVersion, encode, from_wire, to_wire,
 };
+use quorate_env::{Disk, DiskError, SeededRng};
 
 /// The newest epoch of the ring that a node knows, and its votes.
 pub struct RingKeeper {
@@ -93,7 +93,7 @@ impl RingKeeper {
     ///
     /// # Errors
     /// When the file cannot be read or written.
-    pub fn open(
+    pub(crate) fn open(
         own: NodeId,
         disk: Arc<dyn Disk>,
         rng: &SeededRng,
@@ -134,7 +134,7 @@ impl RingKeeper {
 
     /// The newest epoch, as it changes; `None`: this node has never been in a decided ring.
     #[must_use]
-    pub fn watch(&self) -> watch::Receiver<Option<Arc<RingRecord>>> {
+    pub(crate) fn watch(&self) -> watch::Receiver<Option<Arc<RingRecord>>> {
         self.record.subscribe()
     }
 
@@ -146,7 +146,7 @@ impl RingKeeper {
 
     /// The [fingerprint](RingRecord::fingerprint) of this epoch; `None` if it is not the newest one.
     #[must_use]
-    pub fn fingerprint(&self, epoch: u64) -> Option<u32> {
+    pub(crate) fn fingerprint(&self, epoch: u64) -> Option<u32> {
         let record = self.record().filter(|record| record.epoch == epoch)?;
         Some(record.fingerprint())
     }
@@ -436,10 +436,10 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::env::MemoryDisk;
-    use crate::model::{HlcTime, NodeTag};
-    use crate::ring::{MemberState, RingMember, Role};
-    use crate::wire::WireProposal;
+    use quorate_core::model::{HlcTime, NodeTag};
+    use quorate_core::ring::{MemberState, RingMember, Role};
+    use quorate_core::wire::WireProposal;
+    use quorate_env::MemoryDisk;
 
     fn ballot(hlc: u64) -> Version {
         Version {

@@ -4,4 +4,4 @@ mod confirmations;
 pub(crate) mod decide;
 pub mod gaps;
 pub mod keeper;
-pub(crate) mod permits;
+pub mod permits;

@@ -8,13 +8,13 @@ use tokio::time::{sleep, timeout};
 
 use super::decide::Proposing;
 use super::keeper::RingKeeper;
-use crate::model::{PartitionId, majority};
-use crate::net::FrameContext;
-use crate::node::peers::call::Collector;
-use crate::node::replica::serve::ReplicaService;
-use crate::protocol::PERMIT_AT_HOLDER;
-use crate::ring::RingRecord;
-use crate::wire::{Answer, NodeCensus, Operation};
+use quorate_core::model::{PartitionId, majority};
+use quorate_core::ring::RingRecord;
+use quorate_core::wire::{Answer, NodeCensus, Operation};
+use quorate_net::FrameContext;
+use quorate_node::peers::call::Collector;
+use quorate_node::replica::serve::ReplicaService;
+use quorate_protocol::PERMIT_AT_HOLDER;
 
 impl Proposing {
     /// Runs for as long as the environment's tasks run. `continues`: the setting of this node. It counts even before the
@@ -92,7 +92,7 @@ impl Proposing {
 }
 
 /// The reply of this node to [`Operation::Census`].
-pub(crate) fn own_census(service: &ReplicaService, keeper: &RingKeeper) -> NodeCensus {
+pub fn own_census(service: &ReplicaService, keeper: &RingKeeper) -> NodeCensus {
     let (view, replica) = (Arc::clone(&service.view.borrow()), &service.replica);
     let epoch = view.version();
     let has = |of| {

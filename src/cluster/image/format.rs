@@ -17,10 +17,10 @@ use thiserror::Error;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::records::RecordSet;
-use crate::env::LongFile;
-use crate::model::{HlcTime, KeyHasher, Millis, NodeTag, PartitionId, Version};
-use crate::msgpack;
-use crate::wire::encode;
+use quorate_core::model::{HlcTime, KeyHasher, Millis, NodeTag, PartitionId, Version};
+use quorate_core::msgpack;
+use quorate_core::wire::encode;
+use quorate_env::LongFile;
 
 /// Whose image it is, and what holds for all its partitions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

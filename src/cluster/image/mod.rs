@@ -20,11 +20,11 @@ use self::format::{Label, Owner};
 pub use self::records::{RecordSet, SavedRecord};
 pub use self::save::Saving;
 use super::membership::Directory;
-use crate::env::{AwaitedFile, Clock, Disk, DiskError, LongFile};
-use crate::model::{Database, HlcTime, KeyHasher, NodeTag, PartitionId, Version, lock};
-use crate::node::context::NodeContext;
-use crate::node::replica::Replica;
-use crate::ring::View;
+use quorate_core::model::{Database, HlcTime, KeyHasher, NodeTag, PartitionId, Version, lock};
+use quorate_core::ring::View;
+use quorate_env::{AwaitedFile, Clock, Disk, DiskError, LongFile};
+use quorate_node::context::NodeContext;
+use quorate_node::replica::Replica;
 
 /// What a node has brought along from its last run.
 pub struct Restart {
@@ -112,7 +112,7 @@ impl Restart {
     }
 
     /// Blocks until the previous process has written its image, if it hands one over.
-    pub(crate) fn await_image(&self) {
+    pub fn await_image(&self) {
         let mut awaited = lock(&self.awaited);
         if let Some(wait) = awaited.take() {
             self.adopt(wait());

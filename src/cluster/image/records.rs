@@ -7,10 +7,10 @@
 
 use bytes::{Buf, BufMut};
 
-use crate::model::{
+use quorate_core::model::{
     Expiry, HlcTime, KeyHasher, Kind, Millis, NodeTag, RecordRef, Version, check_key,
 };
-use crate::store::KeyState;
+use quorate_store::KeyState;
 
 /// Records outside a store. A key may have several.
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ pub struct SavedRecord<'a> {
     pub key: &'a [u8],
     /// The record.
     pub record: RecordRef<'a>,
-    /// See [`Store::uses`](crate::store::Store::uses).
+    /// See [`Store::uses`](quorate_store::Store::uses).
     pub uses: u8,
 }
 

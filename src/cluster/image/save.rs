@@ -10,10 +10,10 @@ use tracing::{error, info, warn};
 use super::format::{ImageWriter, Label, Section};
 use super::records::SavedRecord;
 use super::{OPENED, Restart, SEALED, UNFINISHED, owner};
-use crate::cluster::membership::Directory;
-use crate::env::trim_memory;
-use crate::ring::View;
-use crate::store::Store;
+use crate::membership::Directory;
+use quorate_core::ring::View;
+use quorate_env::trim_memory;
+use quorate_store::Store;
 
 /// The records of a node that acknowledges nothing any more.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub struct Saving {
 impl Saving {
     /// The node must have stopped: a seal promises that the image has all that it has acknowledged.
     #[must_use]
-    pub fn new(restart: Arc<Restart>, store: Arc<Store>, directory: &dyn Directory) -> Self {
+    pub(crate) fn new(restart: Arc<Restart>, store: Arc<Store>, directory: &dyn Directory) -> Self {
         let view = Arc::clone(&directory.view().borrow());
         let label = Label {
             owner: owner(restart.owner.node, &view, directory),

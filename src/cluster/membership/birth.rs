@@ -15,8 +15,8 @@ use std::net::SocketAddr;
 
 use thiserror::Error;
 
-use crate::model::{NodeId, majority};
-use crate::ring::View;
+use quorate_core::model::{NodeId, majority};
+use quorate_core::ring::View;
 
 /// Who may decide the first epoch now.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -124,7 +124,7 @@ pub enum BirthWait {
 impl Birth {
     /// What a node with this view waits for; `None` if it has a ring, or will have one without help.
     #[must_use]
-    pub fn wait(self, view: &View) -> Option<BirthWait> {
+    pub(crate) fn wait(self, view: &View) -> Option<BirthWait> {
         if view.epoch().is_some() {
             return None;
         }
@@ -216,7 +216,7 @@ const FOUNDERS_MAX: usize = 30;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ring::{Member, Partitions, Phase, RingParams};
+    use quorate_core::ring::{Member, Partitions, Phase, RingParams};
 
     #[test]
     fn a_node_that_is_alone_waits_for_its_seeds() {

@@ -8,14 +8,14 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteBuf, Bytes as ByteSlice};
 
-use crate::cluster::membership::published::{Details, Load};
-use crate::cluster::membership::roster::Candidate;
-use crate::model::{NodeId, NodeTag};
-use crate::msgpack::{decode_named, encode_named};
-use crate::net::{CallError, Lane};
-use crate::node::context::NodeContext;
-use crate::ring::{LossState, Member, Phase, epoch_of};
-use crate::wire::{Answer, Operation};
+use crate::membership::published::{Details, Load};
+use crate::membership::roster::Candidate;
+use quorate_core::model::{NodeId, NodeTag};
+use quorate_core::msgpack::{decode_named, encode_named};
+use quorate_core::ring::{LossState, Member, Phase, epoch_of};
+use quorate_core::wire::{Answer, Operation};
+use quorate_net::{CallError, Lane};
+use quorate_node::context::NodeContext;
 
 /// The argument of [`Operation::Proxy`].
 #[derive(Debug, Serialize, Deserialize)]

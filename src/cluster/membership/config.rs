@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::env::Discovery;
-use crate::model::NodeId;
-use crate::ring::{MemberEntry, MemberState, RingParams, Role};
+use quorate_core::model::NodeId;
+use quorate_core::ring::{MemberEntry, MemberState, RingParams, Role};
+use quorate_env::Discovery;
 
 /// Settings of membership: the properties of this node, and its seeds.
 #[derive(Debug, Clone)]

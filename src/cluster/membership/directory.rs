@@ -10,12 +10,12 @@ use tokio::sync::watch;
 
 use super::briefing::{AttachedProxy, Outline};
 use super::{Absence, Birth, Candidate, IncompatiblePeer, Load, Seeds, Wanted};
-use crate::cluster::anti_entropy::DigestGossip;
-use crate::cluster::epoch::keeper::RingKeeper;
-use crate::model::{Millis, NodeId, NodeTag};
-use crate::node::context::NodeContext;
-use crate::node::pubsub::Channels;
-use crate::ring::{MemberEntry, Share, View};
+use crate::anti_entropy::DigestGossip;
+use crate::epoch::keeper::RingKeeper;
+use quorate_core::model::{Millis, NodeId, NodeTag};
+use quorate_core::ring::{MemberEntry, Share, View};
+use quorate_node::context::NodeContext;
+use quorate_node::pubsub::Channels;
 
 /// The ring, and what its nodes publish about themselves. Implemented by [`Membership`](super::Membership), by [`Attachment`](super::Attachment), and
 /// by an in-memory version for tests.

@@ -11,9 +11,9 @@ use tracing::warn;
 
 use super::Inner;
 use super::gossip::partners::sample;
-use crate::env::Discovery;
-use crate::model::lock;
-use crate::ring::{Role, View};
+use quorate_core::model::lock;
+use quorate_core::ring::{Role, View};
+use quorate_env::Discovery;
 
 impl Inner {
     /// Runs for as long as the environment's tasks run. Nodes that are listed and not reachable are greeted like seeds.

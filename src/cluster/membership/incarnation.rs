@@ -4,9 +4,9 @@
 //! always be possible. With a fixed limit it is not: the liar publishes the limit itself. So the limit grows with the wall
 //! clock, and whatever a node accepts now, it accepts the next number a millisecond later.
 
-use crate::env::Env;
-use crate::model::{Millis, NodeId};
-use crate::ring::MemberTable;
+use quorate_core::model::{Millis, NodeId};
+use quorate_core::ring::MemberTable;
+use quorate_env::Env;
 
 /// Greater than the previous incarnation, even if the wall clock was set back.
 pub(super) fn next_incarnation(env: &Env, id: &NodeId, table: &MemberTable) -> u64 {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::model::NodeId;
+use quorate_core::model::NodeId;
 
 /// Which nodes may be dialled.
 #[derive(Debug, Default)]
@@ -58,7 +58,7 @@ const HANDSHAKE_USUAL: Duration = Duration::from_secs(1);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::{Clock, SystemClock};
+    use quorate_env::{Clock, SystemClock};
 
     #[test]
     fn new_nodes_take_turns_and_known_ones_do_not_wait() {

@@ -8,9 +8,9 @@ use tokio::time::{sleep, timeout};
 
 use super::tests::{Node, addr, digest_set, known_to_chitchat, name, new_disk, syn};
 use super::*;
-use crate::env::SeededRng;
-use crate::net::{CallError, GossipMessage, MemoryGossip, MemoryGossipEnd};
-use crate::ring::{MemberState, RingMember, Role};
+use quorate_core::ring::{MemberState, RingMember, Role};
+use quorate_env::SeededRng;
+use quorate_net::{CallError, GossipMessage, MemoryGossip, MemoryGossipEnd};
 
 /// A node's network, which remembers the longest message.
 #[derive(Debug)]

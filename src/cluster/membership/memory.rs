@@ -9,10 +9,10 @@ use tokio::sync::watch;
 
 use super::published::complete_in;
 use super::{Absence, Directory, IncompatiblePeer, Load, Published};
-use crate::cluster::anti_entropy::DigestGossip;
-use crate::digest::DigestSet;
-use crate::model::{NodeId, NodeTag, lock};
-use crate::ring::View;
+use crate::anti_entropy::DigestGossip;
+use quorate_core::digest::DigestSet;
+use quorate_core::model::{NodeId, NodeTag, lock};
+use quorate_core::ring::View;
 
 /// What each node published last. Clones share the same board.
 #[derive(Debug, Clone, Default)]

@@ -84,12 +84,13 @@ pub use self::gossip::validation::is_trusted;
 use self::incarnation::{incarnation_max, next_incarnation, plausible};
 #[cfg(any(test, feature = "testing"))]
 pub use self::memory::{DigestSets, MemoryBoard, MemoryDirectory};
+pub(crate) use self::published::HINTS_FOR_MAX;
 use self::published::{
     BACKGROUND_KEY, BIRTH_KEY, COMPARING_KEY, DETAILS_KEY, DIGESTS_KEY, LOAD_KEY, NEVER,
     PARAMS_KEY, Params, RING_ID_KEY, RING_KEY, SUSPECTS_KEY, TABLE_KEY, URGENT_KEY, complete_in,
     details_text, entry_text, load_text,
 };
-pub use self::published::{Details, HINTS_FOR_MAX, Load, Shared};
+pub use self::published::{Details, Load, Shared};
 pub use self::roster::{Absence, Candidate, IncompatiblePeer, Wanted};
 use self::roster::{Gossiped, Refused, Roster, Todo};
 use self::rounds::Rounds;
@@ -99,13 +100,13 @@ pub use self::views::PreparedRing;
 use self::views::{first_view, gained, log_changes, outdated};
 use super::anti_entropy::DigestGossip;
 use super::epoch::keeper::{RingKeeper, RingKeeperError, TWO_RINGS_ADVICE};
-use crate::digest::DigestSet;
-use crate::env::{Disk, DiskError, Env};
-use crate::model::{Millis, NodeId, NodeTag, lock};
-use crate::net::GossipNet;
-use crate::ring::{
+use quorate_core::digest::DigestSet;
+use quorate_core::model::{Millis, NodeId, NodeTag, lock};
+use quorate_core::ring::{
     Member, MemberEntry, MemberTable, RingParams, RingRecord, Share, TableError, View,
 };
+use quorate_env::{Disk, DiskError, Env};
+use quorate_net::GossipNet;
 
 /// Why a node cannot take part.
 #[derive(Debug, Error)]

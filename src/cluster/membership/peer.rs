@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::published::{DIGESTS_KEY, Load, page_key};
-use crate::digest::DigestSet;
-use crate::ring::MemberEntry;
+use quorate_core::digest::DigestSet;
+use quorate_core::ring::MemberEntry;
 
 /// Another node.
 #[derive(Debug, Default)]

@@ -6,11 +6,11 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Millis, NodeId, NodeTag};
-use crate::net::CertificateEnd;
-use crate::protocol::Overrides;
-use crate::ring::{MemberEntry, RingParams};
-use crate::wire::{OlderClient, WIRE_VERSION, WIRE_VERSION_OLDEST};
+use quorate_core::model::{Millis, NodeId, NodeTag};
+use quorate_core::ring::{MemberEntry, RingParams};
+use quorate_core::wire::{OlderClient, WIRE_VERSION, WIRE_VERSION_OLDEST};
+use quorate_net::CertificateEnd;
+use quorate_protocol::Overrides;
 
 /// A node's entry in the member table, as JSON.
 pub(super) const RING_KEY: &str = "ring";
@@ -78,7 +78,7 @@ pub struct Load {
     /// The version of its ring: equal on all nodes that agree on the placement of keys.
     #[serde(default)]
     pub ring: u64,
-    /// The [fingerprint](crate::ring::RingRecord::fingerprint) of that epoch.
+    /// The [fingerprint](quorate_core::ring::RingRecord::fingerprint) of that epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ring_hash: Option<u32>,
     /// When its certificate expires.
@@ -308,7 +308,7 @@ pub(super) fn parse_load(text: &str) -> Option<Load> {
 
 /// This many tags of up to twenty digits fit into the gossip entry of a node. If more homes than this are down
 /// at once, reads may miss the hints of some.
-pub const HINTS_FOR_MAX: usize = 37;
+pub(crate) const HINTS_FOR_MAX: usize = 37;
 /// Enough for a name, a zone and three addresses of reasonable length.
 const ENTRY_BYTES_MAX: usize = 2_048;
 

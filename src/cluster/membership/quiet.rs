@@ -6,9 +6,9 @@ use tokio::time::sleep;
 
 use super::tests::{Node, known_to_chitchat, new_disk};
 use super::{Directory, Load};
-use crate::cluster::anti_entropy::DigestGossip;
-use crate::model::NodeTag;
-use crate::net::MemoryGossip;
+use crate::anti_entropy::DigestGossip;
+use quorate_core::model::NodeTag;
+use quorate_net::MemoryGossip;
 
 async fn quiet_ring(network: &MemoryGossip, count: u16) -> Vec<Node> {
     let mut nodes = Vec::new();

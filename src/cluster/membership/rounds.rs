@@ -19,8 +19,8 @@ use super::gossip::signals::{GossipEvents, Urgency};
 use super::introductions::Introductions;
 use super::published::SUSPECTS_KEY;
 use super::{Gossip, Inner};
-use crate::env::until_tick;
-use crate::model::{NodeId, NodeTag, lock};
+use quorate_core::model::{NodeId, NodeTag, lock};
+use quorate_env::until_tick;
 
 /// What the task remembers between its steps.
 pub(super) struct Rounds {

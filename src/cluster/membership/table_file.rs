@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 use thiserror::Error;
 use tracing::warn;
 
-use crate::env::{Disk, DiskError};
-use crate::model::lock;
-use crate::ring::{MemberTable, RingParams, RingRecord};
+use quorate_core::model::lock;
+use quorate_core::ring::{MemberTable, RingParams, RingRecord};
+use quorate_env::{Disk, DiskError};
 
 /// Writes the member table when it has changed.
 #[derive(Debug)]
@@ -93,8 +93,8 @@ pub(super) const TABLE_FILE: &str = "members";
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::MemoryDisk;
-    use crate::ring::{MemberEntry, MemberState, Partitions, Role};
+    use quorate_core::ring::{MemberEntry, MemberState, Partitions, Role};
+    use quorate_env::MemoryDisk;
 
     #[test]
     fn n_is_stored_once_another_node_has_the_same() {

@@ -9,11 +9,11 @@ use chitchat::{ChitchatId, Serializable};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
-use crate::env::{Clock, Disk, Found, Journal, MemoryDisk, SeededRng, SystemClock, Tasks};
-use crate::model::Epoch;
-use crate::model::{Digest, Millis, PartitionId};
-use crate::net::{MemoryGossip, MemoryGossipEnd};
-use crate::ring::{MemberState, Partitions, Role};
+use quorate_core::model::Epoch;
+use quorate_core::model::{Digest, Millis, PartitionId};
+use quorate_core::ring::{MemberState, Partitions, Role};
+use quorate_env::{Clock, Disk, Found, Journal, MemoryDisk, SeededRng, SystemClock, Tasks};
+use quorate_net::{MemoryGossip, MemoryGossipEnd};
 
 pub(super) struct Node {
     pub(super) id: NodeId,

@@ -2,8 +2,8 @@
 
 use tracing::info;
 
-use crate::model::{NodeId, NodeTag, PartitionId};
-use crate::ring::{Member, Phase, RingMember, RingParams, RingRecord, View};
+use quorate_core::model::{NodeId, NodeTag, PartitionId};
+use quorate_core::ring::{Member, Phase, RingMember, RingParams, RingRecord, View};
 
 /// The stored ring, with its partitions placed before the node starts. A placement takes milliseconds, and the clients of a
 /// process that is taken over would wait for it.
@@ -133,8 +133,8 @@ pub(super) fn log_changes(before: &View, after: &View) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::NodeId;
-    use crate::ring::{Difference, MemberState, Partitions, Role};
+    use quorate_core::model::NodeId;
+    use quorate_core::ring::{Difference, MemberState, Partitions, Role};
 
     const PARTITIONS: u32 = 64;
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::membership::briefing::{BRIEFING_MAX, Company, ProxyRequest};
-use crate::node::context::NodeContext;
+use crate::membership::briefing::{BRIEFING_MAX, Company, ProxyRequest};
+use quorate_node::context::NodeContext;
 
 /// Marks the node as arriving now, and until the future ends.
 pub(super) fn arrive(node: NodeContext) -> impl Future<Output = ()> {

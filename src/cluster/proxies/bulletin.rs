@@ -5,12 +5,12 @@ use std::sync::atomic::Ordering;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::cluster::membership::Load;
-use crate::cluster::membership::briefing::Outline;
-use crate::cluster::status::NodeStatus;
-use crate::model::NodeId;
-use crate::msgpack::encode_named;
-use crate::ring::{MemberState, Role};
+use crate::membership::Load;
+use crate::membership::briefing::Outline;
+use crate::status::NodeStatus;
+use quorate_core::model::NodeId;
+use quorate_core::msgpack::encode_named;
+use quorate_core::ring::{MemberState, Role};
 
 #[derive(Debug)]
 pub(super) struct Bulletin {

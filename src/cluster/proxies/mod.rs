@@ -16,12 +16,12 @@ use self::bulletin::Bulletin;
 use super::membership::briefing::{BRIEFING_MAX, Briefing, CheckIn, Company, ProxyRequest};
 use super::membership::{Wanted, WholeLoad};
 use super::status::NodeStatus;
-use crate::env::until_tick;
-use crate::model::{NodeTag, lock};
-use crate::msgpack::{decode_named, encode_named};
-use crate::node::coordinator::Coordinator;
-use crate::node::handoff::Owed;
-use crate::ring::{Member, Role};
+use quorate_core::model::{NodeTag, lock};
+use quorate_core::msgpack::{decode_named, encode_named};
+use quorate_core::ring::{Member, Role};
+use quorate_env::until_tick;
+use quorate_node::coordinator::Coordinator;
+use quorate_node::handoff::Owed;
 
 /// Answers the requests that concern proxies.
 #[derive(Debug)]

@@ -6,11 +6,11 @@ use std::sync::atomic::Ordering;
 use serde::{Deserialize, Serialize};
 
 use super::RingAdmin;
-use crate::cluster::change::error::RingRequestError;
-use crate::cluster::change::outlook::waiting_joins;
-use crate::cluster::change::requests::RingRequest;
-use crate::cluster::membership::Wanted;
-use crate::ring::{MemberState, Phase, Role};
+use crate::change::error::RingRequestError;
+use crate::change::outlook::waiting_joins;
+use crate::change::requests::RingRequest;
+use crate::membership::Wanted;
+use quorate_core::ring::{MemberState, Phase, Role};
 
 /// How far a node has left.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

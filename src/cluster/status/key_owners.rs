@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Database, KeyHasher};
-use crate::ring::View;
+use quorate_core::model::{Database, KeyHasher};
+use quorate_core::ring::View;
 
 /// The home nodes of a key. This is the JSON of `quorate ring owners`: its names must stay stable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,8 +1,8 @@
 //! The status of a node as rows of `/metrics`.
 
 use super::NodeStatus;
-use crate::model::{Metric, lock};
-use crate::ring::{Phase, View};
+use quorate_core::model::{Metric, lock};
+use quorate_core::ring::{Phase, View};
 
 impl NodeStatus {
     /// The rows of all modules of the node in `/metrics`.

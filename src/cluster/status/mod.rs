@@ -34,18 +34,18 @@ use super::change::progress::{ChangeTimer, Stored, SyncProgress};
 use super::membership::{BirthWait, Details, Directory, HINTS_FOR_MAX, Load, Shared};
 use super::sync::transfers::Transfers;
 use super::workers::clock_probe::ClockProbe;
-use crate::cluster::image::{Restart, Saving};
-use crate::env::Env;
-use crate::model::{
+use crate::image::{Restart, Saving};
+use quorate_core::model::{
     Database, HlcTime, KeyHasher, Millis, NodeId, NodeTag, PartitionId, Version, lock,
 };
-use crate::net::CertificateEnd;
-use crate::node::coordinator::Coordinator;
-use crate::node::handoff::{Handoff, HintsReport};
-use crate::node::policy::RingPolicy;
-use crate::node::replica::Replica;
-use crate::ring::{Member, Phase, View};
-use crate::store::Store;
+use quorate_core::ring::{Member, Phase, View};
+use quorate_env::Env;
+use quorate_net::CertificateEnd;
+use quorate_node::coordinator::Coordinator;
+use quorate_node::handoff::{Handoff, HintsReport};
+use quorate_node::policy::RingPolicy;
+use quorate_node::replica::Replica;
+use quorate_store::Store;
 
 /// The sources of a node's status.
 #[derive(Debug, Clone)]

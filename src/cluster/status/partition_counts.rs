@@ -2,9 +2,9 @@
 
 use std::sync::Mutex;
 
-use crate::model::{NodeTag, lock};
-use crate::node::replica::Replica;
-use crate::ring::{Phase, View};
+use quorate_core::model::{NodeTag, lock};
+use quorate_core::ring::{Phase, View};
+use quorate_node::replica::Replica;
 
 /// The last counts.
 #[derive(Debug, Default)]

@@ -6,11 +6,11 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::NodeStatus;
-use crate::net::RefusedConnection;
-use crate::wire::{
+use quorate_core::wire::{
     FILL_SINCE, LEASES_SINCE, ORDER_SINCE, STANDING_SINCE, UPGRADE_PATH, WIRE_VERSION,
     WIRE_VERSION_OLDEST,
 };
+use quorate_net::RefusedConnection;
 
 /// One of them. This is JSON of `quorate ring status`: its names must stay stable.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

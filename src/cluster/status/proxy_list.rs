@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use super::NodeStatus;
-use crate::cluster::membership::briefing::{BRIEFING_MAX, ProxyRequest};
-use crate::cluster::membership::{AttachedProxy, ProxySide};
-use crate::model::{NodeTag, lock};
-use crate::ring::MemberState;
+use crate::membership::briefing::{BRIEFING_MAX, ProxyRequest};
+use crate::membership::{AttachedProxy, ProxySide};
+use quorate_core::model::{NodeTag, lock};
+use quorate_core::ring::MemberState;
 
 /// The proxies that are attached to a member.
 pub type ProxyList = Mutex<BTreeMap<NodeTag, Arc<AttachedProxy>>>;

@@ -6,12 +6,12 @@ use std::time::Duration;
 use thiserror::Error;
 
 use super::NodeStatus;
-use crate::cluster::change::outlook::waiting_joins;
-use crate::cluster::membership::BirthWait;
-use crate::model::{ClockDrift, PartitionId};
-use crate::node::replica::Voting;
-use crate::protocol::{Presence, Standing};
-use crate::ring::{Member, MemberState, Role, View};
+use crate::change::outlook::waiting_joins;
+use crate::membership::BirthWait;
+use quorate_core::model::{ClockDrift, PartitionId};
+use quorate_core::ring::{Member, MemberState, Role, View};
+use quorate_node::replica::Voting;
+use quorate_protocol::{Presence, Standing};
 
 /// Why a node cannot serve requests for all keys.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -128,7 +128,7 @@ impl NodeStatus {
 
     /// How many partitions have fewer reachable homes than r or w need, on either side of a change.
     #[must_use]
-    pub fn partitions_without_quorum(&self) -> usize {
+    pub(crate) fn partitions_without_quorum(&self) -> usize {
         let (view, quorum) = (self.coordinator.view(), self.coordinator.node().quorum);
         let need = usize::from(view.needed(quorum.r().max(quorum.w())));
         if view.is_whole() && view.homes(PartitionId(0)).len() >= need {
@@ -143,7 +143,7 @@ impl NodeStatus {
     }
 
     /// Checks that no partition lacks voters because one home is down and another syncs.
-    pub(crate) fn check_voters(&self) -> Result<(), NotReady> {
+    pub fn check_voters(&self) -> Result<(), NotReady> {
         let view = self.coordinator.view();
         if view.is_whole() {
             return Ok(());

@@ -1,13 +1,13 @@
 //! What an administrator asks of the ring through a node.
 
 use super::NodeStatus;
-use crate::cluster::change::copy_sizes::{CopySizes, LISTING_MAX};
-use crate::cluster::change::error::RingRequestError;
-use crate::cluster::change::plan::{PlanRequest, RingPlan};
-use crate::cluster::change::requests::{RingDesk, RingLoss, RingRequest, StuckRing};
-use crate::cluster::membership::Wanted;
-use crate::cluster::membership::briefing::{BRIEFING_MAX, ProxyRequest};
-use crate::msgpack::encode_named;
+use crate::change::copy_sizes::{CopySizes, LISTING_MAX};
+use crate::change::error::RingRequestError;
+use crate::change::plan::{PlanRequest, RingPlan};
+use crate::change::requests::{RingDesk, RingLoss, RingRequest, StuckRing};
+use crate::membership::Wanted;
+use crate::membership::briefing::{BRIEFING_MAX, ProxyRequest};
+use quorate_core::msgpack::encode_named;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 

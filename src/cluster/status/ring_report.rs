@@ -1,13 +1,13 @@
 //! The ring as a node sees it, for `quorate ring status` and the ring page.
 
 use super::{NodeStatus, OlderProtocol};
-use crate::cluster::change::outcome::EndedChange;
-use crate::cluster::change::outlook::waiting_joins;
-use crate::cluster::change::progress::RingChange;
-use crate::cluster::membership::{Absence, AttachedProxy, IncompatiblePeer, Load};
-use crate::model::NodeId;
-use crate::net::{days_left, utc_text};
-use crate::ring::{MemberState, View};
+use crate::change::outcome::EndedChange;
+use crate::change::outlook::waiting_joins;
+use crate::change::progress::RingChange;
+use crate::membership::{Absence, AttachedProxy, IncompatiblePeer, Load};
+use quorate_core::model::NodeId;
+use quorate_core::ring::{MemberState, View};
+use quorate_net::{days_left, utc_text};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -176,7 +176,7 @@ pub struct RefusedRow {
 
 impl RingStatus {
     /// How many members with data must stay.
-    pub(crate) fn members_min(&self) -> usize {
+    pub fn members_min(&self) -> usize {
         if self.continues {
             1
         } else {

@@ -6,10 +6,10 @@ use std::fmt;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::NodeStatus;
-use crate::cluster::membership::{Load, Shared};
-use crate::model::{NodeId, lock};
-use crate::ring::{Member, Role};
-use crate::text::excerpt;
+use crate::membership::{Load, Shared};
+use quorate_core::model::{NodeId, lock};
+use quorate_core::ring::{Member, Role};
+use quorate_core::text::excerpt;
 
 /// A setting that has another value on a reachable member.
 #[derive(Debug, Clone, PartialEq, Eq)]

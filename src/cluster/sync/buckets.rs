@@ -5,9 +5,9 @@
 
 use serde_bytes::Bytes as ByteSlice;
 
-use crate::model::Millis;
-use crate::store::{KeyState, ScanSlice};
-use crate::wire::{Operation, WireComparison};
+use quorate_core::model::Millis;
+use quorate_core::wire::{Operation, WireComparison};
+use quorate_store::{KeyState, ScanSlice};
 
 /// What a receiver sends: see [`WireComparison`].
 #[derive(Debug, Clone, Default)]
@@ -36,7 +36,8 @@ impl Buckets {
         buckets
     }
 
-    pub(crate) fn received(comparison: &WireComparison<'_>) -> Self {
+    /// The sums that a peer has sent.
+    pub fn received(comparison: &WireComparison<'_>) -> Self {
         Self {
             sums: comparison.sums.as_chunks().0.to_vec(),
             horizon: comparison.horizon,

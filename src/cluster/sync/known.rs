@@ -5,10 +5,10 @@ use std::sync::Arc;
 use super::buckets::Buckets;
 use super::received_pages::Known;
 use super::{Progress, SyncTask};
-use crate::cluster::image::Restart;
-use crate::model::{Millis, NodeTag, PartitionId};
-use crate::node::replica::Replica;
-use crate::store::Store;
+use crate::image::Restart;
+use quorate_core::model::{Millis, NodeTag, PartitionId};
+use quorate_node::replica::Replica;
+use quorate_store::Store;
 
 impl SyncTask {
     /// Sums up what this node has of the partitions that it is about to request from a source. Some may have to wait for that.

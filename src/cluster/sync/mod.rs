@@ -19,7 +19,7 @@
 //!
 //! If a source has evicted records, what it lacks may be something that this node acknowledged before its restart
 //! and that was evicted since. So this node takes over the eviction floor of each source, and drops the older records that
-//! the source does not hold ([`Store::merge_floor`](crate::store::Store::merge_floor)).
+//! the source does not hold ([`Store::merge_floor`](quorate_store::Store::merge_floor)).
 //!
 //! When a change of the ring makes this node a new home, it replaces one of the present homes. If it copies from that one
 //! after both have learned of the change, it holds what that one has acknowledged. So as many homes know each write as
@@ -38,7 +38,7 @@
 pub mod buckets;
 mod known;
 mod proven;
-pub(crate) mod received_pages;
+pub mod received_pages;
 pub mod record_pages;
 pub mod restore;
 mod sealed;
@@ -56,14 +56,14 @@ use self::buckets::REQUEST_BYTES_MAX;
 use self::received_pages::{Copied, PageOutcome, Storing};
 use self::record_pages::RecordPage;
 use self::transfers::{CopyRounds, LONG_BYTES, PagePatience, Transfers};
-use crate::cluster::image::Restart;
-use crate::model::{Backoff, HlcTime, NodeTag, PartitionId, majority_u8};
-use crate::net::{CallError, Lane, Response, time_budget};
-use crate::node::context::NodeContext;
-use crate::node::replica::Replica;
-use crate::ring::{LossState, Member, MemberState, Phase, Role, View};
-use crate::store::{ScanSlice, Store};
-use crate::wire::{FrameError, Operation};
+use crate::image::Restart;
+use quorate_core::model::{Backoff, HlcTime, NodeTag, PartitionId, majority_u8};
+use quorate_core::ring::{LossState, Member, MemberState, Phase, Role, View};
+use quorate_core::wire::{FrameError, Operation};
+use quorate_net::{CallError, Lane, Response, time_budget};
+use quorate_node::context::NodeContext;
+use quorate_node::replica::Replica;
+use quorate_store::{ScanSlice, Store};
 
 /// The task that keeps the partitions of one node complete.
 pub struct SyncTask {
@@ -664,14 +664,14 @@ mod tests {
     use tokio::sync::watch;
 
     use super::*;
-    use crate::env::{Clock, Env, MemoryDisk, SeededRng, SystemClock, Tasks};
-    use crate::model::{
+    use quorate_core::model::{
         EvictionTurn, Expiry, HashedKey, Hlc, KeyHasher, Kind, Millis, RecordRef, Version,
     };
-    use crate::net::MemoryNetwork;
-    use crate::node::replica::{EvictionTurns, SyncState, Written};
-    use crate::ring::{Member, Partitions, RingParams};
-    use crate::store::Limits;
+    use quorate_core::ring::{Member, Partitions, RingParams};
+    use quorate_env::{Clock, Env, MemoryDisk, SeededRng, SystemClock, Tasks};
+    use quorate_net::MemoryNetwork;
+    use quorate_node::replica::{EvictionTurns, SyncState, Written};
+    use quorate_store::Limits;
 
     fn member(name: &str) -> Member {
         Member::new(name.parse().unwrap())

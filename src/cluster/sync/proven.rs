@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::{Progress, SyncTask};
-use crate::model::PartitionId;
-use crate::net::Lane;
-use crate::ring::View;
-use crate::wire::{Answer, FrameReader, NodeCensus, Operation};
+use quorate_core::model::PartitionId;
+use quorate_core::ring::View;
+use quorate_core::wire::{Answer, FrameReader, NodeCensus, Operation};
+use quorate_net::Lane;
 
 impl SyncTask {
     /// Asks the other homes, if they are few. Only pages that are read after their answer count.

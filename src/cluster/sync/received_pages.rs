@@ -1,4 +1,4 @@
-//! Stores the pages of records that a node has received in a [`sync`](crate::cluster::sync).
+//! Stores the pages of records that a node has received in a [`sync`](crate::sync).
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -9,15 +9,15 @@ use tracing::{debug, warn};
 
 use super::buckets::{Buckets, is_in_page};
 use super::record_pages::{BrokenSeal, RecordPage, range_digest};
-use crate::cluster::image::{Restart, SavedRecord};
-use crate::env::give_way;
-use crate::model::{
+use crate::image::{Restart, SavedRecord};
+use quorate_core::model::{
     Digest, HashedKey, HlcTime, KeyHasher, Millis, PartitionId, RecordRef, Stamp, check_key,
 };
-use crate::node::replica::{Replica, Written};
-use crate::ring::Partitions;
-use crate::store::{KeyState, ScanSlice};
-use crate::wire::{FrameError, FrameReader, Refusal, WireRecord};
+use quorate_core::ring::Partitions;
+use quorate_core::wire::{FrameError, FrameReader, Refusal, WireRecord};
+use quorate_env::give_way;
+use quorate_node::replica::{Replica, Written};
+use quorate_store::{KeyState, ScanSlice};
 
 /// What is needed to store the pages of one response.
 pub(crate) struct Storing {

@@ -24,12 +24,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use zstd::bulk::Compressor;
 
 use super::buckets::Buckets;
-use crate::cluster::image::Restart;
-use crate::env::give_way;
-use crate::model::{Digest, PartitionId, Version, lock};
-use crate::node::replica::Replica;
-use crate::store::{KeyList, ScanSlice, Store};
-use crate::wire::{Answer, FrameReader, Seal, WireRecord, encode, from_wire, to_wire};
+use crate::image::Restart;
+use quorate_core::model::{Digest, PartitionId, Version, lock};
+use quorate_core::wire::{Answer, FrameReader, Seal, WireRecord, encode, from_wire, to_wire};
+use quorate_env::give_way;
+use quorate_node::replica::Replica;
+use quorate_store::{KeyList, ScanSlice, Store};
 
 /// A page of one partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -109,7 +109,7 @@ impl RecordPage {
 
     /// The length of its records when they are unpacked.
     #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let unpacked = self.seal.and_then(|seal| seal.unpacked_bytes);
         unpacked.map_or(self.records.len(), |bytes| {
             (bytes as usize).min(PACKED_BYTES.end)
@@ -146,7 +146,7 @@ fn seal(pages: &mut [RecordPage]) {
 
 /// What the receiver of a page must arrive at. `records` is the sum of their shares in the digest of the partition.
 #[must_use]
-pub fn range_digest(from: ScanSlice, next: Option<u64>, records: Digest) -> u64 {
+pub(crate) fn range_digest(from: ScanSlice, next: Option<u64>, records: Digest) -> u64 {
     let mut range = Vec::new();
     encode(&(from.partition, from.after, next), &mut range);
     xxh3_64_with_seed(&range, records.0)
@@ -474,10 +474,10 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::model::{Epoch, HashedKey, Hlc, HlcTime, KeyHasher, Millis, NodeTag, Record};
-    use crate::node::replica::SyncState;
-    use crate::ring::Partitions;
-    use crate::store::Limits;
+    use quorate_core::model::{Epoch, HashedKey, Hlc, HlcTime, KeyHasher, Millis, NodeTag, Record};
+    use quorate_core::ring::Partitions;
+    use quorate_node::replica::SyncState;
+    use quorate_store::Limits;
 
     const LONG: usize = 2 * PAGES_BYTES_MAX;
     /// What follows the records of a page that are not in use.

@@ -1,4 +1,4 @@
-//! Restores the sealed partitions of an [image](crate::cluster::image), each as soon as enough other homes are there.
+//! Restores the sealed partitions of an [image](crate::image), each as soon as enough other homes are there.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -13,13 +13,13 @@ use super::received_pages::Storing;
 use super::record_pages::RecordPage;
 use super::sealed::{Next, SealedCopy};
 use super::transfers::{PagePatience, Transfers};
-use crate::cluster::image::{Flaw, Restart};
-use crate::model::{Backoff, Database, NodeTag, PartitionId, Stamp, lock};
-use crate::net::Lane;
-use crate::node::context::NodeContext;
-use crate::node::replica::Replica;
-use crate::ring::View;
-use crate::store::Store;
+use crate::image::{Flaw, Restart};
+use quorate_core::model::{Backoff, Database, NodeTag, PartitionId, Stamp, lock};
+use quorate_core::ring::View;
+use quorate_net::Lane;
+use quorate_node::context::NodeContext;
+use quorate_node::replica::Replica;
+use quorate_store::Store;
 
 /// The task that restores the image of one node.
 #[derive(Debug)]

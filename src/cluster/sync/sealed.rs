@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use super::buckets::Buckets;
 use super::received_pages::PageContent;
 use super::record_pages::RecordPage;
-use crate::cluster::image::{RecordSet, SavedRecord};
-use crate::model::{KeyHasher, Mergeable, Millis, NodeTag, PartitionId, Version};
-use crate::store::{KeyState, ScanSlice};
+use crate::image::{RecordSet, SavedRecord};
+use quorate_core::model::{KeyHasher, Mergeable, Millis, NodeTag, PartitionId, Version};
+use quorate_store::{KeyState, ScanSlice};
 
 pub(super) struct SealedCopy {
     pub(super) partition: PartitionId,

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::model::{Backoff, NodeTag};
-use crate::net::{CallError, LARGE_BYTES, time_budget};
-use crate::node::peers::pace::Pace;
+use quorate_core::model::{Backoff, NodeTag};
+use quorate_net::{CallError, LARGE_BYTES, time_budget};
+use quorate_node::peers::pace::Pace;
 
 /// The limit for copied data, and a count of it.
 #[derive(Debug)]
@@ -31,14 +31,14 @@ pub struct CopySpeed {
 impl CopySpeed {
     /// The rate to expect without a limit.
     #[must_use]
-    pub fn unlimited(self) -> u64 {
+    pub(crate) fn unlimited(self) -> u64 {
         self.observed.unwrap_or(USUAL_BYTES_PER_S)
     }
 
     /// About how long a node takes to send and to receive so many bytes. The limit is a pause after each round of a
     /// receiver, so its time adds to that of the work.
     #[must_use]
-    pub fn time(self, sent: u64, received: u64) -> Duration {
+    pub(crate) fn time(self, sent: u64, received: u64) -> Duration {
         let ms = |bytes: u64, per_s: u64| bytes.saturating_mul(1_000) / per_s.max(1);
         Duration::from_millis(ms(sent.saturating_add(received), self.unlimited()))
             + Duration::from_millis(ms(received, self.limit))
@@ -58,7 +58,7 @@ impl Transfers {
 
     /// How fast this node copies.
     #[must_use]
-    pub fn speed(&self) -> CopySpeed {
+    pub(crate) fn speed(&self) -> CopySpeed {
         CopySpeed {
             limit: self.pace.get(),
             observed: Some(self.observed.load(Ordering::Relaxed)).filter(|rate| *rate > 0),
@@ -200,7 +200,7 @@ const OBSERVED_BYTES_MIN: u64 = 32 << 20;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::{Clock, SystemClock};
+    use quorate_env::{Clock, SystemClock};
 
     #[test]
     fn the_expected_time_follows_from_the_limit_and_the_last_large_transfer() {

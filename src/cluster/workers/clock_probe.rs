@@ -13,15 +13,15 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
-use crate::env::until_tick;
-use crate::model::{HlcTime, Millis, NodeTag, lock};
-use crate::net::{CallError, Lane, Response};
-use crate::node::clock::agreed_clock::AgreedClock;
-use crate::node::clock::clock_verdict::{ClockOffset, Verdict, is_most};
-use crate::node::context::NodeContext;
-use crate::node::replica::Replica;
-use crate::ring::{Role, View};
-use crate::wire::{Answer, Operation};
+use quorate_core::model::{HlcTime, Millis, NodeTag, lock};
+use quorate_core::ring::{Role, View};
+use quorate_core::wire::{Answer, Operation};
+use quorate_env::until_tick;
+use quorate_net::{CallError, Lane, Response};
+use quorate_node::clock::agreed_clock::AgreedClock;
+use quorate_node::clock::clock_verdict::{ClockOffset, Verdict, is_most};
+use quorate_node::context::NodeContext;
+use quorate_node::replica::Replica;
 
 /// Requests the clocks of the peers and acts on them.
 pub struct ClockProbe {
@@ -259,7 +259,7 @@ impl ClockProbe {
 
     /// The result of the last probe, if there was one.
     #[must_use]
-    pub fn verdict(&self) -> Option<Verdict> {
+    pub(crate) fn verdict(&self) -> Option<Verdict> {
         *lock(&self.verdict)
     }
 

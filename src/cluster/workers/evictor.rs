@@ -29,15 +29,15 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 use tracing::debug;
 
-use crate::env::Clock;
-use crate::model::{Backoff, Epoch, NodeTag, PartitionId, Version};
-use crate::net::{CallError, Lane, Operations, Response, Transport};
-use crate::node::context::NodeContext;
-use crate::node::peers::call::call;
-use crate::node::pubsub::{Channels, KeyEvent};
-use crate::node::replica::{Evicted, Replica};
-use crate::store::{EvictedRecords, EvictionCheck, KeyFilter};
-use crate::wire::{Answer, Operation, WireEviction, to_wire};
+use quorate_core::model::{Backoff, Epoch, NodeTag, PartitionId, Version};
+use quorate_core::wire::{Answer, Operation, WireEviction, to_wire};
+use quorate_env::Clock;
+use quorate_net::{CallError, Lane, Operations, Response, Transport};
+use quorate_node::context::NodeContext;
+use quorate_node::peers::call::call;
+use quorate_node::pubsub::{Channels, KeyEvent};
+use quorate_node::replica::{Evicted, Replica};
+use quorate_store::{EvictedRecords, EvictionCheck, KeyFilter};
 
 /// The task that evicts records of one node.
 #[derive(Debug)]

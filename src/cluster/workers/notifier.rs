@@ -9,15 +9,15 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::env::until_tick;
-use crate::model::{Database, HashedKey, Level, Millis, NodeTag, PartitionId, lock};
-use crate::node::context::NodeContext;
-use crate::node::coordinator::{Action, Coordinator, Outcome, Request};
-use crate::node::pubsub::{Audience, Channels, KeyEvent};
-use crate::node::replica::Replica;
-use crate::protocol::ClientSettings;
-use crate::ring::View;
-use crate::store::{ExpiredKey, ExpiryObserver, Store};
+use quorate_core::model::{Database, HashedKey, Level, Millis, NodeTag, PartitionId, lock};
+use quorate_core::ring::View;
+use quorate_env::until_tick;
+use quorate_node::context::NodeContext;
+use quorate_node::coordinator::{Action, Coordinator, Outcome, Request};
+use quorate_node::pubsub::{Audience, Channels, KeyEvent};
+use quorate_node::replica::Replica;
+use quorate_protocol::ClientSettings;
+use quorate_store::{ExpiredKey, ExpiryObserver, Store};
 
 /// The tasks that send the notifications of one node.
 #[derive(Debug)]

@@ -27,13 +27,13 @@ use std::time::Duration;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::time::{sleep, timeout};
 
-use crate::model::{Epoch, HlcTime, Millis, NodeTag};
-use crate::net::Lane;
-use crate::node::context::NodeContext;
-use crate::node::replica::serve::ReplicaService;
-use crate::ring::{Phase, View};
-use crate::store::{PurgeVote, Store, TombstoneId};
-use crate::wire::{Answer, Operation, PURGE_KEYS_MAX, PurgeStep, WirePurge};
+use quorate_core::model::{Epoch, HlcTime, Millis, NodeTag};
+use quorate_core::ring::{Phase, View};
+use quorate_core::wire::{Answer, Operation, PURGE_KEYS_MAX, PurgeStep, WirePurge};
+use quorate_net::Lane;
+use quorate_node::context::NodeContext;
+use quorate_node::replica::serve::ReplicaService;
+use quorate_store::{PurgeVote, Store, TombstoneId};
 
 /// The task that purges the tombstones of one node.
 #[derive(Debug)]

@@ -6,12 +6,12 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::env::{Env, trim_memory};
-use crate::model::{Epoch, Millis};
-use crate::node::context::NodeContext;
-use crate::node::handoff::Owed;
-use crate::ring::View;
-use crate::store::Store;
+use quorate_core::model::{Epoch, Millis};
+use quorate_core::ring::View;
+use quorate_env::{Env, trim_memory};
+use quorate_node::context::NodeContext;
+use quorate_node::handoff::Owed;
+use quorate_store::Store;
 
 /// Rolls all groups to each epoch shortly after the epoch has ended, a few groups at a time, for as long as
 /// the environment's tasks run. `done` holds the last epoch that all groups have reached.

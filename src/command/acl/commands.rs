@@ -3,10 +3,10 @@
 use std::fmt;
 
 use super::{AclFault, foreign};
-use crate::command::CommandKind;
-use crate::command::table::subcommands::SUBCOMMANDS;
-use crate::resp::Args;
-use crate::text::excerpt;
+use crate::CommandKind;
+use crate::table::subcommands::SUBCOMMANDS;
+use quorate_core::resp::Args;
+use quorate_core::text::excerpt;
 
 /// A set of commands, and the rules that have made it.
 #[derive(Debug, Clone)]

@@ -1,7 +1,7 @@
 //! Names that only Redis, Valkey or their modules know. Nobody can run these here, so a file may say anything about them.
 //! Other names stay errors: a misspelt `-flushall` must not pass.
 
-use crate::command::table::refused::refused;
+use crate::table::refused::refused;
 
 pub(super) fn is_command(name: &str) -> bool {
     let is_of_module = name

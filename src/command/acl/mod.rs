@@ -15,4 +15,5 @@ pub use self::commands::{ACL_CATEGORIES, commands_in};
 pub use self::denial::{Denial, Denied};
 pub use self::error::{AclError, AclFault};
 pub use self::rights::Rights;
-pub use self::users::{ACL_BYTES_MAX, DEFAULT_USER, User, Users};
+pub use self::users::{ACL_BYTES_MAX, DEFAULT_USER};
+pub use self::users::{User, Users};

@@ -2,10 +2,10 @@
 //!
 //! As in Redis, this follows from its words alone: a forbidden command is denied even if its options are wrong.
 
-use crate::command::CommandKind;
-use crate::command::fill::parse::tag_places;
-use crate::command::table::subcommands::SUBCOMMANDS;
-use crate::resp::Args;
+use crate::CommandKind;
+use crate::fill::parse::tag_places;
+use crate::table::subcommands::SUBCOMMANDS;
+use quorate_core::resp::Args;
 
 /// What may be done with a key, or is done with it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

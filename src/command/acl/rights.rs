@@ -9,9 +9,9 @@ use super::commands::rule_name;
 use super::denial::{Denial, Denied};
 use super::needs::KeyAccess;
 use super::selector::Selector;
-use crate::command::joint::JointOperation;
-use crate::command::{Command, CommandError, CommandKind, DataCommand};
-use crate::resp::Args;
+use crate::joint::JointOperation;
+use crate::{Command, CommandError, CommandKind, DataCommand};
+use quorate_core::resp::Args;
 
 /// The name and the rights of a user. Clones are cheap.
 ///
@@ -114,7 +114,7 @@ impl Rights {
         };
         if let DataCommand::Script { script, .. }
         | DataCommand::NamedScript { script, .. }
-        | DataCommand::Joint(crate::command::Joint {
+        | DataCommand::Joint(crate::Joint {
             operation: JointOperation::Script(script),
             ..
         }) = command

@@ -5,9 +5,9 @@ use std::fmt;
 use super::commands::CommandSet;
 use super::needs::{self, KeyAccess};
 use super::{AclFault, Denied};
-use crate::command::{CommandKind, PATTERN_BYTES_MAX, Pattern};
-use crate::resp::Args;
-use crate::text::excerpt;
+use crate::{CommandKind, PATTERN_BYTES_MAX, Pattern};
+use quorate_core::resp::Args;
+use quorate_core::text::excerpt;
 
 #[derive(Debug)]
 pub(super) struct Selector {

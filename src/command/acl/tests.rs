@@ -1,7 +1,7 @@
 use super::*;
-use crate::command::control::help;
-use crate::command::{Command, CommandKind};
-use crate::resp::KeptRequest;
+use crate::control::help;
+use crate::{Command, CommandKind};
+use quorate_core::resp::KeptRequest;
 
 fn user(rules: &str) -> User {
     Users::parse(&format!("user u {rules}"))

@@ -8,7 +8,7 @@ use ring::digest::{SHA256, digest};
 use super::rights::RULES_MAX;
 use super::selector::Selector;
 use super::{AclError, AclFault, Rights};
-use crate::text::excerpt;
+use quorate_core::text::excerpt;
 
 /// The users of a node. [`DEFAULT_USER`] is always among them.
 #[derive(Debug, Clone, PartialEq, Eq)]

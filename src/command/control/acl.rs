@@ -1,8 +1,8 @@
 //! `ACL`: shows users and their rights. Only the file changes them.
 
-use crate::command::error::lossy;
-use crate::command::{Call, CommandError, SessionCommand};
-use crate::resp::Args;
+use crate::error::lossy;
+use crate::{Call, CommandError, SessionCommand};
+use quorate_core::resp::Args;
 
 /// A subcommand of `ACL`.
 #[derive(Debug, Clone, Copy)]

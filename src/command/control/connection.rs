@@ -1,11 +1,11 @@
 //! Commands on the client's connection.
 
 use super::tracking::{self, TrackingCommand};
-use crate::command::data::{keys, siblings};
-use crate::command::error::lossy;
-use crate::command::{Args, Call, Command, CommandError, SessionCommand, fill};
-use crate::model::Level;
-use crate::resp::integer;
+use crate::data::{keys, siblings};
+use crate::error::lossy;
+use crate::{Args, Call, Command, CommandError, SessionCommand, fill};
+use quorate_core::model::Level;
+use quorate_core::resp::integer;
 
 /// A subcommand of `CLIENT`.
 #[derive(Debug, Clone, Copy)]

@@ -1,6 +1,6 @@
 //! The replies to `CLIENT HELP`, `CONFIG HELP` and similar commands.
 
-use crate::command::CommandKind;
+use crate::CommandKind;
 
 /// The help text of a command with subcommands.
 pub(crate) fn lines(kind: CommandKind) -> Option<&'static [&'static str]> {

@@ -1,9 +1,9 @@
 //! Commands on channels.
 
-use crate::command::data::keys::checked;
-use crate::command::error::{CHANNEL_BYTES_MAX, lossy};
-use crate::command::{Args, Call, CommandError, Keys, RingCommand, SessionCommand};
-use crate::model::ChannelKind;
+use crate::data::keys::checked;
+use crate::error::{CHANNEL_BYTES_MAX, lossy};
+use crate::{Args, Call, CommandError, Keys, RingCommand, SessionCommand};
+use quorate_core::model::ChannelKind;
 
 /// A query about the channels that clients of all nodes are subscribed to.
 #[derive(Debug, Clone, Copy)]

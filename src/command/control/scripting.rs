@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 
-use crate::command::joint::{JointOperation, keys_from};
-use crate::command::{
+use crate::joint::{JointOperation, keys_from};
+use crate::{
     Args, Call, CommandError, DataCommand, SCRIPT_SOURCE_BYTES_MAX, Script, ServerCommand,
 };
 
 /// Whether a script may write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Access {
+pub(crate) enum Access {
     /// `EVAL`, `EVALSHA`
     Any,
     /// `EVAL_RO`, `EVALSHA_RO`

@@ -1,9 +1,9 @@
 //! Commands on this node and on databases.
 
-use crate::command::error::CONFIG_PATTERNS_MAX;
-use crate::command::glob::Pattern;
-use crate::command::{Args, Call, CommandError, RingCommand, ServerCommand, SessionCommand};
-use crate::resp::integer;
+use crate::error::CONFIG_PATTERNS_MAX;
+use crate::glob::Pattern;
+use crate::{Args, Call, CommandError, RingCommand, ServerCommand, SessionCommand};
+use quorate_core::resp::integer;
 
 /// A subcommand of `SLOWLOG`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,9 +88,7 @@ pub(crate) fn command(call: Call<'_>) -> Parsed<'_> {
         (b"LIST", 5) if call.word(2).eq_ignore_ascii_case(b"filterby") => {
             Q::List(match call.upper(3).as_slice() {
                 b"ACLCAT" => CommandFilter::Category(call.word(4)),
-                b"PATTERN" => {
-                    CommandFilter::Pattern(crate::command::data::keys::checked(call.word(4))?)
-                }
+                b"PATTERN" => CommandFilter::Pattern(crate::data::keys::checked(call.word(4))?),
                 b"MODULE" => CommandFilter::Module,
                 _ => return Err(CommandError::Syntax),
             })
@@ -118,7 +116,7 @@ pub(crate) fn slow_log(call: Call<'_>) -> Parsed<'_> {
         (b"GET", _) => {
             return Err(CommandError::SubcommandOrArity {
                 command: "SLOWLOG",
-                name: crate::command::error::lossy(call.word(1)),
+                name: crate::error::lossy(call.word(1)),
             });
         }
         (b"LEN", 2) => Q::Len,

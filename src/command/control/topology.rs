@@ -1,6 +1,6 @@
 //! What clients ask to find their server: `CLUSTER`, `SENTINEL` and `ROLE`.
 
-use crate::command::{Call, CommandError, SessionCommand};
+use crate::{Call, CommandError, SessionCommand};
 
 /// A question about the servers.
 #[derive(Debug, Clone, Copy)]

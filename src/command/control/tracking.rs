@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Call, CommandError};
-use crate::resp::Args;
+use crate::{Call, CommandError};
+use quorate_core::resp::Args;
 
 /// A subcommand of `CLIENT` for client-side caches.
 #[derive(Debug, Clone, Copy)]

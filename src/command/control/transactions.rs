@@ -1,6 +1,6 @@
 //! `MULTI`, `EXEC`, `DISCARD`, `WATCH`, `UNWATCH`.
 
-use crate::command::{Call, CommandError, SessionCommand};
+use crate::{Call, CommandError, SessionCommand};
 
 type Parsed<'a> = Result<SessionCommand<'a>, CommandError>;
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Call, CommandError, Context, Reply, State};
-use crate::model::PagedString;
-use crate::resp::integer;
+use crate::{Call, CommandError, Context, Reply, State};
+use quorate_core::model::PagedString;
+use quorate_core::resp::integer;
 
 /// An operation on one number in a string.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -289,11 +289,11 @@ mod tests {
     #[test]
     fn impossible_fields_of_another_node_are_an_error() {
         let context = Context {
-            now: crate::model::Millis(0),
-            database: crate::model::Database::default(),
+            now: quorate_core::model::Millis(0),
+            database: quorate_core::model::Database::default(),
             value_bytes_max: 1_000,
             seed: 0,
-            limit: &crate::command::Limit::at_once(),
+            limit: &crate::Limit::at_once(),
         };
         for (offset, bits) in [(0, 0), (0, 65), (0, 255), (u64::MAX, 8)] {
             let operations = [field(offset, true, bits)];

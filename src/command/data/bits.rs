@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::bitfield::{self, BITS_MAX, FieldAction, FieldOperation};
 use super::strings::bounds;
-use crate::command::{Call, CommandError, Context, DataCommand, Reply, State};
-use crate::model::PagedString;
+use crate::{Call, CommandError, Context, DataCommand, Reply, State};
+use quorate_core::model::PagedString;
 
 /// An operation on the bits of a string. Bit 0 is the highest bit of the first byte.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::draw::distinct;
-use crate::command::{Context, Cursor, Pattern, Reply, ScanPage, Show, Shown, State};
-use crate::model::{Collected, Collection, Form, Millis, Parts};
+use crate::draw::distinct;
+use crate::{Context, Cursor, Pattern, Reply, ScanPage, Show, Shown, State};
+use quorate_core::model::{Collected, Collection, Form, Millis, Parts};
 
 /// Reads a collection. Without a value it is empty.
 ///

@@ -5,12 +5,10 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::error::lossy;
-use crate::command::{
-    Call, CommandError, Context, DataCommand, MetadataQuery, Reply, State, TtlFormat,
-};
-use crate::model::Millis;
-use crate::resp::integer;
+use crate::error::lossy;
+use crate::{Call, CommandError, Context, DataCommand, MetadataQuery, Reply, State, TtlFormat};
+use quorate_core::model::Millis;
+use quorate_core::resp::integer;
 
 /// An expiry time as sent by the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

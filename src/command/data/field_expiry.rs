@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::collections::change;
 use super::expiry::{ExpiryOption, Unit, condition};
-use crate::command::{
+use crate::{
     Call, CommandError, Context, DataCommand, ExpireCondition, ExpiryArg, NewExpiry, Reply, State,
     TtlFormat,
 };
-use crate::model::{Fields, Millis, Packed};
+use quorate_core::model::{Fields, Millis, Packed};
 
 /// An operation on fields of a hash and when they expire.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -349,14 +349,14 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::command::{Change, Limit};
-    use crate::model::{HlcTime, NodeTag, Record, Version};
+    use crate::{Change, Limit};
+    use quorate_core::model::{HlcTime, NodeTag, Record, Version};
 
     /// Runs commands, each on the record that the one before has left, at this time.
     fn run(record: &mut Option<Record>, now: u64, command: &str) -> Reply {
         let context = Context {
             now: Millis(now),
-            database: crate::model::Database::default(),
+            database: quorate_core::model::Database::default(),
             value_bytes_max: 100_000,
             seed: 0,
             limit: &Limit::at_once(),

@@ -7,11 +7,11 @@ use super::collections::{Picked, change, pick, read, scan as scan_entries};
 use super::field_expiry::with_live_fields;
 use super::sorted_sets::picked_with;
 use super::strings::{INFINITE, NO_FLOAT, OVERFLOW};
-use crate::command::number::{Sum, add as add_numbers, is_finite};
-use crate::command::shown::{Show, Shown};
-use crate::command::{Call, CommandError, Context, DataCommand, Reply, ScanPage, State};
-use crate::model::{Collected, Fields, Packed};
-use crate::resp::integer;
+use crate::number::{Sum, add as add_numbers, is_finite};
+use crate::shown::{Show, Shown};
+use crate::{Call, CommandError, Context, DataCommand, Reply, ScanPage, State};
+use quorate_core::model::{Collected, Fields, Packed};
+use quorate_core::resp::integer;
 
 /// An operation on a hash.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -375,14 +375,14 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::command::{Change, Limit, Part};
-    use crate::model::Millis;
+    use crate::{Change, Limit, Part};
+    use quorate_core::model::Millis;
 
     /// The next cursor and the names of the fields on a page.
     fn page(state: &mut State, command: &str) -> (String, Vec<Bytes>) {
         let context = Context {
             now: Millis(0),
-            database: crate::model::Database::default(),
+            database: quorate_core::model::Database::default(),
             value_bytes_max: 1 << 20,
             seed: 0,
             limit: &Limit::at_once(),

@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::command::glob::Pattern;
-use crate::command::{
+use crate::glob::Pattern;
+use crate::{
     Call, CommandError, DataCommand, Held, KeyOrNode, MetadataQuery, Reply, RingCommand,
     ServerCommand, State,
 };
-use crate::model::{Entries, Form, Kind};
-use crate::resp::integer;
+use quorate_core::model::{Entries, Form, Kind};
+use quorate_core::resp::integer;
 
 /// An operation on a key with any type of value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,13 +48,13 @@ pub enum ObjectQuery {
     /// The encoding that Redis would use.
     #[serde(rename = "e")]
     Encoding,
-    /// See [`crate::model::KeyUsage::idle_seconds`].
+    /// See [`quorate_core::model::KeyUsage::idle_seconds`].
     #[serde(rename = "i")]
     IdleTime,
     /// The number of references.
     #[serde(rename = "r")]
     References,
-    /// See [`crate::model::KeyUsage::frequency`].
+    /// See [`quorate_core::model::KeyUsage::frequency`].
     #[serde(rename = "f")]
     Frequency,
 }
@@ -350,7 +350,7 @@ impl ScanPage {
     }
 
     /// Parses the arguments `key cursor [MATCH pattern] [COUNT count] [NOVALUES]`.
-    pub(in crate::command) fn of(call: Call<'_>) -> Result<Self, CommandError> {
+    pub(crate) fn of(call: Call<'_>) -> Result<Self, CommandError> {
         let options = ScanOptions::of(call, 2)?;
         Ok(Self {
             cursor: options.cursor,

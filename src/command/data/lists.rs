@@ -4,9 +4,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::collections::{change, read, span};
-use crate::command::shown::{Show, Shown};
-use crate::command::{Call, CommandError, Context, DataCommand, Reply, State};
-use crate::model::{Collected, Elements, Packed};
+use crate::shown::{Show, Shown};
+use crate::{Call, CommandError, Context, DataCommand, Reply, State};
+use quorate_core::model::{Collected, Elements, Packed};
 
 /// An operation on a list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

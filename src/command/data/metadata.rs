@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::Reply;
-use crate::command::state::held::StepReply;
-use crate::model::{Kind, Millis, Stamp, Summary};
+use crate::Reply;
+use crate::state::held::StepReply;
+use quorate_core::model::{Kind, Millis, Stamp, Summary};
 
 /// A query that needs only the metadata of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

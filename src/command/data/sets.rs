@@ -4,11 +4,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::collections::{PICKED_MAX, Picked, change, pick, read, scan as scan_entries};
-use crate::command::draw::distinct;
-use crate::command::shown::{Show, Shown};
-use crate::command::{Call, CommandError, Context, DataCommand, Reply, ScanPage, State};
-use crate::model::{Collected, Members, Packed};
-use crate::resp::integer;
+use crate::draw::distinct;
+use crate::shown::{Show, Shown};
+use crate::{Call, CommandError, Context, DataCommand, Reply, ScanPage, State};
+use quorate_core::model::{Collected, Members, Packed};
+use quorate_core::resp::integer;
 
 /// An operation on a set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

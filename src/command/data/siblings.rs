@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::expiry::{ExpiryArg, ExpiryOption};
-use crate::command::{Call, CommandError, DataCommand};
+use crate::{Call, CommandError, DataCommand};
 
 /// An operation on the siblings of a key. The coordinator carries it out, without consensus.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

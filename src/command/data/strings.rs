@@ -7,12 +7,12 @@ use std::ops::Range;
 use super::expiry::{ExpiryOption, Unit};
 use super::keys::Condition;
 use super::metadata::Known;
-use crate::command::number::{Sum, add as add_numbers};
-use crate::command::{
+use crate::number::{Sum, add as add_numbers};
+use crate::{
     Call, CommandError, Context, DataCommand, ExpiryArg, MetadataQuery, Pairs, Reply, State,
 };
-use crate::model::{Millis, check_key_name};
-use crate::resp::integer;
+use quorate_core::model::{Millis, check_key_name};
+use quorate_core::resp::integer;
 
 /// An operation on a string.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,7 +96,7 @@ pub enum SetReply {
 
 impl SetIf {
     /// An unconditional write.
-    pub(crate) fn plain(value: Bytes, expiry: Option<ExpiryArg>) -> Self {
+    pub fn plain(value: Bytes, expiry: Option<ExpiryArg>) -> Self {
         Self {
             value,
             expiry: expiry.map_or(NewExpiry::Never, NewExpiry::At),

@@ -3,9 +3,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::command::{Args, Call, CommandError};
-use crate::model::{FillId, TagList, check_key_name};
-use crate::resp::integer;
+use crate::{Args, Call, CommandError};
+use quorate_core::model::{FillId, TagList, check_key_name};
+use quorate_core::resp::integer;
 
 /// A command on computed values. A token is `None` if it is malformed, and is then refused like any wrong one.
 #[derive(Debug, Clone, Copy)]
@@ -79,7 +79,7 @@ impl FetchArgs<'_> {
 }
 
 /// `None`: it is another subcommand of `QUORATE`.
-pub(in crate::command) fn parse(call: Call<'_>) -> Result<Option<FillCommand<'_>>, CommandError> {
+pub(crate) fn parse(call: Call<'_>) -> Result<Option<FillCommand<'_>>, CommandError> {
     let is = |name| has_word(call.args, 1, name);
     Ok(Some(match call.len() {
         3.. if is("fetch") => FillCommand::Fetch(fetch(call)?),
@@ -97,7 +97,7 @@ pub(in crate::command) fn parse(call: Call<'_>) -> Result<Option<FillCommand<'_>
 }
 
 /// The positions of the keys of `QUORATE INVALIDATE`.
-pub(in crate::command) fn invalidated_key_places(args: Args<'_>) -> Range<usize> {
+pub(crate) fn invalidated_key_places(args: Args<'_>) -> Range<usize> {
     match invalidated(args) {
         Some((Invalidated::Keys | Invalidated::Freshness, places)) => places,
         Some((Invalidated::Tags, _)) | None => 0..0,
@@ -105,7 +105,7 @@ pub(in crate::command) fn invalidated_key_places(args: Args<'_>) -> Range<usize>
 }
 
 /// The positions of the tags of any subcommand of `QUORATE`.
-pub(in crate::command) fn tag_places(args: Args<'_>) -> Range<usize> {
+pub(crate) fn tag_places(args: Args<'_>) -> Range<usize> {
     if has_word(args, 1, "fetch") {
         let option = (3..args.len())
             .step_by(2)

@@ -5,11 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::{any, prop_assert, proptest};
 
-use crate::command::{
+use crate::{
     Change, Command, Context, FillClaim, FillUpdate, FillValue, Limit, Reply, State, Users, keys_in,
 };
-use crate::model::{CacheEntry, Database, FillId, HlcTime, Millis, Tag, Version};
-use crate::resp::KeptRequest;
+use quorate_core::model::{CacheEntry, Database, FillId, HlcTime, Millis, Tag, Version};
+use quorate_core::resp::KeptRequest;
 
 fn request(line: &str) -> KeptRequest {
     KeptRequest::of_words(&Vec::from_iter(

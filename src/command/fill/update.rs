@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Context, Held, Reply, State};
-use crate::model::{CacheEntry, FillId, FillLease, Filled, Kind, Millis, Tag, TagList};
+use crate::{Context, Held, Reply, State};
+use quorate_core::model::{CacheEntry, FillId, FillLease, Filled, Kind, Millis, Tag, TagList};
 
 /// An update of an entry or a tag. Unless stated otherwise, the reply says whether it found what it was meant for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,11 +67,7 @@ pub struct FillValue {
 }
 
 impl FillUpdate {
-    pub(in crate::command) fn apply(
-        &self,
-        state: &mut State,
-        context: Context<'_>,
-    ) -> Result<Reply, Reply> {
+    pub(crate) fn apply(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
         let record = state.entry_record().cloned();
         let kind = record.as_ref().map(|record| record.kind);
         let mut entry = record
@@ -141,7 +137,7 @@ impl FillUpdate {
         Ok(is_found.into())
     }
 
-    pub(in crate::command) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let varied = match self {
             Self::Claim(claim) => claim.tags.len() + size_of_val(&claim.void[..]),
             Self::Store(store) => store.value.len(),

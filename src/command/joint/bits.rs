@@ -6,11 +6,11 @@ use bytes::Bytes;
 
 use super::super::{Call, CommandError, Context, DataCommand, Held, Reply};
 use super::{JointOperation, States, in_time, keys_from};
-use crate::model::Kind;
+use quorate_core::model::Kind;
 
 /// How the bits of strings are combined. The first key gets the result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::command) enum BitsJoint {
+pub(crate) enum BitsJoint {
     And,
     Or,
     Xor,
@@ -78,7 +78,7 @@ impl BitsJoint {
 }
 
 /// `BITOP AND | OR | XOR | NOT key key...`
-pub(in crate::command) fn combine(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+pub(crate) fn combine(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     let joint = match call.upper(1).as_slice() {
         b"AND" => BitsJoint::And,
         b"OR" => BitsJoint::Or,

@@ -1,7 +1,7 @@
 //! Commands that a transaction can execute without the values of their keys.
 
 use super::{Joint, JointOperation};
-use crate::command::{
+use crate::{
     Condition, KeyUpdate, MetadataQuery, NewExpiry, SetIf, SetReply, StringUpdate, Update,
 };
 

@@ -5,11 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Joint, JointOperation, keys_from, pop};
-use crate::command::number::float;
-use crate::command::{
-    Call, CommandError, DataCommand, End, ListUpdate, Reply, SortedSetUpdate, Update,
-};
-use crate::model::Kind;
+use crate::number::float;
+use crate::{Call, CommandError, DataCommand, End, ListUpdate, Reply, SortedSetUpdate, Update};
+use quorate_core::model::Kind;
 
 /// A pop that may wait.
 #[derive(Debug, Clone)]
@@ -90,12 +88,12 @@ impl Joint {
 type Parsed<'a> = Result<DataCommand<'a>, CommandError>;
 
 /// `BLPOP key... timeout`, `BRPOP`
-pub(in crate::command) fn pop_element(call: Call<'_>, end: End) -> Parsed<'_> {
+pub(crate) fn pop_element(call: Call<'_>, end: End) -> Parsed<'_> {
     pop_one(call, Kind::List, ListUpdate::Pop(end, Some(1)).into())
 }
 
 /// `BZPOPMIN key... timeout`, `BZPOPMAX`
-pub(in crate::command) fn pop_member(call: Call<'_>, is_max: bool) -> Parsed<'_> {
+pub(crate) fn pop_member(call: Call<'_>, is_max: bool) -> Parsed<'_> {
     pop_one(
         call,
         Kind::SortedSet,
@@ -104,7 +102,7 @@ pub(in crate::command) fn pop_member(call: Call<'_>, is_max: bool) -> Parsed<'_>
 }
 
 /// `BLMPOP timeout numkeys ...`, `BZMPOP`
-pub(in crate::command) fn pop_many(call: Call<'_>, kind: Kind) -> Parsed<'_> {
+pub(crate) fn pop_many(call: Call<'_>, kind: Kind) -> Parsed<'_> {
     let (keys, pop) = pop::arguments(
         Call {
             args: call.args.from(1),
@@ -116,13 +114,13 @@ pub(in crate::command) fn pop_many(call: Call<'_>, kind: Kind) -> Parsed<'_> {
 }
 
 /// `BLMOVE key key LEFT | RIGHT LEFT | RIGHT timeout`
-pub(in crate::command) fn move_between(call: Call<'_>) -> Parsed<'_> {
+pub(crate) fn move_between(call: Call<'_>) -> Parsed<'_> {
     let take = Take::Move(End::parse(call.word(3))?, End::parse(call.word(4))?);
     command(keys_from(call, 1, 2)?, Kind::List, take, call.word(5))
 }
 
 /// `BRPOPLPUSH key key timeout`
-pub(in crate::command) fn rotate(call: Call<'_>) -> Parsed<'_> {
+pub(crate) fn rotate(call: Call<'_>) -> Parsed<'_> {
     command(
         keys_from(call, 1, 2)?,
         Kind::List,

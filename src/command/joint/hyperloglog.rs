@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::{JointOperation, States, in_time, keys_from};
-use crate::command::data::hyperloglog::format::{Registers, Sketch};
-use crate::command::{Call, CommandError, Context, DataCommand, HllUpdate, Reply};
+use crate::data::hyperloglog::format::{Registers, Sketch};
+use crate::{Call, CommandError, Context, DataCommand, HllUpdate, Reply};
 
 pub(super) fn count_in(
     keys: &[Bytes],
@@ -40,7 +40,7 @@ fn union(keys: &[Bytes], states: &mut States, context: Context<'_>) -> Result<Re
 }
 
 /// `PFCOUNT key...`
-pub(in crate::command) fn count(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+pub(crate) fn count(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     match call.len() - 1 {
         1 => call.update(HllUpdate::Count),
         keys => Ok(JointOperation::HllCount.on(keys_from(call, 1, keys)?)),
@@ -48,7 +48,7 @@ pub(in crate::command) fn count(call: Call<'_>) -> Result<DataCommand<'_>, Comma
 }
 
 /// `PFMERGE key [key...]`
-pub(in crate::command) fn merge(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+pub(crate) fn merge(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     Ok(JointOperation::HllMerge.on(keys_from(call, 1, call.len() - 1)?))
 }
 

@@ -10,15 +10,15 @@ use super::super::{
     StringUpdate,
 };
 use super::{JointOperation, States, keys_from};
-use crate::command::data::expiry::ExpiryOption;
-use crate::command::data::strings::set_absent as set_absent_alone;
-use crate::model::{Database, Kind};
+use crate::data::expiry::ExpiryOption;
+use crate::data::strings::set_absent as set_absent_alone;
+use quorate_core::model::{Database, Kind};
 
 type Replied = Result<Reply, Reply>;
 
 /// A write of strings to all keys, or to none.
 #[derive(Debug, Clone)]
-pub(in crate::command) struct SetAll {
+pub(crate) struct SetAll {
     /// A value for each key.
     pub(super) values: Vec<Bytes>,
     pub(super) expiry: NewExpiry,
@@ -136,15 +136,12 @@ pub(super) fn copy_in(
 }
 
 /// `RENAME key key`, `RENAMENX`
-pub(in crate::command) fn rename<'a>(
-    call: Call<'a>,
-    if_absent: bool,
-) -> Result<DataCommand<'a>, CommandError> {
+pub(crate) fn rename<'a>(call: Call<'a>, if_absent: bool) -> Result<DataCommand<'a>, CommandError> {
     Ok(JointOperation::Rename(if_absent).on(keys_from(call, 1, 2)?))
 }
 
 /// `COPY key key [DB number] [REPLACE]`
-pub(in crate::command) fn copy(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+pub(crate) fn copy(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     let (mut database, mut replaces, mut place) = (None, false, 3);
     while place < call.len() {
         match call.upper(place).as_slice() {
@@ -166,7 +163,7 @@ pub(in crate::command) fn copy(call: Call<'_>) -> Result<DataCommand<'_>, Comman
 }
 
 /// `MSETNX key value [key value]...`
-pub(in crate::command) fn set_all_absent(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+pub(crate) fn set_all_absent(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     if call.len() == 3 {
         return set_absent_alone(call);
     }
@@ -177,7 +174,7 @@ pub(in crate::command) fn set_all_absent(call: Call<'_>) -> Result<DataCommand<'
 }
 
 /// `MSETEX numkeys key value [key value]... [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
-pub(in crate::command) fn set_all_for(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+pub(crate) fn set_all_for(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     let count = usize::try_from(call.integer(1).unwrap_or(0)).unwrap_or(0);
     if count == 0 {
         return Err(CommandError::NoKeys);

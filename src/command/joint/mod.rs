@@ -32,7 +32,7 @@ use super::update::{REPLIES_BYTES_MAX, TOO_LONG};
 use super::{
     Call, CommandError, Context, DataCommand, End, Host, ListUpdate, Reply, Script, Update,
 };
-use crate::model::{Database, Kind, Packed, Published};
+use quorate_core::model::{Database, Kind, Packed, Published};
 
 /// A command with all its keys. It owns them, so that it can run in a task of its own, and more than once.
 #[derive(Debug, Clone)]
@@ -324,7 +324,8 @@ impl Joint {
     }
 
     /// Executes it, without events.
-    pub fn apply(&self, states: &mut States, context: Context<'_>) -> Reply {
+    #[cfg(test)]
+    pub(crate) fn apply(&self, states: &mut States, context: Context<'_>) -> Reply {
         self.apply_in(states, &mut Host::default(), context)
     }
 

@@ -3,15 +3,17 @@
 use bytes::Bytes;
 
 use super::States;
-use crate::command::data::sets::SetUpdate;
-use crate::command::data::sorted_sets::SortedSetUpdate;
-use crate::command::reply::Reply;
-use crate::command::state::Context;
-use crate::model::{Collected, Kind, LARGE_COLLECTION_BYTES, Members, Packed, Ranking, Score};
+use crate::data::sets::SetUpdate;
+use crate::data::sorted_sets::SortedSetUpdate;
+use crate::reply::Reply;
+use crate::state::Context;
+use quorate_core::model::{
+    Collected, Kind, LARGE_COLLECTION_BYTES, Members, Packed, Ranking, Score,
+};
 
 /// How sets are combined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::command) enum Combined {
+pub(crate) enum Combined {
     /// The members of all.
     Union,
     /// The members that all have.

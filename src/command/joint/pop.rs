@@ -8,7 +8,7 @@ use super::super::{
     Update,
 };
 use super::{JointOperation, States, apply_one, keys_from};
-use crate::model::{Kind, Score};
+use quorate_core::model::{Kind, Score};
 
 /// Replies with the key and what `pop` has removed from it.
 pub(super) fn apply(
@@ -54,10 +54,7 @@ pub(super) fn with_key(key: &Bytes, reply: Reply) -> Reply {
 }
 
 /// `LMPOP numkeys key... LEFT | RIGHT [COUNT count]`, and `ZMPOP` with `MIN | MAX`
-pub(in crate::command) fn many(
-    call: Call<'_>,
-    kind: Kind,
-) -> Result<DataCommand<'_>, CommandError> {
+pub(crate) fn many(call: Call<'_>, kind: Kind) -> Result<DataCommand<'_>, CommandError> {
     let (keys, pop) = arguments(call, kind)?;
     Ok(JointOperation::Pop(pop).on(keys))
 }

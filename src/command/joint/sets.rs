@@ -8,12 +8,12 @@ use super::super::shown::{Show, Shown};
 use super::super::{Call, CommandError, Context, DataCommand, Reply, SetUpdate};
 use super::operands::{Candidates, Combined};
 use super::{JointOperation, States, keys_from};
-use crate::command::data::sets::in_order;
-use crate::model::{Collected, Kind, Members, Packed};
+use crate::data::sets::in_order;
+use quorate_core::model::{Collected, Kind, Members, Packed};
 
 /// A command on several sets.
 #[derive(Debug, Clone)]
-pub(in crate::command) enum SetsJoint {
+pub(crate) enum SetsJoint {
     /// `SUNION`, `SINTER`, `SDIFF`; with `true` the first key gets the result.
     Combine(Combined, bool),
     /// `SINTERCARD`, with the most to count; 0: all
@@ -126,7 +126,7 @@ fn sets(
 }
 
 /// `SUNION key...`, `SINTER`, `SDIFF`, and with a first key for the result `SUNIONSTORE`, `SINTERSTORE`, `SDIFFSTORE`
-pub(in crate::command) fn combine<'a>(
+pub(crate) fn combine<'a>(
     call: Call<'a>,
     how: Combined,
     is_stored: bool,
@@ -137,7 +137,7 @@ pub(in crate::command) fn combine<'a>(
 }
 
 /// `SINTERCARD numkeys key... [LIMIT count]`
-pub(in crate::command) fn count(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+pub(crate) fn count(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     let (keys, most) = counted(call)?;
     Ok(JointOperation::Sets(SetsJoint::Count(most)).on(keys))
 }
@@ -163,7 +163,7 @@ pub(super) fn counted(call: Call<'_>) -> Result<(Vec<Bytes>, usize), CommandErro
 }
 
 /// `SMOVE key key member`
-pub(in crate::command) fn move_member(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+pub(crate) fn move_member(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     let joint = SetsJoint::Move(call.bytes(3));
     Ok(JointOperation::Sets(joint).on(keys_from(call, 1, 2)?))
 }
@@ -175,7 +175,7 @@ static NO_KEY: Bytes = Bytes::new();
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Database, Millis};
+    use quorate_core::model::{Database, Millis};
 
     /// Regression test: a command can name a large set a thousand times, which was then read as often.
     #[test]
@@ -188,7 +188,7 @@ mod tests {
             database: states.database(),
             value_bytes_max: usize::MAX,
             seed: 0,
-            limit: &crate::command::Limit::at_once(),
+            limit: &crate::Limit::at_once(),
         };
         let sets = sets(Combined::Union, &keys, &mut states, context).unwrap();
         // The first one, and the others, of which it is one.

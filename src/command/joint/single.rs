@@ -1,8 +1,8 @@
 //! Updates of single keys, as parts of a command on several.
 
 use super::states::States;
-use crate::command::update::Update;
-use crate::command::{Context, Reply};
+use crate::update::Update;
+use crate::{Context, Reply};
 
 impl States {
     /// Executes an operation as a part of another command. An error reply is the `Err`.

@@ -11,13 +11,13 @@ use super::operands::Candidates;
 use super::operands::Combined;
 use super::sets::counted;
 use super::{JointOperation, States, in_time, keys_from};
-use crate::command::data::sets::SetUpdate;
-use crate::command::data::sorted_sets::{SortedSetUpdate, selected};
-use crate::model::{Collected, Kind, Members, Ranking, Score};
+use crate::data::sets::SetUpdate;
+use crate::data::sorted_sets::{SortedSetUpdate, selected};
+use quorate_core::model::{Collected, Kind, Members, Ranking, Score};
 
 /// A command on several sorted sets. Sets count as sorted sets whose members have score 1.
 #[derive(Debug, Clone)]
-pub(in crate::command) enum RankedJoint {
+pub(crate) enum RankedJoint {
     /// `ZUNION`, `ZINTER`, `ZDIFF` and their like.
     Combine {
         how: Combined,
@@ -36,7 +36,7 @@ pub(in crate::command) enum RankedJoint {
 
 /// Which score a member gets that several sets have.
 #[derive(Debug, Clone, Copy, Default)]
-pub(in crate::command) enum Aggregate {
+pub(crate) enum Aggregate {
     #[default]
     Sum,
     Least,
@@ -256,7 +256,7 @@ fn combined(
 
 /// `ZUNION numkeys key... [WEIGHTS number...] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]`, `ZINTER`, `ZDIFF`, and with a
 /// first key for the result `ZUNIONSTORE`, `ZINTERSTORE`, `ZDIFFSTORE`
-pub(in crate::command) fn combine<'a>(
+pub(crate) fn combine<'a>(
     call: Call<'a>,
     how: Combined,
     is_stored: bool,
@@ -316,14 +316,14 @@ fn count_of(call: Call<'_>, first: usize) -> Result<usize, CommandError> {
 }
 
 /// `ZINTERCARD numkeys key... [LIMIT count]`
-pub(in crate::command) fn count(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+pub(crate) fn count(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     count_of(call, 2)?;
     let (keys, most) = counted(call)?;
     Ok(JointOperation::Ranked(RankedJoint::Count(most)).on(keys))
 }
 
 /// `ZRANGESTORE key key start end [BYSCORE | BYLEX] [REV] [LIMIT offset count]`
-pub(in crate::command) fn store_range(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+pub(crate) fn store_range(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     let of_range = Call {
         args: call.args.from(1),
         ..call

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::super::{Context, Held, Reply, State, Write};
-use crate::model::{Collected, Database, Kind, Millis, Published, Version};
+use quorate_core::model::{Collected, Database, Kind, Millis, Published, Version};
 
 /// A database, and a pattern for keys in it.
 pub type Listing = (Database, Bytes);
@@ -120,17 +120,17 @@ impl States {
 
     /// Whether commands have needed something that could not even be guessed.
     #[must_use]
-    pub fn must_stop(&self) -> bool {
+    pub(crate) fn must_stop(&self) -> bool {
         self.lacks_state || !self.unlisted.is_empty() || self.must_publish
     }
 
     /// Sets the database of the commands that follow.
-    pub const fn select(&mut self, database: Database) {
+    pub(crate) const fn select(&mut self, database: Database) {
         self.database = database;
     }
 
     /// The database of the commands.
-    pub(in crate::command) const fn database(&self) -> Database {
+    pub(crate) const fn database(&self) -> Database {
         self.database
     }
 
@@ -142,7 +142,7 @@ impl States {
 
     /// Whether commands have used keys that are not known.
     #[must_use]
-    pub fn is_incomplete(&self) -> bool {
+    pub(crate) fn is_incomplete(&self) -> bool {
         !self.missing.is_empty() || !self.unlisted.is_empty() || self.must_publish
     }
 
@@ -200,7 +200,7 @@ impl States {
     ///
     /// # Errors
     /// It is not known. The reply is worthless.
-    pub(in crate::command) fn get(&mut self, key: &[u8]) -> Result<&mut State, Reply> {
+    pub(crate) fn get(&mut self, key: &[u8]) -> Result<&mut State, Reply> {
         self.get_in(self.database, key)
     }
 
@@ -280,7 +280,7 @@ impl States {
 #[cfg(feature = "scripts")]
 impl States {
     /// One key of this database, or none.
-    pub(in crate::command) fn one(database: Database, key: Option<&[u8]>, state: State) -> Self {
+    pub(crate) fn one(database: Database, key: Option<&[u8]>, state: State) -> Self {
         let mut states = Self {
             database,
             ..Self::default()
@@ -293,19 +293,19 @@ impl States {
     }
 
     /// The state of the only key.
-    pub(in crate::command) fn into_one(self) -> State {
+    pub(crate) fn into_one(self) -> State {
         self.of.into_values().next().unwrap_or_default()
     }
 
     /// The keys that match a pattern, and the steps that it took to find them. `None`: they are not known yet.
-    pub(in crate::command) fn list(&mut self, pattern: &[u8]) -> Option<(Vec<Bytes>, usize)> {
+    pub(crate) fn list(&mut self, pattern: &[u8]) -> Option<(Vec<Bytes>, usize)> {
         let listing = (self.database, Bytes::copy_from_slice(pattern));
         if !self.listings.contains_key(&listing) {
             self.unlisted.insert(listing);
             return None;
         }
         // The states of all keys that were listed are here, and those that were written since.
-        let (pattern, mut steps) = (crate::command::Pattern::new(pattern).ok()?, 0);
+        let (pattern, mut steps) = (crate::Pattern::new(pattern).ok()?, 0);
         let live = self.of.iter().filter(|(_, state)| state.known().is_some());
         let own = live.filter_map(|(key, _)| match Database::split(key) {
             (database, rest) if database == self.database => Some(key.slice_ref(rest)),
@@ -317,9 +317,9 @@ impl States {
     }
 
     /// Publishes a message when the script has taken effect. A text that goes to several channels in a row is kept once.
-    pub(in crate::command) fn publish(
+    pub(crate) fn publish(
         &mut self,
-        kind: crate::model::ChannelKind,
+        kind: quorate_core::model::ChannelKind,
         channel: &[u8],
         text: &[u8],
         bytes_max: usize,
@@ -348,14 +348,14 @@ impl States {
     }
 
     /// Begins changes that may be undone. Returns the number of messages so far, for [`Self::restore`].
-    pub(in crate::command) fn checkpoint(&mut self) -> usize {
+    pub(crate) fn checkpoint(&mut self) -> usize {
         self.undo = Some(BTreeMap::new());
         self.messages.as_ref().map_or(0, Vec::len)
     }
 
     /// Undoes the changes since the checkpoint. Those of a run on guesses stay: nothing of it is written, and the next
     /// script may derive its keys from them.
-    pub(in crate::command) fn restore(&mut self, message_count: usize) {
+    pub(crate) fn restore(&mut self, message_count: usize) {
         if self.guesser.is_none() || self.missing.is_empty() {
             self.of.extend(self.undo.take().unwrap_or_default());
         }

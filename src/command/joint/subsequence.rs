@@ -7,7 +7,7 @@ use super::{JointOperation, States, keys_from};
 
 /// What the command returns.
 #[derive(Debug, Clone, Copy, Default)]
-pub(in crate::command) struct Subsequence {
+pub(crate) struct Subsequence {
     /// Only the length.
     is_length: bool,
     /// The places of the common parts in both strings.
@@ -120,7 +120,7 @@ fn common(a: &[u8], b: &[u8], lengths: &[u16]) -> (Vec<u8>, Vec<Common>) {
 }
 
 /// `LCS key key [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]`
-pub(in crate::command) fn longest(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+pub(crate) fn longest(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     let (mut joint, mut place) = (Subsequence::default(), 3);
     while place < call.len() {
         match call.upper(place).as_slice() {

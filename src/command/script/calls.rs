@@ -7,13 +7,13 @@ use mlua::{Error, MultiValue, Value};
 
 use super::limit::{Ended, Meter};
 use super::tally::ScriptTally;
-use crate::command::number::general;
-use crate::command::{
+use crate::number::general;
+use crate::{
     Command, CommandError, CommandKind, Context, FillCommand, Host, KeysQuery, Reply, Rights,
     RingCommand, ServerCommand, SessionCommand, States, TopologyQuery,
 };
-use crate::model::Database;
-use crate::resp::{Args, KeptRequest};
+use quorate_core::model::Database;
+use quorate_core::resp::{Args, KeptRequest};
 
 /// Executes the commands of one script.
 pub(super) struct Calls<'a> {

@@ -1,7 +1,7 @@
 //! Recognizes scripts that can use no other key than `KEYS[1]`, so that a pipeline need not wait for them.
 
 use super::Script;
-use crate::command::CommandKind;
+use crate::CommandKind;
 
 impl Script {
     /// Whether it uses only its own key and publishes nothing. `true` is certain. Takes time linear in the source.

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use mlua::{Error, Lua, Table, Value};
 
 use super::limit::Meter;
-use crate::command::number::general;
-use crate::command::{Context, Part, Reply, Show, Shown, Typed};
+use crate::number::general;
+use crate::{Context, Part, Reply, Show, Shown, Typed};
 
 /// Converts the reply to a command. After `redis.setresp(3)`, it has the types of RESP3.
 pub(super) fn from_reply(lua: &Lua, reply: &Reply, meter: &Meter) -> mlua::Result<Value> {

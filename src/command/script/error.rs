@@ -3,7 +3,7 @@
 use thiserror::Error;
 
 use super::limit::Ended;
-use crate::command::CommandError;
+use crate::CommandError;
 
 /// Why a script cannot be run. The text is the error reply, as in Redis.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]

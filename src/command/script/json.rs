@@ -10,7 +10,7 @@ use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 
 use super::library::{Args, type_name};
 use super::limit::Meter;
-use crate::command::number::general;
+use crate::number::general;
 
 /// The table `cjson`.
 pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::command::draw::Draw;
-use crate::command::{CallTally, Denial, Reply, ServerCommand};
-use crate::model::Database;
-use crate::resp::Args;
+use crate::draw::Draw;
+use crate::{CallTally, Denial, Reply, ServerCommand};
+use quorate_core::model::Database;
+use quorate_core::resp::Args;
 
 /// Watches running work.
 pub trait Watch: Debug + Send + Sync {
@@ -244,20 +244,20 @@ impl Limit {
     }
 
     /// Whether the batch has used up its time. Always `false` for short work, which has no clock.
-    pub(crate) fn is_over(&self) -> bool {
+    pub fn is_over(&self) -> bool {
         self.watch.is_some()
             && self.elapsed() >= self.batch_max()
             && self.worked() >= self.batch_max()
     }
 
     /// The time limit of a batch.
-    pub(in crate::command) const fn batch_max(&self) -> Duration {
+    pub(crate) const fn batch_max(&self) -> Duration {
         self.script_max.saturating_mul(BATCH_SCRIPTS)
     }
 
     /// Records that a change was not applied because the batch has used up its limits. Its error
     /// must not be stored as its reply.
-    pub(in crate::command) fn note_undone(&self) {
+    pub(crate) fn note_undone(&self) {
         self.is_undone.store(true, Ordering::Relaxed);
     }
 
@@ -268,12 +268,12 @@ impl Limit {
     }
 
     /// Whether that has happened since the last call.
-    pub(in crate::command) fn take_incomplete(&self) -> bool {
+    pub(crate) fn take_incomplete(&self) -> bool {
         self.is_incomplete.swap(false, Ordering::Relaxed)
     }
 
     /// Whether [`Self::note_undone`] was called since the last call of this function.
-    pub(crate) fn take_undone(&self) -> bool {
+    pub fn take_undone(&self) -> bool {
         self.is_undone.swap(false, Ordering::Relaxed)
     }
 
@@ -291,7 +291,7 @@ impl Limit {
 
 impl Reply {
     /// The error for a transaction that is not applied because it took too long.
-    pub(in crate::command) fn took_long(limit: &Limit) -> Self {
+    pub(crate) fn took_long(limit: &Limit) -> Self {
         let ms = limit.batch_max().as_millis();
         Self::Error(format!(
             "ERR the transaction took longer than {ms} ms (four times script_timeout); nothing was changed: \

@@ -51,7 +51,8 @@ mod tally;
 mod tests;
 
 pub use self::error::ScriptError;
-pub use self::limit::{Ended, Limit, Watch, script_bytes_max};
+pub use self::limit::script_bytes_max;
+pub use self::limit::{Ended, Limit, Watch};
 #[cfg(feature = "scripts")]
 pub(super) use self::run::{run, run_on_one};
 #[cfg(feature = "scripts")]

@@ -7,7 +7,7 @@ use mlua::{Error, Lua, MultiValue, Result, Table, Value};
 use super::fault::{Raised, lua_line};
 use super::limit::Meter;
 use super::script_name;
-use crate::command::REDIS_VERSION;
+use crate::REDIS_VERSION;
 
 /// The table, without `call` and `pcall`.
 pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {

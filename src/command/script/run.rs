@@ -23,11 +23,11 @@ use super::limit::{Ended, Meter};
 use super::shebang::{Program, compile, program};
 use super::tally::ScriptTally;
 use super::{bit, json, library, msgpack, redis, script_name, structs};
-use crate::command::{Context, Host, Reply, Script, State, States};
-use crate::model::Packed;
+use crate::{Context, Host, Reply, Script, State, States};
+use quorate_core::model::Packed;
 
 /// Runs a script that uses at most one key.
-pub(in crate::command) fn run_on_one(
+pub(crate) fn run_on_one(
     script: &Script,
     state: &mut State,
     host: &mut Host,
@@ -45,7 +45,7 @@ pub(in crate::command) fn run_on_one(
 ///
 /// Changes that a script made before an error are kept, as in Redis. If it exceeded a limit, all
 /// its changes are discarded.
-pub(in crate::command) fn run(
+pub(crate) fn run(
     script: &Script,
     keys: &[Bytes],
     states: &mut States,
@@ -357,8 +357,8 @@ const KEPT_BYTES_MAX: usize = 1024 * 1024;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Change, Held, Limit};
-    use crate::model::{Database, Kind, Millis};
+    use crate::{Change, Held, Limit};
+    use quorate_core::model::{Database, Kind, Millis};
 
     const NOW: Millis = Millis(1_234_567);
 

@@ -7,7 +7,7 @@ use mlua::{Error, Function, Lua, LuaOptions, StdLib};
 use super::error::ScriptError;
 use super::fault::{first_line, root};
 use super::limit::{Ended, MEMORY_MAX};
-use crate::command::SCRIPT_SOURCE_BYTES_MAX;
+use crate::SCRIPT_SOURCE_BYTES_MAX;
 
 /// A script without its shebang line.
 #[derive(Debug, Clone, Copy)]

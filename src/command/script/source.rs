@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::model::Packed;
+use quorate_core::model::Packed;
 
 /// A script and its arguments.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +32,7 @@ impl Script {
     }
 
     /// Its approximate size in bytes.
-    pub(in crate::command) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.source.len()
             + self.key.as_ref().map_or(0, Bytes::len)
             + self.args.bytes()

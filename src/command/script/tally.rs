@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::command::{CallName, CallTally, Reply};
-use crate::resp::Args;
+use crate::{CallName, CallTally, Reply};
+use quorate_core::resp::Args;
 
 /// The calls of one run of a script.
 #[derive(Debug, Default)]

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use mlua::{Lua, MultiValue, Value};
 use proptest::prelude::*;
 
-use crate::command::{Change, Context, Limit, Reply, State, Watch};
-use crate::model::{Database, Millis};
+use crate::{Change, Context, Limit, Reply, State, Watch};
+use quorate_core::model::{Database, Millis};
 
 fn eval_with(state: &mut State, limit: &Limit, words: &[&[u8]]) -> Reply {
     let context = Context {

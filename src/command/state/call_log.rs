@@ -6,8 +6,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::held::Write;
-use crate::command::reply::Reply;
-use crate::model::{Kind, Millis};
+use crate::reply::Reply;
+use quorate_core::model::{Kind, Millis};
 
 /// Stands for the value after some calls of a log.
 #[derive(Debug, Clone)]

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::call_log::RemoteValue;
-use crate::command::Held;
-use crate::model::{
+use crate::Held;
+use quorate_core::model::{
     Body, Collected, Collection, FieldExpiries, Fields, KeyLock, Kind, LARGE_COLLECTION_BYTES,
     LockedValue, Millis, StoredCollection, difference, patched,
 };
@@ -70,7 +70,7 @@ impl Content {
         }
     }
 
-    /// What results from a [`Write::Change`](crate::command::Write::Change); `None`: that is from another value.
+    /// What results from a [`Write::Change`](crate::Write::Change); `None`: that is from another value.
     pub(super) fn patched(&self, change: &Held) -> Option<Self> {
         let stored = self.as_collection(None);
         if let Some(stored) = stored.and_then(|of| of.patched(change.kind, &change.value)) {

@@ -6,8 +6,8 @@
 //!
 //! Equal content versions of a key mean equal bytes, unless the key has expired.
 
-use crate::command::{Reply, StepReply};
-use crate::model::{HlcTime, NodeTag, Stamp, Version};
+use crate::{Reply, StepReply};
+use quorate_core::model::{HlcTime, NodeTag, Stamp, Version};
 
 /// What a read has found out about the history of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +42,7 @@ impl Reply {
 
     /// The summary that it has in place of a long value.
     #[must_use]
-    pub fn omitted(&self) -> Option<crate::model::Summary> {
+    pub fn omitted(&self) -> Option<quorate_core::model::Summary> {
         if let Self::Step(StepReply::Omitted(summary)) = self {
             Some(**summary)
         } else {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::model::{KeyLock, Kind, Millis, Summary};
+use quorate_core::model::{KeyLock, Kind, Millis, Summary};
 
 /// The value of a key with its type and expiry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +29,7 @@ pub enum Write {
     /// A value.
     #[serde(rename = "s")]
     Set(WrittenValue),
-    /// A long value, as its [`difference`](crate::model::difference) from the one that is locked.
+    /// A long value, as its [`difference`](quorate_core::model::difference) from the one that is locked.
     #[serde(rename = "c")]
     Change(WrittenValue),
 }
@@ -87,7 +87,7 @@ impl Serialize for WrittenValue {
     }
 }
 
-/// The reply to a [`Step`](crate::command::Step).
+/// The reply to a [`Step`](crate::Step).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StepReply {
     /// To any change: nothing was changed, because this transaction has locked the key.

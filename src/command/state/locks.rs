@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::LOCKED_MS_MAX;
 use super::remote::RemoteCalls;
-use crate::command::{Context, Held, Reply, SloppyWrite, State, StepReply, Write};
-use crate::model::{KeyLock, Kind, Millis, StoredCollection, TransactionId, changes};
-use crate::wire::{FrameReader, encode};
+use crate::{Context, Held, Reply, SloppyWrite, State, StepReply, Write};
+use quorate_core::model::{KeyLock, Kind, Millis, StoredCollection, TransactionId, changes};
+use quorate_core::wire::{FrameReader, encode};
 
 /// A step of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -221,14 +221,14 @@ pub(crate) const LOCAL_BYTES: usize = 8 * 1024;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Change, Limit};
-    use crate::model::{HlcTime, NodeTag};
+    use crate::{Change, Limit};
+    use quorate_core::model::{HlcTime, NodeTag};
 
     #[test]
     fn a_read_waits_for_one_transaction_only() {
         let context = Context {
             now: Millis(0),
-            database: crate::model::Database::default(),
+            database: quorate_core::model::Database::default(),
             value_bytes_max: 100,
             seed: 0,
             limit: &Limit::at_once(),

@@ -18,7 +18,7 @@ use self::held::WrittenValue;
 use self::origin::ContentOrigin;
 use super::draw::Draw;
 use super::{Held, Known, Limit, Reply, Show, Shown, StepReply, Write};
-use crate::model::{
+use quorate_core::model::{
     Body, Collected, Damaged, Database, Fields, KeyLock, Kind, LARGE_COLLECTION_BYTES,
     LargeCollection, LockedValue, Millis, Record, Stamp, Summary, Version, difference, own_expiry,
 };
@@ -164,7 +164,7 @@ impl State {
 
     /// The state of a key that another node has returned, with its content version.
     #[must_use]
-    pub fn seen(held: Option<Held>, version: Option<Version>, now: Millis) -> Self {
+    pub(crate) fn seen(held: Option<Held>, version: Option<Version>, now: Millis) -> Self {
         let mut state = Self {
             version: ContentVersion::new(version),
             content: held.into(),
@@ -366,13 +366,13 @@ impl State {
 
     /// Whether the key is as a client has seen it: with this content version, and with a value if `is_live`.
     #[must_use]
-    pub fn is_as_seen(&self, version: Option<Version>, is_live: bool) -> bool {
+    pub(crate) fn is_as_seen(&self, version: Option<Version>, is_live: bool) -> bool {
         !self.version.is_written() && is_unchanged(Sighting { version, is_live }, self.sighting())
     }
 
     /// Whether the key does not exist.
     #[must_use]
-    pub const fn is_missing(&self) -> bool {
+    pub(crate) const fn is_missing(&self) -> bool {
         self.content.held.is_none()
     }
 
@@ -644,6 +644,6 @@ impl State {
 }
 
 /// How long a locked key stays at least if it would expire: longer than transactions are decided.
-pub(crate) const LOCKED_MS_MAX: u64 = 3_600_000;
+pub const LOCKED_MS_MAX: u64 = 3_600_000;
 /// To remove one field takes about as long as to copy this many.
 const REMOVAL_COST: usize = 16;

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::State;
-use crate::command::{Held, Reply, StepReply};
-use crate::model::{HlcTime, Kind, Millis, Record, Stamp, Version};
+use crate::{Held, Reply, StepReply};
+use quorate_core::model::{HlcTime, Kind, Millis, Record, Stamp, Version};
 
-/// See [`RecordRef::origin`](crate::model::RecordRef::origin).
+/// See [`RecordRef::origin`](quorate_core::model::RecordRef::origin).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ContentOrigin {
     At(HlcTime),
@@ -53,17 +53,17 @@ impl From<&Record> for SloppyWrite {
 
 impl State {
     /// The key has no record, but one up to this version may have been evicted or flushed.
-    pub(crate) const fn set_missing_since(&mut self, floor: Version) {
+    pub const fn set_missing_since(&mut self, floor: Version) {
         self.origin = ContentOrigin::At(floor.hlc);
     }
 
     /// Whether a command has deleted the key. Even if it found no value, a tombstone must hide older writes that wait in hints.
-    pub(crate) fn needs_tombstone(&self) -> bool {
+    pub fn needs_tombstone(&self) -> bool {
         self.origin == ContentOrigin::New && self.is_missing()
     }
 
     /// Whether its content goes back to this write.
-    pub(crate) fn stems_from(&self, write: &SloppyWrite) -> bool {
+    pub fn stems_from(&self, write: &SloppyWrite) -> bool {
         self.origin == ContentOrigin::At(write.stamp.value.hlc)
     }
 
@@ -125,9 +125,9 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Context, Limit, Write};
-    use crate::model::Database;
-    use crate::wire::{FrameReader, encode, from_wire};
+    use crate::{Context, Limit, Write};
+    use quorate_core::model::Database;
+    use quorate_core::wire::{FrameReader, encode, from_wire};
 
     fn under(record: Option<&Record>, ballot: u64) -> State {
         State::of(record, Millis(0)).under(at(ballot), true)

@@ -2,12 +2,12 @@
 
 use super::State;
 use super::origin::ContentOrigin;
-use crate::command::{Context, Held, Reply};
-use crate::model::{Kind, Millis};
+use crate::{Context, Held, Reply};
+use quorate_core::model::{Kind, Millis};
 
 impl State {
-    /// The value or the placeholder, if it is an encoded [`CacheEntry`](crate::model::CacheEntry).
-    pub(in crate::command) fn entry_record(&self) -> Option<&Held> {
+    /// The value or the placeholder, if it is an encoded [`CacheEntry`](quorate_core::model::CacheEntry).
+    pub(crate) fn entry_record(&self) -> Option<&Held> {
         let cached = self
             .content
             .held
@@ -17,7 +17,7 @@ impl State {
     }
 
     /// Sets or removes the placeholder. For `WATCH`, that is no change.
-    pub(in crate::command) fn set_placeholder(&mut self, placeholder: Option<Held>) {
+    pub(crate) fn set_placeholder(&mut self, placeholder: Option<Held>) {
         if placeholder.is_some() && self.placeholder.is_none() {
             self.origin = ContentOrigin::New;
         }
@@ -26,7 +26,7 @@ impl State {
     }
 
     /// Replaces the placeholder by the string that was computed. That may be as old as the placeholder, so it keeps its origin.
-    pub(in crate::command) fn fill_placeholder(
+    pub(crate) fn fill_placeholder(
         &mut self,
         value: &[u8],
         expires_at: Millis,
@@ -39,7 +39,7 @@ impl State {
     }
 
     /// Deletes the value or the placeholder. Returns whether the key existed.
-    pub(in crate::command) fn delete(&mut self) -> bool {
+    pub(crate) fn delete(&mut self) -> bool {
         let existed = !self.is_missing();
         self.set_placeholder(None);
         // Also without a value: a stand-in may hold one.

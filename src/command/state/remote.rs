@@ -13,12 +13,12 @@ use super::call_log::{CallAnswer, RemoteValue};
 use super::content::Content;
 use super::held::{Held, Write};
 use super::{Context, State};
-use crate::command::data::keys::KeyUpdate;
-use crate::command::data::strings::StringUpdate;
-use crate::command::reply::Reply;
-use crate::command::update::Update;
-use crate::model::{Kind, Millis, Summary, Version, lock};
-use crate::wire::{FrameReader, encode};
+use crate::data::keys::KeyUpdate;
+use crate::data::strings::StringUpdate;
+use crate::reply::Reply;
+use crate::update::Update;
+use quorate_core::model::{Kind, Millis, Summary, Version, lock};
+use quorate_core::wire::{FrameReader, encode};
 
 /// A command with all that its result depends on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -157,7 +157,7 @@ impl State {
     }
 
     /// Notes that a command needs the whole value. Returns whether that is remote, so that the run has to end.
-    pub(in crate::command) fn misses_value(&self) -> bool {
+    pub(crate) fn misses_value(&self) -> bool {
         self.content
             .remote
             .as_ref()
@@ -166,7 +166,7 @@ impl State {
     }
 
     /// Whether so many replies were made up that the run should end: a script may wait for one that never comes.
-    pub(in crate::command) fn has_guessed_enough(&self) -> bool {
+    pub(crate) fn has_guessed_enough(&self) -> bool {
         self.content
             .remote
             .as_ref()
@@ -174,11 +174,7 @@ impl State {
     }
 
     /// Executes a command by the log. `None`: the value is here, or the command does not need it.
-    pub(in crate::command) fn call_remote(
-        &mut self,
-        update: &Update,
-        context: Context<'_>,
-    ) -> Option<Reply> {
+    pub(crate) fn call_remote(&mut self, update: &Update, context: Context<'_>) -> Option<Reply> {
         let remote = self
             .content
             .remote
@@ -304,7 +300,7 @@ impl RemoteCalls {
         Reply::Bulk(encoded.into())
     }
 
-    pub(in crate::command) fn updates(&self) -> impl Iterator<Item = &Update> {
+    pub(crate) fn updates(&self) -> impl Iterator<Item = &Update> {
         self.calls.iter().map(|call| &call.update)
     }
 

@@ -5,15 +5,15 @@ use bytes::Bytes;
 use super::held::Held;
 use super::origin::ContentOrigin;
 use super::{Context, State};
-use crate::command::reply::Reply;
-use crate::model::{Collection, Kind, LARGE_COLLECTION_BYTES, Millis, PagedString};
+use crate::reply::Reply;
+use quorate_core::model::{Collection, Kind, LARGE_COLLECTION_BYTES, Millis, PagedString};
 
 impl State {
     /// The string, if there is a value. Nothing is copied.
     ///
     /// # Errors
     /// The error reply, if the value has another type.
-    pub(in crate::command) fn paged(&self) -> Result<Option<PagedString>, Reply> {
+    pub(crate) fn paged(&self) -> Result<Option<PagedString>, Reply> {
         match (&self.content.held, &self.content.collection) {
             (None, _) => Ok(None),
             (_, Some(Collection::String(string))) => Ok(Some(string.clone())),
@@ -23,12 +23,12 @@ impl State {
     }
 
     /// The same in one piece.
-    pub(in crate::command) fn string(&self) -> Result<Option<Bytes>, Reply> {
+    pub(crate) fn string(&self) -> Result<Option<Bytes>, Reply> {
         self.string_up_to(usize::MAX)
     }
 
     /// The same, cut off after so many bytes.
-    pub(in crate::command) fn string_up_to(&self, bytes: usize) -> Result<Option<Bytes>, Reply> {
+    pub(crate) fn string_up_to(&self, bytes: usize) -> Result<Option<Bytes>, Reply> {
         if let (Some(held), None) = (&self.content.held, &self.content.collection)
             && held.kind == Kind::String
             && held.value.len() <= bytes
@@ -44,7 +44,7 @@ impl State {
     ///
     /// # Errors
     /// The error reply, if it is too large.
-    pub(in crate::command) fn write(
+    pub(crate) fn write(
         &mut self,
         value: &[u8],
         expires_at: Option<Millis>,
@@ -63,11 +63,7 @@ impl State {
     }
 
     /// Sets a string and keeps the current expiry.
-    pub(in crate::command) fn rewrite(
-        &mut self,
-        value: &[u8],
-        context: Context<'_>,
-    ) -> Result<(), Reply> {
+    pub(crate) fn rewrite(&mut self, value: &[u8], context: Context<'_>) -> Result<(), Reply> {
         let expires_at = self.content.held.as_ref().and_then(|held| held.expires_at);
         let kept = (!self.is_missing()).then_some(self.origin);
         self.write(value, expires_at, context)?;
@@ -76,7 +72,7 @@ impl State {
     }
 
     /// Overwrites a part of the string, after a gap of zeros if necessary. Returns the new length.
-    pub(in crate::command) fn write_at(
+    pub(crate) fn write_at(
         &mut self,
         at: usize,
         part: &[u8],

@@ -1,9 +1,9 @@
 //! What is known of commands by their kind.
 
 use super::{CommandFacts, CommandKind, FACTS, Length};
-use crate::command::DataCommand;
-use crate::command::error::{CommandError, OPTIONS_MAX};
-use crate::resp::{Args, integer};
+use crate::DataCommand;
+use crate::error::{CommandError, OPTIONS_MAX};
+use quorate_core::resp::{Args, integer};
 
 impl CommandKind {
     /// The command with this name, in upper or lower case.
@@ -50,7 +50,7 @@ impl CommandKind {
     }
 
     /// Whether it accepts this number of arguments, including its name.
-    pub(crate) fn takes(self, args: usize) -> bool {
+    pub fn takes(self, args: usize) -> bool {
         let arity = self.facts().arity;
         let count = usize::from(arity.unsigned_abs());
         args == count || (arity < 0 && args > count)

@@ -16,7 +16,7 @@ use super::data::sorted_sets::{self, By};
 use super::data::{bits, field_expiry, hyperloglog, keys, sets, strings};
 use super::joint::operands::Combined;
 use super::{Call, Command, CommandError, TtlFormat, joint};
-use crate::model::{ChannelKind, Kind};
+use quorate_core::model::{ChannelKind, Kind};
 
 /// The properties of a command that clients can query.
 #[derive(Debug, Clone, Copy)]

@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::sync::LazyLock;
 
 use super::CommandKind;
-use crate::command::fill::parse::invalidated_key_places;
-use crate::resp::Args;
+use crate::fill::parse::invalidated_key_places;
+use quorate_core::resp::Args;
 
 /// A subcommand, such as `CLIENT LIST`.
 #[derive(Debug)]

@@ -14,9 +14,9 @@ use super::problem::variable;
 use super::settings::SECTIONS;
 use super::value::Raw;
 use super::{Checked, ConfigErrors, Settings, Sources};
-use crate::model::{MEMORY_MIN, Quorum};
-use crate::ring::Role;
-use crate::text::ByteSize;
+use quorate_core::model::{MEMORY_MIN, Quorum};
+use quorate_core::ring::Role;
+use quorate_core::text::ByteSize;
 
 fn keys() -> impl Iterator<Item = &'static Key> {
     SECTIONS.iter().flat_map(|section| section.keys)

@@ -1,9 +1,9 @@
 //! Values as people write them, in the file, in the environment and on the command line.
 
 use super::{file, problem, problems, settings, warnings};
-use crate::config::problem::variable;
-use crate::config::value::quote;
-use crate::config::{Settings, Sources};
+use crate::problem::variable;
+use crate::value::quote;
+use crate::{Settings, Sources};
 
 /// A key, a value as TOML, and its spellings with `|` between them.
 #[rustfmt::skip]

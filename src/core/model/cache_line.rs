@@ -8,13 +8,13 @@ pub const PREFETCH_KEYS: usize = 16;
 
 /// Begins to load the cache line in which this value begins, and does not wait for it.
 #[inline]
-pub(crate) fn fetch<T: ?Sized>(value: &T) {
+pub fn fetch<T: ?Sized>(value: &T) {
     fetch_at(ptr::from_ref(value).cast());
 }
 
 /// The same for so many bytes from the beginning of `bytes`. They may reach beyond its end.
 #[inline]
-pub(crate) fn fetch_bytes(bytes: &[u8], length: usize) {
+pub fn fetch_bytes(bytes: &[u8], length: usize) {
     for line in 0..length.div_ceil(LINE_BYTES) {
         fetch_at(bytes.as_ptr().wrapping_add(line * LINE_BYTES));
     }

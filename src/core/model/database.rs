@@ -35,7 +35,7 @@ impl Database {
 
     /// The database whose flush removes its records.
     #[must_use]
-    pub const fn owner(self) -> Self {
+    pub(crate) const fn owner(self) -> Self {
         Self(self.0 & !TAGS)
     }
 

@@ -30,7 +30,8 @@ pub enum EvictionTurn {
 }
 
 impl EvictionPolicy {
-    pub(crate) const EVERY: [Self; 3] = [Self::None, Self::Volatile, Self::All];
+    /// All policies, in the order of their numbers.
+    pub const EVERY: [Self; 3] = [Self::None, Self::Volatile, Self::All];
 }
 
 /// How much memory a node may use, and how much it uses for anything but records.
@@ -135,7 +136,7 @@ impl MemoryLimit {
 
     /// The limit, if the process was above it when it was last measured.
     #[must_use]
-    pub fn exceeded(&self) -> Option<u64> {
+    pub(crate) fn exceeded(&self) -> Option<u64> {
         self.bytes()
             .filter(|limit| self.resident.load(Ordering::Relaxed) > *limit)
     }

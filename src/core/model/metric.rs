@@ -111,6 +111,7 @@ pub struct HistogramSeries {
 ///     }
 /// }
 /// ```
+#[macro_export]
 macro_rules! counters {
     ($(#[$about:meta])* $vis:vis struct $stats:ident {
         $( $field:ident = $name:literal $({ $label:ident: $value:literal })?, $help:literal; )+
@@ -134,7 +135,7 @@ macro_rules! counters {
         }
     };
 }
-pub(crate) use counters;
+pub use counters;
 
 #[cfg(test)]
 mod tests {

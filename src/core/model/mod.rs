@@ -4,7 +4,7 @@
 
 mod account;
 mod backoff;
-pub(crate) mod cache_line;
+pub mod cache_line;
 mod channel;
 mod collection;
 mod database;
@@ -53,13 +53,14 @@ pub use memory::{
     Announced, EvictionPolicy, EvictionTurn, MEMORY_MIN, MemoryLimit, MemoryPart, MemoryShare,
 };
 pub use mergeable::{Dot, DotRange, Dots, ENTRY_BYTES, Mark, Mergeable};
-pub(crate) use metric::counters;
+pub use metric::counters;
 pub use metric::{HistogramFamily, HistogramSeries, Metric, MetricValue};
 pub use node::{NODE_NAME_BYTES_MAX, NodeId, NodeIdError, NodeTag};
 pub use order::{LineageScope, OwnPromise};
-pub use packed::{PART_OVERHEAD_BYTES, Packed, PackedParts, packed_bytes, put_part, split_part};
+pub use packed::{Packed, PackedParts};
+pub(crate) use packed::{put_part, split_part};
 pub use patch::{Splice, changes, difference, patched};
-pub use quorum::{Quorum, QuorumError, REPLICAS_MAX, majority, majority_u8};
+pub use quorum::{Quorum, QuorumError, majority, majority_u8};
 pub use record::{Body, Expiry, Prior, Record, RecordRef, Stamp, Summary, Version};
 pub use transaction::{KeyLock, LockedValue, TransactionId};
 pub use usage::KeyUsage;

@@ -29,7 +29,7 @@ impl Packed {
 
     /// All parts but the first `count`; nothing is copied.
     #[must_use]
-    pub fn skip(&self, count: usize) -> Self {
+    pub(crate) fn skip(&self, count: usize) -> Self {
         let mut parts = self.iter();
         parts.by_ref().take(count).for_each(drop);
         Self(self.0.slice_ref(parts.rest))
@@ -70,13 +70,13 @@ impl<'a> Iterator for PackedParts<'a> {
 /// The first of the packed byte strings, and the rest; `None`: there is none, or it is damaged.
 #[must_use]
 #[inline]
-pub fn split_part(packed: &[u8]) -> Option<(&[u8], &[u8])> {
+pub(crate) fn split_part(packed: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = packed.split_first_chunk()?;
     rest.split_at_checked(usize::try_from(u32::from_le_bytes(*length)).ok()?)
 }
 
 /// Appends a part to packed byte strings.
-pub fn put_part(part: &[u8], out: &mut impl BufMut) {
+pub(crate) fn put_part(part: &[u8], out: &mut impl BufMut) {
     // Arguments and values are far below 4 GiB.
     out.put_u32_le(u32::try_from(part.len()).unwrap_or(u32::MAX));
     out.put_slice(part);
@@ -84,12 +84,12 @@ pub fn put_part(part: &[u8], out: &mut impl BufMut) {
 
 /// The packed size of a part.
 #[must_use]
-pub const fn packed_bytes(part: &[u8]) -> usize {
+pub(crate) const fn packed_bytes(part: &[u8]) -> usize {
     PART_OVERHEAD_BYTES + part.len()
 }
 
 /// The overhead of each part.
-pub const PART_OVERHEAD_BYTES: usize = size_of::<u32>();
+pub(crate) const PART_OVERHEAD_BYTES: usize = size_of::<u32>();
 
 #[cfg(test)]
 mod tests {

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 /// The maximum number of copies of a record: with more, every write would wait for too many nodes.
-pub const REPLICAS_MAX: u8 = 16;
+pub(crate) const REPLICAS_MAX: u8 = 16;
 
 /// n copies of each record, r replies for a read, w acknowledgements for a write.
 ///

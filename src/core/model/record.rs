@@ -156,7 +156,7 @@ impl Record {
 
     /// Stands for a state whose value has stayed on its home. It must never be stored.
     #[must_use]
-    pub(crate) fn without_value(held: Summary) -> Self {
+    pub fn without_value(held: Summary) -> Self {
         Self {
             expiry: Expiry {
                 version: held.stamp.expiry,
@@ -237,7 +237,8 @@ impl Record {
     /// a`, `a.merge(b).merge(c) == a.merge(b.merge(c))`. This requires that equal stamps mean equal
     /// states, which holds because each version belongs to a single write.
     #[must_use]
-    pub fn merge(self, other: Self) -> Self {
+    #[cfg(test)]
+    pub(crate) fn merge(self, other: Self) -> Self {
         if other.stamp() > self.stamp() {
             other
         } else {

@@ -28,7 +28,7 @@ impl TransactionId {
     }
 
     /// Turns a decision key into that of another slot of its coordinator.
-    pub(crate) const fn set_slot(decision_key: &mut [u8], slot: u16) {
+    pub const fn set_slot(decision_key: &mut [u8], slot: u16) {
         if let Some(end) = decision_key.last_chunk_mut() {
             *end = slot.to_be_bytes();
         }

@@ -11,7 +11,7 @@ mod table;
 mod view;
 
 pub use losses::{Emptied, LossState, Losses};
-pub use partitions::{PARTITIONS_MAX, Partitions, RingError};
+pub use partitions::{Partitions, RingError};
 pub use placement::{Candidate, Placement};
 pub use record::{Difference, FORCED_AHEAD, RingMember, RingRecord, VOTERS_MAX, free_place};
 pub use table::{MemberEntry, MemberTable, TableError};

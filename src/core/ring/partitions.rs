@@ -6,7 +6,7 @@ use thiserror::Error;
 use crate::model::PartitionId;
 
 /// The most partitions a cluster can have.
-pub const PARTITIONS_MAX: u32 = 32_768;
+pub(crate) const PARTITIONS_MAX: u32 = 32_768;
 
 /// Why a number of partitions is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]

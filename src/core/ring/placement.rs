@@ -102,7 +102,7 @@ impl Placement {
     }
 
     /// The members that are not homes of a partition, in the order in which they stand in.
-    pub fn stand_ins(&self, partition: PartitionId) -> impl Iterator<Item = NodeTag> + '_ {
+    pub(crate) fn stand_ins(&self, partition: PartitionId) -> impl Iterator<Item = NodeTag> + '_ {
         let homes = self.homes(partition);
         let order = self.orders.all(partition);
         let tags = order.map(|member| self.orders.members[member].tag);
@@ -111,7 +111,7 @@ impl Placement {
 
     /// The number of partitions of which a member is a home.
     #[must_use]
-    pub fn homes_held(&self, tag: NodeTag) -> usize {
+    pub(crate) fn homes_held(&self, tag: NodeTag) -> usize {
         self.held.get(&tag).copied().unwrap_or(0)
     }
 }

@@ -4,16 +4,17 @@ use super::Operation;
 
 /// The row of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct OperationClass<'a> {
+pub struct OperationClass<'a> {
     /// The key that it is about.
-    pub(crate) key: Option<&'a [u8]>,
-    pub(crate) role: OperationRole,
+    pub key: Option<&'a [u8]>,
+    /// What its answer counts for.
+    pub role: OperationRole,
     traits: u8,
 }
 
 /// What an answer counts for. That decides whether the caller's ring is good enough.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OperationRole {
+pub enum OperationRole {
     /// A read quorum of homes.
     Read,
     /// A write quorum of homes.
@@ -32,27 +33,29 @@ impl OperationClass<'_> {
     /// A replica carries it out for a native client.
     pub(crate) const FOR_CLIENTS: u8 = 1;
     /// It is an error if its frame has others: each may take a millisecond.
-    pub(crate) const ALONE: u8 = 2;
+    pub const ALONE: u8 = 2;
     /// Its answer may have a large value.
-    pub(crate) const LARGE_ANSWER: u8 = 4;
+    pub const LARGE_ANSWER: u8 = 4;
     /// It goes through whole partitions.
-    pub(crate) const SCANS: u8 = 8;
+    pub const SCANS: u8 = 8;
     /// Its answer may be as long as the longest record, so a full response refuses it.
-    pub(crate) const NEEDS_ROOM: u8 = 16;
+    pub const NEEDS_ROOM: u8 = 16;
     /// It waits until a sealed partition is restored.
-    pub(crate) const NEEDS_IMAGE: u8 = 32;
+    pub const NEEDS_IMAGE: u8 = 32;
     /// It does so if there is no other home. Without votes, a `DEL` goes on as a plain write, which finds no value. That is
     /// better than waiting for other homes, but the only copy is restored without any.
-    pub(crate) const NEEDS_ONLY_IMAGE: u8 = 64;
+    pub const NEEDS_ONLY_IMAGE: u8 = 64;
 
-    pub(crate) const fn has(self, wanted: u8) -> bool {
+    /// Whether the operation has one of these traits.
+    pub const fn has(self, wanted: u8) -> bool {
         self.traits & wanted != 0
     }
 }
 
 impl<'a> Operation<'a> {
+    /// The key, the role and the traits of this operation.
     #[inline]
-    pub(crate) fn class(&self) -> OperationClass<'a> {
+    pub fn class(&self) -> OperationClass<'a> {
         use OperationClass as C;
         use OperationRole::{Hint, Notice, Other, Read, Vote, Write};
         let on = |key: &'a [u8], role, traits| C {

@@ -8,14 +8,15 @@ use crate::model::{Kind, RecordRef, Stamp};
 /// What leads from one state of a key to another.
 #[derive(Debug)]
 pub struct Differences {
-    pub(crate) base: Stamp,
+    /// The state that the first step applies to.
+    pub base: Stamp,
     /// Each with the kind of its result.
-    pub(crate) steps: Vec<(Kind, Bytes)>,
+    pub steps: Vec<(Kind, Bytes)>,
 }
 
 impl Differences {
     /// Those in an `AcceptChange` or an `AcceptChanges`.
-    pub(crate) fn of(operation: &Operation<'_>, base: Stamp) -> Result<Self, Refusal> {
+    pub fn of(operation: &Operation<'_>, base: Stamp) -> Result<Self, Refusal> {
         let steps = match operation {
             Operation::AcceptChange(_, proposal, ..) => {
                 let record = RecordRef::from(proposal.record);

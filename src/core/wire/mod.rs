@@ -10,7 +10,7 @@ mod census;
 mod class;
 mod client;
 mod comparison;
-pub(crate) mod differences;
+pub mod differences;
 mod frame;
 mod lease;
 mod listing;
@@ -24,7 +24,7 @@ mod survey;
 mod watch;
 
 pub use census::NodeCensus;
-pub(crate) use class::{OperationClass, OperationRole};
+pub use class::{OperationClass, OperationRole};
 pub use client::{LogPosition, WireRelay};
 pub use comparison::WireComparison;
 pub use frame::{

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::{Changes, Committed, Durability, Found, Journal, JournalBusy, JournalHealth};
-use crate::model::lock;
+use quorate_core::model::lock;
 
 /// Keeps entries in memory and commits at once. Clones share the entries.
 #[derive(Debug, Clone, Default)]
-pub struct MemoryJournal(Arc<Mutex<BTreeMap<Vec<u8>, Vec<u8>>>>);
+pub(crate) struct MemoryJournal(Arc<Mutex<BTreeMap<Vec<u8>, Vec<u8>>>>);
 
 impl MemoryJournal {
     /// All entries.
     #[must_use]
-    pub fn found(&self) -> Found {
+    pub(crate) fn found(&self) -> Found {
         let entries = self.lock().clone().into_iter().collect();
         Found { entries }
     }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use thiserror::Error;
 
-use crate::model::MemoryLimit;
+use quorate_core::model::MemoryLimit;
 
 #[doc(hidden)]
 #[cfg(feature = "server")]
@@ -27,7 +27,7 @@ pub use lsm::{JOURNAL_BYTES_MAX, JOURNAL_QUEUE_BYTES_MAX};
 #[cfg(feature = "server")]
 pub(super) use lsm::{JournalThread, LsmJournal};
 #[cfg(any(test, feature = "testing"))]
-pub use memory::MemoryJournal;
+pub(crate) use memory::MemoryJournal;
 
 /// A map from keys to values on disk.
 pub trait Journal: Debug + Send + Sync + 'static {

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
-use crate::model::{Metric, Millis, lock};
-use crate::net::{CertificateEnd, Credentials, days_left, utc_text};
+use quorate_core::model::{Metric, Millis, lock};
+use quorate_net::{CertificateEnd, Credentials, days_left, utc_text};
 
 /// Updated by the task that reloads the files; read by `/metrics` and the doctor.
 #[derive(Debug, Default)]
@@ -47,7 +47,7 @@ impl CertificateWatch {
 
     /// The metrics about certificates.
     #[must_use]
-    pub fn metrics(&self, credentials: &Credentials, now: Millis) -> Vec<Metric> {
+    pub(crate) fn metrics(&self, credentials: &Credentials, now: Millis) -> Vec<Metric> {
         let (reloads, failures) = self.counts();
         let revoked = credentials.revocations().len() as u64;
         let help = "New certificates loaded while running";
@@ -77,14 +77,14 @@ impl CertificateWatch {
 
     /// How often new files were loaded, and how often that failed.
     #[must_use]
-    pub fn counts(&self) -> (u64, u64) {
+    pub(crate) fn counts(&self) -> (u64, u64) {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         (load(&self.reloads), load(&self.failures))
     }
 
     /// Why the last reload failed, if it did.
     #[must_use]
-    pub fn error(&self) -> Option<String> {
+    pub(crate) fn error(&self) -> Option<String> {
         self.lock().error.clone()
     }
 

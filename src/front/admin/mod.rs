@@ -30,20 +30,20 @@ use super::listen::address::ListenAddress;
 use super::listen::takeover::Takeover;
 use super::listen::unix::bind_unix;
 use super::resp_server::{MemoryReport, RespServer, SlowEntry};
-use crate::cluster::anti_entropy::RepairReport;
-use crate::cluster::change::plan::{PlanRequest, RingPlan};
-use crate::cluster::change::requests::{RingLoss, RingRequest, check_drain};
-use crate::cluster::status::{Departure, KeyOwners, NodeStatus, RingStatus};
-use crate::command::{Held, Part, Shown};
-use crate::env::{Env, Supervisor};
-use crate::model::{
+use quorate_cluster::anti_entropy::RepairReport;
+use quorate_cluster::change::plan::{PlanRequest, RingPlan};
+use quorate_cluster::change::requests::{RingLoss, RingRequest, check_drain};
+use quorate_cluster::status::{Departure, KeyOwners, NodeStatus, RingStatus};
+use quorate_command::{Held, Part, Shown};
+use quorate_core::model::{
     Database, Kind, Millis, NodeId, NodeTag, PartitionId, check_key, check_key_name,
 };
-use crate::msgpack::{decode_named, encode_named};
-use crate::net::{AdminAnswer, AdminService};
-use crate::node::coordinator::staleness::StalenessReport;
-use crate::node::coordinator::{Action, Outcome, Request};
-use crate::node::handoff::{Handoff, HintsReport};
+use quorate_core::msgpack::{decode_named, encode_named};
+use quorate_env::{Env, Supervisor};
+use quorate_net::{AdminAnswer, AdminService};
+use quorate_node::coordinator::staleness::StalenessReport;
+use quorate_node::coordinator::{Action, Outcome, Request};
+use quorate_node::handoff::{Handoff, HintsReport};
 
 /// Answers the requests of administrators.
 #[derive(Debug, Clone)]
@@ -298,13 +298,13 @@ async fn answer_encoded(request: &[u8], desk: &AdminDesk) -> Vec<u8> {
     encode_named(&reply)
 }
 
-/// Encodes a request for [`crate::net::call_node`].
+/// Encodes a request for [`quorate_net::call_node`].
 #[must_use]
 pub fn encode_request(request: &AdminRequest) -> Vec<u8> {
     encode_named(request)
 }
 
-/// Decodes the reply that [`crate::net::call_node`] has returned.
+/// Decodes the reply that [`quorate_net::call_node`] has returned.
 pub fn decode_reply(body: &[u8]) -> io::Result<AdminReply> {
     decode(body)
 }
@@ -473,7 +473,7 @@ async fn carry_out(key: Vec<u8>, action: Action, desk: &AdminDesk) -> AdminReply
     let request = Request {
         key: Bytes::from(key),
         action,
-        level: crate::model::Level::Quorum,
+        level: quorate_core::model::Level::Quorum,
         is_sloppy,
     };
     match status.coordinator.run(vec![request]).await.outcomes.pop() {
@@ -483,7 +483,7 @@ async fn carry_out(key: Vec<u8>, action: Action, desk: &AdminDesk) -> AdminReply
 }
 
 /// The reply to an operation on a key.
-pub(crate) fn reply_to(outcome: Outcome, now: Millis) -> AdminReply {
+pub fn reply_to(outcome: Outcome, now: Millis) -> AdminReply {
     match outcome {
         Outcome::Value(value) => AdminReply::Value(value.map(ByteBuf::from)),
         Outcome::Collection(kind, value) => {

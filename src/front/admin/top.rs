@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::StreamExt;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::status::{NodeRow, NodeState, NodeStatus};
-use crate::front::resp_server::RespServer;
-use crate::model::{HotKey, KeyLabel, LargeKey, NodeId, TOP_KEYS};
-use crate::wire::{NodeTraffic, SurveyTopic};
+use crate::resp_server::RespServer;
+use quorate_cluster::status::{NodeRow, NodeState, NodeStatus};
+use quorate_core::model::{HotKey, KeyLabel, LargeKey, NodeId, TOP_KEYS};
+use quorate_core::wire::{NodeTraffic, SurveyTopic};
 
 /// This is the JSON of `quorate top`: its names must stay stable.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -7,8 +7,8 @@ use std::{fmt, io};
 use serde::{Deserialize, Serialize};
 
 use super::unix::is_left_behind;
-use crate::env::overlap;
-use crate::net::listen_advice;
+use quorate_env::overlap;
+use quorate_net::listen_advice;
 
 /// An address on which a node listens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

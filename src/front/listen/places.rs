@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::watch;
 
-use crate::model::lock;
+use quorate_core::model::lock;
 
 /// The source of a connection. For IPv6 it is the /64 network, because a client can choose any address in it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

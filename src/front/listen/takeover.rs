@@ -25,7 +25,7 @@ use rustix::net::{
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::env::{Listeners, MovedConnection};
+use quorate_env::{Listeners, MovedConnection};
 
 /// The old process's side.
 #[derive(Debug)]

@@ -7,12 +7,12 @@ use serde_bytes::Bytes as ByteSlice;
 
 use super::deferred::{self, DeferredReply};
 use super::{PeerServer, Requester};
-use crate::command::Pattern;
-use crate::model::{ChannelKind, NodeTag};
-use crate::net::LateResponse;
-use crate::node::coordinator::Letter;
-use crate::node::pubsub::Channels;
-use crate::wire::{Answer, FrameError, FrameReader, Onward, ResponseHeader, encode};
+use quorate_command::Pattern;
+use quorate_core::model::{ChannelKind, NodeTag};
+use quorate_core::wire::{Answer, FrameError, FrameReader, Onward, ResponseHeader, encode};
+use quorate_net::LateResponse;
+use quorate_node::coordinator::Letter;
+use quorate_node::pubsub::Channels;
 
 impl PeerServer {
     /// Delivers the messages of a frame that contains only messages, and passes them on to proxies.

@@ -12,19 +12,19 @@ use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{PeerServer, Requester, check_frame};
-use crate::cluster::status::NodeStatus;
-use crate::model::{Flushes, NodeTag, PartitionId};
-use crate::net::{
-    CLIENTS_MAX, CallError, FrameContext, Lane, LateResponse, Operations, PeerService, Response,
-    Transport,
-};
-use crate::node::handoff::Owed;
-use crate::node::replica::Replica;
-use crate::protocol::{ClientSettings, Description};
-use crate::wire::{
+use quorate_cluster::status::NodeStatus;
+use quorate_core::model::{Flushes, NodeTag, PartitionId};
+use quorate_core::wire::{
     Answer, CLIENT_VERSION_OLDEST, FrameError, FrameReader, LogPosition, OPERATIONS_MAX, Operation,
     OperationClass, Refusal, RequestHeader, ResponseFrame, ResponseHeader, encode,
 };
+use quorate_net::{
+    CLIENTS_MAX, CallError, FrameContext, Lane, LateResponse, Operations, PeerService, Response,
+    Transport,
+};
+use quorate_node::handoff::Owed;
+use quorate_node::replica::Replica;
+use quorate_protocol::{ClientSettings, Description};
 
 /// Runs the operations that native clients request.
 #[derive(Debug)]

@@ -1,10 +1,10 @@
 //! Frames whose response is sent later, so that the responses to later frames need not wait for it.
 
-use crate::node::replica::Replica;
-use crate::wire::{
+use quorate_core::wire::{
     Answer, FrameError, FrameReader, Operation, Refusal, RequestHeader, ResponseFrame,
     ResponseHeader, encode,
 };
+use quorate_node::replica::Replica;
 
 /// A response in a buffer of its own.
 pub(super) struct DeferredReply {

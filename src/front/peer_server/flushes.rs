@@ -6,13 +6,13 @@ use serde_bytes::Bytes as ByteSlice;
 
 use super::PeerServer;
 use super::deferred::DeferredReply;
-use crate::env::Now;
-use crate::model::{DatabaseSet, Millis, Version};
-use crate::net::LateResponse;
-use crate::wire::{Answer, HoldWords, Refusal, ResponseHeader, encode};
+use quorate_core::model::{DatabaseSet, Millis, Version};
+use quorate_core::wire::{Answer, HoldWords, Refusal, ResponseHeader, encode};
+use quorate_env::Now;
+use quorate_net::LateResponse;
 
 impl PeerServer {
-    /// Prepares databases for a flush: see [`Replica::hold`](crate::node::replica::Replica::hold).
+    /// Prepares databases for a flush: see [`Replica::hold`](quorate_node::replica::Replica::hold).
     pub(super) fn hold(&self, databases: u16, number: HoldWords, wall: Millis, out: &mut Vec<u8>) {
         // Read before the clock, so that the clock is later than all that was acknowledged in these partitions.
         let complete = self.service.replica.complete_bits();
@@ -25,7 +25,7 @@ impl PeerServer {
     }
 
     /// Empties databases, for a frame with this operation only. The response waits for the disk: see
-    /// [`keep_flushes`](crate::node::handoff::Handoff::keep_flushes).
+    /// [`keep_flushes`](quorate_node::handoff::Handoff::keep_flushes).
     pub(super) fn flush(
         &self,
         databases: DatabaseSet,

@@ -7,12 +7,12 @@ use serde_bytes::Bytes as ByteSlice;
 
 use super::PeerServer;
 use super::deferred::{self, DeferredReply};
-use crate::model::Database;
-use crate::net::LateResponse;
-use crate::node::replica::key_pages::{KeysWanted, key_pages};
-use crate::wire::{
+use quorate_core::model::Database;
+use quorate_core::wire::{
     Answer, FrameError, FrameReader, KeysRequest, Operation, ResponseHeader, encode,
 };
+use quorate_net::LateResponse;
+use quorate_node::replica::key_pages::{KeysWanted, key_pages};
 
 impl PeerServer {
     /// Answers an `Operation::List`.

@@ -7,12 +7,12 @@ use bytes::Bytes;
 
 use super::deferred::DeferredReply;
 use super::{Late, PeerServer};
-use crate::env::BytePermit;
-use crate::model::Millis;
-use crate::net::{LARGE_BYTES, LateResponse};
-use crate::node::replica::large::LargeOperation;
-use crate::node::replica::serve::{Caller, CallerRing};
-use crate::wire::{Operation, Refusal, ResponseHeader};
+use quorate_core::model::Millis;
+use quorate_core::wire::{Operation, Refusal, ResponseHeader};
+use quorate_env::BytePermit;
+use quorate_net::{LARGE_BYTES, LateResponse};
+use quorate_node::replica::large::LargeOperation;
+use quorate_node::replica::serve::{Caller, CallerRing};
 
 impl PeerServer {
     /// Runs the only operation of a frame, or refuses it if too many bytes are in transfer already.

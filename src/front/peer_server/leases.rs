@@ -7,14 +7,14 @@ use tokio::time::sleep;
 
 use super::deferred::{self, DeferredReply};
 use super::{PeerServer, Requester};
-use crate::env::Now;
-use crate::net::LateResponse;
-use crate::node::replica::serve::ReplicaService;
-use crate::protocol::SESSION_AT_HOME;
-use crate::wire::{
+use quorate_core::wire::{
     Answer, FrameError, FrameReader, LENGTH_BYTES, LeaseMarks, ResponseHeader, STANDING_SINCE,
     unpack_hashes,
 };
+use quorate_env::Now;
+use quorate_net::LateResponse;
+use quorate_node::replica::serve::ReplicaService;
+use quorate_protocol::SESSION_AT_HOME;
 
 impl PeerServer {
     /// Serves a frame, up to an operation that its sender may not use.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::model::lock;
+use quorate_core::model::lock;
 
 /// Counts the frames of peers that were answered at once.
 #[derive(Debug, Default)]
@@ -69,7 +69,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(300);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::{Clock, SystemClock};
+    use quorate_env::{Clock, SystemClock};
 
     #[test]
     fn copies_wait_only_while_there_are_requests() {

@@ -25,30 +25,30 @@ use tokio::time::sleep;
 use self::deferred::DeferredReply;
 pub use self::large::TAKING_BYTES_MAX;
 use self::load::FrameLoad;
-use crate::cluster::anti_entropy::Responder;
-use crate::cluster::epoch::keeper::ring_ballot;
-use crate::cluster::epoch::permits::own_census;
-use crate::cluster::image::Restart;
-use crate::cluster::membership::Directory;
-use crate::cluster::proxies::ProxyHost;
-use crate::cluster::sync::buckets::Buckets;
-use crate::cluster::sync::record_pages::{Comparisons, PageReader, RecordPages};
-use crate::command::{Change, Reply};
-use crate::env::{ByteSemaphore, Now, Tasks};
-use crate::model::cache_line::PREFETCH_KEYS;
-use crate::model::{DatabaseSet, MemoryShare, Millis, NodeTag, Stamp};
-use crate::net::{LARGE_BYTES, LateResponse, PeerService};
-use crate::node::consensus::Proposer;
-use crate::node::replica::Replica;
-use crate::node::replica::serve::{CallerRing, Context, ReplicaService, hint_answer, new_hint};
-use crate::protocol::{RingProgress, UpdateId, Updated, Updates};
-use crate::ring::RingRecord;
-use crate::store::ScanSlice;
-use crate::wire::{
+use quorate_cluster::anti_entropy::Responder;
+use quorate_cluster::epoch::keeper::ring_ballot;
+use quorate_cluster::epoch::permits::own_census;
+use quorate_cluster::image::Restart;
+use quorate_cluster::membership::Directory;
+use quorate_cluster::proxies::ProxyHost;
+use quorate_cluster::sync::buckets::Buckets;
+use quorate_cluster::sync::record_pages::{Comparisons, PageReader, RecordPages};
+use quorate_command::{Change, Reply};
+use quorate_core::model::cache_line::PREFETCH_KEYS;
+use quorate_core::model::{DatabaseSet, MemoryShare, Millis, NodeTag, Stamp};
+use quorate_core::ring::RingRecord;
+use quorate_core::wire::{
     Answer, FrameError, FrameReader, OlderClient, Operation, OperationClass, OperationRole,
     RESPONSE_VALUES_BYTES_MAX, Refusal, RequestHeader, ResponseFrame, ResponseHeader, WireUpdates,
     encode, frame_bytes_max, from_wire, unpack_hashes,
 };
+use quorate_env::{ByteSemaphore, Now, Tasks};
+use quorate_net::{LARGE_BYTES, LateResponse, PeerService};
+use quorate_node::consensus::Proposer;
+use quorate_node::replica::Replica;
+use quorate_node::replica::serve::{CallerRing, Context, ReplicaService, hint_answer, new_hint};
+use quorate_protocol::{RingProgress, UpdateId, Updated, Updates};
+use quorate_store::ScanSlice;
 
 /// Runs the operations that peers request from this node as a replica.
 pub struct PeerServer {
@@ -762,7 +762,7 @@ async fn encoded(updated: Updated, tasks: &Tasks) -> Vec<u8> {
 
 /// The sender of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::front) enum Requester {
+pub(crate) enum Requester {
     Node(NodeTag),
     /// A native client. It may use only some operations, and fetches epochs itself.
     Client,

@@ -8,12 +8,12 @@ use serde_bytes::Bytes as ByteSlice;
 
 use super::PeerServer;
 use super::deferred::DeferredReply;
-use crate::model::NodeTag;
-use crate::net::LateResponse;
-use crate::node::coordinator::{ChannelNames, Coordinator, Respondents};
-use crate::wire::{
+use quorate_core::model::NodeTag;
+use quorate_core::wire::{
     Answer, FrameReader, Operation, RESPONSE_VALUES_BYTES_MAX, ResponseHeader, encode,
 };
+use quorate_net::LateResponse;
+use quorate_node::coordinator::{ChannelNames, Coordinator, Respondents};
 
 impl PeerServer {
     /// Answers [`Operation::Proxy`].

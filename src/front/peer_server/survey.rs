@@ -6,10 +6,10 @@ use serde_bytes::Bytes as ByteSlice;
 
 use super::PeerServer;
 use super::deferred::DeferredReply;
-use crate::env::Tasks;
-use crate::net::LateResponse;
-use crate::node::replica::serve::ReplicaService;
-use crate::wire::{Answer, Refusal, ResponseHeader, SurveyTopic, encode};
+use quorate_core::wire::{Answer, Refusal, ResponseHeader, SurveyTopic, encode};
+use quorate_env::Tasks;
+use quorate_net::LateResponse;
+use quorate_node::replica::serve::ReplicaService;
 
 impl PeerServer {
     /// This may need a scan of the store: responses to later frames can be sent before it.

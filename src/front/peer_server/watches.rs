@@ -6,8 +6,8 @@ use serde_bytes::Bytes as ByteSlice;
 
 use super::PeerServer;
 use super::deferred::DeferredReply;
-use crate::net::LateResponse;
-use crate::wire::{Answer, Refusal, ResponseHeader, WatchRequest, encode};
+use quorate_core::wire::{Answer, Refusal, ResponseHeader, WatchRequest, encode};
+use quorate_net::LateResponse;
 
 impl PeerServer {
     pub(super) fn watch(

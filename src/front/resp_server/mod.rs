@@ -86,22 +86,22 @@ pub use self::state::scripts::BYTES_MAX as SCRIPTS_KEPT_BYTES_MAX;
 use self::state::scripts::Scripts;
 use self::state::topology::Reached;
 pub use self::state::topology::Topology;
+pub(crate) use self::stats::RespStats;
 use self::stats::recent::RecentTraffic;
 use self::stats::slowlog::SlowLog;
 pub use self::stats::slowlog::{SLOW_LOG_BYTES_MAX, SlowEntry, SlowRules};
-pub use self::stats::{BOUNDS_US, Latencies, RespStats};
 use self::users::log::DenialLog;
 use super::listen::places::{Places, Source};
 use super::listen::unix::bind_unix;
-use crate::command::{User, Users};
-use crate::env::{Env, Listeners, MovedConnection, RunsOn};
-use crate::model::{MemoryAccount, MemoryLimit, MemoryUse};
-use crate::net::listen_advice;
-use crate::node::coordinator::Coordinator;
-use crate::node::policy::RingPolicy;
-use crate::node::pubsub::Channels;
-use crate::resp::Limits;
-use crate::store::{EvictionReport, HitEstimate};
+use quorate_command::{User, Users};
+use quorate_core::model::{MemoryAccount, MemoryLimit, MemoryUse};
+use quorate_core::resp::Limits;
+use quorate_env::{Env, Listeners, MovedConnection, RunsOn};
+use quorate_net::listen_advice;
+use quorate_node::coordinator::Coordinator;
+use quorate_node::policy::RingPolicy;
+use quorate_node::pubsub::Channels;
+use quorate_store::{EvictionReport, HitEstimate};
 
 /// Settings of the RESP server.
 #[derive(Clone)]
@@ -382,25 +382,25 @@ impl RespServer {
 
     /// The newest entries of the slow log, the newest first.
     #[must_use]
-    pub fn slow_entries(&self, count: usize) -> Vec<SlowEntry> {
+    pub(crate) fn slow_entries(&self, count: usize) -> Vec<SlowEntry> {
         self.0.slow.newest(count)
     }
 
     /// Clears the slow log. Returns how many entries it had.
     #[must_use]
-    pub fn clear_slow_entries(&self) -> usize {
+    pub(crate) fn clear_slow_entries(&self) -> usize {
         self.0.slow.clear()
     }
 
     /// How many clients may be connected at once.
     #[must_use]
-    pub fn connections_max(&self) -> u64 {
+    pub(crate) fn connections_max(&self) -> u64 {
         self.0.config.borrow().connections_max
     }
 
     /// The longest value, in bytes.
     #[must_use]
-    pub fn value_bytes_max(&self) -> usize {
+    pub(crate) fn value_bytes_max(&self) -> usize {
         self.0.config.borrow().value_bytes_max
     }
 
@@ -430,7 +430,7 @@ impl RespServer {
 
     /// The counters of the server.
     #[must_use]
-    pub fn stats(&self) -> &RespStats {
+    pub(crate) fn stats(&self) -> &RespStats {
         &self.0.stats
     }
 }

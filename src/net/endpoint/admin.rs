@@ -13,13 +13,13 @@ use tracing::{debug, info};
 
 use super::hub::Hub;
 use super::peers::CloseCode;
-use crate::model::NodeId;
-use crate::net::peer_identity;
-use crate::net::quic::alpn::ADMIN_ALPN;
-use crate::net::quic::tls::{SERVER_NAME, quic_client};
-use crate::net::quic::transport_config;
-use crate::net::transport::AdminService;
-use crate::net::trust::{Credentials, Identity, TlsError};
+use crate::peer_identity;
+use crate::quic::alpn::ADMIN_ALPN;
+use crate::quic::tls::{SERVER_NAME, quic_client};
+use crate::quic::transport_config;
+use crate::transport::AdminService;
+use crate::trust::{Credentials, Identity, TlsError};
+use quorate_core::model::NodeId;
 
 /// Why a remote administration request failed.
 #[derive(Debug, Error)]

@@ -9,8 +9,8 @@ use tokio::time::timeout;
 
 use super::Endpoint;
 use super::hub::Hub;
-use crate::model::{NodeTag, lock};
-use crate::net::{DialError, Dialler, GossipNet};
+use crate::{DialError, Dialler, GossipNet};
+use quorate_core::model::{NodeTag, lock};
 
 #[async_trait]
 impl Dialler for Endpoint {

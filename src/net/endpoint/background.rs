@@ -3,7 +3,7 @@
 //! To encrypt and copy a large value takes milliseconds of processor time. On the connection for requests, and on the
 //! threads that serve them, each small request would have to wait for that. So a node that has such work for a peer
 //! dials a second connection. On both sides, it has its own socket and is served by the threads for background work:
-//! see [`Tasks::in_background`](crate::env::Tasks::in_background).
+//! see [`Tasks::in_background`](quorate_env::Tasks::in_background).
 //!
 //! Nodes learn each other's port for this through gossip. While there is no second connection, or if a firewall
 //! prevents it, the first one carries everything.
@@ -19,11 +19,11 @@ use super::hub::Hub;
 use super::link::{run_calls, serve_lanes};
 use super::peers::{CloseCode, Link, Opened, Second};
 use super::refusals::RefusalReason;
-use crate::model::{NodeId, NodeTag, lock};
-use crate::net::SERVER_NAME;
-use crate::net::lane::Frames;
-use crate::net::transport::PeerService;
-use crate::wire::OlderClient;
+use crate::SERVER_NAME;
+use crate::lane::Frames;
+use crate::transport::PeerService;
+use quorate_core::model::{NodeId, NodeTag, lock};
+use quorate_core::wire::OlderClient;
 
 impl Hub {
     /// The second connection to the peer of `first`, if it is open. Otherwise it is dialled.

@@ -14,11 +14,11 @@ use super::hub::Hub;
 use super::link::run_link;
 use super::peers::{CloseCode, Link, Opened, RACE_WINDOW, RETIRED_MAX};
 use super::refusals::{RefusalReason, is_refusal};
-use crate::model::{NodeId, lock};
-use crate::net::quic::alpn::{Protocol, no_common_version};
-use crate::net::quic::tls::{SERVER_NAME, admit, negotiated, negotiated_alpn, peer_identity};
-use crate::net::trust::Identity;
-use crate::wire::{WIRE_VERSION, WIRE_VERSION_OLDEST};
+use crate::quic::alpn::{Protocol, no_common_version};
+use crate::quic::tls::{SERVER_NAME, admit, negotiated, negotiated_alpn, peer_identity};
+use crate::trust::Identity;
+use quorate_core::model::{NodeId, lock};
+use quorate_core::wire::{WIRE_VERSION, WIRE_VERSION_OLDEST};
 
 impl Hub {
     pub(super) async fn accept_all(self: Arc<Self>, endpoint: quinn::Endpoint) {

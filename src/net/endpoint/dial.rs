@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::env::SeededRng;
-use crate::model::{Backoff, NodeId};
+use quorate_core::model::{Backoff, NodeId};
+use quorate_env::SeededRng;
 
 /// Addresses to connect to, with their backoff.
 #[derive(Debug)]
@@ -145,7 +145,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(800);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::{Clock, SystemClock};
+    use quorate_env::{Clock, SystemClock};
 
     fn addr(port: u16) -> SocketAddr {
         ([127, 0, 0, 1], port).into()

@@ -8,7 +8,7 @@ use tracing::debug;
 use super::Endpoint;
 use super::hub::Services;
 use super::peers::{CloseCode, Link};
-use crate::model::lock;
+use quorate_core::model::lock;
 
 impl Endpoint {
     /// Closes all connections and waits a moment, so that the peers are informed.

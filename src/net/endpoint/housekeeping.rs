@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout_at};
 
 use super::hub::Hub;
 use super::peers::Link;
-use crate::model::lock;
+use quorate_core::model::lock;
 
 impl Hub {
     /// Call it after a call was queued on this connection or on its second one.

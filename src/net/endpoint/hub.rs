@@ -13,17 +13,17 @@ use super::dial::DialBook;
 use super::peers::{Link, Peers};
 use super::refusals::Refusals;
 use super::versions::ConnectedVersions;
-use crate::env::Env;
-use crate::model::{NodeId, counters, lock, read_lock};
-use crate::net::gossip::{GossipMessage, OnSilence};
-use crate::net::lane::Frames;
-use crate::net::quic::tls::peer_chain;
-use crate::net::transport::{AdminService, PeerService};
-use crate::net::trust::Credentials;
+use crate::gossip::{GossipMessage, OnSilence};
+use crate::lane::Frames;
+use crate::quic::tls::peer_chain;
+use crate::transport::{AdminService, PeerService};
+use crate::trust::Credentials;
+use quorate_core::model::{NodeId, counters, lock, read_lock};
+use quorate_env::Env;
 
 counters! {
     /// The counters of the endpoint.
-    pub struct NetStats {
+    pub(crate) struct NetStats {
         refused_connections = "peer_connections_refused", "Connections of other nodes that were refused";
         malformed_frames = "peer_malformed_frames", "Connections of other nodes that were closed because of an invalid message";
         busy_calls = "peer_busy_calls", "Calls refused because the queue to the peer was full";

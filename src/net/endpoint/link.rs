@@ -14,14 +14,14 @@ use super::hub::Hub;
 use super::namesakes::{NOTICE, PROCESS};
 use super::peers::{CloseCode, Link};
 use super::refusals::RefusalReason;
-use crate::env::Tasks;
-use crate::model::lock;
-use crate::net::gossip::{GOSSIP_BYTES_MAX, GossipMessage};
-use crate::net::lane::{Frames, serve_lane};
-use crate::net::quic::alpn::Protocol;
-use crate::net::quic::tls::negotiated;
-use crate::net::transport::{Lane, PeerService};
-use crate::wire::FrameError;
+use crate::gossip::{GOSSIP_BYTES_MAX, GossipMessage};
+use crate::lane::{Frames, serve_lane};
+use crate::quic::alpn::Protocol;
+use crate::quic::tls::negotiated;
+use crate::transport::{Lane, PeerService};
+use quorate_core::model::lock;
+use quorate_core::wire::FrameError;
+use quorate_env::Tasks;
 
 /// Runs the tasks of a connection until it ends.
 pub(super) async fn run_link(hub: &Arc<Hub>, link: &Arc<Link>, outbox: mpsc::Receiver<Bytes>) {

@@ -45,9 +45,9 @@ use super::transport::{
     AdminService, CallError, Lane, Operations, PeerService, ReplySink, Response, Transport,
 };
 use super::trust::{Credentials, Identity, TlsError};
-use crate::env::Env;
-use crate::model::{MemoryLimit, Metric, NodeId, NodeTag, lock, write_lock};
-use crate::wire::{Answer, Operation, frame_bytes_max};
+use quorate_core::model::{MemoryLimit, Metric, NodeId, NodeTag, lock, write_lock};
+use quorate_core::wire::{Answer, Operation, frame_bytes_max};
+use quorate_env::Env;
 
 /// Settings of the endpoint.
 #[derive(Debug, Clone)]
@@ -227,7 +227,7 @@ impl Endpoint {
     /// How many connections to peers still use an earlier certificate of this node. They are being
     /// replaced.
     #[must_use]
-    pub fn outdated_connections(&self) -> usize {
+    pub(crate) fn outdated_connections(&self) -> usize {
         let generation = self.0.trust().generation;
         let links = self.0.peers.all();
         links

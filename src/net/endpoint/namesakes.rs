@@ -11,7 +11,7 @@ use tracing::warn;
 use super::hub::Hub;
 use super::peers::{Link, RACE_WINDOW, RETIRED_MAX};
 use super::refusals::RefusalReason;
-use crate::model::lock;
+use quorate_core::model::lock;
 
 impl Hub {
     /// Waits until `new` may replace `first`, or has ended. If they lead to two nodes that both go on running, it refuses

@@ -12,12 +12,12 @@ use rustls::pki_types::CertificateDer;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 
-use crate::model::{Millis, NodeId, NodeTag, lock, read_lock, write_lock};
-use crate::net::lane::{Frames, LaneQueue};
-use crate::net::quic::tls::{negotiated, peer_chain};
-use crate::net::transport::Lane;
-use crate::net::trust::CertificateFacts;
-use crate::wire::WIRE_VERSION_OLDEST;
+use crate::lane::{Frames, LaneQueue};
+use crate::quic::tls::{negotiated, peer_chain};
+use crate::transport::Lane;
+use crate::trust::CertificateFacts;
+use quorate_core::model::{Millis, NodeId, NodeTag, lock, read_lock, write_lock};
+use quorate_core::wire::WIRE_VERSION_OLDEST;
 
 /// Statistics of the connection to a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]

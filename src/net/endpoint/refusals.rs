@@ -7,10 +7,10 @@ use std::sync::Mutex;
 use quinn::{ConnectionError, TransportErrorCode};
 
 use super::peers::CloseCode;
-use crate::model::{Millis, lock};
-use crate::net::quic::tls::AdmitError;
-use crate::net::trust::verifier::{OTHER_AUTHORITY, Refused};
-use crate::net::trust::{Identity, SCHEME};
+use crate::quic::tls::AdmitError;
+use crate::trust::verifier::{OTHER_AUTHORITY, Refused};
+use crate::trust::{Identity, SCHEME};
+use quorate_core::model::{Millis, lock};
 
 /// A refused connection and the reason.
 #[derive(Debug, Clone, PartialEq, Eq)]

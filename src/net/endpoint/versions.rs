@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-use crate::model::{NodeTag, lock};
-use crate::net::transport::PeerService;
-use crate::wire::{OlderClient, WIRE_VERSION};
+use crate::transport::PeerService;
+use quorate_core::model::{NodeTag, lock};
+use quorate_core::wire::{OlderClient, WIRE_VERSION};
 
 /// Reports the oldest wire version of the open connections to the service for peers.
 #[derive(Debug, Default)]

@@ -26,13 +26,13 @@ use super::announced::wait_for_eviction;
 use super::transport::{
     CallError, LARGE_BYTES, Operations, PeerService, ReplySink, Response, time_budget,
 };
-use crate::env::{BytePermit, ByteSemaphore, give_way};
-use crate::model::cache_line::PREFETCH_KEYS;
-use crate::model::{Announced, MemoryLimit, MemoryPart, MemoryShare, NodeTag, lock};
-use crate::wire::{
+use quorate_core::model::cache_line::PREFETCH_KEYS;
+use quorate_core::model::{Announced, MemoryLimit, MemoryPart, MemoryShare, NodeTag, lock};
+use quorate_core::wire::{
     self, FrameError, FrameReader, LENGTH_BYTES, RequestHeader, ResponseHeader, finish_frame,
     split_frame, start_frame,
 };
+use quorate_env::{BytePermit, ByteSemaphore, give_way};
 
 /// The caller's end of a lane.
 pub(super) struct LaneQueue {
@@ -714,7 +714,7 @@ pub(super) const STREAM_WINDOW_BYTES: u32 = 512 * 1024;
 /// A response with as many short values as it may have.
 const SPARE_BYTES_MAX: usize = wire::RESPONSE_VALUES_BYTES_MAX + 2 * LARGE_BYTES;
 /// The maximum size of the length prefix and header of a frame.
-const HEADER_BYTES_MAX: usize = 64 + crate::model::Flushes::BYTES_MAX;
+const HEADER_BYTES_MAX: usize = 64 + quorate_core::model::Flushes::BYTES_MAX;
 /// How much may be queued for one peer before calls are refused as `Busy`.
 const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The same for all peers together, not counting one frame each: four peers that do not read do not block the others.

@@ -1,8 +1,8 @@
 //! The queue of a lane and its limits.
 
 use super::*;
-use crate::env::{Clock, SystemClock};
-use crate::net::FrameContext;
+use crate::FrameContext;
+use quorate_env::{Clock, SystemClock};
 
 struct Nobody;
 

@@ -3,7 +3,7 @@
 //! Each side lists a name for each version that it works with, such as `quorate-peer/14`, and the accepting side chooses
 //! the newest that both have.
 
-use crate::wire::{CLIENT_VERSION_OLDEST, UPGRADE_PATH, WIRE_VERSION, WIRE_VERSION_OLDEST};
+use quorate_core::wire::{CLIENT_VERSION_OLDEST, UPGRADE_PATH, WIRE_VERSION, WIRE_VERSION_OLDEST};
 
 /// What a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,7 +91,7 @@ pub(crate) fn no_common_version(error: &quinn::ConnectionError) -> Option<String
 pub const PEER_ALPN: &[u8] = b"quorate-peer/14";
 
 /// The protocol for administrators of the cluster.
-pub const ADMIN_ALPN: &[u8] = b"quorate-admin/1";
+pub(crate) const ADMIN_ALPN: &[u8] = b"quorate-admin/1";
 
 #[cfg(test)]
 mod tests {

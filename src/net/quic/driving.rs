@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 
-use crate::env::LongTurns;
+use quorate_env::LongTurns;
 
 /// A connection that moves large values encrypts and sends, or decrypts, 20 packets and more in each poll: see
 /// [`LongTurns`].

@@ -21,17 +21,17 @@ use rustls::{
 use thiserror::Error;
 
 use super::alpn::{Negotiated, PEER_ALPN, Protocol};
-use crate::net::trust::claim::presenter;
-use crate::net::trust::verifier::{Authorities, Refused, check_revocation, refused};
-use crate::net::trust::{Credentials, Identity, IdentityError, Role, TlsError};
-use crate::wire::{UPGRADE_PATH, WIRE_VERSION_OLDEST};
+use crate::trust::claim::presenter;
+use crate::trust::verifier::{Authorities, Refused, check_revocation, refused};
+use crate::trust::{Credentials, Identity, IdentityError, Role, TlsError};
+use quorate_core::wire::{UPGRADE_PATH, WIRE_VERSION_OLDEST};
 
 /// The server name that `quinn` requires. It is neither sent nor checked.
 pub const SERVER_NAME: &str = "quorate";
 
 /// The TLS configuration for accepting connections: requires a client certificate from our
 /// authority, and supports these protocols. It prefers the earlier ones.
-pub fn quic_server(
+pub(crate) fn quic_server(
     credentials: &Credentials,
     alpns: &[impl AsRef<[u8]>],
 ) -> Result<Arc<QuicServerConfig>, TlsError> {
@@ -83,7 +83,7 @@ fn dial_with(
 }
 
 /// The identity in the peer's certificate, which TLS has verified. If it is shared, it is narrowed to the peer's name.
-pub fn peer_identity(connection: &quinn::Connection) -> Result<Identity, IdentityError> {
+pub(crate) fn peer_identity(connection: &quinn::Connection) -> Result<Identity, IdentityError> {
     presenter(&peer_chain(connection))
 }
 
@@ -96,7 +96,7 @@ pub(crate) fn peer_chain(connection: &quinn::Connection) -> Vec<CertificateDer<'
 
 /// The protocol that both sides agreed on.
 #[must_use]
-pub fn negotiated_alpn(connection: &quinn::Connection) -> Option<Vec<u8>> {
+pub(crate) fn negotiated_alpn(connection: &quinn::Connection) -> Option<Vec<u8>> {
     let data = connection.handshake_data()?;
     data.downcast::<HandshakeData>().ok()?.protocol
 }
@@ -108,7 +108,7 @@ pub(crate) fn negotiated(connection: &quinn::Connection) -> Option<Negotiated> {
 
 /// Why a peer with a valid certificate is refused.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum AdmitError {
+pub(crate) enum AdmitError {
     /// A protocol that this node does not support.
     #[error("`{alpn}` is not a protocol of this node")]
     Protocol {
@@ -153,7 +153,11 @@ pub enum AdmitError {
 
 /// Decides whether a peer is accepted: nodes, admins and clients of the cluster, each with the protocols of its role.
 /// Returns the identity of an accepted peer.
-pub fn admit(identity: Identity, alpn: &[u8], cluster: &str) -> Result<Identity, AdmitError> {
+pub(crate) fn admit(
+    identity: Identity,
+    alpn: &[u8],
+    cluster: &str,
+) -> Result<Identity, AdmitError> {
     let Some(Negotiated {
         protocol,
         wire_version,
@@ -270,9 +274,9 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::model::Millis;
-    use crate::net::trust::pem_files;
-    use crate::net::{ADMIN_ALPN, CertificateAuthority};
+    use crate::trust::pem_files;
+    use crate::{ADMIN_ALPN, CertificateAuthority};
+    use quorate_core::model::Millis;
 
     const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
@@ -407,7 +411,7 @@ mod tests {
         let files = |name: &str| {
             let identity = format!("quorate://blue/node/{name}").parse().unwrap();
             let issued = ca.issue(&identity, &[], 365, now()).unwrap();
-            issued.save(dir.path(), crate::net::Existing::Keep).unwrap()
+            issued.save(dir.path(), crate::Existing::Keep).unwrap()
         };
         let (a, b) = (files("a"), files("b"));
         let ca_path = ca.save(dir.path()).unwrap().cert;
@@ -416,8 +420,8 @@ mod tests {
         let crl = ca
             .revoke(&[&certificate[0]], dir.path(), 30, now())
             .unwrap();
-        let load = |files: crate::net::IssuedFiles, crl| {
-            let files = crate::net::CredentialFiles {
+        let load = |files: crate::IssuedFiles, crl| {
+            let files = crate::CredentialFiles {
                 ca: ca_path.clone(),
                 cert: files.cert,
                 key: files.key,

@@ -15,7 +15,7 @@ use thiserror::Error;
 use super::certificate::{CertificateFacts, Holder, utc_text};
 use super::identity::{Identity, IdentityError, Role, SCHEME, check_cluster, parse_certificate};
 use super::pem_files::{self, Existing, PemFileError, Readers};
-use crate::model::Millis;
+use quorate_core::model::Millis;
 
 /// The maximum validity of a certificate: about 100 years.
 pub const DAYS_MAX: u32 = 36_500;
@@ -243,7 +243,7 @@ impl CertificateAuthority {
         self.not_after
     }
 
-    pub(in crate::net) const fn issuer(&self) -> &Issuer<'static, KeyPair> {
+    pub(crate) const fn issuer(&self) -> &Issuer<'static, KeyPair> {
         &self.issuer
     }
 
@@ -314,7 +314,7 @@ impl fmt::Debug for IssuedCertificate {
 }
 
 /// When a certificate expires that is issued `now` for `days`.
-pub(in crate::net) fn last_moment(days: u32, now: Millis) -> Result<Millis, AuthorityError> {
+pub(crate) fn last_moment(days: u32, now: Millis) -> Result<Millis, AuthorityError> {
     if !(1..=DAYS_MAX).contains(&days) {
         return Err(AuthorityError::Days { days });
     }

@@ -12,7 +12,7 @@ use super::identity::{
     Identity, IdentityError, SCHEME, check_cluster, parse_certificate, quorate_uris,
 };
 use super::pem_files::{self, PemFileError};
-use crate::model::Millis;
+use quorate_core::model::Millis;
 
 /// The holder of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -161,7 +161,7 @@ fn holder(certificate: &X509Certificate<'_>) -> Result<Holder, IdentityError> {
     })
 }
 
-pub(in crate::net) fn millis(time: ASN1Time) -> Millis {
+pub(crate) fn millis(time: ASN1Time) -> Millis {
     // Times before 1970 become 1970: they are long past in any case.
     Millis(
         u64::try_from(time.timestamp())

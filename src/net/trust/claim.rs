@@ -21,7 +21,7 @@ pub(super) fn claim(node: &Identity) -> Result<CertificateDer<'static>, rcgen::E
 }
 
 /// Who has presented a chain that TLS has verified. It is never a prefix. Parses at most two certificates.
-pub(in crate::net) fn presenter(chain: &[CertificateDer<'_>]) -> Result<Identity, IdentityError> {
+pub(crate) fn presenter(chain: &[CertificateDer<'_>]) -> Result<Identity, IdentityError> {
     let (first, rest) = chain.split_first().ok_or(IdentityError::NoCertificate)?;
     let certified = Identity::from_certificate(first)?;
     if !certified.is_prefix() {

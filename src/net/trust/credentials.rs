@@ -25,7 +25,7 @@ use super::identity::{Identity, IdentityError, Role, parse_certificate};
 use super::pem_files::{self, PemFileError};
 use super::revocation::Revocations;
 use super::verifier::{Authorities, CallerVerifier};
-use crate::model::{Millis, NodeId};
+use quorate_core::model::{Millis, NodeId};
 
 /// The files with the credentials of a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -204,7 +204,7 @@ impl Credentials {
 
     /// Whether both have the same certificate.
     #[must_use]
-    pub fn has_certificate_of(&self, other: &Self) -> bool {
+    pub(crate) fn has_certificate_of(&self, other: &Self) -> bool {
         self.certified.cert == other.certified.cert
     }
 
@@ -257,7 +257,7 @@ impl Credentials {
 
     /// The name by which peers know us.
     #[must_use]
-    pub fn name(&self) -> &NodeId {
+    pub(crate) fn name(&self) -> &NodeId {
         self.claim
             .as_ref()
             .map_or_else(|| self.identity.name(), |(name, _)| name)
@@ -276,7 +276,7 @@ impl Credentials {
     }
 
     /// What we present in a handshake.
-    pub(in crate::net) fn certified(&self) -> Arc<CertifiedKey> {
+    pub(crate) fn certified(&self) -> Arc<CertifiedKey> {
         let mut certified = CertifiedKey::clone(&self.certified);
         certified
             .cert
@@ -317,12 +317,12 @@ impl Credentials {
         &self.authorities.revocations
     }
 
-    pub(in crate::net) fn authorities(&self) -> Arc<Authorities> {
+    pub(crate) fn authorities(&self) -> Arc<Authorities> {
         Arc::clone(&self.authorities)
     }
 
     /// Whether one of these certificates was revoked.
-    pub(in crate::net) fn has_revoked(&self, chain: &[CertificateDer<'_>]) -> bool {
+    pub(crate) fn has_revoked(&self, chain: &[CertificateDer<'_>]) -> bool {
         let revocations = &self.authorities.revocations;
         chain
             .split_first()
@@ -332,7 +332,7 @@ impl Credentials {
     /// Checks whether a connected peer with this chain would still be accepted. A certificate that
     /// has expired since then is still accepted: a connection may outlive the certificate that it
     /// was opened with.
-    pub(in crate::net) fn still_trusts(
+    pub(crate) fn still_trusts(
         &self,
         chain: &[CertificateDer<'_>],
         now: Millis,
@@ -349,18 +349,18 @@ impl Credentials {
         verified.map(drop)
     }
 
-    pub(in crate::net) fn provider(&self) -> Arc<CryptoProvider> {
+    pub(crate) fn provider(&self) -> Arc<CryptoProvider> {
         Arc::clone(&self.provider)
     }
 
     /// The verifier for certificates of peers that dial us.
-    pub(in crate::net) fn callers(&self) -> Arc<dyn ClientCertVerifier> {
+    pub(crate) fn callers(&self) -> Arc<dyn ClientCertVerifier> {
         Arc::clone(&self.callers)
     }
 
     /// The certificate of another member, which is public, with our own key.
     #[cfg(test)]
-    pub(in crate::net) fn posing_as(&self, other: &Self) -> Self {
+    pub(crate) fn posing_as(&self, other: &Self) -> Self {
         let (chain, key) = (
             other.certified.cert.clone(),
             Arc::clone(&self.certified.key),
@@ -566,7 +566,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
-    use crate::net::{CertificateAuthority, Existing};
+    use crate::{CertificateAuthority, Existing};
 
     const NOW: Millis = Millis(1_800_000_000_000);
     const DAY_MS: u64 = 24 * 60 * 60 * 1000;

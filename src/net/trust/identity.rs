@@ -9,7 +9,7 @@ use x509_parser::error::X509Error;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::FromDer;
 
-use crate::model::{NODE_NAME_BYTES_MAX, NodeId};
+use quorate_core::model::{NODE_NAME_BYTES_MAX, NodeId};
 
 /// What the holder of a certificate may do in its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -150,7 +150,7 @@ impl Identity {
     }
 
     /// The identity of the one holder that has this name.
-    pub(in crate::net) fn narrowed(&self, name: &NodeId) -> Result<Self, IdentityError> {
+    pub(crate) fn narrowed(&self, name: &NodeId) -> Result<Self, IdentityError> {
         if !self.covers(name) {
             return Err(IdentityError::NotCovered {
                 certified: self.clone(),
@@ -168,9 +168,7 @@ impl Identity {
         Self::from_x509(&parse_certificate(der)?)
     }
 
-    pub(in crate::net) fn from_x509(
-        certificate: &X509Certificate<'_>,
-    ) -> Result<Self, IdentityError> {
+    pub(crate) fn from_x509(certificate: &X509Certificate<'_>) -> Result<Self, IdentityError> {
         let uris = quorate_uris(certificate)?;
         match uris.as_slice() {
             [] => Err(IdentityError::NoUri),
@@ -258,7 +256,7 @@ impl FromStr for Identity {
 }
 
 /// Checks the name of a cluster. The rules are those for node names.
-pub(in crate::net) fn check_cluster(name: &str) -> Result<(), IdentityError> {
+pub(crate) fn check_cluster(name: &str) -> Result<(), IdentityError> {
     match name.parse::<NodeId>() {
         Ok(_) => Ok(()),
         Err(_rule) => Err(IdentityError::Cluster {
@@ -267,7 +265,7 @@ pub(in crate::net) fn check_cluster(name: &str) -> Result<(), IdentityError> {
     }
 }
 
-pub(in crate::net) fn parse_certificate(der: &[u8]) -> Result<X509Certificate<'_>, IdentityError> {
+pub(crate) fn parse_certificate(der: &[u8]) -> Result<X509Certificate<'_>, IdentityError> {
     let (rest, certificate) =
         X509Certificate::from_der(der).map_err(|error| malformed(&error.into()))?;
     if rest.is_empty() {
@@ -278,7 +276,7 @@ pub(in crate::net) fn parse_certificate(der: &[u8]) -> Result<X509Certificate<'_
 }
 
 /// The alternative names with our scheme, whether they are valid or not.
-pub(in crate::net) fn quorate_uris<'a>(
+pub(crate) fn quorate_uris<'a>(
     certificate: &'a X509Certificate<'_>,
 ) -> Result<Vec<&'a str>, IdentityError> {
     let names = certificate
@@ -299,7 +297,7 @@ fn malformed(error: &X509Error) -> IdentityError {
     }
 }
 
-pub(in crate::net) const SCHEME: &str = "quorate://";
+pub(crate) const SCHEME: &str = "quorate://";
 
 #[cfg(test)]
 mod tests {

@@ -12,13 +12,15 @@ mod revocation;
 mod tests;
 pub(super) mod verifier;
 
-pub use authority::{
-    AuthorityError, CertificateAuthority, DAYS_MAX, IssuedCertificate, IssuedFiles,
-};
-pub use certificate::{CertificateEnd, CertificateFacts, Holder, days_left, utc_text};
+pub use authority::DAYS_MAX;
+pub use authority::{AuthorityError, CertificateAuthority, IssuedCertificate, IssuedFiles};
+pub use certificate::{CertificateEnd, CertificateFacts, Holder};
+pub use certificate::{days_left, utc_text};
 pub use credentials::{CredentialFiles, Credentials, TlsError};
 pub(super) use identity::SCHEME;
 pub use identity::{Identity, IdentityError, Role};
-pub use pem_files::{Existing, PemFileError, load_chain, load_key};
-pub use replaced::{REPLACED_DIR, ReplacedCertificate};
+pub use pem_files::{Existing, PemFileError};
+pub use pem_files::{load_chain, load_key};
+pub use replaced::REPLACED_DIR;
+pub use replaced::ReplacedCertificate;
 pub use revocation::Revocations;

@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use thiserror::Error;
 
 use super::identity::IdentityError;
-use crate::text::{FileError, content_lines, other_format, read_limited};
+use quorate_core::text::{FileError, content_lines, other_format, read_limited};
 
 /// Why a file with certificates or keys could not be read or written.
 ///
@@ -101,7 +101,7 @@ pub enum PemFileError {
 }
 
 impl PemFileError {
-    pub(in crate::net) fn certificate(path: &Path) -> impl Fn(IdentityError) -> Self {
+    pub(crate) fn certificate(path: &Path) -> impl Fn(IdentityError) -> Self {
         move |reason| Self::Certificate {
             path: path.to_owned(),
             reason,
@@ -120,12 +120,12 @@ pub enum Existing {
 
 /// Who may read a new file.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::net) enum Readers {
+pub(crate) enum Readers {
     Owner,
     Anyone,
 }
 
-pub(in crate::net) fn read(path: &Path) -> Result<Vec<u8>, PemFileError> {
+pub(crate) fn read(path: &Path) -> Result<Vec<u8>, PemFileError> {
     let file = File::open(path).map_err(failed("read", path))?;
     read_bounded(file, path)
 }
@@ -143,7 +143,7 @@ pub fn load_key(path: &Path) -> Result<PrivateKeyDer<'static>, PemFileError> {
 /// Reads a private key, but refuses one that other users may access. A file of our own user may
 /// have mode 0600 at most. A file that belongs to root may also be readable by its group: this is
 /// how systemd and Kubernetes give secrets to an unprivileged service.
-pub(in crate::net) fn read_key(path: &Path) -> Result<Vec<u8>, PemFileError> {
+pub(crate) fn read_key(path: &Path) -> Result<Vec<u8>, PemFileError> {
     let file = File::open(path).map_err(failed("read", path))?;
     // Checked on the open file, so that the file cannot be replaced between the check and the read.
     let metadata = file.metadata().map_err(failed("read", path))?;
@@ -162,7 +162,7 @@ pub(in crate::net) fn read_key(path: &Path) -> Result<Vec<u8>, PemFileError> {
 }
 
 /// All certificates of a PEM text, at least one. `path` is used in error messages.
-pub(in crate::net) fn certificates(
+pub(crate) fn certificates(
     pem: &[u8],
     path: &Path,
 ) -> Result<Vec<CertificateDer<'static>>, PemFileError> {
@@ -176,10 +176,7 @@ pub(in crate::net) fn certificates(
 }
 
 /// The first private key of a PEM text. `path` is used in error messages.
-pub(in crate::net) fn private_key(
-    pem: &[u8],
-    path: &Path,
-) -> Result<PrivateKeyDer<'static>, PemFileError> {
+pub(crate) fn private_key(pem: &[u8], path: &Path) -> Result<PrivateKeyDer<'static>, PemFileError> {
     if content_lines(pem)
         .any(|line| line.starts_with(b"-----BEGIN ENCRYPTED") || line.ends_with(b",ENCRYPTED"))
     {
@@ -217,7 +214,7 @@ pub(super) fn sections<T: PemObject>(pem: &[u8], path: &Path) -> Result<Vec<T>, 
 }
 
 /// Creates a directory that only its owner may access. An existing directory is left unchanged.
-pub(in crate::net) fn make_dir(dir: &Path) -> Result<(), PemFileError> {
+pub(crate) fn make_dir(dir: &Path) -> Result<(), PemFileError> {
     let mut builder = DirBuilder::new();
     builder.recursive(true).mode(0o700);
     builder
@@ -226,7 +223,7 @@ pub(in crate::net) fn make_dir(dir: &Path) -> Result<(), PemFileError> {
 }
 
 /// Fails if the file exists. Called for all files before the first one is written.
-pub(in crate::net) fn check_free(path: &Path) -> Result<(), PemFileError> {
+pub(crate) fn check_free(path: &Path) -> Result<(), PemFileError> {
     match fs::symlink_metadata(path) {
         Ok(_) => Err(PemFileError::Exists {
             path: path.to_owned(),
@@ -237,7 +234,7 @@ pub(in crate::net) fn check_free(path: &Path) -> Result<(), PemFileError> {
 }
 
 /// Writes a file and syncs it. It has the right mode from the moment it is created.
-pub(in crate::net) fn write(
+pub(crate) fn write(
     path: &Path,
     content: &str,
     readers: Readers,

@@ -10,7 +10,7 @@ use super::certificate::{CertificateFacts, Holder};
 use super::identity::parse_certificate;
 use super::pem_files::{self, Existing, PemFileError, Readers, load_chain};
 use super::revocation::{LIST_FILE, Revocations};
-use crate::model::Millis;
+use quorate_core::model::Millis;
 
 /// The directory of replaced certificates, inside that of the authority.
 pub const REPLACED_DIR: &str = "replaced";

@@ -16,7 +16,7 @@ use super::authority::{AuthorityError, CertificateAuthority, last_moment};
 use super::certificate::millis;
 use super::identity::parse_certificate;
 use super::pem_files::{self, Existing, PemFileError, Readers};
-use crate::model::Millis;
+use quorate_core::model::Millis;
 
 /// The revoked certificates of all lists in one file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -106,7 +106,7 @@ impl Revocations {
     /// Whether a certificate was revoked. One that cannot be parsed counts as revoked, because no
     /// authority has issued it.
     #[must_use]
-    pub fn covers(&self, der: &[u8]) -> bool {
+    pub(crate) fn covers(&self, der: &[u8]) -> bool {
         if self.revoked.is_empty() {
             return false;
         }

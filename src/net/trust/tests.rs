@@ -11,7 +11,7 @@ use rcgen::{
 };
 
 use super::{CredentialFiles, Credentials, TlsError, pem_files};
-use crate::model::Millis;
+use quorate_core::model::Millis;
 
 /// All times are hours since 1970.
 const NOW: u64 = 500_000;

@@ -16,20 +16,20 @@ use thiserror::Error;
 
 use super::identity::Identity;
 use super::revocation::Revocations;
-use crate::model::Millis;
+use quorate_core::model::Millis;
 
 /// The trusted authorities and the certificates that they have revoked.
 #[derive(Debug)]
-pub(in crate::net) struct Authorities {
-    pub(in crate::net) roots: Arc<RootCertStore>,
-    pub(in crate::net) revocations: Revocations,
+pub(crate) struct Authorities {
+    pub(crate) roots: Arc<RootCertStore>,
+    pub(crate) revocations: Revocations,
     /// When each of the roots is valid, in their order.
-    pub(in crate::net) periods: Vec<RangeInclusive<Millis>>,
+    pub(crate) periods: Vec<RangeInclusive<Millis>>,
 }
 
 impl Authorities {
     /// The roots that are valid at this time. TLS itself does not check that.
-    pub(in crate::net) fn roots_at(&self, now: UnixTime) -> Arc<RootCertStore> {
+    pub(crate) fn roots_at(&self, now: UnixTime) -> Arc<RootCertStore> {
         let now = Millis(now.as_secs().saturating_mul(1_000));
         if self.periods.iter().all(|period| period.contains(&now)) {
             return Arc::clone(&self.roots);
@@ -46,7 +46,7 @@ impl Authorities {
 
 #[cfg(test)]
 impl Authorities {
-    pub(in crate::net) fn of(roots: RootCertStore) -> Self {
+    pub(crate) fn of(roots: RootCertStore) -> Self {
         Self {
             roots: Arc::new(roots),
             revocations: Revocations::default(),
@@ -59,10 +59,10 @@ impl Authorities {
 /// does not help.
 #[derive(Debug, Error)]
 #[error("the certificate of {} is refused: {reason}", self.holder())]
-pub(in crate::net) struct Refused {
-    pub(in crate::net) who: Option<Identity>,
+pub(crate) struct Refused {
+    pub(crate) who: Option<Identity>,
     reason: String,
-    pub(in crate::net) is_of_other_authority: bool,
+    pub(crate) is_of_other_authority: bool,
 }
 
 impl Refused {
@@ -74,15 +74,12 @@ impl Refused {
         }
     }
 
-    pub(in crate::net) fn error(
-        end_entity: &CertificateDer<'_>,
-        reason: impl ToString,
-    ) -> rustls::Error {
+    pub(crate) fn error(end_entity: &CertificateDer<'_>, reason: impl ToString) -> rustls::Error {
         refused(Self::new(end_entity, reason.to_string()))
     }
 
     /// For an error from the verification of a chain.
-    pub(in crate::net) fn of_chain(
+    pub(crate) fn of_chain(
         end_entity: &CertificateDer<'_>,
         error: &rustls::Error,
     ) -> rustls::Error {
@@ -103,7 +100,7 @@ impl Refused {
     }
 
     /// The refusal that an error of rustls was made from, if any.
-    pub(in crate::net) fn inside(error: &rustls::Error) -> Option<&Self> {
+    pub(crate) fn inside(error: &rustls::Error) -> Option<&Self> {
         let rustls::Error::Other(OtherError(inner)) = error else {
             return None;
         };
@@ -116,7 +113,7 @@ impl Refused {
     }
 }
 
-pub(in crate::net) fn check_revocation(
+pub(crate) fn check_revocation(
     authorities: &Authorities,
     end_entity: &CertificateDer<'_>,
     intermediates: &[CertificateDer<'_>],
@@ -132,16 +129,13 @@ pub(in crate::net) fn check_revocation(
 
 /// Verifies the certificate of a peer that dials us: as rustls does, and with the revocation lists.
 #[derive(Debug)]
-pub(in crate::net) struct CallerVerifier {
+pub(crate) struct CallerVerifier {
     chains: Arc<dyn ClientCertVerifier>,
     authorities: Arc<Authorities>,
 }
 
 impl CallerVerifier {
-    pub(in crate::net) fn new(
-        chains: Arc<dyn ClientCertVerifier>,
-        authorities: Arc<Authorities>,
-    ) -> Self {
+    pub(crate) fn new(chains: Arc<dyn ClientCertVerifier>, authorities: Arc<Authorities>) -> Self {
         Self {
             chains,
             authorities,
@@ -202,12 +196,9 @@ impl ClientCertVerifier for CallerVerifier {
 
 /// Converts an error for rustls. It becomes an "other" error and not an invalid certificate,
 /// because rustls prints the text only of the former.
-pub(in crate::net) fn refused(
-    error: impl std::error::Error + Send + Sync + 'static,
-) -> rustls::Error {
+pub(crate) fn refused(error: impl std::error::Error + Send + Sync + 'static) -> rustls::Error {
     OtherError(Arc::new(error)).into()
 }
 
 /// The reason for refusing a certificate of an unknown authority.
-pub(in crate::net) const OTHER_AUTHORITY: &str =
-    "it is signed by an authority that is not in ca_file";
+pub(crate) const OTHER_AUTHORITY: &str = "it is signed by an authority that is not in ca_file";

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::env::{Clock, Now};
-use crate::model::Millis;
+use quorate_core::model::Millis;
+use quorate_env::{Clock, Now};
 
 /// The clocks of a machine, with the wall clock corrected to what most nodes agree on.
 #[derive(Debug)]

@@ -30,7 +30,7 @@ pub struct Verdict {
 impl Verdict {
     /// `own_ahead_ms`: how far the versions that this node creates are ahead of this machine's clock, before
     /// any new correction.
-    pub(crate) fn of(
+    pub fn of(
         offsets: impl Iterator<Item = ClockOffset>,
         own_ahead_ms: i64,
         drift_max_ms: i64,
@@ -85,7 +85,7 @@ impl ClockOffset {
 }
 
 /// Whether this number of peers is a majority of the ring. In a ring of two, the other node is enough.
-pub(crate) const fn is_most(peers: usize, members: usize) -> bool {
+pub const fn is_most(peers: usize, members: usize) -> bool {
     match members {
         0..=2 => peers > 0,
         3.. => peers > members / 2,

@@ -1,7 +1,6 @@
 //! The time of a node, and how far it trusts the clocks of others.
 
 pub mod agreed_clock;
-#[cfg(feature = "server")]
 pub mod clock_verdict;
 mod peer_clocks;
 
@@ -12,13 +11,14 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use self::peer_clocks::PeerClocks;
-use crate::model::{ClockDrift, Hlc, HlcTime, Millis, NodeTag, Stamp, Version};
-use crate::wire::Refusal;
+use quorate_core::model::{ClockDrift, Hlc, HlcTime, Millis, NodeTag, Stamp, Version};
+use quorate_core::wire::Refusal;
 
 /// The hybrid clock of a node, and the rules for versions that are ahead of it.
 #[derive(Debug)]
 pub struct NodeClock {
-    pub(crate) hlc: Arc<Hlc>,
+    /// The hybrid logical clock, which gives writes their versions.
+    pub hlc: Arc<Hlc>,
     peer_clocks: PeerClocks,
     drift_refusals: AtomicU64,
     /// How often the clock was reset to the wall clock: resets started, and finished.
@@ -129,7 +129,7 @@ impl NodeClock {
     /// How often the clock was reset. Times from before a reset must not be used after it. Read this counter
     /// before the clock, so that the time read is from after the resets that it counts.
     #[must_use]
-    pub fn resets(&self) -> u64 {
+    pub(crate) fn resets(&self) -> u64 {
         self.clock_drops_done.load(Ordering::Acquire)
     }
 

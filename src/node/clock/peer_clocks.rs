@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use tokio::time::Instant;
 
-use crate::model::{HlcTime, Millis, NodeTag, lock};
+use quorate_core::model::{HlcTime, Millis, NodeTag, lock};
 
 /// The last reading of each peer's clock, and when it was received.
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::env::{Clock, SystemClock};
+    use quorate_env::{Clock, SystemClock};
 
     #[test]
     fn readings_are_extrapolated() {

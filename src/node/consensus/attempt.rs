@@ -7,12 +7,12 @@ use tokio::time::Instant;
 
 use super::proposer::batch::ALONE_BYTES;
 use super::{UpdateError, budget};
-use crate::command::{Change, Reply};
-use crate::model::HlcTime;
-use crate::net::{LARGE_BYTES, Response};
-use crate::protocol::times::{AVOIDED_MAX, AVOIDED_MIN};
-use crate::protocol::{QuorumNotMet, Updated, Updates};
-use crate::wire::{Answer, FrameError, FrameReader, Refusal};
+use quorate_command::{Change, Reply};
+use quorate_core::model::HlcTime;
+use quorate_core::wire::{Answer, FrameError, FrameReader, Refusal};
+use quorate_net::{LARGE_BYTES, Response};
+use quorate_protocol::times::{AVOIDED_MAX, AVOIDED_MIN};
+use quorate_protocol::{QuorumNotMet, Updated, Updates};
 
 /// Updates that are sent to one home after the other.
 pub(crate) struct Attempt {

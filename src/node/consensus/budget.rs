@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::net::{LARGE_BYTES, time_budget};
+use quorate_net::{LARGE_BYTES, time_budget};
 
 /// The time limit of updates that one proposer applies together.
 #[derive(Debug, Clone, Copy)]
@@ -71,7 +71,7 @@ pub(super) const ROUNDS: u32 = 3;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::{Clock, SystemClock};
+    use quorate_env::{Clock, SystemClock};
 
     #[test]
     fn time_grows_with_what_is_moved_and_has_an_end() {

@@ -10,12 +10,12 @@ use serde_bytes::Bytes as ByteSlice;
 use tokio::time::timeout_at;
 
 use super::Updater;
-use crate::command::Step;
-use crate::model::{NodeTag, Record, RecordRef};
-use crate::net::{Lane, Response, time_budget};
-use crate::protocol::Contact;
-use crate::protocol::times::absent_after;
-use crate::wire::{Answer, Operation};
+use quorate_command::Step;
+use quorate_core::model::{NodeTag, Record, RecordRef};
+use quorate_core::wire::{Answer, Operation};
+use quorate_net::{Lane, Response, time_budget};
+use quorate_protocol::Contact;
+use quorate_protocol::times::absent_after;
 
 /// What a stand-in has of a key.
 enum Hinted {
@@ -73,7 +73,7 @@ impl Updater {
     }
 
     /// The step that applies a sloppy hint. Its ballot must be newer, so the clock is moved past the hint if that is allowed.
-    pub(in crate::node) fn replay_step(&self, hint: &Record) -> Step {
+    pub(crate) fn replay_step(&self, hint: &Record) -> Step {
         let node = &self.0.node;
         let _too_far_ahead = node.clock.admit(hint.stamp(), node.env.clock.wall());
         Step::Replay(Box::new(hint.into()))

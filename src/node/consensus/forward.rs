@@ -11,12 +11,12 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Updater;
 use super::attempt::{Attempt, CallOutcome, Replied, read_updated};
-use crate::command::Change;
-use crate::model::NodeTag;
-use crate::net::{CallError, LARGE_BYTES, Lane, Operations, Response, time_budget};
-use crate::protocol::times::{SILENCE_CHECK, SILENCE_MIN, absent_after};
-use crate::protocol::{Updated, Updates};
-use crate::wire::{FrameReader, Operation, WireUpdates, encode};
+use quorate_command::Change;
+use quorate_core::model::NodeTag;
+use quorate_core::wire::{FrameReader, Operation, WireUpdates, encode};
+use quorate_net::{CallError, LARGE_BYTES, Lane, Operations, Response, time_budget};
+use quorate_protocol::times::{SILENCE_CHECK, SILENCE_MIN, absent_after};
+use quorate_protocol::{Updated, Updates};
 
 /// Requests that were given up, but may still get a reply. There is one for each try within the timeout.
 pub(crate) type Unanswered = Vec<BoxFuture<'static, Result<Replied, CallError>>>;

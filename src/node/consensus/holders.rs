@@ -12,8 +12,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Updater;
 use super::steps::Unlocked;
-use crate::command::{Change, Reply, Step, StepReply, Write, committed_writes};
-use crate::model::{KeyLock, Kind, Millis, TransactionId, lock};
+use quorate_command::{Change, Reply, Step, StepReply, Write, committed_writes};
+use quorate_core::model::{KeyLock, Kind, Millis, TransactionId, lock};
 
 /// How long a task has waited for locks.
 #[derive(Debug, Default)]
@@ -76,7 +76,7 @@ impl Inquiries {
 
 impl Updater {
     /// Waits a moment for a key that is locked. Returns `false` if that has lasted too long.
-    pub(in crate::node) async fn wait_for_unlock(
+    pub(crate) async fn wait_for_unlock(
         &self,
         key: &Bytes,
         lock: KeyLock,
@@ -88,7 +88,7 @@ impl Updater {
 
     /// Waits a moment for keys that one transaction has locked. The timeout begins again with each holder and with each
     /// sign of its progress, up to [`Self::lock_wait_max`].
-    pub(in crate::node) async fn wait_for_holder(
+    pub(crate) async fn wait_for_holder(
         &self,
         keys: &[Bytes],
         lock: KeyLock,
@@ -155,18 +155,18 @@ impl Updater {
     }
 
     /// The time by which keys expire.
-    pub(in crate::node) fn expiry_time(&self) -> Millis {
+    pub(crate) fn expiry_time(&self) -> Millis {
         self.0.proposer.now()
     }
 
     /// The longest wait for transactions that make progress.
-    pub(in crate::node) fn lock_wait_max(&self) -> Duration {
+    pub(crate) fn lock_wait_max(&self) -> Duration {
         self.0.node.timeout * TIMEOUTS_WAITED_MAX
     }
 
     /// Unlocks a key if the transaction that has locked it is decided. If its coordinator seems to be gone, it is aborted
     /// first.
-    pub(in crate::node) async fn settle(&self, key: &Bytes, lock: KeyLock, until: Instant) {
+    pub(crate) async fn settle(&self, key: &Bytes, lock: KeyLock, until: Instant) {
         let inquiry = self.0.inquiries.about(lock.id);
         let status = self.inquire(lock, &inquiry, Duration::MAX, until).await;
         if let Status::Ended(writes, rest) = status {
@@ -177,7 +177,7 @@ impl Updater {
 
     /// Renews the lease of this node's transaction for one timeout, without waiting for the result. `is_blocked`: it waits
     /// for a younger one.
-    pub(in crate::node) fn renew_lease(&self, id: TransactionId, is_blocked: bool) {
+    pub(crate) fn renew_lease(&self, id: TransactionId, is_blocked: bool) {
         let node = &self.0.node;
         let now = node.clock.read(node.env.clock.wall()).millis();
         let expires_at = Some(now.saturating_add(node.timeout));
@@ -311,7 +311,7 @@ fn lease_value(id: TransactionId, is_blocked: bool) -> Bytes {
 }
 
 /// Most transactions end within a few round trips. After this time, the holder's lease is read.
-pub(in crate::node) const INQUIRE_AFTER: Duration = Duration::from_millis(3);
+pub(crate) const INQUIRE_AFTER: Duration = Duration::from_millis(3);
 /// After this time its decision is read too, which may be large.
 const INSPECT_AFTER: Duration = Duration::from_millis(50);
 const PAUSE_MIN: Duration = Duration::from_millis(1);

@@ -5,10 +5,10 @@
 use std::sync::Arc;
 
 use super::Updater;
-use crate::model::{KeyLock, majority};
-use crate::node::peers::call::Collector;
-use crate::node::replica::voting_delay;
-use crate::wire::{Answer, Operation};
+use crate::peers::call::Collector;
+use crate::replica::voting_delay;
+use quorate_core::model::{KeyLock, majority};
+use quorate_core::wire::{Answer, Operation};
 
 impl Updater {
     /// `None`: too few homes of the decision have replied.

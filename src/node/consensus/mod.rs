@@ -6,7 +6,7 @@
 //! At first the client's node proposes them itself, together with those of other keys: see `proposer/batch.rs`. If another node
 //! updates the same key, the two would preempt each other. Then both send their updates to the first reachable home, which proposes
 //! for all nodes: see `routes.rs`. If that home does not answer, the same updates go to the next one. The state of the
-//! key shows whether they were applied before (see [`crate::protocol::Lineage`]).
+//! key shows whether they were applied before (see [`quorate_protocol::Lineage`]).
 
 mod attempt;
 mod budget;
@@ -15,7 +15,7 @@ mod catch_up;
 mod forward;
 mod holders;
 mod lost_decisions;
-pub(crate) mod proposer;
+pub mod proposer;
 mod references;
 mod steps;
 
@@ -31,21 +31,21 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use self::attempt::{Attempt, CallOutcome, Judged, Results, applied, lost};
-pub(in crate::node) use self::holders::{INQUIRE_AFTER, LockWait, Waited};
+pub(crate) use self::holders::{INQUIRE_AFTER, LockWait, Waited};
 use self::proposer::batch::{KEYS_TOGETHER_MAX, Tried};
 pub use self::proposer::large::UPDATED_BYTES_MAX;
 use self::proposer::routes::Route;
 pub use self::proposer::{Proposer, ProposerStats};
 pub(crate) use self::steps::Unlocked;
 use super::peers::ring_wait::wait_for_ring;
-use crate::command::{Change, Reply, StepReply};
-use crate::model::{Backoff, HlcTime, KeyLock, LARGE_COLLECTION_BYTES, NodeTag, lock};
-use crate::node::clock::writer_after;
-use crate::node::context::NodeContext;
-use crate::node::handoff::Owed;
-use crate::protocol::times::{CUT_OFF_FOR, proposer_patience};
-use crate::protocol::{Contact, Precedence, QuorumNotMet, UpdateId, Updated, Updates};
-use crate::wire::Refusal;
+use crate::clock::writer_after;
+use crate::context::NodeContext;
+use crate::handoff::Owed;
+use quorate_command::{Change, Reply, StepReply};
+use quorate_core::model::{Backoff, HlcTime, KeyLock, LARGE_COLLECTION_BYTES, NodeTag, lock};
+use quorate_core::wire::Refusal;
+use quorate_protocol::times::{CUT_OFF_FOR, proposer_patience};
+use quorate_protocol::{Contact, Precedence, QuorumNotMet, UpdateId, Updated, Updates};
 
 /// Why an update has no reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -125,7 +125,7 @@ struct Pending {
 type ReplyTo = oneshot::Sender<Result<Reply, UpdateError>>;
 
 /// The reply to an update, once it has come.
-pub type PendingUpdate = oneshot::Receiver<Result<Reply, UpdateError>>;
+pub(crate) type PendingUpdate = oneshot::Receiver<Result<Reply, UpdateError>>;
 
 impl Updater {
     pub(crate) fn new(node: Arc<NodeContext>, owed: watch::Receiver<Arc<Owed>>) -> Self {
@@ -150,13 +150,13 @@ impl Updater {
     }
 
     /// Queues an update. Updates of one key are applied in the order in which they are queued.
-    pub fn submit(&self, key: &Bytes, change: Change) -> Result<PendingUpdate, UpdateError> {
+    pub(crate) fn submit(&self, key: &Bytes, change: Change) -> Result<PendingUpdate, UpdateError> {
         self.check_key(key)?;
         self.submit_unchecked(key, change)
     }
 
     /// Like [`Self::submit`], but also for a key in a mergeable keyspace.
-    pub(in crate::node) fn submit_unchecked(
+    pub(crate) fn submit_unchecked(
         &self,
         key: &Bytes,
         change: Change,
@@ -590,7 +590,7 @@ impl Updater {
     }
 
     /// How many homes of a key can be reached, and how many an update needs.
-    pub(crate) fn reach(&self, key: &Bytes) -> QuorumNotMet {
+    pub fn reach(&self, key: &Bytes) -> QuorumNotMet {
         let node = &self.0.node;
         let view = node.view.borrow();
         node.liveness(&view, node.env.clock.monotonic())

@@ -8,14 +8,14 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
 use super::{UpdateError, Updater};
-use crate::command::{Change, Reply, State, Step};
-use crate::model::{HashedKey, KeyLock, LARGE_COLLECTION_BYTES, Record, Summary, Version};
-use crate::net::LARGE_BYTES;
-use crate::node::context::NodeContext;
+use crate::context::NodeContext;
+use quorate_command::{Change, Reply, State, Step};
+use quorate_core::model::{HashedKey, KeyLock, LARGE_COLLECTION_BYTES, Record, Summary, Version};
+use quorate_net::LARGE_BYTES;
 
 impl Updater {
     /// The state in a reply that has this summary in place of its value, which is not fetched.
-    pub(in crate::node) async fn own_or_remote(
+    pub(crate) async fn own_or_remote(
         &self,
         key: &Bytes,
         reply: &Reply,
@@ -27,7 +27,7 @@ impl Updater {
 
     /// The change that reads a key whose value is needed. Its reply is for [`Self::state_of`].
     #[must_use]
-    pub fn read_change(&self, key: &Bytes) -> Change {
+    pub(crate) fn read_change(&self, key: &Bytes) -> Change {
         if self.has_large_copy(key) {
             Change::ReadUpTo(SENT_BYTES_MAX, None)
         } else {
@@ -40,7 +40,7 @@ impl Updater {
     ///
     /// # Errors
     /// If that fails.
-    pub async fn state_of(
+    pub(crate) async fn state_of(
         &self,
         key: &Bytes,
         mut reply: Reply,
@@ -80,7 +80,7 @@ impl Updater {
     /// The state of a key in this node's copy, which may be outdated or locked. `None`: the node is no home of the key, or
     /// would have to copy a long value.
     #[must_use]
-    pub fn own_state(&self, key: &Bytes) -> Option<State> {
+    pub(crate) fn own_state(&self, key: &Bytes) -> Option<State> {
         let node = &self.0.node;
         let key = hashed(node, key);
         if !node

@@ -12,10 +12,10 @@ use super::attempt::Attempt;
 use super::proposer::batch::{KEYS_TOGETHER_MAX, Tried};
 use super::proposer::routes::Route;
 use super::{UpdateError, Updater};
-use crate::command::{Change, Reply, Sighting, Step, StepReply, Write};
-use crate::model::{Backoff, NodeTag, TransactionId};
-use crate::protocol::Updated;
-use crate::wire::Refusal;
+use quorate_command::{Change, Reply, Sighting, Step, StepReply, Write};
+use quorate_core::model::{Backoff, NodeTag, TransactionId};
+use quorate_core::wire::Refusal;
+use quorate_protocol::Updated;
 
 /// The result of a step.
 pub(crate) type Stepped = Result<Reply, UpdateError>;
@@ -32,16 +32,12 @@ pub(crate) enum Unlocked {
 
 impl Updater {
     /// Unlocks the keys of a transaction that is decided, with what it has written to them.
-    pub(in crate::node) async fn unlock(
-        &self,
-        id: TransactionId,
-        writes: &[(Bytes, Write)],
-    ) -> Unlocked {
+    pub(crate) async fn unlock(&self, id: TransactionId, writes: &[(Bytes, Write)]) -> Unlocked {
         self.unlock_noting(id, writes, None).await
     }
 
     /// The same. `written` gets the keys that this has changed, as they were right afterwards.
-    pub(in crate::node) async fn unlock_noting(
+    pub(crate) async fn unlock_noting(
         &self,
         id: TransactionId,
         writes: &[(Bytes, Write)],
@@ -81,11 +77,7 @@ impl Updater {
     }
 
     /// Carries out steps, each on a key of its own, all at the same time. Returns the replies in the same order.
-    pub(in crate::node) async fn steps(
-        &self,
-        steps: Vec<(Bytes, Step)>,
-        until: Instant,
-    ) -> Vec<Stepped> {
+    pub(crate) async fn steps(&self, steps: Vec<(Bytes, Step)>, until: Instant) -> Vec<Stepped> {
         let locks = steps
             .iter()
             .filter(|(_, step)| matches!(step, Step::Lock(_) | Step::LockUpTo(..)));

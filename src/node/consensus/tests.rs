@@ -7,16 +7,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use crate::command::{Change, Limit};
-use crate::model::{
+use quorate_command::{Change, Limit};
+use quorate_core::model::{
     Database, HashedKey, HlcTime, KeyHasher, Millis, NodeTag, OwnPromise, PartitionId, Record,
     RecordRef, Version,
 };
-use crate::protocol::{
+use quorate_protocol::{
     JointVoters, Lineage, Promise, Proposed, UpdateAction, UpdateId, UpdateOp, UpdatePlan, Updated,
     Updates,
 };
-use crate::store::{Accepted, Limits, Promised, PromisedRecord, Proposal, Store};
+use quorate_store::{Accepted, Limits, Promised, PromisedRecord, Proposal, Store};
 
 const HOMES: usize = 3;
 const PLAN: UpdatePlan = UpdatePlan {
@@ -397,7 +397,7 @@ impl World {
 
 /// Evaluates updates at once if the state machine asks for it.
 fn evaluate(op: &mut UpdateOp, action: Option<UpdateAction>) -> Option<UpdateAction> {
-    match op.evaluation(Millis(0), crate::model::Flushes::default()) {
+    match op.evaluation(Millis(0), quorate_core::model::Flushes::default()) {
         Some(evaluation) => op.on_evaluated(evaluation.run(&Limit::of_steps())),
         None => action,
     }

@@ -2,7 +2,7 @@
 //!
 //! If many large writes ran at the same time, they would share the network and the processors, and each of
 //! them would miss its deadline. So they take turns, in order of arrival. The timeout of a request starts
-//! with its turn and grows with its size ([`crate::net::time_budget`]). The turn ends when the last home
+//! with its turn and grows with its size ([`quorate_net::time_budget`]). The turn ends when the last home
 //! node has acknowledged or has failed, not when the client gets its reply. So data that is still being sent
 //! to the slowest home is counted.
 //!
@@ -27,11 +27,11 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::backlog::Backlog;
-use crate::env::{ByteBudget, BytePermit, ByteSemaphore, Clock, Tasks, pool_threads, trim_memory};
-use crate::model::{MemoryLimit, MemoryShare, lock};
-use crate::net::{LARGE_BYTES, time_budget};
-use crate::node::peers::pace::Pace;
-use crate::node::replica::Replica;
+use crate::peers::pace::Pace;
+use crate::replica::Replica;
+use quorate_core::model::{MemoryLimit, MemoryShare, lock};
+use quorate_env::{ByteBudget, BytePermit, ByteSemaphore, Clock, Tasks, pool_threads, trim_memory};
+use quorate_net::{LARGE_BYTES, time_budget};
 
 /// Admits large requests in order of arrival.
 #[derive(Debug)]
@@ -256,7 +256,7 @@ const BACK_OFF_MAX: Duration = Duration::from_secs(3);
 pub const UNDER_WAY_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// 64 clients with values of the default maximum size. These are copies: the data that clients have sent has
 /// a limit of its own.
-pub const WAITING_BYTES_MAX: usize = 1024 * 1024 * 1024;
+pub(crate) const WAITING_BYTES_MAX: usize = 1024 * 1024 * 1024;
 const TURNS_WAITED_MAX: u32 = 10;
 /// While writes are slowed, this part of the memory limit may be written in a second.
 const SLOWED_PART: u64 = 16;
@@ -279,7 +279,7 @@ mod tests {
     const MIB: usize = 1024 * 1024;
 
     fn admission(limit: &Arc<MemoryLimit>) -> Admission {
-        let clock: Arc<dyn Clock> = Arc::new(crate::env::SystemClock);
+        let clock: Arc<dyn Clock> = Arc::new(quorate_env::SystemClock);
         Admission::new(limit, &clock)
     }
 
@@ -305,7 +305,7 @@ mod tests {
         assert!(now(&mut next).is_none());
         drop(last);
         let next = next.await.unwrap();
-        let clock = || crate::env::SystemClock.monotonic();
+        let clock = || quorate_env::SystemClock.monotonic();
         let begun = clock();
         assert!(admission.admit_small(most, 0, SECOND).await.is_err());
         assert_eq!(clock() - begun, SECOND);
@@ -407,7 +407,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn slowed_writes_share_a_rate_and_wait_for_a_limited_time() {
         let limit = Arc::new(MemoryLimit::new(Some(256 << 20)));
-        let (admission, now) = (admission(&limit), crate::env::SystemClock.monotonic());
+        let (admission, now) = (admission(&limit), quorate_env::SystemClock.monotonic());
         assert_eq!(admission.slowed_until(MIB), now + SECOND / 16);
         let last = (0..20).map(|_| admission.slowed_until(MIB)).max();
         assert_eq!(last, Some(now + SLOWED_MAX));

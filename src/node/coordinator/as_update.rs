@@ -7,12 +7,12 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::request::OutcomeShape;
 use super::{Action, Inner, Outcome, Request, RequestError, change};
-use crate::command::{Change, PlainWrite, Reply};
-use crate::model::{Body, HlcTime, Kind, LARGE_COLLECTION_BYTES, Level, Record, Version};
-use crate::net::time_budget;
-use crate::node::consensus::{PendingUpdate, UpdateError};
-use crate::protocol::times::absent_after;
-use crate::protocol::{FirstTry, PlainOp, PlainStep, Presence, QuorumNotMet, UpdateEnd};
+use crate::consensus::{PendingUpdate, UpdateError};
+use quorate_command::{Change, PlainWrite, Reply};
+use quorate_core::model::{Body, HlcTime, Kind, LARGE_COLLECTION_BYTES, Level, Record, Version};
+use quorate_net::time_budget;
+use quorate_protocol::times::absent_after;
+use quorate_protocol::{FirstTry, PlainOp, PlainStep, Presence, QuorumNotMet, UpdateEnd};
 
 /// A request that is run as an update.
 #[derive(Clone, Copy)]

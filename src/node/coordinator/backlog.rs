@@ -105,7 +105,7 @@ mod tests {
     use std::collections::VecDeque;
 
     use super::*;
-    use crate::env::{Clock, SystemClock};
+    use quorate_env::{Clock, SystemClock};
 
     /// What happened in one millisecond.
     struct Tick {

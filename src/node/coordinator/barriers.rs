@@ -3,8 +3,8 @@
 use super::request::{Action, Barrier, Outcome, Request, RequestError};
 use super::together::Together;
 use super::{Coordinator, Ran};
-use crate::command::{Commands, Reply};
-use crate::node::consensus::UpdateError;
+use crate::consensus::UpdateError;
+use quorate_command::{Commands, Reply};
 
 impl Coordinator {
     /// Runs one barrier, or several that publish.
@@ -34,7 +34,7 @@ impl Coordinator {
     }
 
     /// Runs the update that a transaction on one key has become.
-    pub(crate) async fn run_update(&self, mut request: Request) -> Result<Reply, RequestError> {
+    pub async fn run_update(&self, mut request: Request) -> Result<Reply, RequestError> {
         if let Some(ended) = self.transactions().unlocking().ended([&request.key]) {
             ended.await;
         }
@@ -60,7 +60,7 @@ impl Coordinator {
     }
 
     /// Executes commands together: as one update if that is possible.
-    pub(crate) async fn execute(&self, commands: Commands) -> Result<Reply, RequestError> {
+    pub async fn execute(&self, commands: Commands) -> Result<Reply, RequestError> {
         match (Together {
             commands,
             watched: Vec::new(),

@@ -8,9 +8,9 @@ use super::batch::Batch;
 use super::batch::item::{Deferred, FollowUp, Mode};
 use super::retries::Retries;
 use super::{Action, Inner, Outcome, Ran, Request, RequestError};
-use crate::model::{Level, majority};
-use crate::protocol::QuorumNotMet;
-use crate::ring::View;
+use quorate_core::model::{Level, majority};
+use quorate_core::ring::View;
+use quorate_protocol::QuorumNotMet;
 
 /// Copies records between homes and stand-ins.
 #[derive(Clone, Copy)]

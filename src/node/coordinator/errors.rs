@@ -1,9 +1,9 @@
 //! Errors as Redis clients see them.
 
 use super::RequestError;
-use crate::node::consensus::UpdateError;
-use crate::protocol::{MergeError, QuorumNotMet};
-use crate::wire::Refusal;
+use crate::consensus::UpdateError;
+use quorate_core::wire::Refusal;
+use quorate_protocol::{MergeError, QuorumNotMet};
 
 /// The text of Redis, by which clients know this error.
 const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use futures_util::future::{FutureExt, join};
 
 use super::{Action, Coordinator, Outcome, Request};
-use crate::model::{Database, Level};
-use crate::node::leases::requests::CopyReason;
-use crate::node::watches::{Follower, WatchEnd};
-use crate::protocol::WatchTable;
+use crate::leases::requests::CopyReason;
+use crate::watches::{Follower, WatchEnd};
+use quorate_core::model::{Database, Level};
+use quorate_protocol::WatchTable;
 
 impl Coordinator {
     /// Has a follower notified of the next change of these keys, or at once if that is not possible.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::{Action, Coordinator, Outcome, Request, RequestError};
-use crate::model::{Body, Kind, Level, Millis, Summary};
-use crate::node::leases::reads::{LocalReads, LocalValue, NoCopy};
-use crate::node::leases::requests::CopyReason;
+use crate::leases::reads::{LocalReads, LocalValue, NoCopy};
+use crate::leases::requests::CopyReason;
+use quorate_core::model::{Body, Kind, Level, Millis, Summary};
 
 impl Coordinator {
     /// Shows the value of a key, if a lease allows it and the value is not large. `show` may run under a lock.

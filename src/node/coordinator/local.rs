@@ -7,15 +7,15 @@ use std::sync::Arc;
 
 use super::Inner;
 use super::admission::Admission;
-use crate::command::{Context, Limit, Reply, State, Update};
-use crate::model::{
+use crate::replica::{Replica, Written};
+use quorate_command::{Context, Limit, Reply, State, Update};
+use quorate_core::model::{
     Body, Database, Expiry, HashedKey, Kind, LARGE_COLLECTION_BYTES, LargeCollection, Millis,
     Record, RecordRef, Summary, Version,
 };
-use crate::node::replica::{Replica, Written};
-use crate::ring::View;
-use crate::store::ExpiryChange;
-use crate::wire::Refusal;
+use quorate_core::ring::View;
+use quorate_core::wire::Refusal;
+use quorate_store::ExpiryChange;
 
 /// Runs requests at once. It is valid for one batch only: get a new one for the next, as the ring may have changed.
 #[derive(Debug)]

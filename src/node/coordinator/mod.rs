@@ -1,6 +1,6 @@
 //! Coordinates requests: sends them to the home nodes, waits for quorums and repairs stale replicas.
 //!
-//! Any node can coordinate any request. The state machines of [`crate::protocol`] make the
+//! Any node can coordinate any request. The state machines of [`quorate_protocol`] make the
 //! decisions; this module carries them out, one batch at a time. All operations of a client's
 //! pipeline that go to the same peer are sent in one frame, and its replies are handled on the task
 //! that reads them. There is no task, channel or timer per operation.
@@ -45,7 +45,7 @@ pub use self::errors::error_text;
 pub use self::fill::FillProgress;
 use self::fill::fetch::EntryState;
 pub use self::fill::fetch::Fetching;
-pub(crate) use self::fill::flights::{Flights, POLLS};
+pub use self::fill::flights::{Flights, POLLS};
 pub use self::fill::local_hit::CheckedTags;
 pub use self::fill::stats::FillStats;
 pub use self::local::{Local, LocalKey};
@@ -66,14 +66,14 @@ use super::consensus::{PendingUpdate, UpdateError, Updater};
 use super::handoff::Owed;
 use super::pubsub::Channels;
 use super::transactions::Transactions;
-use crate::command::Reply;
-use crate::env::Tasks;
-use crate::model::{Database, MemoryLimit, Metric, NodeTag, PartitionId, Version};
-use crate::net::LARGE_BYTES;
-use crate::node::context::NodeContext;
-use crate::node::leases::Leases;
-use crate::node::leases::reads::LocalReads;
-use crate::ring::View;
+use crate::context::NodeContext;
+use crate::leases::Leases;
+use crate::leases::reads::LocalReads;
+use quorate_command::Reply;
+use quorate_core::model::{Database, MemoryLimit, Metric, NodeTag, PartitionId, Version};
+use quorate_core::ring::View;
+use quorate_env::Tasks;
+use quorate_net::LARGE_BYTES;
 
 /// The outcomes of requests that were run together.
 #[derive(Debug)]

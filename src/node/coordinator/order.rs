@@ -18,8 +18,8 @@ use smallvec::SmallVec;
 use super::merge::TOGETHER_MAX;
 use super::request::Barrier;
 use super::{Action, Coordinator, Request, is_update};
-use crate::command::{Change, KeyUpdate, ListUpdate, SortedSetUpdate, StringUpdate, Update};
-use crate::model::Level;
+use quorate_command::{Change, KeyUpdate, ListUpdate, SortedSetUpdate, StringUpdate, Update};
+use quorate_core::model::Level;
 
 /// How the first requests of a pipeline are run.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! Reads and plain writes, in one order with the updates of their keys.
 //!
-//! [`PlainOp`](crate::protocol::PlainOp) decides the way of each request. Here, those that take the same step take it together.
+//! [`PlainOp`](quorate_protocol::PlainOp) decides the way of each request. Here, those that take the same step take it together.
 
 use std::sync::Arc;
 
@@ -12,9 +12,9 @@ use super::batch::Batch;
 use super::batch::item::{Deferred, FollowUp, Mode, beyond_majority};
 use super::copies::{COPIED_AT_ONCE, Copies};
 use super::{Action, Inner, Outcome, Ran, Request, RequestError, change};
-use crate::node::consensus::proposer::batch::ALONE_BYTES;
-use crate::protocol::FirstTry;
-use crate::ring::View;
+use crate::consensus::proposer::batch::ALONE_BYTES;
+use quorate_core::ring::View;
+use quorate_protocol::FirstTry;
 
 /// Runs requests that are not atomic updates.
 pub(super) struct PlainRequests<'a>(pub(super) &'a Arc<Inner>);

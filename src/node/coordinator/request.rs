@@ -3,10 +3,12 @@
 use bytes::Bytes;
 use thiserror::Error;
 
-use crate::command::{Change, Commands, Held, Reply, State, Update};
-use crate::model::{Kind, LargeCollection, Level, Millis, Published, Record, Stamp, Summary};
-use crate::node::consensus::UpdateError;
-use crate::protocol::{MergeError, QuorumNotMet};
+use crate::consensus::UpdateError;
+use quorate_command::{Change, Commands, Held, Reply, State, Update};
+use quorate_core::model::{
+    Kind, LargeCollection, Level, Millis, Published, Record, Stamp, Summary,
+};
+use quorate_protocol::{MergeError, QuorumNotMet};
 
 /// One operation on one key, as a protocol server passes it on.
 #[derive(Debug, Clone)]

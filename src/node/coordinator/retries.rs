@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::model::Backoff;
-use crate::node::context::NodeContext;
-use crate::node::peers::ring_wait::wait_for_ring;
+use crate::context::NodeContext;
+use crate::peers::ring_wait::wait_for_ring;
+use quorate_core::model::Backoff;
 
 /// The retries of one request or batch, until its deadline.
 pub(super) struct Retries<'a> {

@@ -8,8 +8,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::model::{Metric, Quorum, lock};
-use crate::protocol::{Samples, WriteSample};
+use quorate_core::model::{Metric, Quorum, lock};
+use quorate_protocol::{Samples, WriteSample};
 
 /// The measurements of one coordinator.
 #[derive(Debug, Default)]
@@ -72,7 +72,7 @@ pub struct Freshness {
 
 impl StalenessMeter {
     /// Whether to sample a write that begins now: at most a hundred per second.
-    pub fn wants_sample(&self, now: Instant) -> bool {
+    pub(crate) fn wants_sample(&self, now: Instant) -> bool {
         let mut last = lock(&self.last_sample);
         let is_due = last.is_none_or(|last| now.saturating_duration_since(last) >= SAMPLE_INTERVAL);
         if is_due {
@@ -82,26 +82,26 @@ impl StalenessMeter {
     }
 
     /// Adds the sample of a finished write.
-    pub fn on_write_sample(&self, sample: WriteSample) {
+    pub(crate) fn on_write_sample(&self, sample: WriteSample) {
         self.sampled.fetch_add(1, Ordering::Relaxed);
         self.lock().push(sample);
     }
 
     /// Counts reads that were replied to, and those of them whose replicas differed.
-    pub fn on_reads(&self, reads: u64, disagreed: u64) {
+    pub(crate) fn on_reads(&self, reads: u64, disagreed: u64) {
         self.reads.fetch_add(reads, Ordering::Relaxed);
         self.disagreed.fetch_add(disagreed, Ordering::Relaxed);
     }
 
     /// Writes sampled so far.
     #[must_use]
-    pub fn sampled(&self) -> u64 {
+    pub(crate) fn sampled(&self) -> u64 {
         self.sampled.load(Ordering::Relaxed)
     }
 
     /// Reads replied to so far, and those of them whose replicas differed.
     #[must_use]
-    pub fn reads(&self) -> (u64, u64) {
+    pub(crate) fn reads(&self) -> (u64, u64) {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         (load(&self.reads), load(&self.disagreed))
     }
@@ -116,13 +116,13 @@ impl StalenessMeter {
 
     /// The results for the configured r and w only: with three copies a tenth of the work.
     #[must_use]
-    pub fn configured(&self, quorum: Quorum) -> StalenessReport {
+    pub(crate) fn configured(&self, quorum: Quorum) -> StalenessReport {
         self.report_of(quorum, std::iter::once((quorum.r(), quorum.w())))
     }
 
     /// Its rows in `/metrics`.
     #[must_use]
-    pub fn metrics(&self, quorum: Quorum) -> Vec<Metric> {
+    pub(crate) fn metrics(&self, quorum: Quorum) -> Vec<Metric> {
         let report = self.configured(quorum);
         let help = "Writes sampled: the time of each home node's acknowledgement was recorded";
         let samples = Metric::count("staleness_samples", help, report.samples);
@@ -188,7 +188,7 @@ const AFTER_MS: [u64; 9] = [0, 1, 2, 5, 10, 50, 100, 500, 1_000];
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::{Clock, SystemClock};
+    use quorate_env::{Clock, SystemClock};
 
     #[test]
     fn a_report_shows_how_long_after_a_write_reads_are_fresh() {

@@ -1,6 +1,6 @@
 //! What the coordinator counts.
 
-use crate::model::counters;
+use quorate_core::model::counters;
 
 counters! {
     /// What the coordinator counts.

@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 
 use super::{Action, Coordinator, Inner, Request, RequestError};
-use crate::command::{
+use crate::consensus::{PendingUpdate, UpdateError};
+use crate::transactions::{KEYS_MAX, Notes, SLICE_COMMANDS, Transactions, WatchedKey, Work};
+use quorate_command::{
     Change, Commands, Host, Joint, Pattern, Reply, Script, ScriptReads, Sighting, StepReply,
 };
-use crate::model::{Database, Level, lock};
-use crate::node::consensus::{PendingUpdate, UpdateError};
-use crate::node::transactions::{KEYS_MAX, Notes, SLICE_COMMANDS, Transactions, WatchedKey, Work};
-use crate::wire::KeyQuery;
+use quorate_core::model::{Database, Level, lock};
+use quorate_core::wire::KeyQuery;
 
 /// Commands that are executed together.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub struct Footprint {
 
 impl Together {
     /// Converts a short transaction on one key to an update of that key, which takes fewer messages.
-    pub(crate) fn into_update(self) -> Result<Request, Self> {
+    pub fn into_update(self) -> Result<Request, Self> {
         let Some(key) = only_key(&self.commands, &self.watched) else {
             return Err(self);
         };

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::net::Lane;
-use crate::node::context::NodeContext;
-use crate::wire::{Operation, pack_hashes};
+use crate::context::NodeContext;
+use quorate_core::wire::{Operation, pack_hashes};
+use quorate_net::Lane;
 
 /// Runs for as long as the tasks of the node do. The replies also show how fast these homes are.
 pub(super) async fn report(node: Arc<NodeContext>) {

@@ -2,9 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Millis, NodeTag, RecordRef};
-use crate::protocol::{Hint, Missed, MissedExpiry};
-use crate::wire::{FrameReader, WireExpiry, WireRecord, WireVersion, encode, from_wire, to_wire};
+use quorate_core::model::{Millis, NodeTag, RecordRef};
+use quorate_core::wire::{
+    FrameReader, WireExpiry, WireRecord, WireVersion, encode, from_wire, to_wire,
+};
+use quorate_protocol::{Hint, Missed, MissedExpiry};
 
 /// The key of the entry. The home comes first, so that the hints for one home are adjacent.
 pub(super) fn journal_key(home: NodeTag, key: &[u8]) -> Vec<u8> {
@@ -95,7 +97,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::model::{Expiry, HlcTime, Record, Version};
+    use quorate_core::model::{Expiry, HlcTime, Record, Version};
 
     #[test]
     fn entries_survive_a_round_trip() {
@@ -141,8 +143,7 @@ mod tests {
             \x93\x01\xcf\0\0\x01\xa2\xbf\x25\xd6\x05\x81\xa1w\x96\
             \x92\xcf\x01\xa2\xbf\x25\xd6\x05\0\0\xcf\xb7\x38\xba\x5c\xb0\x6d\x68\0\
             \xc0\xcf\0\0\x03\xbb\x2c\xc3\xd8\0\xc4\x05value\xc2\xa1s";
-        #[cfg(feature = "server")]
-        assert_eq!(crate::env::count_entries(ENTRY), (1, 0));
+        assert_eq!(quorate_env::count_entries(ENTRY), (1, 0));
         let (key, value) = ENTRY[24..].split_at(16);
         let (home, of, hint) = read(key, value).unwrap();
         let version = Version {

@@ -11,9 +11,9 @@ use tokio::sync::oneshot;
 use tracing::warn;
 
 use super::{Handoff, entry};
-use crate::env::{Changes, Durability, Found, JournalFailed};
-use crate::model::{Database, Flushes, lock};
-use crate::protocol::Hint;
+use quorate_core::model::{Database, Flushes, lock};
+use quorate_env::{Changes, Durability, Found, JournalFailed};
+use quorate_protocol::Hint;
 
 impl Handoff {
     /// Writes the flushes so far to disk. The future resolves to whether that succeeded.

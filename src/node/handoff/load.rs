@@ -13,8 +13,8 @@ use std::sync::Arc;
 use tracing::{info, warn};
 
 use super::{Handoff, entry, flushes};
-use crate::env::{Changes, Durability, Found};
-use crate::model::{Database, Flushes, lock};
+use quorate_core::model::{Database, Flushes, lock};
+use quorate_env::{Changes, Durability, Found};
 
 impl Handoff {
     /// Whether the hints and flushes that were on disk at the start are in memory.

@@ -29,19 +29,19 @@ pub use self::owed::Owed;
 pub use self::report::{HintsReport, HomeHints};
 use super::peers::pace::Pace;
 use super::replica::{Replica, Written};
-use crate::env::{
-    Changes, Clock, Disk, DiskError, Durability, Journal, JournalFailed, JournalHealth,
-};
-use crate::model::{
+use quorate_core::model::{
     Flushes, MemoryShare, Metric, Millis, NodeTag, Prior, Record, RecordRef, Stamp, Summary,
     counters, lock,
 };
-use crate::protocol::{
+use quorate_core::ring::View;
+use quorate_core::wire::Refusal;
+use quorate_env::{
+    Changes, Clock, Disk, DiskError, Durability, Journal, JournalFailed, JournalHealth,
+};
+use quorate_protocol::{
     Ended, Hint, HintLimits, HintQueues, HintSummary, Kept, Missed, MissedExpiry,
 };
-use crate::ring::View;
-use crate::store::ExpiryChange;
-use crate::wire::Refusal;
+use quorate_store::ExpiryChange;
 
 /// Settings of hinted handoff.
 #[derive(Debug, Clone, Copy)]
@@ -320,13 +320,13 @@ impl Handoff {
     }
 
     /// Reads the newest hint for a key in place. `read` runs under a lock and must be short.
-    pub fn read<T>(&self, key: &[u8], read: impl FnOnce(Option<&Record>) -> T) -> T {
+    pub(crate) fn read<T>(&self, key: &[u8], read: impl FnOnce(Option<&Record>) -> T) -> T {
         read(self.queues().read(key))
     }
 
     /// All hints for a mergeable value, merged.
     #[must_use]
-    pub fn read_merged(&self, key: &[u8]) -> Option<Record> {
+    pub(crate) fn read_merged(&self, key: &[u8]) -> Option<Record> {
         self.queues().read_merged(key)
     }
 
@@ -374,14 +374,14 @@ impl Handoff {
 
     /// Whether there is a hint for this home that was stored before `time`.
     #[must_use]
-    pub fn has_older(&self, home: NodeTag, time: Millis) -> bool {
+    pub(crate) fn has_older(&self, home: NodeTag, time: Millis) -> bool {
         let now = self.clock.wall();
         self.queues().has_older(home, time, now)
     }
 
     /// Whether the hints for this home have had nowhere to go for half a minute: it is down, and so are most homes of their keys.
     #[must_use]
-    pub fn is_stranded(&self, home: NodeTag) -> bool {
+    pub(crate) fn is_stranded(&self, home: NodeTag) -> bool {
         let since = self.progress().get(&home).and_then(|of| of.stranded_since);
         since.is_some_and(|since| self.clock.monotonic() >= since + STRANDED_AFTER)
     }
@@ -394,7 +394,7 @@ impl Handoff {
 
     /// How many bytes of hints may be stored: as configured, but at most an eighth of the memory limit.
     #[must_use]
-    pub fn bytes_max(&self) -> u64 {
+    pub(crate) fn bytes_max(&self) -> u64 {
         let limit = self.replica.memory().bytes().unwrap_or(u64::MAX);
         let most = usize::try_from(self.config.limits.bytes_max).unwrap_or(usize::MAX);
         MemoryShare::Hints.of(limit, most) as u64

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::NodeTag;
+use quorate_core::model::NodeTag;
 
 /// The home nodes for which other nodes still hold hints.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -48,7 +48,7 @@ impl Owed {
 
     /// Whether there are no hints in the ring.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.holders.is_empty()
     }
 

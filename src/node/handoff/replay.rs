@@ -23,13 +23,13 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{debug, info};
 
 use super::Handoff;
-use crate::model::{Backoff, Millis, NodeTag, PartitionId, RecordRef, Stamp};
-use crate::net::{CallError, FrameContext, Lane, Operations, Response};
-use crate::node::context::NodeContext;
-use crate::node::replica::serve::{CallerRing, Context, ReplicaService};
-use crate::protocol::Missed;
-use crate::ring::{Member, MemberState, Phase, View};
-use crate::wire::{Answer, FrameError, Operation, Refusal, to_wire};
+use crate::context::NodeContext;
+use crate::replica::serve::{CallerRing, Context, ReplicaService};
+use quorate_core::model::{Backoff, Millis, NodeTag, PartitionId, RecordRef, Stamp};
+use quorate_core::ring::{Member, MemberState, Phase, View};
+use quorate_core::wire::{Answer, FrameError, Operation, Refusal, to_wire};
+use quorate_net::{CallError, FrameContext, Lane, Operations, Response};
+use quorate_protocol::Missed;
 
 /// The replay task of one node.
 #[derive(Debug, Clone)]

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::Handoff;
-use crate::model::NodeTag;
-use crate::ring::View;
+use quorate_core::model::NodeTag;
+use quorate_core::ring::View;
 
 /// The hints of one node. This is the JSON of `quorate hints`: its names must stay stable.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

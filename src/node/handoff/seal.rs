@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::Handoff;
-use crate::env::{Changes, Durability, JournalFailed};
-use crate::model::{HlcTime, NodeTag, Version, lock};
+use quorate_core::model::{HlcTime, NodeTag, Version, lock};
+use quorate_env::{Changes, Durability, JournalFailed};
 
 /// What a stand-in has vouched for.
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ impl Seal {
 
 impl Handoff {
     /// Returns a time, at most `up_to`, up to which this node has no hints, in memory or on disk, and will store none.
-    pub fn seal(self: &Arc<Self>, up_to: HlcTime) -> HlcTime {
+    pub(crate) fn seal(self: &Arc<Self>, up_to: HlcTime) -> HlcTime {
         let _order = lock(&self.order);
         if !self.is_loaded() || self.count() > SEARCHED_MAX {
             return HlcTime(0);

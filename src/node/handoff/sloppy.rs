@@ -15,14 +15,14 @@ use tokio::time::{sleep_until, timeout};
 
 use super::replay::{BATCH_BYTES, MOVE_PAUSE_MAX, MOVE_PAUSE_MIN, PAUSE_FACTOR, Replay};
 use super::{Handoff, STRANDED_AFTER};
-use crate::command::{Reply, Step};
-use crate::model::{Backoff, Millis, NodeTag, PartitionId, Record, RecordRef, Stamp, lock};
-use crate::net::{FrameContext, Lane, Operations, Response, time_budget};
-use crate::node::consensus::{UpdateError, Updater};
-use crate::node::peers::ring_wait::wait_for_ring;
-use crate::protocol::{Contact, Hint};
-use crate::ring::View;
-use crate::wire::{Answer, Operation, Refusal};
+use crate::consensus::{UpdateError, Updater};
+use crate::peers::ring_wait::wait_for_ring;
+use quorate_command::{Reply, Step};
+use quorate_core::model::{Backoff, Millis, NodeTag, PartitionId, Record, RecordRef, Stamp, lock};
+use quorate_core::ring::View;
+use quorate_core::wire::{Answer, Operation, Refusal};
+use quorate_net::{FrameContext, Lane, Operations, Response, time_budget};
+use quorate_protocol::{Contact, Hint};
 
 /// A hint whose homes can vote.
 struct Due<'a> {

@@ -5,14 +5,14 @@
 use std::sync::Arc;
 
 use super::{Handoff, HintReply, NewHint};
-use crate::env::Durability;
-use crate::model::{KeyHasher, NodeTag, majority};
-use crate::ring::View;
+use quorate_core::model::{KeyHasher, NodeTag, majority};
+use quorate_core::ring::View;
+use quorate_env::Durability;
 
 impl Handoff {
     /// Like [`Self::keep`], but hints that are spare in this ring share their sync with later ones. If this node is wrong about
     /// that, a write takes longer. It is never acknowledged before its sync.
-    pub fn keep_in(
+    pub(crate) fn keep_in(
         self: &Arc<Self>,
         view: &View,
         hasher: &KeyHasher,
@@ -53,7 +53,7 @@ fn has_quorum(view: &View, key_hash: u64, w: u8, is_down: impl Fn(NodeTag) -> bo
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ring::{Member, Partitions, RingParams};
+    use quorate_core::ring::{Member, Partitions, RingParams};
 
     #[test]
     fn a_hint_is_spare_only_if_the_other_homes_are_a_quorum() {

@@ -6,19 +6,19 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::*;
-use crate::env::{
-    Committed, Env, Found, JournalBusy, MemoryDisk, Restore, SeededRng, SystemClock, Tasks,
-};
-use crate::model::{Conflicts, Database, Expiry, Hlc, HlcTime, KeyHasher, Version};
-use crate::net::{LateResponse, MemoryNetwork, PeerService};
-use crate::node::context::NodeContext;
-use crate::node::replica::serve::ReplicaService;
-use crate::node::replica::{Merging, SyncState};
-use crate::ring::{Member, MemberState, Partitions, Phase, RingParams};
-use crate::store::{Limits, Store};
-use crate::wire::{
+use crate::context::NodeContext;
+use crate::replica::serve::ReplicaService;
+use crate::replica::{Merging, SyncState};
+use quorate_core::model::{Conflicts, Database, Expiry, Hlc, HlcTime, KeyHasher, Version};
+use quorate_core::ring::{Member, MemberState, Partitions, Phase, RingParams};
+use quorate_core::wire::{
     Answer, FrameError, FrameReader, Operation, ResponseHeader, encode, finish_frame, start_frame,
 };
+use quorate_env::{
+    Committed, Env, Found, JournalBusy, MemoryDisk, Restore, SeededRng, SystemClock, Tasks,
+};
+use quorate_net::{LateResponse, MemoryNetwork, PeerService};
+use quorate_store::{Limits, Store};
 
 const HOME: NodeTag = NodeTag(5);
 
@@ -324,9 +324,9 @@ fn replay_of(
         partitions,
         view: view.clone(),
         ring_since: Mutex::default(),
-        leases: Arc::new(crate::node::leases::Leases::new(
+        leases: Arc::new(crate::leases::Leases::new(
             self_tag,
-            crate::model::Quorum::majority(3).unwrap(),
+            quorate_core::model::Quorum::majority(3).unwrap(),
             Arc::new(SystemClock),
             &Arc::default(),
         )),
@@ -400,7 +400,7 @@ async fn a_hint_for_a_former_home_goes_to_the_present_ones_too() {
     let handoff = open(&MemoryDisk::default());
     let replay = replay_of(&handoff, HOME, Phase::Stable, members.to_vec());
     let view = Arc::clone(&replay.node.view.borrow());
-    let homes = view.homes(crate::model::PartitionId(0));
+    let homes = view.homes(quorate_core::model::PartitionId(0));
     let former = members.iter().find(|of| !homes.contains(&of.tag)).unwrap();
     let hint = (Bytes::from("k"), Missed::Write(record(5, 9)));
     for (to, passed_on) in [(homes[0], 0), (former.tag, 3)] {

@@ -6,13 +6,13 @@ use futures_util::future::join_all;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::time::{sleep_until, timeout_at};
 
-use crate::model::NodeTag;
-use crate::net::{CallError, FrameContext, Lane, Response};
-use crate::node::context::NodeContext;
-use crate::protocol::{SESSION_AT_HOLDER, SESSION_AT_HOME};
-use crate::wire::{
+use crate::context::NodeContext;
+use quorate_core::model::NodeTag;
+use quorate_core::wire::{
     Answer, FrameError, LeaseRequest, OPERATIONS_MAX, Operation, encode, pack_hashes,
 };
+use quorate_net::{CallError, FrameContext, Lane, Response};
+use quorate_protocol::{SESSION_AT_HOLDER, SESSION_AT_HOME};
 
 impl NodeContext {
     /// Sends a request. `on_answer` gets `None` if it fails later.
@@ -67,7 +67,7 @@ impl NodeContext {
     }
 
     /// Resolves when all recalls of these keys have closed that are open at a home, which may be this node.
-    pub(crate) async fn closed_at(&self, home: NodeTag, hashes: &[u64]) {
+    pub async fn closed_at(&self, home: NodeTag, hashes: &[u64]) {
         if let Some(leases) = self.leases().filter(|_| home == self.self_tag) {
             return leases.closed(hashes.to_vec(), true).await;
         }

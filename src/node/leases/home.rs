@@ -6,16 +6,16 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use super::KEYS_MAX;
-use crate::env::Now;
-use crate::model::{DatabaseSet, HlcTime, NodeTag, lock};
-use crate::net::LARGE_BYTES;
-use crate::node::replica::serve::ReplicaService;
-use crate::protocol::{ALL_KEYS, as_granted, may_serve};
-use crate::ring::View;
-use crate::wire::{
+use crate::replica::serve::ReplicaService;
+use quorate_core::model::{DatabaseSet, HlcTime, NodeTag, lock};
+use quorate_core::ring::View;
+use quorate_core::wire::{
     Answer, Granted, HoldWords, LeaseMarks, LeaseRequest, Operation, OperationRole, OwnMarks,
     RESPONSE_VALUES_BYTES_MAX, Refusal, Renewal, Renewed, WantedGrant, encode,
 };
+use quorate_env::Now;
+use quorate_net::LARGE_BYTES;
+use quorate_protocol::{ALL_KEYS, as_granted, may_serve};
 
 impl ReplicaService {
     /// Encodes the answer to a node's request.
@@ -144,7 +144,7 @@ impl ReplicaService {
             })
     }
 
-    /// The first round of a flush: see [`Replica::hold`](crate::node::replica::Replica::hold). Nothing is granted during it.
+    /// The first round of a flush: see [`Replica::hold`](crate::replica::Replica::hold). Nothing is granted during it.
     pub fn hold(
         &self,
         databases: DatabaseSet,
@@ -176,7 +176,7 @@ impl ReplicaService {
     }
 
     /// Whether nodes may still serve what this one has granted in another ring, or before its restart.
-    pub(crate) fn has_leases_before(&self, ring: u64) -> bool {
+    pub fn has_leases_before(&self, ring: u64) -> bool {
         let leases = &self.leases;
         leases
             .waits

@@ -7,11 +7,13 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::timeout_at;
 
-use crate::model::NodeTag;
-use crate::net::Response;
-use crate::node::context::NodeContext;
-use crate::protocol::SESSION_AT_HOME;
-use crate::wire::{FrameReader, LeaseMarks, OPERATIONS_MAX, Operation, OwnMarks, pack_hashes};
+use crate::context::NodeContext;
+use quorate_core::model::NodeTag;
+use quorate_core::wire::{
+    FrameReader, LeaseMarks, OPERATIONS_MAX, Operation, OwnMarks, pack_hashes,
+};
+use quorate_net::Response;
+use quorate_protocol::SESSION_AT_HOME;
 
 impl NodeContext {
     /// Notes the marks of a response. Call it before its answers are used.

@@ -9,7 +9,7 @@ pub(crate) mod reads;
 pub(crate) mod requests;
 mod standing;
 mod upkeep;
-pub(crate) mod waits;
+pub mod waits;
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -21,17 +21,17 @@ use tokio::time::Instant;
 
 use self::standing::StandingGrants;
 use self::waits::RecallWaits;
-use crate::env::Clock;
-use crate::model::{
+use crate::watches::Watches;
+use quorate_core::model::{
     Database, HashedKey, Keyspaces, MemoryLimit, MemoryPart, MemoryShare, Metric, Millis, NodeTag,
     Quorum, Stamp, Summary, counters, lock, read_lock, write_lock,
 };
-use crate::node::watches::Watches;
-use crate::protocol::{
+use quorate_core::wire::CopyMark;
+use quorate_env::Clock;
+use quorate_protocol::{
     ALL_KEYS, Grantor, Holder, SESSION_AT_HOME, StandingGrantor, Uptime, grants_needed,
 };
-use crate::store::ChangeObserver;
-use crate::wire::CopyMark;
+use quorate_store::ChangeObserver;
 
 /// The leases of a node, as a home and as a holder.
 pub struct Leases {
@@ -331,7 +331,8 @@ impl Leases {
         result
     }
 
-    pub(crate) fn now(&self) -> Uptime {
+    /// The time by which leases end. It goes on while the machine is suspended.
+    pub fn now(&self) -> Uptime {
         self.clock
             .since_boot()
             .unwrap_or_else(|| self.clock.monotonic() - self.started)
@@ -345,7 +346,7 @@ impl Leases {
 
     /// Its rows in `/metrics`.
     #[must_use]
-    pub fn metrics(&self) -> Vec<Metric> {
+    pub(crate) fn metrics(&self) -> Vec<Metric> {
         let copies = lock(&self.holder).bytes();
         let (queued, slow_homes) =
             self.with_standing(|grantor, now| (grantor.bytes(), grantor.barred(now).count()));
@@ -411,7 +412,7 @@ impl fmt::Debug for Leases {
 pub(crate) const TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
 /// However much memory there is. A sweep of so many entries takes some milliseconds.
-pub(crate) const LEASES_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub const LEASES_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// How many keys one request may ask for.
 const KEYS_MAX: usize = 256;

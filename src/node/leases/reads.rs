@@ -7,14 +7,14 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::{Leases, TIMEOUT_MIN};
-use crate::model::{Body, HashedKey, Kind, Millis, NodeTag, Summary, lock};
-use crate::net::LARGE_BYTES;
-use crate::node::context::NodeContext;
-use crate::node::handoff::Owed;
-use crate::node::replica::serve::ReplicaService;
-use crate::protocol::{Holder, LeaseCall, Lookup};
-use crate::ring::View;
-use crate::wire::{Granted, LeaseRequest, WantedGrant};
+use crate::context::NodeContext;
+use crate::handoff::Owed;
+use crate::replica::serve::ReplicaService;
+use quorate_core::model::{Body, HashedKey, Kind, Millis, NodeTag, Summary, lock};
+use quorate_core::ring::View;
+use quorate_core::wire::{Granted, LeaseRequest, WantedGrant};
+use quorate_net::LARGE_BYTES;
+use quorate_protocol::{Holder, LeaseCall, Lookup};
 
 /// A node as a holder of leases.
 pub(crate) struct LocalReads {

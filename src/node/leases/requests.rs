@@ -9,10 +9,10 @@ use smallvec::SmallVec;
 
 use super::reads::LocalReads;
 use super::{KEYS_MAX, Leases};
-use crate::model::{NodeTag, PartitionId, Stamp};
-use crate::protocol::{LeaseCall, Voters, Wish, grants_needed};
-use crate::ring::View;
-use crate::wire::{Answer, FrameError, FrameReader, Renewed, WantedGrant};
+use quorate_core::model::{NodeTag, PartitionId, Stamp};
+use quorate_core::ring::View;
+use quorate_core::wire::{Answer, FrameError, FrameReader, Renewed, WantedGrant};
+use quorate_protocol::{LeaseCall, Voters, Wish, grants_needed};
 
 /// A read that is about to be sent.
 pub(crate) struct StartedRead<'a> {

@@ -8,9 +8,9 @@ use tokio::time::{sleep, timeout};
 
 use super::Leases;
 use super::reads::LocalReads;
-use crate::model::lock;
-use crate::protocol::Holder;
-use crate::wire::{Answer, LeaseRequest};
+use quorate_core::model::lock;
+use quorate_core::wire::{Answer, LeaseRequest};
+use quorate_protocol::Holder;
 
 impl Leases {
     /// A node that is about to stop ends its sessions in both roles, so that no request has to wait them out.

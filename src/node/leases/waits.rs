@@ -9,13 +9,13 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::model::{Metric, NodeTag, lock};
-use crate::protocol::MarkTally;
-use crate::wire::CopyMark;
+use quorate_core::model::{Metric, NodeTag, lock};
+use quorate_core::wire::CopyMark;
+use quorate_protocol::MarkTally;
 
 /// What the marks of responses have said lately. No entry lasts longer than [`SESSION_AT_HOME`].
 #[derive(Debug, Default)]
-pub(crate) struct RecallWaits {
+pub struct RecallWaits {
     /// The marks of standing grants.
     pub(super) tally: Mutex<MarkTally<Instant, Arc<oneshot::Sender<()>>>>,
     pub(super) has_tally: AtomicBool,

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use super::call::call;
-use crate::model::NodeTag;
-use crate::net::{CallError, FrameContext, Lane, Operations, Response};
-use crate::node::context::NodeContext;
-use crate::wire::{Answer, FrameError, Operation};
+use crate::context::NodeContext;
+use quorate_core::model::NodeTag;
+use quorate_core::wire::{Answer, FrameError, Operation};
+use quorate_net::{CallError, FrameContext, Lane, Operations, Response};
 
 /// A call that is being prepared. Once it is made, the request is sent even if nobody awaits the reply.
 #[derive(Debug, Clone, Copy)]
 #[must_use]
-pub(crate) struct PeerCall<'a> {
+pub struct PeerCall<'a> {
     node: &'a NodeContext,
     to: NodeTag,
     lane: Lane,
@@ -25,7 +25,7 @@ pub(crate) struct PeerCall<'a> {
 
 impl NodeContext {
     /// Prepares a call that ends at the deadline at the latest.
-    pub(crate) const fn call(&self, to: NodeTag, lane: Lane, deadline: Instant) -> PeerCall<'_> {
+    pub const fn call(&self, to: NodeTag, lane: Lane, deadline: Instant) -> PeerCall<'_> {
         PeerCall {
             node: self,
             to,
@@ -40,7 +40,7 @@ impl NodeContext {
 
 impl PeerCall<'_> {
     /// The peer was chosen in the ring of this version.
-    pub(crate) const fn in_ring(mut self, ring: u64) -> Self {
+    pub const fn in_ring(mut self, ring: u64) -> Self {
         self.ring = Some(ring);
         self
     }
@@ -58,7 +58,7 @@ impl PeerCall<'_> {
     }
 
     /// Sends one operation. `None`: there was no answer, or none that `expect` takes.
-    pub(crate) fn ask<T, F>(
+    pub fn ask<T, F>(
         self,
         operation: &Operation<'_>,
         expect: F,
@@ -72,7 +72,7 @@ impl PeerCall<'_> {
     }
 
     /// Sends one operation. `read` decodes the response.
-    pub(crate) fn send_one<T, F>(
+    pub fn send_one<T, F>(
         self,
         operation: &Operation<'_>,
         read: F,
@@ -91,7 +91,7 @@ impl PeerCall<'_> {
     }
 
     /// Sends a frame. For the errors, see [`call`].
-    pub(crate) fn send<T, F>(
+    pub fn send<T, F>(
         self,
         operations: &Operations,
         read: F,

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use crate::model::NodeTag;
-use crate::net::{CallError, Lane, Operations, Response, Transport};
-use crate::wire::FrameError;
+use quorate_core::model::NodeTag;
+use quorate_core::wire::FrameError;
+use quorate_net::{CallError, Lane, Operations, Response, Transport};
 
 /// Sends operations to a peer. The future resolves to the response as decoded by `read`, at `deadline` at
 /// the latest. The request is sent even if the future is never polled.
@@ -15,7 +15,7 @@ use crate::wire::FrameError;
 /// # Errors
 /// When the operations cannot be sent now. Later errors are returned by the future. A malformed response
 /// closes the connection.
-pub(crate) fn call<T, F>(
+pub fn call<T, F>(
     transport: &Arc<dyn Transport>,
     to: NodeTag,
     lane: Lane,
@@ -42,9 +42,15 @@ where
 }
 
 /// Collects the responses of several peers as they arrive.
-pub(crate) struct Collector<T> {
+pub struct Collector<T> {
     read: Arc<Read<T>>,
     replies: mpsc::Sender<(NodeTag, T)>,
+}
+
+impl<T> std::fmt::Debug for Collector<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Collector")
+    }
 }
 
 type Read<T> = dyn Fn(&mut Response<'_>) -> Result<T, FrameError> + Send + Sync;
@@ -52,7 +58,7 @@ type Read<T> = dyn Fn(&mut Response<'_>) -> Result<T, FrameError> + Send + Sync;
 impl<T: Send + 'static> Collector<T> {
     /// For at most `peers` peers. `read` decodes a response. Once the collector is dropped, the receiver
     /// ends as soon as all peers have replied or failed.
-    pub(crate) fn new(
+    pub fn new(
         peers: usize,
         read: impl Fn(&mut Response<'_>) -> Result<T, FrameError> + Send + Sync + 'static,
     ) -> (Self, mpsc::Receiver<(NodeTag, T)>) {
@@ -62,7 +68,7 @@ impl<T: Send + 'static> Collector<T> {
     }
 
     /// Sends operations to a peer. If it cannot be reached, there is no reply from it.
-    pub(crate) fn call(
+    pub fn call(
         &self,
         transport: &Arc<dyn Transport>,
         to: NodeTag,

@@ -5,11 +5,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use crate::model::NodeTag;
-use crate::net::{CallError, Lane, Operations, Response, time_budget};
-use crate::node::context::NodeContext;
-use crate::protocol::times::absent_after;
-use crate::wire::FrameError;
+use crate::context::NodeContext;
+use quorate_core::model::NodeTag;
+use quorate_core::wire::FrameError;
+use quorate_net::{CallError, Lane, Operations, Response, time_budget};
+use quorate_protocol::times::absent_after;
 
 /// Decodes a response.
 type Read<T> = fn(&mut Response<'_>) -> Result<T, FrameError>;

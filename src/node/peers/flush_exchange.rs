@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use crate::env::Clock;
-use crate::model::NodeTag;
-use crate::net::{CallError, Lane, Operations, ReplySink, Response, Transport};
-use crate::node::flushes::KnownFlushes;
-use crate::wire::FrameError;
+use crate::flushes::KnownFlushes;
+use quorate_core::model::NodeTag;
+use quorate_core::wire::FrameError;
+use quorate_env::Clock;
+use quorate_net::{CallError, Lane, Operations, ReplySink, Response, Transport};
 
 /// A transport that merges the flushes of each response into the known ones.
 #[derive(Debug)]

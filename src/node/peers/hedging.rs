@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 /// How many more requests may be hedged.
 #[derive(Debug)]
-pub(crate) struct Hedging {
+pub struct Hedging {
     credit: AtomicU32,
 }
 

@@ -1,8 +1,8 @@
 //! Which homes must know a change of a key, while the ring changes.
 
-use crate::model::PartitionId;
-use crate::protocol::{JointVoters, OtherHomes, Voters};
-use crate::ring::View;
+use quorate_core::model::PartitionId;
+use quorate_core::ring::View;
+use quorate_protocol::{JointVoters, OtherHomes, Voters};
 
 /// The groups of homes of which each needs a quorum, by their numbers in [`View::writers`].
 pub(crate) fn voters(view: &View, partition: PartitionId) -> JointVoters {

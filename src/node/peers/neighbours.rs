@@ -7,9 +7,9 @@ use std::sync::{Arc, RwLock};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::model::{NodeTag, read_lock, write_lock};
-use crate::protocol::Contacts;
-use crate::ring::View;
+use quorate_core::model::{NodeTag, read_lock, write_lock};
+use quorate_core::ring::View;
+use quorate_protocol::Contacts;
 
 /// Whom messages and questions about clients must reach.
 #[derive(Debug, Default)]
@@ -77,7 +77,7 @@ impl Neighbours {
     }
 
     /// The other nodes that this one addresses directly, without its attached proxies.
-    pub(crate) fn peers(&self, own: NodeTag, view: &View) -> Vec<NodeTag> {
+    pub fn peers(&self, own: NodeTag, view: &View) -> Vec<NodeTag> {
         let is_direct = |tag| view.is_reachable(tag);
         let mut peers = Vec::from_iter(
             view.members()

@@ -6,33 +6,36 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::model::lock;
+use quorate_core::model::lock;
 
 /// A limit in bytes per second, shared by all tasks of one kind.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub struct Pace {
     bytes_per_s: AtomicU64,
     free_at: Mutex<Option<Instant>>,
 }
 
 impl Pace {
-    pub(crate) const fn new(bytes_per_s: u64) -> Self {
+    /// A limit of so many bytes per second.
+    pub const fn new(bytes_per_s: u64) -> Self {
         Self {
             bytes_per_s: AtomicU64::new(bytes_per_s),
             free_at: Mutex::new(None),
         }
     }
 
-    pub(crate) fn get(&self) -> u64 {
+    /// The limit in bytes per second.
+    pub fn get(&self) -> u64 {
         self.bytes_per_s.load(Ordering::Relaxed).max(1)
     }
 
-    pub(crate) fn set(&self, bytes_per_s: u64) {
+    /// Changes the limit.
+    pub fn set(&self, bytes_per_s: u64) {
         self.bytes_per_s.store(bytes_per_s, Ordering::Relaxed);
     }
 
     /// Accounts for bytes that are transferred from `now` on. Returns when more may follow.
-    pub(crate) fn take(&self, bytes: u64, now: Instant) -> Instant {
+    pub fn take(&self, bytes: u64, now: Instant) -> Instant {
         let ns = u128::from(bytes) * 1_000_000_000 / u128::from(self.get());
         let takes = Duration::from_nanos(u64::try_from(ns).unwrap_or(u64::MAX));
         let mut free_at = lock(&self.free_at);

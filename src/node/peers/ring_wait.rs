@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use crate::ring::View;
+use quorate_core::ring::View;
 
 /// Waits until `end`, or until the ring changes: then a retry may succeed at once.
 pub(crate) async fn wait_for_ring(view: &watch::Receiver<Arc<View>>, end: Instant) {

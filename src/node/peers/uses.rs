@@ -7,12 +7,12 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use crate::model::{NodeTag, lock};
-use crate::wire::OPERATIONS_MAX;
+use quorate_core::model::{NodeTag, lock};
+use quorate_core::wire::OPERATIONS_MAX;
 
 /// The key hashes that wait to be sent, by home.
 #[derive(Debug, Default)]
-pub(crate) struct UseReports {
+pub struct UseReports {
     unsent: Mutex<BTreeMap<NodeTag, Vec<u64>>>,
     first: Notify,
     many: Notify,

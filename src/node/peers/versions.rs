@@ -3,8 +3,10 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use crate::model::lock;
-use crate::wire::{FILL_SINCE, LEASES_SINCE, OlderClient, WIRE_VERSION, WIRE_VERSION_OLDEST};
+use quorate_core::model::lock;
+use quorate_core::wire::{
+    FILL_SINCE, LEASES_SINCE, OlderClient, WIRE_VERSION, WIRE_VERSION_OLDEST,
+};
 
 /// The oldest versions among the other nodes.
 #[derive(Debug)]
@@ -91,7 +93,7 @@ impl WireVersions {
 
     /// Whether all connected native clients know the records of fills.
     #[must_use]
-    pub fn clients_have_fills(&self) -> bool {
+    pub(crate) fn clients_have_fills(&self) -> bool {
         self.oldest_client.load(Ordering::Relaxed) >= FILL_SINCE
     }
 }

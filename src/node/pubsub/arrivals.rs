@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::model::NodeTag;
-use crate::wire::MessageId;
+use quorate_core::model::NodeTag;
+use quorate_core::wire::MessageId;
 
 /// The messages that a proxy has received.
 #[derive(Debug, Default)]

@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::command::Pattern;
-use crate::model::{ChannelKind, NodeTag};
+use quorate_command::Pattern;
+use quorate_core::model::{ChannelKind, NodeTag};
 
 /// A Bloom filter of the subscriptions of a node: one bit for each channel, and one for the literal prefix of each pattern.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ChannelFilter([u8; FILTER_BYTES]);
+pub struct ChannelFilter([u8; FILTER_BYTES]);
 
 /// The place of a subscription in a filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,7 +54,7 @@ pub(crate) struct FilterTicket {
 
 /// The filters of the peers.
 #[derive(Debug, Default)]
-pub(crate) struct PeerInterests {
+pub struct PeerInterests {
     peers: BTreeMap<NodeTag, RequestedFilter>,
     requested: u64,
 }
@@ -209,7 +209,7 @@ impl PeerInterests {
     }
 
     /// A peer has recalled its filter.
-    pub(crate) fn on_recall(&mut self, peer: NodeTag) {
+    pub fn on_recall(&mut self, peer: NodeTag) {
         self.peers.remove(&peer);
     }
 
@@ -234,7 +234,7 @@ impl ChannelFilter {
         bytes.try_into().ok().map(Self)
     }
 
-    pub(crate) const fn as_bytes(&self) -> &[u8] {
+    pub const fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 

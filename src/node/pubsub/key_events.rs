@@ -1,7 +1,7 @@
 //! Keyspace notifications: messages about what happened to keys, for subscribers of `__keyevent@0__:expired` and similar
 //! channels.
 //!
-//! They are switched on for the whole ring: see [`RingPolicy`](crate::node::policy::RingPolicy).
+//! They are switched on for the whole ring: see [`RingPolicy`](crate::policy::RingPolicy).
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-use crate::command::{EventClasses, KeyEvent};
-use crate::model::{ChannelKind, Database, PartitionId, Published, lock};
+use quorate_command::{EventClasses, KeyEvent};
+use quorate_core::model::{ChannelKind, Database, PartitionId, Published, lock};
 
 /// Whose subscribers a message is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +40,7 @@ struct Waiting {
 
 impl KeyEvents {
     /// Sets which messages are wanted.
-    pub fn set(&self, classes: EventClasses) {
+    pub(crate) fn set(&self, classes: EventClasses) {
         self.wanted.store(classes.bits(), Ordering::Relaxed);
     }
 

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use crate::env::ByteBudget;
-use crate::model::lock;
+use quorate_core::model::lock;
+use quorate_env::ByteBudget;
 
 /// Counts the messages that wait for clients.
 pub(super) type Waiting = ByteBudget;

@@ -5,7 +5,7 @@
 //! Redis, a client that does not read fast enough is disconnected.
 
 mod arrivals;
-pub(crate) mod interest;
+pub mod interest;
 mod key_events;
 mod mailbox;
 mod relaying;
@@ -30,9 +30,9 @@ pub use self::mailbox::{
 };
 use self::mailbox::{Room, SHORT_QUEUE_BYTES, Waiting};
 use self::relays::Relays;
-use crate::command::{CHANNEL_BYTES_MAX, PATTERN_BYTES_MAX, Pattern};
-pub use crate::command::{EventClasses, KeyEvent};
-use crate::model::{
+use quorate_command::{CHANNEL_BYTES_MAX, PATTERN_BYTES_MAX, Pattern};
+pub use quorate_command::{EventClasses, KeyEvent};
+use quorate_core::model::{
     ChannelKind, MemoryLimit, MemoryPart, MemoryShare, NodeTag, Published, lock, read_lock,
     write_lock,
 };
@@ -118,7 +118,7 @@ impl Subscriptions {
 
     /// All of them.
     #[must_use]
-    pub const fn all(self) -> usize {
+    pub(crate) const fn all(self) -> usize {
         self.channels + self.patterns + self.shards
     }
 
@@ -222,7 +222,7 @@ impl Channels {
     }
 
     /// How many clients of this node would receive a message.
-    pub fn receivers(&self, message: &Published) -> usize {
+    pub(crate) fn receivers(&self, message: &Published) -> usize {
         self.mailboxes(message.kind, &message.channel).len()
     }
 
@@ -453,11 +453,7 @@ impl Channels {
     }
 
     /// A copy of the filter of this node's subscriptions, for a peer.
-    #[cfg_attr(
-        not(feature = "server"),
-        expect(dead_code, reason = "only nodes have subscribers")
-    )]
-    pub(crate) fn issue_filter(&self, peer: NodeTag) -> ChannelFilter {
+    pub fn issue_filter(&self, peer: NodeTag) -> ChannelFilter {
         self.listeners_mut().interest.issue(peer)
     }
 
@@ -472,7 +468,7 @@ impl Channels {
     }
 
     /// The filters of the peers.
-    pub(crate) fn peer_interests(&self) -> MutexGuard<'_, PeerInterests> {
+    pub fn peer_interests(&self) -> MutexGuard<'_, PeerInterests> {
         lock(&self.peer_interests)
     }
 

@@ -6,8 +6,8 @@ use tokio::time::Instant;
 
 use super::Channels;
 use super::interest::ChannelFilter;
-use crate::model::{ChannelKind, NodeTag, Published, lock};
-use crate::wire::MessageId;
+use quorate_core::model::{ChannelKind, NodeTag, Published, lock};
+use quorate_core::wire::MessageId;
 
 impl Channels {
     /// The number of the next message that this node publishes.

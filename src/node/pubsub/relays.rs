@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::interest::ChannelFilter;
-use crate::model::NodeTag;
+use quorate_core::model::NodeTag;
 
 /// The relays of this proxy. At most one offer is on its way to each member.
 #[derive(Debug, Default)]
@@ -92,7 +92,7 @@ const OVERLAP: Duration = Duration::from_secs(1);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::{Clock, SystemClock};
+    use quorate_env::{Clock, SystemClock};
 
     #[test]
     fn a_relay_is_kept_until_its_successor_has_taken_over() {

@@ -4,7 +4,7 @@ use tokio::sync::watch;
 
 use super::mailbox::MONITOR_BYTES_MAX;
 use super::*;
-use crate::env::{Clock, SystemClock};
+use quorate_env::{Clock, SystemClock};
 
 fn start() -> Instant {
     SystemClock.monotonic()

@@ -1,10 +1,10 @@
 //! Results of updates that arrive as differences from a large value that this node holds.
 
 use super::serve::{Caller, ReplicaService};
-use crate::model::{Body, HashedKey, RecordRef, changes};
-use crate::store::{Accepted, Proposal};
-use crate::wire::differences::Differences;
-use crate::wire::{Operation, Refusal};
+use quorate_core::model::{Body, HashedKey, RecordRef, changes};
+use quorate_core::wire::differences::Differences;
+use quorate_core::wire::{Operation, Refusal};
+use quorate_store::{Accepted, Proposal};
 
 impl ReplicaService {
     /// Whether an operation has differences that can be applied or refused at once.

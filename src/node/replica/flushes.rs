@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::Replica;
-use crate::env::Now;
-use crate::model::{DatabaseSet, HlcTime, Version};
-use crate::wire::{HoldWords, Refusal};
+use quorate_core::model::{DatabaseSet, HlcTime, Version};
+use quorate_core::wire::{HoldWords, Refusal};
+use quorate_env::Now;
 
 impl Replica {
     /// Promises no ballots for keys of these databases until the flush with this number arrives or
@@ -13,7 +13,7 @@ impl Replica {
     ///
     /// Otherwise a proposer could get a promise after the flush was given its version but before it
     /// arrived here. Its update of the old data would then be newer than the flush.
-    pub fn hold(
+    pub(crate) fn hold(
         &self,
         databases: DatabaseSet,
         number: HoldWords,

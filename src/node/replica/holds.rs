@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::model::{Database, DatabaseSet, HlcTime, lock};
-use crate::wire::HoldWords;
+use quorate_core::model::{Database, DatabaseSet, HlcTime, lock};
+use quorate_core::wire::HoldWords;
 
 /// The flushes that have been announced and not carried out yet.
 #[derive(Debug, Default)]
@@ -104,7 +104,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_hold_ends_with_its_flush_or_expires() {
         let holds = Holds::default();
-        let now = crate::env::Clock::monotonic(&crate::env::SystemClock);
+        let now = quorate_env::Clock::monotonic(&quorate_env::SystemClock);
         let zero = DatabaseSet::from_bits(1);
         assert!(holds.begin(zero, (1, 1), now));
         assert!(holds.begin(zero, (2, 1), now));

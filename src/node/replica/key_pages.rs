@@ -6,10 +6,10 @@
 use bytes::Bytes;
 
 use super::Replica;
-use crate::model::PartitionId;
-use crate::protocol::KeysPage;
-use crate::store::{ScanSlice, Store};
-use crate::wire::PAGE_BYTES_MAX;
+use quorate_core::model::PartitionId;
+use quorate_core::wire::PAGE_BYTES_MAX;
+use quorate_protocol::KeysPage;
+use quorate_store::{ScanSlice, Store};
 
 /// A request for one page of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,6 +78,6 @@ fn pages_of_group(replica: &Replica, some: &[KeysWanted], pages: &mut Vec<KeysPa
 }
 
 /// Bytes that may be examined for one answer: one or two milliseconds of work.
-pub const LOOKED_AT_BYTES_MAX: usize = 1024 * 1024;
+pub(crate) const LOOKED_AT_BYTES_MAX: usize = 1024 * 1024;
 /// The number of partitions in a group. Each record is compared with each slice.
 const SLICES_MAX: usize = 16;

@@ -6,17 +6,17 @@ use bytes::Bytes;
 use super::serve::{
     Caller, CallerRing, ReplicaService, accept_answer, evicted_answer, write_answer,
 };
-use crate::command::Effort;
-use crate::env::Now;
-use crate::env::give_way;
-use crate::model::{
+use quorate_command::Effort;
+use quorate_core::model::{
     Body, HashedKey, LargeCollection, Millis, OwnPromise, OwnedKey, Record, RecordRef, Stamp,
     StoredCollection, patched,
 };
-use crate::protocol::Proposed;
-use crate::store::{Accepted, Proposal, ReadyRecord};
-use crate::wire::differences::Differences;
-use crate::wire::{Answer, FrameReader, Operation, Refusal, WireProposal, encode};
+use quorate_core::wire::differences::Differences;
+use quorate_core::wire::{Answer, FrameReader, Operation, Refusal, WireProposal, encode};
+use quorate_env::Now;
+use quorate_env::give_way;
+use quorate_protocol::Proposed;
+use quorate_store::{Accepted, Proposal, ReadyRecord};
 
 /// An operation that may transfer a large value. It no longer borrows from the frame that it came in.
 #[derive(Debug)]
@@ -248,7 +248,7 @@ impl ReplicaService {
     ///
     /// # Errors
     /// As for every home.
-    pub fn accept_collection(
+    pub(crate) fn accept_collection(
         &self,
         key: HashedKey<'_>,
         proposed: &Proposed,

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use super::Replica;
-use crate::model::{HashedKey, Millis, Version, lock};
+use quorate_core::model::{HashedKey, Millis, Version, lock};
 
 /// The keys of such writes.
 #[derive(Debug, Default)]

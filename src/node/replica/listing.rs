@@ -5,10 +5,10 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::serve::ReplicaService;
-use crate::command::Pattern;
-use crate::model::{Database, PartitionId};
-use crate::store::{ListedKey, Store};
-use crate::wire::{KeysRequest, ListedKeys};
+use quorate_command::Pattern;
+use quorate_core::model::{Database, PartitionId};
+use quorate_core::wire::{KeysRequest, ListedKeys};
+use quorate_store::{ListedKey, Store};
 
 struct Search<'a> {
     request: &'a KeysRequest,

@@ -7,16 +7,16 @@ use serde_bytes::Bytes as ByteSlice;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Replica, Written, written};
-use crate::model::{
+use crate::clock::NodeClock;
+use quorate_core::model::{
     Conflicts, Database, DotRange, HashedKey, Keyspaces, Kind, Mergeable, Millis, NodeTag, Record,
     RecordRef, Stamp, Version, lock,
 };
-use crate::net::LARGE_BYTES;
-use crate::node::clock::NodeClock;
-use crate::protocol::{ContextKey, Issuer, reduce};
-use crate::ring::Partitions;
-use crate::store::Merge;
-use crate::wire::{Answer, DotsWanted, Refusal, StatePart, StateWanted};
+use quorate_core::ring::Partitions;
+use quorate_core::wire::{Answer, DotsWanted, Refusal, StatePart, StateWanted};
+use quorate_net::LARGE_BYTES;
+use quorate_protocol::{ContextKey, Issuer, reduce};
+use quorate_store::Merge;
 
 /// What a node needs for mergeable values, besides their records.
 pub struct Merging {
@@ -62,7 +62,7 @@ impl Merging {
 
     /// The random number that the ring drew when it was created; 0 before that.
     #[must_use]
-    pub fn ring_id(&self) -> u64 {
+    pub(crate) fn ring_id(&self) -> u64 {
         (self.ring_id)()
     }
 
@@ -91,13 +91,13 @@ impl Merging {
 
     /// Whether some member lacks the rule for a key, and so could not use a mergeable value there.
     #[must_use]
-    pub fn is_disputed(&self, key: &[u8]) -> bool {
+    pub(crate) fn is_disputed(&self, key: &[u8]) -> bool {
         lock(&self.disputed).of(Database::split(key).1) == Some(true)
     }
 
     /// What authenticates the contexts of a key.
     #[must_use]
-    pub fn context_key(&self, key: &[u8]) -> ContextKey {
+    pub(crate) fn context_key(&self, key: &[u8]) -> ContextKey {
         ContextKey::new(self.ring_id(), key)
     }
 
@@ -105,7 +105,7 @@ impl Merging {
     ///
     /// # Errors
     /// If they would be too far ahead of the clock.
-    pub fn issue(
+    pub(crate) fn issue(
         &self,
         clock: &NodeClock,
         replica: Option<&Replica>,
@@ -133,7 +133,7 @@ impl Merging {
 }
 
 impl Replica {
-    /// Merges a state or a delta into the record of a key; see [`Store::merge`](crate::store::Store::merge).
+    /// Merges a state or a delta into the record of a key; see [`Store::merge`](quorate_store::Store::merge).
     pub(super) fn merge(
         &self,
         key: HashedKey<'_>,

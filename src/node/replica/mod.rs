@@ -33,26 +33,27 @@ use self::holds::Holds;
 use self::late_writes::LateWrites;
 pub use self::merge::Merging;
 pub use self::permit::RingPermit;
+pub(crate) use self::room::Followed;
 use self::room::Room;
-pub use self::room::{Evicted, EvictionTurns, Followed};
+pub use self::room::{Evicted, EvictionTurns};
 pub use self::seals::Seals;
 use self::survey::SurveySources;
 pub use self::sync_state::{SyncState, Voting, voting_delay};
 use super::clock::NodeClock;
 use super::flushes::KnownFlushes;
 use super::peers::versions::WireVersions;
-use crate::env::{Now, give_way};
-use crate::model::{
+use quorate_core::model::{
     Database, Expiry, HashedKey, Hlc, HlcTime, KeyLock, Kind, MemoryLimit, Millis, PartitionId,
     Prior, Record, RecordRef, Stamp, Summary, Version,
 };
-use crate::protocol::MissedExpiry;
-use crate::store::{
+use quorate_core::wire::Refusal;
+pub use quorate_core::wire::differences::Differences;
+use quorate_env::{Now, give_way};
+use quorate_protocol::MissedExpiry;
+use quorate_store::{
     Accepted, Applied, CopySource, ExpiryChange, Floors, KeyList, ListedRecord, Origin, Promised,
     PromisedRecord, Proposal, ReadyRecord, ScanSlice, Store,
 };
-use crate::wire::Refusal;
-pub use crate::wire::differences::Differences;
 
 /// The local copy. Every write must follow its rules, wherever it comes from.
 #[derive(Debug)]
@@ -70,7 +71,7 @@ pub struct Replica {
     /// What it reports in surveys.
     pub survey: SurveySources,
 
-    pub(in crate::node) store: Arc<Store>,
+    pub(crate) store: Arc<Store>,
     value_bytes_max: usize,
     memory: Arc<MemoryLimit>,
     sync_state: SyncState,
@@ -79,8 +80,8 @@ pub struct Replica {
     waits_for_room: AtomicBool,
     /// Signals that records were lost.
     lost: Notify,
-    pub(in crate::node) holds: Holds,
-    pub(in crate::node) unlocks: unlocks::Unlocks,
+    pub(crate) holds: Holds,
+    pub(crate) unlocks: unlocks::Unlocks,
 }
 
 /// The outcome of a write or of a change of expiry.
@@ -137,7 +138,7 @@ impl Replica {
     }
 
     /// The same. `read` also gets the eviction floor; see [`Store::eviction_floor`].
-    pub fn read_with_floor<T>(
+    pub(crate) fn read_with_floor<T>(
         &self,
         key: HashedKey<'_>,
         read: impl FnOnce(Option<RecordRef<'_>>, Version) -> T,
@@ -146,7 +147,7 @@ impl Replica {
     }
 
     /// Like [`Store::hold_still`], if this copy is complete and no flush of the key is in progress.
-    pub(in crate::node) fn vouch_for<T>(
+    pub(crate) fn vouch_for<T>(
         &self,
         key: HashedKey<'_>,
         now: Instant,
@@ -171,7 +172,7 @@ impl Replica {
 
     /// The record of a key, if its value is a large collection: see [`Store::collection`].
     #[must_use]
-    pub fn collection(&self, key: HashedKey<'_>) -> Option<Record> {
+    pub(crate) fn collection(&self, key: HashedKey<'_>) -> Option<Record> {
         self.store.collection(key, Millis(0))
     }
 
@@ -183,13 +184,13 @@ impl Replica {
 
     /// Some keys that transactions have locked before this time, if there may be any. `group` is the next one to look at.
     #[must_use]
-    pub fn locked(&self, group: u16, before: Millis) -> Vec<(Bytes, KeyLock)> {
+    pub(crate) fn locked(&self, group: u16, before: Millis) -> Vec<(Bytes, KeyLock)> {
         self.store.locked(group, before)
     }
 
     /// How many groups there are to look at; none if no key can be locked.
     #[must_use]
-    pub fn groups_with_locks(&self) -> u16 {
+    pub(crate) fn groups_with_locks(&self) -> u16 {
         match self.store.take_has_locked() {
             true => self.store.groups(),
             false => 0,
@@ -198,7 +199,7 @@ impl Replica {
 
     /// See [`Store::takes_change`].
     #[must_use]
-    pub fn takes_change(&self, key: HashedKey<'_>, change: RecordRef<'_>) -> bool {
+    pub(crate) fn takes_change(&self, key: HashedKey<'_>, change: RecordRef<'_>) -> bool {
         self.store.takes_change(key, change)
     }
 
@@ -222,18 +223,8 @@ impl Replica {
 
     /// See [`Store::longest`].
     #[must_use]
-    pub fn longest(&self) -> u64 {
+    pub(crate) fn longest(&self) -> u64 {
         self.store.longest()
-    }
-
-    /// Shows the records of a partition; see [`Store::scan`].
-    pub fn scan(
-        &self,
-        partition: PartitionId,
-        after: Option<u64>,
-        show: impl FnMut(&[u8], RecordRef<'_>) -> bool,
-    ) -> Option<u64> {
-        self.store.scan(partition, after, show)
     }
 
     /// The store, for a change that needs at most so many bytes and that no other node sees. `None`: it has no room, or no collections.
@@ -242,7 +233,7 @@ impl Replica {
     }
 
     /// Shows the records of several partitions of a group; see [`Store::scan_group`].
-    pub fn scan_group(
+    pub(crate) fn scan_group(
         &self,
         slices: &[ScanSlice],
         show: impl FnMut(usize, &[u8], Summary) -> bool,
@@ -300,7 +291,7 @@ impl Replica {
     /// The same for a large value, which is copied and checksummed before its partition is locked.
     /// That takes milliseconds, so call it on a background thread. `is_moved`: whether the key has
     /// moved to other homes meanwhile.
-    pub fn write_large(
+    pub(crate) fn write_large(
         &self,
         key: HashedKey<'_>,
         record: RecordRef<'_>,
@@ -323,7 +314,7 @@ impl Replica {
     }
 
     /// Applies a record only if the current one has the stamp `held` (compare and swap). Returns whether it did.
-    pub fn replace(
+    pub(crate) fn replace(
         &self,
         key: HashedKey<'_>,
         held: Option<Stamp>,
@@ -338,8 +329,8 @@ impl Replica {
         Ok(self.store.replace(key, held, record, ready, now))
     }
 
-    /// Applies a record that a majority of the homes holds; see [`Store::restore`].
-    pub fn restore(
+    /// Applies a record that a majority of the homes holds; see `CopySource::confirmed_at`.
+    pub(crate) fn restore(
         &self,
         key: HashedKey<'_>,
         record: RecordRef<'_>,
@@ -399,7 +390,7 @@ impl Replica {
 
     /// Promises to accept nothing older than `ballot` for a key, and passes the current record, its
     /// lineage and the floors to `show`.
-    pub fn promise<T>(
+    pub(crate) fn promise<T>(
         &self,
         key: HashedKey<'_>,
         ballot: Version,
@@ -422,12 +413,12 @@ impl Replica {
     }
 
     /// Releases a promised ballot that will not be used; see [`Store::release`].
-    pub fn release(&self, key: HashedKey<'_>, ballot: Version) {
+    pub(crate) fn release(&self, key: HashedKey<'_>, ballot: Version) {
         self.store.release(key, ballot);
     }
 
     /// Accepts the result of an update.
-    pub fn accept(
+    pub(crate) fn accept(
         &self,
         key: HashedKey<'_>,
         proposal: Proposal<'_>,
@@ -491,7 +482,7 @@ impl Replica {
     }
 
     /// Changes when a live value expires.
-    pub fn change_expiry(
+    pub(crate) fn change_expiry(
         &self,
         key: HashedKey<'_>,
         expiry: Expiry,
@@ -501,7 +492,7 @@ impl Replica {
     }
 
     /// The same, but only for the value of this version, if that is known.
-    pub fn change_expiry_of(
+    pub(crate) fn change_expiry_of(
         &self,
         key: HashedKey<'_>,
         MissedExpiry { expiry, of }: MissedExpiry,

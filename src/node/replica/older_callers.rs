@@ -1,7 +1,7 @@
 //! Answers for native clients that do not know placeholders, and would take one for a damaged frame.
 
-use crate::model::{Kind, RecordRef, Summary};
-use crate::wire::Answer;
+use quorate_core::model::{Kind, RecordRef, Summary};
+use quorate_core::wire::Answer;
 
 /// Shows a placeholder as the tombstone that it leaves when it expires. So an application can go on reading a key while its
 /// next version computes it.
@@ -30,7 +30,7 @@ pub(super) fn without_placeholder(answer: Answer<'_>) -> Answer<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Millis, Record, Version};
+    use quorate_core::model::{Millis, Record, Version};
 
     #[test]
     fn only_placeholders_become_tombstones() {

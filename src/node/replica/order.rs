@@ -4,15 +4,17 @@ use serde_bytes::Bytes as ByteSlice;
 
 use super::serve::{Caller, Context, ReplicaService, proposed, write_answer};
 use super::{Replica, Voting, Written};
-use crate::env::Now;
-use crate::model::{HashedKey, Millis, RecordRef, Summary, Version};
-use crate::net::LARGE_BYTES;
-use crate::store::{Accepted, Floors, Promised, PromisedRecord, ReadyRecord};
-use crate::wire::{Answer, Operation, Refusal, WireLineage, WireProposal, from_wire, to_wire};
+use quorate_core::model::{HashedKey, Millis, RecordRef, Summary, Version};
+use quorate_core::wire::{
+    Answer, Operation, Refusal, WireLineage, WireProposal, from_wire, to_wire,
+};
+use quorate_env::Now;
+use quorate_net::LARGE_BYTES;
+use quorate_store::{Accepted, Floors, Promised, PromisedRecord, ReadyRecord};
 
 impl Replica {
-    /// See [`Store::apply_once`](crate::store::Store::apply_once).
-    pub fn write_once(
+    /// See [`Store::apply_once`](quorate_store::Store::apply_once).
+    pub(crate) fn write_once(
         &self,
         key: HashedKey<'_>,
         record: RecordRef<'_>,
@@ -32,7 +34,7 @@ impl Replica {
 
     /// Whether a transaction has locked some key lately.
     #[must_use]
-    pub fn may_have_locks(&self) -> bool {
+    pub(crate) fn may_have_locks(&self) -> bool {
         self.store.may_have_locks()
     }
 

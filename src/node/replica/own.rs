@@ -8,11 +8,11 @@ use futures_util::future::BoxFuture;
 
 use super::large::LargeOperation;
 use super::serve::{Caller, CallerRing, Context, ReplicaService, hint_answer, new_hint};
-use crate::env::{Now, Tasks};
-use crate::model::Record;
-use crate::net::LARGE_BYTES;
-use crate::node::handoff::HintReply;
-use crate::wire::{Answer, Operation, Refusal};
+use crate::handoff::HintReply;
+use quorate_core::model::Record;
+use quorate_core::wire::{Answer, Operation, Refusal};
+use quorate_env::{Now, Tasks};
+use quorate_net::LARGE_BYTES;
 
 /// An operation on one key that this node requests of itself.
 #[derive(Clone, Copy)]
@@ -46,7 +46,7 @@ pub(crate) enum SlowOperation {
 impl ReplicaService {
     /// Runs an operation for this node itself. `reply` is that of [`Self::serve`].
     #[inline]
-    pub(in crate::node) fn serve_own<T>(
+    pub(crate) fn serve_own<T>(
         &self,
         request: OwnRequest<'_>,
         mut reply: impl FnMut(Answer<'_>, bool) -> T,
@@ -97,7 +97,7 @@ impl SlowOperation {
     /// Completes the operation. `reply` is that of [`ReplicaService::serve`], and may run on another thread.
     ///
     /// `None`: the node is stopping, or has too much such work.
-    pub(in crate::node) async fn finish<T: Send + 'static>(
+    pub(crate) async fn finish<T: Send + 'static>(
         self,
         service: &Arc<ReplicaService>,
         tasks: &Tasks,
@@ -129,7 +129,7 @@ impl SlowOperation {
 }
 
 /// Whether an operation with this value in it carries a large value, or may be answered with one.
-pub(in crate::node) const fn transfers_large(operation: &Operation<'_>, value: &Bytes) -> bool {
+pub(crate) const fn transfers_large(operation: &Operation<'_>, value: &Bytes) -> bool {
     let is_read = matches!(
         operation,
         Operation::ReadLarge(_) | Operation::QueryLarge(..) | Operation::HintedReadLarge(_)
@@ -138,4 +138,4 @@ pub(in crate::node) const fn transfers_large(operation: &Operation<'_>, value: &
 }
 
 /// The value of an operation that has none.
-pub(in crate::node) static NO_VALUE: Bytes = Bytes::new();
+pub(crate) static NO_VALUE: Bytes = Bytes::new();

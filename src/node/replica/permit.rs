@@ -3,8 +3,8 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use crate::model::{Millis, lock};
-use crate::protocol::Uptime;
+use quorate_core::model::{Millis, lock};
+use quorate_protocol::Uptime;
 
 /// The permit of this node.
 #[derive(Debug, Default)]

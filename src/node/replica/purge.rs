@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use super::serve::ReplicaService;
-use crate::model::HlcTime;
-use crate::ring::Phase;
-use crate::store::{PurgeVote, TombstoneId};
-use crate::wire::{Answer, PURGE_KEYS_MAX, PurgeStep, Refusal, WirePurge, encode};
+use quorate_core::model::HlcTime;
+use quorate_core::ring::Phase;
+use quorate_core::wire::{Answer, PURGE_KEYS_MAX, PurgeStep, Refusal, WirePurge, encode};
+use quorate_store::{PurgeVote, TombstoneId};
 
 impl ReplicaService {
     /// Encodes the result of [`Self::purge`].

@@ -3,10 +3,10 @@
 use serde_bytes::Bytes as ByteSlice;
 
 use super::serve::ReplicaService;
-use crate::command::{Effort, Queries};
-use crate::model::{Body, HashedKey, Millis, Summary};
-use crate::net::LARGE_BYTES;
-use crate::wire::{Answer, FrameReader, encode};
+use quorate_command::{Effort, Queries};
+use quorate_core::model::{Body, HashedKey, Millis, Summary};
+use quorate_core::wire::{Answer, FrameReader, encode};
+use quorate_net::LARGE_BYTES;
 
 /// A state, and what queries have found in it.
 pub(super) struct Queried {

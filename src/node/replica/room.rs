@@ -15,13 +15,13 @@ use tokio::sync::Notify;
 use tracing::warn;
 
 use super::{Replica, Written};
-use crate::env::Clock;
-use crate::model::{
+use quorate_core::model::{
     Database, Epoch, EvictionPolicy, EvictionTurn, HashedKey, Kind, MemoryLimit, Metric, Millis,
     NodeTag, PartitionId, RecordRef, Version, lock,
 };
-use crate::store::{CopySource, EvictedRecords, Eviction, Origin};
-use crate::wire::Refusal;
+use quorate_core::wire::Refusal;
+use quorate_env::Clock;
+use quorate_store::{CopySource, EvictedRecords, Eviction, Origin};
 
 /// The evictions of this node.
 #[derive(Debug, Default)]
@@ -55,7 +55,7 @@ pub(super) struct Room {
 
 /// What came of the eviction of another home.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Followed {
+pub(crate) enum Followed {
     /// So many records were dropped.
     Dropped(u64),
     /// This node keeps its records.
@@ -118,7 +118,7 @@ pub struct Evicted {
 }
 
 impl Replica {
-    /// See [`Store::forget_promises`](crate::store::Store::forget_promises).
+    /// See [`Store::forget_promises`](quorate_store::Store::forget_promises).
     #[cfg(feature = "testing")]
     pub fn forget_promises(&self) {
         self.store.forget_promises();
@@ -238,7 +238,7 @@ impl Replica {
     }
 
     /// Evicts until so many bytes are free, and lets other tasks run in between. Returns the bytes that were evicted.
-    pub async fn evict_ahead(&self, free: u64, clock: &dyn Clock) -> u64 {
+    pub(crate) async fn evict_ahead(&self, free: u64, clock: &dyn Clock) -> u64 {
         // Computed once: until freed memory is returned to the system, measurements count it as used.
         let wanted = self.memory.used(self.store.bytes()).saturating_add(free);
         let lack = wanted.saturating_sub(self.memory.bytes().unwrap_or(u64::MAX));
@@ -297,7 +297,7 @@ impl Replica {
         Turn { bytes, cost }
     }
 
-    /// See [`Store::set_only_home`](crate::store::Store::set_only_home).
+    /// See [`Store::set_only_home`](quorate_store::Store::set_only_home).
     pub fn set_only_home(&self, is_only_home: bool) {
         self.store.set_only_home(is_only_home);
     }
@@ -331,7 +331,12 @@ impl Replica {
 
     /// Drops the records that another home has evicted, unless this node may use much more memory than that one.
     /// `memory`: the limit of the other home; 0: the records are dropped in any case.
-    pub fn follow_eviction(&self, eviction: &Eviction<'_>, memory: u64, wall: Millis) -> Followed {
+    pub(crate) fn follow_eviction(
+        &self,
+        eviction: &Eviction<'_>,
+        memory: u64,
+        wall: Millis,
+    ) -> Followed {
         let own = self.memory.bytes().unwrap_or(u64::MAX);
         if memory > 0 && own / 4 * 3 > memory {
             return Followed::Kept;
@@ -380,7 +385,7 @@ impl Replica {
     /// If the limit was lowered, or clients suddenly need much memory for something else, it takes seconds to evict
     /// enough. Writes are not refused meanwhile. Each evicts twice the bytes that it adds, so that records still shrink.
     #[must_use]
-    pub fn make_room(&self, growth: usize, wall: Millis) -> bool {
+    pub(crate) fn make_room(&self, growth: usize, wall: Millis) -> bool {
         self.try_make_room(growth, wall).is_ok()
     }
 
@@ -460,7 +465,7 @@ impl Replica {
     /// Applies a record that another home holds, while this node copies its partition.
     ///
     /// The record may be older than others that this node has evicted since it started. One of those could have been a
-    /// newer one of the same key, so it is not applied then ([`Store::eviction_floor`](crate::store::Store::eviction_floor)).
+    /// newer one of the same key, so it is not applied then ([`Store::eviction_floor`](quorate_store::Store::eviction_floor)).
     /// But a key that is never evicted was not among them, and nobody would write it again.
     ///
     /// # Errors
@@ -494,7 +499,7 @@ impl Replica {
         Ok(written)
     }
 
-    /// See [`Store::merge_floor`](crate::store::Store::merge_floor). Keys that are never evicted stay: the other home has
+    /// See [`Store::merge_floor`](quorate_store::Store::merge_floor). Keys that are never evicted stay: the other home has
     /// missed them.
     pub fn merge_floor(
         &self,
@@ -525,13 +530,13 @@ impl Replica {
             .collect()
     }
 
-    /// See [`Store::uses`](crate::store::Store::uses).
+    /// See [`Store::uses`](quorate_store::Store::uses).
     #[must_use]
     pub fn uses(&self, key: &[u8]) -> u8 {
         self.store.uses(key)
     }
 
-    /// See [`Store::raise_uses`](crate::store::Store::raise_uses).
+    /// See [`Store::raise_uses`](quorate_store::Store::raise_uses).
     pub fn raise_uses(&self, key: &[u8], uses: u8) {
         self.store.raise_uses(key, uses);
     }
@@ -571,7 +576,7 @@ impl Replica {
 
     /// See [`MemoryLimit::slows`].
     #[must_use]
-    pub fn slows(&self, growth: usize) -> bool {
+    pub(crate) fn slows(&self, growth: usize) -> bool {
         self.memory.slows(self.store.bytes(), growth as u64)
     }
 
@@ -700,10 +705,10 @@ const UNSENT_MAX: usize = 1_024;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Expiry, Hlc, HlcTime, KeyHasher};
-    use crate::node::replica::SyncState;
-    use crate::ring::Partitions;
-    use crate::store::{Limits, Store};
+    use crate::replica::SyncState;
+    use quorate_core::model::{Expiry, Hlc, HlcTime, KeyHasher};
+    use quorate_core::ring::Partitions;
+    use quorate_store::{Limits, Store};
 
     /// With a limit of one megabyte.
     fn replica(hasher: KeyHasher, partitions: Partitions) -> Replica {

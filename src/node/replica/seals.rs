@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-use crate::model::{HlcTime, PartitionId};
+use quorate_core::model::{HlcTime, PartitionId};
 
 /// What a restart has left of each partition.
 #[derive(Debug)]

@@ -8,24 +8,24 @@ use tokio::sync::watch;
 use super::merge::{Merging, reply_with_state};
 use super::older_callers::without_placeholder;
 use super::{Followed, Replica, Written};
-use crate::command::Effort;
-use crate::env::{Clock, Now};
-use crate::model::{
+use crate::handoff::{Handoff, HintReply, MissedRef, NewHint};
+use crate::leases::Leases;
+use quorate_command::Effort;
+use quorate_core::model::{
     HashedKey, KeyHasher, KeyUsage, Kind, Millis, NodeTag, PartitionId, Record, RecordRef, Summary,
     Version, check_key, lock,
 };
-use crate::net::LARGE_BYTES;
-use crate::node::handoff::{Handoff, HintReply, MissedRef, NewHint};
-use crate::node::leases::Leases;
-use crate::protocol::{MissedExpiry, RingProgress};
-use crate::ring::{LossState, MemberState, Partitions, Phase, RingRecord, View};
-use crate::store::{
-    Accepted, Eviction, EvictionCheck, ExpiryChange, KeyFilter, PrefetchedHashes, Proposal,
-};
-use crate::wire::differences::Differences;
-use crate::wire::{
+use quorate_core::ring::{LossState, MemberState, Partitions, Phase, RingRecord, View};
+use quorate_core::wire::differences::Differences;
+use quorate_core::wire::{
     Answer, DotsWanted, Operation, OperationClass, OperationRole, Refusal, StateWanted,
     WireEviction, WireExpiry, WireProposal, WireVersion, from_wire, to_wire,
+};
+use quorate_env::{Clock, Now};
+use quorate_net::LARGE_BYTES;
+use quorate_protocol::{MissedExpiry, RingProgress};
+use quorate_store::{
+    Accepted, Eviction, EvictionCheck, ExpiryChange, KeyFilter, PrefetchedHashes, Proposal,
 };
 
 /// Serves this node's records and hints.
@@ -79,7 +79,7 @@ pub struct Caller {
 impl Caller {
     /// This node itself.
     #[must_use]
-    pub const fn own(wall: Millis) -> Self {
+    pub(crate) const fn own(wall: Millis) -> Self {
         Self { wall, is_own: true }
     }
 
@@ -109,13 +109,13 @@ pub struct CallerRing {
 }
 
 impl Replica {
-    /// See [`Store::prefetch`](crate::store::Store::prefetch).
+    /// See [`Store::prefetch`](quorate_store::Store::prefetch).
     pub fn prefetch<K: AsRef<[u8]>>(&self, keys: impl Iterator<Item = K>) -> PrefetchedHashes {
         self.store.prefetch(keys)
     }
 
-    /// See [`Store::prefetch_for_votes`](crate::store::Store::prefetch_for_votes).
-    pub fn prefetch_for_votes<K: AsRef<[u8]>>(&self, keys: impl Iterator<Item = K>) {
+    /// See [`Store::prefetch_for_votes`](quorate_store::Store::prefetch_for_votes).
+    pub(crate) fn prefetch_for_votes<K: AsRef<[u8]>>(&self, keys: impl Iterator<Item = K>) {
         self.store.prefetch_for_votes(keys);
     }
 
@@ -686,7 +686,7 @@ fn expiry_answer(changed: Result<ExpiryChange, Refusal>) -> Answer<'static> {
 
 /// The answer of a home that was asked to accept a result.
 #[must_use]
-pub fn accept_answer(accepted: Result<Accepted, Refusal>) -> Answer<'static> {
+pub(crate) fn accept_answer(accepted: Result<Accepted, Refusal>) -> Answer<'static> {
     match accepted {
         Ok(Accepted::Accepted) => Answer::Accepted(false),
         Ok(Accepted::Refused { by }) => Answer::Preempted(to_wire(by)),

@@ -5,11 +5,11 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use super::Replica;
-use crate::env::{Clock, Rationed, Tasks};
-use crate::model::{Flushes, Millis, NodeTag, PartitionKeys};
-use crate::ring::View;
-use crate::store::{Inventory, Store};
-use crate::wire::NodeTraffic;
+use quorate_core::model::{Flushes, Millis, NodeTag, PartitionKeys};
+use quorate_core::ring::View;
+use quorate_core::wire::NodeTraffic;
+use quorate_env::{Clock, Rationed, Tasks};
+use quorate_store::{Inventory, Store};
 
 /// Knows what the Redis clients of this node do.
 pub trait TrafficSource: Debug + Send + Sync {
@@ -91,7 +91,7 @@ impl Replica {
 
     /// For a caller that cannot wait: the inventory of as many partitions as can be counted in a few milliseconds.
     #[must_use]
-    pub fn partial_inventory(&self, wall: Millis) -> Inventory {
+    pub(crate) fn partial_inventory(&self, wall: Millis) -> Inventory {
         let (now, mut inventory) = (self.clock.read(wall).millis(), Inventory::default());
         for group in 0..self.store.groups() {
             if inventory.records < PARTIAL_RECORDS {

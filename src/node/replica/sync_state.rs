@@ -8,10 +8,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Replica;
-use crate::env::Now;
-use crate::model::{Millis, NodeTag, PartitionId, Version, lock};
-use crate::ring::{Emptied, Partitions};
-use crate::store::Store;
+use quorate_core::model::{Millis, NodeTag, PartitionId, Version, lock};
+use quorate_core::ring::{Emptied, Partitions};
+use quorate_env::Now;
+use quorate_store::Store;
 
 /// For which partitions a replica is complete, that is, holds everything that it ever acknowledged.
 ///
@@ -33,7 +33,7 @@ pub struct SyncState {
     changes: AtomicU64,
     /// Partitions that are complete as soon as this node acts by the epoch in which they begin empty.
     fresh: Mutex<BTreeMap<PartitionId, u64>>,
-    /// See [`View::collects`](crate::ring::View::collects): the last epoch for which that is done.
+    /// See [`View::collects`](quorate_core::ring::View::collects): the last epoch for which that is done.
     collected_in: AtomicU64,
     /// See [`Replica::saw_reopening`].
     saw_reopening: AtomicBool,
@@ -207,7 +207,7 @@ impl Replica {
     }
 
     /// Voids what the ring has given up.
-    pub fn give_up(&self, emptied: &[Emptied], wall: Millis) {
+    pub(crate) fn give_up(&self, emptied: &[Emptied], wall: Millis) {
         for Emptied {
             up_to, partitions, ..
         } in emptied
@@ -231,7 +231,7 @@ impl Replica {
     }
 
     /// These partitions begin empty in this epoch, and this node has acknowledged nothing in it yet.
-    pub fn set_fresh(&self, partitions: &[PartitionId], epoch: u64) {
+    pub(crate) fn set_fresh(&self, partitions: &[PartitionId], epoch: u64) {
         let lacking = partitions
             .iter()
             .filter(|partition| !self.is_complete(**partition));
@@ -313,7 +313,7 @@ pub struct Voting {
     /// The time.
     pub now: Now,
     /// Proposers need its vote, but do not use its state, which may be incomplete; see
-    /// [`View::is_other`](crate::ring::View::is_other).
+    /// [`View::is_other`](quorate_core::ring::View::is_other).
     pub is_other: bool,
 }
 

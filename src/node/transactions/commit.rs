@@ -11,10 +11,10 @@ use super::messages::AfterCommit;
 use super::placement::FEW_SLOTS;
 use super::slots::Slot;
 use super::{SHORT_BYTES, Setback, Transactions, not_applied};
-use crate::command::{LOCKED_MS_MAX, Reply, Step, StepReply, Write};
-use crate::model::{TransactionId, lock};
-use crate::node::consensus::{Unlocked, UpdateError};
-use crate::wire::Refusal;
+use crate::consensus::{Unlocked, UpdateError};
+use quorate_command::{LOCKED_MS_MAX, Reply, Step, StepReply, Write};
+use quorate_core::model::{TransactionId, lock};
+use quorate_core::wire::Refusal;
 
 impl Transactions {
     /// Commits the changes of the states and unlocks all keys. If there are changes, `on_commit` runs in between.

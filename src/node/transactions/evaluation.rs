@@ -7,9 +7,9 @@ use tokio::time::Instant;
 
 use super::work::Work;
 use super::{SHORT_BYTES, Transactions};
-use crate::command::{Context, Limit, Reply, State, States, apply_all_in};
-use crate::model::{Database, Millis, lock};
-use crate::node::consensus::UpdateError;
+use crate::consensus::UpdateError;
+use quorate_command::{Context, Limit, Reply, State, States, apply_all_in};
+use quorate_core::model::{Database, Millis, lock};
 
 /// The result of running the commands once.
 pub(super) enum Effect {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::Transactions;
-use crate::model::Millis;
+use quorate_core::model::Millis;
 
 impl Transactions {
     /// Looks for old locks in this node's records, for as long as the tasks of the node run.

@@ -13,9 +13,9 @@ use super::messages::AfterCommit;
 use super::placement::KEYS_CONSIDERED;
 use super::queues::{QueueId, Ticket};
 use super::{PAUSE, SHORT_BYTES, Setback, Transactions};
-use crate::command::{ReceiverCounts, Reply, State, States};
-use crate::model::{HlcTime, KeyLock, Millis, TransactionId, lock};
-use crate::node::consensus::UpdateError;
+use crate::consensus::UpdateError;
+use quorate_command::{ReceiverCounts, Reply, State, States};
+use quorate_core::model::{HlcTime, KeyLock, Millis, TransactionId, lock};
 
 /// Transactions that are committed together.
 struct CommitGroup<'a> {

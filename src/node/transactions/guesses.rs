@@ -10,8 +10,8 @@ use bytes::Bytes;
 use super::snapshot::bytes_wanted;
 use super::work::{Need, Work};
 use super::{KEYS_MAX, Transactions};
-use crate::command::{Change, Guess, State};
-use crate::model::lock;
+use quorate_command::{Change, Guess, State};
+use quorate_core::model::lock;
 
 /// The guesses of one run.
 struct Guesses {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::model::lock;
+use quorate_core::model::lock;
 
 /// When each was last waited for, by its hash. The mutex is never held across an await.
 #[derive(Debug, Default)]

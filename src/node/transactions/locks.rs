@@ -19,9 +19,9 @@ use tokio::time::{Instant, sleep};
 use super::snapshot::bytes_wanted;
 use super::work::{Need, Work};
 use super::{KEYS_AT_ONCE, Setback, Transactions, not_applied};
-use crate::command::{Lack, Reply, State, States, Step, StepReply};
-use crate::model::{Database, HlcTime, KeyLock, Kind, Millis, NodeTag};
-use crate::node::consensus::{INQUIRE_AFTER, LockWait, UpdateError, Updater, Waited};
+use crate::consensus::{INQUIRE_AFTER, LockWait, UpdateError, Updater, Waited};
+use quorate_command::{Lack, Reply, State, States, Step, StepReply};
+use quorate_core::model::{Database, HlcTime, KeyLock, Kind, Millis, NodeTag};
 
 /// Shows other nodes that an attempt is alive.
 pub(super) struct Lease<'a> {

@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 
 use super::work::{Messenger, Notes, Work};
-use crate::command::Reply;
-use crate::model::{Published, lock};
+use quorate_command::Reply;
+use quorate_core::model::{Published, lock};
 
 /// What the transactions of a group need after the commit, while no other node may unlock their keys.
 #[derive(Default)]
@@ -74,7 +74,7 @@ impl Work {
     }
 
     /// Gives each `PUBLISH` outside a script its reply, in place of the number of its message.
-    pub(in crate::node) fn fill_in_receivers(&self, replies: &mut [Reply]) {
+    pub(crate) fn fill_in_receivers(&self, replies: &mut [Reply]) {
         let notes = lock(&self.notes);
         for ((_, joint), reply) in self.slices.iter().flatten().zip(replies) {
             if let (Some(_), Reply::Integer(number)) = (joint.message(), &*reply) {

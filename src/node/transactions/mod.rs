@@ -76,16 +76,17 @@ use self::hot_keys::HotKeys;
 use self::queues::{Queues, Ticket};
 use self::slots::Slots;
 use self::unlocking::Unlocking;
+pub(crate) use self::work::SLICE_COMMANDS;
+pub use self::work::WatchedKey;
 pub(crate) use self::work::{Messenger, Notes, Work};
-pub use self::work::{SLICE_COMMANDS, WatchedKey};
 use super::consensus::{UPDATED_BYTES_MAX, UpdateError, Updater};
-use crate::command::Reply;
-use crate::model::{MemoryPart, MemoryShare, Metric, counters};
-use crate::node::context::NodeContext;
+use crate::context::NodeContext;
+use quorate_command::Reply;
+use quorate_core::model::{MemoryPart, MemoryShare, Metric, counters};
 
 counters! {
     /// What is counted about transactions.
-    pub struct TransactionStats {
+    pub(crate) struct TransactionStats {
         committed = "transactions", "Transactions on several keys that have changed something";
         groups = "transaction_groups", "Groups in which transactions on several keys were committed";
         repeated = "transactions_repeated", "Attempts of transactions on several keys that others have prevented";
@@ -142,7 +143,7 @@ impl Transactions {
 
     /// Its rows in `/metrics`.
     #[must_use]
-    pub fn metrics(&self) -> Vec<Metric> {
+    pub(crate) fn metrics(&self) -> Vec<Metric> {
         self.0.stats.metrics()
     }
 

@@ -12,9 +12,9 @@ use tokio::time::Instant;
 
 use super::slots::Slot;
 use super::{PAUSE, Transactions};
-use crate::model::{NodeTag, PartitionId, TransactionId};
-use crate::node::consensus::UpdateError;
-use crate::protocol::Liveness;
+use crate::consensus::UpdateError;
+use quorate_core::model::{NodeTag, PartitionId, TransactionId};
+use quorate_protocol::Liveness;
 
 impl Transactions {
     /// Waits for a free decision record that can be written, beside one of these keys.

@@ -11,9 +11,9 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::work::Work;
-use crate::command::Reply;
-use crate::model::{KeyHasher, lock};
-use crate::node::consensus::UpdateError;
+use crate::consensus::UpdateError;
+use quorate_command::Reply;
+use quorate_core::model::{KeyHasher, lock};
 
 /// The number of a queue; later ones are greater.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]

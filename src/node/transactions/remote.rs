@@ -4,9 +4,9 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 
 use super::{Setback, Transactions, not_applied};
-use crate::command::{Change, Context, Lack, Limit, State, States, Step};
-use crate::model::{Database, KeyLock, Millis};
-use crate::node::consensus::UpdateError;
+use crate::consensus::UpdateError;
+use quorate_command::{Change, Context, Lack, Limit, State, States, Step};
+use quorate_core::model::{Database, KeyLock, Millis};
 
 impl Transactions {
     /// Asks the homes for what `lack` finds missing in any of these states. Returns whether anything was.

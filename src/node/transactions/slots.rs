@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-use crate::model::lock;
+use quorate_core::model::lock;
 
 /// The numbers of decision records that are not free.
 #[derive(Debug)]
@@ -87,7 +87,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::env::{Clock, SystemClock};
+    use quorate_env::{Clock, SystemClock};
 
     #[tokio::test]
     async fn an_abandoned_slot_is_not_used_while_its_record_lasts() {

@@ -8,16 +8,16 @@ use tokio::time::{Instant, sleep};
 use super::evaluation::Effect;
 use super::work::{Need, WatchedKey, Work};
 use super::{KEYS_AT_ONCE, PAUSE, Setback, Transactions, not_applied};
-use crate::command::{Change, Reply, Sighting, State, States};
-use crate::model::{Database, KeyLock, LARGE_COLLECTION_BYTES, Millis};
-use crate::node::consensus::{PendingUpdate, UpdateError};
+use crate::consensus::{PendingUpdate, UpdateError};
+use quorate_command::{Change, Reply, Sighting, State, States};
+use quorate_core::model::{Database, KeyLock, LARGE_COLLECTION_BYTES, Millis};
 
 impl Transactions {
     /// The content version of each key. Waits for transactions that have locked them.
     ///
     /// # Errors
     /// If one of them cannot be read.
-    pub async fn sightings(&self, keys: &[Bytes]) -> Result<Vec<Sighting>, UpdateError> {
+    pub(crate) async fn sightings(&self, keys: &[Bytes]) -> Result<Vec<Sighting>, UpdateError> {
         let wanted = Vec::from_iter(keys.iter().map(|key| (key.clone(), Need::Version)));
         let mut sightings = Vec::with_capacity(keys.len());
         for round in wanted.chunks(KEYS_AT_ONCE) {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::future::{JoinAll, join_all};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-use crate::model::lock;
+use quorate_core::model::lock;
 
 /// Its size is bounded by the number of decision records.
 #[derive(Debug, Default)]

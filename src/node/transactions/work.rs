@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
-use crate::command::{Commands, Host, Listing, Listings, Sighting, States, is_unchanged};
-use crate::model::Published;
+use quorate_command::{Commands, Host, Listing, Listings, Sighting, States, is_unchanged};
+use quorate_core::model::Published;
 
 /// A transaction. It may be evaluated several times, each time on other states.
 #[derive(Debug, Clone)]
@@ -21,7 +21,7 @@ pub(crate) struct Work {
     pub(super) watched: Arc<[WatchedKey]>,
     pub(super) listings: Arc<Listings>,
     /// Shared by all clones.
-    pub(in crate::node) notes: Arc<Mutex<Notes>>,
+    pub(crate) notes: Arc<Mutex<Notes>>,
     /// The size of its commands.
     pub(crate) bytes: usize,
     /// Whether it never changes anything.
@@ -38,10 +38,10 @@ pub(crate) struct Work {
     pub(super) found_last: usize,
     /// It stands for commands that can also run singly, and is refused if its replies have more bytes than this, or if it reaches
     /// a limit that they would not.
-    pub(in crate::node) replies_max: Option<usize>,
+    pub(crate) replies_max: Option<usize>,
     pub(super) messenger: Arc<dyn Messenger>,
     /// It fills in [`Notes::written`], and therefore joins no group.
-    pub(in crate::node) notes_writes: bool,
+    pub(crate) notes_writes: bool,
 }
 
 /// Reaches the subscribers of all nodes.
@@ -63,15 +63,15 @@ pub(super) enum Need {
 /// What the last evaluation has left for the coordinator.
 #[derive(Debug, Default)]
 pub(crate) struct Notes {
-    pub(in crate::node) host: Host,
+    pub(crate) host: Host,
     /// Patterns of keys that scripts wanted to list.
-    pub(in crate::node) unlisted: BTreeSet<Listing>,
+    pub(crate) unlisted: BTreeSet<Listing>,
     /// What it publishes.
     pub(crate) messages: Vec<Published>,
     /// How many clients have received each of these.
     pub(super) receivers: Vec<u64>,
     /// The keys that it has changed, as they were right afterwards.
-    pub(in crate::node) written: BTreeMap<Bytes, Sighting>,
+    pub(crate) written: BTreeMap<Bytes, Sighting>,
 }
 
 /// A key that must not have changed since `WATCH`.
@@ -131,7 +131,7 @@ impl Work {
     }
 
     /// Lets scripts list these keys of a database. They will probably use them, too.
-    pub(in crate::node) fn add_listing(&mut self, listing: Listing, keys: Vec<Bytes>) {
+    pub(crate) fn add_listing(&mut self, listing: Listing, keys: Vec<Bytes>) {
         let ring_keys = keys.iter().map(|key| listing.0.key(key).into_owned());
         self.keys
             .extend(ring_keys.map(|key| (key.into(), Need::Value)));
@@ -146,7 +146,7 @@ impl Work {
     }
 
     /// The keys whose values it reads.
-    pub(in crate::node) fn read_keys(&self) -> impl Iterator<Item = &Bytes> {
+    pub(crate) fn read_keys(&self) -> impl Iterator<Item = &Bytes> {
         let keys = self.keys.iter();
         keys.filter_map(|(key, need)| (*need == Need::Value).then_some(key))
     }
@@ -175,5 +175,5 @@ fn sliced(commands: Commands) -> Arc<[Commands]> {
 }
 
 /// So many short commands take less than a millisecond.
-pub const SLICE_COMMANDS: usize = 256;
+pub(crate) const SLICE_COMMANDS: usize = 256;
 const FEW_BYTES: usize = 128 * 1024;

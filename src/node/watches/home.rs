@@ -8,9 +8,9 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout, timeout_at};
 
 use super::Watches;
-use crate::model::{HashedKey, NodeTag, Summary, lock};
-use crate::protocol::{ALL_KEYS, SESSION_AT_HOME, Uptime, WatchHost, poll_hold};
-use crate::wire::{ChangedKey, PrefixPosition, WatchNotice, WatchedState};
+use quorate_core::model::{HashedKey, NodeTag, Summary, lock};
+use quorate_core::wire::{ChangedKey, PrefixPosition, WatchNotice, WatchedState};
+use quorate_protocol::{ALL_KEYS, SESSION_AT_HOME, Uptime, WatchHost, poll_hold};
 
 impl Watches {
     /// Whether any change may be of interest.

@@ -15,11 +15,11 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 
 use self::prefixes::PrefixFollowers;
-use crate::env::Clock;
-use crate::model::{MemoryPart, Millis, NodeTag, Quorum, lock, read_lock, write_lock};
-pub use crate::protocol::WatchEnd;
-use crate::protocol::{PrefixLog, SESSION_AT_HOME, Uptime, WatchHost, WatchRing, WatchTable};
-use crate::ring::View;
+use quorate_core::model::{MemoryPart, Millis, NodeTag, Quorum, lock, read_lock, write_lock};
+use quorate_core::ring::View;
+use quorate_env::Clock;
+pub use quorate_protocol::WatchEnd;
+use quorate_protocol::{PrefixLog, SESSION_AT_HOME, Uptime, WatchHost, WatchRing, WatchTable};
 
 /// Wants to know when a key may have changed.
 pub trait Follower: Send + Sync {

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::WeakFollower;
-use crate::model::lock;
-use crate::protocol::{PrefixLog, WatchEnd};
-use crate::wire::ChangedKey;
+use quorate_core::model::lock;
+use quorate_core::wire::ChangedKey;
+use quorate_protocol::{PrefixLog, WatchEnd};
 
 /// Those of one node.
 #[derive(Debug, Default)]

@@ -5,11 +5,11 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::Proposed;
-use crate::model::{Body, Kind, Stamp};
+use quorate_core::model::{Body, Kind, Stamp};
 
 /// The latest differences of all keys, up to [`BYTES_MAX`].
 #[derive(Debug, Default)]
-pub(crate) struct DifferenceLog {
+pub struct DifferenceLog {
     entries: VecDeque<Logged>,
     bytes: usize,
 }
@@ -24,7 +24,8 @@ struct Logged {
 }
 
 impl DifferenceLog {
-    pub(crate) fn add(&mut self, key_hash: u64, proposed: &Proposed) {
+    /// Remembers how a proposed result differs from the state before it.
+    pub fn add(&mut self, key_hash: u64, proposed: &Proposed) {
         let (Some((from, difference)), Body::Large(_)) = (&proposed.change, &proposed.record.body)
         else {
             return;
@@ -46,12 +47,7 @@ impl DifferenceLog {
 
     /// The differences that lead from one state of a key to another, each with the kind of its result. `None`: the second
     /// does not stem from the first, or some of them are forgotten.
-    pub(crate) fn between(
-        &self,
-        key_hash: u64,
-        from: Stamp,
-        mut to: Stamp,
-    ) -> Option<Vec<(Kind, Bytes)>> {
+    pub fn between(&self, key_hash: u64, from: Stamp, mut to: Stamp) -> Option<Vec<(Kind, Bytes)>> {
         let (mut chain, mut earlier) = (Vec::new(), self.entries.iter().rev());
         while to > from {
             let logged = earlier.find(|logged| logged.key_hash == key_hash && logged.to == to)?;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use super::lineage::Verdict;
 use super::{Lineage, Promise, Proposed, Updated, Updates};
-use crate::command::{Change, Context, Limit, Reply, State, Step, TOO_LATE};
-use crate::model::{Body, Database, Flushes, Kind, Millis, Record, Version};
-use crate::wire::{RESPONSE_VALUES_BYTES_MAX, Refusal};
+use quorate_command::{Change, Context, Limit, Reply, State, Step, TOO_LATE};
+use quorate_core::model::{Body, Database, Flushes, Kind, Millis, Record, Version};
+use quorate_core::wire::{RESPONSE_VALUES_BYTES_MAX, Refusal};
 
 /// Updates, and the state to apply them to. It needs nothing else, so that slow work can be moved to a thread
 /// where it does not delay other requests.

@@ -4,9 +4,9 @@ use std::slice;
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Reply, StepReply};
-use crate::model::{HlcTime, LineageScope, NodeTag, Version};
-use crate::wire::{FrameReader, encode};
+use quorate_command::{Reply, StepReply};
+use quorate_core::model::{HlcTime, LineageScope, NodeTag, Version};
+use quorate_core::wire::{FrameReader, encode};
 
 /// Identifies the updates that one coordinator sent together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -172,7 +172,7 @@ impl Lineage {
 
     /// Nothing is known about updates that began before this moment and are not listed.
     #[must_use]
-    pub const fn known_from(&self) -> HlcTime {
+    pub(crate) const fn known_from(&self) -> HlcTime {
         self.known_from
     }
 
@@ -279,7 +279,7 @@ const SHORT_REPLIES_BYTES_MAX: usize = 64;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{KeyLock, TransactionId};
+    use quorate_core::model::{KeyLock, TransactionId};
 
     fn id(coordinator: u64, sequence: u64) -> UpdateId {
         UpdateId {

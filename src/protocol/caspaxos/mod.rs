@@ -55,11 +55,11 @@ pub use updates::{Updated, Updates};
 use self::newest::{is_doubtful, lacks_lineage, newest};
 use self::one_round::OneRound;
 use self::votes::{Vote, awaited, is_refused, none};
-use crate::command::Change;
+use quorate_command::Change;
 
 use super::quorum::{QuorumNotMet, Replicas, Voters, replica_bit};
-use crate::model::{Backoff, Flushes, HlcTime, Millis, Record, Stamp, Version};
-use crate::wire::Refusal;
+use quorate_core::model::{Backoff, Flushes, HlcTime, Millis, Record, Stamp, Version};
+use quorate_core::wire::Refusal;
 
 /// What the driver has to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,7 +91,7 @@ pub struct Proposed {
     /// The updates in it.
     pub lineage: Lineage,
     /// How its value differs from that of another state, if it is long and the difference is short. See
-    /// [`difference`](crate::model::difference).
+    /// [`difference`](quorate_core::model::difference).
     pub change: Option<(Stamp, Bytes)>,
 }
 
@@ -177,7 +177,7 @@ impl UpdateOp {
     pub fn new(plan: UpdatePlan, of: Vec<Updates>) -> Self {
         let none = Version {
             hlc: HlcTime(0),
-            node: crate::model::NodeTag(0),
+            node: quorate_core::model::NodeTag(0),
         };
         Self {
             plan,
@@ -412,7 +412,7 @@ impl UpdateOp {
     }
 
     /// The total length of the changes.
-    pub(crate) fn changes_bytes(&self) -> usize {
+    pub fn changes_bytes(&self) -> usize {
         let changes = self.of.iter().flat_map(|updates| &updates.changes);
         changes.map(Change::bytes).sum()
     }

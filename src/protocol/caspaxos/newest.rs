@@ -2,8 +2,8 @@
 
 use super::votes::Vote;
 use super::{Lineage, Promise, UpdatePlan, overwritten};
-use crate::model::{Stamp, Version};
-use crate::protocol::quorum::{Replicas, count};
+use crate::quorum::{Replicas, count};
+use quorate_core::model::{Stamp, Version};
 
 /// The newest version among these promises, how many homes hold it, and up to which version others have evicted.
 fn newest_version(promises: &[&Promise]) -> (Option<Stamp>, u8, Version) {

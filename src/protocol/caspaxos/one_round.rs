@@ -19,8 +19,8 @@ use super::votes::{Vote, none};
 use super::{
     Basis, Evaluated, Phase, Promise, UpdateAction, UpdateOp, UpdatePlan, Updated, overwritten,
 };
-use crate::model::{Body, HlcTime, Kind, Millis, OwnPromise, Version};
-use crate::protocol::Voters;
+use crate::Voters;
+use quorate_core::model::{Body, HlcTime, Kind, Millis, OwnPromise, Version};
 
 /// How far the attempt has come.
 #[derive(Debug, Default)]

@@ -8,8 +8,8 @@
 
 use super::votes::Vote;
 use super::{Lineage, Promise, UpdatePlan};
-use crate::model::{Kind, LineageScope, Stamp, Version};
-use crate::protocol::quorum::{Replicas, count};
+use crate::quorum::{Replicas, count};
+use quorate_core::model::{Kind, LineageScope, Stamp, Version};
 
 type Votes = [Option<Vote<Promise>>];
 

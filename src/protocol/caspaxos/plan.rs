@@ -1,8 +1,8 @@
 //! Which homes decide updates of a key.
 
 use super::votes::Vote;
-use crate::model::Database;
-use crate::protocol::JointVoters;
+use crate::JointVoters;
+use quorate_core::model::Database;
 
 /// The settings of an [`UpdateOp`](super::UpdateOp), which do not change while it runs.
 #[derive(Debug, Clone, Copy)]

@@ -1,7 +1,7 @@
 //! What homes return with their promises.
 
 use super::Lineage;
-use crate::model::{Record, Stamp, Version};
+use quorate_core::model::{Record, Stamp, Version};
 
 /// What a home returns for a key with its promise.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

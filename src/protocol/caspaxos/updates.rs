@@ -3,10 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::lineage::{UpdateId, are_always_recorded};
-use crate::command::{Change, Reply};
-use crate::model::{HlcTime, Version};
-use crate::protocol::QuorumNotMet;
-use crate::wire::Refusal;
+use crate::QuorumNotMet;
+use quorate_command::{Change, Reply};
+use quorate_core::model::{HlcTime, Version};
+use quorate_core::wire::Refusal;
 
 /// Updates that one coordinator sent together.
 #[derive(Debug, Clone, PartialEq, Eq)]

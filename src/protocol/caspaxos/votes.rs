@@ -1,6 +1,6 @@
 //! The replies of the homes to one request. `None` stands for a home that has not replied yet.
 
-use crate::protocol::quorum::{Replicas, Voters};
+use crate::quorum::{Replicas, Voters};
 
 /// A home's reply.
 #[derive(Debug)]

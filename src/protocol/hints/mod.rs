@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hashlink::LinkedHashMap;
 
-use crate::model::{
+use quorate_core::model::{
     Body, Expiry, Mergeable, Millis, NodeTag, Prior, Record, RecordRef, Stamp, Version,
 };
 
@@ -104,7 +104,7 @@ impl Missed {
 
     /// What is left of it, if the value has expired but must still hide an older one: a tombstone.
     #[must_use]
-    pub fn ended(&self, now: Millis) -> Option<Self> {
+    pub(crate) fn ended(&self, now: Millis) -> Option<Self> {
         match self {
             Self::Write(record) if record.kind.is_mergeable() => None,
             Self::Write(record) if record.is_expired(now) && record.covers => {
@@ -675,7 +675,7 @@ fn size(key: &[u8], hint: &Hint) -> u64 {
 }
 
 /// The memory that a hint needs in addition to its key and its value.
-pub const HINT_BYTES: u64 = 248;
+pub(crate) const HINT_BYTES: u64 = 248;
 
 /// Hints are merged under the lock of all queues, and written to the disk again as a whole.
 const MERGED_BYTES_MAX: usize = 1024 * 1024;

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::model::HlcTime;
+use quorate_core::model::HlcTime;
 
 const HOME: NodeTag = NodeTag(1);
 

@@ -6,7 +6,7 @@ use super::Uptime;
 
 /// How long requests have waited for one holder lately.
 #[derive(Debug, Default, Clone, Copy)]
-pub(in crate::protocol) struct HolderDelays {
+pub(crate) struct HolderDelays {
     /// About the median of the latest ones.
     round_trip: Option<Duration>,
     counted_from: Uptime,
@@ -17,14 +17,14 @@ pub(in crate::protocol) struct HolderDelays {
 }
 
 impl HolderDelays {
-    pub(in crate::protocol) fn on_round_trip(&mut self, took: Duration) {
+    pub(crate) fn on_round_trip(&mut self, took: Duration) {
         self.round_trip = Some(self.round_trip.map_or(took, |usual| {
             took.clamp(usual * 3 / 4, usual * 5 / 4 + Duration::from_micros(200))
         }));
     }
 
     /// A request has waited between these times. Waits that overlap count once.
-    pub(in crate::protocol) fn on_wait(&mut self, since: Uptime, now: Uptime) {
+    pub(crate) fn on_wait(&mut self, since: Uptime, now: Uptime) {
         // When all nodes are busy, round trips vary as much as they grow.
         let usual = (3 * self.round_trip.unwrap_or_default()).min(ROUND_TRIP_MAX);
         let late_from = since.max(self.counted_until) + usual + GRACE;
@@ -46,7 +46,7 @@ impl HolderDelays {
         }
     }
 
-    pub(in crate::protocol) fn is_barred(&self, now: Uptime) -> bool {
+    pub(crate) fn is_barred(&self, now: Uptime) -> bool {
         now < self.barred_until
     }
 }

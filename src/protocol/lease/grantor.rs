@@ -7,8 +7,8 @@ use smallvec::SmallVec;
 
 use super::delays::HolderDelays;
 use super::{ALL_KEYS, GRANT_AT_HOME, LONG_GRANT_FACTOR, SESSION_AT_HOME, Uptime};
-use crate::model::{Millis, NodeTag};
-use crate::wire::{CopyMark, Renewal, Renewed};
+use quorate_core::model::{Millis, NodeTag};
+use quorate_core::wire::{CopyMark, Renewal, Renewed};
 
 /// The grants of one home. It forgets none that may be in use: when it is full, it grants nothing.
 #[derive(Debug, Default)]

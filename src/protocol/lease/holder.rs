@@ -12,8 +12,8 @@ use super::{
     EXPIRY_MARGIN, GRANT_AT_HOLDER, HITS_REPORTED, LONG_GRANT_FACTOR, RENEWAL_GAP, REPORT_EVERY,
     SESSION_AT_HOLDER, Uptime, WARM_FOR, WARM_SESSIONS,
 };
-use crate::model::{Millis, NodeTag, Stamp};
-use crate::wire::{Granted, Renewal, Renewed};
+use quorate_core::model::{Millis, NodeTag, Stamp};
+use quorate_core::wire::{Granted, Renewal, Renewed};
 
 /// The copies of one node.
 #[derive(Debug)]

@@ -43,12 +43,13 @@ use std::time::Duration;
 pub use grantor::{Grantor, RecallPush};
 pub use holder::{Holder, LeaseCall, LeaseHit, Lookup};
 pub use payoff::Wish;
+pub use standing::MEMBERS_PER_HOME_MAX;
 pub use standing::{
-    GrantScope, MEMBERS_PER_HOME_MAX, MarkTally, Settlement, StandingCall, StandingGrantor,
-    StandingHolder, StandingPush, StandingState,
+    GrantScope, MarkTally, Settlement, StandingCall, StandingGrantor, StandingHolder, StandingPush,
+    StandingState,
 };
 
-use crate::model::{Kind, Millis, Quorum, Summary};
+use quorate_core::model::{Kind, Millis, Quorum, Summary};
 
 /// A reading of a clock that never jumps, and keeps running while the machine is suspended.
 pub type Uptime = Duration;
@@ -60,7 +61,7 @@ pub const SESSION_AT_HOME: Duration = Duration::from_millis(300);
 pub const SESSION_AT_HOLDER: Duration = Duration::from_millis(250);
 
 /// No value is served from a copy when it expires within this time.
-pub const EXPIRY_MARGIN: Duration = Duration::from_millis(500);
+pub(crate) const EXPIRY_MARGIN: Duration = Duration::from_millis(500);
 
 /// In place of a key hash: the recalls of whole sessions.
 pub const ALL_KEYS: u64 = 0;

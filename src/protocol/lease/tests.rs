@@ -2,8 +2,8 @@ use bytes::Bytes;
 
 use super::grantor::RECALLS_MAX;
 use super::*;
-use crate::model::{HlcTime, Kind, Millis, NodeTag, Stamp, Summary, Version};
-use crate::wire::{Granted, Renewed};
+use quorate_core::model::{HlcTime, Kind, Millis, NodeTag, Stamp, Summary, Version};
+use quorate_core::wire::{Granted, Renewed};
 
 const KEY: u64 = 7;
 const HOLDER: NodeTag = NodeTag(9);

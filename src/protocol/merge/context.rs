@@ -5,7 +5,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use ring::hmac;
 
-use crate::model::{Dots, HlcTime};
+use quorate_core::model::{Dots, HlcTime};
 
 /// Authenticates contexts. A made-up one could remove writes that its sender has never read, even future ones.
 #[derive(Debug)]

@@ -7,8 +7,8 @@ use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::read::Observed;
-use crate::model::{DotRange, Dots, ENTRY_BYTES, HlcTime, Kind, Mergeable, Millis, Packed};
-use crate::wire::{DotsWanted, StatePart};
+use quorate_core::model::{DotRange, Dots, ENTRY_BYTES, HlcTime, Kind, Mergeable, Millis, Packed};
+use quorate_core::wire::{DotsWanted, StatePart};
 
 /// A change of a mergeable value.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use hashlink::LinkedHashMap;
 
-use crate::model::{DotRange, HlcTime, Mark, Millis, Version};
-use crate::wire::DotsWanted;
+use quorate_core::model::{DotRange, HlcTime, Mark, Millis, Version};
+use quorate_core::wire::DotsWanted;
 
 /// The last dots that a node has issued, by the hash of their key.
 ///

@@ -1,4 +1,4 @@
-//! Reads and writes of mergeable values: siblings, counters and sets ([`Mergeable`](crate::model::Mergeable)).
+//! Reads and writes of mergeable values: siblings, counters and sets ([`Mergeable`](quorate_core::model::Mergeable)).
 //!
 //! A read merges the states of r replicas ([`MergeRead`]). A write takes three steps:
 //!
@@ -17,6 +17,7 @@ mod read;
 mod tests;
 
 pub use context::ContextKey;
-pub use edit::{Edit, EditLimits, MergeError, Planned, reduce};
+pub use edit::reduce;
+pub use edit::{Edit, EditLimits, MergeError, Planned};
 pub use issuer::Issuer;
 pub use read::{MergeRead, MergeReply, Observed, Source};

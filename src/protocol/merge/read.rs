@@ -1,6 +1,6 @@
 //! A quorum read that merges what the replicas hold.
 
-use crate::model::{HlcTime, Kind, Mergeable, Millis, Summary};
+use quorate_core::model::{HlcTime, Kind, Mergeable, Millis, Summary};
 
 /// What a replica is to a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::model::{Dots, HlcTime, Kind, Mergeable, Millis, NodeTag, Packed, Version};
-use crate::wire::StatePart;
+use quorate_core::model::{Dots, HlcTime, Kind, Mergeable, Millis, NodeTag, Packed, Version};
+use quorate_core::wire::StatePart;
 
 const LIMITS: EditLimits = EditLimits {
     siblings_max: 5,

@@ -1,7 +1,7 @@
 //! Reads of a key that is being written.
 //!
 //! If only some replicas hold the result of an update, its proposer is probably still sending it to the others. A read
-//! that copied it there would not copy the [lineage](crate::protocol::Lineage). If the proposer was interrupted, it could
+//! that copied it there would not copy the [lineage](crate::Lineage). If the proposer was interrupted, it could
 //! then not find out whether the update was applied. A plain write that is sent once must not be copied either: its
 //! coordinator could see a majority refuse it, and write it again after the read has returned it.
 //!
@@ -16,9 +16,9 @@
 use super::replica::{Replica, State, rank, rank_of};
 use super::reports::{Reports, SHORT_BYTES_MAX};
 use super::{Answered, OtherHomes, ReadAction, ReadOp};
-use crate::model::{Stamp, Summary};
-use crate::protocol::Voters;
-use crate::protocol::quorum::count;
+use crate::Voters;
+use crate::quorum::count;
+use quorate_core::model::{Stamp, Summary};
 
 impl ReadOp {
     /// Whether an update has prevented the read. The caller can find out the state by an update of its own.

@@ -10,8 +10,8 @@
 //! an update.
 
 use super::{ReadAction, ReadOp, Replica, State};
-use crate::model::{Stamp, Version};
-use crate::protocol::QuorumNotMet;
+use crate::QuorumNotMet;
+use quorate_core::model::{Stamp, Version};
 
 /// What evictions mean for the reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

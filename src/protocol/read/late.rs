@@ -4,7 +4,7 @@
 
 use super::replica::{Replica, State};
 use super::{Answered, ReadOp};
-use crate::model::Record;
+use quorate_core::model::Record;
 
 /// A shorter value takes less memory than the read itself.
 pub(super) const RELEASED_BYTES_MIN: usize = 1024;

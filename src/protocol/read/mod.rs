@@ -29,8 +29,8 @@ use self::replica::{Replica, State, is_newer, rank_of};
 use self::reports::Reports;
 use super::Voters;
 use super::quorum::{QuorumNotMet, Replicas, StandIn, count};
-use crate::model::{Prior, Record, Stamp, Summary, Version};
-use crate::wire::Refusal;
+use quorate_core::model::{Prior, Record, Stamp, Summary, Version};
+use quorate_core::wire::Refusal;
 
 pub use plan::{OtherHomes, ReadAction, ReadPlan, ReadReply, StandIns, Want};
 

@@ -2,9 +2,9 @@
 
 use super::replica::{Replica, State};
 use super::{OtherHomes, ReadAction, ReadOp, StandIns};
-use crate::model::Stamp;
-use crate::protocol::quorum::{count, other_side_counts};
-use crate::wire::Refusal;
+use crate::quorum::{count, other_side_counts};
+use quorate_core::model::Stamp;
+use quorate_core::wire::Refusal;
 
 impl ReadOp {
     /// While the homes change: whether enough of those on the other side hold the newest state. If not, asks further ones.

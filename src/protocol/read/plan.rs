@@ -1,7 +1,7 @@
 //! The plan of a read, the actions that its driver carries out, and the replies of replicas.
 
-use crate::model::{Millis, Record, Summary, Version};
-use crate::protocol::Voters;
+use crate::Voters;
+use quorate_core::model::{Millis, Record, Summary, Version};
 
 /// What a read returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! What a read knows of each replica.
 
 use super::super::quorum::StandIn;
-use crate::model::{Record, Stamp, Summary, Version};
+use quorate_core::model::{Record, Stamp, Summary, Version};
 
 #[derive(Debug, Clone, Copy, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent of each other")]
@@ -108,7 +108,7 @@ impl State {
 
 /// The order of states: by stamp. For equal stamps, a value is newer than the tombstone that replaced
 /// it on a node whose clock is ahead. Whether it has expired is decided by the reader's clock.
-pub(in crate::protocol) fn rank(summary: &Summary) -> (Stamp, bool) {
+pub(crate) fn rank(summary: &Summary) -> (Stamp, bool) {
     (summary.stamp, summary.value_bytes.is_some())
 }
 

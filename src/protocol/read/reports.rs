@@ -1,8 +1,8 @@
 //! Which homes have reported which states during one read, if it asks them several times.
 
 use super::replica::{rank, rank_of};
-use crate::model::{Body, Record, Stamp, Summary, Version};
-use crate::protocol::Voters;
+use crate::Voters;
+use quorate_core::model::{Body, Record, Stamp, Summary, Version};
 
 /// The states that were reported. There is at most one for each home and round.
 #[derive(Debug, Default)]

@@ -2,7 +2,7 @@
 
 use super::replica::{Replica, State};
 use super::{ReadAction, ReadOp, ReadPlan};
-use crate::protocol::Voters;
+use crate::Voters;
 
 impl ReadOp {
     /// A read that begins with these homes.

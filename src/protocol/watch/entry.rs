@@ -2,10 +2,10 @@
 
 use smallvec::SmallVec;
 
-use crate::model::{Kind, Millis, NodeTag, Quorum, Stamp};
-use crate::protocol::lease::{Uptime, grants_needed};
-use crate::ring::View;
-use crate::wire::{WatchNotice, WatchedState};
+use crate::lease::{Uptime, grants_needed};
+use quorate_core::model::{Kind, Millis, NodeTag, Quorum, Stamp};
+use quorate_core::ring::View;
+use quorate_core::wire::{WatchNotice, WatchedState};
 
 /// What a watcher knows at one moment.
 #[derive(Debug, Clone, Copy)]
@@ -36,7 +36,7 @@ impl WatchRing<'_> {
 
     /// The homes of the key with this hash.
     #[must_use]
-    pub fn homes(&self, hash: u64) -> &[NodeTag] {
+    pub(crate) fn homes(&self, hash: u64) -> &[NodeTag] {
         self.view.homes(self.view.params().partitions.of(hash))
     }
 

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::{KEYS_AT_ONCE, POLL_GRACE, poll_hold};
-use crate::model::NodeTag;
-use crate::protocol::lease::delays::HolderDelays;
-use crate::protocol::lease::{ALL_KEYS, SESSION_AT_HOME, Uptime};
-use crate::wire::{WantedWatch, WatchId, WatchNotice, WatchedState, Watcher};
+use crate::lease::delays::HolderDelays;
+use crate::lease::{ALL_KEYS, SESSION_AT_HOME, Uptime};
+use quorate_core::model::NodeTag;
+use quorate_core::wire::{WantedWatch, WatchId, WatchNotice, WatchedState, Watcher};
 
 /// The watches at one home. A poll that waits leaves a `W`, which is dropped when it has news.
 #[derive(Debug)]

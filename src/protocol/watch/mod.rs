@@ -43,7 +43,7 @@ pub const fn poll_hold(has_caches: bool) -> Duration {
 }
 
 /// How long a home then waits for the next poll.
-pub const POLL_GRACE: Duration = Duration::from_secs(3);
+pub(crate) const POLL_GRACE: Duration = Duration::from_secs(3);
 
 /// The limits of one message.
 const KEYS_AT_ONCE: usize = 512;

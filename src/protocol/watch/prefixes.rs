@@ -8,9 +8,9 @@ use smallvec::SmallVec;
 
 use super::entry::WatchRing;
 use super::{KEY_BYTES_AT_ONCE, KEYS_AT_ONCE, POLL_GRACE, poll_hold};
-use crate::model::{Database, NodeTag, Version};
-use crate::protocol::lease::Uptime;
-use crate::wire::{ChangedKey, PrefixPosition, WatchedState};
+use crate::lease::Uptime;
+use quorate_core::model::{Database, NodeTag, Version};
+use quorate_core::wire::{ChangedKey, PrefixPosition, WatchedState};
 
 /// The keys that have changed on a member lately, as far as a watcher wants them. Each watcher knows its own position.
 #[derive(Debug, Default)]

@@ -7,9 +7,9 @@ use bytes::Bytes;
 
 use super::entry::{HomeProgress, HomeWatch, Reports, WatchEnd, WatchRing};
 use super::{KEY_BYTES_AT_ONCE, KEYS_AT_ONCE};
-use crate::model::{Millis, NodeTag};
-use crate::protocol::lease::Uptime;
-use crate::wire::{WantedWatch, WatchEdits, WatchId, WatchNotice, WatchedState};
+use crate::lease::Uptime;
+use quorate_core::model::{Millis, NodeTag};
+use quorate_core::wire::{WantedWatch, WatchEdits, WatchId, WatchNotice, WatchedState};
 
 /// The watches of one node. A *follower* `F` wants to know when one ends.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ struct Link {
 pub struct WatchCall {
     /// The home.
     pub home: NodeTag,
-    /// See [`Watcher::round`](crate::wire::Watcher::round).
+    /// See [`Watcher::round`](quorate_core::wire::Watcher::round).
     pub round: u64,
     asked: Vec<(u64, WatchId)>,
 }

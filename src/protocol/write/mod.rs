@@ -17,8 +17,8 @@ mod once;
 
 use self::once::Stage;
 use super::quorum::{JointVoters, QuorumNotMet, Replicas, StandIn, Voters, replica_bit};
-use crate::model::{Prior, Version};
-use crate::wire::Refusal;
+use quorate_core::model::{Prior, Version};
+use quorate_core::wire::Refusal;
 
 /// What the driver has to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -11,9 +11,9 @@
 //! While the homes change, the side that reads ask decides: every quorum of that time includes a majority of it.
 
 use super::{State, WriteAction, WriteOp};
-use crate::protocol::plain::FirstTry;
-use crate::protocol::quorum::{count, replica_bit};
-use crate::wire::Refusal;
+use crate::plain::FirstTry;
+use crate::quorum::{count, replica_bit};
+use quorate_core::wire::Refusal;
 
 /// What a write does with the replies of replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,7 +86,7 @@ impl WriteOp {
     }
 
     /// How it goes on after its failure; `None`: it does not. `may_reconnect`: a home that has failed may answer in a moment.
-    pub(crate) fn first_try(&self, may_reconnect: bool) -> Option<FirstTry> {
+    pub fn first_try(&self, may_reconnect: bool) -> Option<FirstTry> {
         if self.is_refused() && self.lacks_majority() && !may_reconnect {
             return Some(FirstTry::NoMajority);
         }
@@ -96,7 +96,7 @@ impl WriteOp {
 
     /// Whether so many homes have failed that an update would find no majority either.
     #[must_use]
-    pub fn lacks_majority(&self) -> bool {
+    pub(crate) fn lacks_majority(&self) -> bool {
         self.refusal.is_none()
             && self.deciding(|home| self.replicas[home].state != State::Failed) < self.majority()
     }
@@ -197,8 +197,8 @@ impl WriteOp {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{HlcTime, NodeTag, Prior, Version};
-    use crate::protocol::{JointVoters, StandIn, WritePlan};
+    use crate::{JointVoters, StandIn, WritePlan};
+    use quorate_core::model::{HlcTime, NodeTag, Prior, Version};
 
     const OWN: Version = Version {
         hlc: HlcTime(5),

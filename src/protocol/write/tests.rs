@@ -1,5 +1,5 @@
 use super::*;
-use crate::model::{HlcTime, NodeTag, Stamp};
+use quorate_core::model::{HlcTime, NodeTag, Stamp};
 
 fn plan(need: u8) -> WritePlan {
     WritePlan {

@@ -11,10 +11,10 @@ use std::ops::Range;
 
 use hashbrown::HashTable;
 
-use crate::model::cache_line::{fetch, fetch_bytes};
-use crate::model::{HlcTime, Millis, NodeTag, PartitionId, Version};
-use crate::store::digests::GROUP;
-use crate::store::{place_in_group, table_hash};
+use crate::digests::GROUP;
+use crate::{place_in_group, table_hash};
+use quorate_core::model::cache_line::{fetch, fetch_bytes};
+use quorate_core::model::{HlcTime, Millis, NodeTag, PartitionId, Version};
 
 /// The lineages of a group of partitions, by the hashes of their keys.
 #[derive(Debug, Default)]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use self::promises::oldest;
 use super::{Applied, Arriving, Group, Packed, ReadyRecord, Store};
-use crate::model::{
+use quorate_core::model::{
     HashedKey, HlcTime, Kind, LineageScope, Millis, OwnPromise, RecordRef, Stamp, Summary, Version,
 };
 
@@ -200,7 +200,8 @@ impl Store {
     /// The newest ballot of a key about which nothing is known: updates up to then may have been
     /// forgotten.
     #[must_use]
-    pub fn floor(&self, key: HashedKey<'_>) -> Version {
+    #[cfg(test)]
+    pub(crate) fn floor(&self, key: HashedKey<'_>) -> Version {
         let group = self.group_mut(key.partition);
         self.floor_in(&group, key, self.stamp_in(&group, key))
     }
@@ -222,7 +223,7 @@ impl Store {
     }
 
     /// In the group of a partition, ballots up to this one are no longer promised or accepted.
-    pub fn raise_floor(&self, partition: crate::model::PartitionId, floor: Version) {
+    pub fn raise_floor(&self, partition: quorate_core::model::PartitionId, floor: Version) {
         let promises = &mut self.group_mut(partition).promises;
         promises.forget(floor);
         promises.lineages.on_partition_copied(partition, floor.hlc);
@@ -437,7 +438,7 @@ mod tests {
 
     use super::super::{ExpiryChange, Limits};
     use super::*;
-    use crate::model::{Expiry, KeyHasher, NodeTag, PartitionId, Record};
+    use quorate_core::model::{Expiry, KeyHasher, NodeTag, PartitionId, Record};
 
     const KEY: HashedKey<'static> = HashedKey {
         bytes: b"k",
@@ -575,7 +576,7 @@ mod tests {
         assert_eq!(promised, Promised::Promised(()));
         assert_eq!(store.floor(KEY), version(1));
         // The sweeper does the same, even if there is room.
-        store.roll(0, crate::model::Epoch(9), Millis(80_000));
+        store.roll(0, quorate_core::model::Epoch(9), Millis(80_000));
         assert_eq!(store.floor(KEY), ballot);
     }
 
@@ -767,7 +768,7 @@ mod tests {
         promise(&store, 5);
         accept(&store, 5);
         let bytes_at = |at| {
-            store.roll(0, crate::model::Epoch::of(Millis(at)), Millis(at));
+            store.roll(0, quorate_core::model::Epoch::of(Millis(at)), Millis(at));
             store.group_mut(KEY.partition).promises.bytes()
         };
         assert!(bytes_at(14_000) > 0);

@@ -20,8 +20,8 @@ use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 
 use super::lineages::Lineages;
-use crate::model::{HlcTime, Millis, NodeTag, RecordRef, Stamp, Version};
-use crate::store::spread::Spread;
+use crate::spread::Spread;
+use quorate_core::model::{HlcTime, Millis, NodeTag, RecordRef, Stamp, Version};
 
 /// The promises of a group of partitions.
 #[derive(Debug, Default)]

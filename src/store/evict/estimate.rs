@@ -17,7 +17,7 @@ use std::sync::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::super::packed::Packed;
-use crate::model::{Millis, RecordRef, lock};
+use quorate_core::model::{Millis, RecordRef, lock};
 
 /// The estimated hit ratio with another memory limit.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ pub struct HitEstimate {
 
 /// The simulations of a store.
 #[derive(Debug)]
-pub(in crate::store) struct Estimate {
+pub(crate) struct Estimate {
     /// Keys whose hash has none of these bits are chosen. All bits: nothing is simulated.
     mask: AtomicU64,
     caches: Mutex<Simulated>,
@@ -59,18 +59,18 @@ impl Default for Estimate {
 impl Estimate {
     /// Whether the accesses of this key are simulated.
     #[inline]
-    pub(in crate::store) fn follows(&self, key_hash: u64) -> bool {
+    pub(crate) fn follows(&self, key_hash: u64) -> bool {
         key_hash & self.mask.load(Ordering::Relaxed) == 0
     }
 
     /// Whether there are simulations.
-    pub(in crate::store) fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.mask.load(Ordering::Relaxed) != u64::MAX
     }
 
     /// Sets how many records there are, and how many bytes of records each limit allows.
     /// `None`: most of the memory is free. All limits would give the same hit ratio, and nothing is simulated.
-    pub(in crate::store) fn resize(&self, held: Option<(u64, [u64; FACTORS.len()])>, now: Millis) {
+    pub(crate) fn resize(&self, held: Option<(u64, [u64; FACTORS.len()])>, now: Millis) {
         let mask = self.mask.load(Ordering::Relaxed);
         let Some((records, room)) = held else {
             if mask != u64::MAX {
@@ -106,7 +106,7 @@ impl Estimate {
 
     /// A key was read. `found`: the bytes and the end of its value here.
     #[cold]
-    pub(in crate::store) fn on_read(&self, key_hash: u64, found: Option<Followed>) {
+    pub(crate) fn on_read(&self, key_hash: u64, found: Option<Followed>) {
         let mut simulated = self.lock();
         let now = simulated.now;
         let found = found.filter(|value| value.is_live(now));
@@ -133,7 +133,7 @@ impl Estimate {
 
     /// A value was written (`Some`) or deleted.
     #[cold]
-    pub(in crate::store) fn on_write(&self, key_hash: u64, value: Option<Followed>) {
+    pub(crate) fn on_write(&self, key_hash: u64, value: Option<Followed>) {
         for cache in &mut self.lock().caches {
             match value {
                 Some(value) => cache.write(key_hash, value),
@@ -143,7 +143,7 @@ impl Estimate {
     }
 
     /// The result, from the smallest limit to the largest. Empty: there were too few reads, or most memory is free.
-    pub(in crate::store) fn report(&self) -> Vec<HitEstimate> {
+    pub(crate) fn report(&self) -> Vec<HitEstimate> {
         let simulated = self.lock();
         if simulated.reads < READS_MIN {
             return Vec::new();
@@ -161,7 +161,7 @@ impl Estimate {
     }
 
     /// About how many bytes the simulations take.
-    pub(in crate::store) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.lock().caches.iter().map(Cache::memory).sum::<usize>() as u64
     }
 
@@ -172,13 +172,13 @@ impl Estimate {
 
 /// What a simulation must know of a value.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::store) struct Followed {
-    pub(in crate::store) bytes: u64,
-    pub(in crate::store) expires_at: Option<Millis>,
+pub(crate) struct Followed {
+    pub(crate) bytes: u64,
+    pub(crate) expires_at: Option<Millis>,
 }
 
 impl Followed {
-    pub(in crate::store) fn of(packed: Packed<'_>) -> Self {
+    pub(crate) fn of(packed: Packed<'_>) -> Self {
         Self {
             bytes: packed.bytes(),
             expires_at: packed.expires_at(),
@@ -186,7 +186,7 @@ impl Followed {
     }
 
     /// `None`: it is a tombstone.
-    pub(in crate::store) fn written(record: RecordRef<'_>, bytes: u64) -> Option<Self> {
+    pub(crate) fn written(record: RecordRef<'_>, bytes: u64) -> Option<Self> {
         let expires_at = record.expiry.at;
         record.value.map(|_| Self { bytes, expires_at })
     }
@@ -365,7 +365,7 @@ impl Cache {
 }
 
 /// The limits that are simulated, as multiples of the present one.
-pub(in crate::store) const FACTORS: [f64; 4] = [0.5, 1.0, 2.0, 4.0];
+pub(crate) const FACTORS: [f64; 4] = [0.5, 1.0, 2.0, 4.0];
 /// The position of the present limit.
 const PRESENT: usize = 1;
 /// At least so many records are followed, if there are that many.

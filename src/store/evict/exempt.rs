@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::RwLock;
 
-use crate::model::{Version, read_lock, write_lock};
+use quorate_core::model::{Version, read_lock, write_lock};
 
 /// Up to which version a key may have been evicted, if it is never evicted now; `None`: it is evicted like others.
 pub type Exemption = Box<dyn Fn(&[u8]) -> Option<Version> + Send + Sync>;
@@ -11,7 +11,7 @@ pub type Exemption = Box<dyn Fn(&[u8]) -> Option<Version> + Send + Sync>;
 /// The keys that are never evicted. The floor of their partition says nothing about them: if this store does not hold one,
 /// it has missed it, and can be repaired. Without this, a lock that only one home holds would be taken for an evicted one.
 #[derive(Default)]
-pub(in crate::store) struct Exempt(RwLock<Option<Exemption>>);
+pub(crate) struct Exempt(RwLock<Option<Exemption>>);
 
 impl Exempt {
     /// Sets them.
@@ -21,7 +21,7 @@ impl Exempt {
     }
 
     /// The newest version of this key that may have been evicted. `floor`: that of its partition.
-    pub(in crate::store) fn floor(&self, key: &[u8], floor: Version) -> Version {
+    pub(crate) fn floor(&self, key: &[u8], floor: Version) -> Version {
         if floor == Version::default() {
             return floor;
         }
@@ -32,7 +32,7 @@ impl Exempt {
     }
 
     /// Whether this key is never evicted.
-    pub(in crate::store) fn has(&self, key: &[u8]) -> bool {
+    pub(crate) fn has(&self, key: &[u8]) -> bool {
         self.with(|is_exempt| is_exempt(key))
     }
 

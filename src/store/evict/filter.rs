@@ -15,7 +15,7 @@
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::KEY_SHIFT;
-use crate::model::HlcTime;
+use quorate_core::model::HlcTime;
 
 /// The records among which a turn has found its victims: the young ones, and those in a range of buckets.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

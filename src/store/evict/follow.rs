@@ -7,7 +7,7 @@ use super::super::slab::{SlabPlace, Slot};
 use super::super::{Group, Store, place_in_group, table_hash};
 use super::victims::{WINDOW, follow_hand, promote};
 use super::{KEY_SHIFT, KeyFilter, Leaving, raise_floors};
-use crate::model::{Epoch, PartitionId, Version};
+use quorate_core::model::{Epoch, PartitionId, Version};
 
 /// An eviction that another home of the same partitions has decided.
 #[derive(Debug, Clone, Copy)]

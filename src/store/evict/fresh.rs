@@ -3,7 +3,7 @@
 //! S3-FIFO soon evicts what was written and not read. That suits a cached page, but a held lock looks the same. So results of
 //! updates, and values with an expiry, are spared while they are cheap. The *cost* of a record is its bytes times its age.
 
-use crate::model::{HlcTime, Millis};
+use quorate_core::model::{HlcTime, Millis};
 
 /// A record that may be evicted.
 #[derive(Debug, Clone, Copy)]

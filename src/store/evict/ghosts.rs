@@ -1,6 +1,6 @@
 //! Ghosts: the keys that a group has evicted not long ago.
 
-use crate::model::cache_line::fetch;
+use quorate_core::model::cache_line::fetch;
 
 /// Fingerprints of key hashes. A hash determines a pair, in which a new one replaces the older one.
 #[derive(Debug, Default)]

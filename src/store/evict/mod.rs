@@ -52,7 +52,7 @@
 //!   against the floor, under the lock that evictions take. A stand-in's hint is not evicted. A late eviction names a
 //!   version, drops nothing newer, and can only raise the floor; so it may arrive twice. If it overtakes the write of a
 //!   record that it names, the home remembers the key for a moment, and refuses the write.
-//! - **Repairs below the floor.** [`Store::restore`] takes a record that a majority holds, but only if the floor is still
+//! - **Repairs below the floor.** [`CopySource::confirmed_at`](crate::CopySource::confirmed_at) admits a record that a majority holds, but only if the floor is still
 //!   the one that was seen together with that majority. Otherwise a newer version may have come and gone.
 //! - **Expiry.** The floor takes the newest version of a record, that of its last change of expiry included, and is
 //!   compared with the version of the value that arrives. Once a partition has a floor, freeing an expired record raises
@@ -107,8 +107,8 @@ use self::victims::{Turn, choose};
 use super::digests::GROUP;
 use super::slab::{Arrival, Slot};
 use super::{Applied, Arriving, Group, Held, Store, place_in_group};
-use crate::model::cache_line::fetch;
-use crate::model::{
+use quorate_core::model::cache_line::fetch;
+use quorate_core::model::{
     Epoch, EvictionTurn, HashedKey, Mergeable, Metric, Millis, PartitionId, RecordRef, Stamp,
     Version,
 };
@@ -409,10 +409,9 @@ impl Store {
         self.follow_eviction(&eviction, false) > Some(0)
     }
 
-    /// Applies a record although its version is not above the eviction floor. The caller has seen that a majority of
-    /// the homes holds it, while the floor was this one and this store did not hold the key. If the floor has risen
-    /// since, this store may have acknowledged and evicted a newer version.
-    pub fn restore(
+    /// Applies a record that a majority held at this floor.
+    #[cfg(test)]
+    pub(crate) fn restore(
         &self,
         key: HashedKey<'_>,
         record: RecordRef<'_>,

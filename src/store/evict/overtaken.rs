@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::Store;
-use crate::model::Version;
+use quorate_core::model::Version;
 
 /// The keys that other homes have evicted from a group lately, and that this store did not hold.
 #[derive(Debug, Default)]

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::super::{Group, Store, table_hash};
 use super::{Leaving, Scope};
-use crate::model::{EvictionTurn, HlcTime, PartitionId};
+use quorate_core::model::{EvictionTurn, HlcTime, PartitionId};
 
 /// The records of a group that a turn has not evicted. Each is named by its partition and 32 bits of the hash of its key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

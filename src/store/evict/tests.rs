@@ -5,7 +5,7 @@ use rand::{Rng, SeedableRng};
 use super::super::{Limits, Promised};
 use super::follow::FOLLOWED_MAX;
 use super::*;
-use crate::model::{Expiry, HlcTime, KeyHasher, NodeTag, Prior, Record, Stamp};
+use quorate_core::model::{Expiry, HlcTime, KeyHasher, NodeTag, Prior, Record, Stamp};
 
 /// All keys of these stores are in one group.
 fn store() -> Store {

@@ -8,7 +8,7 @@ use super::super::{Group, Slot};
 use super::Scope;
 use super::fresh::{Evictable, fresh_buckets};
 use super::recent::RecentTurns;
-use crate::model::{EvictionTurn, HlcTime, Millis};
+use quorate_core::model::{EvictionTurn, HlcTime, Millis};
 
 impl Evictable {
     const fn age(&self) -> Reverse<u64> {

@@ -3,7 +3,7 @@
 use anyhow::bail;
 
 use super::input::{LOAD_IT, damaged};
-use crate::text::{lines, other_format};
+use quorate_core::text::{lines, other_format};
 
 /// The formats that can be imported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,11 +8,11 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use super::RingChanges;
-use crate::cluster::membership::Wanted;
-use crate::env::until_tick;
-use crate::model::{NodeTag, majority};
-use crate::protocol::PERMIT_AT_VOTER;
-use crate::ring::RingRecord;
+use crate::membership::Wanted;
+use quorate_core::model::{NodeTag, majority};
+use quorate_core::ring::RingRecord;
+use quorate_env::until_tick;
+use quorate_protocol::PERMIT_AT_VOTER;
 
 impl RingChanges {
     /// Forgets a ring that has ended, so that this node joins the new one like any other.

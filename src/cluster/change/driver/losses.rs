@@ -9,14 +9,14 @@ use tracing::warn;
 
 use super::seen::Seen;
 use super::{Electorate, FIRST_MAX, PAUSE, PAUSE_IN_CHANGE, PROGRESS_MAX, RingChanges};
-use crate::cluster::epoch::keeper::UNANIMOUS;
-use crate::cluster::epoch::permits::own_census;
-use crate::cluster::membership::{Candidate, Wanted};
-use crate::model::{NodeId, NodeTag};
-use crate::node::peers::call::Collector;
-use crate::protocol::Survey;
-use crate::ring::{LossState, MemberState, RingMember, RingRecord, View};
-use crate::wire::{Answer, FrameReader, NodeCensus, Operation};
+use crate::epoch::keeper::UNANIMOUS;
+use crate::epoch::permits::own_census;
+use crate::membership::{Candidate, Wanted};
+use quorate_core::model::{NodeId, NodeTag};
+use quorate_core::ring::{LossState, MemberState, RingMember, RingRecord, View};
+use quorate_core::wire::{Answer, FrameReader, NodeCensus, Operation};
+use quorate_node::peers::call::Collector;
+use quorate_protocol::Survey;
 
 impl RingChanges {
     /// Whether these members want to continue, if all with data agree and all nodes could read such an epoch.

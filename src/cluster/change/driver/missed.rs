@@ -10,9 +10,9 @@ use tokio::time::{Instant, sleep};
 
 use super::seen::Seen;
 use super::{PAUSE, PROGRESS_MAX, RingChanges};
-use crate::model::NodeTag;
-use crate::net::Lane;
-use crate::wire::Operation;
+use quorate_core::model::NodeTag;
+use quorate_core::wire::Operation;
+use quorate_net::Lane;
 
 impl RingChanges {
     /// Sends the epoch to nodes whose requests are for an earlier one.

@@ -2,7 +2,7 @@
 //!
 //! One node does this for all, the first member by name that it can reach. If several do at the same time, as on the two
 //! sides of a split, nothing goes wrong: what an epoch is like is decided by consensus. The steps are in
-//! [`RingRecord`], and [`may_advance`](crate::protocol::may_advance) has the conditions. That node sends each epoch to all others. If a request or gossip shows
+//! [`RingRecord`], and [`may_advance`](quorate_protocol::may_advance) has the conditions. That node sends each epoch to all others. If a request or gossip shows
 //! that one has missed it, any node that reaches it sends it again.
 //!
 //! A new ring begins when nodes have seen each other for a while. Until then keys have no homes, except on a node that is
@@ -28,16 +28,18 @@ use tracing::{debug, info, warn};
 
 use self::seen::{ABANDON_AFTER, Seen, Step, UNKNOWN};
 use super::requests::{RingDesk, RingRequest};
-use crate::cluster::epoch::decide::Proposing;
-use crate::cluster::epoch::keeper::RingKeeper;
-use crate::cluster::membership::{Birth, BirthWait, Candidate, Directory, Seeds, Wanted};
-use crate::model::{NodeId, NodeTag, Quorum, majority};
-use crate::net::Lane;
-use crate::node::context::NodeContext;
-use crate::node::replica::serve::ReplicaService;
-use crate::protocol::RingProgress;
-use crate::ring::{FORCED_AHEAD, Losses, MemberState, Phase, RingMember, RingRecord, Role, View};
-use crate::wire::{Answer, Operation};
+use crate::epoch::decide::Proposing;
+use crate::epoch::keeper::RingKeeper;
+use crate::membership::{Birth, BirthWait, Candidate, Directory, Seeds, Wanted};
+use quorate_core::model::{NodeId, NodeTag, Quorum, majority};
+use quorate_core::ring::{
+    FORCED_AHEAD, Losses, MemberState, Phase, RingMember, RingRecord, Role, View,
+};
+use quorate_core::wire::{Answer, Operation};
+use quorate_net::Lane;
+use quorate_node::context::NodeContext;
+use quorate_node::replica::serve::ReplicaService;
+use quorate_protocol::RingProgress;
 
 /// What the task needs from its node.
 #[derive(Debug)]

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::cluster::membership::Candidate;
-use crate::model::{NodeId, NodeTag, Quorum};
-use crate::protocol::{RingProgresses, is_blocked, may_abort, may_advance, may_roll_back};
-use crate::ring::{
+use crate::membership::Candidate;
+use quorate_core::model::{NodeId, NodeTag, Quorum};
+use quorate_core::ring::{
     Difference, LossState, Member, MemberEntry, MemberState, Phase, RingMember, RingRecord, Share,
     View,
 };
+use quorate_protocol::{RingProgresses, is_blocked, may_abort, may_advance, may_roll_back};
 
 /// What the task remembers between two rounds.
 #[derive(Debug, Default)]

@@ -5,13 +5,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::seen::{ABANDON_AFTER, Seen, Step};
-use crate::cluster::membership::Candidate;
-use crate::env::{Clock, SystemClock};
-use crate::model::Quorum;
-use crate::protocol::RingProgress;
-use crate::ring::{
+use crate::membership::Candidate;
+use quorate_core::model::Quorum;
+use quorate_core::ring::{
     Member, MemberEntry, MemberState, Partitions, RingParams, RingRecord, Role, View,
 };
+use quorate_env::{Clock, SystemClock};
+use quorate_protocol::RingProgress;
 
 const SECOND: Duration = Duration::from_secs(1);
 

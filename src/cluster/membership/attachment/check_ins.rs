@@ -13,19 +13,17 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::Attachment;
 use super::sightings::{Sightings, Touch};
-use crate::cluster::membership::briefing::{
-    BRIEFING_MAX, Briefing, CheckIn, Outline, ProxyRequest,
-};
-use crate::cluster::membership::directory::ProxySide;
-use crate::cluster::membership::peer::LOST_GRACE;
-use crate::cluster::membership::views::log_changes;
-use crate::env::until_tick;
-use crate::model::{Backoff, NodeTag, lock};
-use crate::msgpack::decode_named;
-use crate::net::CallError;
-use crate::node::context::NodeContext;
-use crate::node::pubsub::Channels;
-use crate::ring::View;
+use crate::membership::briefing::{BRIEFING_MAX, Briefing, CheckIn, Outline, ProxyRequest};
+use crate::membership::directory::ProxySide;
+use crate::membership::peer::LOST_GRACE;
+use crate::membership::views::log_changes;
+use quorate_core::model::{Backoff, NodeTag, lock};
+use quorate_core::msgpack::decode_named;
+use quorate_core::ring::View;
+use quorate_env::until_tick;
+use quorate_net::CallError;
+use quorate_node::context::NodeContext;
+use quorate_node::pubsub::Channels;
 
 /// An attachment with the node that it serves.
 #[derive(Debug)]

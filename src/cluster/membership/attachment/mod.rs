@@ -21,16 +21,16 @@ use super::{
     Absence, Birth, Candidate, Config, Directory, IncompatiblePeer, Load, MembershipError,
     Published, Wanted, read_table,
 };
-use crate::cluster::anti_entropy::DigestGossip;
-use crate::cluster::membership::briefing::{AttachedProxy, Outline, WholeLoad};
-use crate::cluster::membership::directory::ProxySide;
-use crate::digest::DigestSet;
-use crate::env::{Env, Tasks};
-use crate::model::{NodeId, NodeTag, lock};
-use crate::net::Dialler;
-use crate::node::context::NodeContext;
-use crate::node::pubsub::Channels;
-use crate::ring::{Member, MemberEntry, MemberState, MemberTable, Share, View};
+use crate::anti_entropy::DigestGossip;
+use crate::membership::briefing::{AttachedProxy, Outline, WholeLoad};
+use crate::membership::directory::ProxySide;
+use quorate_core::digest::DigestSet;
+use quorate_core::model::{NodeId, NodeTag, lock};
+use quorate_core::ring::{Member, MemberEntry, MemberState, MemberTable, Share, View};
+use quorate_env::{Env, Tasks};
+use quorate_net::Dialler;
+use quorate_node::context::NodeContext;
+use quorate_node::pubsub::Channels;
 
 /// How a proxy is attached to the members. Clones share it.
 #[derive(Debug, Clone)]

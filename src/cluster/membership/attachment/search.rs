@@ -14,17 +14,17 @@ use tracing::warn;
 use super::Attachment;
 use super::check_ins::Attending;
 use super::sightings::Touch;
-use crate::cluster::membership::birth::BirthWait;
-use crate::cluster::membership::briefing::{BRIEFING_MAX, ProxyRequest};
-use crate::cluster::membership::directory::ProxySide;
-use crate::cluster::membership::gossip::partners::sample;
-use crate::cluster::membership::seeds::{WARN_AFTER, is_own};
-use crate::env::{Discovery, Tasks};
-use crate::model::{Backoff, lock};
-use crate::net::GossipNet;
-use crate::node::context::NodeContext;
-use crate::node::pubsub::Channels;
-use crate::ring::{MemberState, MemberTable, Role};
+use crate::membership::birth::BirthWait;
+use crate::membership::briefing::{BRIEFING_MAX, ProxyRequest};
+use crate::membership::directory::ProxySide;
+use crate::membership::gossip::partners::sample;
+use crate::membership::seeds::{WARN_AFTER, is_own};
+use quorate_core::model::{Backoff, lock};
+use quorate_core::ring::{MemberState, MemberTable, Role};
+use quorate_env::{Discovery, Tasks};
+use quorate_net::GossipNet;
+use quorate_node::context::NodeContext;
+use quorate_node::pubsub::Channels;
 
 /// Where addresses come from. Each has a task, so that a slow name service holds up no other.
 enum Lead {

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::cluster::membership::birth::BirthWait;
-use crate::cluster::membership::briefing::Outline;
-use crate::cluster::membership::published::Load;
-use crate::cluster::membership::roster::{Absence, IncompatiblePeer};
-use crate::model::{NodeId, NodeTag};
-use crate::ring::{LossState, Member, MemberState, RingParams, Role};
+use crate::membership::birth::BirthWait;
+use crate::membership::briefing::Outline;
+use crate::membership::published::Load;
+use crate::membership::roster::{Absence, IncompatiblePeer};
+use quorate_core::model::{NodeId, NodeTag};
+use quorate_core::ring::{LossState, Member, MemberState, RingParams, Role};
 
 /// The ring from outside.
 #[derive(Debug)]

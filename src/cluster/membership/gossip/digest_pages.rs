@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::cluster::membership::published::{DIGESTS_KEY, page_key};
-use crate::digest::DigestSet;
+use crate::membership::published::{DIGESTS_KEY, page_key};
+use quorate_core::digest::DigestSet;
 
 /// The digests of this node on their way into gossip.
 #[derive(Debug)]
@@ -98,8 +98,8 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::env::{Clock, SystemClock};
-    use crate::model::{Digest, Epoch, PartitionId};
+    use quorate_core::model::{Digest, Epoch, PartitionId};
+    use quorate_env::{Clock, SystemClock};
 
     /// Four pages, in which so many partitions have changed in this epoch.
     fn digests(epoch: u64, changed: u16) -> Arc<DigestSet> {

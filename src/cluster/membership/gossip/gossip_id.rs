@@ -13,7 +13,7 @@ use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use chitchat::ChitchatId;
 
-use crate::model::{NodeId, NodeTag};
+use quorate_core::model::{NodeId, NodeTag};
 
 /// One start of a node, as gossip identifies it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

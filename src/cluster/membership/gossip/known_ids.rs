@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 
 use super::gossip_id::GossipId;
 use super::refusals::GossipRefusal;
-use crate::model::{NodeId, NodeTag, lock};
+use quorate_core::model::{NodeId, NodeTag, lock};
 
 /// The nodes that chitchat knows, including those in messages that it is about to process.
 #[derive(Debug)]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::gossip_id::GossipId;
-use crate::model::NodeTag;
+use quorate_core::model::NodeTag;
 
 /// The failure detector of one run of gossip.
 #[derive(Debug)]
@@ -246,7 +246,7 @@ const SMALL_RING_MAX: usize = 32;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::{Clock, SystemClock};
+    use quorate_env::{Clock, SystemClock};
 
     const INTERVAL: Duration = Duration::from_millis(300);
 

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::env::SeededRng;
-use crate::model::NodeTag;
+use quorate_core::model::NodeTag;
+use quorate_env::SeededRng;
 
 /// The nodes that this one may begin an exchange with.
 #[derive(Debug, Default)]

@@ -11,8 +11,8 @@ use thiserror::Error;
 use tokio::time::Instant;
 use tracing::{debug, error, warn};
 
-use crate::env::Clock;
-use crate::model::{NodeId, lock};
+use quorate_core::model::{NodeId, lock};
+use quorate_env::Clock;
 
 /// Why a gossip message is refused.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -135,7 +135,7 @@ const LOGGED_MAX: usize = 100;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::SystemClock;
+    use quorate_env::SystemClock;
 
     #[test]
     fn each_text_is_logged_once_and_their_number_is_bounded() {

@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::model::{NodeTag, lock};
+use quorate_core::model::{NodeTag, lock};
 
 /// Passes events from chitchat, the network and the rest of the node to the task of membership.
 #[derive(Debug, Default)]

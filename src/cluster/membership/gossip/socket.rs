@@ -14,8 +14,8 @@ use super::known_ids::KnownIds;
 use super::refusals::Refusals;
 use super::signals::Signals;
 use super::validation::validate;
-use crate::model::{NodeTag, lock};
-use crate::net::{GossipMessage, GossipNet};
+use quorate_core::model::{NodeTag, lock};
+use quorate_net::{GossipMessage, GossipNet};
 
 /// The receiving end of the network. Only one socket at a time has it.
 #[derive(Debug, Clone)]

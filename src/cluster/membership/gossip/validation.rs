@@ -21,7 +21,7 @@ use chitchat::{ChitchatId, ChitchatMessage, Deserializable, Serializable};
 use super::gossip_id::GossipId;
 use super::known_ids::{KnownIds, Members};
 use super::refusals::GossipRefusal;
-use crate::model::NodeId;
+use quorate_core::model::NodeId;
 
 /// For fuzz targets: whether a node that knows only itself accepts a message from `from`.
 #[doc(hidden)]

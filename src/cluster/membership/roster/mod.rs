@@ -29,9 +29,9 @@ use super::published::{
     TABLE_KEY, parse_details, parse_entry, parse_load,
 };
 use super::views::as_decided;
-use crate::digest::DigestSet;
-use crate::model::{NodeId, NodeTag};
-use crate::ring::{
+use quorate_core::digest::DigestSet;
+use quorate_core::model::{NodeId, NodeTag};
+use quorate_core::ring::{
     Member, MemberEntry, MemberState, MemberTable, RingMember, RingParams, RingRecord, Role, Share,
     epoch_of,
 };

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use super::{IncompatiblePeer, Refused, Roster};
-use crate::model::Millis;
+use quorate_core::model::Millis;
 
 impl Roster {
     /// Reports each node of another ring once.
@@ -19,7 +19,7 @@ impl Roster {
         }
     }
 
-    /// See [`Directory::has_other_ring_only`](crate::cluster::membership::Directory::has_other_ring_only).
+    /// See [`Directory::has_other_ring_only`](crate::membership::Directory::has_other_ring_only).
     pub(crate) fn has_other_ring_only(&self, mut listed: BTreeSet<SocketAddr>) -> bool {
         for entry in self
             .table

@@ -1,8 +1,8 @@
 use super::super::peer::LOST_GRACE;
 use super::super::published::{entry_text, load_text};
 use super::*;
-use crate::env::{Clock, SystemClock};
-use crate::ring::{Partitions, Role, View};
+use quorate_core::ring::{Partitions, Role, View};
+use quorate_env::{Clock, SystemClock};
 
 fn params() -> RingParams {
     let partitions = Partitions::new(64).unwrap();

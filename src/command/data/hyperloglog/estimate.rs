@@ -12,7 +12,7 @@ impl Registers {
         clippy::cast_sign_loss,
         reason = "it saturates, and is not negative"
     )]
-    pub(in crate::command) fn estimate(&self) -> u64 {
+    pub(crate) fn estimate(&self) -> u64 {
         let mut counts = [0_u32; 64];
         self.ranks
             .iter()

@@ -8,20 +8,20 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::command::{Reply, State};
+use crate::{Reply, State};
 
 /// A string with a valid header.
-pub(in crate::command) struct Sketch(Bytes);
+pub(crate) struct Sketch(Bytes);
 
 /// For each group of hashes, the highest position at which one of them had its lowest set bit.
-pub(in crate::command) struct Registers {
+pub(crate) struct Registers {
     pub(super) ranks: Vec<u8>,
     /// What was dense once stays so.
     is_dense: bool,
 }
 
 impl Sketch {
-    pub(in crate::command) fn of(state: &State) -> Result<Option<Self>, Reply> {
+    pub(crate) fn of(state: &State) -> Result<Option<Self>, Reply> {
         // No valid one is so long.
         let Some(bytes) = state.string_up_to(3 * REGISTERS)? else {
             return Ok(None);
@@ -44,7 +44,7 @@ impl Sketch {
         u64::try_from(i64::from_le_bytes(*self.0[..HEADER_BYTES].last_chunk()?)).ok()
     }
 
-    pub(in crate::command) fn registers(&self) -> Result<Registers, Reply> {
+    pub(crate) fn registers(&self) -> Result<Registers, Reply> {
         let is_dense = self.is_dense();
         let ranks = if is_dense {
             Some(
@@ -96,14 +96,14 @@ impl Registers {
         rank > before
     }
 
-    pub(in crate::command) fn merge(&mut self, other: &Self) {
+    pub(crate) fn merge(&mut self, other: &Self) {
         self.is_dense |= other.is_dense;
         for (own, other) in self.ranks.iter_mut().zip(&other.ranks) {
             *own = (*own).max(*other);
         }
     }
 
-    pub(in crate::command) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         self.sparse().unwrap_or_else(|| {
             let mut bytes = header(DENSE);
             bytes.resize(DENSE_BYTES, 0);

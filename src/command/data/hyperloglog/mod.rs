@@ -1,13 +1,13 @@
 //! `PFADD` and `PFCOUNT`. A HyperLogLog is a string in the format of Redis, so it can be copied in both directions.
 
 mod estimate;
-pub(in crate::command) mod format;
+pub(crate) mod format;
 
 use serde::{Deserialize, Serialize};
 
 use self::format::{Registers, Sketch};
-use crate::command::{Call, CommandError, Context, DataCommand, Reply, State};
-use crate::model::Packed;
+use crate::{Call, CommandError, Context, DataCommand, Reply, State};
+use quorate_core::model::Packed;
 
 /// An operation on a HyperLogLog.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,11 +21,7 @@ pub enum HllUpdate {
 }
 
 impl HllUpdate {
-    pub(in crate::command) fn apply(
-        &self,
-        state: &mut State,
-        context: Context<'_>,
-    ) -> Result<Reply, Reply> {
+    pub(crate) fn apply(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
         match (self, Sketch::of(state)?) {
             (Self::Count, None) => Ok(Reply::Integer(0)),
             (Self::Count, Some(sketch)) => Ok(Reply::integer(match sketch.cached_count() {
@@ -54,7 +50,7 @@ impl HllUpdate {
         }
     }
 
-    pub(in crate::command) const fn bytes(&self) -> usize {
+    pub(crate) const fn bytes(&self) -> usize {
         match self {
             Self::Add(elements) => elements.bytes(),
             Self::Count => 0,

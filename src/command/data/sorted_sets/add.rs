@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 use super::super::collections::change;
 use super::super::strings::NO_FLOAT;
 use super::scored;
-use crate::command::number::float;
-use crate::command::{Context, Reply, State};
-use crate::model::{Packed, Ranking, Score};
+use crate::number::float;
+use crate::{Context, Reply, State};
+use quorate_core::model::{Packed, Ranking, Score};
 
 /// Which members `ZADD` adds or changes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +33,7 @@ pub(super) enum Existing {
 
 /// How the new score must compare with the present one, if there is one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Compared {
+pub(crate) enum Compared {
     /// `GT`
     #[serde(rename = "g")]
     Greater,

@@ -8,12 +8,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::collections::{Picked, change, pick, read, scan as scan_entries};
-use crate::command::number::score_text;
-use crate::command::shown::{Show, Shown};
-use crate::command::{Context, Reply, ScanPage, State};
-use crate::model::{Collected, Packed, Ranking, Score};
-pub use add::{AddOptions, Compared};
+use crate::number::score_text;
+use crate::shown::{Show, Shown};
+use crate::{Context, Reply, ScanPage, State};
+pub use add::AddOptions;
+pub(crate) use add::Compared;
 pub(crate) use parse::*;
+use quorate_core::model::{Collected, Packed, Ranking, Score};
 pub use selection::{NameBound, Page, ScoreBound, Selection};
 
 /// An operation on a sorted set.

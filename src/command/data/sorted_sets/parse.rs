@@ -4,7 +4,7 @@ use super::super::sets::picked;
 use super::SortedSetUpdate;
 use super::add::{AddOptions, Compared, Existing};
 use super::selection::{NameBound, Page, ScoreBound, Selection};
-use crate::command::{Call, CommandError, DataCommand, Picked, ScanPage};
+use crate::{Call, CommandError, DataCommand, Picked, ScanPage};
 
 type Parsed<'a> = Result<DataCommand<'a>, CommandError>;
 

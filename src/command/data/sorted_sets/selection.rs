@@ -4,10 +4,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::super::collections::span;
-use crate::command::CommandError;
-use crate::command::number::bound;
-use crate::command::shown::{Show, Shown};
-use crate::model::{Collected, Ranking, Score};
+use crate::CommandError;
+use crate::number::bound;
+use crate::shown::{Show, Shown};
+use quorate_core::model::{Collected, Ranking, Score};
 
 /// A range of members.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,7 +119,7 @@ impl NameBound {
 
 impl Selection {
     /// The first selected rank, and how many there are.
-    pub(in crate::command) fn of(&self, set: &Ranking) -> (usize, usize) {
+    pub(crate) fn of(&self, set: &Ranking) -> (usize, usize) {
         let (from, end) = match self {
             Self::Ranks(start, end) => return span(*start, *end, set.len()),
             Self::RanksFromEnd(start, end) => {
@@ -152,20 +152,20 @@ pub struct Page {
     /// Whether the member with the greatest score comes first.
     pub(super) is_reversed: bool,
     /// Whether each member is followed by its score.
-    pub(in crate::command) with_scores: bool,
+    pub(crate) with_scores: bool,
     /// How many members are left out at the beginning, and how many are shown; below zero: all.
     pub(super) limit: Option<(i64, i64)>,
 }
 
 impl Page {
     /// How many members it shows at most.
-    pub(in crate::command) fn count_max(self) -> usize {
+    pub(crate) fn count_max(self) -> usize {
         self.limit
             .and_then(|(_, count)| count.try_into().ok())
             .unwrap_or(usize::MAX)
     }
 
-    pub(in crate::command) fn show(self, selection: &Selection, set: &Ranking) -> Shown {
+    pub(crate) fn show(self, selection: &Selection, set: &Ranking) -> Shown {
         let (mut from, mut count) = selection.of(set);
         if let Some((skipped, most)) = self.limit {
             // As in Redis, nothing is shown if it is below zero.

@@ -9,8 +9,8 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::command::{Change, Context, Limit, Reply, State, Watch};
-use crate::model::{Database, Millis};
+use crate::{Change, Context, Limit, Reply, State, Watch};
+use quorate_core::model::{Database, Millis};
 
 /// A clock that advances by 100 us each time it is read, so that endless scripts are stopped soon.
 #[derive(Debug, Default)]

@@ -25,7 +25,8 @@ use self::index::NameIndex;
 use super::Kind;
 use super::patch::Splice;
 pub use elements::Elements;
-pub use expiries::{FieldExpiries, own_expiry};
+pub use expiries::FieldExpiries;
+pub use expiries::own_expiry;
 pub use fields::Fields;
 pub use members::Members;
 pub use paged::PagedString;
@@ -202,7 +203,7 @@ impl Collection {
 
     /// The collection after the changes of a [`difference`](crate::model::difference); `None`: that is from another value.
     #[must_use]
-    pub fn patched(&self, changes: &[Splice<'_>]) -> Option<Self> {
+    pub(crate) fn patched(&self, changes: &[Splice<'_>]) -> Option<Self> {
         if let Self::String(string) = self {
             return string.patched(changes).map(Self::String);
         }
@@ -217,7 +218,7 @@ impl Collection {
 
     /// The same collection, prepared for many changes, searches and scans: each takes O(log n) time from now on.
     #[must_use]
-    pub fn indexed(self) -> Self {
+    pub(crate) fn indexed(self) -> Self {
         let needs_index = match &self {
             Self::Hash(_) | Self::Set(_) => self.count() > SCANNED_AT_ONCE,
             Self::SortedSet(_) => true,
@@ -232,7 +233,7 @@ impl Collection {
 
     /// A copy that shares no memory with the value that it was decoded from.
     #[must_use]
-    pub fn owned(&self) -> Self {
+    pub(crate) fn owned(&self) -> Self {
         if let Self::String(string) = self {
             return Self::String(string.owned());
         }
@@ -244,7 +245,7 @@ impl Collection {
 
     /// About how much memory it takes.
     #[must_use]
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         if let Self::String(string) = self {
             return string.memory();
         }

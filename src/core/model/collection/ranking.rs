@@ -196,7 +196,8 @@ impl Ranking {
 
     /// The member with this rank.
     #[must_use]
-    pub fn at(&self, rank: usize) -> Option<(&[u8], Score)> {
+    #[cfg(test)]
+    pub(crate) fn at(&self, rank: usize) -> Option<(&[u8], Score)> {
         let entry = self.runs.get(self.runs.place(rank))?;
         Some((entry.0, score_of(entry)))
     }

@@ -51,7 +51,7 @@ impl Form {
 
     /// The encoded size of an entry.
     #[must_use]
-    pub const fn bytes(self, entry: Parts<'_>) -> usize {
+    pub(crate) const fn bytes(self, entry: Parts<'_>) -> usize {
         let (name, value) = entry;
         match self {
             Self::Fields => packed_bytes(name) + packed_bytes(value),

@@ -112,7 +112,7 @@ impl Dots {
 
     /// The time of the newest dot.
     #[must_use]
-    pub fn newest(&self) -> HlcTime {
+    pub(crate) fn newest(&self) -> HlcTime {
         let times = self.ranges().map(|range| range.last.time);
         times.max().unwrap_or_default()
     }

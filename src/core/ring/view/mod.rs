@@ -546,7 +546,7 @@ impl View {
     }
 
     /// Whether this is a member that gossip reports as up.
-    pub(crate) fn is_reachable(&self, tag: NodeTag) -> bool {
+    pub fn is_reachable(&self, tag: NodeTag) -> bool {
         self.member(tag).is_some_and(|member| member.reachable)
     }
 

@@ -29,12 +29,12 @@ use super::{
     Changes, Committed, Durability, Found, Journal, JournalBusy, JournalFailed, JournalHealth,
     Restore,
 };
-use crate::env::{Clock, DiskError, SystemClock};
-use crate::model::{Backoff, MemoryLimit, MemoryPart, MemoryShare, lock};
+use crate::{Clock, DiskError, SystemClock};
+use quorate_core::model::{Backoff, MemoryLimit, MemoryPart, MemoryShare, lock};
 
 /// A journal in a directory; see the module documentation.
 #[derive(Debug)]
-pub(in crate::env) struct LsmJournal {
+pub(crate) struct LsmJournal {
     queue: Sender<Job>,
     shared: Arc<Shared>,
     /// It is parked while it gathers jobs.
@@ -45,10 +45,10 @@ pub(in crate::env) struct LsmJournal {
 
 /// Shows whether the thread of a journal still has the database open.
 #[derive(Debug)]
-pub(in crate::env) struct JournalThread(Weak<Shared>);
+pub(crate) struct JournalThread(Weak<Shared>);
 
 impl JournalThread {
-    pub(in crate::env) fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         self.0.strong_count() == 0
     }
 }
@@ -108,7 +108,7 @@ impl LsmJournal {
     ///
     /// # Errors
     /// If another process has it open.
-    pub(in crate::env) fn open(dir: PathBuf) -> Result<(Self, Found), DiskError> {
+    pub(crate) fn open(dir: PathBuf) -> Result<(Self, Found), DiskError> {
         let mut worker = Worker::new(dir);
         let found = worker.start()?;
         Ok((Self::spawn(worker, |_| {})?, found))
@@ -119,7 +119,7 @@ impl LsmJournal {
     ///
     /// # Errors
     /// If there is no thread for it.
-    pub(in crate::env) fn open_later(
+    pub(crate) fn open_later(
         dir: PathBuf,
         until_closed: impl FnOnce() + Send + 'static,
     ) -> Result<Self, DiskError> {
@@ -170,7 +170,7 @@ impl LsmJournal {
         })
     }
 
-    pub(in crate::env) fn thread(&self) -> JournalThread {
+    pub(crate) fn thread(&self) -> JournalThread {
         JournalThread(Arc::downgrade(&self.shared))
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::mpsc::sync_channel;
 
 use super::*;
-use crate::env::SeededRng;
+use crate::SeededRng;
 
 fn commit(journal: &LsmJournal, changes: Changes) -> Result<(), JournalFailed> {
     let (sender, receiver) = sync_channel(1);

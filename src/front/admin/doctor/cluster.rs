@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use super::{Doctor, Finding, Severity, quantity, seconds};
-use crate::cluster::epoch::keeper::TWO_RINGS_ADVICE;
-use crate::cluster::membership::{Absence, IncompatiblePeer};
-use crate::cluster::status::{NotReady, OlderProtocol};
-use crate::model::{NodeId, PartitionId, Quorum};
-use crate::net::RefusedConnection;
-use crate::protocol::{Presence, Standing};
-use crate::ring::{Member, MemberState, Phase, Role, View};
+use quorate_cluster::epoch::keeper::TWO_RINGS_ADVICE;
+use quorate_cluster::membership::{Absence, IncompatiblePeer};
+use quorate_cluster::status::{NotReady, OlderProtocol};
+use quorate_core::model::{NodeId, PartitionId, Quorum};
+use quorate_core::ring::{Member, MemberState, Phase, Role, View};
+use quorate_net::RefusedConnection;
+use quorate_protocol::{Presence, Standing};
 
 impl Doctor {
     pub(super) fn members(&self) -> Vec<Finding> {
@@ -575,7 +575,7 @@ const REFUSED_LATELY_MS: u64 = 60 * 1_000;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ring::{Partitions, RingParams};
+    use quorate_core::ring::{Partitions, RingParams};
 
     fn ring(names: &[&str]) -> View {
         let params = RingParams {
@@ -696,7 +696,7 @@ mod tests {
             who: "quorate://blue/node/a".parse().ok(),
             reason: String::new(),
             is_of_other_authority: true,
-            at: crate::model::Millis(0),
+            at: quorate_core::model::Millis(0),
         };
         let advice =
             |own: &str, is_alone| refusal_advice(&refused, &own.parse().unwrap(), is_alone);

@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::{Doctor, Finding, LATELY_MS, quantity, seconds, size};
-use crate::env::{LONG_DELAY, LongDelay, available_bytes, resident_bytes};
+use quorate_env::{LONG_DELAY, LongDelay, available_bytes, resident_bytes};
 
 impl Doctor {
     pub(super) fn disk(&self) -> Vec<Finding> {

@@ -16,14 +16,14 @@ use serde::{Deserialize, Serialize};
 
 pub use self::reloads::ReloadWatch;
 use super::certificates::{CertificateWatch, ending, ignored};
-use crate::cluster::image::REJECTED;
-use crate::cluster::membership::Load;
-use crate::cluster::status::NodeStatus;
-use crate::env::SchedulerWatch;
-use crate::front::resp_server::RespServer;
-use crate::model::{NodeId, lock};
-use crate::net::{Endpoint, Identity};
-use crate::ring::Member;
+use crate::resp_server::RespServer;
+use quorate_cluster::image::REJECTED;
+use quorate_cluster::membership::Load;
+use quorate_cluster::status::NodeStatus;
+use quorate_core::model::{NodeId, lock};
+use quorate_core::ring::Member;
+use quorate_env::SchedulerWatch;
+use quorate_net::{Endpoint, Identity};
 
 /// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -124,7 +124,7 @@ impl Finding {
 
 impl Doctor {
     /// Runs all checks now.
-    pub async fn examine(&self) -> DoctorReport {
+    pub(crate) async fn examine(&self) -> DoctorReport {
         self.status.clocks.probe_all().await;
         let mut findings = self.members();
         findings.extend(self.membership());

@@ -1,8 +1,8 @@
 //! The settings that clients have changed for the whole ring.
 
 use super::{Doctor, Finding};
-use crate::model::EvictionPolicy;
-use crate::net::utc_text;
+use quorate_core::model::EvictionPolicy;
+use quorate_net::utc_text;
 
 impl Doctor {
     pub(super) fn overrides(&self) -> Vec<Finding> {

@@ -1,8 +1,8 @@
 //! The keys that clients use as queues.
 
 use super::{Doctor, Finding, quantity};
-use crate::model::Database;
-use crate::text::excerpt;
+use quorate_core::model::Database;
+use quorate_core::text::excerpt;
 
 impl Doctor {
     pub(super) fn queues(&self) -> Option<Finding> {

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 
 use super::Finding;
-use crate::model::lock;
+use quorate_core::model::lock;
 
 /// What reloads of the configuration have not applied. Updated at each reload; read by the doctor.
 #[derive(Debug, Default)]

@@ -29,12 +29,12 @@ use tracing::{debug, warn};
 use self::page::checkup::Checkup;
 use super::doctor::Doctor;
 use super::metrics::{Metrics, TextFormat};
-use crate::cluster::membership::AttachedProxy;
-use crate::cluster::status::NodeStatus;
-use crate::env::{BytePermit, ByteSemaphore, Env, Listeners, Tasks};
-use crate::front::listen::places::{Place, Places, Source};
-use crate::model::lock;
-use crate::net::listen_advice;
+use crate::listen::places::{Place, Places, Source};
+use quorate_cluster::membership::AttachedProxy;
+use quorate_cluster::status::NodeStatus;
+use quorate_core::model::lock;
+use quorate_env::{BytePermit, ByteSemaphore, Env, Listeners, Tasks};
+use quorate_net::listen_advice;
 
 /// The server cannot listen on its address.
 #[derive(Debug, Error)]

@@ -15,13 +15,13 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
-pub use self::text::TextFormat;
+pub(crate) use self::text::TextFormat;
 use super::certificates::CertificateWatch;
-use crate::cluster::status::NodeStatus;
-use crate::env::SchedulerWatch;
-use crate::front::resp_server::RespServer;
-use crate::model::{HistogramFamily, Metric, MetricValue};
-use crate::net::Endpoint;
+use crate::resp_server::RespServer;
+use quorate_cluster::status::NodeStatus;
+use quorate_core::model::{HistogramFamily, Metric, MetricValue};
+use quorate_env::SchedulerWatch;
+use quorate_net::Endpoint;
 
 /// Sources of the metrics that [`NodeStatus`] does not have.
 #[derive(Debug, Clone)]
@@ -38,7 +38,11 @@ pub struct Metrics {
 
 impl Metrics {
     /// All metrics as text.
-    pub fn render(&self, status: &NodeStatus, format: TextFormat) -> Result<String, fmt::Error> {
+    pub(crate) fn render(
+        &self,
+        status: &NodeStatus,
+        format: TextFormat,
+    ) -> Result<String, fmt::Error> {
         let credentials = self.endpoint.credentials();
         let rows = [
             status.metrics(),

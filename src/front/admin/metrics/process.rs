@@ -3,8 +3,8 @@
 use rustix::process::{Resource, getrlimit};
 
 use super::super::doctor::open_files;
-use crate::env::{CpuTime, control_group_bytes, resident_bytes};
-use crate::model::{Metric, Millis};
+use quorate_core::model::{Metric, Millis};
+use quorate_env::{CpuTime, control_group_bytes, resident_bytes};
 
 /// Those with the prefix `quorate_`.
 pub(super) fn metrics() -> Vec<Metric> {

@@ -2,7 +2,7 @@
 
 /// A text format for metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TextFormat {
+pub(crate) enum TextFormat {
     /// Prometheus's own format, 0.0.4, which all tools can read.
     Prometheus,
     /// `OpenMetrics` 1.0.0.
@@ -12,7 +12,7 @@ pub enum TextFormat {
 impl TextFormat {
     /// The format for this `Accept` header: `OpenMetrics` only if the client asks for it.
     #[must_use]
-    pub fn accepted(accept: &str) -> Self {
+    pub(crate) fn accepted(accept: &str) -> Self {
         let open = quality(accept, "application/openmetrics-text");
         if open > 0.0 && open >= quality(accept, "text/plain") {
             Self::OpenMetrics
@@ -23,7 +23,7 @@ impl TextFormat {
 
     /// Its `Content-Type`.
     #[must_use]
-    pub const fn content_type(self) -> &'static str {
+    pub(crate) const fn content_type(self) -> &'static str {
         match self {
             Self::Prometheus => "text/plain; version=0.0.4; charset=utf-8",
             Self::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::unread::Unread;
-use crate::env::ByteBudget;
-use crate::model::{MemoryLimit, MemoryPart, MemoryShare};
+use quorate_core::model::{MemoryLimit, MemoryPart, MemoryShare};
+use quorate_env::ByteBudget;
 
 /// Memory beyond the small buffers that every connection has.
 #[derive(Debug, Clone)]

@@ -11,9 +11,9 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use crate::env::ByteBudget;
-use crate::front::resp_server::state::clients::{Client, Clients};
-use crate::net::Reservation;
+use crate::resp_server::state::clients::{Client, Clients};
+use quorate_env::ByteBudget;
+use quorate_net::Reservation;
 
 /// Counts the input memory of all clients.
 #[derive(Debug)]
@@ -140,7 +140,7 @@ pub(crate) const OVER_INPUT: &[u8] =
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::Millis;
+    use quorate_core::model::Millis;
 
     #[test]
     fn the_largest_clients_are_closed_and_the_others_continue() {
@@ -173,7 +173,7 @@ mod tests {
             HeldInput::new(&inputs, &clients, client)
         };
         let (mut first, mut second, mut third) = (hold("a"), hold("b"), hold("c"));
-        let now = || crate::env::Clock::monotonic(&crate::env::SystemClock);
+        let now = || quorate_env::Clock::monotonic(&quorate_env::SystemClock);
         let start = now();
         assert!(first.set(60, 100));
         // A single client may always continue.

@@ -20,11 +20,11 @@ use tokio::time::{Instant, sleep_until};
 use super::budget::Memory;
 use super::socket::Socket;
 use super::unread::Reserved;
-use crate::env::{BudgetShare, Clock, RunsOn};
-use crate::front::resp_server::state::clients::Client;
-use crate::front::resp_server::stats::calls::CallMeter;
-use crate::net::LARGE_BYTES;
-use crate::resp::{Encoder, Protocol};
+use crate::resp_server::state::clients::Client;
+use crate::resp_server::stats::calls::CallMeter;
+use quorate_core::resp::{Encoder, Protocol};
+use quorate_env::{BudgetShare, Clock, RunsOn};
+use quorate_net::LARGE_BYTES;
 
 /// The output of one client.
 pub(crate) struct Output {
@@ -553,7 +553,7 @@ mod tests {
 
     #[test]
     fn a_byte_now_and_then_is_no_progress() {
-        let start = crate::env::SystemClock.monotonic();
+        let start = quorate_env::SystemClock.monotonic();
         let later = |ms| start + Duration::from_millis(ms);
         let mut slow = Slow::default();
         assert_eq!(slow.since(start, 1_000_000), start);
@@ -602,8 +602,8 @@ mod tests {
     struct Steps(Instant, Duration, AtomicU64);
 
     impl Clock for Steps {
-        fn wall(&self) -> crate::model::Millis {
-            crate::model::Millis(0)
+        fn wall(&self) -> quorate_core::model::Millis {
+            quorate_core::model::Millis(0)
         }
 
         fn monotonic(&self) -> Instant {
@@ -620,8 +620,8 @@ mod tests {
     }
 
     fn client() -> Arc<Client> {
-        let clients = crate::front::resp_server::state::clients::Clients::default();
-        clients.register(String::new(), String::new(), crate::model::Millis(0))
+        let clients = crate::resp_server::state::clients::Clients::default();
+        clients.register(String::new(), String::new(), quorate_core::model::Millis(0))
     }
 
     fn opened(per_reading: Duration) -> Opened {
@@ -634,7 +634,7 @@ mod tests {
             killed: client.killed(),
             draining: draining.subscribe(),
         };
-        let start = crate::env::SystemClock.monotonic();
+        let start = quorate_env::SystemClock.monotonic();
         let clock = Arc::new(Steps(start, per_reading, AtomicU64::new(0)));
         let output = Output::new(
             Box::new(Sink(Arc::clone(&sent))),
@@ -753,7 +753,7 @@ mod tests {
     /// `HMGET h f f f ...`: a short request whose reply contains the field once for each argument.
     #[tokio::test]
     async fn a_reply_that_has_one_value_many_times_is_sent_in_parts() {
-        use crate::command::Reply;
+        use quorate_command::Reply;
         let mut opened = opened(Duration::ZERO);
         let value = Bytes::from(vec![0; 1024 * 1024]);
         let small = Bytes::from(vec![0; 40 * 1024]);
@@ -764,7 +764,7 @@ mod tests {
             Reply::Array(vec![Reply::Bulk(small); 1_000]),
             Reply::Map(vec![pair; 128]),
         ]);
-        let sending = crate::front::resp_server::executor::replies::send(
+        let sending = crate::resp_server::executor::replies::send(
             &reply,
             &mut opened.output,
             Protocol::Resp3,
@@ -777,7 +777,7 @@ mod tests {
         assert!(sent > reply.bytes(), "{sent}");
         // For a client that wants no reply, nothing is copied.
         opened.output.mute();
-        let sending = crate::front::resp_server::executor::replies::send(
+        let sending = crate::resp_server::executor::replies::send(
             &reply,
             &mut opened.output,
             Protocol::Resp3,

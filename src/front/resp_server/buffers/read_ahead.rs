@@ -17,7 +17,7 @@ use tokio::task::coop::poll_proceed;
 use tokio::time::{Sleep, sleep};
 
 use super::socket::Socket;
-use crate::env::{BudgetShare, ByteBudget};
+use quorate_env::{BudgetShare, ByteBudget};
 
 /// A stream that reads while a write waits, as far as there is shared memory for it.
 pub(crate) struct ReadAhead<S> {

@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::server::TlsStream;
 
-use crate::env::ByteBudget;
+use quorate_env::ByteBudget;
 
 /// The stream of a connection, of any kind.
 pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin + Send + Sync {

@@ -18,10 +18,10 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 use tracing::warn;
 
-use crate::env::Clock;
-use crate::front::resp_server::state::clients::Client;
-use crate::model::{MemoryLimit, MemoryPart, MemoryShare, lock};
-use crate::net::LARGE_BYTES;
+use crate::resp_server::state::clients::Client;
+use quorate_core::model::{MemoryLimit, MemoryPart, MemoryShare, lock};
+use quorate_env::Clock;
+use quorate_net::LARGE_BYTES;
 
 /// The room for long replies.
 #[derive(Debug)]
@@ -331,9 +331,9 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::SystemClock;
-    use crate::front::resp_server::state::clients::Clients;
-    use crate::model::Millis;
+    use crate::resp_server::state::clients::Clients;
+    use quorate_core::model::Millis;
+    use quorate_env::SystemClock;
 
     struct Server {
         unread: Arc<Unread>,

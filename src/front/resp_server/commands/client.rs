@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use crate::command::{ClientCommand, CommandError, KillFilter, REDIS_VERSION, Replies, Rights};
-use crate::front::resp_server::Shared;
-use crate::front::resp_server::executor::Executor;
-use crate::front::resp_server::executor::replier::Replier;
-use crate::front::resp_server::state::session::{LoginError, Next, Session};
-use crate::resp::Protocol;
+use crate::resp_server::Shared;
+use crate::resp_server::executor::Executor;
+use crate::resp_server::executor::replier::Replier;
+use crate::resp_server::state::session::{LoginError, Next, Session};
+use quorate_command::{ClientCommand, CommandError, KillFilter, REDIS_VERSION, Replies, Rights};
+use quorate_core::resp::Protocol;
 
 /// Answers `HELLO`. `login` is the result of its `AUTH` option. Returns whether it succeeded.
 pub(super) fn hello(

@@ -4,13 +4,13 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 
-use crate::command::{
+use crate::resp_server::buffers::output::Output;
+use crate::resp_server::executor::replies::{encode_reply, number};
+use quorate_command::{
     CommandFacts, CommandFilter, CommandKind, CommandQuery, Pattern, Reply, Typed, commands,
     keys_in,
 };
-use crate::front::resp_server::buffers::output::Output;
-use crate::front::resp_server::executor::replies::{encode_reply, number};
-use crate::resp::{Args, Encoder, Protocol};
+use quorate_core::resp::{Args, Encoder, Protocol};
 
 /// Replies to one of these commands.
 pub(crate) async fn answer(query: CommandQuery<'_>, output: &mut Output, protocol: Protocol) {

@@ -7,15 +7,15 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 
 use super::keys::{KeysError, Of, matching};
-use crate::command::{Command, Cursor, Reply, Rights, State};
-use crate::front::resp_server::Shared;
-use crate::front::resp_server::executor::replier::Replier;
-use crate::front::resp_server::state::session::Session;
-use crate::model::{Kind, Level, Millis};
-use crate::node::coordinator::{Action, Outcome, Request};
-use crate::protocol::FoundKey;
-use crate::resp::KeptRequest;
-use crate::wire::KeyQuery;
+use crate::resp_server::Shared;
+use crate::resp_server::executor::replier::Replier;
+use crate::resp_server::state::session::Session;
+use quorate_command::{Command, Cursor, Reply, Rights, State};
+use quorate_core::model::{Kind, Level, Millis};
+use quorate_core::resp::KeptRequest;
+use quorate_core::wire::KeyQuery;
+use quorate_node::coordinator::{Action, Outcome, Request};
+use quorate_protocol::FoundKey;
 
 /// Replies with a page. Returns whether it succeeded.
 pub(super) async fn send_page(

@@ -3,15 +3,15 @@
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
 
-use crate::command::{CallCounts, CallName, Pattern, REDIS_VERSION, script_name};
-use crate::env::{CpuTime, peak_resident_bytes, resident_bytes};
-use crate::front::resp_server::Shared;
-use crate::front::resp_server::plan::VALUES_BYTES_MAX;
-use crate::front::resp_server::stats::DENIAL_REASONS;
-use crate::model::{Database, EvictionPolicy, KeyCounts};
-use crate::node::coordinator::Watching;
-use crate::node::pubsub::{MAILBOX_BYTES_MAX, MAILBOX_SOFT_BYTES, MAILBOX_SOFT_MAX};
-use crate::resp::Args;
+use crate::resp_server::Shared;
+use crate::resp_server::plan::VALUES_BYTES_MAX;
+use crate::resp_server::stats::DENIAL_REASONS;
+use quorate_command::{CallCounts, CallName, Pattern, REDIS_VERSION, script_name};
+use quorate_core::model::{Database, EvictionPolicy, KeyCounts};
+use quorate_core::resp::Args;
+use quorate_env::{CpuTime, peak_resident_bytes, resident_bytes};
+use quorate_node::coordinator::Watching;
+use quorate_node::pubsub::{MAILBOX_BYTES_MAX, MAILBOX_SOFT_BYTES, MAILBOX_SOFT_MAX};
 
 /// The requested sections: the default ones for none or `default`, all for `all` or `everything`.
 pub(crate) async fn text(shared: &Shared, wanted: &[&[u8]]) -> String {

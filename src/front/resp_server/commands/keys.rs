@@ -4,14 +4,14 @@ use bytes::Bytes;
 use thiserror::Error;
 use tokio::sync::Semaphore;
 
-use crate::command::{Cursor, KeysQuery, Pattern, PatternTooLong};
-use crate::env::Env;
-use crate::front::resp_server::buffers::output::Output;
-use crate::model::{Database, Kind, MemoryPart, MemoryShare};
-use crate::node::coordinator::{Coordinator, PAGE_RECEIVED_BYTES_MAX, RequestError, error_text};
-use crate::protocol::FoundKey;
-use crate::resp::Protocol;
-use crate::wire::KeyQuery;
+use crate::resp_server::buffers::output::Output;
+use quorate_command::{Cursor, KeysQuery, Pattern, PatternTooLong};
+use quorate_core::model::{Database, Kind, MemoryPart, MemoryShare};
+use quorate_core::resp::Protocol;
+use quorate_core::wire::KeyQuery;
+use quorate_env::Env;
+use quorate_node::coordinator::{Coordinator, PAGE_RECEIVED_BYTES_MAX, RequestError, error_text};
+use quorate_protocol::FoundKey;
 
 /// What was found.
 #[derive(Debug)]

@@ -5,13 +5,13 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::info::load;
-use crate::command::Reply;
-use crate::env::resident_bytes;
-use crate::front::resp_server::executor::replies::number;
-use crate::front::resp_server::{Config, RespServer};
-use crate::model::{MemoryAccount, MemoryPart, MemoryShare, MemoryUse, lock};
-use crate::net::LARGE_BYTES;
-use crate::store::{EvictionReport, HitEstimate};
+use crate::resp_server::executor::replies::number;
+use crate::resp_server::{Config, RespServer};
+use quorate_command::Reply;
+use quorate_core::model::{MemoryAccount, MemoryPart, MemoryShare, MemoryUse, lock};
+use quorate_env::resident_bytes;
+use quorate_net::LARGE_BYTES;
+use quorate_store::{EvictionReport, HitEstimate};
 
 /// The reply to `quorate memory`. Its names must stay stable.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -37,14 +37,14 @@ pub struct MemoryReport {
 impl RespServer {
     /// What this node uses its memory for.
     #[must_use]
-    pub fn memory(&self) -> MemoryAccount {
+    pub(crate) fn memory(&self) -> MemoryAccount {
         let Self(shared) = self;
         shared.memory_account()
     }
 
     /// The same, with evictions and hit ratios.
     #[must_use]
-    pub fn memory_report(&self) -> MemoryReport {
+    pub(crate) fn memory_report(&self) -> MemoryReport {
         let Self(shared) = self;
         MemoryReport {
             account: shared.memory_account(),
@@ -58,7 +58,7 @@ impl RespServer {
     }
 }
 
-impl crate::front::resp_server::Shared {
+impl crate::resp_server::Shared {
     /// How many bytes of incomplete commands all clients may hold: a part of the memory limit, but enough for the longest
     /// value.
     pub(crate) fn input_bytes_max(&self, config: &Config) -> usize {

@@ -5,13 +5,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::{command_info, info};
-use crate::command::{CallTally, Denial, Reply, ServerCommand};
-use crate::env::{CallObserver, Clock};
-use crate::front::resp_server::Shared;
-use crate::front::resp_server::users::log::Offence;
-use crate::model::{Database, Millis};
-use crate::node::pubsub::Channels;
-use crate::resp::Args;
+use crate::resp_server::Shared;
+use crate::resp_server::users::log::Offence;
+use quorate_command::{CallTally, Denial, Reply, ServerCommand};
+use quorate_core::model::{Database, Millis};
+use quorate_core::resp::Args;
+use quorate_env::{CallObserver, Clock};
+use quorate_node::pubsub::Channels;
 
 /// Shows the commands that scripts call, and answers those about this node.
 pub(crate) struct ScriptCalls {
@@ -125,7 +125,7 @@ const SHOWN_LINE_BYTES_MAX: usize = 4_096;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::KeptRequest;
+    use quorate_core::resp::KeptRequest;
 
     #[test]
     fn bytes_are_quoted_as_in_redis() {

@@ -4,14 +4,14 @@ use bytes::Bytes;
 
 use super::keys::{self, KeysError};
 use super::{export, info};
-use crate::command::{KeysQuery, Reply, RingCommand};
-use crate::front::resp_server::Shared;
-use crate::front::resp_server::executor::replier::Replier;
-use crate::front::resp_server::executor::replies::number;
-use crate::front::resp_server::plan::Plan;
-use crate::front::resp_server::state::session::Session;
-use crate::model::{ChannelKind, Database, Published};
-use crate::node::coordinator::error_text;
+use crate::resp_server::Shared;
+use crate::resp_server::executor::replier::Replier;
+use crate::resp_server::executor::replies::number;
+use crate::resp_server::plan::Plan;
+use crate::resp_server::state::session::Session;
+use quorate_command::{KeysQuery, Reply, RingCommand};
+use quorate_core::model::{ChannelKind, Database, Published};
+use quorate_node::coordinator::error_text;
 
 /// Runs a command and replies to it. Returns whether it succeeded.
 pub(crate) async fn run(

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 
-use crate::command::{Limit, Reply, Script, ScriptQuery, Update};
-use crate::env::Env;
-use crate::front::resp_server::Shared;
-use crate::front::resp_server::executor::replier::Replier;
-use crate::front::resp_server::state::scripts::NotRun;
-use crate::model::Millis;
+use crate::resp_server::Shared;
+use crate::resp_server::executor::replier::Replier;
+use crate::resp_server::state::scripts::NotRun;
+use quorate_command::{Limit, Reply, Script, ScriptQuery, Update};
+use quorate_core::model::Millis;
+use quorate_env::Env;
 
 /// Runs a script without a key, on a background thread.
 pub(crate) async fn run_keyless(script: Script, now: Millis, env: &Env) -> Result<Reply, NotRun> {

@@ -7,15 +7,15 @@ use thiserror::Error;
 use tracing::warn;
 
 use super::{command_info, info, script};
-use crate::command::{Reply, ServerCommand};
-use crate::env::available_bytes;
-use crate::front::resp_server::executor::replier::Replier;
-use crate::front::resp_server::executor::replies;
-use crate::front::resp_server::{Config, Shared};
-use crate::model::{EvictionPolicy, MEMORY_MIN};
-use crate::node::pubsub::EventClasses;
-use crate::resp::{Args, integer};
-use crate::text::{SizeUnits, parse_duration, parse_eviction, parse_percent, parse_size};
+use crate::resp_server::executor::replier::Replier;
+use crate::resp_server::executor::replies;
+use crate::resp_server::{Config, Shared};
+use quorate_command::{Reply, ServerCommand};
+use quorate_core::model::{EvictionPolicy, MEMORY_MIN};
+use quorate_core::resp::{Args, integer};
+use quorate_core::text::{SizeUnits, parse_duration, parse_eviction, parse_percent, parse_size};
+use quorate_env::available_bytes;
+use quorate_node::pubsub::EventClasses;
 
 /// Runs a command and replies to it. Returns whether it succeeded.
 pub(crate) async fn run(command: ServerCommand<'_>, shared: &Shared, mut out: Replier<'_>) -> bool {

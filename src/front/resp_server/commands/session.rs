@@ -1,13 +1,13 @@
 //! Commands about their own connection.
 
 use super::{client, transaction};
-use crate::command::SessionCommand;
-use crate::front::resp_server::executor::Executor;
-use crate::front::resp_server::executor::replier::Replier;
-use crate::front::resp_server::state::listening::Subscriber;
-use crate::front::resp_server::state::session::{Next, Session};
-use crate::model::{Database, Level};
-use crate::net::LARGE_BYTES;
+use crate::resp_server::executor::Executor;
+use crate::resp_server::executor::replier::Replier;
+use crate::resp_server::state::listening::Subscriber;
+use crate::resp_server::state::session::{Next, Session};
+use quorate_command::SessionCommand;
+use quorate_core::model::{Database, Level};
+use quorate_net::LARGE_BYTES;
 
 impl Executor<'_> {
     /// Runs a command and replies to it. Returns whether it succeeded, and what the connection does next.

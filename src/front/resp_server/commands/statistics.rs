@@ -8,15 +8,15 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use tokio::time::Instant;
 
-use crate::env::Rationed;
-use crate::front::resp_server::stats::DENIAL_REASONS;
-use crate::front::resp_server::stats::recent::{RecentState, TrafficTotals};
-use crate::front::resp_server::{RespServer, Shared};
-use crate::model::{Database, KeyLabel, Metric, TOP_KEYS};
-use crate::node::coordinator::RingKeys;
-use crate::node::replica::survey::TrafficSource;
-use crate::store::Inventory;
-use crate::wire::{NodeTraffic, SurveyTopic};
+use crate::resp_server::stats::DENIAL_REASONS;
+use crate::resp_server::stats::recent::{RecentState, TrafficTotals};
+use crate::resp_server::{RespServer, Shared};
+use quorate_core::model::{Database, KeyLabel, Metric, TOP_KEYS};
+use quorate_core::wire::{NodeTraffic, SurveyTopic};
+use quorate_env::Rationed;
+use quorate_node::coordinator::RingKeys;
+use quorate_node::replica::survey::TrafficSource;
+use quorate_store::Inventory;
 
 /// What was last found out about the ring.
 #[derive(Debug, Default)]
@@ -31,7 +31,7 @@ pub(crate) struct Surveys {
 impl RespServer {
     /// How often access was denied, by reason.
     #[must_use]
-    pub fn denial_metrics(&self) -> Vec<Metric> {
+    pub(crate) fn denial_metrics(&self) -> Vec<Metric> {
         let help = "Logins and commands that were denied. Reason: auth, command, key or channel";
         let row = |(reason, _)| {
             Metric::count("acl_denied", help, self.0.denials.count(reason)).of("reason", reason)
@@ -41,7 +41,7 @@ impl RespServer {
 
     /// What the clients of this node do.
     #[must_use]
-    pub fn traffic(&self) -> NodeTraffic {
+    pub(crate) fn traffic(&self) -> NodeTraffic {
         self.0.traffic()
     }
 }

@@ -5,12 +5,12 @@ use std::fmt::Write;
 
 use crc::{CRC_16_XMODEM, Crc};
 
-use crate::command::{
+use crate::resp_server::executor::Executor;
+use quorate_command::{
     ClusterQuery, Command, CommandError, CommandKind, REDIS_VERSION, Reply, SentinelQuery,
     SessionCommand, TopologyQuery, Typed, script_name,
 };
-use crate::front::resp_server::executor::Executor;
-use crate::model::lock;
+use quorate_core::model::lock;
 
 impl Executor<'_> {
     pub(crate) fn mode(&self) -> &'static str {

@@ -6,25 +6,25 @@ use std::hash::BuildHasher;
 use bytes::Bytes;
 use tracing::warn;
 
-use crate::command::{
+use crate::resp_server::Shared;
+use crate::resp_server::buffers::output::{BYTES_PER_COMMAND, Closed};
+use crate::resp_server::executor::barriers::message_of;
+use crate::resp_server::executor::replier::Replier;
+use crate::resp_server::executor::retry::{Retry, has_no_effect};
+use crate::resp_server::executor::{Executor, replies};
+use crate::resp_server::state::levels::level_of;
+use crate::resp_server::state::scripts::NotRun;
+use crate::resp_server::state::session::{Next, Queue, Session};
+use quorate_command::{
     ClientCommand, Command, CommandError, CommandKind, Commands, DataCommand, Joint, Keys, Reply,
     RingCommand, SessionCommand, TrackingCommand,
 };
-use crate::front::resp_server::Shared;
-use crate::front::resp_server::buffers::output::{BYTES_PER_COMMAND, Closed};
-use crate::front::resp_server::executor::barriers::message_of;
-use crate::front::resp_server::executor::replier::Replier;
-use crate::front::resp_server::executor::retry::{Retry, has_no_effect};
-use crate::front::resp_server::executor::{Executor, replies};
-use crate::front::resp_server::state::levels::level_of;
-use crate::front::resp_server::state::scripts::NotRun;
-use crate::front::resp_server::state::session::{Next, Queue, Session};
-use crate::model::{Database, Level};
-use crate::net::LARGE_BYTES;
-use crate::node::consensus::UpdateError;
-use crate::node::coordinator::{RequestError, Together, error_text};
-use crate::node::transactions::{KEYS_MAX, WatchedKey};
-use crate::resp::{QueueReader, Received, RequestQueue};
+use quorate_core::model::{Database, Level};
+use quorate_core::resp::{QueueReader, Received, RequestQueue};
+use quorate_net::LARGE_BYTES;
+use quorate_node::consensus::UpdateError;
+use quorate_node::coordinator::{RequestError, Together, error_text};
+use quorate_node::transactions::{KEYS_MAX, WatchedKey};
 
 /// How the commands on keys of a `MULTI` are executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,10 +6,10 @@
 
 use std::sync::{Arc, Mutex};
 
-use crate::env::Tasks;
-use crate::front::resp_server::OpenConnection;
-use crate::front::resp_server::buffers::socket::Socket;
-use crate::model::lock;
+use crate::resp_server::OpenConnection;
+use crate::resp_server::buffers::socket::Socket;
+use quorate_core::model::lock;
+use quorate_env::Tasks;
 
 /// A connection that has ended, and the guard that counts it.
 pub(crate) type EndedConnection = (Box<dyn Socket>, OpenConnection);

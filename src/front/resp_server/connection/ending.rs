@@ -11,8 +11,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::moved::Moving;
-use crate::env::{Clock, WhenWoken};
-use crate::front::resp_server::Shared;
+use crate::resp_server::Shared;
+use quorate_env::{Clock, WhenWoken};
 
 /// What one connection knows of the shutdown.
 pub(crate) struct Ending<'a> {
@@ -141,7 +141,7 @@ mod tests {
     use tokio::time::{sleep, timeout};
 
     use super::*;
-    use crate::env::SystemClock;
+    use quorate_env::SystemClock;
 
     /// How long a client that sends a request at each interval waits for the next process: from the first request after
     /// its connection has ended until all are closed.

@@ -31,12 +31,12 @@ use super::state::clients::Client;
 use super::state::levels::Door;
 use super::state::session::{Next, SessionState};
 use super::state::topology::Reached;
-use crate::command::{Command, TrackingOptions};
-use crate::env::{RunsOn, WhenWoken};
-use crate::front::listen::places::{Place, Source};
-use crate::net::LARGE_BYTES;
-use crate::node::pubsub::Delivery;
-use crate::resp::{Parsed, Parser, Received};
+use crate::listen::places::{Place, Source};
+use quorate_command::{Command, TrackingOptions};
+use quorate_core::resp::{Parsed, Parser, Received};
+use quorate_env::{RunsOn, WhenWoken};
+use quorate_net::LARGE_BYTES;
+use quorate_node::pubsub::Delivery;
 
 /// A connection's state between two reads.
 pub(super) struct Connection<'a> {

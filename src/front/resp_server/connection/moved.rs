@@ -13,15 +13,15 @@ use serde::{Deserialize, Serialize};
 use tokio::net::{TcpStream, UnixStream};
 use tracing::debug;
 
-use crate::command::TrackingOptions;
-use crate::env::MovedConnection;
-use crate::front::resp_server::buffers::socket::Socket;
-use crate::front::resp_server::state::clients::Identity;
-use crate::front::resp_server::state::scripts::Scripts;
-use crate::front::resp_server::state::session::SessionState;
-use crate::front::resp_server::{Ends, Shared};
-use crate::model::lock;
-use crate::msgpack::{DecodeError, decode_named, encode_named};
+use crate::resp_server::buffers::socket::Socket;
+use crate::resp_server::state::clients::Identity;
+use crate::resp_server::state::scripts::Scripts;
+use crate::resp_server::state::session::SessionState;
+use crate::resp_server::{Ends, Shared};
+use quorate_command::TrackingOptions;
+use quorate_core::model::lock;
+use quorate_core::msgpack::{DecodeError, decode_named, encode_named};
+use quorate_env::MovedConnection;
 
 /// What another process needs to continue with a connection.
 #[derive(Debug, Serialize, Deserialize)]
@@ -117,7 +117,7 @@ impl Moving {
             SCRIPTS.to_vec(),
             std::mem::take(&mut *lock(&self.connections)),
         );
-        crate::wire::encode(&scripts.sources(), &mut state);
+        quorate_core::wire::encode(&scripts.sources(), &mut state);
         // Without their scripts, clients must connect again.
         let Ok((socket, _)) = std::os::unix::net::UnixStream::pair() else {
             return Vec::new();

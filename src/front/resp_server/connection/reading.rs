@@ -12,11 +12,11 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::timeout;
 use tracing::debug;
 
-use crate::env::give_way;
-use crate::front::resp_server::buffers::inputs::HeldInput;
-use crate::front::resp_server::buffers::output::BUFFER_BYTES_KEPT;
-use crate::model::MemoryLimit;
-use crate::net::LARGE_BYTES;
+use crate::resp_server::buffers::inputs::HeldInput;
+use crate::resp_server::buffers::output::BUFFER_BYTES_KEPT;
+use quorate_core::model::MemoryLimit;
+use quorate_env::give_way;
+use quorate_net::LARGE_BYTES;
 
 /// How to wait for the next input.
 #[derive(Debug, Clone, Copy)]

@@ -3,12 +3,12 @@
 use bytes::Bytes;
 
 use super::Executor;
-use crate::command::{
+use crate::resp_server::state::session::Queue;
+use quorate_command::{
     ClientCommand, Command, CommandKind, DataCommand, Joint, RingCommand, SessionCommand,
     TrackingCommand,
 };
-use crate::front::resp_server::state::session::Queue;
-use crate::model::{Level, Published};
+use quorate_core::model::{Level, Published};
 
 impl Executor<'_> {
     /// Whether a command on several keys goes into the plan.

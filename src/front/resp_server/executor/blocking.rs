@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::Executor;
-use crate::command::{BlockingPop, CommandKind, Reply};
-use crate::front::resp_server::state::session::Next;
-use crate::node::coordinator::{PopProgress, PopWait, RequestError};
+use crate::resp_server::state::session::Next;
+use quorate_command::{BlockingPop, CommandKind, Reply};
+use quorate_node::coordinator::{PopProgress, PopWait, RequestError};
 
 /// Why a wait ends without an element.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -4,8 +4,8 @@ use std::future::poll_fn;
 
 use super::Executor;
 use super::replies::count_read;
-use crate::command::{CommandKind, FillCommand, Reply};
-use crate::node::coordinator::{Fetching, FillProgress, RequestError};
+use quorate_command::{CommandKind, FillCommand, Reply};
+use quorate_node::coordinator::{Fetching, FillProgress, RequestError};
 
 impl Executor<'_> {
     /// Answers a `FETCH` if it is a hit that needs no other node. Returns whether it did.

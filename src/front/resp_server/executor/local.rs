@@ -4,15 +4,15 @@ use bytes::Bytes;
 
 use super::replies::{Outcomes, Shape, count_read, encode, encode_reply, one};
 use super::retry::Retry;
-use crate::command::{DataCommand, Held, Needs, State, Update, WRONG_TYPE};
-use crate::front::resp_server::plan::VALUES_BYTES_MAX;
-use crate::front::resp_server::stats::RespStats;
-use crate::model::{Kind, LargeCollection, LockedValue, Millis};
-use crate::net::LARGE_BYTES;
-use crate::node::coordinator::{Local, LocalKey, Outcome, RequestError};
-use crate::protocol::QuorumNotMet;
-use crate::resp::Encoder;
-use crate::wire::Refusal;
+use crate::resp_server::plan::VALUES_BYTES_MAX;
+use crate::resp_server::stats::RespStats;
+use quorate_command::{DataCommand, Held, Needs, State, Update, WRONG_TYPE};
+use quorate_core::model::{Kind, LargeCollection, LockedValue, Millis};
+use quorate_core::resp::Encoder;
+use quorate_core::wire::Refusal;
+use quorate_net::LARGE_BYTES;
+use quorate_node::coordinator::{Local, LocalKey, Outcome, RequestError};
+use quorate_protocol::QuorumNotMet;
 
 /// What is known of the request that a command came in.
 #[derive(Debug, Clone, Copy)]

@@ -6,14 +6,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Executor;
-use crate::command::{CallName, Command, CommandError, CommandKind, DataCommand, FillCommand};
-use crate::front::resp_server::state::session::Dispatch;
-use crate::front::resp_server::stats::calls::CallStage;
-use crate::front::resp_server::stats::counters::SlowKey;
-use crate::front::resp_server::stats::recent::KeySampler;
-use crate::front::resp_server::stats::sketch::KeyAccess;
-use crate::front::resp_server::stats::slowlog::SlowEntry;
-use crate::resp::{KeptRequest, Received};
+use crate::resp_server::state::session::Dispatch;
+use crate::resp_server::stats::calls::CallStage;
+use crate::resp_server::stats::counters::SlowKey;
+use crate::resp_server::stats::recent::KeySampler;
+use crate::resp_server::stats::sketch::KeyAccess;
+use crate::resp_server::stats::slowlog::SlowEntry;
+use quorate_command::{CallName, Command, CommandError, CommandKind, DataCommand, FillCommand};
+use quorate_core::resp::{KeptRequest, Received};
 
 /// A connection's state for that.
 #[derive(Debug)]

@@ -39,16 +39,16 @@ use super::stats::Tally;
 use super::stats::counters::Counters;
 use super::tracking::state::{Tracking, read_level};
 use super::{Config, Shared};
-use crate::command::{
+use quorate_command::{
     ClientCommand, Command, CommandError, CommandKind, DataCommand, FillCommand, Joint, KeyUpdate,
     Needs, ObjectQuery, Replies, Reply, RingCommand, Script, SessionCommand, SetUpdate, Update,
     WRONG_TYPE,
 };
-use crate::env::Now;
-use crate::model::{Kind, Millis};
-use crate::node::coordinator::{CheckedTags, Local};
-use crate::node::pubsub::{Delivery, KeyEvent};
-use crate::resp::{Args, Encoder, KeptRequest, Limits, ProtocolError, Received};
+use quorate_core::model::{Kind, Millis};
+use quorate_core::resp::{Args, Encoder, KeptRequest, Limits, ProtocolError, Received};
+use quorate_env::Now;
+use quorate_node::coordinator::{CheckedTags, Local};
+use quorate_node::pubsub::{Delivery, KeyEvent};
 
 /// Runs the commands of a connection and collects their replies.
 pub(super) struct Executor<'a> {

@@ -1,10 +1,10 @@
 //! While requests are answered at once, the records for the next requests of a pipeline are prefetched together.
 
-use crate::model::Database;
-use crate::model::cache_line::PREFETCH_KEYS;
-use crate::node::replica::Replica;
-use crate::resp::LookAhead;
-use crate::store::PrefetchedHashes;
+use quorate_core::model::Database;
+use quorate_core::model::cache_line::PREFETCH_KEYS;
+use quorate_core::resp::LookAhead;
+use quorate_node::replica::Replica;
+use quorate_store::PrefetchedHashes;
 
 /// The hashes of the keys that were prefetched, so that they are not computed again.
 #[derive(Debug, Default)]

@@ -2,9 +2,9 @@
 
 use super::replies;
 use super::retry::Retry;
-use crate::command::Reply;
-use crate::front::resp_server::buffers::output::Output;
-use crate::resp::{Encoder, Protocol};
+use crate::resp_server::buffers::output::Output;
+use quorate_command::Reply;
+use quorate_core::resp::{Encoder, Protocol};
 
 /// The output of a connection, and how its client wants replies.
 pub(crate) struct Replier<'a> {

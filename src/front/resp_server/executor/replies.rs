@@ -3,13 +3,13 @@
 use smallvec::{SmallVec, smallvec};
 
 use super::retry::Retry;
-use crate::command::{Known, MetadataQuery, Part, Reply, Show, Shown, Typed, WRONG_TYPE};
-use crate::front::resp_server::buffers::output::Output;
-use crate::front::resp_server::stats::RespStats;
-use crate::model::{Millis, Summary};
-use crate::node::consensus::UpdateError;
-use crate::node::coordinator::{Outcome, RequestError};
-use crate::resp::{Encoder, Protocol};
+use crate::resp_server::buffers::output::Output;
+use crate::resp_server::stats::RespStats;
+use quorate_command::{Known, MetadataQuery, Part, Reply, Show, Shown, Typed, WRONG_TYPE};
+use quorate_core::model::{Millis, Summary};
+use quorate_core::resp::{Encoder, Protocol};
+use quorate_node::consensus::UpdateError;
+use quorate_node::coordinator::{Outcome, RequestError};
 
 /// A pattern for the outcomes of plain reads and writes that have succeeded.
 macro_rules! plain_outcome {

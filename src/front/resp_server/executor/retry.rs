@@ -1,7 +1,7 @@
 //! `resp_tryagain`: errors after which a command can safely be sent again get the prefix that clients retry.
 
-use crate::node::consensus::UpdateError;
-use crate::node::coordinator::{RequestError, error_text};
+use quorate_node::consensus::UpdateError;
+use quorate_node::coordinator::{RequestError, error_text};
 
 /// Whether a client is invited to repeat a command that has changed nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,14 +6,14 @@ use tracing::warn;
 
 use super::step::{KeyStep, Verb};
 use super::{Plan, Planned, Run};
-use crate::command::{CommandKind, Commands, Joint, Reply};
-use crate::front::resp_server::executor::replies::{self, Shape};
-use crate::front::resp_server::executor::retry::Retry;
-use crate::front::resp_server::stats::calls::CallStage;
-use crate::model::Published;
-use crate::net::LARGE_BYTES;
-use crate::node::consensus::UpdateError;
-use crate::node::coordinator::{Barrier, Outcome, Request, RequestError};
+use crate::resp_server::executor::replies::{self, Shape};
+use crate::resp_server::executor::retry::Retry;
+use crate::resp_server::stats::calls::CallStage;
+use quorate_command::{CommandKind, Commands, Joint, Reply};
+use quorate_core::model::Published;
+use quorate_net::LARGE_BYTES;
+use quorate_node::consensus::UpdateError;
+use quorate_node::coordinator::{Barrier, Outcome, Request, RequestError};
 
 impl Plan {
     /// Adds a reply that is known already.

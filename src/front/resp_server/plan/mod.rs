@@ -21,12 +21,12 @@ use super::buffers::output::Output;
 use super::executor::replies::Shape;
 use super::executor::retry::Retry;
 use super::stats::counters::Counters;
-use crate::command::{CommandKind, DataCommand, Needs, Update};
-use crate::env::{BudgetShare, ByteBudget};
-use crate::model::{Database, Millis};
-use crate::net::LARGE_BYTES;
-use crate::node::coordinator::{Coordinator, Outcome, Stream, WINDOW_MAX};
-use crate::resp::Protocol;
+use quorate_command::{CommandKind, DataCommand, Needs, Update};
+use quorate_core::model::{Database, Millis};
+use quorate_core::resp::Protocol;
+use quorate_env::{BudgetShare, ByteBudget};
+use quorate_net::LARGE_BYTES;
+use quorate_node::coordinator::{Coordinator, Outcome, Stream, WINDOW_MAX};
 
 /// What a plan runs with.
 pub(super) struct RunContext<'a> {
@@ -542,9 +542,9 @@ pub(super) const VALUES_BYTES_MAX: usize = 1024 * 1024;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::Command;
-    use crate::front::resp_server::buffers::budget::PLANS_BYTES_MAX;
-    use crate::resp::KeptRequest;
+    use crate::resp_server::buffers::budget::PLANS_BYTES_MAX;
+    use quorate_command::Command;
+    use quorate_core::resp::KeptRequest;
 
     #[test]
     fn questions_about_one_value_read_it_once() {

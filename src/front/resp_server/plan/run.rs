@@ -4,17 +4,17 @@ use std::ops::Range;
 
 use super::step::Verb;
 use super::{Planned, Run, VALUES_BYTES_MAX};
-use crate::command::{CommandKind, Reply, State};
-use crate::front::resp_server::buffers::output::{BYTES_PER_COMMAND, Closed};
-use crate::front::resp_server::executor::replies::{
+use crate::resp_server::buffers::output::{BYTES_PER_COMMAND, Closed};
+use crate::resp_server::executor::replies::{
     self, Outcomes, Shape, count_read, counts, encode, encode_value, value_bytes,
 };
-use crate::front::resp_server::executor::retry::Retry;
-use crate::front::resp_server::stats::calls::CallStage;
-use crate::front::resp_server::stats::counters::{FEW_BYTES, Failed};
-use crate::model::Database;
-use crate::node::coordinator::{Action, Outcome, Request, RequestError};
-use crate::resp::Encoder;
+use crate::resp_server::executor::retry::Retry;
+use crate::resp_server::stats::calls::CallStage;
+use crate::resp_server::stats::counters::{FEW_BYTES, Failed};
+use quorate_command::{CommandKind, Reply, State};
+use quorate_core::model::Database;
+use quorate_core::resp::Encoder;
+use quorate_node::coordinator::{Action, Outcome, Request, RequestError};
 
 /// The combined outcome of a command with several keys.
 #[derive(Default)]

@@ -1,6 +1,6 @@
 //! Properties of commands that matter for planning them.
 
-use crate::command::{Command, DataCommand, Keys, Pairs, SessionCommand};
+use quorate_command::{Command, DataCommand, Keys, Pairs, SessionCommand};
 
 /// How many updates whose replies may contain a value run together.
 #[derive(Debug, Clone, Copy)]

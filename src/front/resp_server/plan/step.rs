@@ -4,9 +4,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::command::{Change, Update};
-use crate::model::{Database, Level, Levels, Millis};
-use crate::node::coordinator::{Action, Barrier, Request};
+use quorate_command::{Change, Update};
+use quorate_core::model::{Database, Level, Levels, Millis};
+use quorate_node::coordinator::{Action, Barrier, Request};
 
 /// The levels of requests on a key, and whether other nodes may stand in for its home nodes.
 pub(crate) type LevelsOf<'a> = &'a (dyn Fn(&[u8]) -> (Levels, bool) + Sync);

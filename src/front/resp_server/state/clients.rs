@@ -8,13 +8,13 @@ use std::sync::{Arc, Mutex};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, oneshot, watch};
 
-use crate::command::{
+use crate::resp_server::tracking::queue::InvalidationQueue;
+use quorate_command::{
     ClientFilter, ClientType, DEFAULT_USER, KillFilter, TrackingMode, TrackingOptions,
 };
-use crate::front::resp_server::tracking::queue::InvalidationQueue;
-use crate::model::{Database, Millis, lock};
-use crate::node::pubsub::Subscriptions;
-use crate::resp::{Protocol, integer};
+use quorate_core::model::{Database, Millis, lock};
+use quorate_core::resp::{Protocol, integer};
+use quorate_node::pubsub::Subscriptions;
 
 /// All connections that are open.
 #[derive(Debug, Default)]

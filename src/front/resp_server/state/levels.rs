@@ -1,7 +1,7 @@
 //! The consistency level of each request.
 
-use crate::command::DataCommand;
-use crate::model::{Keyspaces, Level, Levels};
+use quorate_command::DataCommand;
+use quorate_core::model::{Keyspaces, Level, Levels};
 
 /// The configured levels.
 #[derive(Debug, Clone, Default)]

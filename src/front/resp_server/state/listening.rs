@@ -2,14 +2,14 @@
 
 use tokio::sync::watch;
 
-use crate::command::{Command, Keys, SessionCommand};
-use crate::front::resp_server::buffers::output::Output;
-use crate::model::ChannelKind;
-use crate::node::coordinator::Broadcast;
-use crate::node::pubsub::{
+use crate::resp_server::buffers::output::Output;
+use quorate_command::{Command, Keys, SessionCommand};
+use quorate_core::model::ChannelKind;
+use quorate_core::resp::{Args, Encoder, Protocol};
+use quorate_node::coordinator::Broadcast;
+use quorate_node::pubsub::{
     Channel, Channels, Delivery, MAILBOX_BYTES_MAX, Mail, Mailbox, SubscribeError, Subscriptions,
 };
-use crate::resp::{Args, Encoder, Protocol};
 
 /// The subscriptions of one connection.
 #[derive(Debug)]

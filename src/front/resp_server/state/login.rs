@@ -20,9 +20,9 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::password::{CHECKS_KIB_MAX, PASSWORD_BYTES_MAX, Password};
-use crate::env::{ByteSemaphore, Env};
-use crate::front::listen::places::Source;
-use crate::model::{Backoff, lock};
+use crate::listen::places::Source;
+use quorate_core::model::{Backoff, lock};
+use quorate_env::{ByteSemaphore, Env};
 
 /// Recent logins, and the last correct password.
 pub(crate) struct Logins {
@@ -250,7 +250,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::env::{MemoryDisk, SeededRng, SystemClock, Tasks};
+    use quorate_env::{MemoryDisk, SeededRng, SystemClock, Tasks};
 
     fn env() -> Env {
         Env {

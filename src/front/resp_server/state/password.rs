@@ -10,7 +10,7 @@ use argon2::{Algorithm, Argon2, Params, Version};
 use thiserror::Error;
 use tracing::warn;
 
-use crate::text::{FileError, is_comment, read_text, unquoted};
+use quorate_core::text::{FileError, is_comment, read_text, unquoted};
 
 /// The password that clients must know.
 #[derive(Clone, PartialEq, Eq)]
@@ -109,7 +109,7 @@ impl Password {
     }
 
     /// The password itself, unless only its hash is known.
-    pub(crate) fn into_plain(self) -> Option<String> {
+    pub fn into_plain(self) -> Option<String> {
         match self.0 {
             Kept::Plain(password) => Some(password),
             Kept::Hash(_) => None,
@@ -182,7 +182,7 @@ impl Password {
 
     /// Whether the file contains the password itself and not its hash.
     #[must_use]
-    pub const fn is_plain(&self) -> bool {
+    pub(crate) const fn is_plain(&self) -> bool {
         matches!(self.0, Kept::Plain(_))
     }
 

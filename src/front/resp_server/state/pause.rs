@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::env::Clock;
+use quorate_env::Clock;
 
 /// Which commands of a node wait, and until when.
 #[derive(Debug)]
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn the_longer_and_the_stricter_pause_counts() {
-        let start = crate::env::SystemClock.monotonic();
+        let start = quorate_env::SystemClock.monotonic();
         let at = |ms| start + Duration::from_millis(ms);
         let pause = Pause::default();
         pause.set(at(100), false, at(0));

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use hashlink::LruCache;
 use thiserror::Error;
 
-use crate::command::{Joint, Reply, Script, ScriptError, check_script, script_name};
-use crate::env::{ComputeError, Tasks};
-use crate::model::lock;
+use quorate_command::{Joint, Reply, Script, ScriptError, check_script, script_name};
+use quorate_core::model::lock;
+use quorate_env::{ComputeError, Tasks};
 
 /// Why a script is not run. The text is the error reply.
 #[derive(Debug, Error)]

@@ -8,14 +8,14 @@ use thiserror::Error;
 use super::clients::Client;
 use super::levels::{ConnectionLevels, Door};
 use super::watch_list::WatchList;
-use crate::command::{
+use crate::resp_server::Config;
+use quorate_command::{
     Command, CommandError, CommandKind, DEFAULT_USER, FillCommand, Replies, Rights, SessionCommand,
     Users,
 };
-use crate::front::resp_server::Config;
-use crate::model::{Database, Level, Levels, Millis};
-use crate::node::transactions::WatchedKey;
-use crate::resp::{Args, Protocol, Received, RequestQueue};
+use quorate_core::model::{Database, Level, Levels, Millis};
+use quorate_core::resp::{Args, Protocol, Received, RequestQueue};
+use quorate_node::transactions::WatchedKey;
 
 /// Why a client is not logged in. The text is the error reply.
 #[derive(Debug, Clone, Copy, Error)]
@@ -452,7 +452,7 @@ const QUEUED_MIN: usize = 16 * 1024;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::KeptRequest;
+    use quorate_core::resp::KeptRequest;
 
     #[test]
     fn a_transaction_is_bounded_in_commands_however_short_they_are() {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::node::transactions::{KEYS_MAX, WatchedKey};
+use quorate_node::transactions::{KEYS_MAX, WatchedKey};
 
 /// Watched keys, with their versions at the time of `WATCH`.
 #[derive(Debug, Default)]

@@ -4,9 +4,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::command::{CallCounts, CallName, CallTally};
-use crate::model::lock;
-use crate::resp::ErrorSink;
+use quorate_command::{CallCounts, CallName, CallTally};
+use quorate_core::model::lock;
+use quorate_core::resp::ErrorSink;
 
 /// The counts of all clients since the last reset.
 #[derive(Debug)]

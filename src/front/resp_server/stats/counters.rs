@@ -4,11 +4,11 @@ use tokio::time::Instant;
 
 use super::slowlog::{KEY_BYTES_SHOWN, SlowEntry, SlowLog, SlowRules};
 use super::{RespStats, Tally};
-use crate::command::CommandKind;
-use crate::env::Clock;
-use crate::front::resp_server::state::clients::Client;
-use crate::model::{Database, Level, Millis};
-use crate::node::coordinator::{Coordinator, RequestError, error_text};
+use crate::resp_server::state::clients::Client;
+use quorate_command::CommandKind;
+use quorate_core::model::{Database, Level, Millis};
+use quorate_env::Clock;
+use quorate_node::coordinator::{Coordinator, RequestError, error_text};
 
 /// The counters and the slow log, for the commands of one client that run together.
 pub(crate) struct Counters<'a> {

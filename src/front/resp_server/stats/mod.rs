@@ -16,12 +16,12 @@ use smallvec::SmallVec;
 use self::calls::CallStats;
 use super::buffers::metered::NetBytes;
 use super::state::login::Login;
-use crate::command::CommandKind;
-use crate::model::{HistogramFamily, HistogramSeries, Level, Metric, lock};
+use quorate_command::CommandKind;
+use quorate_core::model::{HistogramFamily, HistogramSeries, Level, Metric, lock};
 
 /// Counters of the RESP server.
 #[derive(Debug)]
-pub struct RespStats {
+pub(crate) struct RespStats {
     answered: [AtomicU64; CommandKind::COUNT],
     failed: [AtomicU64; CommandKind::COUNT],
     /// Requests that are not valid commands: unknown names, wrong syntax.
@@ -140,7 +140,7 @@ impl Default for RespStats {
 
 impl RespStats {
     /// Counts one command that has run.
-    pub fn count(&self, kind: CommandKind, is_ok: bool) {
+    pub(crate) fn count(&self, kind: CommandKind, is_ok: bool) {
         let counters = if is_ok { &self.answered } else { &self.failed };
         counters[kind as usize].fetch_add(1, Ordering::Relaxed);
     }
@@ -200,7 +200,7 @@ impl RespStats {
 
     /// The latencies, of the commands and levels that have been used.
     #[must_use]
-    pub fn histograms(&self) -> HistogramFamily {
+    pub(crate) fn histograms(&self) -> HistogramFamily {
         let levels = Level::EVERY.into_iter().map(Some).chain([None]);
         let all = levels.flat_map(|level| CommandKind::ALL.map(|kind| (kind, level)));
         let series = all.filter_map(|(kind, level)| {
@@ -226,7 +226,7 @@ impl RespStats {
 
     /// The metrics of the server, without the latencies.
     #[must_use]
-    pub fn metrics(&self) -> Vec<Metric> {
+    pub(crate) fn metrics(&self) -> Vec<Metric> {
         let open = self.connections_open.load(Ordering::Relaxed);
         let of = Metric::counter;
         let mut rows = vec![
@@ -305,13 +305,13 @@ impl RespStats {
 
     /// How long the commands of a kind took at a level.
     #[must_use]
-    pub fn seconds(&self, kind: CommandKind, level: Option<Level>) -> &Latencies {
+    pub(crate) fn seconds(&self, kind: CommandKind, level: Option<Level>) -> &Latencies {
         &self.seconds[kind as usize][place(level)]
     }
 
     /// Counts a command that does not exist. Clients can send any name, so the number of names, their length and their
     /// characters are limited.
-    pub fn count_unknown(&self, name: &str) {
+    pub(crate) fn count_unknown(&self, name: &str) {
         let is_letter = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
         let is_name =
             !name.is_empty() && name.len() <= NAME_BYTES_MAX && name.chars().all(is_letter);
@@ -328,22 +328,15 @@ impl RespStats {
 
     /// How often clients have sent each command that does not exist.
     #[must_use]
-    pub fn unknown(&self) -> BTreeMap<String, u64> {
+    pub(crate) fn unknown(&self) -> BTreeMap<String, u64> {
         lock(&self.unknown).clone()
     }
 
     /// How many commands of a kind have succeeded and failed.
     #[must_use]
-    pub fn of(&self, kind: CommandKind) -> (u64, u64) {
+    pub(crate) fn of(&self, kind: CommandKind) -> (u64, u64) {
         let load = |counters: &[AtomicU64]| counters[kind as usize].load(Ordering::Relaxed);
         (load(&self.answered), load(&self.failed))
-    }
-
-    /// How many commands have run in total.
-    #[must_use]
-    pub fn commands(&self) -> u64 {
-        let all = self.answered.iter().chain(&self.failed);
-        all.map(|counter| counter.load(Ordering::Relaxed)).sum()
     }
 }
 
@@ -362,7 +355,7 @@ const fn place(level: Option<Level>) -> usize {
 
 /// A histogram of durations: counts below each of [`BOUNDS_US`], and above all of them.
 #[derive(Debug)]
-pub struct Latencies {
+pub(crate) struct Latencies {
     buckets: [AtomicU64; BOUNDS_US.len() + 1],
     sum_us: AtomicU64,
 }
@@ -378,7 +371,7 @@ impl Default for Latencies {
 
 impl Latencies {
     /// Counts `requests` that took `each`.
-    pub fn record(&self, each: Duration, requests: u64) {
+    pub(crate) fn record(&self, each: Duration, requests: u64) {
         let us = u64::try_from(each.as_micros()).unwrap_or(u64::MAX);
         let bucket = BOUNDS_US.partition_point(|&bound| bound < us);
         self.buckets[bucket].fetch_add(requests, Ordering::Relaxed);
@@ -388,19 +381,19 @@ impl Latencies {
 
     /// The counts, bucket by bucket, not cumulated; the last one has no upper bound.
     #[must_use]
-    pub fn counts(&self) -> [u64; BOUNDS_US.len() + 1] {
+    pub(crate) fn counts(&self) -> [u64; BOUNDS_US.len() + 1] {
         std::array::from_fn(|bucket| self.buckets[bucket].load(Ordering::Relaxed))
     }
 
     /// All durations together, in microseconds.
     #[must_use]
-    pub fn sum_us(&self) -> u64 {
+    pub(crate) fn sum_us(&self) -> u64 {
         self.sum_us.load(Ordering::Relaxed)
     }
 }
 
 /// Upper bounds of the buckets in microseconds: from a local read to the usual timeouts of clients.
-pub const BOUNDS_US: [u64; 16] = [
+pub(crate) const BOUNDS_US: [u64; 16] = [
     50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000,
     1_000_000, 2_500_000, 5_000_000,
 ];

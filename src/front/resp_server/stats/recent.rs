@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::sketch::{KeyAccess, KeySketch};
-use crate::model::lock;
+use quorate_core::model::lock;
 
 /// The recent traffic of all clients of a node.
 #[derive(Debug)]
@@ -159,8 +159,8 @@ const STRIDE_MAX: u32 = 256;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::{Clock, SystemClock};
-    use crate::model::Database;
+    use quorate_core::model::Database;
+    use quorate_env::{Clock, SystemClock};
 
     #[test]
     fn few_samples_give_the_rates_of_periodic_traffic() {

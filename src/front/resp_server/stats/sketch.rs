@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::model::{Database, HotKey, KeyLabel};
+use quorate_core::model::{Database, HotKey, KeyLabel};
 
 /// Recent requests of the most frequent keys.
 #[derive(Debug, Default)]

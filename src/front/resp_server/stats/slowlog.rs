@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Reply, SlowLogQuery};
-use crate::model::{Millis, lock};
+use quorate_command::{Reply, SlowLogQuery};
+use quorate_core::model::{Millis, lock};
 
 /// One entry. Field names are part of the JSON output of `quorate slowlog`: do not change them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 
 use super::state::Tracking;
 use super::tracker::Tracker;
-use crate::command::{TrackingCommand, TrackingMode, TrackingOptions};
-use crate::front::resp_server::executor::Executor;
+use crate::resp_server::executor::Executor;
+use quorate_command::{TrackingCommand, TrackingMode, TrackingOptions};
 
 impl Executor<'_> {
     /// Runs a command and replies to it. Returns whether it succeeded.

@@ -15,13 +15,13 @@ use std::sync::atomic::Ordering;
 use self::state::Tracking;
 use super::executor::Executor;
 use super::state::session::Next;
-use crate::command::{
+use quorate_command::{
     ClientCommand, Command, CommandError, CommandKind, DataCommand, RingCommand, SessionCommand,
     TrackingCommand, TrackingMode,
 };
-use crate::model::Database;
-use crate::node::coordinator::Watching;
-use crate::resp::{Protocol, Received};
+use quorate_core::model::Database;
+use quorate_core::resp::{Protocol, Received};
+use quorate_node::coordinator::Watching;
 
 impl Executor<'_> {
     /// Whether this connection tracks keys, or has invalidations to send for another one.

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::command::{Commands, DataCommand, Reply, ScriptReads, is_unchanged};
-use crate::front::resp_server::executor::Executor;
-use crate::node::coordinator::{Footprint, RequestError, Together};
-use crate::node::watches::{Follower, WatchEnd};
-use crate::protocol::PrefixLog;
+use crate::resp_server::executor::Executor;
+use quorate_command::{Commands, DataCommand, Reply, ScriptReads, is_unchanged};
+use quorate_node::coordinator::{Footprint, RequestError, Together};
+use quorate_node::watches::{Follower, WatchEnd};
+use quorate_protocol::PrefixLog;
 
 impl Executor<'_> {
     pub(crate) fn skips_own(&self) -> bool {

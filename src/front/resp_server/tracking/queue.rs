@@ -9,8 +9,8 @@ use std::task::Poll;
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 
-use crate::env::{BudgetShare, ByteBudget};
-use crate::model::lock;
+use quorate_core::model::lock;
+use quorate_env::{BudgetShare, ByteBudget};
 
 /// Any thread adds to it without waiting. If it overflows, the client's whole cache is invalidated instead.
 #[derive(Debug, Default)]

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::tracker::Tracker;
-use crate::command::{TrackingMode, TrackingOptions};
-use crate::front::resp_server::LevelRules;
-use crate::model::Level;
-use crate::node::coordinator::Coordinator;
-use crate::node::watches::Follower;
+use crate::resp_server::LevelRules;
+use quorate_command::{TrackingMode, TrackingOptions};
+use quorate_core::model::Level;
+use quorate_node::coordinator::Coordinator;
+use quorate_node::watches::Follower;
 
 /// The state of a connection with tracking on.
 #[derive(Debug)]

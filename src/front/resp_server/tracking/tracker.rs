@@ -7,11 +7,11 @@ use xxhash_rust::xxh3::xxh3_64;
 use bytes::Bytes;
 
 use super::queue::InvalidationQueue;
-use crate::command::{Sighting, TrackingMode};
-use crate::env::ByteBudget;
-use crate::front::resp_server::state::clients::Client;
-use crate::model::{Version, lock};
-use crate::node::watches::{Follower, WatchEnd};
+use crate::resp_server::state::clients::Client;
+use quorate_command::{Sighting, TrackingMode};
+use quorate_core::model::{Version, lock};
+use quorate_env::ByteBudget;
+use quorate_node::watches::{Follower, WatchEnd};
 
 /// Follows the keys that a client has read. A key is *held* from its read until the reply is on its way: an invalidation
 /// that arrived first would leave the old value in the client's cache for good.

@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use ring::rand::{SecureRandom, SystemRandom};
 
-use crate::command::{
+use crate::resp_server::executor::Executor;
+use quorate_command::{
     ACL_CATEGORIES, AclQuery, CommandError, CommandKind, Reply, Typed, User, Users, commands_in,
 };
-use crate::front::resp_server::executor::Executor;
-use crate::resp::Args;
-use crate::text::excerpt;
+use quorate_core::resp::Args;
+use quorate_core::text::excerpt;
 
 impl Executor<'_> {
     pub(crate) fn answer_acl(&self, query: AclQuery<'_>) -> Reply {

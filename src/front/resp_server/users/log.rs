@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::command::{Denial, Reply};
-use crate::model::{Millis, lock};
+use quorate_command::{Denial, Reply};
+use quorate_core::model::{Millis, lock};
 
 #[derive(Debug, Default)]
 pub(crate) struct DenialLog(Mutex<Entries>);

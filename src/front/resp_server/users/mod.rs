@@ -12,9 +12,9 @@ use super::state::clients::Client;
 use super::state::login::{Attempt, Login};
 use super::state::session::LoginError;
 use super::{Password, Shared};
-use crate::command::{Command, CommandError, CommandKind, DEFAULT_USER, Denial, Rights, Users};
-use crate::model::ChannelKind;
-use crate::resp::{Args, KeptRequest};
+use quorate_command::{Command, CommandError, CommandKind, DEFAULT_USER, Denial, Rights, Users};
+use quorate_core::model::ChannelKind;
+use quorate_core::resp::{Args, KeptRequest};
 
 impl Executor<'_> {
     /// Replaces a command with an error if the user may not run it, and gives a script the user's rights.

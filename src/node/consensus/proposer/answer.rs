@@ -1,41 +1,61 @@
 //! Replies of home nodes to a proposer.
 
 use super::large::LargePromise;
-use crate::model::{HlcTime, Record, RecordRef, Summary, Version};
-use crate::protocol::{Lineage, Promise};
-use crate::wire::{Answer, Refusal, from_wire};
+use quorate_core::model::{HlcTime, Record, RecordRef, Summary, Version};
+use quorate_core::wire::{Answer, Refusal, from_wire};
+use quorate_protocol::{Lineage, Promise};
 
 /// A home's reply.
 #[derive(Debug)]
-pub(crate) enum HomeReply {
+pub enum HomeReply {
+    /// The home has promised the ballot.
     Promised {
+        /// The position of the home in the preference list.
         home: usize,
+        /// The ballot of the request.
         ballot: Version,
+        /// The state that it holds.
         promise: Promise,
     },
     /// The same from a home that holds a large value, which must be fetched.
     PromisedLarge {
+        /// The ballot of the request.
         ballot: Version,
+        /// The state that it holds, without the value.
         promise: LargePromise,
     },
     /// The current record of a home that has promised with a large value. `None`: it holds none any more.
     Fetched {
+        /// The position of the home in the preference list.
         home: usize,
+        /// The ballot of the request.
         ballot: Version,
+        /// The record with its value.
         record: Option<Record>,
     },
+    /// The home has stored the result.
     Accepted {
+        /// The position of the home in the preference list.
         home: usize,
+        /// The ballot of the request.
         ballot: Version,
     },
+    /// The home has promised a later ballot.
     Preempted {
+        /// The position of the home in the preference list.
         home: usize,
+        /// The ballot of the request.
         ballot: Version,
+        /// That later ballot.
         by: Version,
     },
+    /// The home has refused the request, or has not replied.
     Failed {
+        /// The position of the home in the preference list.
         home: usize,
+        /// The ballot of the request.
         ballot: Version,
+        /// Its reason, if it has replied.
         refusal: Option<Refusal>,
     },
 }
@@ -55,7 +75,7 @@ impl HomeReply {
 }
 
 /// Converts an answer for the proposer. `keep` makes a record owned.
-pub(crate) fn home_reply(
+pub fn home_reply(
     home: usize,
     ballot: Version,
     answer: Answer<'_>,
@@ -149,7 +169,8 @@ fn lineage_of(version: Version, lineage: Option<&[u8]>) -> Lineage {
     }
 }
 
-pub(crate) const fn failed(home: usize, ballot: Version, refusal: Option<Refusal>) -> HomeReply {
+/// The reply that stands for a refusal or for silence.
+pub const fn failed(home: usize, ballot: Version, refusal: Option<Refusal>) -> HomeReply {
     HomeReply::Failed {
         home,
         ballot,

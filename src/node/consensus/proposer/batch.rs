@@ -23,13 +23,13 @@ use super::homes::Homes;
 use super::large::LargePromises;
 use super::reply_queue::ReplyQueue;
 use super::round::Round;
-use crate::env::Now;
-use crate::model::Version;
-use crate::model::cache_line::PREFETCH_KEYS;
-use crate::net::LARGE_BYTES;
-use crate::node::consensus::budget::Budget;
-use crate::protocol::{UpdateAction, UpdateOp, Updated, Updates, Voters};
-use crate::ring::View;
+use crate::consensus::budget::Budget;
+use quorate_core::model::Version;
+use quorate_core::model::cache_line::PREFETCH_KEYS;
+use quorate_core::ring::View;
+use quorate_env::Now;
+use quorate_net::LARGE_BYTES;
+use quorate_protocol::{UpdateAction, UpdateOp, Updated, Updates, Voters};
 
 /// How the attempt to decide updates of a key has ended.
 #[derive(Debug)]

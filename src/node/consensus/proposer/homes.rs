@@ -13,18 +13,18 @@ use super::laggards::{Laggards, Outgoing, frame};
 use super::offers::Offer;
 use super::outbox::{Call, Outbox};
 use super::reply_queue::{ReplyQueue, Waiting};
-use crate::env::Now;
-use crate::model::{
+use crate::context::NodeContext;
+use crate::peers::joint::voters;
+use crate::replica::own::{NO_VALUE, OwnReply, OwnRequest, SlowOperation};
+use crate::replica::serve::{CallerRing, accept_answer};
+use quorate_core::model::{
     Body, Database, HashedKey, NodeTag, OwnPromise, Record, RecordRef, Stamp, Version,
 };
-use crate::net::{LARGE_BYTES, Lane};
-use crate::node::context::NodeContext;
-use crate::node::peers::joint::voters;
-use crate::node::replica::own::{NO_VALUE, OwnReply, OwnRequest, SlowOperation};
-use crate::node::replica::serve::{CallerRing, accept_answer};
-use crate::protocol::{JointVoters, Lineage, Proposed, Voters};
-use crate::ring::View;
-use crate::wire::{Operation, WireProposal, to_wire};
+use quorate_core::ring::View;
+use quorate_core::wire::{Operation, WireProposal, to_wire};
+use quorate_env::Now;
+use quorate_net::{LARGE_BYTES, Lane};
+use quorate_protocol::{JointVoters, Lineage, Proposed, Voters};
 
 /// The ways by which a proposer's requests leave.
 pub(crate) struct Senders {

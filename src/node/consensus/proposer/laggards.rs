@@ -15,12 +15,12 @@ use super::answer::{HomeReply, failed};
 use super::large::LargeTurns;
 use super::outbox::{Call, Outbox};
 use super::reply_queue::{ReplyHook, ReplyQueue, Waiting};
-use crate::model::{Body, NodeTag, RecordRef, Stamp, lock};
-use crate::net::{Lane, Operations, time_budget};
-use crate::node::context::NodeContext;
-use crate::node::replica::is_short_change;
-use crate::protocol::{DifferenceLog, Proposed};
-use crate::wire::{Answer, Operation, Refusal, WireProposal, encode};
+use crate::context::NodeContext;
+use crate::replica::is_short_change;
+use quorate_core::model::{Body, NodeTag, RecordRef, Stamp, lock};
+use quorate_core::wire::{Answer, Operation, Refusal, WireProposal, encode};
+use quorate_net::{Lane, Operations, time_budget};
+use quorate_protocol::{DifferenceLog, Proposed};
 
 /// The laggards of one proposer. Its mutexes are never held across an await.
 #[derive(Debug)]

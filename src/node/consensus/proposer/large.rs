@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use crate::env::{BytePermit, ByteSemaphore};
-use crate::model::{MemoryLimit, MemoryShare, Record, Stamp, Summary};
-use crate::net::LARGE_BYTES;
-use crate::protocol::Lineage;
+use quorate_core::model::{MemoryLimit, MemoryShare, Record, Stamp, Summary};
+use quorate_env::{BytePermit, ByteSemaphore};
+use quorate_net::LARGE_BYTES;
+use quorate_protocol::Lineage;
 
 /// Limits the updates of large values at one time: each holds the old value and the new one.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub const UPDATED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The promise of a home that holds a large value.
 #[derive(Debug)]
-pub(crate) struct LargePromise {
+pub struct LargePromise {
     pub(crate) home: usize,
     pub(crate) held: Summary,
     /// The length of the value.

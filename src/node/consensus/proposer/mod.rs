@@ -3,14 +3,14 @@
 //! Any node may do this for any key at any time. Usually one home node does it on behalf of all:
 //! then proposers do not compete, and updates that arrive together are applied together.
 
-pub(crate) mod answer;
+pub mod answer;
 pub(crate) mod batch;
 pub(crate) mod homes;
 pub(crate) mod laggards;
-pub(crate) mod large;
+pub mod large;
 mod offers;
 pub(crate) mod outbox;
-pub(crate) mod reply_queue;
+pub mod reply_queue;
 mod rivals;
 pub(crate) mod round;
 pub(crate) mod routes;
@@ -35,15 +35,15 @@ use self::rivals::Rival;
 use self::round::Round;
 use self::routes::Routes;
 use super::budget::Budget;
-use crate::command::Limit;
-use crate::env::{ComputeError, Now};
-use crate::model::{HashedKey, HlcTime, Record, Version, counters, lock};
-use crate::node::context::NodeContext;
-use crate::protocol::{
+use crate::context::NodeContext;
+use quorate_command::Limit;
+use quorate_core::model::{HashedKey, HlcTime, Record, Version, counters, lock};
+use quorate_core::ring::View;
+use quorate_core::wire::Refusal;
+use quorate_env::{ComputeError, Now};
+use quorate_protocol::{
     Evaluated, Promise, UpdateAction, UpdateOp, UpdatePlan, Updated, Updates, Voters,
 };
-use crate::ring::View;
-use crate::wire::Refusal;
 
 /// Applies updates. Clones share their queues.
 #[derive(Clone)]
@@ -197,8 +197,8 @@ impl Proposer {
         }
     }
 
-    #[cfg(feature = "server")]
-    pub(crate) fn node(&self) -> &NodeContext {
+    /// What the proposer shares with the rest of its node.
+    pub fn node(&self) -> &NodeContext {
         &self.0.node
     }
 
@@ -212,7 +212,7 @@ impl Proposer {
     }
 
     /// Sends the releases of unused promises now, so that they reach the homes before the plain writes that follow.
-    pub(in crate::node) fn flush_notices(&self) {
+    pub(crate) fn flush_notices(&self) {
         self.0.senders.outbox.flush_notices(&self.0.node);
     }
 
@@ -234,7 +234,7 @@ impl Proposer {
         let (mut taken, mut bytes) = (Vec::new(), 0);
         while let Some(waiting) = queue.waiting.front() {
             let changes = waiting.updates.changes.iter();
-            bytes += changes.map(crate::command::Change::bytes).sum::<usize>();
+            bytes += changes.map(quorate_command::Change::bytes).sum::<usize>();
             if !taken.is_empty() && (bytes > TOGETHER_BYTES_MAX || taken.len() >= TOGETHER_MAX) {
                 break;
             }
@@ -779,7 +779,7 @@ impl Proposer {
         }
     }
 
-    pub(crate) fn now(&self) -> crate::model::Millis {
+    pub(crate) fn now(&self) -> quorate_core::model::Millis {
         let node = &self.0.node;
         node.clock.read(node.env.clock.wall()).millis()
     }

@@ -10,9 +10,9 @@ use super::answer::HomeReply;
 use super::laggards::Outgoing;
 use super::outbox::Outbox;
 use super::reply_queue::{ReplyHook, Waiting};
-use crate::model::{NodeTag, OwnPromise, RecordRef, Version, lock};
-use crate::node::replica::own::NO_VALUE;
-use crate::wire::{Operation, WireProposal, encode};
+use crate::replica::own::NO_VALUE;
+use quorate_core::model::{NodeTag, OwnPromise, RecordRef, Version, lock};
+use quorate_core::wire::{Operation, WireProposal, encode};
 
 /// It outlives its round, for a home that declines after another one has accepted.
 #[derive(Debug)]

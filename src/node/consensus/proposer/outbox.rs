@@ -11,10 +11,10 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use super::reply_queue::Waiting;
-use crate::model::{NodeTag, RecordRef, lock};
-use crate::net::{CallError, LARGE_BYTES, Lane, Operations, ReplySink, Response};
-use crate::node::context::NodeContext;
-use crate::wire::{FrameError, Operation, encode};
+use crate::context::NodeContext;
+use quorate_core::model::{NodeTag, RecordRef, lock};
+use quorate_core::wire::{FrameError, Operation, encode};
+use quorate_net::{CallError, LARGE_BYTES, Lane, Operations, ReplySink, Response};
 
 /// Requests that wait to be sent.
 #[derive(Debug, Default)]

@@ -7,13 +7,13 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use super::answer::{HomeReply, failed, home_reply};
-use crate::model::{RecordRef, Version, lock};
-use crate::net::Response;
-use crate::wire::FrameError;
+use quorate_core::model::{RecordRef, Version, lock};
+use quorate_core::wire::FrameError;
+use quorate_net::Response;
 
 /// Received replies. Clones share them. Bounded by the number of requests, as each gets one reply.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ReplyQueue(Arc<Inner>);
+pub struct ReplyQueue(Arc<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
@@ -30,7 +30,8 @@ impl ReplyQueue {
         }))
     }
 
-    pub(crate) fn push(&self, reply: HomeReply) {
+    /// Adds a reply, and wakes the round.
+    pub fn push(&self, reply: HomeReply) {
         let mut replies = self.replies();
         replies.push_back(reply);
         // The proposer waits only while there is none.
@@ -42,7 +43,7 @@ impl ReplyQueue {
     }
 
     /// The next reply; `None` if there was none until this time.
-    pub(crate) async fn next(&self, until: Instant) -> Option<HomeReply> {
+    pub async fn next(&self, until: Instant) -> Option<HomeReply> {
         loop {
             let reply = self.replies().pop_front();
             if reply.is_some() {
@@ -70,17 +71,23 @@ impl ReplyQueue {
 
 /// Where the reply of a home to one request is to go.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Waiting {
-    pub(crate) home: usize,
-    pub(crate) ballot: Version,
-    pub(crate) queue: ReplyQueue,
-    pub(crate) hook: Option<Arc<dyn ReplyHook>>,
+pub struct Waiting {
+    /// The position of the home in the preference list.
+    pub home: usize,
+    /// The ballot of the request.
+    pub ballot: Version,
+    /// The replies of the round.
+    pub queue: ReplyQueue,
+    /// Takes the reply instead of the queue.
+    pub hook: Option<Arc<dyn ReplyHook>>,
 }
 
 /// Gets a home's reply in place of the round, which may have ended by then.
-pub(crate) trait ReplyHook: std::fmt::Debug + Send + Sync {
+pub trait ReplyHook: std::fmt::Debug + Send + Sync {
+    /// The home has replied.
     fn on_reply(&self, waiting: &Waiting, reply: HomeReply);
 
+    /// The request could not be sent.
     fn on_unsent(&self, waiting: &Waiting) {
         waiting.fail();
     }
@@ -88,7 +95,7 @@ pub(crate) trait ReplyHook: std::fmt::Debug + Send + Sync {
 
 impl Waiting {
     /// Reports that there is no reply.
-    pub(crate) fn fail(&self) {
+    pub fn fail(&self) {
         let reply = failed(self.home, self.ballot, None);
         self.queue.push(reply);
     }
@@ -109,7 +116,7 @@ impl Waiting {
     }
 
     /// Reads the next answer of a response.
-    pub(crate) fn read(&self, response: &mut Response<'_>) -> Result<(), FrameError> {
+    pub fn read(&self, response: &mut Response<'_>) -> Result<(), FrameError> {
         match self.answer(response) {
             Ok(reply) => {
                 self.report(reply);

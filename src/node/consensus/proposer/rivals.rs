@@ -10,12 +10,12 @@ use super::Proposer;
 use super::homes::is_large;
 use super::round::Round;
 use super::routes::Route;
-use crate::model::{Stamp, Version, lock};
-use crate::node::consensus::budget::ROUNDS;
-use crate::node::context::NodeContext;
-use crate::node::peers::ring_wait::wait_for_ring;
-use crate::protocol::UpdateOp;
-use crate::protocol::times::late_after;
+use crate::consensus::budget::ROUNDS;
+use crate::context::NodeContext;
+use crate::peers::ring_wait::wait_for_ring;
+use quorate_core::model::{Stamp, Version, lock};
+use quorate_protocol::UpdateOp;
+use quorate_protocol::times::late_after;
 
 impl Proposer {
     /// Sets whether this node is about to stop.
@@ -35,7 +35,7 @@ impl Proposer {
     }
 
     /// Which node is to propose the updates of a key that begin now.
-    pub(in crate::node::consensus) fn route(&self, key: &[u8], now: Instant) -> Route {
+    pub(in crate::consensus) fn route(&self, key: &[u8], now: Instant) -> Route {
         let key_hash = self.0.node.hasher.hash(key);
         // std Mutex: never held across an await.
         lock(&self.0.routes).on_update(key_hash, now)

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::homes::Homes;
 use super::large::LargePromises;
 use super::reply_queue::ReplyQueue;
-use crate::node::consensus::budget::Budget;
+use crate::consensus::budget::Budget;
 
 /// Updates of one key in progress.
 pub(crate) struct Round<'a> {

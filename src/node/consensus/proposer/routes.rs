@@ -80,7 +80,7 @@ const LARGE_MAX: usize = 4_096;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::{Clock, SystemClock};
+    use quorate_env::{Clock, SystemClock};
 
     #[test]
     fn a_key_stays_with_its_first_home_while_it_is_busy() {

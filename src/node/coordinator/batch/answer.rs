@@ -1,11 +1,11 @@
 //! Passes the answers of replicas to the state machines.
 
 use super::{Batch, Expected, Op, Purpose, ReplicaReply, State, has_later_write};
-use crate::model::{Body, Prior, Stamp, Summary, Version};
-use crate::node::replica::Written;
-use crate::protocol::ReadReply;
-use crate::store::ExpiryChange;
-use crate::wire::Refusal;
+use crate::replica::Written;
+use quorate_core::model::{Body, Prior, Stamp, Summary, Version};
+use quorate_core::wire::Refusal;
+use quorate_protocol::ReadReply;
+use quorate_store::ExpiryChange;
 
 impl Batch {
     /// Handles the answer of one replica to one operation.

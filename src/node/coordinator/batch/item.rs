@@ -4,19 +4,19 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use crate::command::{Queries, Reply};
-use crate::model::{
+use crate::coordinator::{Action, Inner, Outcome, Request, RequestError};
+use crate::handoff::Owed;
+use crate::peers::joint::{other_homes, voters};
+use quorate_command::{Queries, Reply};
+use quorate_core::model::{
     Body, Expiry, HashedKey, Kind, Level, Millis, NodeTag, PartitionId, Record, Stamp, Summary,
     Version, majority,
 };
-use crate::node::coordinator::{Action, Inner, Outcome, Request, RequestError};
-use crate::node::handoff::Owed;
-use crate::node::peers::joint::{other_homes, voters};
-use crate::protocol::{
+use quorate_core::ring::{Member, MemberState, View};
+use quorate_protocol::{
     FirstTry, JointVoters, OtherHomes, QuorumNotMet, ReadOp, ReadPlan, StandIn, StandIns, Voters,
     Want, WriteOp, WritePlan, needs_synced_homes,
 };
-use crate::ring::{Member, MemberState, View};
 
 /// One request in progress.
 pub(crate) struct Item {
@@ -62,7 +62,7 @@ pub(crate) enum Mode {
 /// What is left to do for a request after its batch.
 #[derive(Debug)]
 pub(crate) enum FollowUp {
-    /// It is not decided: see [`PlainOp`](crate::protocol::PlainOp).
+    /// It is not decided: see [`PlainOp`](quorate_protocol::PlainOp).
     Undecided(Request, FirstTry),
     /// It is a write that has the outcome of the one that replaces it, so many places later.
     Replaced(usize),

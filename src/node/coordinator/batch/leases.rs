@@ -5,11 +5,11 @@ use tokio::time::{Instant, timeout_at};
 
 use super::item::{Item, Op};
 use super::{Batch, State};
-use crate::model::{Body, Kind, Level};
-use crate::net::LARGE_BYTES;
-use crate::node::leases::TIMEOUT_MIN;
-use crate::node::leases::requests::StartedRead;
-use crate::protocol::{SESSION_AT_HOME, Voters, grants_needed};
+use crate::leases::TIMEOUT_MIN;
+use crate::leases::requests::StartedRead;
+use quorate_core::model::{Body, Kind, Level};
+use quorate_net::LARGE_BYTES;
+use quorate_protocol::{SESSION_AT_HOME, Voters, grants_needed};
 
 impl Batch {
     /// Adds the requests for leases to the frames of the reads that have just started.

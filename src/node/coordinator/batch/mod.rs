@@ -26,14 +26,14 @@ use self::reply::ReplicaReply;
 use super::admission::Admitted;
 use super::retries::Retries;
 use super::{Inner, Outcome, Ran, Request, RequestError};
-use crate::command::Reply;
-use crate::env::Now;
-use crate::model::{Millis, NodeTag, PartitionId, Prior, Summary, lock};
-use crate::net::{CallError, FrameContext, LARGE_BYTES, Lane, ReplySink, Response, time_budget};
-use crate::node::handoff::Owed;
-use crate::protocol::{LeaseCall, QuorumNotMet, ReadOp, WriteSample};
-use crate::ring::View;
-use crate::wire::{FrameError, Refusal};
+use crate::handoff::Owed;
+use quorate_command::Reply;
+use quorate_core::model::{Millis, NodeTag, PartitionId, Prior, Summary, lock};
+use quorate_core::ring::View;
+use quorate_core::wire::{FrameError, Refusal};
+use quorate_env::Now;
+use quorate_net::{CallError, FrameContext, LARGE_BYTES, Lane, ReplySink, Response, time_budget};
+use quorate_protocol::{LeaseCall, QuorumNotMet, ReadOp, WriteSample};
 
 /// A batch in progress. It outlives the reply to the client, for late replies and the repairs they
 /// cause: the calls that wait for them keep it alive.

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 
-use crate::model::{NodeTag, Version};
-use crate::net::{LARGE_BYTES, Lane, Operations};
-use crate::node::replica::own::{SlowOperation, transfers_large};
-use crate::protocol::LeaseCall;
-use crate::wire::{
+use crate::replica::own::{SlowOperation, transfers_large};
+use quorate_core::model::{NodeTag, Version};
+use quorate_core::wire::{
     LeaseRequest, OPERATIONS_MAX, Operation, RESPONSE_VALUES_BYTES_MAX, WantedGrant, encode,
 };
+use quorate_net::{LARGE_BYTES, Lane, Operations};
+use quorate_protocol::LeaseCall;
 
 /// What the answer to one operation is for.
 #[derive(Debug, Clone, Copy)]

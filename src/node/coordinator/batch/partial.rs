@@ -9,13 +9,13 @@ use super::item::{Deferred, Item, Mode, PartialRead, Start};
 use super::outbox::{Expected, Purpose};
 use super::reply::ReplicaReply;
 use super::{Batch, State};
-use crate::command::{Queries, Reply, Update};
-use crate::model::{Body, LARGE_COLLECTION_BYTES, Level, Record};
-use crate::net::LARGE_BYTES;
-use crate::node::coordinator::request::Action;
-use crate::node::replica::Written;
-use crate::protocol::{ReadOp, ReadReply};
-use crate::wire::encode;
+use crate::coordinator::request::Action;
+use crate::replica::Written;
+use quorate_command::{Queries, Reply, Update};
+use quorate_core::model::{Body, LARGE_COLLECTION_BYTES, Level, Record};
+use quorate_core::wire::encode;
+use quorate_net::LARGE_BYTES;
+use quorate_protocol::{ReadOp, ReadReply};
 
 impl PartialRead {
     /// Takes the reads out of an action. `None`: where it needs a record, it gets all of it.

@@ -1,10 +1,10 @@
 //! Carries out the actions of the state machines.
 
 use super::{Batch, Deferred, Expected, Op, State, count};
-use crate::model::{Stamp, Version};
-use crate::net::LARGE_BYTES;
-use crate::protocol::{ReadAction, ReadOp, WriteAction};
-use crate::wire::Refusal;
+use quorate_core::model::{Stamp, Version};
+use quorate_core::wire::Refusal;
+use quorate_net::LARGE_BYTES;
+use quorate_protocol::{ReadAction, ReadOp, WriteAction};
 
 impl State {
     /// The outcomes were taken. The batch stays until the last home has replied, and meanwhile only the memory of large

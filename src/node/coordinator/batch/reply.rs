@@ -1,12 +1,12 @@
 //! One replica's answer to one operation.
 
-use crate::command::Reply;
-use crate::model::{Record, RecordRef, Summary, Version};
-use crate::net::{LARGE_BYTES, Response};
-use crate::node::replica::Written;
-use crate::protocol::ReadReply;
-use crate::store::ExpiryChange;
-use crate::wire::{Answer, FrameError, FrameReader, Refusal, from_wire};
+use crate::replica::Written;
+use quorate_command::Reply;
+use quorate_core::model::{Record, RecordRef, Summary, Version};
+use quorate_core::wire::{Answer, FrameError, FrameReader, Refusal, from_wire};
+use quorate_net::{LARGE_BYTES, Response};
+use quorate_protocol::ReadReply;
+use quorate_store::ExpiryChange;
 
 /// An answer that no longer borrows from its frame.
 pub(crate) enum ReplicaReply {

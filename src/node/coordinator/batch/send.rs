@@ -8,14 +8,14 @@ use tokio::time::Instant;
 
 use super::outbox::{Outbox, Own, ReplicaRequest};
 use super::{Batch, Expected, Op, Purpose, ReplicaReply, State, count};
-use crate::env::Now;
-use crate::model::cache_line::PREFETCH_KEYS;
-use crate::model::{Expiry, RecordRef, Version};
-use crate::net::LARGE_BYTES;
-use crate::node::replica::own::{NO_VALUE, OwnReply, OwnRequest};
-use crate::node::replica::serve::CallerRing;
-use crate::protocol::{ReadOp, ReadReply, Voters};
-use crate::wire::{Operation, to_wire};
+use crate::replica::own::{NO_VALUE, OwnReply, OwnRequest};
+use crate::replica::serve::CallerRing;
+use quorate_core::model::cache_line::PREFETCH_KEYS;
+use quorate_core::model::{Expiry, RecordRef, Version};
+use quorate_core::wire::{Operation, to_wire};
+use quorate_env::Now;
+use quorate_net::LARGE_BYTES;
+use quorate_protocol::{ReadOp, ReadReply, Voters};
 
 impl Batch {
     pub(super) fn start_all(&self, state: &mut State) {

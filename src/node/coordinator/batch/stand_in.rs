@@ -1,8 +1,8 @@
 //! Finds stand-ins for home nodes that are unreachable or slow.
 
 use super::{Batch, ExpireOp, Op, State};
-use crate::model::{Level, NodeTag, PartitionId};
-use crate::protocol::{Contact, ReadAction, StandIn, WriteAction};
+use quorate_core::model::{Level, NodeTag, PartitionId};
+use quorate_protocol::{Contact, ReadAction, StandIn, WriteAction};
 
 impl Batch {
     /// Finds the next stand-in for a home that did not acknowledge a write, and sends it the write.

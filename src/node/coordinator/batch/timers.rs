@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Batch, Op, State, count};
-use crate::protocol::times::{absent_after, late_after};
+use quorate_protocol::times::{absent_after, late_after};
 
 impl Batch {
     pub(super) async fn wait(self: &Arc<Self>, deadline: Instant) {

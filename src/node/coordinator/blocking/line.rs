@@ -8,16 +8,16 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::taken;
-use crate::command::{BlockingPop, Reply, WRONG_TYPE};
-use crate::model::{Backoff, Database, Kind, lock};
-use crate::node::consensus::UpdateError;
-use crate::node::coordinator::{Coordinator, Outcome, RequestError};
-use crate::node::watches::{Follower, WatchEnd};
-use crate::protocol::WaitPlace;
+use crate::consensus::UpdateError;
+use crate::coordinator::{Coordinator, Outcome, RequestError};
+use crate::watches::{Follower, WatchEnd};
+use quorate_command::{BlockingPop, Reply, WRONG_TYPE};
+use quorate_core::model::{Backoff, Database, Kind, lock};
+use quorate_protocol::WaitPlace;
 
 /// Wakes the task when its waiters or its key have changed.
 #[derive(Debug, Default)]
-pub(in crate::node::coordinator) struct Bell {
+pub(in crate::coordinator) struct Bell {
     rung: Notify,
     news: Mutex<Option<WatchEnd>>,
 }

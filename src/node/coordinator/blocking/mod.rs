@@ -9,9 +9,9 @@ use tokio::sync::oneshot;
 
 use self::line::{Bell, Line};
 use super::{Coordinator, Outcome, RequestError};
-use crate::command::{BlockingPop, Reply, WRONG_TYPE};
-use crate::model::{Database, MemoryPart, MemoryShare, lock};
-use crate::protocol::{WaitPlace, WaitingLines};
+use quorate_command::{BlockingPop, Reply, WRONG_TYPE};
+use quorate_core::model::{Database, MemoryPart, MemoryShare, lock};
+use quorate_protocol::{WaitPlace, WaitingLines};
 
 pub(super) type Waiters = WaitingLines<Waiter, Arc<Bell>>;
 type Popped = Result<Option<Reply>, RequestError>;

@@ -2,18 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use crate::command::{Change, Update};
-use crate::model::{LARGE_COLLECTION_BYTES, Level};
-use crate::node::coordinator::Coordinator;
-use crate::node::coordinator::batch::item::beyond_majority;
-use crate::node::coordinator::order::is_full_barrier;
-use crate::node::coordinator::request::{Action, Barrier, Request, is_update};
-use crate::node::coordinator::together::only_key;
-use crate::ring::View;
+use crate::coordinator::Coordinator;
+use crate::coordinator::batch::item::beyond_majority;
+use crate::coordinator::order::is_full_barrier;
+use crate::coordinator::request::{Action, Barrier, Request, is_update};
+use crate::coordinator::together::only_key;
+use quorate_command::{Change, Update};
+use quorate_core::model::{LARGE_COLLECTION_BYTES, Level};
+use quorate_core::ring::View;
 
 /// What becomes of the first requests.
 #[derive(Debug)]
-pub(in crate::node::coordinator) enum Choice {
+pub(in crate::coordinator) enum Choice {
     /// They are a group. Those marked `false` are reads that have no order with it, and need no lock.
     Group(Vec<bool>),
     /// So many run in waves.
@@ -22,7 +22,7 @@ pub(in crate::node::coordinator) enum Choice {
 
 impl Coordinator {
     /// For each request before the first full barrier, whether it is fused with the others on its key. Empty if none is.
-    pub(in crate::node::coordinator) fn fused(&self, requests: &[Request]) -> Vec<bool> {
+    pub(in crate::coordinator) fn fused(&self, requests: &[Request]) -> Vec<bool> {
         if !are_mixed(requests.iter()) || !self.combines() || self.is_notifying() {
             return Vec::new();
         }
@@ -47,7 +47,7 @@ impl Coordinator {
         fused
     }
 
-    pub(in crate::node::coordinator) fn choose(&self, requests: &[Request]) -> Choice {
+    pub(in crate::coordinator) fn choose(&self, requests: &[Request]) -> Choice {
         if !self.combines() || !self.take_many_waves(requests) {
             return Choice::Waves(requests.len());
         }
@@ -132,7 +132,7 @@ fn are_mixed<'a, R: ExactSizeIterator<Item = &'a Request> + Clone>(mut requests:
 
 /// A transaction takes the round trips of so many waves of updates.
 const TRANSACTION_WAVES: usize = 3;
-pub(in crate::node::coordinator) const FEW_WAVES: usize = TRANSACTION_WAVES + 1;
+pub(in crate::coordinator) const FEW_WAVES: usize = TRANSACTION_WAVES + 1;
 /// To lock so many keys takes about as long as one more wave.
 const LOCKS_PER_WAVE: usize = 32;
 /// The transfer of a longer request takes more time than its round trips.

@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 
-use crate::command::{
+use crate::consensus::UpdateError;
+use crate::coordinator::request::{Action, Barrier, Outcome, Request};
+use quorate_command::{
     Change, Commands, Condition, ExpireCondition, ExpiryArg, ExpiryUpdate, Joint, KeyUpdate,
     MetadataQuery, Reply, SetIf, StringUpdate, Update,
 };
-use crate::model::{Database, Kind, Millis};
-use crate::node::consensus::UpdateError;
-use crate::node::coordinator::request::{Action, Barrier, Outcome, Request};
-use crate::wire::Refusal;
+use quorate_core::model::{Database, Kind, Millis};
+use quorate_core::wire::Refusal;
 
 /// The operations that do what an action on one key does.
 pub(super) fn updates_of(action: &Action) -> Vec<Update> {

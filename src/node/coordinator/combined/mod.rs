@@ -13,10 +13,10 @@ use super::as_update::AsUpdate;
 use super::copies::Copies;
 use super::request::{Action, Barrier, Outcome, Request, RequestError, is_update};
 use super::together::Together;
-use crate::command::{Change, Reply};
-use crate::model::LARGE_COLLECTION_BYTES;
-use crate::node::consensus::UpdateError;
-use crate::node::transactions::Work;
+use crate::consensus::UpdateError;
+use crate::transactions::Work;
+use quorate_command::{Change, Reply};
+use quorate_core::model::LARGE_COLLECTION_BYTES;
 
 /// The outcome of a request, or the request if it still has to run.
 pub(super) type Attempted<T> = Result<T, Box<Request>>;

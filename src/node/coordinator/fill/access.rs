@@ -5,24 +5,25 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::sleep;
 
-use crate::command::{Change, FillUpdate, Reply, Update};
-use crate::model::{Backoff, Database, FillId, Level, Millis};
-use crate::node::consensus::UpdateError;
-use crate::node::coordinator::leased::LocalHit;
-use crate::node::coordinator::{Action, Coordinator, Outcome, Request, RequestError};
+use crate::consensus::UpdateError;
+use crate::coordinator::leased::LocalHit;
+use crate::coordinator::{Action, Coordinator, Outcome, Request, RequestError};
+use quorate_command::{Change, FillUpdate, Reply, Update};
+use quorate_core::model::{Backoff, Database, FillId, Level, Millis};
 
 /// Reads and updates the entries of fills, and their tags.
-#[derive(Clone, Copy)]
-pub(crate) struct FillRecords<'a>(pub(super) &'a Coordinator);
+#[derive(Debug, Clone, Copy)]
+pub struct FillRecords<'a>(pub(super) &'a Coordinator);
 
 impl Coordinator {
-    pub(crate) const fn fill_records(&self) -> FillRecords<'_> {
+    /// The access to the entries of fills.
+    pub const fn fill_records(&self) -> FillRecords<'_> {
         FillRecords(self)
     }
 }
 
 impl<'a> FillRecords<'a> {
-    pub(crate) fn new_fill_id(self) -> FillId {
+    pub fn new_fill_id(self) -> FillId {
         let node = self.0.node();
         FillId::new(
             node.clock.tick(node.env.clock.wall()),
@@ -82,7 +83,7 @@ impl<'a> FillRecords<'a> {
         Ok(outcomes)
     }
 
-    pub(crate) async fn update_entry(
+    pub async fn update_entry(
         self,
         key: &Bytes,
         update: FillUpdate,

@@ -10,9 +10,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::access::ring_key;
 use super::flights::{FlightMember, POLLS};
-use crate::command::{FetchArgs, FillClaim, FillUpdate, Reply, WRONG_TYPE};
-use crate::model::{CacheEntry, Database, FillId, Kind, TagList};
-use crate::node::coordinator::{Coordinator, Outcome, RequestError};
+use crate::coordinator::{Coordinator, Outcome, RequestError};
+use quorate_command::{FetchArgs, FillClaim, FillUpdate, Reply, WRONG_TYPE};
+use quorate_core::model::{CacheEntry, Database, FillId, Kind, TagList};
 
 /// A fetch in progress.
 #[derive(Debug)]

@@ -11,14 +11,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{Mutex as Queue, MutexGuard, Notify};
 
-use crate::model::{Backoff, lock};
+use quorate_core::model::{Backoff, lock};
 
 /// The pauses between two looks at a key that is being computed.
-pub(crate) const POLLS: Backoff = Backoff::millis(10, 100);
+pub const POLLS: Backoff = Backoff::millis(10, 100);
 
 /// The keys that have callers.
 #[derive(Debug)]
-pub(crate) struct Flights<T>(Mutex<HashMap<Bytes, Counted<T>>>);
+pub struct Flights<T>(Mutex<HashMap<Bytes, Counted<T>>>);
 
 /// The number of callers of a key, and what they share.
 type Counted<T> = (usize, Arc<Flight<T>>);
@@ -35,7 +35,7 @@ struct Flight<T> {
 
 /// One caller of a key.
 #[derive(Debug)]
-pub(crate) struct FlightMember<'a, T> {
+pub struct FlightMember<'a, T> {
     all: &'a Flights<T>,
     key: Bytes,
     flight: Arc<Flight<T>>,
@@ -45,7 +45,7 @@ pub(crate) struct FlightMember<'a, T> {
 
 /// The duty to do the work. If it is dropped, the next caller gets it.
 #[derive(Debug)]
-pub(crate) struct FlightRound<'a, T> {
+pub struct FlightRound<'a, T> {
     number: u64,
     latest: MutexGuard<'a, Option<(u64, T)>>,
 }
@@ -57,7 +57,8 @@ impl<T> Default for Flights<T> {
 }
 
 impl<T> Flights<T> {
-    pub(crate) fn join(&self, key: Bytes) -> FlightMember<'_, T> {
+    /// Joins the requests of this process that wait for the same key.
+    pub fn join(&self, key: Bytes) -> FlightMember<'_, T> {
         let mut all = lock(&self.0);
         let (members, flight) = all.entry(key.clone()).or_insert_with(|| {
             let flight = Flight {
@@ -91,7 +92,7 @@ impl<T: Clone> FlightMember<'_, T> {
     }
 
     /// A result that is new to this caller, or else the next round.
-    pub(crate) async fn result_or_round(&self) -> Result<T, FlightRound<'_, T>> {
+    pub async fn result_or_round(&self) -> Result<T, FlightRound<'_, T>> {
         let latest = self.flight.latest.lock().await;
         if let Some((number, result)) = &*latest
             && self.seen.fetch_max(*number, Ordering::Relaxed) < *number
@@ -127,7 +128,7 @@ impl<T> Drop for FlightMember<'_, T> {
 }
 
 impl<T> FlightRound<'_, T> {
-    pub(crate) fn finish(mut self, result: T) {
+    pub fn finish(mut self, result: T) {
         *self.latest = Some((self.number, result));
     }
 }

@@ -2,9 +2,9 @@
 
 use smallvec::SmallVec;
 
-use crate::model::{CacheEntry, FillId, Kind, Level, Millis, Tag, TagList};
-use crate::net::LARGE_BYTES;
-use crate::node::coordinator::{Coordinator, Local};
+use crate::coordinator::{Coordinator, Local};
+use quorate_core::model::{CacheEntry, FillId, Kind, Level, Millis, Tag, TagList};
+use quorate_net::LARGE_BYTES;
 
 /// The tag IDs that were found valid for a pipeline. They hold for all its commands, which were sent before that.
 #[derive(Debug, Default)]

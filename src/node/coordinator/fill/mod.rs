@@ -7,9 +7,9 @@
 //! A lost record only causes a computation, so entries and tags need no special care in eviction, repair or ring changes.
 //! The token follows the idea of leases in Facebook's memcache.
 
-mod access;
+pub mod access;
 pub(super) mod fetch;
-pub(crate) mod flights;
+pub mod flights;
 pub(super) mod local_hit;
 pub(super) mod stats;
 mod tags;
@@ -21,9 +21,9 @@ use bytes::Bytes;
 use self::access::ring_key;
 use self::fetch::Fetching;
 use super::{Coordinator, Outcome, RequestError};
-use crate::command::{FillArgs, FillCommand, FillUpdate, FillValue, Invalidated, Reply};
-use crate::model::{CacheEntry, Database, FillId, Kind, Millis, TagList};
-use crate::resp::Args;
+use quorate_command::{FillArgs, FillCommand, FillUpdate, FillValue, Invalidated, Reply};
+use quorate_core::model::{CacheEntry, Database, FillId, Kind, Millis, TagList};
+use quorate_core::resp::Args;
 
 /// How far a command gets without waiting for another client.
 #[derive(Debug)]

@@ -1,6 +1,6 @@
 //! What a node counts about fills.
 
-use crate::model::counters;
+use quorate_core::model::counters;
 
 counters! {
     /// What a node counts about fills.

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::access::FillRecords;
-use crate::command::FillUpdate;
-use crate::model::{CacheEntry, FillId, Kind, Millis, Tag, TagList};
-use crate::node::coordinator::{Outcome, RequestError};
+use crate::coordinator::{Outcome, RequestError};
+use quorate_command::FillUpdate;
+use quorate_core::model::{CacheEntry, FillId, Kind, Millis, Tag, TagList};
 
 impl FillRecords<'_> {
     /// The tag IDs of an entry that are invalidated. A tag that is missing may have been invalidated, so it counts as that.

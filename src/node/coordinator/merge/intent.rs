@@ -6,14 +6,16 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use serde_bytes::Bytes as ByteSlice;
 
-use crate::command::{
+use crate::coordinator::{Action, Inner, Outcome};
+use quorate_command::{
     Change, ExpiryUpdate, Held, Reply, SetUpdate, SiblingsUpdate, StringUpdate, Update,
 };
-use crate::model::{Dots, Form, HlcTime, Kind, Mergeable, Millis, Packed, Stamp, Summary, Version};
-use crate::node::coordinator::{Action, Inner, Outcome};
-use crate::protocol::{Edit, EditLimits, MergeError, Observed, Planned};
-use crate::resp::integer;
-use crate::wire::StatePart;
+use quorate_core::model::{
+    Dots, Form, HlcTime, Kind, Mergeable, Millis, Packed, Stamp, Summary, Version,
+};
+use quorate_core::resp::integer;
+use quorate_core::wire::StatePart;
+use quorate_protocol::{Edit, EditLimits, MergeError, Observed, Planned};
 
 /// A request that fits the type of its key.
 pub(super) struct Intent {

@@ -16,13 +16,13 @@ use super::as_update::AsUpdate;
 use super::batch::Batch;
 use super::batch::item::{Deferred, Mode};
 use super::{Action, Coordinator, Inner, Outcome, Ran, Request, RequestError};
-use crate::model::{DotRange, HlcTime, Kind, Level, NodeTag, Record};
-use crate::net::{LARGE_BYTES, Lane};
-use crate::node::consensus::UpdateError;
-use crate::node::replica::Merging;
-use crate::protocol::times::late_after;
-use crate::protocol::{EditLimits, MergeError};
-use crate::wire::{Answer, DotsWanted, Operation, Refusal};
+use crate::consensus::UpdateError;
+use crate::replica::Merging;
+use quorate_core::model::{DotRange, HlcTime, Kind, Level, NodeTag, Record};
+use quorate_core::wire::{Answer, DotsWanted, Operation, Refusal};
+use quorate_net::{LARGE_BYTES, Lane};
+use quorate_protocol::times::late_after;
+use quorate_protocol::{EditLimits, MergeError};
 
 /// One request in progress.
 struct Merger<'a> {
@@ -85,12 +85,6 @@ impl Coordinator {
             Ok(reply) => update.outcome(reply).await,
             Err(error) => Outcome::Failed(error.into()),
         }
-    }
-
-    /// The random number that the ring drew when it was created. It authenticates contexts.
-    #[must_use]
-    pub fn ring_id(&self) -> u64 {
-        self.0.node.merging.ring_id()
     }
 
     /// Runs requests for different mergeable values. Large ones are deferred, unless `large` is their length.

@@ -11,16 +11,16 @@ use serde_bytes::Bytes as ByteSlice;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Merger, Stopped};
-use crate::model::{HlcTime, Level, Mergeable, NodeTag, PartitionId, Summary, majority};
-use crate::net::{CallError, Lane, Response, time_budget};
-use crate::node::coordinator::RequestError;
-use crate::node::coordinator::retries::Retries;
-use crate::node::replica::own::{NO_VALUE, OwnReply, OwnRequest};
-use crate::node::replica::serve::CallerRing;
-use crate::protocol::times::late_after;
-use crate::protocol::{Liveness, MergeRead, MergeReply, QuorumNotMet, Source, needs_synced_homes};
-use crate::ring::View;
-use crate::wire::{Answer, Operation, Refusal, StatePart, StateWanted, from_wire};
+use crate::coordinator::RequestError;
+use crate::coordinator::retries::Retries;
+use crate::replica::own::{NO_VALUE, OwnReply, OwnRequest};
+use crate::replica::serve::CallerRing;
+use quorate_core::model::{HlcTime, Level, Mergeable, NodeTag, PartitionId, Summary, majority};
+use quorate_core::ring::View;
+use quorate_core::wire::{Answer, Operation, Refusal, StatePart, StateWanted, from_wire};
+use quorate_net::{CallError, Lane, Response, time_budget};
+use quorate_protocol::times::late_after;
+use quorate_protocol::{Liveness, MergeRead, MergeReply, QuorumNotMet, Source, needs_synced_homes};
 
 /// One attempt, in one ring.
 struct Reading<'a> {

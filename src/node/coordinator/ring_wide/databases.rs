@@ -7,18 +7,18 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::env::Now;
-use crate::model::{
+use crate::context::NodeContext;
+use crate::coordinator::RequestError;
+use crate::coordinator::retries::Retries;
+use crate::replica::holds::HOLD;
+use quorate_core::model::{
     Database, DatabaseSet, HlcTime, Millis, NodeTag, PartitionId, Version, majority,
 };
-use crate::node::context::NodeContext;
-use crate::node::coordinator::RequestError;
-use crate::node::coordinator::retries::Retries;
-use crate::node::replica::holds::HOLD;
-use crate::protocol::times::absent_after;
-use crate::protocol::{ALL_KEYS, Presence, QuorumNotMet, Standing};
-use crate::ring::View;
-use crate::wire::{Answer, FrameReader, HoldWords, Operation, Refusal, to_wire};
+use quorate_core::ring::View;
+use quorate_core::wire::{Answer, FrameReader, HoldWords, Operation, Refusal, to_wire};
+use quorate_env::Now;
+use quorate_protocol::times::absent_after;
+use quorate_protocol::{ALL_KEYS, Presence, QuorumNotMet, Standing};
 
 /// The operations on whole databases.
 #[derive(Debug)]

@@ -12,18 +12,20 @@ use bytes::Bytes;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::time::{Instant, timeout_at};
 
-use crate::command::Cursor;
-use crate::model::{NodeTag, PartitionId, Summary};
-use crate::net::{Lane, Response};
-use crate::node::context::NodeContext;
-use crate::node::coordinator::RequestError;
-use crate::node::coordinator::retries::Retries;
-use crate::node::peers::call::Collector;
-use crate::node::replica::Replica;
-use crate::node::replica::key_pages::{KeysWanted, key_pages};
-use crate::protocol::{FoundKey, HomeKeys, KeysPage, KeysReplies};
-use crate::ring::View;
-use crate::wire::{Answer, FrameError, FrameReader, KeyQuery, KeysRequest, Operation, encode};
+use crate::context::NodeContext;
+use crate::coordinator::RequestError;
+use crate::coordinator::retries::Retries;
+use crate::peers::call::Collector;
+use crate::replica::Replica;
+use crate::replica::key_pages::{KeysWanted, key_pages};
+use quorate_command::Cursor;
+use quorate_core::model::{NodeTag, PartitionId, Summary};
+use quorate_core::ring::View;
+use quorate_core::wire::{
+    Answer, FrameError, FrameReader, KeyQuery, KeysRequest, Operation, encode,
+};
+use quorate_net::{Lane, Response};
+use quorate_protocol::{FoundKey, HomeKeys, KeysPage, KeysReplies};
 
 /// A page of keys, and the next cursor.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -139,8 +141,7 @@ impl<'a> Keyspace<'a> {
     }
 
     /// The cursor from which [`Self::scan`] lists a key.
-    #[cfg(feature = "server")]
-    pub(crate) fn position(self, key: &[u8]) -> Cursor {
+    pub fn position(self, key: &[u8]) -> Cursor {
         Cursor::of_hash(self.node.hasher.hash(key))
     }
 

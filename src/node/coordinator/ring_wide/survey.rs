@@ -9,12 +9,12 @@ use serde::de::DeserializeOwned;
 use serde_bytes::ByteBuf;
 
 use super::channels::Respondents;
-use crate::model::{Database, KeyCounts, NodeTag, PartitionKeys};
-use crate::node::coordinator::Coordinator;
-use crate::node::peers::call::Collector;
-use crate::node::replica::survey::TrafficSource;
-use crate::store::Inventory;
-use crate::wire::{Answer, FrameReader, Operation, SurveyTopic};
+use crate::coordinator::Coordinator;
+use crate::peers::call::Collector;
+use crate::replica::survey::TrafficSource;
+use quorate_core::model::{Database, KeyCounts, NodeTag, PartitionKeys};
+use quorate_core::wire::{Answer, FrameReader, Operation, SurveyTopic};
+use quorate_store::Inventory;
 
 /// The live keys of the ring. Each partition is counted on one of its homes.
 #[derive(Debug, Default)]

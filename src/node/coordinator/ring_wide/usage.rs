@@ -5,13 +5,13 @@ use std::sync::Arc;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::time::timeout_at;
 
-use crate::model::{KeyUsage, majority};
-use crate::node::coordinator::Coordinator;
-use crate::node::peers::call::Collector;
-use crate::node::replica::own::{NO_VALUE, OwnReply, OwnRequest};
-use crate::node::replica::serve::CallerRing;
-use crate::protocol::times::late_after;
-use crate::wire::{Answer, Operation};
+use crate::coordinator::Coordinator;
+use crate::peers::call::Collector;
+use crate::replica::own::{NO_VALUE, OwnReply, OwnRequest};
+use crate::replica::serve::CallerRing;
+use quorate_core::model::{KeyUsage, majority};
+use quorate_core::wire::{Answer, Operation};
+use quorate_protocol::times::late_after;
 
 impl Coordinator {
     /// What the homes of a key know of its use. Unlike a read, this does not count as a use.

@@ -15,7 +15,7 @@ use super::combined::Attempted;
 use super::combined::choice::{Choice, FEW_WAVES};
 use super::leased::LocalHit;
 use super::{Coordinator, Outcome, Ran, Request};
-use crate::net::LARGE_BYTES;
+use quorate_net::LARGE_BYTES;
 
 /// Requests in progress.
 #[derive(Debug)]

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::{Begun, Stream};
-use crate::node::coordinator::batch::item::Deferred;
-use crate::node::coordinator::combined::{Attempted, fuse, is_plain_write};
-use crate::node::coordinator::copies::Copies;
-use crate::node::coordinator::order::{Reread, Schedule};
-use crate::node::coordinator::request::{Action, Outcome, Request};
+use crate::coordinator::batch::item::Deferred;
+use crate::coordinator::combined::{Attempted, fuse, is_plain_write};
+use crate::coordinator::copies::Copies;
+use crate::coordinator::order::{Reread, Schedule};
+use crate::coordinator::request::{Action, Outcome, Request};
 
 /// Requests with their places in the schedule.
 type Placed = (Vec<usize>, Vec<Request>);

@@ -14,16 +14,16 @@ use tokio::time::{sleep, timeout_at};
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::prefixes::PrefixFeeds;
-use crate::model::{Millis, NodeTag, lock};
-use crate::net::Lane;
-use crate::node::context::NodeContext;
-use crate::node::replica::serve::ReplicaService;
-use crate::node::watches::{Follower, Watches, WeakFollower};
-use crate::protocol::{SESSION_AT_HOME, WatchCall, WatchEnd, WatchRing, WatchTable, poll_hold};
-use crate::wire::{
+use crate::context::NodeContext;
+use crate::replica::serve::ReplicaService;
+use crate::watches::{Follower, Watches, WeakFollower};
+use quorate_core::model::{Millis, NodeTag, lock};
+use quorate_core::wire::{
     Answer, FrameReader, Operation, WatchEdits, WatchId, WatchReply, WatchRequest, WatchedState,
     Watcher, encode,
 };
+use quorate_net::Lane;
+use quorate_protocol::{SESSION_AT_HOME, WatchCall, WatchEnd, WatchRing, WatchTable, poll_hold};
 
 /// Watches keys for the clients of a node.
 #[derive(Debug)]

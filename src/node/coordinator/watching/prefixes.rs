@@ -9,11 +9,11 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::Watching;
-use crate::model::{NodeTag, lock};
-use crate::node::watches::{Follower, WeakFollower};
-use crate::protocol::{PrefixTally, SESSION_AT_HOME, Uptime, WatchRing, poll_hold};
-use crate::ring::Role;
-use crate::wire::{ChangedKey, WatchReply, WatchRequest};
+use crate::watches::{Follower, WeakFollower};
+use quorate_core::model::{NodeTag, lock};
+use quorate_core::ring::Role;
+use quorate_core::wire::{ChangedKey, WatchReply, WatchRequest};
+use quorate_protocol::{PrefixTally, SESSION_AT_HOME, Uptime, WatchRing, poll_hold};
 
 #[derive(Debug, Default)]
 pub(super) struct PrefixFeeds {

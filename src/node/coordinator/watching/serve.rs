@@ -1,8 +1,10 @@
 //! Answers the requests of watchers, this node's own included.
 
-use crate::model::{Body, FieldExpiries, HashedKey, Kind, Millis, NodeTag};
-use crate::node::replica::serve::ReplicaService;
-use crate::wire::{WantedWatch, WatchEdits, WatchReply, WatchRequest, WatchedState, Watcher};
+use crate::replica::serve::ReplicaService;
+use quorate_core::model::{Body, FieldExpiries, HashedKey, Kind, Millis, NodeTag};
+use quorate_core::wire::{
+    WantedWatch, WatchEdits, WatchReply, WatchRequest, WatchedState, Watcher,
+};
 
 impl ReplicaService {
     /// The reply to a request, which may take seconds. `None`: it is refused, or needs none.

@@ -4,15 +4,15 @@ use std::sync::atomic::Ordering;
 
 use smallvec::SmallVec;
 
-use crate::env::Now;
-use crate::model::cache_line::PREFETCH_KEYS;
-use crate::model::{NodeTag, PartitionId, lock};
-use crate::node::replica::serve::ReplicaService;
-use crate::ring::View;
-use crate::wire::{
+use crate::replica::serve::ReplicaService;
+use quorate_core::model::cache_line::PREFETCH_KEYS;
+use quorate_core::model::{NodeTag, PartitionId, lock};
+use quorate_core::ring::View;
+use quorate_core::wire::{
     HomeReports, KeyReport, RecallPosition, STANDING_SINCE, SettledNotice, StandingRecalls,
     StandingRenewal, StandingRenewed,
 };
+use quorate_env::Now;
 
 impl ReplicaService {
     /// Whether it may grant or ask for a session. Code that changes a condition looks at the sessions afterwards.
@@ -41,7 +41,7 @@ impl ReplicaService {
         Some(others)
     }
 
-    pub(in crate::node::leases) fn renew_standing(
+    pub(in crate::leases) fn renew_standing(
         &self,
         from: NodeTag,
         renewal: StandingRenewal,
@@ -78,7 +78,7 @@ impl ReplicaService {
     }
 
     /// Stops serving what another home has recalled. `None`: all that rests on its session.
-    pub(in crate::node::leases) fn on_standing_recalls(
+    pub(in crate::leases) fn on_standing_recalls(
         &self,
         from: NodeTag,
         recalls: Option<&StandingRecalls>,
@@ -95,7 +95,7 @@ impl ReplicaService {
     }
 
     /// Another node has found these states settled.
-    pub(in crate::node::leases) fn on_notices(&self, notices: &[SettledNotice]) {
+    pub(in crate::leases) fn on_notices(&self, notices: &[SettledNotice]) {
         self.settle(notices.iter().map(|notice| (notice, &[][..])));
         let (now, mut tally) = (self.clock.monotonic(), lock(&self.leases.waits.tally));
         for notice in notices {
@@ -134,7 +134,7 @@ impl ReplicaService {
     }
 
     /// What it holds of the keys with these hashes, each with whether the caller has written it.
-    pub(in crate::node::leases) fn reports(
+    pub(in crate::leases) fn reports(
         &self,
         caller: Option<NodeTag>,
         keys: impl Iterator<Item = (u64, bool)>,

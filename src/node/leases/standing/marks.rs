@@ -10,14 +10,14 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::model::cache_line::PREFETCH_KEYS;
-use crate::model::{NodeTag, lock};
-use crate::node::context::NodeContext;
-use crate::protocol::{SESSION_AT_HOME, Settlement, grants_needed};
-use crate::wire::{HomeReports, LeaseRequest, OPERATIONS_MAX};
+use crate::context::NodeContext;
+use quorate_core::model::cache_line::PREFETCH_KEYS;
+use quorate_core::model::{NodeTag, lock};
+use quorate_core::wire::{HomeReports, LeaseRequest, OPERATIONS_MAX};
+use quorate_protocol::{SESSION_AT_HOME, Settlement, grants_needed};
 
 /// Marks that a request waits for.
-pub(in crate::node::leases) struct AwaitedMarks {
+pub(in crate::leases) struct AwaitedMarks {
     closed: oneshot::Receiver<()>,
     begun: Instant,
     /// Until then, reports that are on their way may close them.
@@ -25,7 +25,7 @@ pub(in crate::node::leases) struct AwaitedMarks {
 }
 
 impl NodeContext {
-    pub(in crate::node::leases) fn note_reports(&self, reports: &HomeReports) {
+    pub(in crate::leases) fn note_reports(&self, reports: &HomeReports) {
         let mut tally = lock(&self.recalls.tally);
         self.recalls.has_tally.store(true, Ordering::SeqCst);
         let ended = tally.note(reports, self.env.clock.monotonic());
@@ -34,7 +34,7 @@ impl NodeContext {
     }
 
     /// Whether requests may have marks of standing grants.
-    pub(in crate::node::leases) fn follows_standing(&self) -> bool {
+    pub(in crate::leases) fn follows_standing(&self) -> bool {
         self.recalls.has_tally.load(Ordering::SeqCst)
             || self
                 .leases()
@@ -42,7 +42,7 @@ impl NodeContext {
     }
 
     /// Requests of these keys have their outcomes. Adds this node's own reports, and returns the marks that are open.
-    pub(in crate::node::leases) fn standing_marks(&self, hashes: &[u64]) -> Option<AwaitedMarks> {
+    pub(in crate::leases) fn standing_marks(&self, hashes: &[u64]) -> Option<AwaitedMarks> {
         let now = self.env.clock.now();
         if let Some(replica) = self.replica() {
             hashes
@@ -102,7 +102,7 @@ impl NodeContext {
     }
 
     /// Resolves when the marks have closed. Returns whether their homes had to be asked.
-    pub(in crate::node::leases) async fn await_marks(
+    pub(in crate::leases) async fn await_marks(
         &self,
         mut marks: AwaitedMarks,
         hashes: &[u64],
@@ -140,8 +140,7 @@ impl NodeContext {
 
     /// This node has decided updates of these keys for another one. Waits a moment for the last reports, so that its
     /// response needs no marks.
-    #[cfg(feature = "server")]
-    pub(crate) async fn await_reports(&self, hashes: &[u64]) {
+    pub async fn await_reports(&self, hashes: &[u64]) {
         if self.follows_standing() {
             if let Some(mut marks) = self.standing_marks(hashes) {
                 marks.close_unasked().await;
@@ -152,7 +151,7 @@ impl NodeContext {
     }
 
     /// Requests of these keys have ended. Settles what the reports allow.
-    pub(in crate::node::leases) fn settle(&self, hashes: &[u64]) {
+    pub(in crate::leases) fn settle(&self, hashes: &[u64]) {
         if hashes.is_empty() {
             return;
         }

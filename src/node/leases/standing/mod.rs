@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use crate::model::NodeTag;
-use crate::protocol::{SESSION_AT_HOME, StandingGrantor, StandingHolder, Uptime};
-use crate::wire::SettledNotice;
+use quorate_core::model::NodeTag;
+use quorate_core::wire::SettledNotice;
+use quorate_protocol::{SESSION_AT_HOME, StandingGrantor, StandingHolder, Uptime};
 
 /// Both sides of a node's standing grants.
 #[derive(Debug)]

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::model::{HashedKey, Kind, Millis, NodeTag, Summary, lock};
-use crate::net::LARGE_BYTES;
-use crate::node::leases::reads::{LocalReads, LocalValue, NoCopy};
-use crate::protocol::{HITS_REPORTED, MEMBERS_PER_HOME_MAX, StandingState, as_granted, may_serve};
-use crate::ring::View;
-use crate::store::SettledState;
-use crate::wire::{Answer, FrameReader, LeaseRequest, StandingRenewed};
+use crate::leases::reads::{LocalReads, LocalValue, NoCopy};
+use quorate_core::model::{HashedKey, Kind, Millis, NodeTag, Summary, lock};
+use quorate_core::ring::View;
+use quorate_core::wire::{Answer, FrameReader, LeaseRequest, StandingRenewed};
+use quorate_net::LARGE_BYTES;
+use quorate_protocol::{HITS_REPORTED, MEMBERS_PER_HOME_MAX, StandingState, as_granted, may_serve};
+use quorate_store::SettledState;
 
 impl LocalReads {
     /// The settled record of a key, or else its copy.
@@ -142,7 +142,7 @@ impl LocalReads {
                 .is_some_and(|held| may_serve(held, self.clock()))
     }
 
-    pub(in crate::node::leases) fn renew_standing(&self, home: NodeTag) {
+    pub(in crate::leases) fn renew_standing(&self, home: NodeTag) {
         let (leases, service) = (self.leases(), Arc::clone(&self.service));
         let (now, holder) = (leases.now(), &leases.standing.holder);
         let call = lock(holder).call(home, self.clock(), now);

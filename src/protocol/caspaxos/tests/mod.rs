@@ -6,10 +6,10 @@ use bytes::Bytes;
 use super::evaluation::REPLIES_BYTES_MAX;
 use super::lineage::Verdict;
 use super::*;
-use crate::command::Update;
-use crate::command::{Change, Limit, Reply};
-use crate::model::{Body, Database, LineageScope, NodeTag};
-use crate::protocol::{JointVoters, Voters};
+use crate::{JointVoters, Voters};
+use quorate_command::Update;
+use quorate_command::{Change, Limit, Reply};
+use quorate_core::model::{Body, Database, LineageScope, NodeTag};
 
 const PLAN: UpdatePlan = UpdatePlan {
     homes: 3,
@@ -449,7 +449,6 @@ fn an_expired_undecided_state_is_decided_before_a_reply_depends_on_it() {
 
 /// Otherwise the last scripts would find the limit for the replies of their batch used up.
 #[test]
-#[cfg(feature = "scripts")]
 fn replies_with_many_elements_count_with_their_memory() {
     let script = "EVAL return{('x'):rep(7000):byte(1,-1)} 1 k";
     let evaluate = |count| {
@@ -498,7 +497,7 @@ fn only_updates_whose_replies_fit_into_a_frame_are_applied_together() {
 #[derive(Debug, Default)]
 struct Readings(std::sync::atomic::AtomicU64);
 
-impl crate::command::Watch for Readings {
+impl quorate_command::Watch for Readings {
     fn elapsed(&self) -> Duration {
         let readings = self.0.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         Duration::from_millis(readings)
@@ -578,7 +577,6 @@ fn a_transaction_that_takes_too_long_changes_nothing() {
     assert!(!evaluated.is_news);
 }
 
-#[cfg(feature = "scripts")]
 #[test]
 fn a_transaction_with_a_script_that_did_not_run_changes_nothing() {
     let mut commands = vec![update(&["INCR", "k"])];

@@ -1,7 +1,7 @@
 //! Updates that meet plain writes.
 
 use super::*;
-use crate::command::{PlainWrite, TOO_LATE};
+use quorate_command::{PlainWrite, TOO_LATE};
 
 fn plain(hlc: u64) -> Version {
     Version {

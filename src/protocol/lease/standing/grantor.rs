@@ -4,13 +4,15 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use crate::model::{Database, HashedKey, Keyspaces, Millis, NodeTag, PartitionId, Stamp, Version};
-use crate::protocol::lease::delays::HolderDelays;
-use crate::protocol::lease::grantor::RECALLS_MAX;
-use crate::protocol::lease::{
-    EXPIRY_MARGIN, GRANT_AT_HOME, LONG_GRANT_FACTOR, SESSION_AT_HOME, Uptime,
+use crate::lease::delays::HolderDelays;
+use crate::lease::grantor::RECALLS_MAX;
+use crate::lease::{EXPIRY_MARGIN, GRANT_AT_HOME, LONG_GRANT_FACTOR, SESSION_AT_HOME, Uptime};
+use quorate_core::model::{
+    Database, HashedKey, Keyspaces, Millis, NodeTag, PartitionId, Stamp, Version,
 };
-use crate::wire::{HomeReports, RecallPosition, SettledNotice, StandingRecalls, StandingRenewal};
+use quorate_core::wire::{
+    HomeReports, RecallPosition, SettledNotice, StandingRecalls, StandingRenewal,
+};
 
 /// The standing grants that one home has given.
 #[derive(Debug)]

@@ -6,12 +6,10 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use crate::model::{Database, HlcTime, Keyspaces, Millis, NodeTag, Stamp};
-use crate::protocol::lease::payoff::StandingPayoff;
-use crate::protocol::lease::{
-    RENEWAL_GAP, REPORT_EVERY, SESSION_AT_HOLDER, Uptime, WARM_FOR, WARM_SESSIONS,
-};
-use crate::wire::{RecallPosition, StandingRenewal, StandingRenewed};
+use crate::lease::payoff::StandingPayoff;
+use crate::lease::{RENEWAL_GAP, REPORT_EVERY, SESSION_AT_HOLDER, Uptime, WARM_FOR, WARM_SESSIONS};
+use quorate_core::model::{Database, HlcTime, Keyspaces, Millis, NodeTag, Stamp};
+use quorate_core::wire::{RecallPosition, StandingRenewal, StandingRenewed};
 
 /// The standing grants that one home holds.
 #[derive(Debug)]

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use crate::model::{NodeTag, Stamp};
-use crate::protocol::lease::SESSION_AT_HOME;
-use crate::wire::{HomeReports, KeyReport, RecallPosition, SettledNotice};
+use crate::lease::SESSION_AT_HOME;
+use quorate_core::model::{NodeTag, Stamp};
+use quorate_core::wire::{HomeReports, KeyReport, RecallPosition, SettledNotice};
 
 /// The recent reports about each key. `T` is a point in time. A waiter `W` is dropped when its marks have closed.
 #[derive(Debug)]

@@ -1,7 +1,7 @@
 //! Reads of a key that is being written.
 
 use super::*;
-use crate::protocol::read::reports::{ROUNDS_MAX, SHORT_BYTES_MAX};
+use crate::read::reports::{ROUNDS_MAX, SHORT_BYTES_MAX};
 
 const FINISHED: [ReadAction; 1] = [ReadAction::Finished];
 

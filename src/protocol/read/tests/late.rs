@@ -1,7 +1,7 @@
 //! Reads whose homes are late.
 
 use super::*;
-use crate::protocol::read::late::RELEASED_BYTES_MIN;
+use crate::read::late::RELEASED_BYTES_MIN;
 
 fn late(op: &mut ReadOp, home: usize) -> Vec<ReadAction> {
     let mut actions = Vec::new();

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
-use crate::model::{Body, HlcTime, Millis, NodeTag, Version};
-use crate::protocol::Voters;
+use crate::Voters;
+use quorate_core::model::{Body, HlcTime, Millis, NodeTag, Version};
 
 fn record(hlc: u64) -> Record {
     let version = Version {

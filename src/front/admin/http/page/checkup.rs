@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::front::admin::doctor::{Doctor, Finding, Severity};
-use crate::model::lock;
+use crate::admin::doctor::{Doctor, Finding, Severity};
+use quorate_core::model::lock;
 
 /// Examines the node while it has viewers: one examination at a time, with a pause after each.
 #[derive(Debug)]
-pub(in crate::front::admin::http) struct Checkup {
+pub(in crate::admin::http) struct Checkup {
     doctor: Doctor,
     state: Mutex<State>,
 }
@@ -22,7 +22,7 @@ struct State {
 }
 
 impl Checkup {
-    pub(in crate::front::admin::http) fn new(doctor: Doctor) -> Arc<Self> {
+    pub(in crate::admin::http) fn new(doctor: Doctor) -> Arc<Self> {
         Arc::new(Self {
             doctor,
             state: Mutex::default(),
@@ -30,7 +30,7 @@ impl Checkup {
     }
 
     /// Begins an examination if one is due. No viewer waits for it: it takes seconds if peers hang.
-    pub(in crate::front::admin::http) fn refresh(self: &Arc<Self>) {
+    pub(in crate::admin::http) fn refresh(self: &Arc<Self>) {
         let mut state = lock(&self.state);
         if state.is_running
             || state

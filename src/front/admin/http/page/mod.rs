@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 
 use self::checkup::Checkup;
 use self::verdict::RingVerdict;
-use crate::cluster::membership::AttachedProxy;
-use crate::cluster::status::{NodeStatus, RingStatus};
-use crate::front::resp_server::RespServer;
-use crate::model::{HistogramFamily, Metric, MetricValue};
+use crate::resp_server::RespServer;
+use quorate_cluster::membership::AttachedProxy;
+use quorate_cluster::status::{NodeStatus, RingStatus};
+use quorate_core::model::{HistogramFamily, Metric, MetricValue};
 
 /// The media type and the content of a file that the page loads.
 pub(super) fn asset(path: &str) -> Option<(&'static str, &'static str)> {

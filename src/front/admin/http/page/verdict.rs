@@ -2,8 +2,8 @@
 
 use serde::Serialize;
 
-use crate::cluster::status::{NodeState, NotReady, RingStatus};
-use crate::front::admin::doctor::{Finding, Severity};
+use crate::admin::doctor::{Finding, Severity};
+use quorate_cluster::status::{NodeState, NotReady, RingStatus};
 
 #[derive(Debug, Serialize)]
 pub(super) struct RingVerdict {

@@ -7,10 +7,10 @@ use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use super::Broadcast;
-use crate::model::NodeTag;
-use crate::net::{CallError, Lane, Response};
-use crate::node::pubsub::interest::{ChannelBits, ChannelFilter, FilterTicket, Interest};
-use crate::wire::{Answer, Operation};
+use crate::pubsub::interest::{ChannelBits, ChannelFilter, FilterTicket, Interest};
+use quorate_core::model::NodeTag;
+use quorate_core::wire::{Answer, Operation};
+use quorate_net::{CallError, Lane, Response};
 
 impl Broadcast<'_> {
     /// Resolves when no connected node would skip this one for a message that its clients have subscribed to.

@@ -8,11 +8,11 @@ use futures_util::future::{join, join_all};
 use serde_bytes::Bytes as ByteSlice;
 
 use super::Broadcast;
-use crate::command::CHANNEL_BYTES_MAX;
-use crate::model::{ChannelKind, NodeTag};
-use crate::net::{Operations, Response};
-use crate::node::peers::canvass::canvass;
-use crate::wire::{Answer, FrameError, FrameReader, Operation, encode};
+use crate::peers::canvass::canvass;
+use quorate_command::CHANNEL_BYTES_MAX;
+use quorate_core::model::{ChannelKind, NodeTag};
+use quorate_core::wire::{Answer, FrameError, FrameReader, Operation, encode};
+use quorate_net::{Operations, Response};
 
 /// Names of channels that clients are subscribed to, in order.
 #[derive(Debug, Default)]

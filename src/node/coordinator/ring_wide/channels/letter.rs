@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use serde_bytes::Bytes as ByteSlice;
 
-use crate::model::{ChannelKind, Published};
-use crate::net::LARGE_BYTES;
-use crate::wire::{MessageId, Onward, Operation, WireMessage};
+use quorate_core::model::{ChannelKind, Published};
+use quorate_core::wire::{MessageId, Onward, Operation, WireMessage};
+use quorate_net::LARGE_BYTES;
 
 /// A [`WireMessage`] that owns its text.
 #[derive(Debug)]

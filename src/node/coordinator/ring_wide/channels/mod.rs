@@ -18,35 +18,27 @@ use tokio::time::timeout_at;
 
 pub use self::inquiry::{ChannelNames, Respondents};
 pub use self::letter::Letter;
-use crate::command::CHANNEL_BYTES_MAX;
-use crate::model::{ChannelKind, NodeTag, Published};
-use crate::net::{Operations, Response};
-use crate::node::context::NodeContext;
-use crate::node::peers::call::Collector;
-use crate::node::peers::canvass::canvass;
-use crate::node::pubsub::interest::ChannelBits;
-use crate::node::pubsub::{Audience, Channels};
-use crate::ring::View;
-use crate::wire::{Answer, FrameError, Onward};
+use crate::context::NodeContext;
+use crate::peers::call::Collector;
+use crate::peers::canvass::canvass;
+use crate::pubsub::interest::ChannelBits;
+use crate::pubsub::{Audience, Channels};
+use quorate_command::CHANNEL_BYTES_MAX;
+use quorate_core::model::{ChannelKind, NodeTag, Published};
+use quorate_core::ring::View;
+use quorate_core::wire::{Answer, FrameError, Onward};
+use quorate_net::{Operations, Response};
 
 /// The subscribers on the other nodes.
 #[derive(Debug, Clone, Copy)]
 pub struct Broadcast<'a> {
-    pub(crate) node: &'a NodeContext,
-    pub(crate) channels: &'a Arc<Channels>,
+    /// This node.
+    pub node: &'a NodeContext,
+    /// Its own subscriptions, and those that it knows of others.
+    pub channels: &'a Arc<Channels>,
 }
 
 impl Broadcast<'_> {
-    /// Sends a message to the other nodes that may have subscribers. Returns how many clients received it.
-    pub async fn publish(self, kind: ChannelKind, channel: &Bytes, message: &Bytes) -> u64 {
-        let message = Published {
-            kind,
-            channel: channel.clone(),
-            text: message.clone(),
-        };
-        self.publish_in_one_frame(&[message], false).await[0]
-    }
-
     /// Delivers messages to the subscribers of all nodes, in their order. Returns how many clients received each.
     pub async fn deliver(self, messages: &[Published]) -> Vec<u64> {
         self.reach(messages, false).await

@@ -2,22 +2,22 @@
 
 use bytes::Bytes;
 
-use crate::command::{Change, ExpiryArg, KeyEvent, Reply, SetIf, StringUpdate, Update};
-use crate::model::Millis;
-use crate::node::consensus::UpdateError;
-use crate::node::coordinator::batch::item::beyond_majority;
-use crate::node::coordinator::{Action, Coordinator, Outcome, Request, RequestError};
-use crate::wire::Refusal;
+use crate::consensus::UpdateError;
+use crate::coordinator::batch::item::beyond_majority;
+use crate::coordinator::{Action, Coordinator, Outcome, Request, RequestError};
+use quorate_command::{Change, ExpiryArg, KeyEvent, Reply, SetIf, StringUpdate, Update};
+use quorate_core::model::Millis;
+use quorate_core::wire::Refusal;
 
 impl Coordinator {
     /// Whether a client of any node wants the events of commands.
     #[must_use]
-    pub fn is_notifying(&self) -> bool {
+    pub(crate) fn is_notifying(&self) -> bool {
         self.0.channels.key_events().follows_commands()
     }
 
     /// Notes the events of a request, and removes them from its outcome.
-    pub(in crate::node::coordinator) fn note_events(
+    pub(in crate::coordinator) fn note_events(
         &self,
         key: &[u8],
         action: Action,
@@ -29,10 +29,7 @@ impl Coordinator {
     }
 
     /// Makes the homes report the events of a request, if they can. Returns what [`Self::note_events`] needs.
-    pub(in crate::node::coordinator) fn ask_for_events(
-        &self,
-        request: &mut Request,
-    ) -> (Bytes, Action) {
+    pub(in crate::coordinator) fn ask_for_events(&self, request: &mut Request) -> (Bytes, Action) {
         let key = request.key.clone();
         let can_report = !self.is_mergeable(&key);
         let reports_new = can_report && self.reports_new(request);

@@ -7,13 +7,13 @@ use futures_util::future::BoxFuture;
 use thiserror::Error;
 
 use super::Respondents;
-use crate::command::{
+use crate::coordinator::{ChannelNames, Coordinator, RequestError};
+use crate::transactions::Messenger;
+use quorate_command::{
     ChannelQuery, Command, Pattern, PatternTooLong, Reply, RingCommand, RingQuery,
 };
-use crate::model::{ChannelKind, Published};
-use crate::node::coordinator::{ChannelNames, Coordinator, RequestError};
-use crate::node::transactions::Messenger;
-use crate::resp::KeptRequest;
+use quorate_core::model::{ChannelKind, Published};
+use quorate_core::resp::KeptRequest;
 
 /// Why channels cannot be listed. The text is the error reply.
 #[derive(Debug, Error)]
@@ -55,7 +55,7 @@ impl Coordinator {
     }
 
     /// The reply to `PUBSUB` or `DBSIZE` in a script.
-    pub async fn answer_script(&self, query: &RingQuery) -> Result<Reply, RequestError> {
+    pub(crate) async fn answer_script(&self, query: &RingQuery) -> Result<Reply, RequestError> {
         let (database, words) = query;
         let request = KeptRequest::of_words(words);
         if let Ok(Command::Ring(_, RingCommand::Channels(query))) = Command::parse(request.args()) {
