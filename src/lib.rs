@@ -16,6 +16,8 @@
 //! This crate has the program, the native client, and `app`, which assembles a node. The parts are in the crates named
 //! `quorate-*`. They and all other modules may change with any version.
 
+#![warn(rustdoc::private_intra_doc_links)]
+
 pub mod client;
 
 /// The guides for users. The rest of the manual is in the source: see `README.md`.

@@ -1,5 +1,5 @@
-//! Rules that the compiler does not check: rooms (modules) import only from lower floors (layers), pure floors have no
-//! side effects, and files do not import each other in circles.
+//! Rules that the compiler does not check: pure crates have no side effects, futures cross the borders of crates in boxes,
+//! and files do not import each other in circles.
 
 #![cfg(test)]
 #![expect(
@@ -10,29 +10,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
-
-/// The floor of each room, from the map at the top of `src/lib.rs`.
-fn floors(lib: &str) -> BTreeMap<String, usize> {
-    let mut floors = BTreeMap::new();
-    let mut floor = None;
-    for line in lib.lines().filter_map(|line| line.strip_prefix("//! ")) {
-        let number = line.strip_prefix('F').and_then(|rest| {
-            let digits = rest.split(|c: char| !c.is_ascii_digit()).next()?;
-            digits.parse().ok()
-        });
-        let is_more = line.starts_with("    ");
-        floor = number.or_else(|| floor.filter(|_| is_more));
-        let (Some(floor), Some(words)) = (floor, line.get(3..)) else {
-            continue;
-        };
-        // Skip the second digit of the floor, if it has one.
-        let words = words.trim_start_matches(|c: char| c.is_ascii_digit());
-        if let Some(room) = words.split_whitespace().next() {
-            floors.insert(room.to_owned(), floor);
-        }
-    }
-    floors
-}
 
 /// Source without comments, strings and tests.
 fn code(source: &str) -> String {
@@ -73,33 +50,26 @@ fn skip_item(lines: &mut std::str::Lines<'_>) {
     }
 }
 
-/// All violations of the rules in one file.
-fn problems(room: &str, source: &str, floors: &BTreeMap<String, usize>) -> Vec<String> {
+/// All violations of the rules in the code of one module.
+fn problems(module: &Module, code: &str) -> Vec<String> {
     let mut problems = Vec::new();
-    let code = code(source);
-    let Some(&floor) = floors.get(room) else {
-        return vec![format!("room `{room}` is not on the map in src/lib.rs")];
-    };
-    for part in code.split("crate::").skip(1) {
-        let imported = first_word(part);
-        if let Some(&below) = floors.get(imported)
-            && imported != room
-            && below >= floor
-        {
-            problems.push(format!(
-                "imports `{imported}` of floor {below} from floor {floor}"
-            ));
-        }
+    let path = module.join("::");
+    if PURE_CRATES.contains(&module[0].as_str()) {
+        let found = IMPURE.iter().filter(|banned| code.contains(**banned));
+        problems.extend(found.map(|banned| format!("{path} is pure, but contains `{banned}`")));
     }
-    if code.contains("dashmap") && room != "store" {
-        problems.push("uses dashmap, which only `store` may".to_owned());
-    }
-    if floor <= LAST_PURE_FLOOR {
-        for banned in IMPURE {
-            if code.contains(banned) {
-                problems.push(format!("contains `{banned}` on a pure floor"));
-            }
-        }
+    if BOXING_CRATES.contains(&module[0].as_str()) && !UNBOXED.contains(&path.as_str()) {
+        let signatures = code
+            .split("pub ")
+            .skip(1)
+            .filter_map(|item| item.split(['{', ';']).next());
+        let unboxed = signatures.filter(|signature| {
+            signature.starts_with("async fn")
+                || (signature.starts_with("fn ") && signature.contains("impl Future"))
+        });
+        problems.extend(
+            unboxed.map(|signature| format!("{path} must return a BoxFuture from: {signature}")),
+        );
     }
     problems
 }
@@ -186,7 +156,7 @@ fn from_root(module: &Module, path: &str) -> Module {
     let mut full = module.clone();
     for part in path.split("::").map(str::trim) {
         match part {
-            "crate" => full.clear(),
+            "crate" => full.truncate(usize::from(!OF_ROOT_CRATE.contains(&module[0].as_str()))),
             "super" => drop(full.pop()),
             "self" => {}
             _ => full.push(part.to_owned()),
@@ -265,7 +235,7 @@ fn names_defined_thrice(files: &BTreeMap<Module, String>) -> Vec<String> {
         let name =
             after_pub(line).and_then(|item| kinds.iter().find_map(|kind| item.strip_prefix(kind)));
         if let Some(name) = name.map(first_word)
-            && !OF_EACH_ROOM.contains(&name)
+            && !OF_EACH_MODULE.contains(&name)
         {
             *defined.entry(name).or_default() += 1;
         }
@@ -331,11 +301,6 @@ fn sources(dir: &Path) -> Vec<PathBuf> {
 #[test]
 fn the_source_follows_the_rules() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let floors = floors(&fs::read_to_string(src.join("lib.rs")).unwrap());
-    assert!(
-        floors.len() >= 10,
-        "the map in src/lib.rs cannot be parsed: {floors:?}"
-    );
     let (mut all, mut files) = (Vec::new(), BTreeMap::new());
     for path in sources(&src) {
         let inside = path.strip_prefix(&src).unwrap().with_extension("");
@@ -343,17 +308,19 @@ fn the_source_follows_the_rules() {
             .iter()
             .map(|part| part.to_str().unwrap().to_owned())
             .collect();
-        if module.last().is_some_and(|name| name == "mod") {
+        if module
+            .last()
+            .is_some_and(|name| name == "mod" || name == "lib")
+        {
             module.pop();
         }
         let is_test = module.iter().any(|part| part == "tests");
-        if is_test || matches!(module[0].as_str(), "lib" | "main") {
+        if is_test || module.first().is_none_or(|name| name == "main") {
             continue;
         }
-        let source = fs::read_to_string(&path).unwrap();
-        let found = problems(&module[0], &source, &floors).into_iter();
-        all.extend(found.map(|problem| format!("{}: {problem}", inside.display())));
-        files.insert(module, code(&source));
+        let code = code(&fs::read_to_string(&path).unwrap());
+        all.extend(problems(&module, &code));
+        files.insert(module, code);
     }
     all.extend(names_defined_thrice(&files));
     if let Some(circle) = circle(&imports(&files)) {
@@ -401,37 +368,46 @@ fn no_build_enables_the_unstable_features_of_tokio() {
 
 #[test]
 fn the_check_finds_what_it_looks_for() {
-    let floors = floors(
-        "//! F0  model  x\n//!     more\n//! F1  store  y\n//!     ring  z\n//! F4  net  q\n//! F10 top  w",
-    );
-    assert_eq!(floors.get("ring"), Some(&1));
-    assert_eq!(floors.get("net"), Some(&4));
-    assert_eq!(floors.get("top"), Some(&10));
-    let found = |room: &str, source: &str| problems(room, source, &floors).len();
-    assert_eq!(found("store", "use crate::model::Key;"), 0);
-    assert_eq!(found("store", "use crate::ring::View;"), 1);
+    let found = |path: &str, source: &str| problems(&module_of(path), &code(source)).len();
+    assert_eq!(found("core::model", "pub async fn f() {}"), 1);
+    assert_eq!(found("store", "// Instant\nlet x = \"std::fs\";"), 0);
+    assert_eq!(found("env", "pub async fn f() { Instant::now() }"), 0);
+    assert_eq!(found("node::a", "pub async fn f() {}"), 1);
     assert_eq!(
-        found(
-            "store",
-            "// use crate::ring::View;\nlet x = \"crate::net\";"
-        ),
-        0
+        found("node::a", "pub fn f(\n) -> impl Future<Output = ()> {}"),
+        1
     );
-    assert_eq!(found("model", "pub async fn f() {}"), 1);
-    assert_eq!(found("net", "pub async fn f() { tokio::join!() }"), 0);
-    assert_eq!(found("ring", "use dashmap::DashMap;"), 1);
-    assert_eq!(found("cellar", ""), 1);
+    assert_eq!(found("node::a", "pub(crate) async fn f() {}"), 0);
     // Code after tests is checked as well.
-    let test = "#[cfg(test)]\nmod tests {\n    fn f() {\n        crate::net::x();\n    }\n}\n";
+    let test = "#[cfg(test)]\nmod tests {\n    fn f() {\n        std::fs::x();\n    }\n}\n";
     assert_eq!(found("store", test), 0);
-    assert_eq!(found("store", &format!("{test}use crate::net::X;")), 1);
+    assert_eq!(found("store", &format!("{test}use std::fs::X;")), 1);
     assert_eq!(
         found(
             "store",
-            &format!("#[cfg(test)]\nmod x;\n{test}use crate::net::X;")
+            &format!("#[cfg(test)]\nmod x;\n{test}use std::fs::X;")
         ),
         1
     );
+}
+
+#[test]
+fn pure_crates_depend_on_no_runtime_randomness_or_log() {
+    for name in PURE_CRATES {
+        let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("src/{name}/Cargo.toml"));
+        let manifest = fs::read_to_string(manifest).unwrap();
+        let dependencies = manifest
+            .split("\n[")
+            .find(|table| table.starts_with("dependencies]"));
+        for line in dependencies.unwrap().lines().skip(1) {
+            let dependency = line.split(['.', ' ']).next().unwrap();
+            let is_allowed = match dependency.strip_prefix("quorate-") {
+                Some(inner) => PURE_CRATES.contains(&inner),
+                None => !["tokio", "tokio-util", "quinn", "rand", "tracing"].contains(&dependency),
+            };
+            assert!(is_allowed, "{name} depends on {dependency}");
+        }
+    }
 }
 
 #[test]
@@ -449,7 +425,7 @@ fn circles_and_names_are_found() {
     );
     let direct = [
         ("a::b", "use super::c::X;"),
-        ("a::c", "use crate::a::b::{Y, Z};"),
+        ("a::c", "use crate::b::{Y, Z};"),
     ];
     assert_eq!(round(&direct), Some(2));
     // Through a parent module that re-exports names.
@@ -457,7 +433,7 @@ fn circles_and_names_are_found() {
     let through = [
         parent,
         ("a::b", "use super::X;"),
-        ("a::c", "use crate::a::{Y as Z};"),
+        ("a::c", "use crate::{Y as Z};"),
     ];
     assert_eq!(round(&through), Some(2));
     // A module that has children is a file like any other, except for them.
@@ -465,7 +441,7 @@ fn circles_and_names_are_found() {
     assert_eq!(round(&[("a::b", "use self::d::Z;"), child, user]), None);
     assert_eq!(round(&[("a::b", "use super::c::X;"), child, user]), Some(2));
     // From a parent through its child and another file.
-    let outside = ("a::b::d", "use crate::a::c::X;");
+    let outside = ("a::b::d", "use crate::c::X;");
     assert_eq!(
         round(&[("a::b", "use self::d::Z;"), outside, user]),
         Some(3)
@@ -477,7 +453,7 @@ fn circles_and_names_are_found() {
     // Without a `use`, and with a `use` of the module itself.
     for code in [
         "fn f() { super::c::g(); }",
-        "fn f(x: &crate::a::c::X) {}",
+        "fn f(x: &crate::c::X) {}",
         "use super::c;",
         "use super::c::{self};",
     ] {
@@ -492,22 +468,34 @@ fn circles_and_names_are_found() {
     assert_eq!(names_defined_thrice(&modules(&thrice[..2])).len(), 0);
 }
 
-const LAST_PURE_FLOOR: usize = 3;
+const PURE_CRATES: [&str; 4] = ["core", "store", "command", "protocol"];
+/// The folders in `src` that are modules of `quorate`, not crates.
+const OF_ROOT_CRATE: [&str; 3] = ["app", "cli", "client"];
+/// The body of an `async fn` is compiled again in each crate that awaits it. `env` has only the generic primitives.
+const BOXING_CRATES: [&str; 4] = ["net", "node", "cluster", "front"];
+/// Their futures are a few lines each. The first three are awaited for every request, reply or message; the others are
+/// generic over what the caller waits for.
+const UNBOXED: [&str; 6] = [
+    "node::coordinator::stream",
+    "node::consensus::proposer::reply_queue",
+    "node::pubsub::mailbox",
+    "node::coordinator::fill::flights",
+    "node::peers::ask",
+    "node::peers::call",
+];
 /// The maximum number of re-exports of one name.
 const REEXPORTS_MAX: usize = 5;
-/// Each room may have its own type of this name. It is used with the name of the room: `membership::Config`.
-const OF_EACH_ROOM: [&str; 2] = ["Config", "Parts"];
-const IMPURE: [&str; 12] = [
+/// Each module may have its own type of this name. It is used with the name of the module: `membership::Config`.
+const OF_EACH_MODULE: [&str; 2] = ["Config", "Parts"];
+/// What the language and the standard library offer without a dependency.
+const IMPURE: [&str; 9] = [
     "async ",
     ".await",
-    "tokio::",
     "Instant",
     "SystemTime",
     "TcpStream",
     "TcpListener",
     "UdpSocket",
-    "rand::",
-    "tracing::",
     "std::fs",
     "std::env",
 ];

@@ -39,7 +39,7 @@ impl Joined {
             background_port: u16::try_from(settings.quic_background_port)?,
             value_bytes_max: usize::try_from(settings.max_value_bytes.0)?,
         };
-        let bind = async || Endpoint::bind(&net_config, credentials, env);
+        let bind = || std::future::ready(Endpoint::bind(&net_config, credentials, env));
         let endpoint = bind_when_free(bind, NetError::is_in_use).await?;
         let mut config = parts::membership_config(settings)?;
         if config.quic.port() == 0 {

@@ -143,10 +143,10 @@ impl Client {
         // The empty key stands for those that a script uses without naming them.
         let keys = joint.ring_keys(database).into_iter().chain([Bytes::new()]);
         let written: Vec<_> = keys.filter(|_| !joint.is_read()).collect();
-        let running = Box::pin(self.shared.coordinator.run_commands(Together {
+        let running = self.shared.coordinator.run_commands(Together {
             commands: vec![(database, joint)],
             watched: Vec::new(),
-        }));
+        });
         match self.limited(&written, running).await?.map_err(Error::of)? {
             Reply::Array(mut replies) => Value::of(replies.pop().ok_or_else(Error::unexpected)?),
             reply => Value::of(reply),

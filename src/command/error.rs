@@ -258,12 +258,14 @@ impl CommandError {
 
     /// No command has this name.
     #[must_use]
+    #[cfg(feature = "scripts")]
     pub(crate) const fn is_unknown(&self) -> bool {
         matches!(self, Self::Unknown { .. })
     }
 
     /// Whether there are too few or too many arguments.
     #[must_use]
+    #[cfg(feature = "scripts")]
     pub(crate) const fn is_arity(&self) -> bool {
         matches!(self, Self::Arity(_))
     }

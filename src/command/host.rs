@@ -98,6 +98,7 @@ impl Host {
 
     /// Whether a script needs something from the ring. Then nothing of this run may be written.
     #[must_use]
+    #[cfg(feature = "scripts")]
     pub(crate) fn is_incomplete(&self) -> bool {
         self.must_stop() || !self.run.uncounted.is_empty()
     }

@@ -95,7 +95,7 @@ impl Listeners {
                     |socket: &Socket| addr_of(socket).is_some_and(|own| overlap(own, addr));
                 self.held().inherited.retain(|socket| !blocks(socket));
                 let is_in_use = |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse;
-                bind_when_free(async || TcpListener::bind(addr).await, is_in_use).await?
+                bind_when_free(|| TcpListener::bind(addr), is_in_use).await?
             }
         };
         // A second `listen` only changes the backlog.
@@ -194,8 +194,8 @@ pub fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
 ///
 /// # Errors
 /// Those of `bind`.
-pub async fn bind_when_free<T, E>(
-    mut bind: impl AsyncFnMut() -> Result<T, E>,
+pub async fn bind_when_free<T, E, F: Future<Output = Result<T, E>>>(
+    mut bind: impl FnMut() -> F,
     is_in_use: impl Fn(&E) -> bool,
 ) -> Result<T, E> {
     for _ in 0..BIND_AGAIN_MAX {

@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::task::Context;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::time::{Sleep, sleep, timeout};
 
 use quorate_core::model::Announced;
@@ -29,9 +30,11 @@ pub struct Reservation(Option<(Announced, Pin<Box<Sleep>>)>);
 
 impl Reservation {
     /// Keeps room for a value instead of the last one, and waits as [`wait_for_eviction`] does.
-    pub async fn begin(&mut self, announced: Option<Announced>) {
-        self.0 = announced.map(|announced| (announced, Box::pin(sleep(RESERVED_MAX))));
-        wait_for_eviction(self.0.as_ref().map(|(announced, _)| announced)).await;
+    pub fn begin(&mut self, announced: Option<Announced>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.0 = announced.map(|announced| (announced, Box::pin(sleep(RESERVED_MAX))));
+            wait_for_eviction(self.0.as_ref().map(|(announced, _)| announced)).await;
+        })
     }
 
     /// The value has arrived.

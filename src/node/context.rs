@@ -249,7 +249,8 @@ impl NodeContext {
         Self {
             self_tag,
             writer: self_tag,
-            quorum: Quorum::new(params.n, params.n, params.n).unwrap(),
+            quorum: Quorum::new(params.n, params.n, params.n)
+                .expect("a ring has at least one copy"),
             timeout: Duration::from_secs(1),
             env,
             view,

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tracing::warn;
 
 use super::pubsub::{Channels, EventClasses};
 use quorate_core::model::{EvictionPolicy, MemoryLimit, Millis};
-use quorate_core::msgpack::{decode_named, encode_named};
+use quorate_core::msgpack::{decode, encode_named};
 use quorate_env::Env;
 use quorate_protocol::Overrides;
 
@@ -65,7 +66,7 @@ impl RingPolicy {
         };
         policy.apply(&policy.state.borrow());
         if let Ok(Some(stored)) = env.disk.read(OVERRIDES_FILE) {
-            match decode_named(&stored) {
+            match decode(&stored) {
                 Ok(overrides) => policy.merge(&overrides),
                 Err(error) => {
                     warn!(%error, "the file `overrides` in the data directory is damaged, and is ignored");
@@ -142,35 +143,37 @@ impl RingPolicy {
     }
 
     /// Resolves at the first change after this call.
-    pub fn changed(&self) -> impl Future<Output = ()> + use<> {
+    pub fn changed(&self) -> BoxFuture<'static, ()> {
         let mut state = self.state.subscribe();
-        async move {
+        Box::pin(async move {
             let _is_stopping = state.changed().await;
-        }
+        })
     }
 
     /// Writes the overrides to disk whenever they change.
-    pub async fn store(self: Arc<Self>) {
-        let (mut state, mut stored) = (self.state.subscribe(), Overrides::default());
-        while state
-            .wait_for(|state| state.overrides != stored)
-            .await
-            .is_ok()
-        {
-            let (overrides, disk) = (self.overrides(), Arc::clone(&self.env.disk));
-            let bytes = encode_named(&overrides);
-            if let Ok(Err(error)) = self
-                .env
-                .tasks
-                .offload(move || disk.write(OVERRIDES_FILE, &bytes))
+    pub fn store(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let (mut state, mut stored) = (self.state.subscribe(), Overrides::default());
+            while state
+                .wait_for(|state| state.overrides != stored)
                 .await
+                .is_ok()
             {
-                warn!(%error, "cannot store what CONFIG SET has changed");
-                tokio::time::sleep(STORE_PAUSE).await;
-            } else {
-                stored = overrides;
+                let (overrides, disk) = (self.overrides(), Arc::clone(&self.env.disk));
+                let bytes = encode_named(&overrides);
+                if let Ok(Err(error)) = self
+                    .env
+                    .tasks
+                    .offload(move || disk.write(OVERRIDES_FILE, &bytes))
+                    .await
+                {
+                    warn!(%error, "cannot store what CONFIG SET has changed");
+                    tokio::time::sleep(STORE_PAUSE).await;
+                } else {
+                    stored = overrides;
+                }
             }
-        }
+        })
     }
 
     fn change(&self, change: impl FnOnce(&mut PolicyState)) {

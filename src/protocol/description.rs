@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use quorate_core::model::{Conflicts, Keyspaces, Levels, NodeTag, Quorum};
-use quorate_core::msgpack::{decode_named, encode_named};
+use quorate_core::msgpack::{self, encode_named};
 use quorate_core::ring::{LossState, Member, Partitions, Phase};
 
 /// The cluster as one node sees it.
@@ -82,7 +82,7 @@ impl Description {
     /// Decodes it; `None`: it is malformed, or no node can have such settings.
     #[must_use]
     pub fn decode(encoded: &[u8]) -> Option<Self> {
-        let description: Self = decode_named(encoded).ok()?;
+        let description: Self = msgpack::decode(encoded).ok()?;
         let settings = &description.settings;
         let is_possible = description.members.len() <= MEMBERS_MAX
             && settings.timeout.max(settings.drift_max) <= DURATION_MAX

@@ -11,7 +11,7 @@ use serde_bytes::{ByteBuf, Bytes as ByteSlice};
 use crate::membership::published::{Details, Load};
 use crate::membership::roster::Candidate;
 use quorate_core::model::{NodeId, NodeTag};
-use quorate_core::msgpack::{decode_named, encode_named};
+use quorate_core::msgpack::{decode, encode_named};
 use quorate_core::ring::{LossState, Member, Phase, epoch_of};
 use quorate_core::wire::{Answer, Operation};
 use quorate_net::{CallError, Lane};
@@ -131,7 +131,7 @@ impl ProxyRequest {
             move |response| {
                 hybrid.note_of(false, response.clock, clock.wall());
                 Ok(match response.answers.read()? {
-                    Answer::Proxy(reply) => Some(decode_named(reply)?),
+                    Answer::Proxy(reply) => Some(decode(reply)?),
                     _ => None,
                 })
             },

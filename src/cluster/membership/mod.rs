@@ -50,6 +50,7 @@ mod table_file;
 mod tests;
 mod views;
 
+use futures_util::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
@@ -184,75 +185,78 @@ struct Gossip {
 impl Membership {
     /// Reads the member table, adds this node to it and starts to gossip. `prepared`: from [`Self::prepare`], with the same
     /// parameters.
-    pub async fn start(
+    pub fn start(
         config: Config,
         env: &Env,
         net: Arc<dyn GossipNet>,
         prepared: Option<PreparedRing>,
-    ) -> Result<Self, MembershipError> {
-        let params = &config.params;
-        let remembered = read_table(&*env.disk, params)?;
-        let is_first_start = remembered.is_none();
-        let mut table = plausible(&remembered.unwrap_or_default(), env.clock.wall());
-        let last_incarnation = table.get(&config.id).map_or(0, |own| own.incarnation);
-        let own = own_entry(&config, next_incarnation(env, &config.id, &table));
-        table.merge_entry(own.clone());
-        let mut roster = Roster::new(config.id.clone(), params, table);
-        roster.first_rounds = roster.first_rounds.max(config.gossip_interval * 7);
-        roster.waits_for_ring = seeds::waits_for_ring(&config);
-        roster.founding.list.extend(config.birth.iter().cloned());
-        roster.founding.count = config.birth_count.max(config.discovery.is_some().into());
-        roster.founding.seeds = seeds::classify(&config, &BTreeSet::new());
-        let keeper = RingKeeper::open(config.id.clone(), Arc::clone(&env.disk), &env.rng)?;
-        check_copies(&*env.disk, params.n, keeper.record().as_deref())?;
-        let view = match keeper.record() {
-            None => View::new(params.clone(), roster.members()),
-            Some(record) => first_view(params, &record, roster.members_in(&record), prepared),
-        };
-        let table_file = TableFile::new(Arc::clone(&env.disk), params.clone());
-        // Otherwise it is saved in the background: clients may be waiting, and the disk may be full. Even without it, the
-        // next incarnation is greater, because it follows the wall clock.
-        if is_first_start || own.incarnation > env.clock.wall().0 {
-            table_file.save(|| roster.table().clone())?;
-        }
+    ) -> BoxFuture<'_, Result<Self, MembershipError>> {
+        Box::pin(async move {
+            let params = &config.params;
+            let remembered = read_table(&*env.disk, params)?;
+            let is_first_start = remembered.is_none();
+            let mut table = plausible(&remembered.unwrap_or_default(), env.clock.wall());
+            let last_incarnation = table.get(&config.id).map_or(0, |own| own.incarnation);
+            let own = own_entry(&config, next_incarnation(env, &config.id, &table));
+            table.merge_entry(own.clone());
+            let mut roster = Roster::new(config.id.clone(), params, table);
+            roster.first_rounds = roster.first_rounds.max(config.gossip_interval * 7);
+            roster.waits_for_ring = seeds::waits_for_ring(&config);
+            roster.founding.list.extend(config.birth.iter().cloned());
+            roster.founding.count = config.birth_count.max(config.discovery.is_some().into());
+            roster.founding.seeds = seeds::classify(&config, &BTreeSet::new());
+            let keeper = RingKeeper::open(config.id.clone(), Arc::clone(&env.disk), &env.rng)?;
+            check_copies(&*env.disk, params.n, keeper.record().as_deref())?;
+            let view = match keeper.record() {
+                None => View::new(params.clone(), roster.members()),
+                Some(record) => first_view(params, &record, roster.members_in(&record), prepared),
+            };
+            let table_file = TableFile::new(Arc::clone(&env.disk), params.clone());
+            // Otherwise it is saved in the background: clients may be waiting, and the disk may be full. Even without it, the
+            // next incarnation is greater, because it follows the wall clock.
+            if is_first_start || own.incarnation > env.clock.wall().0 {
+                table_file.save(|| roster.table().clone())?;
+            }
 
-        let queue = GossipQueue::of(net.as_ref())
-            .ok_or_else(|| MembershipError::Gossip("the network is already in use".to_owned()))?;
-        let refusals = Arc::new(Refusals::new(Arc::clone(&env.clock)));
-        let first = First::new(&config, &own, &roster);
-        let signals = Arc::new(Signals::default());
-        let of_net = Arc::clone(&signals);
-        net.report_silence(Box::new(move |peer, since| of_net.on_silence(peer, since)));
-        // Boxed, so that the future of the whole node stays small.
-        let gossip = Box::pin(Gossip::start(first, &net, &queue, &refusals, &signals)).await?;
-        let inner = Arc::new(Inner {
-            digests: Mutex::new(DigestPages::new(config.gossip_interval)),
-            config,
-            env: env.clone(),
-            net,
-            queue,
-            gossip: Mutex::new(Arc::new(gossip)),
-            roster: Mutex::new(roster),
-            view: watch::Sender::new(Arc::new(view)),
-            load: Mutex::new(Load::at_start()),
-            refusals,
-            is_first_start,
-            last_incarnation,
-            keeper,
-            table_file,
-            table_changed: Notify::new(),
-            discovered: Mutex::default(),
-            discovery_wanted: Notify::new(),
-            unknown_since: Mutex::default(),
-            proxies: watch::Sender::default(),
-            signals,
-            changes: watch::Sender::default(),
-            urgent_changes: AtomicU64::new(0),
-            needs_digests: AtomicBool::new(false),
-            is_comparing: AtomicBool::new(false),
-        });
-        inner.spawn_tasks();
-        Ok(Self(inner))
+            let queue = GossipQueue::of(net.as_ref()).ok_or_else(|| {
+                MembershipError::Gossip("the network is already in use".to_owned())
+            })?;
+            let refusals = Arc::new(Refusals::new(Arc::clone(&env.clock)));
+            let first = First::new(&config, &own, &roster);
+            let signals = Arc::new(Signals::default());
+            let of_net = Arc::clone(&signals);
+            net.report_silence(Box::new(move |peer, since| of_net.on_silence(peer, since)));
+            // Boxed, so that the future of the whole node stays small.
+            let gossip = Box::pin(Gossip::start(first, &net, &queue, &refusals, &signals)).await?;
+            let inner = Arc::new(Inner {
+                digests: Mutex::new(DigestPages::new(config.gossip_interval)),
+                config,
+                env: env.clone(),
+                net,
+                queue,
+                gossip: Mutex::new(Arc::new(gossip)),
+                roster: Mutex::new(roster),
+                view: watch::Sender::new(Arc::new(view)),
+                load: Mutex::new(Load::at_start()),
+                refusals,
+                is_first_start,
+                last_incarnation,
+                keeper,
+                table_file,
+                table_changed: Notify::new(),
+                discovered: Mutex::default(),
+                discovery_wanted: Notify::new(),
+                unknown_since: Mutex::default(),
+                proxies: watch::Sender::default(),
+                signals,
+                changes: watch::Sender::default(),
+                urgent_changes: AtomicU64::new(0),
+                needs_digests: AtomicBool::new(false),
+                is_comparing: AtomicBool::new(false),
+            });
+            inner.spawn_tasks();
+            Ok(Self(inner))
+        })
     }
 
     /// Checks that the files in a data directory can be used with these parameters. Another process may be using them.

@@ -8,6 +8,7 @@ use std::future::pending;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{sleep_until, timeout};
 use tracing::{debug, warn};
@@ -17,7 +18,7 @@ use super::membership::briefing::{BRIEFING_MAX, Briefing, CheckIn, Company, Prox
 use super::membership::{Wanted, WholeLoad};
 use super::status::NodeStatus;
 use quorate_core::model::{NodeTag, lock};
-use quorate_core::msgpack::{decode_named, encode_named};
+use quorate_core::msgpack::{decode, encode_named};
 use quorate_core::ring::{Member, Role};
 use quorate_env::until_tick;
 use quorate_node::coordinator::Coordinator;
@@ -72,38 +73,44 @@ impl ProxyHost {
     }
 
     /// The encoded reply to an encoded request. `None`: it is refused.
-    pub async fn answer(&self, from: NodeTag, request: &[u8]) -> Option<Vec<u8>> {
-        let (status, node) = (&self.status, self.coordinator().node());
-        let request = decode_named(request.get(..REQUEST_BYTES_MAX).unwrap_or(request)).ok()?;
-        Some(match (request, status.membership.attachment()) {
-            (ProxyRequest::Prompt, Some(attachment)) => {
-                attachment.prompt(from);
-                encode_named(&())
-            }
-            (ProxyRequest::Outline, Some(attachment)) => encode_named(&*attachment.outline()?),
-            (ProxyRequest::Prompt, None) | (_, Some(_)) => return None,
-            (ProxyRequest::Outline, None) => Bulletin::of(status).outline,
-            (ProxyRequest::CheckIn(check_in), None) => {
-                encode_named(&Box::pin(self.brief(from, check_in)).await?)
-            }
-            (ProxyRequest::List, None) => encode_named(&Vec::from_iter(
-                status.attached_proxies().iter().map(Arc::as_ref),
-            )),
-            (ProxyRequest::Change(request), None) => {
-                let request = decode_named(&request).ok()?;
-                encode_named(
-                    &Box::pin(status.ring_admin().change_ring(request))
-                        .await
-                        .err()
-                        .map(|why| why.to_string()),
-                )
-            }
-            (ProxyRequest::Company, None) => encode_named(&Company {
-                peers: node
-                    .neighbours
-                    .peers(node.self_tag, &status.coordinator.view()),
-                proxies: node.neighbours.proxies(),
-            }),
+    pub fn answer<'f>(
+        &'f self,
+        from: NodeTag,
+        request: &'f [u8],
+    ) -> BoxFuture<'f, Option<Vec<u8>>> {
+        Box::pin(async move {
+            let (status, node) = (&self.status, self.coordinator().node());
+            let request = decode(request.get(..REQUEST_BYTES_MAX).unwrap_or(request)).ok()?;
+            Some(match (request, status.membership.attachment()) {
+                (ProxyRequest::Prompt, Some(attachment)) => {
+                    attachment.prompt(from);
+                    encode_named(&())
+                }
+                (ProxyRequest::Outline, Some(attachment)) => encode_named(&*attachment.outline()?),
+                (ProxyRequest::Prompt, None) | (_, Some(_)) => return None,
+                (ProxyRequest::Outline, None) => Bulletin::of(status).outline,
+                (ProxyRequest::CheckIn(check_in), None) => {
+                    encode_named(&Box::pin(self.brief(from, check_in)).await?)
+                }
+                (ProxyRequest::List, None) => encode_named(&Vec::from_iter(
+                    status.attached_proxies().iter().map(Arc::as_ref),
+                )),
+                (ProxyRequest::Change(request), None) => {
+                    let request = decode(&request).ok()?;
+                    encode_named(
+                        &Box::pin(status.ring_admin().change_ring(request))
+                            .await
+                            .err()
+                            .map(|why| why.to_string()),
+                    )
+                }
+                (ProxyRequest::Company, None) => encode_named(&Company {
+                    peers: node
+                        .neighbours
+                        .peers(node.self_tag, &status.coordinator.view()),
+                    proxies: node.neighbours.proxies(),
+                }),
+            })
         })
     }
 

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::atomic::Ordering;
 
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use super::RingAdmin;
@@ -27,48 +28,53 @@ pub enum Departure {
 
 impl RingAdmin<'_> {
     /// Requests the leave of this node, unless that was done. Call it until the node has left or stays.
-    pub async fn depart(self) -> Departure {
-        let status = self.0;
-        let (view, nodes) = (status.coordinator.view(), status.membership.candidates());
-        let own = view
-            .member(status.self_id.tag())
-            .filter(|_| view.epoch().is_some());
-        let is_calm = view.phase() == Phase::Stable && view.is_whole();
-        let Some(own) = own.filter(|own| own.role == Role::Member) else {
-            status
-                .membership
-                .set_wanted(&status.self_id, Wanted::Leaves);
-            return Departure::Left;
-        };
-        let quorum = status.coordinator.node().quorum;
-        let roles = view
-            .members()
-            .iter()
-            .map(|member| member.role)
-            .chain(waiting_joins(&view, &nodes).map(|node| node.entry.role));
-        let is_needed = roles.filter(|role| *role == Role::Member).count()
-            <= view.members_min(quorum.r().max(quorum.w()));
-        if view.phase() == Phase::Stable && is_needed {
-            return Departure::Stays;
-        }
-        if status.is_stopping.load(Ordering::Relaxed) {
-            // It was drained. The other nodes must send it requests again to get its data.
-            status.drain(false).await;
-        }
-        if nodes
-            .iter()
-            .any(|node| node.entry.id == own.id && node.entry.state == MemberState::Left)
-        {
-            return Departure::Leaving;
-        }
-        match self.change_ring(RingRequest::Leave(None)).await {
-            Ok(()) => Departure::Leaving,
-            // Its successors are about to join.
-            Err(RingRequestError::TooFewRemain { .. }) if is_calm && !is_needed => {
-                Departure::Leaving
+    pub fn depart<'f>(self) -> BoxFuture<'f, Departure>
+    where
+        Self: 'f,
+    {
+        Box::pin(async move {
+            let status = self.0;
+            let (view, nodes) = (status.coordinator.view(), status.membership.candidates());
+            let own = view
+                .member(status.self_id.tag())
+                .filter(|_| view.epoch().is_some());
+            let is_calm = view.phase() == Phase::Stable && view.is_whole();
+            let Some(own) = own.filter(|own| own.role == Role::Member) else {
+                status
+                    .membership
+                    .set_wanted(&status.self_id, Wanted::Leaves);
+                return Departure::Left;
+            };
+            let quorum = status.coordinator.node().quorum;
+            let roles = view
+                .members()
+                .iter()
+                .map(|member| member.role)
+                .chain(waiting_joins(&view, &nodes).map(|node| node.entry.role));
+            let is_needed = roles.filter(|role| *role == Role::Member).count()
+                <= view.members_min(quorum.r().max(quorum.w()));
+            if view.phase() == Phase::Stable && is_needed {
+                return Departure::Stays;
             }
-            Err(why) => Departure::Waits(why.to_string()),
-        }
+            if status.is_stopping.load(Ordering::Relaxed) {
+                // It was drained. The other nodes must send it requests again to get its data.
+                status.drain(false).await;
+            }
+            if nodes
+                .iter()
+                .any(|node| node.entry.id == own.id && node.entry.state == MemberState::Left)
+            {
+                return Departure::Leaving;
+            }
+            match self.change_ring(RingRequest::Leave(None)).await {
+                Ok(()) => Departure::Leaving,
+                // Its successors are about to join.
+                Err(RingRequestError::TooFewRemain { .. }) if is_calm && !is_needed => {
+                    Departure::Leaving
+                }
+                Err(why) => Departure::Waits(why.to_string()),
+            }
+        })
     }
 }
 

@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 pub use self::departure::Departure;
@@ -195,8 +196,8 @@ impl NodeStatus {
     }
 
     /// The ring as this node sees it.
-    pub async fn ring(&self) -> RingStatus {
-        RingStatus::of(self, &self.all_proxies().await)
+    pub fn ring(&self) -> BoxFuture<'_, RingStatus> {
+        Box::pin(async move { RingStatus::of(self, &self.all_proxies().await) })
     }
 
     /// The hints that this node holds.
@@ -298,14 +299,16 @@ impl NodeStatus {
 
     /// Announces that this node is about to stop, or withdraws that. Peers then send it no more requests; its own
     /// clients are still served.
-    pub async fn drain(&self, is_stopping: bool) {
-        self.is_stopping.store(is_stopping, Ordering::Relaxed);
-        let proposer = self.coordinator.updater().proposer();
-        proposer.set_stopping(is_stopping);
-        if let Some(leases) = self.coordinator.node().leases() {
-            leases.set_stopping(is_stopping);
-        }
-        self.membership.publish_stopping(is_stopping).await;
+    pub fn drain(&self, is_stopping: bool) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.is_stopping.store(is_stopping, Ordering::Relaxed);
+            let proposer = self.coordinator.updater().proposer();
+            proposer.set_stopping(is_stopping);
+            if let Some(leases) = self.coordinator.node().leases() {
+                leases.set_stopping(is_stopping);
+            }
+            self.membership.publish_stopping(is_stopping).await;
+        })
     }
 
     /// The home nodes of a key, and the nodes that stand in for them.

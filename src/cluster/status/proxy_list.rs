@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
+use futures_util::future::BoxFuture;
+
 use super::NodeStatus;
 use crate::membership::briefing::{BRIEFING_MAX, ProxyRequest};
 use crate::membership::{AttachedProxy, ProxySide};
@@ -24,23 +26,25 @@ impl NodeStatus {
     }
 
     /// The same for the whole ring. A proxy asks a member, and knows only itself if none replies.
-    pub async fn all_proxies(&self) -> Vec<Arc<AttachedProxy>> {
-        let Some(attachment) = self.membership.attachment() else {
-            return self.attached_proxies();
-        };
-        let mut all: Vec<AttachedProxy> = Vec::new();
-        if let Some(relay) = self.coordinator.broadcast().channels.first_relay() {
-            all = ProxyRequest::List
-                .send(self.coordinator.node(), relay, BRIEFING_MAX)
-                .await
-                .unwrap_or_default();
-        }
-        all.retain(|proxy| proxy.node.id != self.self_id);
-        all.push(attachment.introduction());
-        all.into_iter()
-            .filter(|proxy| proxy.node.state != MemberState::Left)
-            .map(Arc::new)
-            .collect()
+    pub fn all_proxies(&self) -> BoxFuture<'_, Vec<Arc<AttachedProxy>>> {
+        Box::pin(async move {
+            let Some(attachment) = self.membership.attachment() else {
+                return self.attached_proxies();
+            };
+            let mut all: Vec<AttachedProxy> = Vec::new();
+            if let Some(relay) = self.coordinator.broadcast().channels.first_relay() {
+                all = ProxyRequest::List
+                    .send(self.coordinator.node(), relay, BRIEFING_MAX)
+                    .await
+                    .unwrap_or_default();
+            }
+            all.retain(|proxy| proxy.node.id != self.self_id);
+            all.push(attachment.introduction());
+            all.into_iter()
+                .filter(|proxy| proxy.node.state != MemberState::Left)
+                .map(Arc::new)
+                .collect()
+        })
     }
 
     /// The conflict rules of proxies, where they are not those of the members.

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use thiserror::Error;
 
 use super::NodeStatus;
@@ -82,13 +83,15 @@ pub enum NotReady {
 impl NodeStatus {
     /// Waits until commands on all keys succeed, so that the application can start. The wait is limited, because an
     /// application must also start while the other nodes are down.
-    pub async fn finish_start(self) {
-        let deadline = self.env.clock.monotonic() + START_MAX;
-        let mut view = self.membership.view();
-        while !self.serves() && self.env.clock.monotonic() < deadline {
-            let _elapsed = tokio::time::timeout(START_POLL, view.changed()).await;
-        }
-        self.has_started.send_replace(true);
+    pub fn finish_start(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let deadline = self.env.clock.monotonic() + START_MAX;
+            let mut view = self.membership.view();
+            while !self.serves() && self.env.clock.monotonic() < deadline {
+                let _elapsed = tokio::time::timeout(START_POLL, view.changed()).await;
+            }
+            self.has_started.send_replace(true);
+        })
     }
 
     /// Whether a rollout may go on to the next node. Once that is so, it stays so for as long as the process runs.

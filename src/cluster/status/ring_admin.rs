@@ -1,5 +1,7 @@
 //! What an administrator asks of the ring through a node.
 
+use futures_util::future::BoxFuture;
+
 use super::NodeStatus;
 use crate::change::copy_sizes::{CopySizes, LISTING_MAX};
 use crate::change::error::RingRequestError;
@@ -20,41 +22,49 @@ impl RingAdmin<'_> {
     ///
     /// # Errors
     /// Says why it is not possible, and what to do.
-    pub async fn change_ring(self, request: RingRequest) -> Result<(), RingRequestError> {
-        let (own, view) = (self.0.self_id.clone(), self.0.coordinator.view());
-        if self.0.membership.attachment().is_some() {
-            return self.change_as_proxy(request).await;
-        }
-        if let RingRequest::Leave(Some(name)) | RingRequest::Remove(name) = &request
-            && self
-                .0
-                .attached_proxies()
-                .iter()
-                .any(|proxy| proxy.node.id.as_str() == name)
-        {
-            // It is not in the ring, and is forgotten when it stops.
-            return Ok(());
-        }
-        if let RingRequest::Leave(name) = &request
-            && name.as_ref().is_none_or(|name| name == own.as_str())
-            && self.0.is_stopping.load(Ordering::Relaxed)
-        {
-            // The others would take it for down, and not wait for its hints.
-            return Err(RingRequestError::IsDraining(own));
-        }
-        let quorum = self.0.coordinator.node().quorum;
-        let directory = Arc::clone(&self.0.membership);
-        let submit = move || {
-            let desk = RingDesk {
-                own: &own,
-                quorum,
-                view: &view,
-                directory: &*directory,
+    pub fn change_ring<'f>(
+        self,
+        request: RingRequest,
+    ) -> BoxFuture<'f, Result<(), RingRequestError>>
+    where
+        Self: 'f,
+    {
+        Box::pin(async move {
+            let (own, view) = (self.0.self_id.clone(), self.0.coordinator.view());
+            if self.0.membership.attachment().is_some() {
+                return self.change_as_proxy(request).await;
+            }
+            if let RingRequest::Leave(Some(name)) | RingRequest::Remove(name) = &request
+                && self
+                    .0
+                    .attached_proxies()
+                    .iter()
+                    .any(|proxy| proxy.node.id.as_str() == name)
+            {
+                // It is not in the ring, and is forgotten when it stops.
+                return Ok(());
+            }
+            if let RingRequest::Leave(name) = &request
+                && name.as_ref().is_none_or(|name| name == own.as_str())
+                && self.0.is_stopping.load(Ordering::Relaxed)
+            {
+                // The others would take it for down, and not wait for its hints.
+                return Err(RingRequestError::IsDraining(own));
+            }
+            let quorum = self.0.coordinator.node().quorum;
+            let directory = Arc::clone(&self.0.membership);
+            let submit = move || {
+                let desk = RingDesk {
+                    own: &own,
+                    quorum,
+                    view: &view,
+                    directory: &*directory,
+                };
+                // Before the reply: otherwise a crash would lose a request that was acknowledged.
+                desk.submit(&request).inspect(|()| directory.save_wanted())
             };
-            // Before the reply: otherwise a crash would lose a request that was acknowledged.
-            desk.submit(&request).inspect(|()| directory.save_wanted())
-        };
-        self.0.env.tasks.offload(submit).await?
+            self.0.env.tasks.offload(submit).await?
+        })
     }
 
     /// A proxy decides only whether it is listed. It passes other requests on to a member.
@@ -103,37 +113,46 @@ impl RingAdmin<'_> {
     ///
     /// # Errors
     /// Says why it is not possible.
-    pub async fn plan_ring(self, request: PlanRequest) -> Result<RingPlan, RingRequestError> {
-        let (view, known) = (self.0.coordinator.view(), self.0.membership.candidates());
-        let stored = self.0.stored(&view, &self.0.membership.loads());
-        let (store, replica) = (Arc::clone(&self.0.store), Arc::clone(&self.0.replica));
-        let quorum = self.0.coordinator.node().quorum;
-        let own = self.0.self_id.tag();
-        // These go through the records, and place a large ring several times.
-        let measure = move || {
-            // The copy of a former home is out of date.
-            let is_held = |of| view.homes(of).contains(&own) && replica.is_complete(of);
-            let sizes = CopySizes::measure(&store, is_held);
-            let unknown = request.unknown_by_source(&view, &known, &sizes);
-            (sizes, unknown, view, known, request)
-        };
-        let (mut sizes, unknown, view, known, request) = self.0.env.tasks.compute(measure).await?;
-        let deadline = self.0.env.clock.monotonic() + LISTING_MAX;
-        for (source, partitions) in unknown?.into_iter().filter(|(source, _)| *source != own) {
-            let keys = |wanted| {
-                self.0
-                    .coordinator
-                    .keyspace()
-                    .keys_of(source, wanted, deadline)
+    pub fn plan_ring<'f>(
+        self,
+        request: PlanRequest,
+    ) -> BoxFuture<'f, Result<RingPlan, RingRequestError>>
+    where
+        Self: 'f,
+    {
+        Box::pin(async move {
+            let (view, known) = (self.0.coordinator.view(), self.0.membership.candidates());
+            let stored = self.0.stored(&view, &self.0.membership.loads());
+            let (store, replica) = (Arc::clone(&self.0.store), Arc::clone(&self.0.replica));
+            let quorum = self.0.coordinator.node().quorum;
+            let own = self.0.self_id.tag();
+            // These go through the records, and place a large ring several times.
+            let measure = move || {
+                // The copy of a former home is out of date.
+                let is_held = |of| view.homes(of).contains(&own) && replica.is_complete(of);
+                let sizes = CopySizes::measure(&store, is_held);
+                let unknown = request.unknown_by_source(&view, &known, &sizes);
+                (sizes, unknown, view, known, request)
             };
-            sizes.list(partitions, keys).await;
-        }
-        let plan = move || {
-            let plan = RingPlan::new(&view, stored, &sizes, &request, &known)?;
-            request.check_rest(&view, &known, quorum).map(|()| plan)
-        };
-        let plan = self.0.env.tasks.compute(plan).await??;
-        Ok(plan.at_speed(self.0.transfers.speed()))
+            let (mut sizes, unknown, view, known, request) =
+                self.0.env.tasks.compute(measure).await?;
+            let deadline = self.0.env.clock.monotonic() + LISTING_MAX;
+            for (source, partitions) in unknown?.into_iter().filter(|(source, _)| *source != own) {
+                let keys = |wanted| {
+                    self.0
+                        .coordinator
+                        .keyspace()
+                        .keys_of(source, wanted, deadline)
+                };
+                sizes.list(partitions, keys).await;
+            }
+            let plan = move || {
+                let plan = RingPlan::new(&view, stored, &sizes, &request, &known)?;
+                request.check_rest(&view, &known, quorum).map(|()| plan)
+            };
+            let plan = self.0.env.tasks.compute(plan).await??;
+            Ok(plan.at_speed(self.0.transfers.speed()))
+        })
     }
 
     /// Why the ring does not change although it should; `None`: nothing holds it up.

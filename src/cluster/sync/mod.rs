@@ -49,6 +49,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tracing::{debug, info, warn};
 
@@ -294,56 +295,58 @@ fn sources_needed(n: u8) -> usize {
 
 impl SyncTask {
     /// Copies missing data, now and whenever the homes change, for as long as the environment's tasks run.
-    pub async fn run(mut self) {
-        self.node = self.node.exchanging_flushes();
-        let mut progress = Progress::default();
-        let mut backoff = BACKOFF;
-        let mut view = self.node.view.clone();
-        // Follow the ring while waiting: this node must know at once which partitions it is no longer a home of.
-        let begins_at = match sources_needed(self.n) {
-            // Nobody to copy from.
-            0 => self.node.env.clock.monotonic(),
-            _ => self.begins_at,
-        };
-        let mut ring = self.node.view.borrow().version();
-        while timeout_at(begins_at, view.changed())
-            .await
-            .is_ok_and(|changed| changed.is_ok())
-        {
-            let view = Arc::clone(&view.borrow_and_update());
-            // Each peer that connects changes the view too, while the clients of a take-over wait.
-            if std::mem::replace(&mut ring, view.version()) != ring {
+    pub fn run(mut self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.node = self.node.exchanging_flushes();
+            let mut progress = Progress::default();
+            let mut backoff = BACKOFF;
+            let mut view = self.node.view.clone();
+            // Follow the ring while waiting: this node must know at once which partitions it is no longer a home of.
+            let begins_at = match sources_needed(self.n) {
+                // Nobody to copy from.
+                0 => self.node.env.clock.monotonic(),
+                _ => self.begins_at,
+            };
+            let mut ring = self.node.view.borrow().version();
+            while timeout_at(begins_at, view.changed())
+                .await
+                .is_ok_and(|changed| changed.is_ok())
+            {
+                let view = Arc::clone(&view.borrow_and_update());
+                // Each peer that connects changes the view too, while the clients of a take-over wait.
+                if std::mem::replace(&mut ring, view.version()) != ring {
+                    self.follow(&view, &mut progress);
+                }
+            }
+            loop {
+                let view = Arc::clone(&self.node.view.borrow_and_update());
                 self.follow(&view, &mut progress);
-            }
-        }
-        loop {
-            let view = Arc::clone(&self.node.view.borrow_and_update());
-            self.follow(&view, &mut progress);
-            let before = progress.homes.len();
-            if before > 0 && !self.waits_for_room() {
-                self.find_proven(&view, &mut progress).await;
-                self.copy(&mut progress).await;
-            }
-            if before > 0 && progress.homes.is_empty() {
-                info!("sync complete: this node's partitions are up to date");
-            }
-            if progress.homes.is_empty() {
-                backoff = BACKOFF;
-                tokio::select! {
-                    biased;
-                    changed = self.node.view.changed() => if changed.is_err() { return },
-                    () = self.replica.lost() => {}
+                let before = progress.homes.len();
+                if before > 0 && !self.waits_for_room() {
+                    self.find_proven(&view, &mut progress).await;
+                    self.copy(&mut progress).await;
                 }
-            } else if progress.homes.len() == before {
-                // A source is unreachable. Try again soon, with a growing pause.
-                if timeout(backoff.after(0), self.node.view.changed())
-                    .await
-                    .is_err()
-                {
-                    backoff.take();
+                if before > 0 && progress.homes.is_empty() {
+                    info!("sync complete: this node's partitions are up to date");
+                }
+                if progress.homes.is_empty() {
+                    backoff = BACKOFF;
+                    tokio::select! {
+                        biased;
+                        changed = self.node.view.changed() => if changed.is_err() { return },
+                        () = self.replica.lost() => {}
+                    }
+                } else if progress.homes.len() == before {
+                    // A source is unreachable. Try again soon, with a growing pause.
+                    if timeout(backoff.after(0), self.node.view.changed())
+                        .await
+                        .is_err()
+                    {
+                        backoff.take();
+                    }
                 }
             }
-        }
+        })
     }
 
     /// Whether there is no memory for more records. Until there is, the node stays incomplete and serves what it

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::time::{sleep, sleep_until, timeout};
 use tracing::{info, warn};
 
@@ -43,14 +44,16 @@ struct Pass<'a> {
 
 impl Restorer {
     /// Ends when the image is no longer needed.
-    pub async fn run(self: Arc<Self>) {
-        if self.replica.seals.count() > 0 {
-            self.aside(|this| this.restart.await_image()).await;
-            self.restore_all().await;
-        }
-        while self.aside(Self::release_unneeded).await == Some(false) {
-            sleep(RELEASE_INTERVAL).await;
-        }
+    pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            if self.replica.seals.count() > 0 {
+                self.aside(|this| this.restart.await_image()).await;
+                self.restore_all().await;
+            }
+            while self.aside(Self::release_unneeded).await == Some(false) {
+                sleep(RELEASE_INTERVAL).await;
+            }
+        })
     }
 
     async fn restore_all(self: &Arc<Self>) {

@@ -10,6 +10,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
@@ -77,38 +78,40 @@ impl ClockProbe {
 
     /// Probes for as long as the environment's tasks run: one peer after the other while all clocks are as expected, new
     /// peers at once, and all of them when a clock is stepped or this node's is wrong.
-    pub async fn run(self: Arc<Self>) {
-        let mut view = self.node.view.clone();
-        let mut requested = self.node.env.clock.monotonic();
-        self.probe_all().await;
-        let mut difference = self.correction_ms();
-        loop {
-            let changed = timeout(
-                until_tick(&*self.node.env.clock, POLL_INTERVAL),
-                view.changed(),
-            )
-            .await;
-            if matches!(changed, Ok(Err(_))) {
-                return;
-            }
-            let view = Arc::clone(&view.borrow_and_update());
-            let interval = if view.members().len() <= FEW {
-                INTERVAL_OF_FEW
-            } else {
-                INTERVAL
-            };
-            let is_stepped = self.correction_ms().abs_diff(difference) > STEP_MS;
-            let is_due = requested.elapsed() + POLL_INTERVAL / 2 >= interval;
-            if is_due {
-                requested = self.node.env.clock.monotonic();
-            }
-            if changed.is_ok() || is_stepped || is_due {
-                if is_stepped || !self.probe_some(&view, is_due).await {
-                    self.probe_all().await;
+    pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut view = self.node.view.clone();
+            let mut requested = self.node.env.clock.monotonic();
+            self.probe_all().await;
+            let mut difference = self.correction_ms();
+            loop {
+                let changed = timeout(
+                    until_tick(&*self.node.env.clock, POLL_INTERVAL),
+                    view.changed(),
+                )
+                .await;
+                if matches!(changed, Ok(Err(_))) {
+                    return;
                 }
-                difference = self.correction_ms();
+                let view = Arc::clone(&view.borrow_and_update());
+                let interval = if view.members().len() <= FEW {
+                    INTERVAL_OF_FEW
+                } else {
+                    INTERVAL
+                };
+                let is_stepped = self.correction_ms().abs_diff(difference) > STEP_MS;
+                let is_due = requested.elapsed() + POLL_INTERVAL / 2 >= interval;
+                if is_due {
+                    requested = self.node.env.clock.monotonic();
+                }
+                if changed.is_ok() || is_stepped || is_due {
+                    if is_stepped || !self.probe_some(&view, is_due).await {
+                        self.probe_all().await;
+                    }
+                    difference = self.correction_ms();
+                }
             }
-        }
+        })
     }
 
     /// Probes the peers without a reading, and if `is_due` the one with the oldest. Returns false if all must be probed:
@@ -159,10 +162,12 @@ impl ClockProbe {
     }
 
     /// Probes all reachable peers, forgets the readings of the others, and acts on the result.
-    pub async fn probe_all(&self) {
-        let view = Arc::clone(&self.node.view.borrow());
-        self.read(&view, |_| true).await;
-        self.judge(Self::judges(&view));
+    pub fn probe_all(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let view = Arc::clone(&self.node.view.borrow());
+            self.read(&view, |_| true).await;
+            self.judge(Self::judges(&view));
+        })
     }
 
     /// How many clocks count. An epoch from before 0.2.0 may still name proxies, which are not asked.

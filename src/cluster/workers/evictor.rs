@@ -24,6 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
@@ -52,40 +53,42 @@ pub struct Evictor {
 
 impl Evictor {
     /// Evicts whenever memory runs out, for as long as the environment's tasks run.
-    pub async fn run(self) {
-        let permits = Permits {
-            sending: Arc::new(Semaphore::new(SENDING_MAX)),
-            retrying: Arc::new(Semaphore::new(RETRYING_MAX)),
-        };
-        let mut backoff = BACKOFF;
-        loop {
-            self.replica.full().await;
-            let is_only_home = self.node.view.borrow().members().len() == 1;
-            self.replica.set_only_home(is_only_home);
-            let (mut fruitless, mut rested) = (0, self.node.env.clock.monotonic());
-            while self.replica.is_full() && fruitless < self.replica.eviction_turns() {
-                if self.replica.awaits_purge(self.node.env.clock.wall()) {
+    pub fn run(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let permits = Permits {
+                sending: Arc::new(Semaphore::new(SENDING_MAX)),
+                retrying: Arc::new(Semaphore::new(RETRYING_MAX)),
+            };
+            let mut backoff = BACKOFF;
+            loop {
+                self.replica.full().await;
+                let is_only_home = self.node.view.borrow().members().len() == 1;
+                self.replica.set_only_home(is_only_home);
+                let (mut fruitless, mut rested) = (0, self.node.env.clock.monotonic());
+                while self.replica.is_full() && fruitless < self.replica.eviction_turns() {
+                    if self.replica.awaits_purge(self.node.env.clock.wall()) {
+                        self.send_all(&permits);
+                        sleep(PURGE_WAIT).await;
+                        continue;
+                    }
+                    match self.replica.evict(self.node.env.clock.wall()) {
+                        0 => fruitless += 1,
+                        _ => fruitless = 0,
+                    }
                     self.send_all(&permits);
-                    sleep(PURGE_WAIT).await;
-                    continue;
-                }
-                match self.replica.evict(self.node.env.clock.wall()) {
-                    0 => fruitless += 1,
-                    _ => fruitless = 0,
+                    self.give_way(&mut rested).await;
                 }
                 self.send_all(&permits);
-                self.give_way(&mut rested).await;
+                let has_no_victims = fruitless >= self.replica.eviction_turns();
+                self.replica.set_no_victims(has_no_victims);
+                if has_no_victims {
+                    // All records must stay, or are still being copied.
+                    sleep(backoff.take()).await;
+                } else {
+                    backoff = BACKOFF;
+                }
             }
-            self.send_all(&permits);
-            let has_no_victims = fruitless >= self.replica.eviction_turns();
-            self.replica.set_no_victims(has_no_victims);
-            if has_no_victims {
-                // All records must stay, or are still being copied.
-                sleep(backoff.take()).await;
-            } else {
-                backoff = BACKOFF;
-            }
-        }
+        })
     }
 
     /// Requests come first. Unless the limit is exceeded, so do other threads and processes: a thread that never sleeps

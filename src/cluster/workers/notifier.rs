@@ -6,6 +6,7 @@
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -38,60 +39,64 @@ pub struct Notifier {
 
 impl Notifier {
     /// Sends messages about events, for as long as the environment's tasks run.
-    pub async fn send(self: Arc<Self>) {
-        loop {
-            let messages = self.channels.key_events().next().await;
-            let now = self.node.env.clock.monotonic();
-            for (_, message) in &messages {
-                self.channels
-                    .publish(message.kind, &message.channel, &message.text, now);
-                // With very many patterns, each message takes about a millisecond.
-                tokio::task::yield_now().await;
+    pub fn send(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            loop {
+                let messages = self.channels.key_events().next().await;
+                let now = self.node.env.clock.monotonic();
+                for (_, message) in &messages {
+                    self.channels
+                        .publish(message.kind, &message.channel, &message.text, now);
+                    // With very many patterns, each message takes about a millisecond.
+                    tokio::task::yield_now().await;
+                }
+                self.coordinator.broadcast().publish_all(&messages).await;
             }
-            self.coordinator.broadcast().publish_all(&messages).await;
-        }
+        })
     }
 
     /// Finds keys that have expired, for as long as the environment's tasks run.
-    pub async fn find_expired(self: Arc<Self>) {
-        let events = self.channels.key_events();
-        let recent = Arc::new(Mutex::new(Arc::clone(&self.node.view.borrow())));
-        self.store.observe_expiries(Box::new(Overwrites {
-            notifier: Arc::downgrade(&self),
-            view: Arc::clone(&recent),
-        }));
-        let mut after = self.now();
-        loop {
-            sleep(until_tick(&*self.node.env.clock, EVERY)).await;
-            let view = Arc::clone(&self.node.view.borrow());
-            *lock(&recent) = Arc::clone(&view);
-            let now = Millis(self.now().0.saturating_sub(LAG_MS)).max(after);
-            let watches = self
-                .node
-                .leases()
-                .map(|leases| &leases.watches)
-                .filter(|watches| watches.is_logging());
-            if events.wants(KeyEvent::Expired) || watches.is_some() {
-                for group in 0..self.store.groups() {
-                    let mut expired = self.store.expired(group, after, now);
-                    if let Some(watches) = watches {
-                        expired
-                            .iter()
-                            .for_each(|found| watches.log(&found.key, None));
+    pub fn find_expired(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let events = self.channels.key_events();
+            let recent = Arc::new(Mutex::new(Arc::clone(&self.node.view.borrow())));
+            self.store.observe_expiries(Box::new(Overwrites {
+                notifier: Arc::downgrade(&self),
+                view: Arc::clone(&recent),
+            }));
+            let mut after = self.now();
+            loop {
+                sleep(until_tick(&*self.node.env.clock, EVERY)).await;
+                let view = Arc::clone(&self.node.view.borrow());
+                *lock(&recent) = Arc::clone(&view);
+                let now = Millis(self.now().0.saturating_sub(LAG_MS)).max(after);
+                let watches = self
+                    .node
+                    .leases()
+                    .map(|leases| &leases.watches)
+                    .filter(|watches| watches.is_logging());
+                if events.wants(KeyEvent::Expired) || watches.is_some() {
+                    for group in 0..self.store.groups() {
+                        let mut expired = self.store.expired(group, after, now);
+                        if let Some(watches) = watches {
+                            expired
+                                .iter()
+                                .for_each(|found| watches.log(&found.key, None));
+                        }
+                        expired.retain(|found| {
+                            events.wants(KeyEvent::Expired)
+                                && self.audience(&view, found.partition).is_some()
+                        });
+                        for some in expired.chunks(READS_AT_ONCE) {
+                            self.note_expired(&view, some).await;
+                        }
+                        // Requests come first.
+                        tokio::task::yield_now().await;
                     }
-                    expired.retain(|found| {
-                        events.wants(KeyEvent::Expired)
-                            && self.audience(&view, found.partition).is_some()
-                    });
-                    for some in expired.chunks(READS_AT_ONCE) {
-                        self.note_expired(&view, some).await;
-                    }
-                    // Requests come first.
-                    tokio::task::yield_now().await;
                 }
+                after = now;
             }
-            after = now;
-        }
+        })
     }
 
     fn now(&self) -> Millis {
@@ -138,7 +143,7 @@ impl Notifier {
             .stream(requests.into_iter(), usize::MAX)
             .without_events();
         for found in keys {
-            if let Some(Outcome::Summary(live)) = Box::pin(outcomes.next()).await
+            if let Some(Outcome::Summary(live)) = outcomes.next().await
                 && live.is_none_or(|live| live.stamp.value.hlc.millis() >= found.at)
             {
                 self.note(view, found.partition, &found.key);

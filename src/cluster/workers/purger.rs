@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::time::{sleep, timeout};
 
@@ -62,45 +63,47 @@ type Lists = BTreeMap<NodeTag, Vec<TombstoneId>>;
 
 impl Purger {
     /// Purges for as long as the environment's tasks run.
-    pub async fn run(self) {
-        let replica = &self.service.replica;
-        loop {
-            let _elapsed = timeout(INTERVAL, replica.scarce()).await;
-            let is_scarce = replica.memory().is_scarce(self.store.bytes());
-            let age = if is_scarce {
-                self.request_timeout
-            } else {
-                self.request_timeout.max(AGE)
-            };
-            let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-            let mut pass = Pass {
-                view: Arc::clone(&self.node.view.borrow()),
-                up_to: HlcTime::from_millis(Millis(self.now().0.saturating_sub(age_ms))),
-                // On a busy machine, background work would fall behind the deletes.
-                lane: if is_scarce {
-                    Lane::Foreground
+    pub fn run(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let replica = &self.service.replica;
+            loop {
+                let _elapsed = timeout(INTERVAL, replica.scarce()).await;
+                let is_scarce = replica.memory().is_scarce(self.store.bytes());
+                let age = if is_scarce {
+                    self.request_timeout
                 } else {
-                    Lane::Bulk
-                },
-                examined: 0,
-                purged: 0,
-            };
-            let purging = async {
-                // If it fails, the next pass finds the same tombstones.
-                let _completed = self.purge_all(&mut pass).await;
-                sleep(pass.pause()).await;
-            };
-            // This must not wait for other nodes.
-            let trimming = async {
-                loop {
-                    if replica.memory().is_scarce(self.store.bytes()) {
-                        self.trim_lineages().await;
+                    self.request_timeout.max(AGE)
+                };
+                let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+                let mut pass = Pass {
+                    view: Arc::clone(&self.node.view.borrow()),
+                    up_to: HlcTime::from_millis(Millis(self.now().0.saturating_sub(age_ms))),
+                    // On a busy machine, background work would fall behind the deletes.
+                    lane: if is_scarce {
+                        Lane::Foreground
+                    } else {
+                        Lane::Bulk
+                    },
+                    examined: 0,
+                    purged: 0,
+                };
+                let purging = async {
+                    // If it fails, the next pass finds the same tombstones.
+                    let _completed = self.purge_all(&mut pass).await;
+                    sleep(pass.pause()).await;
+                };
+                // This must not wait for other nodes.
+                let trimming = async {
+                    loop {
+                        if replica.memory().is_scarce(self.store.bytes()) {
+                            self.trim_lineages().await;
+                        }
+                        sleep(PAUSE_MIN).await;
                     }
-                    sleep(PAUSE_MIN).await;
-                }
-            };
-            tokio::select! { biased; () = purging => {} () = trimming => {} }
-        }
+                };
+                tokio::select! { biased; () = purging => {} () = trimming => {} }
+            }
+        })
     }
 
     /// Each delete leaves a lineage too, which is larger than its tombstone. Only a retry needs it, and nearly all

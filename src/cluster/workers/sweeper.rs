@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -15,63 +16,69 @@ use quorate_store::Store;
 
 /// Rolls all groups to each epoch shortly after the epoch has ended, a few groups at a time, for as long as
 /// the environment's tasks run. `done` holds the last epoch that all groups have reached.
-pub async fn sweep(store: Arc<Store>, done: watch::Sender<Epoch>, env: Env) {
-    let ticks = u16::try_from(ROUND.as_millis() / TICK.as_millis()).unwrap_or(u16::MAX);
-    let batch = usize::from(store.groups().div_ceil(ticks));
-    let mut most = 0;
-    loop {
-        // After a flush, many expiries or a burst of updates, return the freed memory to the operating system.
-        let held = store.bytes() + store.update_bytes();
-        most = most.max(held);
-        if most.saturating_sub(held) >= (held / 8).clamp(TRIM_BYTES_MIN, TRIM_BYTES_MAX) {
-            most = held;
-            // If there is no thread for it, it is tried again after as much has been freed again.
-            let _ended = env.tasks.offload(trim_memory).await;
-        }
-        let epoch = last_settled(env.clock.wall());
-        if epoch == *done.borrow() {
-            let settles_at = Epoch(epoch.0 + 1).end().0 + SETTLE_MS;
-            let left_ms = settles_at.saturating_sub(env.clock.wall().0).max(1);
-            sleep(Duration::from_millis(left_ms).min(Epoch::DURATION)).await;
-            continue;
-        }
-        let (mut rested_at, mut has_freed) = (env.clock.monotonic(), false);
-        for (number, group) in (0..store.groups()).enumerate() {
-            if number % batch == 0 && (has_freed || env.clock.monotonic() >= rested_at + WORK_MAX) {
-                sleep(TICK).await;
-                (rested_at, has_freed) = (env.clock.monotonic(), false);
+pub fn sweep(store: Arc<Store>, done: watch::Sender<Epoch>, env: Env) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let ticks = u16::try_from(ROUND.as_millis() / TICK.as_millis()).unwrap_or(u16::MAX);
+        let batch = usize::from(store.groups().div_ceil(ticks));
+        let mut most = 0;
+        loop {
+            // After a flush, many expiries or a burst of updates, return the freed memory to the operating system.
+            let held = store.bytes() + store.update_bytes();
+            most = most.max(held);
+            if most.saturating_sub(held) >= (held / 8).clamp(TRIM_BYTES_MIN, TRIM_BYTES_MAX) {
+                most = held;
+                // If there is no thread for it, it is tried again after as much has been freed again.
+                let _ended = env.tasks.offload(trim_memory).await;
             }
-            has_freed |= store.roll(group, epoch, env.clock.wall()).freed > 0;
+            let epoch = last_settled(env.clock.wall());
+            if epoch == *done.borrow() {
+                let settles_at = Epoch(epoch.0 + 1).end().0 + SETTLE_MS;
+                let left_ms = settles_at.saturating_sub(env.clock.wall().0).max(1);
+                sleep(Duration::from_millis(left_ms).min(Epoch::DURATION)).await;
+                continue;
+            }
+            let (mut rested_at, mut has_freed) = (env.clock.monotonic(), false);
+            for (number, group) in (0..store.groups()).enumerate() {
+                if number % batch == 0
+                    && (has_freed || env.clock.monotonic() >= rested_at + WORK_MAX)
+                {
+                    sleep(TICK).await;
+                    (rested_at, has_freed) = (env.clock.monotonic(), false);
+                }
+                has_freed |= store.roll(group, epoch, env.clock.wall()).freed > 0;
+            }
+            done.send_replace(epoch);
         }
-        done.send_replace(epoch);
-    }
+    })
 }
 
 /// Makes expired values leave tombstones while some stand-in may hold an older write of their keys, and a while longer.
 /// Otherwise that write would come back.
-pub async fn guard_expiries(
+pub fn guard_expiries(
     node: NodeContext,
     store: Arc<Store>,
     mut owed: watch::Receiver<Arc<Owed>>,
-) {
-    let mut view = node.view.clone();
-    let mut until = Millis(0);
-    loop {
-        until = if may_miss_stand_in(&view.borrow_and_update())
-            || !owed.borrow_and_update().sloppy().is_empty()
-        {
-            Millis(u64::MAX)
-        } else {
-            until.min(node.env.clock.wall().saturating_add(AGREED_WITHIN))
-        };
-        store.leave_tombstones_until(until);
-        tokio::select! {
-                    biased;
-                    Ok(()) = view.changed() => {}
-                    Ok(()) = owed.changed() => {}
-                    else => return,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut view = node.view.clone();
+        let mut until = Millis(0);
+        loop {
+            until = if may_miss_stand_in(&view.borrow_and_update())
+                || !owed.borrow_and_update().sloppy().is_empty()
+            {
+                Millis(u64::MAX)
+            } else {
+                until.min(node.env.clock.wall().saturating_add(AGREED_WITHIN))
+            };
+            store.leave_tombstones_until(until);
+            tokio::select! {
+                        biased;
+                        Ok(()) = view.changed() => {}
+                        Ok(()) = owed.changed() => {}
+                        else => return,
+            }
         }
-    }
+    })
 }
 
 /// Whether the ring has stand-ins, and a member is out of reach.

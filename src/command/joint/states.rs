@@ -142,6 +142,7 @@ impl States {
 
     /// Whether commands have used keys that are not known.
     #[must_use]
+    #[cfg(feature = "scripts")]
     pub(crate) fn is_incomplete(&self) -> bool {
         !self.missing.is_empty() || !self.unlisted.is_empty() || self.must_publish
     }

@@ -11,15 +11,15 @@ use serde::{Deserialize, forward_to_deserialize_any};
 use super::error::DecodeError;
 use super::tokens::{Token, Tokens};
 
-/// Decodes values that follow each other. With `NAMED`, a struct may also be a map from the names of its fields.
+/// Decodes values that follow each other.
 #[derive(Debug)]
-pub(crate) struct Decoder<'a, const NAMED: bool> {
+pub(crate) struct Decoder<'a> {
     tokens: Tokens<'a>,
     /// How many more collections and variants may begin within each other.
     depth_left: u16,
 }
 
-impl<'a, const NAMED: bool> Decoder<'a, NAMED> {
+impl<'a> Decoder<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
         Self {
             tokens: Tokens::new(bytes),
@@ -35,7 +35,7 @@ impl<'a, const NAMED: bool> Decoder<'a, NAMED> {
     }
 
     /// Enters a collection with so many items, or a variant.
-    fn enter(&mut self, length: usize) -> Result<Items<'_, 'a, NAMED>, DecodeError> {
+    fn enter(&mut self, length: usize) -> Result<Items<'_, 'a>, DecodeError> {
         let too_deep = || DecodeError::new(rmp_serde::decode::Error::DepthLimitExceeded);
         self.depth_left = self.depth_left.checked_sub(1).ok_or_else(too_deep)?;
         Ok(Items {
@@ -72,7 +72,7 @@ macro_rules! integers {
     )+};
 }
 
-impl<'a, const NAMED: bool> Deserializer<'a> for &mut Decoder<'a, NAMED> {
+impl<'a> Deserializer<'a> for &mut Decoder<'a> {
     type Error = DecodeError;
 
     fn is_human_readable(&self) -> bool {
@@ -158,14 +158,13 @@ impl<'a, const NAMED: bool> Deserializer<'a> for &mut Decoder<'a, NAMED> {
         }
     }
 
+    /// A struct is an array, or a map from the names or the numbers of its fields.
     fn deserialize_struct<V: Visitor<'a>>(self, _: &str, _: &[&str], visitor: V) -> Decoded<'a, V> {
-        if NAMED {
-            match self.tokens.next()? {
-                Token::Map(length) => return self.map(length, visitor),
-                token => self.tokens.put_back(token),
-            }
+        match self.tokens.next()? {
+            Token::Array(length) => self.array(length, visitor),
+            Token::Map(length) => self.map(length, visitor),
+            other => Err(other.instead_of(&visitor)),
         }
-        self.deserialize_seq(visitor)
     }
 
     /// A variant is its name, or a map from its name to its content.
@@ -185,25 +184,26 @@ impl<'a, const NAMED: bool> Deserializer<'a> for &mut Decoder<'a, NAMED> {
     fn deserialize_identifier<V: Visitor<'a>>(self, visitor: V) -> Decoded<'a, V> {
         match self.tokens.next()? {
             Token::Text(name) => visitor.visit_borrowed_str(name),
+            Token::Unsigned(number) => visitor.visit_u64(number),
             other => Err(other.instead_of(&visitor)),
         }
     }
 }
 
 /// The unread elements of an array, pairs of a map, or content of a variant.
-struct Items<'d, 'a, const NAMED: bool> {
-    decoder: &'d mut Decoder<'a, NAMED>,
+struct Items<'d, 'a> {
+    decoder: &'d mut Decoder<'a>,
     left: usize,
 }
 
-impl<'a, const NAMED: bool> Items<'_, 'a, NAMED> {
+impl<'a> Items<'_, 'a> {
     /// The decoder for the next item, if there is one.
-    fn next(&mut self) -> Option<&mut Decoder<'a, NAMED>> {
+    fn next(&mut self) -> Option<&mut Decoder<'a>> {
         self.left = self.left.checked_sub(1)?;
         Some(self.decoder)
     }
 
-    fn content(&mut self) -> Result<&mut Decoder<'a, NAMED>, DecodeError> {
+    fn content(&mut self) -> Result<&mut Decoder<'a>, DecodeError> {
         self.next()
             .ok_or_else(|| serde::de::Error::custom("a variant lacks its content"))
     }
@@ -217,7 +217,7 @@ impl<'a, const NAMED: bool> Items<'_, 'a, NAMED> {
     }
 }
 
-impl<'a, const NAMED: bool> SeqAccess<'a> for Items<'_, 'a, NAMED> {
+impl<'a> SeqAccess<'a> for Items<'_, 'a> {
     type Error = DecodeError;
 
     fn next_element_seed<S: DeserializeSeed<'a>>(
@@ -235,7 +235,7 @@ impl<'a, const NAMED: bool> SeqAccess<'a> for Items<'_, 'a, NAMED> {
     }
 }
 
-impl<'a, const NAMED: bool> MapAccess<'a> for Items<'_, 'a, NAMED> {
+impl<'a> MapAccess<'a> for Items<'_, 'a> {
     type Error = DecodeError;
 
     fn next_key_seed<S: DeserializeSeed<'a>>(
@@ -257,7 +257,7 @@ impl<'a, const NAMED: bool> MapAccess<'a> for Items<'_, 'a, NAMED> {
     }
 }
 
-impl<'a, const NAMED: bool> EnumAccess<'a> for &mut Items<'_, 'a, NAMED> {
+impl<'a> EnumAccess<'a> for &mut Items<'_, 'a> {
     type Error = DecodeError;
     type Variant = Self;
 
@@ -269,7 +269,7 @@ impl<'a, const NAMED: bool> EnumAccess<'a> for &mut Items<'_, 'a, NAMED> {
     }
 }
 
-impl<'a, const NAMED: bool> VariantAccess<'a> for &mut Items<'_, 'a, NAMED> {
+impl<'a> VariantAccess<'a> for &mut Items<'_, 'a> {
     type Error = DecodeError;
 
     fn unit_variant(self) -> Result<(), DecodeError> {

@@ -38,12 +38,7 @@ pub fn encode_named(value: &impl Serialize) -> Vec<u8> {
     out
 }
 
-/// Decodes the first value in `bytes`, which [`encode`] has written.
+/// Decodes the first value in `bytes`, in either encoding.
 pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, DecodeError> {
-    Decoder::<false>::new(bytes).read()
-}
-
-/// Decodes the first value in `bytes`, which [`encode_named`] or [`encode`] has written.
-pub fn decode_named<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, DecodeError> {
-    Decoder::<true>::new(bytes).read()
+    Decoder::new(bytes).read()
 }

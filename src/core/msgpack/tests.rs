@@ -73,13 +73,12 @@ proptest! {
     #[test]
     fn values_survive_both_encodings(first in values(), second in values()) {
         let both = [encoded(&first), encoded(&second)].concat();
-        let mut decoder = Decoder::<false>::new(&both);
+        let mut decoder = Decoder::new(&both);
         prop_assert!(decoder.read::<IgnoredAny>().is_ok());
         prop_assert_eq!(decoder.read::<Value>().unwrap(), second);
         prop_assert!(decoder.read::<IgnoredAny>().is_err());
         prop_assert_eq!(&decode::<Value>(&both).unwrap(), &first);
-        prop_assert_eq!(&decode_named::<Value>(&both).unwrap(), &first);
-        prop_assert_eq!(decode_named::<Value>(&encode_named(&first)).unwrap(), first);
+        prop_assert_eq!(decode::<Value>(&encode_named(&first)).unwrap(), first);
     }
 
     #[test]
@@ -90,9 +89,9 @@ proptest! {
     ) {
         for mut bytes in [encoded(&value), encode_named(&value)] {
             let place = place.index(bytes.len());
-            prop_assert!(decode_named::<Value>(&bytes[..place]).is_err());
+            prop_assert!(decode::<Value>(&bytes[..place]).is_err());
             bytes[place] = byte;
-            if let Ok(ours) = decode_named::<Value>(&bytes) {
+            if let Ok(ours) = decode::<Value>(&bytes) {
                 let theirs = rmp_serde::from_slice::<Value>(&bytes).unwrap();
                 // As text, because a float may have become NaN.
                 prop_assert_eq!(format!("{ours:?}"), format!("{theirs:?}"));
@@ -111,9 +110,8 @@ fn a_byte_string_and_an_array_of_numbers_stand_for_each_other() {
 }
 
 #[test]
-fn surplus_items_and_unexpected_names_are_refused() {
+fn surplus_items_and_missing_content_are_refused() {
     assert!(decode::<(u8, u8)>(&encoded(&(1, 2, 3))).is_err());
-    assert!(decode::<Duration>(&encode_named(&Duration::ZERO)).is_err());
     assert!(decode::<Value>(&encoded(&"Inner")).is_err());
 }
 

@@ -7,7 +7,6 @@ mod escape;
 mod saved;
 #[cfg(test)]
 mod tests;
-#[cfg(feature = "server")]
 mod units;
 mod words;
 
@@ -16,7 +15,6 @@ pub use escape::{Escaping, escaped, excerpt};
 pub use saved::{
     FileError, content_lines, is_comment, lines, other_format, read_limited, read_text, without_bom,
 };
-#[cfg(feature = "server")]
 pub use units::{
     ByteSize, SizeUnits, UnitError, format_duration, parse_duration, parse_duration_in,
     parse_percent, parse_size,

@@ -163,7 +163,7 @@ pub fn split_frame(
 /// Reads the header and the operations of a frame, in order.
 #[derive(Debug)]
 pub struct FrameReader<'a> {
-    decoder: Decoder<'a, false>,
+    decoder: Decoder<'a>,
 }
 
 impl<'a> FrameReader<'a> {

@@ -91,7 +91,7 @@ mod tests {
             ..Record::value(version, Some(Millis(5)), "v".into())
         };
         full.expiry.version = from_wire((901, 8));
-        let released = |bytes: &[u8]| FrameReader::new(bytes).read::<Released>().unwrap();
+        let released = |bytes: &[u8]| rmp_serde::from_slice::<Released>(bytes).unwrap();
         for plain in [&full, &Record::tombstone(version)].map(RecordRef::from) {
             for (origin_age, is_sloppy) in [(300, false), (0, true)] {
                 let record = RecordRef {

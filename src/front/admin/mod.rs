@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -38,7 +39,7 @@ use quorate_command::{Held, Part, Shown};
 use quorate_core::model::{
     Database, Kind, Millis, NodeId, NodeTag, PartitionId, check_key, check_key_name,
 };
-use quorate_core::msgpack::{decode_named, encode_named};
+use quorate_core::msgpack::{self, encode_named};
 use quorate_env::{Env, Supervisor};
 use quorate_net::{AdminAnswer, AdminService};
 use quorate_node::coordinator::staleness::StalenessReport;
@@ -275,13 +276,18 @@ pub fn ask(mut stream: impl Read + Write, request: &AdminRequest) -> io::Result<
 }
 
 /// Sends a request to a node through its socket and waits for its reply.
-pub async fn ask_async(stream: &mut UnixStream, request: &AdminRequest) -> io::Result<AdminReply> {
-    stream.write_all(&framed(encode_named(request))?).await?;
-    let mut length = [0; LENGTH_BYTES];
-    stream.read_exact(&mut length).await?;
-    let mut body = vec![0; checked_length(length)?];
-    stream.read_exact(&mut body).await?;
-    decode(&body)
+pub fn ask_async<'f>(
+    stream: &'f mut UnixStream,
+    request: &'f AdminRequest,
+) -> BoxFuture<'f, io::Result<AdminReply>> {
+    Box::pin(async move {
+        stream.write_all(&framed(encode_named(request))?).await?;
+        let mut length = [0; LENGTH_BYTES];
+        stream.read_exact(&mut length).await?;
+        let mut body = vec![0; checked_length(length)?];
+        stream.read_exact(&mut body).await?;
+        decode(&body)
+    })
 }
 
 impl AdminService for AdminDesk {
@@ -581,7 +587,7 @@ fn framed(body: Vec<u8>) -> io::Result<Vec<u8>> {
 }
 
 fn decode<T: DeserializeOwned>(body: &[u8]) -> io::Result<T> {
-    decode_named(body).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    msgpack::decode(body).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 fn checked_length(length: [u8; LENGTH_BYTES]) -> io::Result<usize> {

@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
@@ -51,10 +52,12 @@ impl Takeover {
     }
 
     /// Resolves when another process takes over.
-    pub async fn requested(&self) {
-        let mut is_requested = self.is_requested.subscribe();
-        // The sender lives as long as `self`.
-        drop(is_requested.wait_for(|is_requested| *is_requested).await);
+    pub fn requested(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut is_requested = self.is_requested.subscribe();
+            // The sender lives as long as `self`.
+            drop(is_requested.wait_for(|is_requested| *is_requested).await);
+        })
     }
 
     /// Whether another process takes over.

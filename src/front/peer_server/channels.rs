@@ -44,10 +44,10 @@ impl PeerServer {
              }| {
                 let clients = match onward {
                     Onward::Nobody => 0,
-                    _ if broadcast.node.neighbours.is_proxy() => {
+                    Onward::Clients if broadcast.node.neighbours.is_proxy() => {
                         channels.publish_relayed(from, *id, message, *is_probe, now)
                     }
-                    _ => channels.reach(message, *is_probe, now),
+                    Onward::Clients => channels.reach(message, *is_probe, now),
                 };
                 let is_wanted = clients > 0
                     || *onward == Onward::Nobody

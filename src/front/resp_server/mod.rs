@@ -49,6 +49,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fmt, io};
 
+use futures_util::future::BoxFuture;
 use rustls::ServerConfig;
 use thiserror::Error;
 use tokio::io::AsyncWriteExt;
@@ -253,89 +254,93 @@ struct Shared {
 
 impl RespServer {
     /// Starts the server.
-    pub async fn start(
+    pub fn start<'f>(
         config: Config,
-        env: &Env,
+        env: &'f Env,
         coordinator: Coordinator,
         facts: Arc<dyn NodeFacts>,
         channels: Arc<Channels>,
-        listeners: &Listeners,
-    ) -> Result<Self, RespServerError> {
-        config.check()?;
-        let mut tcp = Vec::new();
-        for (setting, addr, is_sentinel) in config.addresses() {
-            let failed = |cause| RespServerError::Bind {
-                setting,
-                addr,
-                cause,
-            };
-            tcp.push((listeners.tcp(addr).await.map_err(failed)?, is_sentinel));
-        }
+        listeners: &'f Listeners,
+    ) -> BoxFuture<'f, Result<Self, RespServerError>> {
+        Box::pin(async move {
+            config.check()?;
+            let mut tcp = Vec::new();
+            for (setting, addr, is_sentinel) in config.addresses() {
+                let failed = |cause| RespServerError::Bind {
+                    setting,
+                    addr,
+                    cause,
+                };
+                tcp.push((listeners.tcp(addr).await.map_err(failed)?, is_sentinel));
+            }
 
-        let unix = config.listen_unix(listeners)?;
-        let shared = Arc::new(Shared {
-            config: watch::Sender::new(Arc::new(config)),
-            closes_soon: watch::Sender::new(None),
-            draining: watch::Sender::new(false),
-            last_closed: Notify::new(),
-            logins: Logins::new().ok_or(RespServerError::NoRandomness)?,
-            slow: SlowLog::default(),
-            denials: DenialLog::default(),
-            env: env.clone(),
-            coordinator,
-            stats: RespStats::default(),
-            recent: RecentTraffic::new(env.clock.monotonic()),
-            surveys: Surveys::default(),
-            clients: Clients::default(),
-            inputs: Inputs::default(),
-            unauthenticated: Places::new(UNAUTHENTICATED_MAX, UNAUTHENTICATED_OF_SOURCE_MAX),
-            handshakes: Places::new(UNAUTHENTICATED_MAX, UNAUTHENTICATED_OF_SOURCE_MAX),
-            scripts: Scripts::default(),
-            listings: Listings::default(),
-            channels,
-            memory: Memory::new(facts.memory_limit()),
-            last_account: Mutex::default(),
-            facts,
-            pause: Pause::default(),
-            closing: Arc::default(),
-            moving: Moving::default(),
-            listening_on: tcp.first().and_then(|(tcp, _)| tcp.local_addr().ok()),
-            primaries: Mutex::default(),
-        });
-        shared
-            .coordinator
-            .report_traffic(&(Arc::clone(&shared) as _));
-        env.tasks.watchdog().observe_calls(Box::new(ScriptCalls {
-            shared: Arc::downgrade(&shared),
-            channels: Arc::clone(&shared.channels),
-            clock: Arc::clone(&env.clock),
-        }));
-        for connection in listeners.take_moved() {
-            shared.resume(connection).await;
-        }
-        for (listener, is_sentinel) in tcp {
-            env.tasks
-                .spawn(Arc::clone(&shared).accept_tcp(listener, is_sentinel));
-        }
-        if let Some(listener) = unix {
-            env.tasks.spawn(Arc::clone(&shared).accept_unix(listener));
-        }
-        Ok(Self(shared))
+            let unix = config.listen_unix(listeners)?;
+            let shared = Arc::new(Shared {
+                config: watch::Sender::new(Arc::new(config)),
+                closes_soon: watch::Sender::new(None),
+                draining: watch::Sender::new(false),
+                last_closed: Notify::new(),
+                logins: Logins::new().ok_or(RespServerError::NoRandomness)?,
+                slow: SlowLog::default(),
+                denials: DenialLog::default(),
+                env: env.clone(),
+                coordinator,
+                stats: RespStats::default(),
+                recent: RecentTraffic::new(env.clock.monotonic()),
+                surveys: Surveys::default(),
+                clients: Clients::default(),
+                inputs: Inputs::default(),
+                unauthenticated: Places::new(UNAUTHENTICATED_MAX, UNAUTHENTICATED_OF_SOURCE_MAX),
+                handshakes: Places::new(UNAUTHENTICATED_MAX, UNAUTHENTICATED_OF_SOURCE_MAX),
+                scripts: Scripts::default(),
+                listings: Listings::default(),
+                channels,
+                memory: Memory::new(facts.memory_limit()),
+                last_account: Mutex::default(),
+                facts,
+                pause: Pause::default(),
+                closing: Arc::default(),
+                moving: Moving::default(),
+                listening_on: tcp.first().and_then(|(tcp, _)| tcp.local_addr().ok()),
+                primaries: Mutex::default(),
+            });
+            shared
+                .coordinator
+                .report_traffic(&(Arc::clone(&shared) as _));
+            env.tasks.watchdog().observe_calls(Box::new(ScriptCalls {
+                shared: Arc::downgrade(&shared),
+                channels: Arc::clone(&shared.channels),
+                clock: Arc::clone(&env.clock),
+            }));
+            for connection in listeners.take_moved() {
+                shared.resume(connection).await;
+            }
+            for (listener, is_sentinel) in tcp {
+                env.tasks
+                    .spawn(Arc::clone(&shared).accept_tcp(listener, is_sentinel));
+            }
+            if let Some(listener) = unix {
+                env.tasks.spawn(Arc::clone(&shared).accept_unix(listener));
+            }
+            Ok(Self(shared))
+        })
     }
 
     /// Opens a connection in memory, and returns the client's end.
     #[cfg(feature = "testing")]
-    pub async fn connect(&self) -> tokio::io::DuplexStream {
-        let (client, server) = tokio::io::duplex(64 * 1024);
-        let ends = Ends {
-            peer: "memory:0".to_owned(),
-            peer_ip: None,
-            local: "memory:0".to_owned(),
-            reached: Reached::default(),
-            door: Door::Tcp,
-        };
-        self.0.serve(server, ends, None).await;
-        client
+    pub fn connect(&self) -> BoxFuture<'_, tokio::io::DuplexStream> {
+        Box::pin(async move {
+            let (client, server) = tokio::io::duplex(64 * 1024);
+            let ends = Ends {
+                peer: "memory:0".to_owned(),
+                peer_ip: None,
+                local: "memory:0".to_owned(),
+                reached: Reached::default(),
+                door: Door::Tcp,
+            };
+            self.0.serve(server, ends, None).await;
+            client
+        })
     }
 
     /// Applies new settings. Open connections use them from their next command on. The listening addresses do not
@@ -357,27 +362,31 @@ impl RespServer {
     ///
     /// Connections with few requests are closed first. Otherwise busy clients would be disconnected at once, and have to
     /// wait for the next process until the others are closed too.
-    pub async fn drain(&self, wait_max: Duration) -> bool {
-        let all_closed = async || {
-            while self.0.stats.connections_open.load(Ordering::Relaxed) > 0 {
-                self.0.last_closed.notified().await;
-            }
-        };
-        let closed = async {
-            let now = self.0.env.clock.monotonic();
-            self.0.closes_soon.send_replace(Some(now));
-            drop(timeout(CLOSES_AFTER.min(wait_max / 2), all_closed()).await);
-            self.0.draining.send_replace(true);
-            all_closed().await;
-        };
-        timeout(wait_max, closed).await.is_ok()
+    pub fn drain(&self, wait_max: Duration) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let all_closed = async || {
+                while self.0.stats.connections_open.load(Ordering::Relaxed) > 0 {
+                    self.0.last_closed.notified().await;
+                }
+            };
+            let closed = async {
+                let now = self.0.env.clock.monotonic();
+                self.0.closes_soon.send_replace(Some(now));
+                drop(timeout(CLOSES_AFTER.min(wait_max / 2), all_closed()).await);
+                self.0.draining.send_replace(true);
+                all_closed().await;
+            };
+            timeout(wait_max, closed).await.is_ok()
+        })
     }
 
     /// Like [`Self::drain`], but for another process that takes over: it gets the connections that are returned.
-    pub async fn move_clients(&self, wait_max: Duration) -> (bool, Vec<MovedConnection>) {
-        self.0.moving.begin();
-        let all_closed = self.drain(wait_max).await;
-        (all_closed, self.0.moving.take(&self.0.scripts))
+    pub fn move_clients(&self, wait_max: Duration) -> BoxFuture<'_, (bool, Vec<MovedConnection>)> {
+        Box::pin(async move {
+            self.0.moving.begin();
+            let all_closed = self.drain(wait_max).await;
+            (all_closed, self.0.moving.take(&self.0.scripts))
+        })
     }
 
     /// The newest entries of the slow log, the newest first.

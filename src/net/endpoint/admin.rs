@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use quinn::{RecvStream, SendStream};
 use thiserror::Error;
 use tokio::time::timeout;
@@ -91,41 +92,43 @@ async fn answer_one(
 }
 
 /// Sends an administration request to a node from another machine. Returns the encoded reply.
-pub async fn call_node(
-    credentials: &Credentials,
+pub fn call_node<'f>(
+    credentials: &'f Credentials,
     addr: SocketAddr,
-    request: &[u8],
-) -> Result<Vec<u8>, AdminCallError> {
-    let connect = |reason: String| AdminCallError::Connect { addr, reason };
-    let own: SocketAddr = match addr {
-        SocketAddr::V4(_) => ([0, 0, 0, 0], 0).into(),
-        SocketAddr::V6(_) => ([0; 16], 0).into(),
-    };
-    let endpoint = quinn::Endpoint::client(own).map_err(AdminCallError::Socket)?;
-    let mut config = quinn::ClientConfig::new(quic_client(credentials, &[ADMIN_ALPN])?);
-    config.transport_config(transport_config(None).into());
-    let connecting = endpoint
-        .connect_with(config, addr, SERVER_NAME)
-        .map_err(|error| connect(error.to_string()))?;
-    let connection = timeout(CONNECT_MAX, connecting)
-        .await
-        .map_err(|_elapsed| connect("no reply from this address".to_owned()))?
-        .map_err(|error| connect(error.to_string()))?;
-    let node = peer_identity(&connection).map_err(|error| connect(error.to_string()))?;
-    let node = node.name().clone();
-    let answered = timeout(ANSWER_MAX, exchange(&connection, request)).await;
-    // In TLS 1.3 the dialling side learns only now that it was refused.
-    let answer = match answered {
-        Ok(Ok(answer)) => Ok(answer),
-        Ok(Err(error)) => Err(connection
-            .close_reason()
-            .map_or_else(|| error.to_string(), |reason| reason.to_string())),
-        Err(_elapsed) => Err("timed out".to_owned()),
-    };
-    connection.close(CloseCode::Shutdown.into(), b"done");
-    // So that the node receives the close message.
-    drop(timeout(GOODBYE_MAX, endpoint.wait_idle()).await);
-    answer.map_err(|reason| AdminCallError::NoAnswer { node, reason })
+    request: &'f [u8],
+) -> BoxFuture<'f, Result<Vec<u8>, AdminCallError>> {
+    Box::pin(async move {
+        let connect = |reason: String| AdminCallError::Connect { addr, reason };
+        let own: SocketAddr = match addr {
+            SocketAddr::V4(_) => ([0, 0, 0, 0], 0).into(),
+            SocketAddr::V6(_) => ([0; 16], 0).into(),
+        };
+        let endpoint = quinn::Endpoint::client(own).map_err(AdminCallError::Socket)?;
+        let mut config = quinn::ClientConfig::new(quic_client(credentials, &[ADMIN_ALPN])?);
+        config.transport_config(transport_config(None).into());
+        let connecting = endpoint
+            .connect_with(config, addr, SERVER_NAME)
+            .map_err(|error| connect(error.to_string()))?;
+        let connection = timeout(CONNECT_MAX, connecting)
+            .await
+            .map_err(|_elapsed| connect("no reply from this address".to_owned()))?
+            .map_err(|error| connect(error.to_string()))?;
+        let node = peer_identity(&connection).map_err(|error| connect(error.to_string()))?;
+        let node = node.name().clone();
+        let answered = timeout(ANSWER_MAX, exchange(&connection, request)).await;
+        // In TLS 1.3 the dialling side learns only now that it was refused.
+        let answer = match answered {
+            Ok(Ok(answer)) => Ok(answer),
+            Ok(Err(error)) => Err(connection
+                .close_reason()
+                .map_or_else(|| error.to_string(), |reason| reason.to_string())),
+            Err(_elapsed) => Err("timed out".to_owned()),
+        };
+        connection.close(CloseCode::Shutdown.into(), b"done");
+        // So that the node receives the close message.
+        drop(timeout(GOODBYE_MAX, endpoint.wait_idle()).await);
+        answer.map_err(|reason| AdminCallError::NoAnswer { node, reason })
+    })
 }
 
 async fn exchange(connection: &quinn::Connection, request: &[u8]) -> io::Result<Vec<u8>> {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
@@ -12,32 +13,37 @@ use quorate_core::model::lock;
 
 impl Endpoint {
     /// Closes all connections and waits a moment, so that the peers are informed.
-    pub async fn close(&self) {
-        self.close_now();
-        let idle = async { tokio::join!(self.0.quic.wait_idle(), self.0.background.wait_idle()) };
-        if timeout(GOODBYE_MAX, idle).await.is_err() {
-            debug!("closed without waiting for lost packets");
-        }
+    pub fn close(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.close_now();
+            let idle =
+                async { tokio::join!(self.0.quic.wait_idle(), self.0.background.wait_idle()) };
+            if timeout(GOODBYE_MAX, idle).await.is_err() {
+                debug!("closed without waiting for lost packets");
+            }
+        })
     }
 
     /// The same for a process that another one waits for. It waits only until the last packet to each peer was sent, and not
     /// for the three round-trip timeouts in which QUIC would repeat it.
-    pub async fn close_soon(&self) {
-        let sent = |link: &Link| link.connection.stats().udp_tx.datagrams;
-        let open = self.0.peers.all().into_iter().filter(|link| link.is_open());
-        let before: Vec<_> = open.map(|link| (sent(&link), link)).collect();
-        self.close_now();
-        let all_sent = async {
-            loop {
-                sleep(GOODBYE_POLL).await;
-                if before.iter().all(|(before, link)| sent(link) > *before) {
-                    break;
+    pub fn close_soon(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let sent = |link: &Link| link.connection.stats().udp_tx.datagrams;
+            let open = self.0.peers.all().into_iter().filter(|link| link.is_open());
+            let before: Vec<_> = open.map(|link| (sent(&link), link)).collect();
+            self.close_now();
+            let all_sent = async {
+                loop {
+                    sleep(GOODBYE_POLL).await;
+                    if before.iter().all(|(before, link)| sent(link) > *before) {
+                        break;
+                    }
                 }
+            };
+            if timeout(GOODBYE_MAX, all_sent).await.is_err() {
+                debug!("closed before all peers were informed");
             }
-        };
-        if timeout(GOODBYE_MAX, all_sent).await.is_err() {
-            debug!("closed before all peers were informed");
-        }
+        })
     }
 
     /// The same without waiting.

@@ -1,5 +1,7 @@
 //! Runs the transactions and messages of a pipeline, when they are not combined with other requests.
 
+use futures_util::future::BoxFuture;
+
 use super::request::{Action, Barrier, Outcome, Request, RequestError};
 use super::together::Together;
 use super::{Coordinator, Ran};
@@ -34,41 +36,45 @@ impl Coordinator {
     }
 
     /// Runs the update that a transaction on one key has become.
-    pub async fn run_update(&self, mut request: Request) -> Result<Reply, RequestError> {
-        if let Some(ended) = self.transactions().unlocking().ended([&request.key]) {
-            ended.await;
-        }
-        let hash = self.0.node.hasher.hash(&request.key);
-        let (sent, mut ran) = (
-            self.is_notifying()
-                .then(|| self.ask_for_events(&mut request)),
-            Ran::new(1),
-        );
-        self.run_together(vec![request], usize::MAX, &mut ran).await;
-        if let Some(closed) = self.0.node.recalls_closed([hash]) {
-            closed.await;
-        }
-        if let Some(((key, action), outcome)) = sent.zip(ran.outcomes.first_mut()) {
-            self.note_events(&key, action, outcome);
-        }
-        match ran.outcomes.pop() {
-            Some(Outcome::Updated(reply)) => Ok(reply),
-            Some(Outcome::Failed(error)) => Err(error),
-            // One request has one outcome, and this one is an update.
-            _ => Err(UpdateError::AnswerLost.into()),
-        }
+    pub fn run_update(&self, mut request: Request) -> BoxFuture<'_, Result<Reply, RequestError>> {
+        Box::pin(async move {
+            if let Some(ended) = self.transactions().unlocking().ended([&request.key]) {
+                ended.await;
+            }
+            let hash = self.0.node.hasher.hash(&request.key);
+            let (sent, mut ran) = (
+                self.is_notifying()
+                    .then(|| self.ask_for_events(&mut request)),
+                Ran::new(1),
+            );
+            self.run_together(vec![request], usize::MAX, &mut ran).await;
+            if let Some(closed) = self.0.node.recalls_closed([hash]) {
+                closed.await;
+            }
+            if let Some(((key, action), outcome)) = sent.zip(ran.outcomes.first_mut()) {
+                self.note_events(&key, action, outcome);
+            }
+            match ran.outcomes.pop() {
+                Some(Outcome::Updated(reply)) => Ok(reply),
+                Some(Outcome::Failed(error)) => Err(error),
+                // One request has one outcome, and this one is an update.
+                _ => Err(UpdateError::AnswerLost.into()),
+            }
+        })
     }
 
     /// Executes commands together: as one update if that is possible.
-    pub async fn execute(&self, commands: Commands) -> Result<Reply, RequestError> {
-        match (Together {
-            commands,
-            watched: Vec::new(),
+    pub fn execute(&self, commands: Commands) -> BoxFuture<'_, Result<Reply, RequestError>> {
+        Box::pin(async move {
+            match (Together {
+                commands,
+                watched: Vec::new(),
+            })
+            .into_update()
+            {
+                Ok(request) => self.run_update(request).await,
+                Err(together) => self.run_commands(together).await,
+            }
         })
-        .into_update()
-        {
-            Ok(request) => Box::pin(self.run_update(request)).await,
-            Err(together) => Box::pin(self.run_commands(together)).await,
-        }
     }
 }

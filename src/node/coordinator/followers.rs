@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::{FutureExt, join};
+use futures_util::future::{BoxFuture, join};
 
 use super::{Action, Coordinator, Outcome, Request};
 use crate::leases::requests::CopyReason;
@@ -13,30 +13,32 @@ use quorate_protocol::WatchTable;
 
 impl Coordinator {
     /// Has a follower notified of the next change of these keys, or at once if that is not possible.
-    pub async fn follow(
-        &self,
-        keys: &[Bytes],
-        follower: &Arc<dyn Follower>,
-        is_sloppy: impl Fn(&[u8]) -> bool,
-    ) {
-        match self.watching() {
-            Some(watching) if self.local().is_some() => {
-                drop(watching.follow(keys, None, follower).await);
-            }
-            // With a lease, the read that follows needs no round trip of its own.
-            Some(watching) => drop(
-                join(
-                    watching.follow(keys, None, follower),
-                    Box::pin(self.lease(keys, &is_sloppy)),
-                )
-                .await,
-            ),
-            None => {
-                for key in keys {
-                    follower.ended(key, WatchEnd::Other);
+    pub fn follow<'f>(
+        &'f self,
+        keys: &'f [Bytes],
+        follower: &'f Arc<dyn Follower>,
+        is_sloppy: &'f (dyn Fn(&[u8]) -> bool + Sync),
+    ) -> BoxFuture<'f, ()> {
+        Box::pin(async move {
+            match self.watching() {
+                Some(watching) if self.local().is_some() => {
+                    drop(watching.follow(keys, None, follower).await);
+                }
+                // With a lease, the read that follows needs no round trip of its own.
+                Some(watching) => drop(
+                    join(
+                        watching.follow(keys, None, follower),
+                        Box::pin(self.lease(keys, is_sloppy)),
+                    )
+                    .await,
+                ),
+                None => {
+                    for key in keys {
+                        follower.ended(key, WatchEnd::Other);
+                    }
                 }
             }
-        }
+        })
     }
 
     /// Whether a follower is still to be notified of the next change of a key.
@@ -94,8 +96,7 @@ impl Coordinator {
             .without_events()
             .without_copies();
         let mut outcomes = Vec::with_capacity(keys.len());
-        // With its type erased: the futures of a connection would be nested beyond the compiler's default limit.
-        while let Some(outcome) = stream.next().boxed().await {
+        while let Some(outcome) = stream.next().await {
             outcomes.push(outcome);
         }
         outcomes

@@ -35,6 +35,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::{SemaphorePermit, watch};
 
 use self::admission::{Admission, Admitted, Overloaded};
@@ -43,9 +44,10 @@ use self::batch::item::{Deferred, FollowUp, Mode};
 pub use self::blocking::{PopProgress, PopWait};
 pub use self::errors::error_text;
 pub use self::fill::FillProgress;
+pub use self::fill::access::FillRecords;
 use self::fill::fetch::EntryState;
 pub use self::fill::fetch::Fetching;
-pub use self::fill::flights::{Flights, POLLS};
+pub use self::fill::flights::{FlightMember, FlightRound, Flights, POLLS};
 pub use self::fill::local_hit::CheckedTags;
 pub use self::fill::stats::FillStats;
 pub use self::local::{Local, LocalKey};
@@ -198,25 +200,26 @@ impl Coordinator {
     /// Runs requests, together as far as their order allows, and returns their outcomes in the same
     /// order. Requests on the same key take effect in the order given. All values that are read are
     /// held in memory at once, so use it for few or small requests.
-    pub async fn run(&self, requests: Vec<Request>) -> Ran {
-        let mut ran = Ran::new(requests.len());
-        let mut stream = self.stream(requests.into_iter(), usize::MAX);
-        // Boxed: its state is larger than all that is around it.
-        while let Some(outcome) = Box::pin(stream.next()).await {
-            ran.outcomes.push(outcome);
-        }
-        ran.sloppy_writes = stream.sloppy_writes();
-        ran
+    pub fn run(&self, requests: Vec<Request>) -> BoxFuture<'_, Ran> {
+        Box::pin(async move {
+            let mut ran = Ran::new(requests.len());
+            let mut stream = self.stream(requests.into_iter(), usize::MAX);
+            while let Some(outcome) = stream.next().await {
+                ran.outcomes.push(outcome);
+            }
+            ran.sloppy_writes = stream.sloppy_writes();
+            ran
+        })
     }
 
     /// The same, but returns the outcomes one by one and holds about `room` bytes of values at a
     /// time.
-    pub const fn stream<I: Iterator<Item = Request>>(
-        &self,
-        requests: I,
+    pub fn stream<'a>(
+        &'a self,
+        requests: impl Iterator<Item = Request> + Send + Sync + 'a,
         room: usize,
-    ) -> Stream<'_, I> {
-        Stream::new(self, requests, room)
+    ) -> Stream<'a> {
+        Stream::new(self, Box::new(requests), room)
     }
 
     /// Runs requests that may be sent together. Reads whose values do not fit into `room` are
@@ -364,8 +367,10 @@ impl Coordinator {
 
     /// Call it after a client was sent [`RequestError::Overloaded`], before more of its requests are read. It takes up to
     /// three seconds, so that clients that retry at once leave time for requests that are served.
-    pub async fn back_off(&self) {
-        tokio::time::sleep_until(self.0.admission.back_off_until()).await;
+    pub fn back_off(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            tokio::time::sleep_until(self.0.admission.back_off_until()).await;
+        })
     }
 
     /// A seed for commands that return random entries.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 
 use super::{Action, Coordinator, Inner, Request, RequestError};
 use crate::consensus::{PendingUpdate, UpdateError};
@@ -79,34 +80,36 @@ impl Coordinator {
     ///
     /// # Errors
     /// If nothing was changed, or this is not known.
-    pub async fn run_commands(&self, together: Together) -> Result<Reply, RequestError> {
-        self.run_noting(together, &mut Footprint::default()).await
+    pub fn run_commands(&self, together: Together) -> BoxFuture<'_, Result<Reply, RequestError>> {
+        Box::pin(async move { self.run_noting(together, &mut Footprint::default()).await })
     }
 
     /// Executes commands as [`Self::run_commands`] does, and reports what they have touched.
     ///
     /// # Errors
     /// If nothing was changed, or this is not known.
-    pub async fn run_noting(
-        &self,
+    pub fn run_noting<'f>(
+        &'f self,
         together: Together,
-        footprint: &mut Footprint,
-    ) -> Result<Reply, RequestError> {
-        let adjust = |work: &mut Work| {
-            work.notes_writes = footprint.writes.is_some();
-            if footprint.reads.is_some() {
-                lock(&work.notes).host.collect_reads();
+        footprint: &'f mut Footprint,
+    ) -> BoxFuture<'f, Result<Reply, RequestError>> {
+        Box::pin(async move {
+            let adjust = |work: &mut Work| {
+                work.notes_writes = footprint.writes.is_some();
+                if footprint.reads.is_some() {
+                    lock(&work.notes).host.collect_reads();
+                }
+            };
+            let (reply, notes) = self.run_adjusted(together, adjust).await?;
+            if let Some(reads) = &mut footprint.reads {
+                *reads = lock(&notes).host.take_reads();
             }
-        };
-        let (reply, notes) = self.run_adjusted(together, adjust).await?;
-        if let Some(reads) = &mut footprint.reads {
-            *reads = lock(&notes).host.take_reads();
-        }
-        if let Some(writes) = &mut footprint.writes {
-            writes.append(&mut lock(&notes).written);
-        }
-        self.0.count_update(&reply);
-        reply.map_err(RequestError::Update)
+            if let Some(writes) = &mut footprint.writes {
+                writes.append(&mut lock(&notes).written);
+            }
+            self.0.count_update(&reply);
+            reply.map_err(RequestError::Update)
+        })
     }
 
     /// Admits and runs a transaction, after `adjust` has seen it.
@@ -149,20 +152,22 @@ impl Coordinator {
     ///
     /// # Errors
     /// If one of them cannot be read.
-    pub async fn watch(&self, keys: Vec<Bytes>) -> Result<Vec<WatchedKey>, RequestError> {
-        let admitted =
-            self.0
-                .admission
-                .admit_small_updates(turns(keys.len()), 0, self.0.node.timeout);
-        let Ok(_admitted) = admitted.await else {
-            return Err(RequestError::Overloaded);
-        };
-        let sightings = self.0.transactions.sightings(&keys).await?;
-        let watched = keys
-            .into_iter()
-            .zip(sightings)
-            .map(|(key, seen)| WatchedKey { key, seen });
-        Ok(watched.collect())
+    pub fn watch(&self, keys: Vec<Bytes>) -> BoxFuture<'_, Result<Vec<WatchedKey>, RequestError>> {
+        Box::pin(async move {
+            let admitted =
+                self.0
+                    .admission
+                    .admit_small_updates(turns(keys.len()), 0, self.0.node.timeout);
+            let Ok(_admitted) = admitted.await else {
+                return Err(RequestError::Overloaded);
+            };
+            let sightings = self.0.transactions.sightings(&keys).await?;
+            let watched = keys
+                .into_iter()
+                .zip(sightings)
+                .map(|(key, seen)| WatchedKey { key, seen });
+            Ok(watched.collect())
+        })
     }
 
     /// What runs this node's transactions.

@@ -7,6 +7,7 @@
 
 use std::sync::atomic::Ordering;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 use tracing::warn;
 
@@ -17,7 +18,7 @@ use quorate_protocol::Hint;
 
 impl Handoff {
     /// Writes the flushes so far to disk. The future resolves to whether that succeeded.
-    pub fn keep_flushes(&self) -> impl Future<Output = bool> + Send + use<> {
+    pub fn keep_flushes(&self) -> BoxFuture<'static, bool> {
         let (sender, receiver) = oneshot::channel();
         let done = Box::new(move |result: Result<(), JournalFailed>| {
             // An error means that the caller no longer waits.
@@ -28,7 +29,7 @@ impl Handoff {
         // If the journal is busy, `done` is dropped, and the future resolves to `false`.
         let _busy = self.journal.commit(changes, self.config.durability, done);
         drop(order);
-        async move { receiver.await.unwrap_or(false) }
+        Box::pin(async move { receiver.await.unwrap_or(false) })
     }
 
     /// Drops hints that were invalidated by flushes since the last call.

@@ -10,6 +10,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use tracing::{info, warn};
 
 use super::{Handoff, entry, flushes};
@@ -24,10 +25,12 @@ impl Handoff {
     }
 
     /// Waits until [`Self::is_loaded`].
-    pub async fn loaded(&self) {
-        let mut is_loaded = self.is_loaded.subscribe();
-        // The sender lives as long as `self`.
-        drop(is_loaded.wait_for(|is_loaded| *is_loaded).await);
+    pub fn loaded(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut is_loaded = self.is_loaded.subscribe();
+            // The sender lives as long as `self`.
+            drop(is_loaded.wait_for(|is_loaded| *is_loaded).await);
+        })
     }
 
     /// Loads what was found when the journal was opened, or what it reads in the background.

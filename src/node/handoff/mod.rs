@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 use tracing::warn;
@@ -172,11 +173,8 @@ impl Handoff {
 
     /// Stores hints. The future resolves to the results once they are on disk. The hints are stored even if the
     /// future is dropped.
-    pub fn keep(
-        self: &Arc<Self>,
-        hints: &[NewHint<'_>],
-    ) -> impl Future<Output = Vec<HintReply>> + Send + use<> {
-        self.keep_as(hints, self.config.durability)
+    pub fn keep(self: &Arc<Self>, hints: &[NewHint<'_>]) -> BoxFuture<'static, Vec<HintReply>> {
+        Box::pin(self.keep_as(hints, self.config.durability))
     }
 
     fn keep_as(
@@ -419,32 +417,38 @@ impl Handoff {
     }
 
     /// Waits until all hints stored so far are on disk, or the disk has failed.
-    pub async fn flush(&self) {
-        let (sender, receiver) = oneshot::channel();
-        let done = Box::new(move |result: Result<(), JournalFailed>| {
-            let _sent: Result<(), bool> = sender.send(result.is_ok());
-        });
-        let changes = Changes::default();
-        if self
-            .journal
-            .commit(changes, Durability::Synced, done)
-            .is_ok()
-            && !receiver.await.unwrap_or(false)
-        {
-            warn!("hints could not be written to disk and may be lost in a restart");
-        }
+    pub fn flush(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let (sender, receiver) = oneshot::channel();
+            let done = Box::new(move |result: Result<(), JournalFailed>| {
+                let _sent: Result<(), bool> = sender.send(result.is_ok());
+            });
+            let changes = Changes::default();
+            if self
+                .journal
+                .commit(changes, Durability::Synced, done)
+                .is_ok()
+                && !receiver.await.unwrap_or(false)
+            {
+                warn!("hints could not be written to disk and may be lost in a restart");
+            }
+        })
     }
 
     /// Like [`Self::flush`], and drops replayed hints from the disk: the next process would read all of them while clients
     /// wait.
-    pub async fn compact(&self) {
-        self.journal.compact();
-        self.flush().await;
+    pub fn compact(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.journal.compact();
+            self.flush().await;
+        })
     }
 
     /// Waits until the first hint is stored or the last one is removed.
-    pub async fn changed(&self) {
-        self.changed.notified().await;
+    pub fn changed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.changed.notified().await;
+        })
     }
 
     /// Drops all hints for a home. Returns how many there were.

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use serde_bytes::Bytes as ByteSlice;
 use thiserror::Error;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -75,40 +75,42 @@ impl Handoff {
 
 impl Replay {
     /// Replays hints for as long as the environment's tasks run.
-    pub async fn run(mut self) {
-        self.handoff.loaded().await;
-        self.node = self.node.exchanging_flushes();
-        let mut expire_at = self.node.env.clock.monotonic();
-        let mut generation = 0;
-        loop {
-            let now = self.node.env.clock.monotonic();
-            if now >= expire_at {
-                let wall = self.node.env.clock.wall();
-                self.handoff
-                    .expire(self.handoff.replica.clock.read(wall).millis());
-                expire_at = now + EXPIRE_INTERVAL;
+    pub fn run(mut self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.handoff.loaded().await;
+            self.node = self.node.exchanging_flushes();
+            let mut expire_at = self.node.env.clock.monotonic();
+            let mut generation = 0;
+            loop {
+                let now = self.node.env.clock.monotonic();
+                if now >= expire_at {
+                    let wall = self.node.env.clock.wall();
+                    self.handoff
+                        .expire(self.handoff.replica.clock.read(wall).millis());
+                    expire_at = now + EXPIRE_INTERVAL;
+                }
+                self.handoff.drop_flushed();
+                let health = self.handoff.journal.health();
+                if health.generation != generation {
+                    generation = health.generation;
+                    self.handoff.rewrite();
+                }
+                let view = Arc::clone(&self.node.view.borrow());
+                for home in self.due(&view, now) {
+                    let this = self.clone();
+                    self.node
+                        .env
+                        .tasks
+                        .spawn(async move { this.replay(home).await });
+                }
+                if self.handoff.count() == 0 {
+                    drop(timeout(EXPIRE_INTERVAL, self.handoff.wake.notified()).await);
+                } else {
+                    // Poll: members and the times of the next attempts change, and a check is cheap.
+                    sleep(POLL_INTERVAL).await;
+                }
             }
-            self.handoff.drop_flushed();
-            let health = self.handoff.journal.health();
-            if health.generation != generation {
-                generation = health.generation;
-                self.handoff.rewrite();
-            }
-            let view = Arc::clone(&self.node.view.borrow());
-            for home in self.due(&view, now) {
-                let this = self.clone();
-                self.node
-                    .env
-                    .tasks
-                    .spawn(async move { this.replay(home).await });
-            }
-            if self.handoff.count() == 0 {
-                drop(timeout(EXPIRE_INTERVAL, self.handoff.wake.notified()).await);
-            } else {
-                // Poll: members and the times of the next attempts change, and a check is cheap.
-                sleep(POLL_INTERVAL).await;
-            }
-        }
+        })
     }
 
     /// The homes to which a replay begins now. They are marked as running.

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::time::{sleep_until, timeout};
 
@@ -59,32 +60,34 @@ impl Handoff {
 
 impl Replay {
     /// Delivers sloppy hints for as long as the environment's tasks run.
-    pub async fn run_sloppy(mut self, updater: Updater) {
-        self.handoff.loaded().await;
-        self.node = self.node.exchanging_flushes();
-        let shared = &self.handoff.sloppy;
-        let mut backoff = BACKOFF;
-        loop {
-            let delivered = self.pass(&updater).await;
-            let now = self.node.env.clock.monotonic();
-            let is_done = !self.handoff.has_sloppy();
-            if delivered > 0 || is_done {
-                *lock(&shared.stuck_since) = None;
-                backoff = BACKOFF;
-                self.handoff.changed.notify_one();
-            } else {
-                lock(&shared.stuck_since).get_or_insert(now);
+    pub fn run_sloppy(mut self, updater: Updater) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.handoff.loaded().await;
+            self.node = self.node.exchanging_flushes();
+            let shared = &self.handoff.sloppy;
+            let mut backoff = BACKOFF;
+            loop {
+                let delivered = self.pass(&updater).await;
+                let now = self.node.env.clock.monotonic();
+                let is_done = !self.handoff.has_sloppy();
+                if delivered > 0 || is_done {
+                    *lock(&shared.stuck_since) = None;
+                    backoff = BACKOFF;
+                    self.handoff.changed.notify_one();
+                } else {
+                    lock(&shared.stuck_since).get_or_insert(now);
+                }
+                if is_done {
+                    shared.wake.notified().await;
+                }
+                // A new hint waits too: its coordinator may not have finished.
+                wait_for_ring(
+                    &self.node.view,
+                    self.node.env.clock.monotonic() + backoff.take(),
+                )
+                .await;
             }
-            if is_done {
-                shared.wake.notified().await;
-            }
-            // A new hint waits too: its coordinator may not have finished.
-            wait_for_ring(
-                &self.node.view,
-                self.node.env.clock.monotonic() + backoff.take(),
-            )
-            .await;
-        }
+        })
     }
 
     /// Tries each hint once. Returns how many are delivered.

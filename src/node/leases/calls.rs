@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use serde_bytes::Bytes as ByteSlice;
 use tokio::time::{sleep_until, timeout_at};
 
@@ -67,17 +67,19 @@ impl NodeContext {
     }
 
     /// Resolves when all recalls of these keys have closed that are open at a home, which may be this node.
-    pub async fn closed_at(&self, home: NodeTag, hashes: &[u64]) {
-        if let Some(leases) = self.leases().filter(|_| home == self.self_tag) {
-            return leases.closed(hashes.to_vec(), true).await;
-        }
-        let mut questions = Vec::new();
-        for some in hashes.chunks(OPERATIONS_MAX as usize) {
-            questions.push(self.ask_when_closed(
-                home,
-                &Operation::AwaitRecalls(ByteSlice::new(&pack_hashes(some))),
-            ));
-        }
-        join_all(questions).await;
+    pub fn closed_at<'f>(&'f self, home: NodeTag, hashes: &'f [u64]) -> BoxFuture<'f, ()> {
+        Box::pin(async move {
+            if let Some(leases) = self.leases().filter(|_| home == self.self_tag) {
+                return leases.closed(hashes.to_vec(), true).await;
+            }
+            let mut questions = Vec::new();
+            for some in hashes.chunks(OPERATIONS_MAX as usize) {
+                questions.push(self.ask_when_closed(
+                    home,
+                    &Operation::AwaitRecalls(ByteSlice::new(&pack_hashes(some))),
+                ));
+            }
+            join_all(questions).await;
+        })
     }
 }

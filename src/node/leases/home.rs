@@ -1,5 +1,6 @@
 //! Answers the lease messages of other nodes, and finds the marks of a response.
 
+use futures_util::future::BoxFuture;
 use smallvec::SmallVec;
 use std::sync::atomic::Ordering;
 
@@ -164,15 +165,17 @@ impl ReplicaService {
     }
 
     /// Resolves when the recalls of these keys have closed, also those of this node's last process.
-    pub async fn recalls_closed(&self, hashes: Vec<u64>, with_standing: bool) {
-        if let Some(until) = self
-            .leases
-            .waits
-            .unknown_until(self.self_tag, self.clock.monotonic())
-        {
-            tokio::time::sleep_until(until).await;
-        }
-        self.leases.closed(hashes, with_standing).await;
+    pub fn recalls_closed(&self, hashes: Vec<u64>, with_standing: bool) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(until) = self
+                .leases
+                .waits
+                .unknown_until(self.self_tag, self.clock.monotonic())
+            {
+                tokio::time::sleep_until(until).await;
+            }
+            self.leases.closed(hashes, with_standing).await;
+        })
     }
 
     /// Whether nodes may still serve what this one has granted in another ring, or before its restart.

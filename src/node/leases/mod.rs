@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -264,12 +265,14 @@ impl Leases {
 
     /// Resolves when the recalls of these keys that are open at this home have closed: those of copies, and
     /// perhaps those of standing grants.
-    pub async fn closed(&self, hashes: Vec<u64>, with_standing: bool) {
-        futures_util::future::join(
-            self.copies_closed(&hashes, with_standing),
-            self.watches.closed(&hashes),
-        )
-        .await;
+    pub fn closed(&self, hashes: Vec<u64>, with_standing: bool) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            futures_util::future::join(
+                self.copies_closed(&hashes, with_standing),
+                self.watches.closed(&hashes),
+            )
+            .await;
+        })
     }
 
     /// The same without the notices of watches.

@@ -13,7 +13,7 @@ use quorate_core::model::{Metric, NodeTag, lock};
 use quorate_core::wire::CopyMark;
 use quorate_protocol::MarkTally;
 
-/// What the marks of responses have said lately. No entry lasts longer than [`SESSION_AT_HOME`].
+/// What the marks of responses have said lately. No entry lasts longer than [`SESSION_AT_HOME`](quorate_protocol::SESSION_AT_HOME).
 #[derive(Debug, Default)]
 pub struct RecallWaits {
     /// The marks of standing grants.

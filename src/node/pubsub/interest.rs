@@ -234,6 +234,7 @@ impl ChannelFilter {
         bytes.try_into().ok().map(Self)
     }
 
+    /// Its bits, as they are sent.
     pub const fn as_bytes(&self) -> &[u8] {
         &self.0
     }

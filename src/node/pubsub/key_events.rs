@@ -8,6 +8,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tokio::sync::Notify;
 
 use quorate_command::{EventClasses, KeyEvent};
@@ -87,32 +88,34 @@ impl KeyEvents {
     }
 
     /// The next messages. Waits until there are some.
-    pub async fn next(&self) -> Vec<(Audience, Published)> {
-        loop {
-            let events: Vec<_> = {
-                let mut waiting = lock(&self.waiting);
-                let mut bytes = 0;
-                let size = |(_, key, _): &(KeyEvent, Bytes, Audience)| key.len() + EVENT_BYTES;
-                let fits = |event: &&(KeyEvent, Bytes, Audience)| {
-                    // At least one, however long.
-                    let is_first = bytes == 0;
-                    bytes += size(event);
-                    is_first || bytes <= BYTES_AT_ONCE
+    pub fn next(&self) -> BoxFuture<'_, Vec<(Audience, Published)>> {
+        Box::pin(async move {
+            loop {
+                let events: Vec<_> = {
+                    let mut waiting = lock(&self.waiting);
+                    let mut bytes = 0;
+                    let size = |(_, key, _): &(KeyEvent, Bytes, Audience)| key.len() + EVENT_BYTES;
+                    let fits = |event: &&(KeyEvent, Bytes, Audience)| {
+                        // At least one, however long.
+                        let is_first = bytes == 0;
+                        bytes += size(event);
+                        is_first || bytes <= BYTES_AT_ONCE
+                    };
+                    let count = waiting.events.iter().take_while(fits).count();
+                    let events: Vec<_> = waiting.events.drain(..count).collect();
+                    waiting.bytes -= events.iter().map(size).sum::<usize>();
+                    events
                 };
-                let count = waiting.events.iter().take_while(fits).count();
-                let events: Vec<_> = waiting.events.drain(..count).collect();
-                waiting.bytes -= events.iter().map(size).sum::<usize>();
-                events
-            };
-            if !events.is_empty() {
-                let messages = events.iter().flat_map(|(event, key, audience)| {
-                    self.messages(*event, key)
-                        .map(|message| (*audience, message))
-                });
-                return messages.collect();
+                if !events.is_empty() {
+                    let messages = events.iter().flat_map(|(event, key, audience)| {
+                        self.messages(*event, key)
+                            .map(|message| (*audience, message))
+                    });
+                    return messages.collect();
+                }
+                self.arrived.notified().await;
             }
-            self.arrived.notified().await;
-        }
+        })
     }
 
     fn messages(&self, event: KeyEvent, key: &Bytes) -> impl Iterator<Item = Published> {

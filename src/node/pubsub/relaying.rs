@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::Channels;
@@ -99,13 +100,15 @@ impl Channels {
     }
 
     /// On a proxy: resolves when a member needs an offer.
-    pub async fn offer_due(&self, member: NodeTag) {
-        drop(
-            self.relays
-                .subscribe()
-                .wait_for(|relays| relays.lacks(member, &self.own_filter()))
-                .await,
-        );
+    pub fn offer_due(&self, member: NodeTag) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            drop(
+                self.relays
+                    .subscribe()
+                    .wait_for(|relays| relays.lacks(member, &self.own_filter()))
+                    .await,
+            );
+        })
     }
 
     /// On a proxy: resolves when its relays have announced the present subscriptions.

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
+
 use super::Replica;
 use quorate_core::model::{DatabaseSet, HlcTime, Version};
 use quorate_core::wire::{HoldWords, Refusal};
@@ -53,14 +55,16 @@ impl Replica {
     }
 
     /// Frees the memory of flushed records after each flush. It never returns.
-    pub async fn free_flushed(self: Arc<Self>) {
-        loop {
-            self.flushes.flushed.notified().await;
-            for group in 0..self.store.groups() {
-                self.store.free_flushed(group);
-                // Requests come first.
-                tokio::task::yield_now().await;
+    pub fn free_flushed(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            loop {
+                self.flushes.flushed.notified().await;
+                for group in 0..self.store.groups() {
+                    self.store.free_flushed(group);
+                    // Requests come first.
+                    tokio::task::yield_now().await;
+                }
             }
-        }
+        })
     }
 }

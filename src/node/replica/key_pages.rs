@@ -4,6 +4,7 @@
 //! tombstones and keys of other partitions cost as much as live keys.
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 
 use super::Replica;
 use quorate_core::model::PartitionId;
@@ -27,24 +28,29 @@ pub struct KeysWanted {
 ///
 /// Sealed partitions get no page.
 /// Examines each record of a group once, and stops after [`LOOKED_AT_BYTES_MAX`].
-pub async fn key_pages(replica: &Replica, wanted: &[KeysWanted]) -> Vec<KeysPage> {
-    let (mut pages, mut spent) = (Vec::new(), 0);
-    let is_same_group =
-        |a: &KeysWanted, b: &KeysWanted| Store::group(a.partition) == Store::group(b.partition);
-    for of_group in wanted.chunk_by(is_same_group) {
-        for some in of_group.chunks(SLICES_MAX) {
-            if spent >= LOOKED_AT_BYTES_MAX
-                || some.iter().any(|of| replica.seals.holds_back(of.partition))
-            {
-                return pages;
+pub fn key_pages<'f>(
+    replica: &'f Replica,
+    wanted: &'f [KeysWanted],
+) -> BoxFuture<'f, Vec<KeysPage>> {
+    Box::pin(async move {
+        let (mut pages, mut spent) = (Vec::new(), 0);
+        let is_same_group =
+            |a: &KeysWanted, b: &KeysWanted| Store::group(a.partition) == Store::group(b.partition);
+        for of_group in wanted.chunk_by(is_same_group) {
+            for some in of_group.chunks(SLICES_MAX) {
+                if spent >= LOOKED_AT_BYTES_MAX
+                    || some.iter().any(|of| replica.seals.holds_back(of.partition))
+                {
+                    return pages;
+                }
+                if !pages.is_empty() {
+                    tokio::task::yield_now().await;
+                }
+                spent += pages_of_group(replica, some, &mut pages);
             }
-            if !pages.is_empty() {
-                tokio::task::yield_now().await;
-            }
-            spent += pages_of_group(replica, some, &mut pages);
         }
-    }
-    pages
+        pages
+    })
 }
 
 /// Adds the pages of partitions of one group. Returns how many bytes were examined or copied.

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::Notify;
 
 use super::Replica;
@@ -42,8 +43,10 @@ impl Replica {
     }
 
     /// Resolves when a write was refused below the eviction floor, or has been since the last call.
-    pub async fn late_write(&self) {
-        self.late_writes.added.notified().await;
+    pub fn late_write(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.late_writes.added.notified().await;
+        })
     }
 
     /// Takes the keys of those writes.

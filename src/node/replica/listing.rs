@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 
 use super::serve::ReplicaService;
 use quorate_command::Pattern;
@@ -29,46 +30,48 @@ struct Spent {
 
 impl ReplicaService {
     /// The first keys that a request wants, and whether their partitions are complete. It ends before a sealed partition.
-    pub async fn list_keys(&self, request: &KeysRequest) -> (ListedKeys, bool) {
-        let database = Database::all().nth(request.query.database);
-        let (Some(database), Ok(pattern)) = (
-            database,
-            request
-                .query
-                .pattern
-                .as_deref()
-                .map(Pattern::new)
-                .transpose(),
-        ) else {
-            return (ListedKeys::default(), false);
-        };
-        let mut search = Search {
-            request,
-            database,
-            pattern,
-            listed: ListedKeys::default(),
-            spent: Spent::default(),
-        };
-        let (mut is_complete, mut yielded_at) = (true, 0);
-        let is_open = |partition: &&PartitionId| {
-            u32::from(partition.0) < self.partitions.count()
-                && !self.replica.seals.holds_back(**partition)
-        };
-        let open = &request.partitions[..request.partitions.iter().take_while(is_open).count()];
-        for of_group in open.chunk_by(|a, b| Store::group(*a) == Store::group(*b)) {
-            if search.is_over() {
-                break;
+    pub fn list_keys<'f>(&'f self, request: &'f KeysRequest) -> BoxFuture<'f, (ListedKeys, bool)> {
+        Box::pin(async move {
+            let database = Database::all().nth(request.query.database);
+            let (Some(database), Ok(pattern)) = (
+                database,
+                request
+                    .query
+                    .pattern
+                    .as_deref()
+                    .map(Pattern::new)
+                    .transpose(),
+            ) else {
+                return (ListedKeys::default(), false);
+            };
+            let mut search = Search {
+                request,
+                database,
+                pattern,
+                listed: ListedKeys::default(),
+                spent: Spent::default(),
+            };
+            let (mut is_complete, mut yielded_at) = (true, 0);
+            let is_open = |partition: &&PartitionId| {
+                u32::from(partition.0) < self.partitions.count()
+                    && !self.replica.seals.holds_back(**partition)
+            };
+            let open = &request.partitions[..request.partitions.iter().take_while(is_open).count()];
+            for of_group in open.chunk_by(|a, b| Store::group(*a) == Store::group(*b)) {
+                if search.is_over() {
+                    break;
+                }
+                is_complete &= of_group
+                    .iter()
+                    .all(|partition| self.replica.is_complete(*partition));
+                search.add_group(&self.replica.store, of_group, self.partitions.count());
+                if search.spent.steps > yielded_at + STEPS_A_TURN {
+                    yielded_at = search.spent.steps;
+                    tokio::task::yield_now().await;
+                }
             }
-            is_complete &= of_group
-                .iter()
-                .all(|partition| self.replica.is_complete(*partition));
-            search.add_group(&self.replica.store, of_group, self.partitions.count());
-            if search.spent.steps > yielded_at + STEPS_A_TURN {
-                yielded_at = search.spent.steps;
-                tokio::task::yield_now().await;
-            }
-        }
-        (search.listed, is_complete)
+            (search.listed, is_complete)
+        })
     }
 }
 

@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -377,15 +378,21 @@ impl Replica {
     }
 
     /// How many live values it holds of a database, by partition.
-    pub async fn count_live(&self, database: Database, wall: Millis) -> Vec<(PartitionId, u32)> {
-        let inventory = self
-            .go_through_groups(wall, Store::take_exact_inventory)
-            .await;
-        inventory
-            .partitions
-            .iter()
-            .map(|keys| (keys.partition, keys.count(database)))
-            .collect()
+    pub fn count_live(
+        &self,
+        database: Database,
+        wall: Millis,
+    ) -> BoxFuture<'_, Vec<(PartitionId, u32)>> {
+        Box::pin(async move {
+            let inventory = self
+                .go_through_groups(wall, Store::take_exact_inventory)
+                .await;
+            inventory
+                .partitions
+                .iter()
+                .map(|keys| (keys.partition, keys.count(database)))
+                .collect()
+        })
     }
 
     /// Promises to accept nothing older than `ballot` for a key, and passes the current record, its

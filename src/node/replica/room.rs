@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use thiserror::Error;
 use tokio::sync::Notify;
 use tracing::warn;
@@ -136,20 +137,24 @@ impl Replica {
     }
 
     /// Resolves when records must be evicted, or when evictions must be sent to the other homes.
-    pub async fn full(&self) {
-        self.room.is_evicting.store(false, Ordering::Relaxed);
-        if !self.is_full() {
-            self.room.full.notified().await;
-        }
-        self.room.is_evicting.store(true, Ordering::Relaxed);
+    pub fn full(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.room.is_evicting.store(false, Ordering::Relaxed);
+            if !self.is_full() {
+                self.room.full.notified().await;
+            }
+            self.room.is_evicting.store(true, Ordering::Relaxed);
+        })
     }
 
     /// Resolves when a record arrives while memory is scarce, or at once if tombstones fill it.
-    pub async fn scarce(&self) {
-        if self.store.tombstones() == 0 || !self.memory.is_scarce(self.store.bytes()) {
-            self.room.awaits_scarcity.store(true, Ordering::Relaxed);
-            self.room.scarce.notified().await;
-        }
+    pub fn scarce(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if self.store.tombstones() == 0 || !self.memory.is_scarce(self.store.bytes()) {
+                self.room.awaits_scarcity.store(true, Ordering::Relaxed);
+                self.room.scarce.notified().await;
+            }
+        })
     }
 
     /// Whether the settings allow the eviction of a key that has no expiry.

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use super::merge::{Merging, reply_with_state};
@@ -612,12 +613,9 @@ impl ReplicaService {
     }
 
     /// Stores hints as a stand-in. The future resolves to the results once they are on disk.
-    pub fn keep_hints(
-        &self,
-        hints: &[NewHint<'_>],
-    ) -> impl Future<Output = Vec<HintReply>> + Send + use<> {
+    pub fn keep_hints(&self, hints: &[NewHint<'_>]) -> BoxFuture<'static, Vec<HintReply>> {
         let view = Arc::clone(&self.view.borrow());
-        self.handoff.keep_in(&view, &self.hasher, hints)
+        Box::pin(self.handoff.keep_in(&view, &self.hasher, hints))
     }
 
     /// Refuses a version that this node itself created and no other node would accept.

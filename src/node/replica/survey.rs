@@ -4,6 +4,8 @@ use std::fmt::Debug;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+
 use super::Replica;
 use quorate_core::model::{Flushes, Millis, NodeTag, PartitionKeys};
 use quorate_core::ring::View;
@@ -41,8 +43,8 @@ struct Scan {
 
 impl Replica {
     /// How many keys the store holds.
-    pub async fn inventory(&self, wall: Millis) -> Inventory {
-        self.go_through_groups(wall, Store::take_inventory).await
+    pub fn inventory(&self, wall: Millis) -> BoxFuture<'_, Inventory> {
+        Box::pin(async move { self.go_through_groups(wall, Store::take_inventory).await })
     }
 
     pub(super) async fn go_through_groups(
@@ -68,25 +70,27 @@ impl Replica {
 
     /// Its largest keys. Frequent callers share a scan, and nobody waits for that of a large store if there is a recent
     /// one.
-    pub async fn largest(
-        self: &Arc<Self>,
-        clock: &Arc<dyn Clock>,
-        tasks: &Tasks,
-    ) -> Arc<Inventory> {
-        let (replica, own_clock) = (Arc::clone(self), Arc::clone(clock));
-        let scanning = async move { replica.scan_if_due(&*own_clock).await };
-        let recent = self.survey.scans.last().filter(|last| {
-            last.inventory.records.min(self.store.keys()) > AWAITED_RECORDS_MAX
-                && clock.wall() < last.begun.saturating_add(AGE_MAX)
-                && last.basis == self.scan_basis()
-        });
-        let Some(recent) = recent else {
-            return scanning.await;
-        };
-        if !self.survey.scans.is_busy() {
-            tasks.spawn(async move { drop(scanning.await) });
-        }
-        Arc::clone(&recent.inventory)
+    pub fn largest<'f>(
+        self: &'f Arc<Self>,
+        clock: &'f Arc<dyn Clock>,
+        tasks: &'f Tasks,
+    ) -> BoxFuture<'f, Arc<Inventory>> {
+        Box::pin(async move {
+            let (replica, own_clock) = (Arc::clone(self), Arc::clone(clock));
+            let scanning = async move { replica.scan_if_due(&*own_clock).await };
+            let recent = self.survey.scans.last().filter(|last| {
+                last.inventory.records.min(self.store.keys()) > AWAITED_RECORDS_MAX
+                    && clock.wall() < last.begun.saturating_add(AGE_MAX)
+                    && last.basis == self.scan_basis()
+            });
+            let Some(recent) = recent else {
+                return scanning.await;
+            };
+            if !self.survey.scans.is_busy() {
+                tasks.spawn(async move { drop(scanning.await) });
+            }
+            Arc::clone(&recent.inventory)
+        })
     }
 
     /// For a caller that cannot wait: the inventory of as many partitions as can be counted in a few milliseconds.

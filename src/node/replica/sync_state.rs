@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::Replica;
@@ -281,8 +282,10 @@ impl Replica {
     }
 
     /// Resolves when records are lost, or have been lost since the last call.
-    pub async fn lost(&self) {
-        self.lost.notified().await;
+    pub fn lost(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.lost.notified().await;
+        })
     }
 
     /// Whether this copy votes on updates of a partition: it is complete, or its state is not used, and proposers with

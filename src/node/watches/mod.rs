@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, RwLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 
@@ -169,18 +170,20 @@ impl Watches {
     }
 
     /// Resolves when a follower, or each one, knows what the transactions have done that hold its keys now.
-    pub async fn unlocked(&self, follower: Option<&Arc<dyn Follower>>) {
-        let (begun, follower) = (self.now(), follower.map(WeakFollower::of));
-        loop {
-            let changed = self.changed.notified();
-            let since = self.table(|table| table.last_lock(follower.as_ref(), begun));
-            let left = since.map_or(Duration::ZERO, |since| {
-                (since + SESSION_AT_HOME).saturating_sub(self.now())
-            });
-            if left.is_zero() || timeout(left, changed).await.is_err() {
-                return;
+    pub fn unlocked<'f>(&'f self, follower: Option<&'f Arc<dyn Follower>>) -> BoxFuture<'f, ()> {
+        Box::pin(async move {
+            let (begun, follower) = (self.now(), follower.map(WeakFollower::of));
+            loop {
+                let changed = self.changed.notified();
+                let since = self.table(|table| table.last_lock(follower.as_ref(), begun));
+                let left = since.map_or(Duration::ZERO, |since| {
+                    (since + SESSION_AT_HOME).saturating_sub(self.now())
+                });
+                if left.is_zero() || timeout(left, changed).await.is_err() {
+                    return;
+                }
             }
-        }
+        })
     }
 
     /// A follower is gone, so some watches may be of no use.

@@ -38,7 +38,7 @@ pub enum PromisedRecord<'a> {
 /// Up to which versions a home that promises a ballot knows nothing of a key.
 #[derive(Debug, Clone, Copy)]
 pub struct Floors {
-    /// See [`Store::floor`].
+    /// The newest ballot about which nothing is known: updates up to then may have been forgotten.
     pub forgotten: Version,
     /// See [`Store::eviction_floor`].
     pub evicted: Version,

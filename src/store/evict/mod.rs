@@ -106,11 +106,10 @@ use self::recent::RecentTurns;
 use self::victims::{Turn, choose};
 use super::digests::GROUP;
 use super::slab::{Arrival, Slot};
-use super::{Applied, Arriving, Group, Held, Store, place_in_group};
+use super::{Arriving, Group, Held, Store, place_in_group};
 use quorate_core::model::cache_line::fetch;
 use quorate_core::model::{
-    Epoch, EvictionTurn, HashedKey, Mergeable, Metric, Millis, PartitionId, RecordRef, Stamp,
-    Version,
+    Epoch, EvictionTurn, HashedKey, Mergeable, Metric, Millis, PartitionId, Stamp, Version,
 };
 
 pub use estimate::HitEstimate;
@@ -407,22 +406,6 @@ impl Store {
             filter: None,
         };
         self.follow_eviction(&eviction, false) > Some(0)
-    }
-
-    /// Applies a record that a majority held at this floor.
-    #[cfg(test)]
-    pub(crate) fn restore(
-        &self,
-        key: HashedKey<'_>,
-        record: RecordRef<'_>,
-        floor: Version,
-        now: Millis,
-    ) -> Applied {
-        let arriving = Arriving {
-            confirmed_at: Some(floor),
-            ..Arriving::new(record)
-        };
-        self.apply_arriving(key, arriving, now)
     }
 
     /// No record that was ever evicted from a partition is newer than this: about absent keys with older versions, this

@@ -2,10 +2,27 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::super::{Limits, Promised};
+use super::super::{Applied, Limits, Promised};
 use super::follow::FOLLOWED_MAX;
 use super::*;
-use quorate_core::model::{Expiry, HlcTime, KeyHasher, NodeTag, Prior, Record, Stamp};
+use quorate_core::model::{Expiry, HlcTime, KeyHasher, NodeTag, Prior, Record, RecordRef, Stamp};
+
+impl Store {
+    /// Applies a record that a majority held at this floor.
+    pub(crate) fn restore(
+        &self,
+        key: HashedKey<'_>,
+        record: RecordRef<'_>,
+        floor: Version,
+        now: Millis,
+    ) -> Applied {
+        let arriving = Arriving {
+            confirmed_at: Some(floor),
+            ..Arriving::new(record)
+        };
+        self.apply_arriving(key, arriving, now)
+    }
+}
 
 /// All keys of these stores are in one group.
 fn store() -> Store {

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -115,28 +116,29 @@ impl RingChanges {
     }
 
     /// Runs for as long as the environment's tasks run.
-    pub async fn run(self) {
-        self.check_role();
-        let holds_data = self.view.borrow().homes_held(self.self_id.tag()) > 0
-            || self
-                .directory
-                .candidates()
-                .iter()
-                .any(|node| node.entry.id == self.self_id && node.entry.role == Role::Member);
-        let permit = async {
-            if holds_data {
-                self.proposing
-                    .keep_permit(&self.service, self.continues)
-                    .await;
-            }
-        };
-        tokio::join!(
-            Box::pin(permit),
-            Box::pin(self.run_rounds()),
-            Box::pin(self.leave_ended_rings()),
-            self.send_missed(),
-            self.fetch_missed()
-        );
+    pub fn run(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.check_role();
+            let holds_data =
+                self.view.borrow().homes_held(self.self_id.tag()) > 0
+                    || self.directory.candidates().iter().any(|node| {
+                        node.entry.id == self.self_id && node.entry.role == Role::Member
+                    });
+            let permit = async {
+                if holds_data {
+                    self.proposing
+                        .keep_permit(&self.service, self.continues)
+                        .await;
+                }
+            };
+            tokio::join!(
+                Box::pin(permit),
+                Box::pin(self.run_rounds()),
+                Box::pin(self.leave_ended_rings()),
+                self.send_missed(),
+                self.fetch_missed()
+            );
+        })
     }
 
     async fn run_rounds(&self) {

@@ -18,7 +18,7 @@ use crate::membership::directory::ProxySide;
 use crate::membership::peer::LOST_GRACE;
 use crate::membership::views::log_changes;
 use quorate_core::model::{Backoff, NodeTag, lock};
-use quorate_core::msgpack::decode_named;
+use quorate_core::msgpack::decode;
 use quorate_core::ring::View;
 use quorate_env::until_tick;
 use quorate_net::CallError;
@@ -206,9 +206,7 @@ impl Attending {
         let briefing: Box<Briefing> = request.send(&self.node, member, BRIEFING_MAX).await?;
         self.channels
             .on_offer_ended(member, if briefing.is_announced { &filter } else { &[] });
-        let outline = decode_named::<Outline>(&briefing.outline)
-            .ok()
-            .map(Arc::new);
+        let outline = decode::<Outline>(&briefing.outline).ok().map(Arc::new);
         if let Some(outline) = &outline {
             // First, because it may show that the node belongs to another ring.
             *known = xxh3_64(&briefing.outline);

@@ -12,7 +12,6 @@ use crate::number::score_text;
 use crate::shown::{Show, Shown};
 use crate::{Context, Reply, ScanPage, State};
 pub use add::AddOptions;
-pub(crate) use add::Compared;
 pub(crate) use parse::*;
 use quorate_core::model::{Collected, Packed, Ranking, Score};
 pub use selection::{NameBound, Page, ScoreBound, Selection};

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::header::{
@@ -56,28 +57,30 @@ pub struct Shown {
 }
 
 /// Starts the server; it runs until the tasks of the environment end.
-pub async fn serve(
+pub fn serve<'f>(
     listen: SocketAddr,
-    listeners: &Listeners,
+    listeners: &'f Listeners,
     shown: Shown,
-    env: &Env,
-) -> Result<(), HttpError> {
-    let bound = listeners.tcp(listen).await;
-    let listener = bound.map_err(|cause| HttpError {
-        addr: listen,
-        cause,
-    })?;
-    let desk = Arc::new(Desk {
-        checkup: Checkup::new(shown.doctor.clone()),
-        shown,
-        tasks: env.tasks.clone(),
-        turn: Semaphore::new(1),
-        unsent: ByteSemaphore::fixed(UNSENT_BYTES_MAX),
-    });
-    let answer: Answer = Arc::new(move |request| answer(request, &desk));
-    let tasks = env.tasks.clone();
-    env.tasks.spawn(accept(listener, answer, tasks));
-    Ok(())
+    env: &'f Env,
+) -> BoxFuture<'f, Result<(), HttpError>> {
+    Box::pin(async move {
+        let bound = listeners.tcp(listen).await;
+        let listener = bound.map_err(|cause| HttpError {
+            addr: listen,
+            cause,
+        })?;
+        let desk = Arc::new(Desk {
+            checkup: Checkup::new(shown.doctor.clone()),
+            shown,
+            tasks: env.tasks.clone(),
+            turn: Semaphore::new(1),
+            unsent: ByteSemaphore::fixed(UNSENT_BYTES_MAX),
+        });
+        let answer: Answer = Arc::new(move |request| answer(request, &desk));
+        let tasks = env.tasks.clone();
+        env.tasks.spawn(accept(listener, answer, tasks));
+        Ok(())
+    })
 }
 
 /// Answers a request.

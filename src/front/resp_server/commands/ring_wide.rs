@@ -36,7 +36,7 @@ pub(crate) async fn run(
         }
         RingCommand::Flush { is_all } => flush(is_all, database, shared).await,
         RingCommand::Channels(query) => {
-            let answer = Box::pin(shared.coordinator.channels(query));
+            let answer = shared.coordinator.channels(query);
             let mut reply = Reply::error("ERR the connection was closed");
             out.output.unless_over(async { reply = answer.await }).await;
             return out.send(&reply).await;

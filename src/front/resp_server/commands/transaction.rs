@@ -483,7 +483,7 @@ impl Executor<'_> {
             Box::pin(self.run_tracked(together)).await
         } else {
             match together.into_update() {
-                Ok(request) => Box::pin(coordinator.run_update(request)).await,
+                Ok(request) => coordinator.run_update(request).await,
                 Err(together) => coordinator.run_commands(together).await,
             }
         };

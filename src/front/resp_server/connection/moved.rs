@@ -20,7 +20,7 @@ use crate::resp_server::state::session::SessionState;
 use crate::resp_server::{Ends, Shared};
 use quorate_command::TrackingOptions;
 use quorate_core::model::lock;
-use quorate_core::msgpack::{DecodeError, decode_named, encode_named};
+use quorate_core::msgpack::{self, DecodeError, encode_named};
 use quorate_env::MovedConnection;
 
 /// What another process needs to continue with a connection.
@@ -69,13 +69,13 @@ impl Moved {
     fn decode(state: &[u8]) -> Result<Self, DecodeError> {
         if let Ok(Guarded {
             connection: Guarded { connection },
-        }) = decode_named(state)
+        }) = msgpack::decode(state)
         {
             return Ok(connection);
         }
-        match decode_named(state) {
+        match msgpack::decode(state) {
             Ok(Guarded { connection }) => Ok(connection),
-            Err(_) => decode_named(state),
+            Err(_) => msgpack::decode(state),
         }
     }
 }
@@ -138,7 +138,7 @@ impl Shared {
         if let Some(sources) = state.strip_prefix(SCRIPTS) {
             return self
                 .scripts
-                .restore(&decode_named::<Vec<Bytes>>(sources).unwrap_or_default());
+                .restore(&msgpack::decode::<Vec<Bytes>>(sources).unwrap_or_default());
         }
         let moved = match Moved::decode(&state) {
             Ok(moved) => moved,

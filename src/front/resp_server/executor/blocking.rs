@@ -35,12 +35,10 @@ impl Executor<'_> {
         let end = pop
             .timeout
             .and_then(|timeout| begun.checked_add(timeout.saturating_sub(waited)));
-        let result = match Box::pin(shared.coordinator.begin_pop(
-            self.session.database(),
-            pop,
-            since,
-        ))
-        .await
+        let result = match shared
+            .coordinator
+            .begin_pop(self.session.database(), pop, since)
+            .await
         {
             Ok(PopProgress::Done(reply)) => Ok(reply),
             Ok(PopProgress::Waiting(wait)) => {

@@ -76,7 +76,7 @@ impl Executor<'_> {
             }
         };
         let begun = self.shared.env.clock.monotonic();
-        let result = fetching.wait(interrupt).await;
+        let result = fetching.wait(Box::pin(interrupt)).await;
         self.metering
             .on_blocked(self.shared.env.clock.monotonic() - begun);
         result

@@ -13,7 +13,7 @@ use quorate_command::{CommandKind, Commands, Joint, Reply};
 use quorate_core::model::Published;
 use quorate_net::LARGE_BYTES;
 use quorate_node::consensus::UpdateError;
-use quorate_node::coordinator::{Barrier, Outcome, Request, RequestError};
+use quorate_node::coordinator::{Barrier, Outcome, RequestError};
 
 impl Plan {
     /// Adds a reply that is known already.
@@ -76,7 +76,7 @@ impl Plan {
     }
 }
 
-impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
+impl Run<'_, '_> {
     /// See [`Planned::Together`].
     pub(super) async fn together(&mut self, step: usize, kinds: &[CommandKind], is_exec: bool) {
         let Verb::Barrier(barrier) = &self.steps[step].verb else {

@@ -502,7 +502,7 @@ fn held_by_updates(steps: &[KeyStep], buffer: &Bytes, coordinator: &Coordinator)
 }
 
 /// A running plan.
-struct Run<'r, 'a, I> {
+struct Run<'r, 'a> {
     coordinator: &'r Coordinator,
     levels: LevelsOf<'r>,
     now: Millis,
@@ -521,7 +521,7 @@ struct Run<'r, 'a, I> {
     retry: Retry,
     /// How many requests may be in progress at once.
     window: usize,
-    stream: Stream<'r, I>,
+    stream: Stream<'r>,
 }
 
 /// A longer pipeline runs as several plans.

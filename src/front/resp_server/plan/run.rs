@@ -14,7 +14,7 @@ use crate::resp_server::stats::counters::{FEW_BYTES, Failed};
 use quorate_command::{CommandKind, Reply, State};
 use quorate_core::model::Database;
 use quorate_core::resp::Encoder;
-use quorate_node::coordinator::{Action, Outcome, Request, RequestError};
+use quorate_node::coordinator::{Action, Outcome, RequestError};
 
 /// The combined outcome of a command with several keys.
 #[derive(Default)]
@@ -23,7 +23,7 @@ struct Folded {
     failed: Option<(usize, RequestError)>,
 }
 
-impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
+impl Run<'_, '_> {
     pub(super) async fn reply_to_all(&mut self, replies: &mut impl Iterator<Item = Planned>) {
         let retry = self.retry;
         for planned in replies {

@@ -147,7 +147,7 @@ impl Listening {
                 }
             }
             // Once the client has a confirmation, a message through any node must reach it.
-            Box::pin(broadcast.announce_subscriptions()).await;
+            broadcast.announce_subscriptions().await;
             for (name, count) in listened {
                 let mut reply = output.encoder(protocol);
                 match count {

@@ -57,7 +57,7 @@ impl Tracking {
     ) {
         for keys in keys.chunks(FOLLOWED_TOGETHER) {
             coordinator
-                .follow(keys, &self.follower(), |key| rules.is_sloppy(key))
+                .follow(keys, &self.follower(), &|key| rules.is_sloppy(key))
                 .await;
         }
     }

@@ -5,6 +5,7 @@ mod line;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
 use self::line::{Bell, Line};
@@ -47,70 +48,72 @@ impl Coordinator {
     ///
     /// # Errors
     /// If its keys cannot be read or changed.
-    pub async fn begin_pop(
-        &self,
+    pub fn begin_pop<'f>(
+        &'f self,
         database: Database,
-        pop: &BlockingPop,
+        pop: &'f BlockingPop,
         since: u64,
-    ) -> Result<PopProgress<'_>, RequestError> {
-        if pop.sources().len() > SOURCES_MAX {
-            return Ok(PopProgress::Done(Reply::Error(format!(
-                "ERR a client waits for at most {SOURCES_MAX} keys"
-            ))));
-        }
-        let keys = Vec::from_iter(
-            pop.sources()
-                .iter()
-                .map(|key| Bytes::copy_from_slice(&database.key(key))),
-        );
-        let is_first = |key: &Bytes| lock(&self.0.waiters).waits_since(key).is_none();
-        let mut filled = Some(0);
-        if keys.len() > 1 || !is_first(&keys[0]) {
-            let outcomes = Box::pin(self.summaries(&keys, |_| false)).await;
-            filled = outcomes
-                .iter()
-                .position(|outcome| *outcome != Outcome::Summary(None));
-            match filled.map(|place| &outcomes[place]) {
-                Some(Outcome::Failed(error)) => return Err(*error),
-                Some(Outcome::Summary(Some(held))) if held.kind != pop.kind => {
-                    return Ok(PopProgress::Done(Reply::error(WRONG_TYPE)));
+    ) -> BoxFuture<'f, Result<PopProgress<'f>, RequestError>> {
+        Box::pin(async move {
+            if pop.sources().len() > SOURCES_MAX {
+                return Ok(PopProgress::Done(Reply::Error(format!(
+                    "ERR a client waits for at most {SOURCES_MAX} keys"
+                ))));
+            }
+            let keys = Vec::from_iter(
+                pop.sources()
+                    .iter()
+                    .map(|key| Bytes::copy_from_slice(&database.key(key))),
+            );
+            let is_first = |key: &Bytes| lock(&self.0.waiters).waits_since(key).is_none();
+            let mut filled = Some(0);
+            if keys.len() > 1 || !is_first(&keys[0]) {
+                let outcomes = Box::pin(self.summaries(&keys, |_| false)).await;
+                filled = outcomes
+                    .iter()
+                    .position(|outcome| *outcome != Outcome::Summary(None));
+                match filled.map(|place| &outcomes[place]) {
+                    Some(Outcome::Failed(error)) => return Err(*error),
+                    Some(Outcome::Summary(Some(held))) if held.kind != pop.kind => {
+                        return Ok(PopProgress::Done(Reply::error(WRONG_TYPE)));
+                    }
+                    _ => {}
                 }
-                _ => {}
             }
-        }
-        if let Some(place) = filled.filter(|place| is_first(&keys[*place])) {
-            if let Some(reply) = self.attempt_pop(database, pop, place).await? {
-                return Ok(PopProgress::Done(reply));
+            if let Some(place) = filled.filter(|place| is_first(&keys[*place])) {
+                if let Some(reply) = self.attempt_pop(database, pop, place).await? {
+                    return Ok(PopProgress::Done(reply));
+                }
+                filled.take_if(|_| place + 1 == keys.len());
             }
-            filled.take_if(|_| place + 1 == keys.len());
-        }
-        let mut waiters = lock(&self.0.waiters);
-        if !waiters.has_room(
-            &keys,
-            MemoryPart::new(self.memory(), MemoryShare::Requests, WAITERS_BYTES_MAX).bytes(),
-        ) {
-            return Err(RequestError::Overloaded);
-        }
-        let (pop, (reply_to, reply)) = (Arc::new(pop.clone()), oneshot::channel());
-        let place = waiters.join(
-            since,
-            keys,
-            pop.kind,
-            Waiter {
-                pop: Arc::clone(&pop),
-                reply_to,
-            },
-            |key| Line::open(self, key),
-        );
-        waiters.lines_of(place).for_each(|bell| bell.ring());
-        Ok(PopProgress::Waiting(PopWait {
-            coordinator: self,
-            database,
-            pop,
-            place,
-            reply,
-            has_seen_nothing: filled.is_none(),
-        }))
+            let mut waiters = lock(&self.0.waiters);
+            if !waiters.has_room(
+                &keys,
+                MemoryPart::new(self.memory(), MemoryShare::Requests, WAITERS_BYTES_MAX).bytes(),
+            ) {
+                return Err(RequestError::Overloaded);
+            }
+            let (pop, (reply_to, reply)) = (Arc::new(pop.clone()), oneshot::channel());
+            let place = waiters.join(
+                since,
+                keys,
+                pop.kind,
+                Waiter {
+                    pop: Arc::clone(&pop),
+                    reply_to,
+                },
+                |key| Line::open(self, key),
+            );
+            waiters.lines_of(place).for_each(|bell| bell.ring());
+            Ok(PopProgress::Waiting(PopWait {
+                coordinator: self,
+                database,
+                pop,
+                place,
+                reply,
+                has_seen_nothing: filled.is_none(),
+            }))
+        })
     }
 
     /// How many blocking pops wait.
@@ -140,24 +143,29 @@ impl PopWait<'_> {
     ///
     /// # Errors
     /// If a pop was refused, or its result is unknown.
-    pub async fn served(&mut self) -> Popped {
-        (&mut self.reply).await.ok().transpose()
+    pub fn served(&mut self) -> BoxFuture<'_, Popped> {
+        Box::pin(async move { (&mut self.reply).await.ok().transpose() })
     }
 
     /// Stops waiting. A pop that has begun is completed. After a timeout, `None` means that the keys were empty.
     ///
     /// # Errors
     /// As for [`Self::served`].
-    pub async fn leave(mut self, is_timeout: bool) -> Popped {
-        self.leave_lines();
-        match self.served().await? {
-            None if is_timeout && !self.has_seen_nothing => {
-                self.coordinator
-                    .attempt_pop(self.database, &self.pop, self.pop.sources().len() - 1)
-                    .await
+    pub fn leave<'f>(mut self, is_timeout: bool) -> BoxFuture<'f, Popped>
+    where
+        Self: 'f,
+    {
+        Box::pin(async move {
+            self.leave_lines();
+            match self.served().await? {
+                None if is_timeout && !self.has_seen_nothing => {
+                    self.coordinator
+                        .attempt_pop(self.database, &self.pop, self.pop.sources().len() - 1)
+                        .await
+                }
+                reply => Ok(reply),
             }
-            reply => Ok(reply),
-        }
+        })
     }
 
     fn leave_lines(&self) {

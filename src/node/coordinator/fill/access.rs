@@ -23,6 +23,7 @@ impl Coordinator {
 }
 
 impl<'a> FillRecords<'a> {
+    /// An ID that no other fill lease has.
     pub fn new_fill_id(self) -> FillId {
         let node = self.0.node();
         FillId::new(
@@ -83,15 +84,21 @@ impl<'a> FillRecords<'a> {
         Ok(outcomes)
     }
 
-    pub async fn update_entry(
+    /// Applies an update to the entry of a key.
+    pub fn update_entry<'f>(
         self,
-        key: &Bytes,
+        key: &'f Bytes,
         update: FillUpdate,
-    ) -> Result<Reply, RequestError> {
-        let mut replies = self
-            .update_with_retries(vec![(key.clone(), update)])
-            .await?;
-        Ok(replies.pop().unwrap_or(Reply::Nil))
+    ) -> BoxFuture<'f, Result<Reply, RequestError>>
+    where
+        Self: 'f,
+    {
+        Box::pin(async move {
+            let mut replies = self
+                .update_with_retries(vec![(key.clone(), update)])
+                .await?;
+            Ok(replies.pop().unwrap_or(Reply::Nil))
+        })
     }
 
     pub(super) async fn update_with_retries(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use futures_util::future::{Either, select};
+use futures_util::future::{BoxFuture, Either, select};
 use tokio::time::{Instant, timeout_at};
 
 use super::access::ring_key;
@@ -58,29 +58,34 @@ impl<'a> Fetching<'a> {
 
     /// Waits for the value or the token, until the time is over or `interrupt` resolves. A round is never interrupted,
     /// because it may have taken the lease.
-    pub async fn wait(&self, interrupt: impl Future<Output = ()>) -> Result<Reply, RequestError> {
-        let stats = self.coordinator.fill_stats();
-        let _counted = Arc::clone(&stats.waiting);
-        let (mut over, mut pauses) = (pin!(timeout_at(self.deadline, interrupt)), POLLS);
-        if let Either::Right((_poller, _)) =
-            select(&mut over, pin!(self.member.become_poller())).await
-        {
-            while let Either::Right(_) =
-                select(&mut over, pin!(self.member.pause(pauses.take()))).await
+    pub fn wait<'f>(
+        &'f self,
+        interrupt: BoxFuture<'f, ()>,
+    ) -> BoxFuture<'f, Result<Reply, RequestError>> {
+        Box::pin(async move {
+            let stats = self.coordinator.fill_stats();
+            let _counted = Arc::clone(&stats.waiting);
+            let (mut over, mut pauses) = (pin!(timeout_at(self.deadline, interrupt)), POLLS);
+            if let Either::Right((_poller, _)) =
+                select(&mut over, pin!(self.member.become_poller())).await
             {
-                match self.poll().await? {
-                    (EntryState::Missing, None) => {}
-                    (state, token) => {
-                        stats.saved.fetch_add(
-                            matches!(state, EntryState::Fresh(_)).into(),
-                            Ordering::Relaxed,
-                        );
-                        return Ok(self.reply(state, token));
+                while let Either::Right(_) =
+                    select(&mut over, pin!(self.member.pause(pauses.take()))).await
+                {
+                    match self.poll().await? {
+                        (EntryState::Missing, None) => {}
+                        (state, token) => {
+                            stats.saved.fetch_add(
+                                matches!(state, EntryState::Fresh(_)).into(),
+                                Ordering::Relaxed,
+                            );
+                            return Ok(self.reply(state, token));
+                        }
                     }
                 }
             }
-        }
-        Ok(self.reply(EntryState::Missing, None))
+            Ok(self.reply(EntryState::Missing, None))
+        })
     }
 
     async fn poll(&self) -> Result<(EntryState, Option<FillId>), RequestError> {

@@ -128,6 +128,7 @@ impl<T> Drop for FlightMember<'_, T> {
 }
 
 impl<T> FlightRound<'_, T> {
+    /// Ends the round, and gives its result to the callers that wait.
     pub fn finish(mut self, result: T) {
         *self.latest = Some((self.number, result));
     }

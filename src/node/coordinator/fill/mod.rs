@@ -7,9 +7,9 @@
 //! A lost record only causes a computation, so entries and tags need no special care in eviction, repair or ring changes.
 //! The token follows the idea of leases in Facebook's memcache.
 
-pub mod access;
+pub(crate) mod access;
 pub(super) mod fetch;
-pub mod flights;
+pub(crate) mod flights;
 pub(super) mod local_hit;
 pub(super) mod stats;
 mod tags;
@@ -17,6 +17,7 @@ mod tags;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 
 use self::access::ring_key;
 use self::fetch::Fetching;
@@ -36,53 +37,61 @@ pub enum FillProgress<'a> {
 
 impl Coordinator {
     /// Runs a command to its end.
-    pub async fn run_fill(
-        &self,
+    pub fn run_fill<'f>(
+        &'f self,
         database: Database,
-        command: FillCommand<'_>,
-    ) -> Result<Reply, RequestError> {
-        match self.begin_fill(database, command).await? {
-            FillProgress::Done(reply) => Ok(reply),
-            FillProgress::Waiting(fetching) => fetching.wait(std::future::pending()).await,
-        }
+        command: FillCommand<'f>,
+    ) -> BoxFuture<'f, Result<Reply, RequestError>> {
+        Box::pin(async move {
+            match self.begin_fill(database, command).await? {
+                FillProgress::Done(reply) => Ok(reply),
+                FillProgress::Waiting(fetching) => {
+                    fetching.wait(Box::pin(std::future::pending())).await
+                }
+            }
+        })
     }
 
     /// Runs a command until it has to wait.
-    pub async fn begin_fill<'a>(
+    pub fn begin_fill<'a>(
         &'a self,
         database: Database,
         command: FillCommand<'a>,
-    ) -> Result<FillProgress<'a>, RequestError> {
-        Ok(FillProgress::Done(match command {
-            FillCommand::Fetch(args) => {
-                let fetching = Fetching::new(self, database, args);
-                let Some(reply) = fetching.begin().await? else {
-                    return Ok(FillProgress::Waiting(Box::new(fetching)));
-                };
-                reply
-            }
-            FillCommand::Fill(args) => {
-                let (reply, stats) = (
-                    self.fill(&ring_key(database, args.key), args).await?,
-                    self.fill_stats(),
-                );
-                let outcome = if reply == true.into() {
-                    &stats.stored
-                } else {
-                    &stats.refused
-                };
-                outcome.fetch_add(1, Ordering::Relaxed);
-                reply
-            }
-            FillCommand::Abandon(key, token) => {
-                let key = ring_key(database, key);
-                match token.zip(self.tags_of_token(&key, token).await?) {
-                    Some((token, tags)) => self.abandon(&key, token, TagList(&tags)).await?,
-                    None => false.into(),
+    ) -> BoxFuture<'a, Result<FillProgress<'a>, RequestError>> {
+        Box::pin(async move {
+            Ok(FillProgress::Done(match command {
+                FillCommand::Fetch(args) => {
+                    let fetching = Fetching::new(self, database, args);
+                    let Some(reply) = fetching.begin().await? else {
+                        return Ok(FillProgress::Waiting(Box::new(fetching)));
+                    };
+                    reply
                 }
-            }
-            FillCommand::Invalidate(what, names) => self.invalidate(database, what, names).await?,
-        }))
+                FillCommand::Fill(args) => {
+                    let (reply, stats) = (
+                        self.fill(&ring_key(database, args.key), args).await?,
+                        self.fill_stats(),
+                    );
+                    let outcome = if reply == true.into() {
+                        &stats.stored
+                    } else {
+                        &stats.refused
+                    };
+                    outcome.fetch_add(1, Ordering::Relaxed);
+                    reply
+                }
+                FillCommand::Abandon(key, token) => {
+                    let key = ring_key(database, key);
+                    match token.zip(self.tags_of_token(&key, token).await?) {
+                        Some((token, tags)) => self.abandon(&key, token, TagList(&tags)).await?,
+                        None => false.into(),
+                    }
+                }
+                FillCommand::Invalidate(what, names) => {
+                    self.invalidate(database, what, names).await?
+                }
+            }))
+        })
     }
 
     async fn fill(&self, key: &Bytes, args: FillArgs<'_>) -> Result<Reply, RequestError> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::context::NodeContext;
@@ -52,52 +53,59 @@ impl Databases {
     /// an update in progress may still derive from that, because one of these homes promised its ballot before. A home
     /// that restarted without its data does not know what its clock had seen. It counts only if all homes have replied:
     /// then no acknowledged write is unknown to all of them.
-    pub async fn flush(&self, databases: &[Database]) -> Result<(), RequestError> {
-        if let Some(ahead_ms) = self.node.clock.refused_ahead_ms() {
-            return Err(RequestError::ClockRefused(ahead_ms));
-        }
-        let databases: DatabaseSet = databases.iter().copied().collect();
-        let alone = self.node.alone_in(&self.node.view.borrow());
-        if let Some(service) = alone {
-            let stamp = || self.stamp(self.node.env.clock.wall());
-            self.node.flushes.flush_alone(databases, stamp);
-            service.leases.revoke_all();
-            let is_kept = service.handoff.keep_flushes().await;
-            let failed = || NotFlushed::refused(Refusal::HintsFailed);
-            return match is_kept {
-                true => Ok(()),
-                false => Err(RequestError::Write(failed().why)),
-            };
-        }
-        let mut retries = Retries::new(&self.node);
-        let deadline = retries.deadline();
-        loop {
-            let begun = self.node.env.clock.monotonic();
-            let flushed = self.flush_once(databases, deadline).await;
-            // If a home was slow and its hold expired, another attempt may succeed.
-            let is_worth_it = self.node.env.clock.monotonic() + (HOLD / 2) < deadline;
-            match flushed {
-                Ok(()) => return Ok(()),
-                Err(NotFlushed { is_late: true, .. }) if is_worth_it => {
-                    sleep_until(begun + PAUSE).await;
-                }
-                // Home nodes may be about to connect, as after a pause of this node.
-                Err(_) if retries.wait().await => {}
-                Err(NotFlushed { why, .. }) => return Err(RequestError::Write(why)),
+    pub fn flush<'f>(
+        &'f self,
+        databases: &'f [Database],
+    ) -> BoxFuture<'f, Result<(), RequestError>> {
+        Box::pin(async move {
+            if let Some(ahead_ms) = self.node.clock.refused_ahead_ms() {
+                return Err(RequestError::ClockRefused(ahead_ms));
             }
-        }
+            let databases: DatabaseSet = databases.iter().copied().collect();
+            let alone = self.node.alone_in(&self.node.view.borrow());
+            if let Some(service) = alone {
+                let stamp = || self.stamp(self.node.env.clock.wall());
+                self.node.flushes.flush_alone(databases, stamp);
+                service.leases.revoke_all();
+                let is_kept = service.handoff.keep_flushes().await;
+                let failed = || NotFlushed::refused(Refusal::HintsFailed);
+                return match is_kept {
+                    true => Ok(()),
+                    false => Err(RequestError::Write(failed().why)),
+                };
+            }
+            let mut retries = Retries::new(&self.node);
+            let deadline = retries.deadline();
+            loop {
+                let begun = self.node.env.clock.monotonic();
+                let flushed = self.flush_once(databases, deadline).await;
+                // If a home was slow and its hold expired, another attempt may succeed.
+                let is_worth_it = self.node.env.clock.monotonic() + (HOLD / 2) < deadline;
+                match flushed {
+                    Ok(()) => return Ok(()),
+                    Err(NotFlushed { is_late: true, .. }) if is_worth_it => {
+                        sleep_until(begun + PAUSE).await;
+                    }
+                    // Home nodes may be about to connect, as after a pause of this node.
+                    Err(_) if retries.wait().await => {}
+                    Err(NotFlushed { why, .. }) => return Err(RequestError::Write(why)),
+                }
+            }
+        })
     }
 
     /// How many live values a database has in the whole ring, each counted once.
-    pub async fn count(&self, database: Database) -> Result<u64, RequestError> {
-        let mut retries = Retries::new(&self.node);
-        loop {
-            match self.count_now(database).await {
-                // Homes may get connected in a moment.
-                Err(_) if retries.wait().await => {}
-                counted => return counted,
+    pub fn count(&self, database: Database) -> BoxFuture<'_, Result<u64, RequestError>> {
+        Box::pin(async move {
+            let mut retries = Retries::new(&self.node);
+            loop {
+                match self.count_now(database).await {
+                    // Homes may get connected in a moment.
+                    Err(_) if retries.wait().await => {}
+                    counted => return counted,
+                }
             }
-        }
+        })
     }
 
     async fn count_now(&self, database: Database) -> Result<u64, RequestError> {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::time::{Instant, timeout_at};
 
@@ -63,81 +64,91 @@ impl<'a> Keyspace<'a> {
     ///
     /// # Errors
     /// When fewer than r homes of a partition reply.
-    pub async fn keys(self, cursor: u64, count: usize) -> Result<KeyPage, RequestError> {
-        if let Some(ahead_ms) = self.node.clock.refused_ahead_ms() {
-            return Err(RequestError::ClockRefused(ahead_ms));
-        }
-        let mut page = KeyPage {
-            keys: Vec::new(),
-            next: cursor,
-        };
-        let mut received_bytes = 0;
-        let mut width = if self.query.is_some() {
-            (count / KEYS_PER_WIDTH).clamp(WIDTH_MIN, WIDTH_MAX)
-        } else {
-            WIDTH_MIN
-        };
-        let limit = count.max(LIMIT_MIN);
-        let mut retries = Retries::new(self.node);
-        loop {
-            let view = Arc::clone(&self.node.view.borrow());
-            let partitions = from(&view, page.next, width);
-            let taken = self
-                .take_keys(&view, &partitions, limit, &mut page, &mut received_bytes)
-                .await;
-            match taken {
-                Ok(next) => page.next = next,
-                // Homes may get connected in a moment.
-                Err(_) if retries.wait().await => continue,
-                Err(error) => return Err(error),
+    pub fn keys<'f>(self, cursor: u64, count: usize) -> BoxFuture<'f, Result<KeyPage, RequestError>>
+    where
+        Self: 'f,
+    {
+        Box::pin(async move {
+            if let Some(ahead_ms) = self.node.clock.refused_ahead_ms() {
+                return Err(RequestError::ClockRefused(ahead_ms));
             }
-            let reached = usize::from(
-                view.params()
-                    .partitions
-                    .of(page.next)
-                    .0
-                    .saturating_sub(partitions[0].0),
-            );
-            let is_full = page.keys.len() >= count
-                || received_bytes >= PAGE_RECEIVED_BYTES_MAX
-                || (self.query.is_some() && reached < partitions.len());
-            if page.next == 0 || is_full {
-                // The first homes may have replied before a flush that the last ones know of.
-                page.keys.retain(|found| {
-                    let flushed = self.node.flushes.of(&found.key);
-                    flushed.is_none_or(|up_to| found.version > up_to)
-                });
-                return Ok(page);
-            }
-            // Continue with as many partitions as fitted into a reply. If all of them did, they
-            // hold few keys: request more at once.
-            width = match reached {
-                reached if reached < partitions.len() => reached.max(1),
-                _ => (width * 4).min(WIDTH_MAX),
+            let mut page = KeyPage {
+                keys: Vec::new(),
+                next: cursor,
             };
-        }
+            let mut received_bytes = 0;
+            let mut width = if self.query.is_some() {
+                (count / KEYS_PER_WIDTH).clamp(WIDTH_MIN, WIDTH_MAX)
+            } else {
+                WIDTH_MIN
+            };
+            let limit = count.max(LIMIT_MIN);
+            let mut retries = Retries::new(self.node);
+            loop {
+                let view = Arc::clone(&self.node.view.borrow());
+                let partitions = from(&view, page.next, width);
+                let taken = self
+                    .take_keys(&view, &partitions, limit, &mut page, &mut received_bytes)
+                    .await;
+                match taken {
+                    Ok(next) => page.next = next,
+                    // Homes may get connected in a moment.
+                    Err(_) if retries.wait().await => continue,
+                    Err(error) => return Err(error),
+                }
+                let reached = usize::from(
+                    view.params()
+                        .partitions
+                        .of(page.next)
+                        .0
+                        .saturating_sub(partitions[0].0),
+                );
+                let is_full = page.keys.len() >= count
+                    || received_bytes >= PAGE_RECEIVED_BYTES_MAX
+                    || (self.query.is_some() && reached < partitions.len());
+                if page.next == 0 || is_full {
+                    // The first homes may have replied before a flush that the last ones know of.
+                    page.keys.retain(|found| {
+                        let flushed = self.node.flushes.of(&found.key);
+                        flushed.is_none_or(|up_to| found.version > up_to)
+                    });
+                    return Ok(page);
+                }
+                // Continue with as many partitions as fitted into a reply. If all of them did, they
+                // hold few keys: request more at once.
+                width = match reached {
+                    reached if reached < partitions.len() => reached.max(1),
+                    _ => (width * 4).min(WIDTH_MAX),
+                };
+            }
+        })
     }
 
     /// Lists keys like [`Self::keys`], with the short cursors that clients get.
     ///
     /// # Errors
     /// When fewer than r homes of a partition reply.
-    pub async fn scan(self, cursor: u64, count: usize) -> Result<KeyPage, RequestError> {
-        let start = Cursor::of_client(cursor, u64::BITS);
-        let mut page = self.keys(start.first_hash(), count).await?;
-        // A page must not end at the position where it began.
-        while page.next != 0 && Cursor::of_hash(page.next) == start {
-            let more = self.keys(page.next, count).await?;
-            page.keys.extend(more.keys);
-            page.next = more.next;
-        }
-        if page.next != 0 {
-            let next = Cursor::of_hash(page.next);
-            page.keys
-                .retain(|found| self.node.hasher.hash(&found.key) < next.first_hash());
-            page.next = next.0;
-        }
-        Ok(page)
+    pub fn scan<'f>(self, cursor: u64, count: usize) -> BoxFuture<'f, Result<KeyPage, RequestError>>
+    where
+        Self: 'f,
+    {
+        Box::pin(async move {
+            let start = Cursor::of_client(cursor, u64::BITS);
+            let mut page = self.keys(start.first_hash(), count).await?;
+            // A page must not end at the position where it began.
+            while page.next != 0 && Cursor::of_hash(page.next) == start {
+                let more = self.keys(page.next, count).await?;
+                page.keys.extend(more.keys);
+                page.next = more.next;
+            }
+            if page.next != 0 {
+                let next = Cursor::of_hash(page.next);
+                page.keys
+                    .retain(|found| self.node.hasher.hash(&found.key) < next.first_hash());
+                page.next = next.0;
+            }
+            Ok(page)
+        })
     }
 
     /// The cursor from which [`Self::scan`] lists a key.
@@ -146,26 +157,31 @@ impl<'a> Keyspace<'a> {
     }
 
     /// Pages of the keys that one other node holds, as background work. `None`: it has not replied before `deadline`.
-    pub async fn keys_of(
+    pub fn keys_of<'f>(
         self,
         home: NodeTag,
         wanted: Vec<KeysWanted>,
         deadline: Instant,
-    ) -> Option<HomeKeys> {
-        let now = self.node.env.clock.now();
-        if now.monotonic >= deadline {
-            return None;
-        }
-        let mut operations = self.node.frame(now.wall);
-        for page in wanted {
-            let limit = u32::try_from(page.limit).unwrap_or(u32::MAX);
-            operations.push(&Operation::Keys(page.partition, page.after, limit));
-        }
-        let reply = self
-            .node
-            .call(home, Lane::Bulk, deadline)
-            .send(&operations, read_pages);
-        reply.ok()?.await.ok()
+    ) -> BoxFuture<'f, Option<HomeKeys>>
+    where
+        Self: 'f,
+    {
+        Box::pin(async move {
+            let now = self.node.env.clock.now();
+            if now.monotonic >= deadline {
+                return None;
+            }
+            let mut operations = self.node.frame(now.wall);
+            for page in wanted {
+                let limit = u32::try_from(page.limit).unwrap_or(u32::MAX);
+                operations.push(&Operation::Keys(page.partition, page.after, limit));
+            }
+            let reply = self
+                .node
+                .call(home, Lane::Bulk, deadline)
+                .send(&operations, read_pages);
+            reply.ok()?.await.ok()
+        })
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt, stream};
 use serde::de::DeserializeOwned;
 use serde_bytes::ByteBuf;
@@ -126,35 +127,41 @@ impl Coordinator {
     }
 
     /// How many keys this node holds.
-    pub async fn inventory(&self) -> Inventory {
-        match self.node().replica() {
-            Some(replica) => replica.inventory(self.node().env.clock.wall()).await,
-            None => Inventory::default(),
-        }
+    pub fn inventory(&self) -> BoxFuture<'_, Inventory> {
+        Box::pin(async move {
+            match self.node().replica() {
+                Some(replica) => replica.inventory(self.node().env.clock.wall()).await,
+                None => Inventory::default(),
+            }
+        })
     }
 
     /// The largest keys that this node holds.
-    pub async fn largest(&self) -> Arc<Inventory> {
-        let env = &self.node().env;
-        match &self.node().service {
-            Some(service) => service.replica.largest(&env.clock, &env.tasks).await,
-            None => Arc::default(),
-        }
+    pub fn largest(&self) -> BoxFuture<'_, Arc<Inventory>> {
+        Box::pin(async move {
+            let env = &self.node().env;
+            match &self.node().service {
+                Some(service) => service.replica.largest(&env.clock, &env.tasks).await,
+                None => Arc::default(),
+            }
+        })
     }
 
     /// Counts the keys of the ring. Other nodes are asked only if `own` lacks partitions, and awaited only until none is
     /// missing.
-    pub async fn ring_keys(&self, own: &Inventory) -> RingKeys {
-        let mut keys = self.own_keys(own);
-        if !keys.is_whole() {
-            let mut replies = self.survey::<Vec<PartitionKeys>>(SurveyTopic::Keyspace);
-            while !keys.is_whole()
-                && let Some((_, report)) = replies.next().await
-            {
-                report.iter().flatten().for_each(|of| keys.add(of));
+    pub fn ring_keys<'f>(&'f self, own: &'f Inventory) -> BoxFuture<'f, RingKeys> {
+        Box::pin(async move {
+            let mut keys = self.own_keys(own);
+            if !keys.is_whole() {
+                let mut replies = self.survey::<Vec<PartitionKeys>>(SurveyTopic::Keyspace);
+                while !keys.is_whole()
+                    && let Some((_, report)) = replies.next().await
+                {
+                    report.iter().flatten().for_each(|of| keys.add(of));
+                }
             }
-        }
-        keys
+            keys
+        })
     }
 
     /// For a caller that cannot wait: the keys of the ring, judged by some of this node's partitions.

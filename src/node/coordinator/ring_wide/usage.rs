@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::time::timeout_at;
 
@@ -17,56 +18,58 @@ impl Coordinator {
     /// What the homes of a key know of its use. Unlike a read, this does not count as a use.
     ///
     /// `None`: the key has no value, or too few homes have answered. A read tells these apart.
-    pub async fn usage(&self, key: &[u8]) -> Option<KeyUsage> {
-        let inner = &self.0;
-        let (view, now) = (
-            Arc::clone(&inner.node.view.borrow()),
-            inner.node.env.clock.now(),
-        );
-        let hashed = inner.node.hashed(&view, key);
-        let homes = view.homes(hashed.partition);
-        let mut operations = inner.node.frame(now.wall);
-        let operation = Operation::Usage(ByteSlice::new(key));
-        operations.push(&operation);
-        let (collector, mut replies) = Collector::new(homes.len(), |response| {
-            Ok(usage_in(&response.answers.read()?))
-        });
-        let deadline = now.monotonic + inner.node.timeout;
-        let mut found = Vec::new();
-        for &home in homes {
-            if home == inner.node.self_tag
-                && let Some(service) = &inner.node.service
-            {
-                let request = OwnRequest {
-                    operation: &operation,
-                    value: &NO_VALUE,
-                    ring: &CallerRing::of(Some(view.version()), &inner.node.view),
-                    now,
-                };
-                let served = service.serve_own(request, |answer, _| usage_in(&answer));
-                if let OwnReply::Now(usage) = served {
-                    found.extend(usage);
+    pub fn usage<'f>(&'f self, key: &'f [u8]) -> BoxFuture<'f, Option<KeyUsage>> {
+        Box::pin(async move {
+            let inner = &self.0;
+            let (view, now) = (
+                Arc::clone(&inner.node.view.borrow()),
+                inner.node.env.clock.now(),
+            );
+            let hashed = inner.node.hashed(&view, key);
+            let homes = view.homes(hashed.partition);
+            let mut operations = inner.node.frame(now.wall);
+            let operation = Operation::Usage(ByteSlice::new(key));
+            operations.push(&operation);
+            let (collector, mut replies) = Collector::new(homes.len(), |response| {
+                Ok(usage_in(&response.answers.read()?))
+            });
+            let deadline = now.monotonic + inner.node.timeout;
+            let mut found = Vec::new();
+            for &home in homes {
+                if home == inner.node.self_tag
+                    && let Some(service) = &inner.node.service
+                {
+                    let request = OwnRequest {
+                        operation: &operation,
+                        value: &NO_VALUE,
+                        ring: &CallerRing::of(Some(view.version()), &inner.node.view),
+                        now,
+                    };
+                    let served = service.serve_own(request, |answer, _| usage_in(&answer));
+                    if let OwnReply::Now(usage) = served {
+                        found.extend(usage);
+                    }
+                } else {
+                    collector.call(&inner.node.transport, home, &operations, deadline);
                 }
-            } else {
-                collector.call(&inner.node.transport, home, &operations, deadline);
             }
-        }
-        drop(collector);
-        let need = majority(homes.len());
-        let late =
-            now.monotonic + late_after(inner.node.contacts.slow_after(homes.iter().copied()));
-        for replied in usize::from(homes.contains(&inner.node.self_tag))..homes.len() {
-            let until = if replied < need { deadline } else { late };
-            match timeout_at(until, replies.recv()).await {
-                Ok(Some((_, usage))) => found.extend(usage),
-                Ok(None) | Err(_) => break,
+            drop(collector);
+            let need = majority(homes.len());
+            let late =
+                now.monotonic + late_after(inner.node.contacts.slow_after(homes.iter().copied()));
+            for replied in usize::from(homes.contains(&inner.node.self_tag))..homes.len() {
+                let until = if replied < need { deadline } else { late };
+                match timeout_at(until, replies.recv()).await {
+                    Ok(Some((_, usage))) => found.extend(usage),
+                    Ok(None) | Err(_) => break,
+                }
             }
-        }
-        let usage = found.iter().copied().reduce(KeyUsage::combined)?;
-        (found.len() >= need
-            && usage.summary.is_live(now.wall)
-            && usage.summary.kind.is_clear(false))
-        .then_some(usage)
+            let usage = found.iter().copied().reduce(KeyUsage::combined)?;
+            (found.len() >= need
+                && usage.summary.is_live(now.wall)
+                && usage.summary.kind.is_clear(false))
+            .then_some(usage)
+        })
     }
 }
 

@@ -10,6 +10,8 @@ mod waves;
 
 use std::collections::{BTreeSet, VecDeque};
 
+use futures_util::future::BoxFuture;
+
 use super::batch::item::Deferred;
 use super::combined::Attempted;
 use super::combined::choice::{Choice, FEW_WAVES};
@@ -18,10 +20,9 @@ use super::{Coordinator, Outcome, Ran, Request};
 use quorate_net::LARGE_BYTES;
 
 /// Requests in progress.
-#[derive(Debug)]
-pub struct Stream<'a, I> {
+pub struct Stream<'a> {
     coordinator: &'a Coordinator,
-    requests: I,
+    requests: Requests<'a>,
     /// Taken from `requests`, not started.
     next: Vec<Request>,
     /// Started together, in their order.
@@ -66,8 +67,17 @@ impl From<LocalHit> for Begun {
     }
 }
 
-impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
-    pub(super) const fn new(coordinator: &'a Coordinator, requests: I, room: usize) -> Self {
+/// Their type is erased, so that the path of a request is compiled once.
+pub(super) type Requests<'a> = Box<dyn Iterator<Item = Request> + Send + Sync + 'a>;
+
+impl std::fmt::Debug for Stream<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Stream").finish_non_exhaustive()
+    }
+}
+
+impl<'a> Stream<'a> {
+    pub(super) fn new(coordinator: &'a Coordinator, requests: Requests<'a>, room: usize) -> Self {
         Self {
             coordinator,
             requests,
@@ -150,7 +160,7 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
                 Some(deferred @ Begun::Deferred(_)) => {
                     self.begun.push_front(deferred);
                     // Boxed: this is rare, and its state is large.
-                    Box::pin(self.read_again()).await;
+                    self.read_again().await;
                 }
                 None => {
                     if !self.begin().await {
@@ -184,7 +194,11 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
     }
 
     /// Runs as many requests as can be scheduled together. Returns whether there were any.
-    async fn begin(&mut self) -> bool {
+    fn begin(&mut self) -> BoxFuture<'_, bool> {
+        Box::pin(self.begin_window())
+    }
+
+    async fn begin_window(&mut self) -> bool {
         let wanted = self.window.saturating_sub(self.next.len());
         self.next.extend(self.requests.by_ref().take(wanted));
         let gaps = self.ahead.iter().filter(|begun| begun.is_none()).count();
@@ -285,7 +299,11 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
 
     /// Repeats reads whose values did not fit, as many as may fit now. A large one is run alone: a
     /// request that was admitted must not wait for another admission.
-    async fn read_again(&mut self) {
+    fn read_again(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(self.read_deferred())
+    }
+
+    async fn read_deferred(&mut self) {
         let mut again = Vec::new();
         let mut places = Vec::new();
         let mut large = None;

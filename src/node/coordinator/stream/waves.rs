@@ -20,7 +20,7 @@ struct Wave {
     fused: BTreeMap<Bytes, Placed>,
 }
 
-impl<I: Iterator<Item = Request>> Stream<'_, I> {
+impl Stream<'_> {
     /// Runs requests in their waves, and notes their keyspace events in the order of the requests.
     pub(super) async fn run_notifying(
         &mut self,

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::time::{sleep, timeout_at};
 use xxhash_rust::xxh3::xxh3_64;
@@ -103,10 +104,12 @@ impl Watching {
 
     /// Resolves when the followers on this node, and on those that watch keys here, know of all flushes that it knows.
     /// Returns the number of their [`WatchEnd::Everything`].
-    pub async fn report_flush(&self) -> u64 {
-        let cause = self.note_flushes();
-        self.watches().report_flush().await;
-        cause
+    pub fn report_flush(&self) -> BoxFuture<'_, u64> {
+        Box::pin(async move {
+            let cause = self.note_flushes();
+            self.watches().report_flush().await;
+            cause
+        })
     }
 
     fn note_flushes(&self) -> u64 {
@@ -227,7 +230,7 @@ impl Watching {
     ) -> Option<WatchReply> {
         let node = &self.node;
         if member == node.self_tag {
-            return Box::pin(self.service.serve_watch(request)).await;
+            return self.service.serve_watch(request).await;
         }
         let mut encoded = Vec::new();
         encode(&request, &mut encoded);

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -34,26 +35,29 @@ struct Feed {
 impl Watching {
     /// Has a follower notified of each change of a key with one of these prefixes, from the return of this call on.
     /// Returns `false` if the node has too many.
-    pub async fn follow_prefixes(
-        &self,
-        follower: &Arc<dyn Follower>,
+    pub fn follow_prefixes<'f>(
+        &'f self,
+        follower: &'f Arc<dyn Follower>,
         prefixes: Vec<Bytes>,
-    ) -> bool {
-        let followers = &self.watches().prefixes;
-        self.note_flushes();
-        if !followers.set(WeakFollower::of(follower), prefixes) {
-            return false;
-        }
-        let (number, mut members) = (followers.wanted.borrow().0, self.feeds.members.subscribe());
-        let has_begun = members.wait_for(|feeds| {
-            !feeds.is_empty()
-                && feeds
-                    .values()
-                    .all(|feed| feed.is_down || feed.tried >= number)
-        });
-        // By then, each poll has succeeded or failed.
-        drop(timeout(2 * (self.node.timeout + SESSION_AT_HOME), has_begun).await);
-        true
+    ) -> BoxFuture<'f, bool> {
+        Box::pin(async move {
+            let followers = &self.watches().prefixes;
+            self.note_flushes();
+            if !followers.set(WeakFollower::of(follower), prefixes) {
+                return false;
+            }
+            let (number, mut members) =
+                (followers.wanted.borrow().0, self.feeds.members.subscribe());
+            let has_begun = members.wait_for(|feeds| {
+                !feeds.is_empty()
+                    && feeds
+                        .values()
+                        .all(|feed| feed.is_down || feed.tried >= number)
+            });
+            // By then, each poll has succeeded or failed.
+            drop(timeout(2 * (self.node.timeout + SESSION_AT_HOME), has_begun).await);
+            true
+        })
     }
 
     /// How many different prefixes are followed.

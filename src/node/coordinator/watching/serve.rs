@@ -1,5 +1,7 @@
 //! Answers the requests of watchers, this node's own included.
 
+use futures_util::future::BoxFuture;
+
 use crate::replica::serve::ReplicaService;
 use quorate_core::model::{Body, FieldExpiries, HashedKey, Kind, Millis, NodeTag};
 use quorate_core::wire::{
@@ -8,39 +10,41 @@ use quorate_core::wire::{
 
 impl ReplicaService {
     /// The reply to a request, which may take seconds. `None`: it is refused, or needs none.
-    pub async fn serve_watch(&self, request: WatchRequest) -> Option<WatchReply> {
-        let watches = &self.leases.watches;
-        match request {
-            WatchRequest::End(watcher) => {
-                watches.with_host(|host, _| host.end(watcher));
-                None
-            }
-            _ if self.is_barred() => None,
-            WatchRequest::Keys(watcher, edits) => self.edit_watches(watcher, edits).await,
-            WatchRequest::Poll(watcher, session, taken) => watches
-                .next_notices(watcher.writer, session, taken)
-                .await
-                .map(WatchReply::Notices),
-            WatchRequest::Prefixes(prefixes, from, waits) => {
-                let flushes = self.replica.flushes.encoded();
-                let (next, mut changes) = watches
-                    .next_changes(&prefixes, from, || {
-                        !waits || self.replica.flushes.encoded() != flushes
-                    })
-                    .await?;
-                if let Some(changes) = &mut changes {
-                    // What a sync copies has not changed.
-                    changes.retain(|(key, _)| {
-                        self.hashed(key)
-                            .is_ok_and(|key| self.replica.is_complete(key.partition))
-                    });
-                    let hashes =
-                        Vec::from_iter(changes.iter().map(|(key, _)| self.hasher.hash(key)));
-                    self.leases.copies_closed(&hashes, true).await;
+    pub fn serve_watch(&self, request: WatchRequest) -> BoxFuture<'_, Option<WatchReply>> {
+        Box::pin(async move {
+            let watches = &self.leases.watches;
+            match request {
+                WatchRequest::End(watcher) => {
+                    watches.with_host(|host, _| host.end(watcher));
+                    None
                 }
-                Some(WatchReply::Changes(next, changes))
+                _ if self.is_barred() => None,
+                WatchRequest::Keys(watcher, edits) => self.edit_watches(watcher, edits).await,
+                WatchRequest::Poll(watcher, session, taken) => watches
+                    .next_notices(watcher.writer, session, taken)
+                    .await
+                    .map(WatchReply::Notices),
+                WatchRequest::Prefixes(prefixes, from, waits) => {
+                    let flushes = self.replica.flushes.encoded();
+                    let (next, mut changes) = watches
+                        .next_changes(&prefixes, from, || {
+                            !waits || self.replica.flushes.encoded() != flushes
+                        })
+                        .await?;
+                    if let Some(changes) = &mut changes {
+                        // What a sync copies has not changed.
+                        changes.retain(|(key, _)| {
+                            self.hashed(key)
+                                .is_ok_and(|key| self.replica.is_complete(key.partition))
+                        });
+                        let hashes =
+                            Vec::from_iter(changes.iter().map(|(key, _)| self.hasher.hash(key)));
+                        self.leases.copies_closed(&hashes, true).await;
+                    }
+                    Some(WatchReply::Changes(next, changes))
+                }
             }
-        }
+        })
     }
 
     async fn edit_watches(&self, watcher: Watcher, edits: WatchEdits) -> Option<WatchReply> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -140,14 +140,16 @@ impl NodeContext {
 
     /// This node has decided updates of these keys for another one. Waits a moment for the last reports, so that its
     /// response needs no marks.
-    pub async fn await_reports(&self, hashes: &[u64]) {
-        if self.follows_standing() {
-            if let Some(mut marks) = self.standing_marks(hashes) {
-                marks.close_unasked().await;
+    pub fn await_reports<'f>(&'f self, hashes: &'f [u64]) -> BoxFuture<'f, ()> {
+        Box::pin(async move {
+            if self.follows_standing() {
+                if let Some(mut marks) = self.standing_marks(hashes) {
+                    marks.close_unasked().await;
+                }
+                self.settle(hashes);
+                self.send_notices();
             }
-            self.settle(hashes);
-            self.send_notices();
-        }
+        })
     }
 
     /// Requests of these keys have ended. Settles what the reports allow.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use tokio::time::{sleep, timeout};
 
 use super::Broadcast;
@@ -14,30 +14,40 @@ use quorate_net::{CallError, Lane, Response};
 
 impl Broadcast<'_> {
     /// Resolves when no connected node would skip this one for a message that its clients have subscribed to.
-    pub async fn announce_subscriptions(self) {
-        let neighbours = &self.node.neighbours;
-        // During an outage, the application must still be able to start.
-        if neighbours.is_proxy() {
-            let _is_cut_off = timeout(CONFIRM_MAX, self.channels.relays_informed()).await;
-        } else {
-            drop(
-                timeout(
-                    CONFIRM_MAX,
-                    neighbours
-                        .is_arriving
-                        .subscribe()
-                        .wait_for(|is_arriving| !is_arriving),
-                )
-                .await,
-            );
-            self.recall_filters().await;
-        }
+    pub fn announce_subscriptions<'f>(self) -> BoxFuture<'f, ()>
+    where
+        Self: 'f,
+    {
+        Box::pin(async move {
+            let neighbours = &self.node.neighbours;
+            // During an outage, the application must still be able to start.
+            if neighbours.is_proxy() {
+                let _is_cut_off = timeout(CONFIRM_MAX, self.channels.relays_informed()).await;
+            } else {
+                drop(
+                    timeout(
+                        CONFIRM_MAX,
+                        neighbours
+                            .is_arriving
+                            .subscribe()
+                            .wait_for(|is_arriving| !is_arriving),
+                    )
+                    .await,
+                );
+                self.recall_filters().await;
+            }
+        })
     }
 
     /// Recalls the copies of this node's filter that exclude a subscription.
-    pub async fn recall_filters(self) {
-        let outdated = self.channels.outdated_filters().into_iter();
-        join_all(outdated.map(|ticket| self.recall(ticket))).await;
+    pub fn recall_filters<'f>(self) -> BoxFuture<'f, ()>
+    where
+        Self: 'f,
+    {
+        Box::pin(async move {
+            let outdated = self.channels.outdated_filters().into_iter();
+            join_all(outdated.map(|ticket| self.recall(ticket))).await;
+        })
     }
 
     /// Whether a peer may have subscribers of a channel. Requests its filter if that is not known.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::{join, join_all};
+use futures_util::future::{BoxFuture, join, join_all};
 use serde_bytes::Bytes as ByteSlice;
 
 use super::Broadcast;
@@ -60,67 +60,77 @@ impl ChannelNames {
 
 impl Broadcast<'_> {
     /// Pages with the names of channels that match a pattern, after this name.
-    pub async fn channel_names(
+    pub fn channel_names<'f>(
         self,
         whom: Respondents,
         kind: ChannelKind,
-        pattern: &[u8],
-        after: Option<&[u8]>,
-    ) -> Vec<ChannelNames> {
-        let inquiry = self.inquiry(
-            whom,
-            &Operation::Channels(kind, ByteSlice::new(pattern), after.map(ByteSlice::new)),
-        );
-        self.inquire(inquiry, |response| {
-            let Answer::Channels(names, next) = response.answers.read()? else {
-                return Ok(ChannelNames::default());
-            };
-            let names: Vec<&ByteSlice> = FrameReader::new(names).read()?;
-            let copied = |name: &&ByteSlice| Bytes::copy_from_slice(name);
-            Ok(ChannelNames {
-                names: names.iter().map(copied).collect(),
-                next: next.as_ref().map(copied),
+        pattern: &'f [u8],
+        after: Option<&'f [u8]>,
+    ) -> BoxFuture<'f, Vec<ChannelNames>>
+    where
+        Self: 'f,
+    {
+        Box::pin(async move {
+            let inquiry = self.inquiry(
+                whom,
+                &Operation::Channels(kind, ByteSlice::new(pattern), after.map(ByteSlice::new)),
+            );
+            self.inquire(inquiry, |response| {
+                let Answer::Channels(names, next) = response.answers.read()? else {
+                    return Ok(ChannelNames::default());
+                };
+                let names: Vec<&ByteSlice> = FrameReader::new(names).read()?;
+                let copied = |name: &&ByteSlice| Bytes::copy_from_slice(name);
+                Ok(ChannelNames {
+                    names: names.iter().map(copied).collect(),
+                    next: next.as_ref().map(copied),
+                })
             })
+            .await
         })
-        .await
     }
 
     /// How many clients are subscribed to each of these channels.
-    pub async fn subscribers(
+    pub fn subscribers<'f>(
         self,
         whom: Respondents,
         kind: ChannelKind,
-        names: &[&[u8]],
-    ) -> Vec<u64> {
-        let mut sums = vec![0; names.len()];
-        if names.is_empty() {
-            return sums;
-        }
-        // Longer names have no subscribers. They would make the frame too long, which closes the connection.
-        let is_contacted = |name: &&[u8]| name.len() <= CHANNEL_BYTES_MAX;
-        let mut encoded = Vec::new();
-        let wanted = names.iter().copied().filter(is_contacted);
-        encode(&Vec::from_iter(wanted.map(ByteSlice::new)), &mut encoded);
-        let inquiry = self.inquiry(
-            whom,
-            &Operation::Subscribers(kind, ByteSlice::new(&encoded)),
-        );
-        let counted = self.inquire(inquiry, |response| {
-            Ok(match response.answers.read()? {
-                Answer::Subscribers(counts) => FrameReader::new(counts).read::<Vec<u32>>()?,
-                _ => Vec::new(),
-            })
-        });
-        for counts in counted.await {
-            let asked = sums
-                .iter_mut()
-                .zip(names)
-                .filter(|(_, name)| is_contacted(name));
-            for ((sum, _), count) in asked.zip(counts) {
-                *sum += u64::from(count);
+        names: &'f [&'f [u8]],
+    ) -> BoxFuture<'f, Vec<u64>>
+    where
+        Self: 'f,
+    {
+        Box::pin(async move {
+            let mut sums = vec![0; names.len()];
+            if names.is_empty() {
+                return sums;
             }
-        }
-        sums
+            // Longer names have no subscribers. They would make the frame too long, which closes the connection.
+            let is_contacted = |name: &&[u8]| name.len() <= CHANNEL_BYTES_MAX;
+            let mut encoded = Vec::new();
+            let wanted = names.iter().copied().filter(is_contacted);
+            encode(&Vec::from_iter(wanted.map(ByteSlice::new)), &mut encoded);
+            let inquiry = self.inquiry(
+                whom,
+                &Operation::Subscribers(kind, ByteSlice::new(&encoded)),
+            );
+            let counted = self.inquire(inquiry, |response| {
+                Ok(match response.answers.read()? {
+                    Answer::Subscribers(counts) => FrameReader::new(counts).read::<Vec<u32>>()?,
+                    _ => Vec::new(),
+                })
+            });
+            for counts in counted.await {
+                let asked = sums
+                    .iter_mut()
+                    .zip(names)
+                    .filter(|(_, name)| is_contacted(name));
+                for ((sum, _), count) in asked.zip(counts) {
+                    *sum += u64::from(count);
+                }
+            }
+            sums
+        })
     }
 
     /// Addresses a question so that each of these nodes gets it once.

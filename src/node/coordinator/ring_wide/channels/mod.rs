@@ -10,9 +10,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::FutureExt;
-use futures_util::future::{join, join_all, maybe_done};
+use futures_util::future::{BoxFuture, join, join_all, maybe_done};
 use tokio::sync::mpsc;
 use tokio::time::timeout_at;
 
@@ -24,7 +23,7 @@ use crate::peers::canvass::canvass;
 use crate::pubsub::interest::ChannelBits;
 use crate::pubsub::{Audience, Channels};
 use quorate_command::CHANNEL_BYTES_MAX;
-use quorate_core::model::{ChannelKind, NodeTag, Published};
+use quorate_core::model::{NodeTag, Published};
 use quorate_core::ring::View;
 use quorate_core::wire::{Answer, FrameError, Onward};
 use quorate_net::{Operations, Response};
@@ -40,8 +39,11 @@ pub struct Broadcast<'a> {
 
 impl Broadcast<'_> {
     /// Delivers messages to the subscribers of all nodes, in their order. Returns how many clients received each.
-    pub async fn deliver(self, messages: &[Published]) -> Vec<u64> {
-        self.reach(messages, false).await
+    pub fn deliver<'f>(self, messages: &'f [Published]) -> BoxFuture<'f, Vec<u64>>
+    where
+        Self: 'f,
+    {
+        Box::pin(async move { self.reach(messages, false).await })
     }
 
     /// How many clients would receive each of these messages.
@@ -122,11 +124,7 @@ impl Broadcast<'_> {
 
     /// Sends messages to the proxies that get them through this node, except to the one that they are from. They are queued
     /// before this returns, which keeps their order. The future yields how many clients have received each.
-    pub fn pass_on(
-        self,
-        from: NodeTag,
-        letters: &[Letter],
-    ) -> impl Future<Output = Vec<u32>> + Send + use<> {
+    pub fn pass_on(self, from: NodeTag, letters: &[Letter]) -> BoxFuture<'static, Vec<u32>> {
         let mut wanted = BTreeMap::<NodeTag, Vec<usize>>::new();
         for (place, letter) in letters.iter().enumerate() {
             let proxies = self
@@ -160,23 +158,28 @@ impl Broadcast<'_> {
             }
         }));
         let mut sums = vec![0_u32; letters.len()];
-        async move {
+        Box::pin(async move {
             for (place, count) in join_all(calls).await.into_iter().flatten() {
                 sums[place] = sums[place].saturating_add(count.unwrap_or(0));
             }
             sums
-        }
+        })
     }
 
     /// Sends each message to the other nodes of its audience, and waits until all were delivered.
-    pub async fn publish_all(self, messages: &[(Audience, Published)]) {
-        let deadline = self.node.env.clock.monotonic() + self.node.timeout;
-        let mut replies = self.send(
-            messages
-                .iter()
-                .map(|(audience, message)| (audience, message)),
-        );
-        while let Ok(Some(_delivered)) = timeout_at(deadline, replies.recv()).await {}
+    pub fn publish_all<'f>(self, messages: &'f [(Audience, Published)]) -> BoxFuture<'f, ()>
+    where
+        Self: 'f,
+    {
+        Box::pin(async move {
+            let deadline = self.node.env.clock.monotonic() + self.node.timeout;
+            let mut replies = self.send(
+                messages
+                    .iter()
+                    .map(|(audience, message)| (audience, message)),
+            );
+            while let Ok(Some(_delivered)) = timeout_at(deadline, replies.recv()).await {}
+        })
     }
 
     fn send<'m>(

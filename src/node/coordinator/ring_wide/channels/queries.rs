@@ -26,32 +26,34 @@ enum ChannelsError {
 
 impl Coordinator {
     /// The reply to a query about the channels of all nodes.
-    pub async fn channels(&self, query: ChannelQuery<'_>) -> Reply {
-        let replied = match query {
-            ChannelQuery::Channels(kind, pattern) => {
-                let names = names(kind, pattern.unwrap_or(b"*"), self).await;
-                names.map(|names| Reply::Array(names.into_iter().map(Reply::Bulk).collect()))
-            }
-            ChannelQuery::Patterns => {
-                let patterns = names(ChannelKind::Pattern, b"*", self).await;
-                patterns.map(|patterns| Reply::integer(patterns.len()))
-            }
-            ChannelQuery::Subscribers(kind, names) => {
-                let mut counted = Vec::with_capacity(2 * names.len());
-                for some in Vec::from_iter(names.iter()).chunks(NAMES_PER_FRAME) {
-                    let others = self
-                        .broadcast()
-                        .subscribers(Respondents::Others, kind, some)
-                        .await;
-                    for (name, others) in some.iter().zip(others) {
-                        let own = self.0.channels.count(kind, name) as u64;
-                        counted.extend([Reply::bulk(name), Reply::integer(own + others)]);
-                    }
+    pub fn channels<'f>(&'f self, query: ChannelQuery<'f>) -> BoxFuture<'f, Reply> {
+        Box::pin(async move {
+            let replied = match query {
+                ChannelQuery::Channels(kind, pattern) => {
+                    let names = names(kind, pattern.unwrap_or(b"*"), self).await;
+                    names.map(|names| Reply::Array(names.into_iter().map(Reply::Bulk).collect()))
                 }
-                Ok(Reply::Array(counted))
-            }
-        };
-        replied.unwrap_or_else(|error| Reply::Error(error.to_string()))
+                ChannelQuery::Patterns => {
+                    let patterns = names(ChannelKind::Pattern, b"*", self).await;
+                    patterns.map(|patterns| Reply::integer(patterns.len()))
+                }
+                ChannelQuery::Subscribers(kind, names) => {
+                    let mut counted = Vec::with_capacity(2 * names.len());
+                    for some in Vec::from_iter(names.iter()).chunks(NAMES_PER_FRAME) {
+                        let others = self
+                            .broadcast()
+                            .subscribers(Respondents::Others, kind, some)
+                            .await;
+                        for (name, others) in some.iter().zip(others) {
+                            let own = self.0.channels.count(kind, name) as u64;
+                            counted.extend([Reply::bulk(name), Reply::integer(own + others)]);
+                        }
+                    }
+                    Ok(Reply::Array(counted))
+                }
+            };
+            replied.unwrap_or_else(|error| Reply::Error(error.to_string()))
+        })
     }
 
     /// The reply to `PUBSUB` or `DBSIZE` in a script.
