@@ -36,6 +36,7 @@ mod races;
 #[cfg(test)]
 mod reconnects;
 #[cfg(test)]
+mod replies;
 mod restarts;
 mod ring;
 mod run;

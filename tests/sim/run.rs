@@ -12,6 +12,7 @@ use quorate::model::{Level, Quorum};
 use quorate::node::consensus::UpdateError;
 use quorate::node::coordinator::{Action, Outcome, Request, RequestError};
 use serde::{Deserialize, Serialize};
+use tokio::runtime::Runtime;
 use tokio::time::{Instant, sleep};
 use tracing::subscriber::DefaultGuard;
 use tracing_subscriber::fmt::format::Writer;
@@ -411,18 +412,25 @@ pub(crate) fn run_seed_with<T: Send + 'static>(
     seed: u64,
     simulate: impl AsyncFnOnce() -> T + Send + 'static,
 ) -> T {
+    with_runtime(seed, |runtime| runtime.block_on(simulate()))
+}
+
+/// Gives a function the thread and the runtime of a seed.
+pub(crate) fn with_runtime<T: Send + 'static>(
+    seed: u64,
+    simulate: impl FnOnce(&Runtime) -> T + Send + 'static,
+) -> T {
     let runner = std::thread::Builder::new().stack_size(4 << 20);
     let running = runner.spawn(move || {
         seed_this_thread(seed);
         let mut builder = tokio::runtime::Builder::new_current_thread();
         builder.enable_time().start_paused(true);
         let runtime = builder.build().expect("a runtime without I/O");
-        runtime.block_on(async {
-            let _log = std::env::var(LOG).ok().map(|level| log(&level));
-            let result = simulate().await;
-            crate::previous::assert_all_were_readable();
-            result
-        })
+        let _context = runtime.enter();
+        let _log = std::env::var(LOG).ok().map(|level| log(&level));
+        let result = simulate(&runtime);
+        crate::previous::assert_all_were_readable();
+        result
     });
     let ended = running.expect("a thread for the seed").join();
     ended.unwrap_or_else(|_panic| {

@@ -123,20 +123,6 @@ fn many_tombstones_and_long_keys_do_not_exceed_the_size_of_a_frame() {
     }
 }
 
-#[test]
-#[ignore = "slow: real processes"]
-fn a_scan_without_a_quorum_fails() {
-    let cluster = Cluster::start(3, &["request_timeout=500ms"]);
-    eventually("all nodes are ready", PATIENCE, || cluster.settled());
-    cluster.kill(1);
-    cluster.kill(2);
-    let mut connection = cluster.connect(0);
-    let refused: redis::RedisResult<redis::Value> =
-        redis::cmd("SCAN").arg("0").query(&mut connection);
-    let text = refused.unwrap_err().to_string();
-    assert!(text.contains("1 of 2 replies needed to read"), "{text}");
-}
-
 /// How many keys a database has, through each node.
 fn sizes(cluster: &Cluster, database: u8) -> Vec<u64> {
     let size = |node: usize| {
@@ -205,34 +191,4 @@ fn a_flush_empties_one_database_on_every_node_even_if_it_was_unreachable() {
     );
     let _: () = redis::cmd("FLUSHALL").query(&mut last).unwrap();
     assert_eq!(sizes(&cluster, 1), vec![0; 3]);
-}
-
-#[test]
-#[ignore = "slow: real processes"]
-fn a_key_is_idle_until_it_is_read() {
-    for nodes in [1, 4] {
-        let cluster = Cluster::start(nodes, &[]);
-        let ask = |query: &str, key: &str| -> Vec<Option<u64>> {
-            let through = |node| {
-                redis::cmd("OBJECT")
-                    .arg(query)
-                    .arg(key)
-                    .query(&mut cluster.connect(node))
-                    .unwrap()
-            };
-            (0..usize::from(nodes)).map(through).collect()
-        };
-        let all = |figure| vec![figure; usize::from(nodes)];
-        let mut connection = cluster.connect(0);
-        let () = connection.mset(&[("read", 1), ("idle", 1)]).unwrap();
-        eventually("the key is idle", PATIENCE, || {
-            ask("IDLETIME", "read").iter().all(|idle| *idle > Some(0))
-        });
-        assert_eq!(connection.get("read"), Ok(1));
-        assert_eq!(ask("IDLETIME", "read"), all(Some(0)));
-        assert_eq!(ask("FREQ", "read"), all(Some(1)));
-        assert_eq!(ask("FREQ", "idle"), all(Some(0)));
-        assert_eq!(connection.del("idle"), Ok(1));
-        assert_eq!(ask("IDLETIME", "idle"), all(None));
-    }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use redis::{Commands, Connection, FromRedisValue, RedisResult};
 
-use crate::common::{Cluster, LOAD_TIMEOUT, LONG_TIMEOUT, PATIENCE, eventually, signal};
+use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, eventually, signal};
 
 pub(crate) const KEYSPACES: &str = "keyspace_conflict=cart:=siblings,views:=counter,tags:=set";
 
@@ -65,63 +65,6 @@ fn siblings_stay_until_a_write_with_their_context_replaces_them() {
         let (context, _) = siblings(on, "cart:long");
         run::<()>(on, &format!("QUORATE SSET cart:long {context} {long}")).unwrap();
         assert!(siblings(on, "cart:long").1 == [long.as_str()]);
-    }
-}
-
-#[test]
-#[ignore = "slow: real processes"]
-fn counters_and_sets_reply_like_those_of_redis() {
-    for nodes in [1, 4] {
-        let cluster = Cluster::start(nodes, &[KEYSPACES, LONG_TIMEOUT]);
-        let mut all: Vec<_> = (0..nodes.into())
-            .map(|node| cluster.connect(node))
-            .collect();
-        let members: Vec<u32> = (0..10_000).collect();
-        assert_eq!(all[0].sadd("tags:many", &members), Ok(10_000));
-        let steps = [
-            ("INCRBY views:1 5", 5),
-            ("DECRBY views:1 7", -2),
-            ("EXPIRE views:1 100 XX", 0),
-            ("EXPIRE views:1 100 NX", 1),
-            ("INCR views:1", -1),
-            ("PERSIST views:1", 1),
-            ("DEL views:1", 1),
-            ("INCR views:1", 1),
-            ("SADD tags:1 a b a", 2),
-            ("SADD tags:1 b c", 1),
-            ("SREM tags:1 a x", 1),
-            ("SISMEMBER tags:1 a", 0),
-            ("EXPIRE tags:1 100", 1),
-            ("SREM tags:1 b c", 2),
-            ("EXISTS tags:1", 0),
-            ("SADD tags:1 a", 1),
-            ("TTL tags:1", -1),
-            ("SADD tags:many 7 new", 1),
-            ("SISMEMBER tags:many 9999", 1),
-            ("SCARD tags:many", 10_001),
-            ("DEL tags:many", 1),
-        ];
-        for (step, (command, reply)) in steps.into_iter().enumerate() {
-            assert_eq!(
-                number(&mut all[step % usize::from(nodes)], command),
-                reply,
-                "{command}"
-            );
-        }
-        let on = &mut all[0];
-        let mut limit = redis::pipe();
-        limit.atomic().incr("views:1", 1).pexpire("views:1", 50);
-        assert_eq!(limit.query(on), Ok((2, 1)));
-        eventually("it expires", PATIENCE, || number(on, "EXISTS views:1") == 0);
-        assert_eq!(
-            (number(on, "INCR views:1"), number(on, "TTL views:1")),
-            (1, -1)
-        );
-        run::<()>(on, "FLUSHDB").unwrap();
-        assert_eq!(
-            (number(on, "INCR views:1"), number(on, "SCARD tags:1")),
-            (1, 0)
-        );
     }
 }
 

@@ -1,79 +1,16 @@
 //! What scripts do besides updates of their keys.
 
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
 
 use redis::{RedisResult, Value};
 
 use crate::commands::replies::Redis;
-use crate::common::{Cluster, LONG_TIMEOUT, PATIENCE, SCRIPT_TIMEOUT, eventually, skipped};
+use crate::common::{Cluster, LONG_TIMEOUT, SCRIPT_TIMEOUT, skipped};
 use crate::deployed::Deployed;
 
 fn run<T: redis::FromRedisValue>(connection: &mut redis::Connection, source: &str) -> T {
     let reply: RedisResult<T> = redis::cmd("EVAL").arg(source).arg(0).query(connection);
     reply.unwrap()
-}
-
-#[test]
-#[ignore = "slow: real processes"]
-fn scripts_list_and_count_keys_with_their_own_changes() {
-    let cluster = Deployed::shared();
-    let mut connection = cluster.connect(0);
-    let () = redis::cmd("SELECT").arg(3).query(&mut connection).unwrap();
-    let source = "redis.call('MSET', 'a1', 1, 'a2', 2, 'b', 3) return redis.call('DBSIZE')";
-    assert_eq!(run::<i64>(&mut connection, source), 3);
-    let source =
-        "redis.call('DEL', 'a1') redis.call('SET', 'a3', 1) return redis.call('KEYS', 'a*')";
-    let mut keys: Vec<String> = run(&mut connection, source);
-    keys.sort();
-    assert_eq!(keys, ["a2", "a3"]);
-    let source = "redis.call('DEL', 'a2', 'a3') return redis.call('RANDOMKEY')";
-    assert_eq!(run::<String>(&mut connection, source), "b");
-    let () = redis::cmd("SELECT").arg(4).query(&mut connection).unwrap();
-    let source = "return {redis.call('DBSIZE'), redis.call('RANDOMKEY')}";
-    let replies: Vec<Value> = run(&mut connection, source);
-    assert_eq!(replies, [Value::Int(0), Value::Nil]);
-}
-
-#[test]
-#[ignore = "slow: real processes"]
-fn monitor_shows_once_what_scripts_call() {
-    let cluster = Deployed::shared();
-    let mut monitor = TcpStream::connect(&cluster.nodes[0].resp).unwrap();
-    monitor.set_read_timeout(Some(PATIENCE)).unwrap();
-    monitor.write_all(b"MONITOR\r\n").unwrap();
-    let mut lines = BufReader::new(monitor).lines().map(Result::unwrap);
-    assert_eq!(lines.next().as_deref(), Some("+OK"));
-    let mut connection = cluster.connect(0);
-    let () = redis::cmd("SELECT").arg(3).query(&mut connection).unwrap();
-    // It starts again for each key that it has not named.
-    run::<()>(
-        &mut connection,
-        "redis.call('SET', 'a', 1) redis.call('SET', 'b', 'it\\'s')",
-    );
-    let () = redis::cmd("PING").query(&mut connection).unwrap();
-    let shown = lines.map(|line| line.split_once(' ').unwrap().1.to_owned());
-    let of_scripts = shown
-        .take_while(|line| !line.ends_with("\"PING\""))
-        .filter(|line| line.contains("lua]"));
-    let expected = [r#"[3 lua] "SET" "a" "1""#, r#"[3 lua] "SET" "b" "it's""#];
-    assert_eq!(of_scripts.collect::<Vec<_>>(), expected);
-}
-
-#[test]
-#[ignore = "slow: real processes"]
-fn scripts_publish_to_sharded_channels() {
-    let cluster = Deployed::shared();
-    let mut reader = TcpStream::connect(&cluster.nodes[1].resp).unwrap();
-    reader.set_read_timeout(Some(PATIENCE)).unwrap();
-    reader.write_all(b"SSUBSCRIBE news\r\n").unwrap();
-    let mut lines = BufReader::new(reader).lines().map(Result::unwrap);
-    assert_eq!(lines.by_ref().take(6).last().as_deref(), Some(":1"));
-    let source = "return redis.call('SPUBLISH', 'news', 'hello')";
-    assert_eq!(run::<i64>(&mut cluster.connect(0), source), 1);
-    let message: Vec<String> = lines.take(7).collect();
-    assert_eq!(message[2..], ["smessage", "$4", "news", "$5", "hello"]);
 }
 
 fn call<T: redis::FromRedisValue>(
@@ -143,39 +80,6 @@ fn time_and_random_numbers_differ_between_scripts() {
 
 #[test]
 #[ignore = "slow: real processes"]
-fn cursors_are_short_and_a_scan_returns_each_name_once() {
-    let cluster = Deployed::shared();
-    let mut nodes = [0, 1, 2].map(|node| cluster.connect(node));
-    let names: Vec<_> = (1_000..2_000).map(|number| number.to_string()).collect();
-    let pairs: Vec<_> = names.iter().map(|name| (name, name)).collect();
-    let () = call(&mut nodes[0], ("MSET", &pairs));
-    let () = call(&mut nodes[0], ("HSET", "h", &pairs));
-    let () = call(&mut nodes[0], ("ZADD", "z", &pairs));
-    let () = call(&mut nodes[0], ("SADD", "s", &names));
-    for (scan, step) in [
-        (&["SCAN"][..], 1),
-        (&["SSCAN", "s"], 1),
-        (&["HSCAN", "h"], 2),
-        (&["ZSCAN", "z"], 2),
-    ] {
-        let (mut cursor, mut found) = (0, Vec::new());
-        for page in 0..names.len() {
-            let (next, some): (u64, Vec<String>) =
-                call(&mut nodes[page % 3], (scan, cursor, "MATCH", "1*"));
-            assert!(next < 10_u64.pow(14), "{scan:?}: {next}");
-            found.extend(some.into_iter().step_by(step));
-            cursor = next;
-            if cursor == 0 {
-                break;
-            }
-        }
-        found.sort();
-        assert_eq!(found, names, "{scan:?}");
-    }
-}
-
-#[test]
-#[ignore = "slow: real processes"]
 fn the_empty_key_is_a_key_like_any_other() {
     let cluster = Deployed::shared();
     let [one, other] = &mut [0, 1].map(|node| cluster.connect(node));
@@ -186,38 +90,6 @@ fn the_empty_key_is_a_key_like_any_other() {
     assert_eq!(call::<i64>(other, ("DEL", "q")), 1);
     assert_eq!(call::<Vec<String>>(other, ("KEYS", "*")), [""]);
     assert_eq!(cluster.ask(2, &["get", ""]).0.trim(), "1");
-}
-
-#[test]
-#[ignore = "slow: real processes"]
-fn the_eviction_policy_is_set_on_all_nodes() {
-    let cluster = Deployed::shared();
-    for (node, policy) in [(0, "volatile-lru"), (2, "noeviction"), (1, "allkeys-lru")] {
-        let () = call(
-            &mut cluster.connect(node),
-            ("CONFIG", "SET", "maxmemory-policy", policy),
-        );
-        eventually("all nodes have the policy", PATIENCE, || {
-            (0..cluster.nodes.len()).all(|node| {
-                call::<String>(&mut cluster.connect(node), ("INFO", "memory")).contains(policy)
-            })
-        });
-    }
-}
-
-#[test]
-#[ignore = "slow: real processes"]
-fn a_script_may_derive_keys_from_the_time_and_random_numbers() {
-    let cluster = Deployed::shared();
-    let connection = &mut cluster.connect(0);
-    for name in ["math.random(1e9)", "redis.call('time')[2]"] {
-        let key: String = run(
-            connection,
-            &format!("local key = 'job:' .. {name} redis.call('incr', key) return key"),
-        );
-        assert_eq!(call::<i64>(connection, ("GETDEL", key)), 1);
-    }
-    assert_eq!(call::<Vec<String>>(connection, ("KEYS", "*")), [""; 0]);
 }
 
 #[test]
@@ -256,55 +128,6 @@ fn scripts_may_call_what_redis_lets_them_call() {
         compared += 1;
     }
     assert!(compared > 200, "{compared}");
-}
-
-#[test]
-#[ignore = "slow: real processes"]
-fn scripts_ask_about_the_node_and_the_ring() {
-    let cluster = Deployed::shared();
-    let mut listener = cluster.connect(2);
-    let mut listener = listener.as_pubsub();
-    listener.subscribe("news").unwrap();
-    let connection = &mut cluster.connect(0);
-    for keys in [&[][..], &["a"], &["a", "b"]] {
-        for (source, expected) in [
-            (
-                "return r('info', 'server'):match('redis_mode:(%a+)')",
-                "standalone",
-            ),
-            ("return r('command', 'info', 'get')[1][3][1].ok", "readonly"),
-            ("return r('memory', 'stats')[1]", "total.allocated"),
-            (
-                "return r('incr', 'a') .. r('pubsub', 'numsub', 'news')[2] .. r('pubsub', 'channels')[1]",
-                "11news",
-            ),
-            (
-                "r('sadd', 'b', 1) return table.concat(r('scan', 0, 'type', 'set')[2])",
-                "b",
-            ),
-            (
-                "r('select', 5) return r('incrby', 'a', 7) .. r('dbsize')",
-                "71",
-            ),
-            ("return r('get', 'a') .. r('dbsize')", "12"),
-            (
-                "r('flushdb') r('set', 'c', 1) return table.concat(r('keys', '*'))",
-                "c",
-            ),
-            (
-                "r('select', 5) return r('get', 'a') .. r('flushall').ok .. r('exists', 'a')",
-                "7OK0",
-            ),
-        ] {
-            let whole = format!("local r = redis.call {source}");
-            assert_eq!(
-                call::<String>(connection, ("EVAL", whole, keys.len(), keys)),
-                expected,
-                "{source} on {keys:?}"
-            );
-        }
-        assert_eq!(call::<i64>(connection, "DBSIZE"), 0);
-    }
 }
 
 #[test]

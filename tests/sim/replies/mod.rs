@@ -1,0 +1,10 @@
+//! The replies that one Redis client after the other gets, in virtual time: from a single node, a member and a proxy.
+//!
+//! Races between clients, and one case of each family, run with real processes in `tests/processes/commands`.
+
+mod keyspace;
+mod merging;
+mod nodes;
+#[cfg(feature = "scripts")]
+mod scripts;
+mod transactions;
