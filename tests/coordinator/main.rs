@@ -14,6 +14,8 @@ mod leases;
 mod memory;
 mod moments;
 mod reach;
+#[cfg(feature = "scripts")]
+mod released_clients;
 mod sloppy;
 #[cfg(feature = "scripts")]
 mod slow;

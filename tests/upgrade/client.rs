@@ -1,7 +1,7 @@
 //! A native client that `tests/upgrade/run` builds with the library of each release.
 //!
-//! Usage: `upgrade-client CERTIFICATES ADDRESS`. It runs 200 rounds of updates, prints `done`, and stays connected until its
-//! input ends.
+//! Usage: `upgrade-client CERTIFICATES ADDRESS ROUNDS`. It runs so many rounds of updates, prints `done`, and stays connected
+//! until its input ends.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -11,15 +11,15 @@ use quorate::{Certificates, Client, Error, Value};
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let args: Vec<String> = std::env::args().collect();
-    let [_, certificates, address] = &args[..] else {
-        return Err("usage: upgrade-client CERTIFICATES ADDRESS".into());
+    let [_, certificates, address, rounds] = &args[..] else {
+        return Err("usage: upgrade-client CERTIFICATES ADDRESS ROUNDS".into());
     };
     let cache = Client::builder(Certificates::read(certificates, "client")?)
         .seed(address)
         .near_cache(1 << 20)
         .connect()
         .await?;
-    for number in 0..200 {
+    for number in 0..rounds.parse::<u32>()? {
         Box::pin(round(&cache, &number.to_string())).await?;
     }
     writeln!(io::stdout(), "done")?;
@@ -50,5 +50,12 @@ async fn round(cache: &Client, key: &str) -> Result<(), Error> {
         Value::Integer(1)
     );
     assert!(cache.delete("moved").await?);
+    // A home runs it.
+    let script = "return redis.call('incr', KEYS[1])";
+    let counter = format!("script:{key}");
+    assert_eq!(
+        cache.command(&["EVAL", script, "1", &counter]).await?,
+        Value::Integer(1)
+    );
     Ok(())
 }

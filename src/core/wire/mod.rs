@@ -21,6 +21,8 @@ mod purge;
 mod record;
 mod standing;
 mod survey;
+#[cfg(test)]
+mod version_14;
 mod watch;
 
 pub use census::NodeCensus;

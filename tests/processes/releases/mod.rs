@@ -10,6 +10,7 @@
 //! ```
 
 mod api_6ac89314;
+mod api_74082347;
 mod interface;
 mod programs;
 mod saved;
@@ -25,7 +26,7 @@ use tempfile::TempDir;
 
 use crate::common::{PATIENCE, certificates, connect, eventually, free_ports, json, program};
 
-const RELEASES: [&str; 3] = ["2e90773", "c25788b", "6ac89314"];
+const RELEASES: [&str; 4] = ["2e90773", "c25788b", "6ac89314", "74082347"];
 /// Four members, and two proxies that only [`saved`] starts.
 const NODES: [&str; 6] = ["node-0", "node-1", "node-2", "node-3", "node-4", "node-5"];
 const KEYS: usize = 200;
@@ -60,6 +61,12 @@ async fn a_program_for_the_released_api_still_works() {
         ],
     );
     Box::pin(api_6ac89314::client(
+        &cluster.certs(),
+        &cluster.nodes[0].quic,
+    ))
+    .await
+    .unwrap();
+    Box::pin(api_74082347::client(
         &cluster.certs(),
         &cluster.nodes[0].quic,
     ))

@@ -12,6 +12,8 @@ use crate::deployed::{self, MEMBER, OTHER_PROXY, PROXY};
 use crate::idle::subscriptions_count_at_once;
 use crate::leases::{call, until_local};
 
+const PREVIOUS_RELEASE: &str = "74082347";
+
 #[test]
 #[ignore = "needs the programs of earlier releases"]
 fn native_clients_of_each_release_run_updates_and_are_named() {
@@ -19,12 +21,16 @@ fn native_clients_of_each_release_run_updates_and_are_named() {
     for (release, protocol, off) in [
         ("c25788b", 12, "local reads in the whole ring"),
         ("6ac89314", 13, "local reads of newly written keys"),
+        ("74082347", 14, "nothing"),
     ] {
         let Some(mut client) = released(release, "upgrade-client") else {
             return;
         };
         let () = cluster.connect(PROXY).flushall().unwrap();
-        client.arg(cluster.certs()).arg(&cluster.nodes[MEMBER].quic);
+        client
+            .arg(cluster.certs())
+            .arg(&cluster.nodes[MEMBER].quic)
+            .arg("200");
         let mut client = client
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -56,7 +62,7 @@ fn native_clients_of_each_release_run_updates_and_are_named() {
             .llen("list")
             .query(&mut rivals[PROXY]);
         assert_eq!(counts, Ok([count; 3]), "{release}");
-        if protocol == 13 {
+        if protocol >= 13 {
             leases_and_fills_work(&cluster);
         }
         for node in [MEMBER, OTHER_PROXY] {
@@ -77,24 +83,29 @@ fn native_clients_of_each_release_run_updates_and_are_named() {
 
 #[test]
 #[ignore = "needs the programs of earlier releases"]
-fn a_node_of_the_previous_release_is_named_and_an_older_one_is_refused() {
-    let [Some(mut previous), Some(mut outdated)] =
-        ["6ac89314", "c25788b"].map(|release| released(release, "quorate"))
-    else {
+fn a_node_of_the_previous_release_is_named() {
+    let Some(mut previous) = released(PREVIOUS_RELEASE, "quorate") else {
         return;
     };
     let mut cluster = Cluster::start(3, &[LOAD_TIMEOUT]);
     assert_eq!(older(&cluster, 0), json!([]));
     replace(&mut cluster, 2, &mut previous);
     eventually("it is back", PATIENCE, || cluster.settled());
-    is_named(&cluster, 0, "node-2 speaks the older protocol 13");
+    is_named(&cluster, 0, "node-2 speaks the older protocol 14");
     assert_eq!(older(&cluster, 1)[0]["id"], "node-2");
-    is_named(&cluster, 0, "local reads of newly written keys");
     leases_and_fills_work(&cluster);
+}
 
+#[test]
+#[ignore = "needs the programs of earlier releases"]
+fn a_node_of_an_older_release_is_refused_with_the_upgrade_path() {
+    let Some(mut outdated) = released("6ac89314", "quorate") else {
+        return;
+    };
+    let mut cluster = Cluster::start(3, &[LOAD_TIMEOUT]);
     replace(&mut cluster, 2, &mut outdated);
-    let path = "upgrade all nodes to release 6ac89314 (protocol 13) first, and then to 0.2.0";
-    is_named(&cluster, 0, "node-2 speaks the older protocol 12");
+    let path = "upgrade all nodes to release 0.2.0 (protocol 14) first, and then to 0.3.0";
+    is_named(&cluster, 0, "node-2 speaks the older protocol 13");
     is_named(&cluster, 0, path);
     eventually("both sides log the path", PATIENCE, || {
         [0, 2].iter().all(|node| cluster.log(*node).contains(path))
@@ -106,7 +117,7 @@ fn a_node_of_the_previous_release_is_named_and_an_older_one_is_refused() {
 #[test]
 #[ignore = "needs the programs of earlier releases"]
 fn a_ring_with_proxies_upgrades_members_first() {
-    if released("6ac89314", "quorate").is_none() {
+    if released(PREVIOUS_RELEASE, "quorate").is_none() {
         return;
     }
     let mut cluster = Cluster::start_dev(5, &["--nodes=3", "--proxies=2"], &[LOAD_TIMEOUT]);
@@ -116,19 +127,24 @@ fn a_ring_with_proxies_upgrades_members_first() {
         replace(
             &mut cluster,
             node,
-            &mut released("6ac89314", "quorate").unwrap(),
+            &mut released(PREVIOUS_RELEASE, "quorate").unwrap(),
         );
         eventually("it is back", PATIENCE, || {
             cluster.ask(node, &["health", "--ready"]).1
         });
     }
-    eventually("the proxies are in the ring", PATIENCE, || {
-        cluster.settled()
-    });
+    eventually("the proxies are attached", PATIENCE, || cluster.settled());
+    let before = epoch(&cluster);
+    // A new proxy also works with old members.
     replace(&mut cluster, 4, &mut program());
-    eventually("a new proxy says why it waits", PATIENCE, || {
-        cluster.log(4).contains("upgrade all members first")
+    let is_attached = |cluster: &Cluster, node: usize| {
+        cluster.ring_status(node)["nodes"][node]["attached"] == true
+            && cluster.reachable(node) == [true; 5]
+    };
+    eventually("the new proxy is attached", PATIENCE, || {
+        is_attached(&cluster, 4)
     });
+    assert_eq!(cluster.connect(4).incr("count", 1), Ok(1));
 
     let load = Clients::start(&[cluster.nodes[3].resp.clone()], 2);
     for node in 0..3 {
@@ -138,30 +154,25 @@ fn a_ring_with_proxies_upgrades_members_first() {
         });
         load.go_on(50);
     }
-    let is_attached = |cluster: &Cluster, node: usize| {
-        cluster.ring_status(node)["nodes"][node]["attached"] == true
-            && cluster.reachable(node) == [true; 5]
-    };
-    eventually("the new proxy has left the epoch", PATIENCE, || {
-        is_attached(&cluster, 4)
-    });
+    eventually("all are connected", PATIENCE, || cluster.settled());
     subscriptions_count_at_once(&cluster, 3, 4, 0..10);
     subscriptions_count_at_once(&cluster, 4, 3, 10..20);
     assert_eq!(load.finish().1, [""; 0]);
 
-    let before = epoch(&cluster);
     replace(&mut cluster, 3, &mut program());
-    eventually("so has the other", PATIENCE, || {
-        is_attached(&cluster, 3) && epoch(&cluster) > before
+    eventually("so is the other", PATIENCE, || is_attached(&cluster, 3));
+    assert_eq!(epoch(&cluster), before);
+    assert_eq!(cluster.connect(3).incr("count", 1), Ok(2));
+    eventually("no node is older", PATIENCE, || {
+        older(&cluster, 0) == json!([])
     });
-    assert_eq!(older(&cluster, 0), json!([]));
     subscriptions_count_at_once(&cluster, 3, 4, 20..30);
 }
 
 #[test]
 #[ignore = "needs the programs of earlier releases"]
 fn a_loss_is_given_up_beside_a_node_of_the_previous_release() {
-    let Some(mut previous) = released("6ac89314", "quorate") else {
+    let Some(mut previous) = released(PREVIOUS_RELEASE, "quorate") else {
         return;
     };
     let mut cluster = Cluster::start(

@@ -16,7 +16,9 @@ use crate::common::{
     Cluster, LOAD_TIMEOUT, PATIENCE, connect, eventually, free_ports, program, signal,
 };
 
-const RELEASES: [&str; 1] = ["6ac89314-saved"];
+const RELEASES: [&str; 2] = [FIRST_RELEASE, "74082347-saved"];
+/// It had neither HyperLogLogs nor a lasting `CONFIG SET`.
+const FIRST_RELEASE: &str = "6ac89314-saved";
 
 #[test]
 #[ignore = "slow: real processes"]
@@ -33,7 +35,7 @@ fn images_hints_proxies_exports_and_bundles_open_whole() {
             &data,
             &format!("import export.resp --node {}", single.nodes[0].resp),
         );
-        check_values(&mut single.connect(0));
+        check_values(release, &mut single.connect(0));
         check_bundles(&data.join("quorate-cluster"));
     }
 }
@@ -72,15 +74,23 @@ fn check_ring(release: &str, dir: &Path) {
     );
     let proxy = &mut connect(&format!("127.0.0.1:{}", ports + 4));
     assert_eq!(run(proxy, "QUORATE FETCH page TAGS 1 shop"), "hit html nil");
-    check_values(proxy);
+    check_values(release, proxy);
+    if release != FIRST_RELEASE {
+        eventually("the override is known", PATIENCE, || {
+            run(proxy, "CONFIG GET maxmemory-policy") == "maxmemory-policy volatile-lru"
+        });
+    }
     for node in nodes {
         runtime.block_on(Box::pin(node.stop(PATIENCE)));
     }
 }
 
-fn check_values(client: &mut Connection) {
+fn check_values(release: &str, client: &mut Connection) {
     for number in 0..KEYS {
         assert_eq!(client.get(format!("key:{number}")), Ok(Some(number)));
+    }
+    if release != FIRST_RELEASE {
+        assert_eq!(run(client, "PFCOUNT visitors"), "3");
     }
     assert_eq!(client.lrange("long", 0, -1), Ok(Vec::from_iter(0..LONG)));
     for (_, read, expected) in VALUES {
@@ -140,6 +150,11 @@ fn record(release: &str) {
             "QUORATE FILL page {} html PX 86400000",
             missed.rsplit(' ').next().unwrap()
         ),
+    );
+    run(client, "PFADD visitors a b c");
+    run(
+        &mut connect(&ring.address(0)),
+        "CONFIG SET maxmemory-policy volatile-lru",
     );
     let () = client.rpush("long", Vec::from_iter(0..LONG)).unwrap();
     for line in VALUES.iter().flat_map(|(writes, ..)| writes.split("; ")) {

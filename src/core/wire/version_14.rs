@@ -1,0 +1,273 @@
+//! The encodings that wire version 14 has added, as release 0.2.0 sends them.
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+
+use super::*;
+use crate::model::Record;
+
+const KEY: bytes::Bytes = bytes::Bytes::from_static(b"key");
+const NODE: NodeTag = NodeTag(3);
+const VERSION: Version = from_wire((0x1234, 5));
+const STAMP: Stamp = Stamp {
+    value: VERSION,
+    expiry: from_wire((0x1235, 6)),
+};
+
+#[test]
+fn frames_of_version_14_stay_the_same() {
+    let text = [operations(), leases(), marks(), watches(), others()]
+        .concat()
+        .concat();
+    assert_eq!(text, include_str!("frames-14.txt"), "{text}");
+}
+
+#[test]
+fn a_message_for_the_proxies_in_an_epoch_reaches_the_clients() {
+    let onward = FrameReader::new(b"\xa1o").read::<Onward>();
+    assert_eq!(onward.unwrap(), Onward::Clients);
+}
+
+/// The name of a variant or a type, and its bytes.
+fn line(item: &(impl Serialize + Debug)) -> String {
+    let name = format!("{item:?}");
+    let name = name.split(['(', ' ']).next().unwrap();
+    let bytes = String::from_iter(encoded(item).iter().map(|byte| format!("{byte:02x}")));
+    format!("{name} {bytes}\n")
+}
+
+/// The line of something that travels inside an operation or an answer. It must also be read back whole.
+fn payload<T: Serialize + DeserializeOwned + Debug>(item: &T) -> String {
+    let read: T = FrameReader::new(&encoded(item)).read().unwrap();
+    assert_eq!(format!("{read:?}"), format!("{item:?}"));
+    line(item)
+}
+
+fn encoded(item: &impl Serialize) -> Vec<u8> {
+    let mut out = Vec::new();
+    encode(item, &mut out);
+    out
+}
+
+fn summary() -> Summary {
+    Record::tombstone(VERSION).summary()
+}
+
+fn operations() -> Vec<String> {
+    let key = Bytes::new(b"key");
+    let tombstone = Record::tombstone(VERSION);
+    let record = RecordRef {
+        origin_age: 7,
+        is_sloppy: true,
+        ..RecordRef::from(&tombstone)
+    };
+    let mut offer = WireProposal::new(record, b"lineage");
+    offer.own = Some(key);
+    let message = |onward| {
+        Operation::Message(WireMessage {
+            id: Some((NODE, 1)),
+            kind: ChannelKind::Shard,
+            channel: key,
+            text: key,
+            onward,
+            is_probe: true,
+        })
+    };
+    let operations = [
+        Operation::Accept(key, offer, 4),
+        Operation::AcceptChanges(key, offer, STAMP, 4),
+        Operation::AwaitCopies(key),
+        Operation::RecallCopies(key),
+        message(Onward::Clients),
+        message(Onward::Nobody),
+        Operation::Proxy(key),
+        Operation::Gather(key),
+        Operation::Query(key, key),
+        Operation::QueryLarge(key, key),
+        Operation::List(key),
+        Operation::Watch(key),
+        Operation::Survey(SurveyTopic::Evictions),
+    ];
+    let answers = [
+        Answer::Proxy(key),
+        Answer::Surveys(key),
+        Answer::Replies(summary(), Some(key)),
+        Answer::Listed(key),
+        Answer::Watch(key),
+    ];
+    Vec::from_iter(operations.iter().map(line).chain(answers.iter().map(line)))
+}
+
+const POSITION: RecallPosition = RecallPosition {
+    session: 1,
+    number: 2,
+};
+
+fn leases() -> Vec<String> {
+    let renewal = Renewal {
+        holder: NODE,
+        ring: 4,
+        session: Some(1),
+        applied: 2,
+    };
+    let wanted = WantedGrant {
+        key: KEY,
+        with_value: false,
+        only_live: true,
+    };
+    let recalls = StandingRecalls {
+        position: POSITION,
+        keys: vec![(7, STAMP)],
+    };
+    let requests = [
+        LeaseRequest::Renew(renewal, vec![wanted]),
+        LeaseRequest::RenewStanding(StandingRenewal {
+            holder: NODE,
+            ring: 4,
+            attempt: 5,
+            applied: Some(POSITION),
+            clock: Millis(6),
+            round_trip_ms: Some(7),
+            keyspaces: [("hot:", true)].into_iter().collect(),
+        }),
+        LeaseRequest::RecallStanding(NODE, Some(recalls.clone())),
+        LeaseRequest::EndStanding(NODE, 1),
+        LeaseRequest::Settled(vec![SettledNotice {
+            hash: 7,
+            stamp: STAMP,
+            holders: vec![NODE],
+        }]),
+    ];
+    let mut lines = Vec::from_iter(requests.iter().map(payload));
+    lines.push(payload(&StandingRenewed {
+        recalls,
+        clock: HlcTime(8),
+    }));
+    lines.push(payload(&Renewed {
+        session: 1,
+        recalls: vec![(2, 7)],
+        grants: vec![Some(Granted {
+            held: Some(summary()),
+            value: Some(KEY),
+            is_long: true,
+        })],
+    }));
+    lines
+}
+
+fn marks() -> Vec<String> {
+    let own = OwnMarks {
+        copies: vec![CopyMark {
+            hash: 7,
+            number: 1,
+            holder: Some(NODE),
+        }],
+        reports: HomeReports {
+            home: NodeTag(1),
+            writer: NodeTag(2),
+            position: Some(POSITION),
+            holders: vec![(NODE, 4)],
+            keys: vec![KeyReport {
+                hash: 7,
+                held: Some(STAMP),
+                counts: true,
+                is_written: false,
+                unaware: 5,
+                recalled: None,
+            }],
+        },
+    };
+    vec![payload(&LeaseMarks {
+        recalls: vec![(NODE, 1)],
+        restarted: Some((NODE, 2)),
+        own: Some(own),
+    })]
+}
+
+fn watches() -> Vec<String> {
+    let watcher = Watcher {
+        writer: NODE,
+        round: 1,
+    };
+    let id = WatchId {
+        is_queue: true,
+        hash: 7,
+    };
+    let position = PrefixPosition {
+        log: 1,
+        next: 2,
+        issued: Duration::new(3, 4),
+    };
+    let state = Some(WatchedState {
+        stamp: STAMP,
+        kind: Some(Kind::Hash),
+        is_locked: false,
+        expires_at: Some(Millis(9)),
+    });
+    let edits = WatchEdits {
+        wanted: vec![WantedWatch {
+            key: KEY,
+            ticket: 2,
+            waits_since: Some(3),
+        }],
+        dropped: vec![(id, 4)],
+        clock: Millis(5),
+    };
+    let requests = [
+        WatchRequest::Keys(watcher, edits),
+        WatchRequest::Poll(watcher, 2, 3),
+        WatchRequest::End(watcher),
+        WatchRequest::Prefixes(vec![KEY], Some(position), true),
+    ];
+    let notice = WatchNotice {
+        id,
+        ticket: 2,
+        state,
+        is_last: true,
+    };
+    let replies = [
+        WatchReply::Keys(1, vec![state, None]),
+        WatchReply::Notices(vec![Some(notice), None]),
+        WatchReply::Changes(position, Some(vec![(KEY, state)])),
+    ];
+    let requests = requests.iter().map(payload);
+    Vec::from_iter(requests.chain(replies.iter().map(payload)))
+}
+
+fn others() -> Vec<String> {
+    vec![
+        payload(&OwnPromise {
+            held: Some(STAMP),
+            expires_at: Some(Millis(9)),
+            floor: from_wire((1, 2)),
+            results: VERSION,
+            flushes: 4,
+        }),
+        payload(&KeysRequest {
+            query: KeyQuery {
+                database: 1,
+                pattern: Some(KEY),
+                kind: None,
+            },
+            partitions: vec![PartitionId(2)],
+            from: 3,
+            count: 4,
+        }),
+        payload(&ListedKeys {
+            keys: vec![(1, KEY, summary())],
+            covered: 2,
+            until: Some(3),
+        }),
+        payload(&NodeCensus {
+            epoch: 1,
+            disk: 2,
+            sources: vec![3],
+            permits: Some(vec![NODE]),
+            has_leases: true,
+            saw_reopening: false,
+            is_proven: true,
+        }),
+    ]
+}
