@@ -43,6 +43,10 @@ pub(super) fn with_nodes(
     println!("{members} members, through nodes {doors:?}");
     with_runtime(0, move |runtime| {
         let ring = runtime.block_on(Box::pin(Deployed::start(0, members, None, settings)));
+        // A home that runs a script asks its own server about the node.
+        for node in 0..ring.spare {
+            runtime.block_on(Box::pin(ring.server(node)));
+        }
         test(&Nodes {
             runtime,
             ring,

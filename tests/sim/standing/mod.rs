@@ -150,15 +150,17 @@ fn a_home_does_not_serve_what_the_others_have_evicted_or_seen_expire() {
 }
 
 #[test]
-fn beside_the_previous_release_the_second_read_is_local_and_fills_work() {
+fn beside_the_previous_release_reads_are_local_and_fills_work() {
     const SEED: u64 = 5;
     assert!(crate::previous::is_in(SEED));
     with_ring(SEED, 3, &[], async |ring| {
         for node in 0..ring.spare {
-            ring.must(0, &format!("SET k {node}")).await;
-            sleep(SECOND / 20).await;
-            ring.must(node, "GET k").await;
-            sleep(SECOND / 20).await;
+            ring.settled(&format!("SET k {node}")).await;
+            // Only a home has its first read local.
+            if ring.proxies.contains(&node) {
+                ring.must(node, "GET k").await;
+                sleep(SECOND / 20).await;
+            }
             assert_eq!(ring.local(node, "GET k").await, Some(node.to_string()));
             let miss = ring.must(node, &format!("QUORATE FETCH f{node}")).await;
             assert_eq!(
