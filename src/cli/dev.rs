@@ -519,7 +519,10 @@ fn threads_each(nodes: u16) -> usize {
 
 /// Starts a node with its file, and perhaps one more setting.
 fn start(planned: Planned, set: Option<String>) -> anyhow::Result<Running> {
-    let log = File::create(planned.dir.join(LOG_FILE))?;
+    // It appends, so that it overwrites no line of a process that takes over from it.
+    let path = planned.dir.join(LOG_FILE);
+    let log = File::options().create(true).append(true).open(path)?;
+    log.set_len(0)?;
     let program = std::env::current_exe().context("cannot find this program")?;
     let child = Command::new(program)
         .arg("run")
