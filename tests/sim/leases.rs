@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::try_join_all;
 use quorate::command::{Change, Reply};
 use quorate::env::{Clock, SeededRng};
 use quorate::model::{Database, Level, lock};
@@ -125,13 +125,14 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
         ..Scenario::USUAL
     };
     let mut faults = Faults::new(seed, kinds.collect()).during(&scenario);
-    let (read, ..) = tokio::join!(
+    let (read, written, (), ()) = tokio::join!(
         try_join_all((0..nodes).map(|node| world.read(node))),
-        join_all((0..KEYS.len() / 2).map(|pair| world.write(pair))),
+        try_join_all((0..KEYS.len() / 2).map(|pair| world.write(pair))),
         world.flush(),
         faults.run(&world.cluster, until),
     );
-    read.map_err(|why| format!("{why}\n{:?}", faults.log))?;
+    read.and(written)
+        .map_err(|why| format!("{why}\n{:?}", faults.log))?;
     let (cluster, tally) = (
         lock(&world.cluster),
         std::mem::take(&mut *lock(&world.tally)),
@@ -149,34 +150,40 @@ impl World {
             let Some(door) = lock(&self.cluster).client_door(node) else {
                 continue;
             };
-            let key = self.below(KEYS.len());
-            let (floor, begun, incomplete) =
-                (lock(&self.keys)[key].floor, now(), door.incomplete_reads());
-            // A reader that is cut off would otherwise spend the life of its copies waiting for another key.
-            let read = tokio::time::timeout(
-                Duration::from_millis(40),
-                door.run(request(key, Action::Get)),
-            );
-            let Ok(Some(Outcome::Value(found))) = read.await else {
-                continue;
-            };
-            let found = found.map(|text| String::from_utf8_lossy(&text).parse().unwrap());
-            tracing::info!(
-                "n{node} reads {found:?} of {} in {:?}",
+            self.read_once(&door, self.below(KEYS.len()))
+                .await
+                .map_err(|why| format!("n{node} {why}"))?;
+        }
+        Ok(())
+    }
+
+    async fn read_once(&self, door: &Door, key: usize) -> Result<(), String> {
+        let (floor, begun, incomplete) =
+            (lock(&self.keys)[key].floor, now(), door.incomplete_reads());
+        // A reader that is cut off would otherwise spend the life of its copies waiting for another key.
+        let read = tokio::time::timeout(
+            Duration::from_millis(40),
+            door.run(request(key, Action::Get)),
+        );
+        let Ok(Some(Outcome::Value(found))) = read.await else {
+            return Ok(());
+        };
+        let found = found.map(|text| String::from_utf8_lossy(&text).parse().unwrap());
+        tracing::info!(
+            "a client reads {found:?} of {} in {:?}",
+            KEYS[key],
+            begun.elapsed()
+        );
+        if door.incomplete_reads() == incomplete && !self.is_fresh(key, floor, found) {
+            return Err(format!(
+                "read {found:?} of {} after {floor}, in {:?}",
                 KEYS[key],
                 begun.elapsed()
-            );
-            if door.incomplete_reads() == incomplete && !self.is_fresh(key, floor, found) {
-                return Err(format!(
-                    "n{node} read {found:?} of {} after {floor}, in {:?}",
-                    KEYS[key],
-                    begun.elapsed()
-                ));
-            }
-            let mut tally = lock(&self.tally);
-            tally.reads += 1;
-            tally.local += u64::from(now() == begun);
+            ));
         }
+        let mut tally = lock(&self.tally);
+        tally.reads += 1;
+        tally.local += u64::from(now() == begun);
         Ok(())
     }
 
@@ -194,7 +201,7 @@ impl World {
         is_fresh
     }
 
-    async fn write(&self, pair: usize) {
+    async fn write(&self, pair: usize) -> Result<(), String> {
         let mut number = 0;
         while self.pause(500).await {
             let Some(door) = self.any_door() else {
@@ -204,7 +211,12 @@ impl World {
             number += 2;
             let key = 2 * pair + self.below(2);
             Box::pin(self.write_once(&door, key, number)).await;
+            // At once, before a recall could reach the copy of its own node.
+            self.read_once(&door, key)
+                .await
+                .map_err(|why| format!("the writer {why}"))?;
         }
+        Ok(())
     }
 
     async fn write_once(&self, door: &Door, key: usize, number: u64) {
