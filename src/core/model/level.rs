@@ -11,6 +11,7 @@ use super::{Quorum, majority_u8};
 /// A named consistency level: stronger guarantees cost more replies.
 ///
 /// ```
+/// # use quorate_core::model as quorate;
 /// assert_eq!("one".parse(), Ok(quorate::Level::One));
 /// ```
 #[derive(
