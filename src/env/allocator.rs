@@ -54,6 +54,7 @@ unsafe impl GlobalAlloc for Allocator {
         }
     }
 
+    #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         // SAFETY: as for `dealloc`. The caller guarantees that the new size is valid with this alignment. Two blocks that
         // are allocated do not overlap, and both have at least the bytes that are copied.

@@ -3,18 +3,14 @@
 //! A struct has two encodings. The usual one is an array of its fields. The *named* one is a map from the names of its
 //! fields, for messages and files to which later releases may add fields anywhere.
 //!
-//! The functions are never inlined. That lets a crate use the code that one below it has generated for the same type.
+//! `rmp-serde` generates much code for each type. These functions are never inlined, which lets a crate use the code that one
+//! below it has generated for the same type. A decoder with less code per type was a tenth slower on pipelined requests.
 
-mod decoder;
-mod error;
-#[cfg(test)]
-mod tests;
-mod tokens;
-
+use rmp_serde::decode::ReadRefReader;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::decoder::Decoder;
-pub use self::error::DecodeError;
+/// Why bytes are not the encoding of the expected type.
+pub type DecodeError = rmp_serde::decode::Error;
 
 /// Appends the encoding of a value.
 #[inline(never)]
@@ -42,3 +38,26 @@ pub fn encode_named(value: &impl Serialize) -> Vec<u8> {
 pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, DecodeError> {
     Decoder::new(bytes).read()
 }
+
+/// Decodes values that follow each other.
+#[derive(Debug)]
+pub(crate) struct Decoder<'a>(rmp_serde::Deserializer<ReadRefReader<'a, [u8]>>);
+
+impl<'a> Decoder<'a> {
+    #[inline]
+    pub(crate) fn new(bytes: &'a [u8]) -> Self {
+        Self(rmp_serde::Deserializer::from_read_ref(bytes))
+    }
+
+    /// The next value.
+    #[inline(never)]
+    pub(crate) fn read<T: Deserialize<'a>>(&mut self) -> Result<T, DecodeError> {
+        // It is set before each value, because after an error the decoder does not restore its depth, which would then
+        // underflow.
+        self.0.set_max_depth(DEPTH_MAX);
+        T::deserialize(&mut self.0)
+    }
+}
+
+/// Our types have only a few levels, and deeply nested input must not exhaust the stack.
+const DEPTH_MAX: usize = 256;
