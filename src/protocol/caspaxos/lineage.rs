@@ -123,7 +123,7 @@ impl Lineage {
         self.is_flushed
     }
 
-    /// The same lineage, for the next result.
+    /// This lineage as the next result inherits it: no longer marked as flushed.
     pub(super) fn carried_on(self) -> Self {
         Self {
             is_flushed: false,
