@@ -4,7 +4,7 @@
 //! fields, for messages and files to which later releases may add fields anywhere.
 //!
 //! `rmp-serde` generates much code for each type. These functions are never inlined, which lets a crate use the code that one
-//! below it has generated for the same type. A decoder with less code per type was a tenth slower on pipelined requests.
+//! below it has generated for the same type. That code is what makes pipelined requests fast to decode.
 
 use rmp_serde::decode::ReadRefReader;
 use serde::{Deserialize, Serialize};
