@@ -18,7 +18,8 @@ use quorate_core::text::{AddressError, HostPort, RESP_PORT, SizeUnits, parse_siz
 #[command(after_help = EXAMPLES)]
 #[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
 pub struct BenchArgs {
-    /// Server to test; connections are spread over several if given as a comma-separated list
+    /// Server to test; connections are spread over several if given as a comma-separated list. For TLS, write
+    /// `rediss://HOST:PORT`
     #[arg(
         long,
         value_name = "HOST:PORT|PATH",
@@ -29,6 +30,10 @@ pub struct BenchArgs {
 
     #[command(flatten)]
     pub(super) node: crate::cli::node_name::NodeName,
+
+    /// The authority of the servers' TLS certificates, PEM [default: those of the system]
+    #[arg(long, value_name = "FILE")]
+    pub(super) ca_file: Option<PathBuf>,
 
     /// Servers to test in turns (A B A B ...) and compare with the first
     #[arg(long, value_name = "ADDR", num_args = 1..)]
@@ -171,6 +176,11 @@ pub(super) struct TargetGroup(pub(super) Vec<Target>);
 pub(super) enum Target {
     /// `HOST:PORT`.
     Tcp(String),
+    /// `rediss://HOST:PORT`.
+    Tls {
+        address: HostPort,
+        ca_file: Option<PathBuf>,
+    },
     /// The path of a Unix socket.
     Unix(PathBuf),
     /// A cluster, through the native client.
@@ -233,6 +243,13 @@ impl FromStr for Target {
         if text.contains('/') && !text.contains("://") {
             return Ok(Self::Unix(PathBuf::from(text)));
         }
+        if let Some(address) = text.strip_prefix("rediss://") {
+            let address = HostPort::parse(address, RESP_PORT).map_err(ArgError::Target)?;
+            return Ok(Self::Tls {
+                address,
+                ca_file: None,
+            });
+        }
         let address = HostPort::parse(text, RESP_PORT).map_err(ArgError::Target)?;
         Ok(Self::Tcp(address.to_string()))
     }
@@ -291,6 +308,7 @@ impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Tcp(address) => f.write_str(address),
+            Self::Tls { address, .. } => write!(f, "rediss://{address}"),
             Self::Native { seed, .. } => write!(f, "native {seed}"),
             Self::Unix(path) => write!(f, "{}", path.display()),
         }

@@ -17,6 +17,7 @@ mod report;
 mod round;
 mod scanner;
 mod socket;
+mod tls;
 mod trace;
 mod workload;
 mod zipf;
@@ -70,10 +71,16 @@ pub fn run(
             ClientAddress::Unix(path) => {
                 std::path::absolute(path)?.display().to_string().parse()?
             }
-            ClientAddress::Tcp { .. } | ClientAddress::Url(_) => {
-                anyhow::bail!("`bench` needs HOST:PORT or a Unix socket, without TLS")
-            }
+            ClientAddress::Tcp { address, .. } => format!("rediss://{address}").parse()?,
+            ClientAddress::Url(_) => anyhow::bail!(
+                "`bench` needs HOST:PORT or a Unix socket; for TLS, use --target rediss://HOST:PORT"
+            ),
         }];
+    }
+    for target in plan.groups.iter_mut().flat_map(|group| &mut group.0) {
+        if let args::Target::Tls { ca_file, .. } = target {
+            ca_file.clone_from(&args.ca_file);
+        }
     }
     // Checks all servers before the first measurement: half a comparison is useless.
     for group in &plan.groups {

@@ -10,6 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
+use tokio_rustls::client::TlsStream;
 
 use super::args::Target;
 use super::plan::Password;
@@ -87,6 +88,7 @@ impl Channel {
 #[derive(Debug)]
 pub(super) enum Socket {
     Tcp(TcpStream),
+    Tls(Box<TlsStream<TcpStream>>),
     Unix(UnixStream),
 }
 
@@ -141,6 +143,11 @@ impl Socket {
     ) -> Poll<io::Result<()>> {
         match self {
             Self::Tcp(stream) => Pin::new(stream).poll_read(context, buffer),
+            Self::Tls(stream) => {
+                // What did not fit into the socket is still in the buffer of TLS.
+                let _is_flushed = Pin::new(&mut *stream).poll_flush(context)?;
+                Pin::new(stream).poll_read(context, buffer)
+            }
             Self::Unix(stream) => Pin::new(stream).poll_read(context, buffer),
         }
     }
@@ -152,6 +159,7 @@ impl Socket {
     ) -> Poll<io::Result<usize>> {
         match self {
             Self::Tcp(stream) => Pin::new(stream).poll_write(context, bytes),
+            Self::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
             Self::Unix(stream) => Pin::new(stream).poll_write(context, bytes),
         }
     }
@@ -162,6 +170,12 @@ impl Socket {
                 let stream = TcpStream::connect(address.as_str()).await?;
                 stream.set_nodelay(true)?;
                 Ok(Self::Tcp(stream))
+            }
+            Target::Tls { address, ca_file } => {
+                let stream = TcpStream::connect(address.to_string()).await?;
+                stream.set_nodelay(true)?;
+                let stream = super::tls::secure(stream, address, ca_file.as_deref()).await?;
+                Ok(Self::Tls(Box::new(stream)))
             }
             Target::Native { .. } => Err(io::Error::from(io::ErrorKind::Unsupported).into()),
             Target::Unix(path) => Ok(Self::Unix(UnixStream::connect(path).await?)),
@@ -178,6 +192,7 @@ impl Socket {
         }
         match self {
             Self::Tcp(stream) => call(stream, &request).await,
+            Self::Tls(stream) => call(stream, &request).await,
             Self::Unix(stream) => call(stream, &request).await,
         }
     }

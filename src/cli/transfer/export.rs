@@ -104,7 +104,7 @@ fn write_file(
                 progress.computed += 1;
                 Ok(())
             }
-            Scanned::Unread(what) => bail!("it would lack {what}"),
+            Scanned::Unread(what) | Scanned::Unsearched(what) => bail!("it would lack {what}"),
             Scanned::Skipped {
                 database,
                 key,

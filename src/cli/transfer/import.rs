@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use clap::error::ErrorKind;
 
 use super::files::SavedKeys;
-use super::key_copy::Scanned;
+use super::key_copy::{Scanned, Visit};
 use super::login::{NodeAccess, ServerLogin};
 use super::progress::TransferProgress;
 use super::server::RespClient;
@@ -24,12 +25,14 @@ use quorate_command::Pattern;
     Examples:\n  quorate import redis://old-cache:6379\n  \
     quorate import rediss://old-cache:6380 --source-password-file secret --match 'session:*'\n  \
     quorate import dump.rdb\n  \
+    quorate import shard-*/dump.rdb\n  \
     ssh backups cat cache.resp.zst | quorate import -"
 )]
 pub struct ImportArgs {
-    /// The URL of a running Redis, Valkey or Sentinel; or an RDB file or an export, also compressed with gzip or zstd; or
+    /// The URL of a running Redis, Valkey or Sentinel; or RDB files and exports, also compressed with gzip or zstd; or
     /// `-` for such a file on standard input.
-    source: PathBuf,
+    #[arg(required = true)]
+    source: Vec<PathBuf>,
     /// Only keys that match this pattern, as in SCAN.
     #[arg(long = "match", value_name = "PATTERN", default_value = "*")]
     pattern: OsString,
@@ -48,6 +51,12 @@ pub struct ImportArgs {
 
 /// Runs the subcommand.
 pub fn import(args: &ImportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
+    let mut names = args.source.iter().map(|source| source.to_string_lossy());
+    let url = names.find(|name| name.contains("://"));
+    if url.is_some() && args.source.len() > 1 {
+        let message = "unexpected argument: a URL must be the only source\n";
+        return Err(clap::Error::raw(ErrorKind::UnknownArgument, message).into());
+    }
     let pattern = Pattern::new(args.pattern.as_encoded_bytes())?;
     let node = RespClient::connect(&args.node.login()?)?;
     // With the addresses swapped, it would overwrite the original.
@@ -58,9 +67,9 @@ pub fn import(args: &ImportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     );
     let evicted = evictions(&node);
     let mut target = ImportTarget::new(node, TransferProgress::new(out));
-    match args.source.to_string_lossy() {
-        url if url.contains("://") => from_server(args, &url, &mut target)?,
-        _ => from_file(&args.source, &pattern, &mut target)?,
+    match url {
+        Some(url) => from_server(args, &url, &mut target)?,
+        None => from_files(&args.source, &pattern, &mut target)?,
     }
     target.flush().context(INCOMPLETE)?;
     target.node.refresh_info()?;
@@ -109,7 +118,38 @@ fn from_server(args: &ImportArgs, url: &str, target: &mut ImportTarget<'_>) -> a
         .context(INCOMPLETE)
 }
 
-fn from_file(path: &Path, pattern: &Pattern, target: &mut ImportTarget<'_>) -> anyhow::Result<()> {
+/// Checks all files before it writes a key.
+fn from_files(
+    paths: &[PathBuf],
+    pattern: &Pattern,
+    target: &mut ImportTarget<'_>,
+) -> anyhow::Result<()> {
+    let limit = value_bytes_max(&target.node);
+    let is_wanted = |scanned: &Scanned| scanned.key().is_none_or(|key| pattern.matches(key));
+    let mut total = 0;
+    let mut count = |scanned: Scanned| {
+        total += u64::from(scanned.key().is_some() && is_wanted(&scanned));
+        Ok(())
+    };
+    let files = paths
+        .iter()
+        .map(|path| checked_file(path, limit, &mut count));
+    let files = files.collect::<anyhow::Result<Vec<_>>>()?;
+    target.progress.begin(total);
+    let mut load = |scanned| {
+        if is_wanted(&scanned) {
+            target.add(scanned)?;
+        }
+        Ok(())
+    };
+    let loaded = files
+        .iter()
+        .try_for_each(|file| file.read(limit, &mut load));
+    loaded.context(INCOMPLETE)
+}
+
+/// Opens a file, and reads it to its end.
+fn checked_file(path: &Path, limit: usize, visit: &mut Visit<'_>) -> anyhow::Result<SavedKeys> {
     let name = path.to_string_lossy();
     // It may be a mistyped URL with a password.
     ensure!(
@@ -119,22 +159,8 @@ fn from_file(path: &Path, pattern: &Pattern, target: &mut ImportTarget<'_>) -> a
     let name = if name == "-" { "standard input" } else { &name };
     let refused = || format!("nothing was imported from {name}");
     let file = SavedKeys::open(path).with_context(refused)?;
-    let limit = value_bytes_max(&target.node);
-    let is_wanted = |scanned: &Scanned| scanned.key().is_none_or(|key| pattern.matches(key));
-    let mut total = 0;
-    let checked = file.read(limit, &mut |scanned| {
-        total += u64::from(scanned.key().is_some() && is_wanted(&scanned));
-        Ok(())
-    });
-    checked.with_context(refused)?;
-    target.progress.begin(total);
-    let loaded = file.read(limit, &mut |scanned| {
-        if is_wanted(&scanned) {
-            target.add(scanned)?;
-        }
-        Ok(())
-    });
-    loaded.context(INCOMPLETE)
+    file.read(limit, visit).with_context(refused)?;
+    Ok(file)
 }
 
 const INCOMPLETE: &str = "the import is incomplete, and is safe to run again";

@@ -9,6 +9,8 @@ pub(super) enum Scanned {
     Computed,
     /// Something other than one key was left out: what, and why.
     Unread(String),
+    /// A place that could not be searched, and may be empty: which, and why.
+    Unsearched(String),
     Skipped {
         database: u32,
         key: Vec<u8>,
@@ -21,7 +23,7 @@ impl Scanned {
     pub(super) fn key(&self) -> Option<&[u8]> {
         match self {
             Self::Copy(KeyCopy { key, .. }) | Self::Skipped { key, .. } => Some(key),
-            Self::Computed | Self::Unread(_) => None,
+            Self::Computed | Self::Unread(_) | Self::Unsearched(_) => None,
         }
     }
 }
@@ -35,8 +37,14 @@ pub(super) struct KeyCopy {
     pub(super) key: Vec<u8>,
     /// Unix time in milliseconds.
     pub(super) expires_at: Option<u64>,
-    /// Each is encoded as RESP.
-    pub(super) commands: Vec<(Verb, Vec<u8>)>,
+    pub(super) commands: Vec<(Verb, Arguments)>,
+}
+
+/// The words of a command after its key. A long key is not held once for each of many commands.
+pub(super) struct Arguments {
+    count: usize,
+    /// As RESP.
+    encoded: Vec<u8>,
 }
 
 impl KeyCopy {
@@ -51,8 +59,20 @@ impl KeyCopy {
 
     /// Adds a command with these arguments after the key.
     pub(super) fn push(&mut self, verb: Verb, args: &[&[u8]]) {
-        let words = [&[verb.name().as_bytes(), &self.key[..]][..], args].concat();
-        self.commands.push((verb, encoded(&words)));
+        let arguments = Arguments {
+            count: args.len(),
+            encoded: framed(Vec::new(), args),
+        };
+        self.commands.push((verb, arguments));
+    }
+
+    /// One of its commands, as RESP.
+    pub(super) fn encode(&self, command: &(Verb, Arguments)) -> Vec<u8> {
+        let (verb, arguments) = command;
+        let header = format!("*{}\r\n", arguments.count + 2).into_bytes();
+        let mut command = framed(header, &[verb.name().as_bytes(), &self.key]);
+        command.extend_from_slice(&arguments.encoded);
+        command
     }
 
     /// Adds a string, or one of its siblings. The expiry must be known by now.
@@ -112,7 +132,8 @@ impl KeyCopy {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.commands.iter().map(|(_, command)| command.len()).sum()
+        let arguments = self.commands.iter().map(|(_, of)| of.encoded.len());
+        self.key.len() + arguments.sum::<usize>()
     }
 
     pub(super) fn skipped(self, reason: String) -> Scanned {
@@ -177,13 +198,18 @@ impl Verb {
 
 /// A command as RESP.
 pub(super) fn encoded(words: &[&[u8]]) -> Vec<u8> {
-    let framed = |length: usize| length.max(1).ilog10() as usize + "$0\r\n\r\n".len();
-    let bytes: usize = words
-        .iter()
-        .map(|word| framed(word.len()) + word.len())
-        .sum();
-    let mut command = Vec::with_capacity(framed(words.len()) + bytes);
-    write!(command, "*{}\r\n", words.len()).expect("a vector grows");
+    framed(format!("*{}\r\n", words.len()).into_bytes(), words)
+}
+
+/// Appends words to the beginning of a command.
+fn framed(mut command: Vec<u8>, words: &[&[u8]]) -> Vec<u8> {
+    let overhead = |length: usize| length.max(1).ilog10() as usize + "$0\r\n\r\n".len();
+    command.reserve_exact(
+        words
+            .iter()
+            .map(|word| overhead(word.len()) + word.len())
+            .sum(),
+    );
     for word in words {
         write!(command, "${}\r\n", word.len()).expect("a vector grows");
         command.extend_from_slice(word);

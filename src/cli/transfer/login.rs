@@ -137,6 +137,11 @@ impl ServerLogin {
                 || error.to_string().contains("corrupt message");
             let why = if has_tls && is_unanswered {
                 format!("it does not answer with TLS, so try redis:// ({error})")
+            } else if error.to_string().contains("UnknownIssuer") {
+                format!(
+                    "its certificate is signed by an authority that is not known here: name that with --ca-file for a node, \
+                     or with --source-ca-file for the source of an import ({error})"
+                )
             } else {
                 error.to_string()
             };

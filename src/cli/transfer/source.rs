@@ -125,7 +125,7 @@ fn open_databases(server: &mut RespClient, visit: &mut Visit<'_>) -> anyhow::Res
         }
     }
     if !denied.is_empty() {
-        visit(Scanned::Unread(format!(
+        visit(Scanned::Unsearched(format!(
             "any keys in the databases {denied:?}: the user may not run SELECT"
         )))?;
     }

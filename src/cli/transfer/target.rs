@@ -39,7 +39,11 @@ impl<'a> ImportTarget<'a> {
                 self.progress.computed += 1;
                 return Ok(());
             }
-            Scanned::Unread(what) => return self.progress.list(&what),
+            Scanned::Unsearched(what) => return self.progress.list(&what),
+            Scanned::Unread(what) => {
+                self.progress.skipped += 1;
+                return self.progress.list(&what);
+            }
             Scanned::Skipped {
                 database,
                 key,
@@ -83,18 +87,25 @@ impl<'a> ImportTarget<'a> {
             commands.extend(
                 copy.commands
                     .iter()
-                    .map(|(verb, command)| (*verb, place, command)),
+                    .map(|command| (command.0, place, command)),
             );
         }
         // A node runs commands of one kind at the same time, and different kinds one after the other.
         commands.sort_by_key(|(verb, ..)| *verb);
-        let replies = self.node.pipeline(&Vec::from_iter(
-            commands.iter().map(|(.., command)| command),
-        ))?;
         let mut refusals = BTreeMap::new();
-        for ((_, place, _), reply) in commands.into_iter().zip(replies) {
-            if let Some(refusal) = ServerRefusal::of(&reply) {
-                refusals.entry(place).or_insert(refusal);
+        let mut commands = commands.into_iter().peekable();
+        while commands.peek().is_some() {
+            let mut places = Vec::new();
+            let mut encoded = Vec::new();
+            let mut bytes = 0;
+            while let Some((_, place, command)) = commands.next_if(|_| bytes < 2 * BATCH_BYTES) {
+                places.push(place);
+                bytes += encoded.push_mut(pending[place].encode(command)).len();
+            }
+            for (place, reply) in places.into_iter().zip(self.node.pipeline(&encoded)?) {
+                if let Some(refusal) = ServerRefusal::of(&reply) {
+                    refusals.entry(place).or_insert(refusal);
+                }
             }
         }
         let mut result = Ok(());

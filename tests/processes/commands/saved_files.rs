@@ -84,6 +84,209 @@ fn rdb_files_of_each_server_give_equal_data() {
     }
 }
 
+/// Regression test: after an entry of 16,383 bytes, the next one was misread.
+#[test]
+#[ignore = "slow: real processes"]
+fn sizes_around_every_boundary_of_every_encoding_are_read_exactly() {
+    let cluster = Cluster::start(1, &[LONG_TIMEOUT, FEW_PARTITIONS]);
+    let node = &mut cluster.connect(0);
+    for server in [
+        Redis::installed("redis-6/bin/redis-server", &[]),
+        Redis::start(),
+        Redis::installed("redis-8/bin/redis-server", &[]),
+        Redis::valkey(&[]),
+    ] {
+        let Some(server) = server else {
+            skipped("boundaries of RDB encodings", "a server is not installed");
+            continue;
+        };
+        let source = &mut connect(&server.address);
+        let keys = fill_boundaries(source);
+        run::<()>(node, "FLUSHALL");
+        let text = succeeds(&cluster, 0, &format!("import {}", save(source)));
+        assert!(text.contains(" 0 skipped"), "{text}");
+        for (key, read) in keys {
+            let [theirs, ours] = [&mut *source, &mut *node].map(|server| {
+                let mut items: Vec<Vec<u8>> = run(server, &read.replace("KEY", &key));
+                if !key.starts_with("list") {
+                    items.sort_unstable();
+                }
+                items
+            });
+            assert!(theirs == ours && !ours.is_empty(), "{key}");
+        }
+    }
+}
+
+/// Stores packed collections with strings, numbers and counts at which an encoding changes. Returns their keys, each with the
+/// command that reads it.
+fn fill_boundaries(server: &mut Connection) -> Vec<(String, &'static str)> {
+    for setting in [
+        "hash-max-ziplist",
+        "zset-max-ziplist",
+        "set-max-listpack",
+        "set-max-intset",
+    ] {
+        for limit in ["value", "entries"] {
+            // Not every server has all of them.
+            let set = redis::cmd("CONFIG")
+                .arg(("SET", format!("{setting}-{limit}"), 3_000_000))
+                .exec(server);
+            assert!(set.is_ok() || setting.starts_with("set"), "{set:?}");
+        }
+    }
+    run::<()>(server, "CONFIG SET list-max-ziplist-size -5");
+    let lengths = [64, 128, 254, 4_096, 16_384]
+        .into_iter()
+        .flat_map(|edge| edge - 12..edge + 2);
+    let lengths = lengths.chain([0, 1, 2_097_145, 2_097_146, 2_097_147]);
+    let mut groups = Vec::from_iter(
+        lengths.map(|length| vec!["x".repeat(length), "b".to_owned(), "job-2".to_owned()]),
+    );
+    for bits in [3, 4, 7, 12, 15, 23, 31, 63] {
+        let around = [-1, 1]
+            .into_iter()
+            .flat_map(|sign| (-1..=1).map(move |step| sign * (1_i128 << bits) + step));
+        groups.push(around.clone().map(|number| number.to_string()).collect());
+        let inside = around.filter(|number| (-(1 << bits)..1 << bits).contains(number));
+        groups.push(inside.map(|number| number.to_string()).collect());
+    }
+    groups.push((0..14).map(|number| number.to_string()).collect());
+    let mut keys = Vec::new();
+    for (number, items) in groups.iter().enumerate() {
+        let [list, set, hash, sorted] =
+            ["list", "set", "hash", "sorted"].map(|kind| format!("{kind}:{number}"));
+        let mut pipeline = redis::pipe();
+        pipeline.rpush(&list, items).sadd(&set, items);
+        for (place, item) in items.iter().enumerate() {
+            pipeline
+                .hset(&hash, format!("f{place}"), item)
+                .zadd(&sorted, item, place);
+        }
+        pipeline.exec(server).unwrap();
+        keys.extend([
+            (list, "LRANGE KEY 0 -1"),
+            (set, "SMEMBERS KEY"),
+            (hash, "HGETALL KEY"),
+            (sorted, "ZRANGE KEY 0 -1 WITHSCORES"),
+        ]);
+    }
+    // The count of a packed collection has two bytes. To grow a hash beyond that takes the servers half a minute.
+    run::<()>(server, "CONFIG SET list-max-ziplist-size 100000");
+    run::<()>(server, "CONFIG SET list-compress-depth 1");
+    let () = server
+        .rpush(
+            "list:many",
+            Vec::from_iter((0..70_000).map(|number| number % 10)),
+        )
+        .unwrap();
+    keys.push(("list:many".to_owned(), "LRANGE KEY 0 -1"));
+    keys
+}
+
+fn write_unusual_files(dir: &std::path::Path) {
+    let string = |bytes: &[u8]| {
+        [
+            &[0x80][..],
+            &u32::try_from(bytes.len()).unwrap().to_be_bytes(),
+            bytes,
+        ]
+        .concat()
+    };
+    let write = |name: &str, header: &[u8], record: &[&[u8]]| {
+        fs::write(
+            dir.join(name),
+            [header, &record.concat(), b"\xff\0\0\0\0\0\0\0\0"].concat(),
+        )
+        .unwrap();
+    };
+    write(
+        "a.rdb",
+        b"REDIS0009",
+        &[b"\x09\x03old", &string(b"\x01\x01f\x01\0v\xff")],
+    );
+    // A ziplist with more entries than its count holds.
+    let mut entries = Vec::new();
+    let mut last = 0;
+    for number in 0..80_000 {
+        let entry = [
+            &[if number == 0 { 0 } else { 7 }, 5][..],
+            format!("{number:05}").as_bytes(),
+        ]
+        .concat();
+        last = 10 + entries.len();
+        entries.extend(entry);
+    }
+    let [all, last] =
+        [entries.len() + 11, last].map(|bytes| u32::try_from(bytes).unwrap().to_le_bytes());
+    write(
+        "b.rdb",
+        b"REDIS0009",
+        &[
+            b"\x0d\x04many",
+            &string(&[&all[..], &last, b"\xff\xff", &entries, b"\xff"].concat()),
+        ],
+    );
+    write("base.rdb", b"REDIS0011", &[b"\xfa\x08aof-base\x011"]);
+    let field = |number: u32| {
+        [
+            string(number.to_string().as_bytes()),
+            b"\x01v".to_vec(),
+            9_000_000_000_000_u64.to_le_bytes().to_vec(),
+        ]
+        .concat()
+    };
+    let fields = Vec::from_iter((0..20_000).flat_map(field));
+    write(
+        "timed.rdb",
+        b"VALKEY080",
+        &[
+            b"\x16",
+            &string(&[b'k'; 30_000]),
+            b"\x80",
+            &20_000_u32.to_be_bytes(),
+            &fields,
+        ],
+    );
+    let mut long = zstd::Encoder::new(Vec::new(), 0).unwrap();
+    long.window_log(31).unwrap();
+    long.write_all(&fs::read(dir.join("a.rdb")).unwrap())
+        .unwrap();
+    fs::write(dir.join("a.zst"), long.finish().unwrap()).unwrap();
+}
+
+/// Regression test: these were called damaged, or ran the importer out of memory.
+#[test]
+#[ignore = "slow: real processes"]
+fn unusual_but_good_files_are_imported() {
+    let cluster = Cluster::start(1, &[LONG_TIMEOUT, FEW_PARTITIONS]);
+    let node = &mut cluster.connect(0);
+    let (dir, _) = temporary("");
+    write_unusual_files(dir.path());
+    for (line, part) in [
+        (
+            "! $Q import a.rdb missing.rdb $NODE",
+            "nothing was imported from missing.rdb",
+        ),
+        ("$Q import a.rdb b.rdb $NODE", "imported 2 keys"),
+        ("cat a.rdb b.rdb | $Q import - $NODE", "imported 2 keys"),
+        ("$Q import a.zst $NODE", "imported 1 keys"),
+        ("$Q import base.rdb $NODE", "0 keys, 1 skipped"),
+        (
+            "ulimit -d 300000; $Q import timed.rdb --match none $NODE",
+            "imported 0 keys",
+        ),
+    ] {
+        let (text, is_done) = shell(
+            &cluster,
+            &format!("cd {} || exit; {line}", dir.path().display()),
+        );
+        assert!(is_done && text.contains(part), "{line}: {text}");
+    }
+    assert_eq!(node.hget("old", "f"), Ok("v".to_owned()));
+    assert_eq!(node.hlen("many"), Ok(40_000));
+}
+
 #[test]
 #[ignore = "slow: real processes"]
 fn a_truncated_or_damaged_rdb_file_is_refused_before_anything_is_written() {

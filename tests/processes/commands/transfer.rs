@@ -266,6 +266,12 @@ fn tls_and_passwords_work_on_both_sides_and_no_password_is_shown() {
     fails(&cluster, &format!("{import} {url}"), "certificate");
     fails(
         &cluster,
+        &format!("import --password-file {password} {url}"),
+        "--ca-file",
+    );
+    assert_bench_connects(&cluster.nodes[0].resp, cert);
+    fails(
+        &cluster,
         &format!("{trusting} {}", url.replace('@', "x@")),
         "authentication",
     );
@@ -701,6 +707,23 @@ pub(super) fn succeeds(cluster: &Cluster, node: usize, line: &str) -> String {
     let (text, is_done) = transfer(cluster, node, line);
     assert!(is_done, "{line}: {text}");
     text
+}
+
+fn assert_bench_connects(url: &str, ca_file: &str) {
+    let bench = format!(
+        "bench --target {url} --ca-file {ca_file} --keys 100 --connections 2 --duration 200ms --warmup 0s"
+    );
+    let mut program = crate::common::program();
+    let output = program
+        .args(bench.split(' '))
+        .env("QUORATE_BENCH_PASSWORD", SECRET)
+        .output()
+        .unwrap();
+    assert_eq!(
+        output.status.success(),
+        cfg!(feature = "bench"),
+        "{output:?}"
+    );
 }
 
 pub(super) fn fails(cluster: &Cluster, line: &str, reason: &str) {

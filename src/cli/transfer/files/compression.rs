@@ -36,7 +36,7 @@ impl Compression {
     }
 }
 
-/// The content of a file that may be compressed. zstd refuses windows above 128 MiB.
+/// The content of a file that may be compressed. It takes as much memory as the window of a zstd file, at most 2 GiB.
 pub(super) fn unpacked<'a>(mut file: impl Read + 'a) -> anyhow::Result<Box<dyn Read + 'a>> {
     let head = head_of(&mut file)?;
     let compression = Compression::of(&head);
@@ -44,7 +44,11 @@ pub(super) fn unpacked<'a>(mut file: impl Read + 'a) -> anyhow::Result<Box<dyn R
     Ok(match compression {
         None => Box::new(whole),
         Some(Compression::Gzip) => Box::new(MultiGzDecoder::new(whole)),
-        Some(Compression::Zstd) => Box::new(zstd::Decoder::new(whole)?),
+        Some(Compression::Zstd) => {
+            let mut decoder = zstd::Decoder::new(whole)?;
+            decoder.window_log_max(31)?;
+            Box::new(decoder)
+        }
     })
 }
 

@@ -36,7 +36,7 @@ impl<W: Write> ExportWriter<W> {
         }
         copy.commands
             .iter()
-            .try_for_each(|(_, command)| self.write(command))
+            .try_for_each(|command| self.write(&copy.encode(command)))
     }
 
     pub(in crate::cli::transfer) fn finish(mut self) -> anyhow::Result<W> {

@@ -1,7 +1,6 @@
 //! Skips what Quorate does not hold. An RDB file has no lengths for values, so their structure has to be followed.
 
-use ::rdb::constants::{encoding_type as types, module_op_code};
-
+use super::codes::{module_op_code, types};
 use super::primitives::RdbInput;
 use crate::cli::transfer::files::input::damaged;
 

@@ -1,28 +1,50 @@
 //! RDB files of Redis and Valkey.
 //!
-//! The crate `rdb` unpacks compressed strings and the compact encodings of collections. The file itself is read here, because
-//! that crate holds values of any size, drops the expiry of hash fields, skips some keys silently, checks no checksum and
-//! does not know Valkey 9.
+//! They are read here, because no crate limits the size of values, keeps the expiry of hash fields, verifies the redundant
+//! lengths and the checksum, and knows Valkey 9.
 
+mod codes;
 mod foreign;
+mod packed;
 mod primitives;
 mod values;
 
-use std::io::BufRead;
+use std::io::{BufRead, Read};
 
-use ::rdb::constants::op_code;
 use anyhow::{anyhow, bail};
 
+use self::codes::op_code;
 use self::primitives::{Dialect, RdbInput};
 use super::input::{LOAD_IT, NAME_BYTES_MAX, damaged};
 use crate::cli::transfer::key_copy::{KeyCopy, Scanned, Visit};
 
-/// Visits the keys of a file. A value is skipped as soon as its declared lengths exceed the limit.
+/// Visits the keys of a file, or of several that follow each other. A value is skipped as soon as its declared lengths exceed
+/// the limit.
 pub(super) fn read(
     input: &mut dyn BufRead,
     value_bytes_max: usize,
     visit: &mut Visit<'_>,
 ) -> anyhow::Result<()> {
+    let mut head = Vec::new();
+    loop {
+        let next = read_one(
+            &mut head.as_slice().chain(&mut *input),
+            value_bytes_max,
+            visit,
+        )?;
+        if next.is_empty() {
+            return Ok(());
+        }
+        head = next;
+    }
+}
+
+/// Returns what it has read of the next file.
+fn read_one(
+    input: &mut dyn BufRead,
+    value_bytes_max: usize,
+    visit: &mut Visit<'_>,
+) -> anyhow::Result<Vec<u8>> {
     let mut input = RdbInput::open(input)?;
     let mut database = 0;
     let mut expires_at = None;
@@ -72,11 +94,15 @@ pub(super) fn read(
     }
 }
 
-fn finish(input: RdbInput<'_>) -> anyhow::Result<()> {
-    match &input.finish()?[..] {
-        [] => Ok(()),
-        // `redis-cli --rdb -` leaves the mark with which a replica finds the end.
-        mark if mark.len() == 40 && mark.iter().all(u8::is_ascii_hexdigit) => Ok(()),
+fn finish(input: RdbInput<'_>) -> anyhow::Result<Vec<u8>> {
+    let rest = input.finish()?;
+    // `redis-cli --rdb -` leaves the mark with which a replica finds the end.
+    let marked = rest.split_at_checked(MARK_BYTES);
+    let marked = marked.filter(|(mark, _)| mark.iter().all(u8::is_ascii_hexdigit));
+    match marked.map_or(&rest[..], |(_, after)| after) {
+        next if next.is_empty() || next.starts_with(b"REDIS0") || next.starts_with(b"VALKEY0") => {
+            Ok(next.to_vec())
+        }
         [b'*' | b'#', ..] => {
             bail!("it is an append-only file that begins with a snapshot: {LOAD_IT}")
         }
@@ -94,6 +120,7 @@ fn unknown(code: u8, input: &RdbInput<'_>) -> anyhow::Error {
     }
 }
 
+const MARK_BYTES: usize = 40;
 const AUX_BYTES_MAX: usize = 64;
 const FUNCTIONS: &str = "a library of functions: they are not supported";
 const LATER_WRITES: &str =

@@ -2,10 +2,9 @@
 
 use std::io::BufRead;
 
-use ::rdb::constants::{encoding, encoding_type};
-use ::rdb::{RdbDecoder, RdbValue, Simple};
 use crc::{CRC_64_REDIS, Crc, Digest, Table};
 
+use super::codes::encoding;
 use crate::cli::transfer::files::input::{CheckedInput, Checksum, damaged};
 
 /// The two projects have given the same numbers to different things.
@@ -146,41 +145,13 @@ impl<'a> RdbInput<'a> {
         if length.max(stored) > bytes_max as u64 {
             return self.skip(stored).map(|()| None);
         }
-        let lengths = [
-            &[LZF_PREFIX][..],
-            &long_length(stored),
-            &long_length(length),
-        ]
-        .concat();
-        match decode(encoding_type::STRING, &lengths, &self.input.bytes(stored)?)? {
-            RdbValue::String { value, .. } if value.len() as u64 == length => Ok(Some(value)),
+        let packed = self.input.bytes(stored)?;
+        let value = usize::try_from(length)
+            .ok()
+            .filter(|_| length <= stored * LZF_RATIO_MAX);
+        match value.map(|length| lzf::decompress(&packed, length)) {
+            Some(Ok(value)) if value.len() as u64 == length => Ok(Some(value)),
             _ => Err(damaged("a compressed string has a wrong length")),
-        }
-    }
-}
-
-/// The compact encodings. Each is one string with all items.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Packing {
-    Intset,
-    Listpack,
-    Ziplist,
-}
-
-impl Packing {
-    /// The items, with numbers as text.
-    pub(super) fn unpack(self, packed: &[u8]) -> anyhow::Result<Vec<Vec<u8>>> {
-        // As the types whose items are returned as they are.
-        let value_type = match self {
-            Self::Intset => encoding_type::SET_INTSET,
-            Self::Listpack => encoding_type::SET_LIST_PACK,
-            Self::Ziplist => encoding_type::LIST_ZIPLIST,
-        };
-        match decode(value_type, &long_length(packed.len() as u64), packed)? {
-            RdbValue::Set { members: items, .. } | RdbValue::List { values: items, .. } => {
-                Ok(items)
-            }
-            _ => Err(damaged("a collection has another type")),
         }
     }
 }
@@ -191,24 +162,9 @@ impl Checksum for Crc64 {
     }
 }
 
-/// The crate reads only whole files, so it gets one with a single value, whose key is empty.
-fn decode(value_type: u8, prefix: &[u8], value: &[u8]) -> anyhow::Result<RdbValue> {
-    let head = [&b"REDIS0011"[..], &[value_type, 0], prefix].concat();
-    let file = std::io::Read::chain(head.as_slice(), value);
-    let first = RdbDecoder::new(file, Simple::default()).map(|mut items| items.next());
-    // Its messages may quote the value.
-    let Ok(Some(Ok(value))) = first else {
-        return Err(damaged("a value cannot be unpacked"));
-    };
-    Ok(value)
-}
-
-fn long_length(length: u64) -> Vec<u8> {
-    [&[0x81][..], &length.to_be_bytes()].concat()
-}
-
 /// Of Redis 8.8 and of Valkey 9.1.
 const REDIS_VERSION: u32 = 14;
 const VALKEY_VERSION: u32 = 80;
 const CHECKSUM_SINCE: u32 = 5;
-const LZF_PREFIX: u8 = 0xc3;
+/// Three bytes of LZF stand for at most 264.
+const LZF_RATIO_MAX: u64 = 88;

@@ -1,9 +1,9 @@
 //! The values of an RDB file, in each of their encodings.
 
-use ::rdb::constants::encoding_type as types;
-
+use super::codes::types;
 use super::foreign::{self, ARRAY, STREAM_5};
-use super::primitives::{Dialect, Packing, RdbInput};
+use super::packed::Packing;
+use super::primitives::{Dialect, RdbInput};
 use crate::cli::transfer::files::input::damaged;
 use crate::cli::transfer::key_copy::{KeyCopy, PAGE_BYTES, PAGE_ITEMS_MAX, Scanned, Verb};
 
@@ -66,6 +66,7 @@ const fn layout(code: u8, dialect: Dialect) -> Option<Layout> {
         (types::HASH, _) => Layout::Plain(Verb::SetFields),
         (types::ZSET, _) => Layout::Scores { is_binary: false },
         (types::ZSET_2, _) => Layout::Scores { is_binary: true },
+        (types::HASH_ZIPMAP, _) => Layout::Packed(Verb::SetFields, Packing::Zipmap),
         (types::SET_INTSET, _) => Layout::Packed(Verb::AddMembers, Packing::Intset),
         (types::LIST_ZIPLIST, _) => Layout::Packed(Verb::Push, Packing::Ziplist),
         (types::ZSET_ZIPLIST, _) => Layout::Packed(Verb::AddScores, Packing::Ziplist),

@@ -1,0 +1,62 @@
+//! The numbers that stand for things in an RDB file.
+
+/// Records that are no keys.
+pub(super) mod op_code {
+    pub(in super::super) const KEY_META: u8 = 243;
+    pub(in super::super) const SLOT_INFO: u8 = 244;
+    pub(in super::super) const FUNCTION2: u8 = 245;
+    pub(in super::super) const MODULE_AUX: u8 = 247;
+    pub(in super::super) const IDLE: u8 = 248;
+    pub(in super::super) const FREQ: u8 = 249;
+    pub(in super::super) const AUX: u8 = 250;
+    pub(in super::super) const RESIZEDB: u8 = 251;
+    pub(in super::super) const EXPIRETIME_MS: u8 = 252;
+    pub(in super::super) const EXPIRETIME: u8 = 253;
+    pub(in super::super) const SELECTDB: u8 = 254;
+    pub(in super::super) const EOF: u8 = 255;
+}
+
+/// The types of values, each with its encoding. From 22 on, Redis and Valkey differ.
+pub(super) mod types {
+    pub(in super::super) const STRING: u8 = 0;
+    pub(in super::super) const LIST: u8 = 1;
+    pub(in super::super) const SET: u8 = 2;
+    pub(in super::super) const ZSET: u8 = 3;
+    pub(in super::super) const HASH: u8 = 4;
+    pub(in super::super) const ZSET_2: u8 = 5;
+    pub(in super::super) const MODULE_2: u8 = 7;
+    pub(in super::super) const HASH_ZIPMAP: u8 = 9;
+    pub(in super::super) const LIST_ZIPLIST: u8 = 10;
+    pub(in super::super) const SET_INTSET: u8 = 11;
+    pub(in super::super) const ZSET_ZIPLIST: u8 = 12;
+    pub(in super::super) const HASH_ZIPLIST: u8 = 13;
+    pub(in super::super) const LIST_QUICKLIST: u8 = 14;
+    pub(in super::super) const STREAM_LIST_PACKS: u8 = 15;
+    pub(in super::super) const HASH_LIST_PACK: u8 = 16;
+    pub(in super::super) const ZSET_LIST_PACK: u8 = 17;
+    pub(in super::super) const LIST_QUICKLIST_2: u8 = 18;
+    pub(in super::super) const STREAM_LIST_PACKS_2: u8 = 19;
+    pub(in super::super) const SET_LIST_PACK: u8 = 20;
+    pub(in super::super) const STREAM_LIST_PACKS_3: u8 = 21;
+    pub(in super::super) const HASH_METADATA: u8 = 24;
+    pub(in super::super) const HASH_LIST_PACK_EX: u8 = 25;
+    pub(in super::super) const STREAM_LIST_PACKS_4: u8 = 26;
+}
+
+/// The fields of a module's value.
+pub(super) mod module_op_code {
+    pub(in super::super) const EOF: u64 = 0;
+    pub(in super::super) const SINT: u64 = 1;
+    pub(in super::super) const UINT: u64 = 2;
+    pub(in super::super) const FLOAT: u64 = 3;
+    pub(in super::super) const DOUBLE: u64 = 4;
+    pub(in super::super) const STRING: u64 = 5;
+}
+
+/// Strings that are not stored as they are.
+pub(super) mod encoding {
+    pub(in super::super) const INT8: u64 = 0;
+    pub(in super::super) const INT16: u64 = 1;
+    pub(in super::super) const INT32: u64 = 2;
+    pub(in super::super) const LZF: u64 = 3;
+}
