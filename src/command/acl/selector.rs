@@ -80,7 +80,14 @@ impl Selector {
 
     /// What it denies first, and the position of that word.
     pub(super) fn denies(&self, kind: CommandKind, args: Args<'_>) -> Option<(Denied, usize)> {
-        if !self.commands.allows(kind, args) {
+        // An export lists the names of all keys, as `SCAN` does.
+        let lists_keys = kind == CommandKind::Quorate
+            && args
+                .get(1)
+                .is_some_and(|name| name.eq_ignore_ascii_case(b"export"));
+        if !self.commands.allows(kind, args)
+            || (lists_keys && !self.commands.has(CommandKind::Scan))
+        {
             return Some((Denied::Command, 0));
         }
         if let Some((place, _)) = needs::keys(kind, args)

@@ -306,7 +306,7 @@ fn log_in(address: &str, user: &str) -> Connection {
     connection
 }
 
-pub(super) fn call(connection: &mut Connection, request: &str) -> String {
+pub(crate) fn call(connection: &mut Connection, request: &str) -> String {
     let packed = redis::Cmd::new()
         .arg(Vec::from_iter(request.split(' ')))
         .get_packed_command();
@@ -316,7 +316,7 @@ pub(super) fn call(connection: &mut Connection, request: &str) -> String {
 
 /// Sends requests that are separated by `;`, and checks a part of the last reply.
 #[track_caller]
-pub(super) fn expect(connection: &mut Connection, requests: &str, part: &str) {
+pub(crate) fn expect(connection: &mut Connection, requests: &str, part: &str) {
     let replies = Vec::from_iter(requests.split(';').map(|request| call(connection, request)));
     assert!(
         replies.last().unwrap().contains(part),

@@ -4,6 +4,9 @@ use super::{Doctor, Finding, quantity};
 use quorate_core::model::Database;
 use quorate_core::text::excerpt;
 
+/// What stands before the name of a key in the finding.
+pub(in crate::admin) const EXAMPLE: &str = ", such as ";
+
 impl Doctor {
     pub(super) fn queues(&self) -> Option<Finding> {
         let replica = &self.status.replica;
@@ -13,7 +16,7 @@ impl Doctor {
         Some(Finding::warning(
             "queues",
             format!(
-                "clients wait for elements of {} that can be evicted, such as `{}`",
+                "clients wait for elements of {} that can be evicted{EXAMPLE}`{}`",
                 quantity(keys.len(), "key"),
                 excerpt(&example)
             ),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::admin::doctor::{Doctor, Finding, Severity};
+use crate::admin::doctor::{Doctor, Finding, Severity, queues};
 use quorate_core::model::lock;
 
 /// Examines the node while it has viewers: one examination at a time, with a pause after each.
@@ -65,8 +65,13 @@ impl Checkup {
     }
 }
 
-/// An error in a file may quote that file, and the page needs no login.
+/// The page needs no login, so it shows no key, and no error that may quote a file.
 fn without_quotes(mut finding: Finding) -> Finding {
+    if finding.check == "queues"
+        && let Some((what, _key)) = finding.found.split_once(queues::EXAMPLE)
+    {
+        finding.found = format!("{what}; `quorate doctor` names one");
+    }
     if finding.severity == Severity::Problem
         && matches!(finding.check.as_str(), "configuration" | "certificates")
         && let Some((what, _error)) = finding.found.split_once(": ")

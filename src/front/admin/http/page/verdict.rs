@@ -27,6 +27,7 @@ impl RingVerdict {
             Some(
                 NotReady::Alone { .. }
                 | NotReady::CutOff
+                | NotReady::Refused(_)
                 | NotReady::ClockRefused { .. }
                 | NotReady::ClockWrong(_),
             ) => (Severity::Problem, "Outage: requests fail"),
