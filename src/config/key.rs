@@ -34,9 +34,10 @@ pub(super) fn is_reloadable(key: &str) -> bool {
     RELOADABLE.contains(&key)
 }
 
-pub(super) const RELOADABLE: [&str; 39] = [
+pub(super) const RELOADABLE: [&str; 40] = [
     "notify_keyspace_events",
     "zone",
+    "fallback_zone",
     "weight",
     "ca_file",
     "cert_file",

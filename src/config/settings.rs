@@ -41,6 +41,10 @@ settings! {
         /// characters, as a host may have, is shortened with a hash.
         pub zone: String = "", like "zone-a", check rules::zone;
 
+        /// The zone of this node if `zone` is empty. The Helm chart sets the name of the host here,
+        /// for clusters that do not label their pods with a zone.
+        pub fallback_zone: String = "", like "host-1", check rules::zone;
+
         /// How much data this node holds, relative to the other nodes: a node with weight 2 holds
         /// about twice as much as a node with weight 1.
         pub weight: u32 = 1, like 2, within 1 to 1000;
@@ -161,8 +165,9 @@ settings! {
         /// data is copied first.
         pub on_shutdown: OnShutdown = "stay", like "leave";
 
-        /// How long a stop with `on_shutdown = "leave"` waits until the other nodes have copied the data.
-        /// After that the node stops all the same, and the others copy the rest from each other.
+        /// How long a stop waits until the other nodes have copied this node's data: with
+        /// `on_shutdown = "leave"`, or because other homes are still syncing. After that the node
+        /// warns, and stops all the same.
         pub leave_timeout: Duration = "30s", like "10m", within "0s" to "1d";
 
         /// A node that cannot be reached for this long is removed from the ring. "0s": never. Only for

@@ -8,6 +8,12 @@ layout: proxy
 # The name in all certificates.
 cluster: quorate
 
+# What members and proxies take as their zone. The copies of a key go to different zones.
+#   label: the pod's label topology.kubernetes.io/zone, which Kubernetes sets since 1.35. Without it, the host's name.
+#   host:  the host's name.
+#   auto:  `label` if each member has a host of its own (the layout proxy with members.onePerHost), otherwise `host`.
+zones: auto
+
 image:
   # Build it with deploy/Dockerfile, and push it to your registry.
   repository: quorate

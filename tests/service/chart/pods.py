@@ -109,6 +109,8 @@ class Pod:
         # Longer than a zone may be, and different only at the end.
         host = f"{'long-' * 12}name.{self.network}"
         fields = {"metadata.name": self.name, "status.podIP": self.address, "spec.nodeName": host}
+        # As in a cluster that does not label its pods.
+        fields["metadata.labels['topology.kubernetes.io/zone']"] = ""
         variables = {"RESOLV_MULTI": "on", "QUORATE_SOCKET": self.relocated("/var/lib/quorate/admin.sock")}
         for variable in self.container["env"]:
             value = variable.get("value") or fields[variable["valueFrom"]["fieldRef"]["fieldPath"]]

@@ -17,7 +17,7 @@
 {{- $chosen = mergeOverwrite $chosen $values.members.persistence.settings -}}
 {{- end -}}
 {{- if and $values.aclSecret $chosen.acl_file }}{{ fail "set either aclSecret or settings.acl_file" }}{{ end -}}
-{{- range concat (keys $fixed) (list "node" "role" "zone" "join_only" "quic_listen" "admin_socket") -}}
+{{- range concat (keys $fixed) (list "node" "role" "zone" "fallback_zone" "join_only" "quic_listen" "admin_socket") -}}
 {{- if hasKey $chosen . }}{{ fail (printf "settings.%s: the chart sets this itself" .) }}{{ end -}}
 {{- end -}}
 {{- range $settings := list $fixed $chosen -}}
@@ -42,9 +42,18 @@ env:
     valueFrom: {fieldRef: {fieldPath: status.podIP}}
   # The brackets suit IPv4 and IPv6.
   - {name: QUORATE_QUIC_LISTEN, value: "[$(POD_IP)]:7479"}
-  # The copies of a key go to different zones, and so to different hosts.
+  # The copies of a key go to different zones.
+  {{- $zones := $values.zones | default "auto" }}
+  {{- $hasOwnHosts := and (eq $values.layout "proxy") $values.members.onePerHost }}
+  {{- if or (eq $zones "label") (and (eq $zones "auto") $hasOwnHosts) }}
+  - name: QUORATE_ZONE
+    valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+  - name: QUORATE_FALLBACK_ZONE
+    valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+  {{- else }}
   - name: QUORATE_ZONE
     valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+  {{- end }}
   - {name: QUORATE_ROLE, value: {{ .role }}}
   - {name: QUORATE_JOIN_ONLY, value: "{{ eq .role "proxy" }}"}
   {{- if $values.aclSecret }}

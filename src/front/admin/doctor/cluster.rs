@@ -7,7 +7,7 @@ use quorate_cluster::epoch::keeper::TWO_RINGS_ADVICE;
 use quorate_cluster::membership::{Absence, IncompatiblePeer};
 use quorate_cluster::status::{NotReady, OlderProtocol};
 use quorate_core::model::{NodeId, PartitionId, Quorum};
-use quorate_core::ring::{Member, MemberState, Phase, Role, View};
+use quorate_core::ring::{Member, MemberState, Role, View};
 use quorate_net::RefusedConnection;
 use quorate_protocol::{Presence, Standing};
 
@@ -31,6 +31,15 @@ impl Doctor {
                 continue;
             }
             let found = format!("{} at {} cannot be reached", member.id, member.quic);
+            if member.role == Role::Proxy {
+                let advice = format!(
+                    "it is a proxy that has gone without a goodbye, so its application has no cache: check whether it runs \
+                     there. It is forgotten after some minutes, or with `quorate ring remove {}`",
+                    member.id
+                );
+                findings.push(Finding::problem(CHECK, found, advice));
+                continue;
+            }
             let advice = format!(
                 "check whether it runs there (`systemctl status quorate`; a process that is stopped \
                  by SIGSTOP or hangs looks the same), whether UDP to {} gets through, and whether \
@@ -76,6 +85,9 @@ format!("discovery lists {address}, which is no node of this ring"),
     pub(super) fn membership(&self) -> Option<Finding> {
         const CHECK: &str = "membership";
         let (view, own) = (self.status.coordinator.view(), &self.status.self_id);
+        if let Err(refused @ NotReady::Refused(_)) = self.status.readiness() {
+            return Some(Finding::problem(CHECK, refused.to_string(), REFUSED_ADVICE));
+        }
         view.epoch()?;
         if view.homes_held(own.tag()) > 0 && self.status.coordinator.node().is_barred() {
             let lost = view.members().iter().filter(|member| !member.reachable);
@@ -160,7 +172,11 @@ format!("discovery lists {address}, which is no node of this ring"),
         let is_alone = self.endpoint.peer_facts().is_empty();
         let findings: Vec<_> = recent
             .map(|refused| {
-                let found = format!("no connection with {}: {}", refused.with, refused.reason);
+                let found = if refused.is_by_peer {
+                    format!("{} refuses this node: {}", refused.with, refused.reason)
+                } else {
+                    format!("no connection with {}: {}", refused.with, refused.reason)
+                };
                 let advice = refusal_advice(&refused, &self.status.self_id, is_alone);
                 // Anybody can connect. Only a peer with the certificate of some cluster is a problem of its operator.
                 match refused.who {
@@ -170,6 +186,11 @@ format!("discovery lists {address}, which is no node of this ring"),
             })
             .collect();
         if findings.is_empty() {
+            let silent = self.status.membership.silent_seeds();
+            if is_alone && !silent.is_empty() {
+                let found = format!("these seeds do not answer: {}", silent.join(", "));
+                return vec![Finding::warning(CHECK, found, UDP_ADVICE)];
+            }
             return vec![Finding::ok(CHECK, "none was refused in the last minute")];
         }
         findings
@@ -191,10 +212,6 @@ format!("discovery lists {address}, which is no node of this ring"),
             }
             Ok(()) | Err(_) => Some(copies),
         }
-    }
-
-    pub(super) fn zones(&self) -> Option<Finding> {
-        uneven_zones(&self.status.coordinator.view())
     }
 
     /// The other nodes that are still copying their data after a start.
@@ -366,6 +383,9 @@ fn refusal_advice(refused: &RefusedConnection, own: &NodeId, is_alone: bool) -> 
     if refused.outdated.is_some() {
         return "roll the newer nodes back until that one is upgraded".to_owned();
     }
+    if refused.is_by_peer && !refused.is_of_other_authority {
+        return REFUSED_ADVICE.to_owned();
+    }
     if !refused.is_of_other_authority {
         return "if that is a node of this cluster, give it a valid certificate \
                 (`quorate certs show` and `quorate doctor` there), the right ca_file, \
@@ -496,43 +516,6 @@ fn lost_members(view: &View) -> String {
     Vec::from_iter(lost.map(|member| member.id.as_str())).join(" ")
 }
 
-/// Names the fullest member, if zones make it hold much more than the share of its weight.
-fn uneven_zones(view: &View) -> Option<Finding> {
-    if !view.has_zones() || view.phase() != Phase::Stable {
-        return None;
-    }
-    let held = |member: &Member| view.homes_held(member.tag) as u64;
-    let weight = |member: &Member| u64::from(member.weight.max(1));
-    let holders = || view.members().iter().filter(|member| held(member) > 0);
-    let copies: u64 = holders().map(held).sum();
-    let weights: u64 = holders().map(weight).sum();
-    let share = |member: &Member| (copies * weight(member) / weights).max(1);
-    let partitions = u64::from(view.params().partitions.count());
-    // A node holds a partition only once. With a weight beyond that, the others hold more without zones too.
-    if holders().any(|member| share(member) > partitions) {
-        return None;
-    }
-    let is_overfull =
-        |member: &&Member| held(member) > share(member) + (share(member) / 4).max(SPARE_PARTITIONS);
-    let percent = |member: &Member| held(member) * 100 / share(member) - 100;
-    let overfull = holders().filter(is_overfull);
-    let fullest = overfull.max_by_key(|member| percent(member))?;
-    let zone = match fullest.zone.as_str() {
-        "" => "no zone".to_owned(),
-        zone => format!("zone {zone}"),
-    };
-    let found = format!(
-        "{} ({zone}) holds {} of {partitions} partitions, {} % more than the share of its weight",
-        fullest.id,
-        held(fullest),
-        percent(fullest)
-    );
-    let advice = "copies go to different zones, however small a zone is, and nodes without a zone count as one: \
-                  give all zones about the same total weight, or set no zones; until then that node needs more \
-                  memory than the others, or keys are evicted early";
-    Some(Finding::warning("zones", found, advice))
-}
-
 /// Names the reachable members that are syncing. They do not publish which of their partitions are complete already.
 fn incomplete_copies(view: &View, is_syncing: impl Fn(&Member) -> bool) -> Option<Finding> {
     let members = view.members().iter();
@@ -560,12 +543,14 @@ fn incomplete_copies(view: &View, is_syncing: impl Fn(&Member) -> bool) -> Optio
     Some(Finding::warning("replicas", found, advice))
 }
 
+const REFUSED_ADVICE: &str = "the log of the other side says why. Check that this node's certificate is valid, is not \
+    revoked and comes from the cluster's authority (`quorate certs show`), and that no other node has this name";
+const UDP_ADVICE: &str =
+    "if they run, check that firewalls let UDP to their ports through, in both directions";
 const ALONE_ADVICE: &str = "this node is alone. If it is the first of its cluster, start more nodes with its \
     address in their `seeds`. If it should join a ring that exists, stop it, set `seeds` to nodes of that ring, empty \
     its data_dir (its keys are lost), and start it. If it should stay alone, stop it, set `n = 1`, empty its data_dir, and \
     start it. Until then, requests fail with NOQUORUM";
-/// Where partitions are few, a node may hold nearly so many more than its share without zones too.
-const SPARE_PARTITIONS: u64 = 16;
 /// Synchronised clocks differ by milliseconds.
 const OFFSET_WARN_MS: i64 = 500;
 /// Enough for some rounds of gossip.
@@ -607,31 +592,6 @@ mod tests {
         }
         let alone = three.with_reachability(|id| id.as_str() == "a");
         assert_eq!(of(&alone).severity, Severity::Problem);
-    }
-
-    #[test]
-    fn a_node_that_zones_overfill_is_named() {
-        let of = |shares: &[(&str, u32)]| {
-            let params = RingParams {
-                partitions: Partitions::new(256).unwrap(),
-                ..ring(&["a"]).params().clone()
-            };
-            let members = shares.iter().zip(0..).map(|(share, number)| Member {
-                zone: share.0.to_owned(),
-                weight: share.1,
-                ..Member::new(format!("n{number}").parse().unwrap())
-            });
-            uneven_zones(&View::new(params, members.collect()))
-        };
-        let finding = of(&[("za", 1), ("", 1), ("", 1), ("", 1)]).unwrap();
-        assert_eq!(finding.severity, Severity::Warning);
-        assert_eq!(
-            finding.found,
-            "n0 (zone za) holds 256 of 256 partitions, 33 % more than the share of its weight"
-        );
-        assert_eq!(of(&[("", 1); 4]), None);
-        assert_eq!(of(&[("a", 1), ("b", 1), ("c", 1)].repeat(2)), None);
-        assert_eq!(of(&[("a", 1), ("b", 1), ("c", 4)]), None, "by weight");
     }
 
     #[test]
@@ -692,6 +652,7 @@ mod tests {
     fn a_node_that_trusts_no_peer_suspects_its_own_ca_file() {
         let refused = RefusedConnection {
             outdated: None,
+            is_by_peer: false,
             with: ([10, 0, 0, 1], 7479).into(),
             who: "quorate://blue/node/a".parse().ok(),
             reason: String::new(),

@@ -217,7 +217,7 @@ impl Doctor {
                 quantity(of_workers.len(), "time"),
                 longest(&of_workers)
             );
-            findings.push(Finding::problem(CHECK, found, BLOCKED));
+            findings.push(Finding::warning(CHECK, found, BLOCKED));
         }
         if !of_process.is_empty() {
             let found = format!(

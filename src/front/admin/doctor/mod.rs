@@ -3,8 +3,9 @@
 mod cluster;
 mod machine;
 mod overrides;
-mod queues;
+pub(super) mod queues;
 mod reloads;
+mod zones;
 
 use std::fmt::Display;
 use std::fs;
@@ -160,7 +161,7 @@ impl Doctor {
         let others = members.filter(|member| member.id != self.status.self_id);
         let proxies = self
             .status
-            .attached_proxies()
+            .listed_proxies()
             .into_iter()
             .map(|proxy| proxy.node.clone());
         others.cloned().chain(proxies).collect()
