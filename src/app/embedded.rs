@@ -195,7 +195,7 @@ impl Node {
         renewed.map_err(|error| StartError::Unusable(format!("{error:#}")))
     }
 
-    /// Informs the other nodes, writes its hints to the disk, and stops. Each of these steps takes `wait_max` at most. Its
+    /// Waits for homes that need its copies, informs the other nodes, writes its hints to the disk, and stops. Each of these steps takes `wait_max` at most. Its
     /// port and directory are free once all clones of its client are dropped too. With `on_shutdown = "leave"` it leaves the
     /// ring first.
     ///
@@ -207,6 +207,11 @@ impl Node {
     pub async fn stop(self, wait_max: Duration) {
         if self.settings.on_shutdown == OnShutdown::Leave {
             leave(&self.status, self.settings.leave_timeout).await;
+        }
+        if let Some(mut patience) = parts::copy_patience(&self.settings) {
+            patience.sync = patience.sync.min(wait_max);
+            patience.removal = patience.removal.min(wait_max.saturating_sub(patience.sync));
+            self.status.outlast_copies(patience).await;
         }
         drop(timeout(wait_max, self.status.drain(true)).await);
         drop(timeout(wait_max, self.status.handoff.compact()).await);

@@ -65,9 +65,10 @@ impl Joined {
                 },
             },
         )?;
+        // First, so that no reply carries a time that is not agreed.
+        node.start(&Work::ALL);
         endpoint.serve_clients(Arc::clone(&node.client_server) as Arc<dyn PeerService>);
         endpoint.serve(Arc::clone(&node.peer_server) as Arc<dyn PeerService>);
-        node.start(&Work::ALL);
         if settings.quorum().n() == 1 && node.status.replica.seals.count() > 0 {
             // Nobody else can answer, and the previous process may need longer to hand over than a request may wait.
             let restart = Arc::clone(&node.status.restart);

@@ -31,7 +31,7 @@ use quorate_cluster::change::driver::{self, RingChanges};
 use quorate_cluster::image::{self, Restart};
 use quorate_cluster::membership::Directory;
 use quorate_cluster::proxies::ProxyHost;
-use quorate_cluster::status::NodeStatus;
+use quorate_cluster::status::{FormerProxies, NodeStatus};
 use quorate_cluster::sync::restore::Restorer;
 use quorate_cluster::sync::transfers::Transfers;
 use quorate_cluster::sync::{SyncTask, head_start};
@@ -281,6 +281,7 @@ impl Plan<'_> {
             settings: parts::shared_settings(settings),
             certificate_until,
             is_stopping: Arc::default(),
+            wants_stop: Arc::default(),
             compared: Arc::default(),
             has_started: watch::Sender::default(),
             joined: Arc::default(),
@@ -290,6 +291,7 @@ impl Plan<'_> {
             sync_progress: Arc::default(),
             census: Arc::default(),
             proxies: Arc::default(),
+            former_proxies: Arc::new(Mutex::new(FormerProxies::new(settings.auto_remove_after()))),
             policy: RingPolicy::open(
                 &self.node.env,
                 parts::configured_policy(settings),
@@ -468,16 +470,14 @@ impl Node {
     pub fn start(&mut self, works: &[Work]) {
         let status = &self.status;
         let tasks = &status.env.tasks;
+        if works.contains(&Work::Clock) {
+            status.clocks.distrust_machine();
+        }
         for work in works {
             match work {
                 Work::Sync => {
                     if let Some(sync) = self.sync.take() {
-                        let (handoff, restorer) = (Arc::clone(&status.handoff), self.restorer());
-                        tasks.spawn(async move {
-                            // A complete home knows the flushes that it has acknowledged.
-                            handoff.loaded().await;
-                            tokio::join!(Box::pin(restorer.run()), Box::pin(sync.run()));
-                        });
+                        tasks.spawn(catch_up(sync, self.restorer(), Arc::clone(&status.handoff)));
                     }
                 }
                 Work::Replay => {
@@ -533,6 +533,17 @@ impl Node {
             }
         }
     }
+}
+
+/// Restores a node's image, and syncs what it lacks.
+async fn catch_up(sync: SyncTask, restorer: Arc<Restorer>, handoff: Arc<Handoff>) {
+    // A complete home knows the flushes that it has acknowledged.
+    handoff.loaded().await;
+    // It dates what it may have forgotten, and votes, by an agreed time.
+    let node = &restorer.node;
+    node.await_time(node.timeout, false).await;
+    node.clock.trust.until_set().await;
+    tokio::join!(Box::pin(restorer.run()), Box::pin(sync.run()));
 }
 
 /// The data of a node.

@@ -10,8 +10,9 @@ use rustls::ServerConfig;
 
 use quorate_cluster::anti_entropy;
 use quorate_cluster::membership::{self, Shared};
+use quorate_cluster::status::CopyPatience;
 use quorate_command::{ACL_BYTES_MAX, Users};
-use quorate_config::{self as config, ClusterMode, Settings};
+use quorate_config::{self as config, ClusterMode, Persist, Settings};
 use quorate_core::model::{Conflicts, Keyspaces, Level, Millis, NODE_NAME_BYTES_MAX};
 use quorate_core::ring::{Partitions, RingError, RingParams};
 use quorate_core::text::read_text;
@@ -98,7 +99,7 @@ pub(super) fn membership_config(settings: &Settings) -> Result<membership::Confi
         },
         id: settings.node.clone(),
         role: settings.role,
-        zone: short_zone(&settings.zone),
+        zone: zone(settings),
         weight: settings.weight,
         quic: settings.quic_advertise(),
         resp: shown(settings.resp_listen),
@@ -260,8 +261,31 @@ pub(super) fn local_keyspaces(settings: &Settings) -> Keyspaces<bool> {
         .collect()
 }
 
+/// How long a stop waits for the other homes. `None`: the node's copies outlive it.
+pub(super) fn copy_patience(settings: &Settings) -> Option<CopyPatience> {
+    (settings.persist == Persist::Off).then(|| CopyPatience {
+        sync: settings.leave_timeout,
+        removal: settings
+            .auto_remove_after()
+            .unwrap_or_default()
+            .min(REMOVAL_WAIT_MAX),
+    })
+}
+
+/// A stop does not wait for a removal that takes longer.
+const REMOVAL_WAIT_MAX: Duration = Duration::from_mins(2);
+
+/// The zone that the node publishes.
+pub(super) fn zone(settings: &Settings) -> String {
+    short_zone(if settings.zone.is_empty() {
+        &settings.fallback_zone
+    } else {
+        &settings.zone
+    })
+}
+
 /// A zone within the length of a name. Different zones stay different.
-pub(super) fn short_zone(zone: &str) -> String {
+fn short_zone(zone: &str) -> String {
     match zone
         .get(..NODE_NAME_BYTES_MAX - 17)
         .filter(|_| zone.len() > NODE_NAME_BYTES_MAX)

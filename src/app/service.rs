@@ -195,7 +195,11 @@ impl Service {
         } else {
             5
         };
-        steps * self.settings.shutdown_timeout + u32::from(leaves) * self.settings.leave_timeout
+        let for_copies = match parts::copy_patience(&self.settings) {
+            Some(patience) => patience.sync + patience.removal,
+            None => u32::from(leaves) * self.settings.leave_timeout,
+        };
+        steps * self.settings.shutdown_timeout + for_copies
     }
 
     /// The state of the node, in one line.
@@ -246,7 +250,7 @@ impl Service {
             .set_replay_pace(next.hint_replay_bytes_per_s.0);
         self.status.anti_entropy.set_pace(next.repair_bytes_per_s.0);
         self.status.transfers.set_pace(next.transfer_bytes_per_s.0);
-        let share = Share::of(&parts::short_zone(&next.zone), next.weight);
+        let share = Share::of(&parts::zone(&next), next.weight);
         self.status.membership.set_share(share);
         let memory = self.status.replica.memory();
         // What `CONFIG SET` has changed stays, unless it was changed here too.
@@ -350,12 +354,26 @@ impl Service {
         Ok(())
     }
 
+    /// The first step of a stop: leaves the ring if that is configured, and waits while this node has some of the last good
+    /// copies. Clients are still served. It may be cancelled.
+    pub async fn hand_over_data(&self) {
+        if self.takeover.is_requested() {
+            return;
+        }
+        let begun = self.status.env.clock.monotonic();
+        if self.settings.on_shutdown == OnShutdown::Leave {
+            leave(&self.status, self.settings.leave_timeout).await;
+        }
+        if let Some(mut patience) = parts::copy_patience(&self.settings) {
+            // Both waits share `leave_timeout`.
+            patience.sync = patience.sync.saturating_sub(begun.elapsed());
+            self.status.outlast_copies(patience).await;
+        }
+    }
+
     /// Stops the node: informs the other nodes, accepts no more clients, finishes running requests
     /// and syncs its hints. Waits `wait_max` at most for each of these steps.
     pub async fn stop(self, wait_max: Duration) -> Stopped {
-        if self.settings.on_shutdown == OnShutdown::Leave && !self.takeover.is_requested() {
-            leave(&self.status, self.settings.leave_timeout).await;
-        }
         let status = &self.status;
         // First the other nodes stop sending requests to this one. Meanwhile its own clients are
         // still served.

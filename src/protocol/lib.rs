@@ -12,6 +12,7 @@ mod eviction;
 mod exchange;
 mod hints;
 mod keys;
+mod last_copies;
 mod lease;
 mod liveness;
 mod loss;
@@ -32,8 +33,8 @@ mod write;
 pub use agreement::{Agreement, PeerAgreement};
 pub use caspaxos::differences::DifferenceLog;
 pub use caspaxos::{
-    Evaluated, Evaluation, Lineage, Promise, Proposed, UpdateAction, UpdateId, UpdateOp,
-    UpdatePlan, Updated, Updates,
+    Evaluated, Evaluation, Lineage, LongReplies, Promise, Proposed, UnrecordedReplies,
+    UpdateAction, UpdateId, UpdateOp, UpdatePlan, Updated, Updates,
 };
 pub use contacts::Contacts;
 pub use description::{ClientSettings, Description};
@@ -41,6 +42,7 @@ pub use eviction::{Fate, HomeState, fate_of};
 pub use exchange::{ComparisonStep, Differences, Exchange, STATE_BYTES};
 pub use hints::{Ended, Hint, HintLimits, HintQueues, HintSummary, Kept, Missed, MissedExpiry};
 pub use keys::{FoundKey, HomeKeys, KeysPage, KeysReplies, MergedKeys};
+pub use last_copies::{OtherCopies, StopRisk};
 pub use lease::{
     ALL_KEYS, GrantScope, Grantor, HITS_REPORTED, Holder, LeaseCall, LeaseHit, Lookup,
     MEMBERS_PER_HOME_MAX, MarkTally, RecallPush, SESSION_AT_HOLDER, SESSION_AT_HOME, Settlement,

@@ -67,6 +67,8 @@ mod setup;
 #[cfg(test)]
 mod sloppy;
 #[cfg(test)]
+mod stops;
+#[cfg(test)]
 mod turns;
 #[cfg(test)]
 mod unread;

@@ -18,7 +18,7 @@ use clap::Args;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use thiserror::Error;
 use tokio::runtime::Runtime;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{Level, debug, error, info, warn};
 
 use self::activation::Activation;
@@ -353,9 +353,27 @@ async fn serve(
         }
     }
     notify::stopping(node.stop_time_max());
+    Ok(stop(node, settings, [terminate, interrupt]).await)
+}
+
+/// Stops the node once the others can do without its data, or at a second signal.
+async fn stop(
+    node: Service,
+    settings: &Settings,
+    [mut terminate, mut interrupt]: [Signal; 2],
+) -> Stopped {
+    let is_hurried = tokio::select! {
+        biased;
+        () = node.hand_over_data() => false,
+        _ = terminate.recv() => true,
+        _ = interrupt.recv() => true,
+    };
+    if is_hurried {
+        warn!("stopping without waiting for the other nodes (second signal)");
+    }
     let stopped = node.stop(settings.shutdown_timeout).await;
     info!("stopped");
-    Ok(stopped)
+    stopped
 }
 
 fn reload(launch: &Launch<'_>, node: &mut Service, log: &Log) -> anyhow::Result<()> {
