@@ -278,6 +278,8 @@ pub enum MemoryShare {
     Requests,
     /// Large values being updated: the old one, and again the new one.
     Updates,
+    /// Long replies to updates, which a home keeps in case their proposer fails.
+    KeptReplies,
     /// Hints for other nodes.
     Hints,
     /// Copies of keys for local reads, and the list of the nodes that have them.
@@ -293,7 +295,7 @@ impl MemoryShare {
             Self::Subscriptions | Self::Queues | Self::Transfers => 4,
             Self::Input | Self::Requests | Self::Hints => 8,
             Self::Replies | Self::Plans | Self::Received | Self::Updates => 16,
-            Self::Buffers | Self::Messages => 32,
+            Self::Buffers | Self::Messages | Self::KeptReplies => 32,
             Self::Leases => 17,
         };
         usize::try_from(limit / one_in).map_or(most, |part| part.min(most))

@@ -97,6 +97,8 @@ impl<'a> Operation<'a> {
             Self::Update(key, _) | Self::Issue(key, _) | Self::RecallCopies(key) => {
                 on(key, Other, open)
             }
+            Self::KeepReplies(key, ..) => on(key, Other, open),
+            Self::FetchReplies(key, _) => on(key, Other, open | C::ALONE | C::LARGE_ANSWER),
             Self::Usage(key) => on(key, Other, 0),
             Self::Keys(..) => keyless(open | C::SCANS),
             Self::Scan(..) | Self::ScanDiffering(_) | Self::Count(_) => keyless(C::SCANS),

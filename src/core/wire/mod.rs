@@ -19,6 +19,7 @@ mod message;
 mod older_client;
 mod purge;
 mod record;
+mod replies;
 mod standing;
 mod survey;
 #[cfg(test)]
@@ -42,6 +43,7 @@ pub use merge::{DotsWanted, StatePart, StateWanted};
 pub use message::{MessageId, Onward, WireMessage};
 pub use older_client::OlderClient;
 pub use purge::{PURGE_KEYS_MAX, PurgeStep, WirePurge};
+pub use replies::{KEPT_REPLIES_SINCE, RepliesId};
 pub use standing::{
     HomeReports, KeyReport, RecallPosition, SettledNotice, StandingRecalls, StandingRenewal,
     StandingRenewed,
@@ -375,7 +377,7 @@ pub enum Operation<'a> {
     /// Like `Read`, but of a large value return only the replies to these encoded `Queries`.
     #[serde(rename = "rq")]
     Query(#[serde(borrow)] &'a Bytes, #[serde(borrow)] &'a Bytes),
-    /// The same, even if that takes long. This is the only operation in its frame.
+    /// Like `Query`, even if that takes long. This is the only operation in its frame.
     #[serde(rename = "gq")]
     QueryLarge(#[serde(borrow)] &'a Bytes, #[serde(borrow)] &'a Bytes),
     /// Like `AcceptChange`, with a list of differences, each with the kind of its result.
@@ -392,6 +394,18 @@ pub enum Operation<'a> {
     /// An encoded [`WatchRequest`]. This is the only operation in its frame.
     #[serde(rename = "wa", borrow)]
     Watch(&'a Bytes),
+    /// Keep this encoded outcome of updates of a key for a few seconds, in case their proposer fails before it has replied.
+    /// Since [`KEPT_REPLIES_SINCE`].
+    #[serde(rename = "kr")]
+    KeepReplies(
+        #[serde(borrow)] &'a Bytes,
+        RepliesId,
+        #[serde(borrow)] &'a Bytes,
+    ),
+    /// Return an outcome that was kept as `Updated`, or else `Released`. This is the only operation in its frame. Since
+    /// [`KEPT_REPLIES_SINCE`].
+    #[serde(rename = "kf")]
+    FetchReplies(#[serde(borrow)] &'a Bytes, RepliesId),
 }
 
 /// Records that a home has evicted from a group of neighbouring partitions.

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use super::Updater;
 use super::attempt::{Attempt, CallOutcome, Replied, read_updated};
 use quorate_command::Change;
-use quorate_core::model::NodeTag;
+use quorate_core::model::{LARGE_COLLECTION_BYTES, NodeTag};
 use quorate_core::wire::{FrameReader, Operation, WireUpdates, encode};
 use quorate_net::{CallError, LARGE_BYTES, Lane, Operations, Response, time_budget};
 use quorate_protocol::times::{SILENCE_CHECK, SILENCE_MIN, absent_after};
@@ -71,13 +71,13 @@ impl Updater {
             node.contacts.on_sent(home, sent);
         }
         let mut reply = Box::pin(replied);
-        let replied = if attempt.is_slow() || (is_on_large && operations.bytes() < LARGE_BYTES) {
+        let replied = if lane == Lane::Foreground && !is_on_large && !attempt.is_slow() {
+            // A second proposer would have to fetch the value, and would preempt the first again and again.
+            let asks_first = attempt.value_bytes >= LARGE_COLLECTION_BYTES;
+            self.reply_by(home, end, asks_first, &mut reply).await
+        } else {
             self.reply_while_alive(home, operations.bytes(), end, &mut reply)
                 .await
-        } else if lane == Lane::Foreground {
-            self.reply_by(home, end, &mut reply).await
-        } else {
-            timeout_at(end, &mut reply).await.ok()
         };
         let Some(replied) = replied else {
             unanswered.push(reply);
@@ -112,10 +112,12 @@ impl Updater {
     }
 
     /// Waits for the reply of a home until `end`, but not if it has stopped replying to any request. `None`: none came.
+    /// With `asks_first`, it is given up only after it has failed to answer a probe as well.
     async fn reply_by<T>(
         &self,
         home: NodeTag,
         end: Instant,
+        asks_first: bool,
         reply: impl Future<Output = T>,
     ) -> Option<T> {
         let node = &self.0.node;
@@ -128,7 +130,8 @@ impl Updater {
             let now = node.env.clock.monotonic();
             // If this node itself has stalled, replies may be waiting in its socket.
             let is_on_time = now < next + SILENCE_CHECK;
-            if now >= end || (is_on_time && node.contacts.is_late(home, now)) {
+            let is_asked = is_probed || !asks_first;
+            if now >= end || (is_asked && is_on_time && node.contacts.is_late(home, now)) {
                 return None;
             }
             if !std::mem::replace(&mut is_probed, true) {
@@ -138,7 +141,7 @@ impl Updater {
                     |_| Some(()),
                 ));
             }
-            next = now + SILENCE_CHECK;
+            next = now + if is_asked { SILENCE_CHECK } else { SILENCE_MIN };
         }
     }
 
@@ -154,18 +157,21 @@ impl Updater {
         let node = &self.0.node;
         let silence = async {
             // A long request may fill the link, and so delay a probe.
-            tokio::time::sleep(time_budget(SILENCE_MIN, request_bytes)).await;
+            let mut pause = time_budget(SILENCE_MIN, request_bytes.saturating_sub(PASSED_BYTES));
+            let patience = absent_after(node.timeout).saturating_sub(SILENCE_MIN);
             loop {
-                let deadline = node.env.clock.monotonic() + absent_after(node.timeout);
+                tokio::time::sleep(std::mem::replace(&mut pause, SILENCE_MIN)).await;
+                let deadline = node.env.clock.monotonic() + patience.max(SILENCE_MIN);
                 let probe = Operation::Summary(ByteSlice::new(PROBED_KEY));
+                // Timed, so that later updates avoid a home that stays silent.
                 let answered = node
                     .call(home, Lane::Foreground, deadline)
+                    .timed()
                     .ask(&probe, |_| Some(()));
                 if timeout_at(deadline, answered).await != Ok(Some(())) {
                     return;
                 }
                 node.contacts.on_sign(home);
-                tokio::time::sleep(SILENCE_MIN).await;
             }
         };
         tokio::select! {
@@ -220,5 +226,7 @@ impl Updater {
     }
 }
 
+/// A probe gets past this much of a request in time, even on a link of 100 Mbit/s.
+const PASSED_BYTES: usize = 2 * 1024 * 1024;
 /// Any key will do.
 const PROBED_KEY: &[u8] = b"-";

@@ -14,9 +14,11 @@ mod budget;
 mod catch_up;
 mod forward;
 mod holders;
+mod kept_replies;
 mod lost_decisions;
 pub mod proposer;
 mod references;
+mod reply_store;
 mod steps;
 
 use std::collections::{HashMap, VecDeque};
@@ -32,6 +34,7 @@ use tokio::time::Instant;
 
 use self::attempt::{Attempt, CallOutcome, Judged, Results, applied, lost};
 pub(crate) use self::holders::{INQUIRE_AFTER, LockWait, Waited};
+pub use self::kept_replies::KeptReplies;
 use self::proposer::batch::{KEYS_TOGETHER_MAX, Tried};
 pub use self::proposer::large::UPDATED_BYTES_MAX;
 use self::proposer::routes::Route;

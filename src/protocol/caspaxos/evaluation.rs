@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use super::lineage::Verdict;
+use super::lineage::{UnrecordedReplies, Verdict};
 use super::{Lineage, Promise, Proposed, Updated, Updates};
 use quorate_command::{Change, Context, Limit, Reply, State, Step, TOO_LATE};
 use quorate_core::model::{Body, Database, Flushes, Kind, Millis, Record, Version};
-use quorate_core::wire::{RESPONSE_VALUES_BYTES_MAX, Refusal};
+use quorate_core::wire::{RESPONSE_VALUES_BYTES_MAX, Refusal, RepliesId};
 
 /// Updates, and the state to apply them to. It needs nothing else, so that slow work can be moved to a thread
 /// where it does not delay other requests.
@@ -40,9 +40,26 @@ pub struct Evaluated {
     pub(super) is_void: bool,
     /// See [`Evaluated::growth`].
     pub(super) growth: usize,
+    /// The replies that the lineage of the result lacks.
+    pub long_replies: LongReplies,
+}
+
+/// Replies that do not travel in a lineage, and so take another way to survive their proposer.
+#[derive(Debug, Default)]
+pub struct LongReplies {
+    /// Replies that other homes must have before they accept the result.
+    pub unrecorded: Vec<UnrecordedReplies>,
+    /// The replies to the updates whose outcome is [`Updated::Lost`].
+    pub lost: Vec<RepliesId>,
 }
 
 impl Evaluated {
+    /// The result that the homes are to accept.
+    #[must_use]
+    pub const fn proposed(&self) -> &Proposed {
+        &self.proposed
+    }
+
     /// By how many bytes the new value is longer than the old one. At least 1 if there was none; 0 for the end of a
     /// transaction, which is applied even if there is no memory left: the key would stay locked.
     #[must_use]
@@ -112,6 +129,7 @@ impl Evaluation {
             has_begun: false,
             is_news: false,
             uses_lineage: false,
+            long_replies: LongReplies::default(),
         };
         let outcomes = self
             .of
@@ -123,6 +141,7 @@ impl Evaluation {
             lineage,
             is_news,
             uses_lineage,
+            long_replies,
             ..
         } = progress;
         let proposed = Proposed {
@@ -140,6 +159,7 @@ impl Evaluation {
             outcomes,
             is_news,
             uses_lineage,
+            long_replies,
         }
     }
 
@@ -155,6 +175,10 @@ impl Evaluation {
             Verdict::Lost(count) => {
                 let at = progress.lineage.applied_at(updates.id);
                 let own = updates.proposed.iter().find(|(of, _)| Some(*of) == at);
+                if own.is_none() {
+                    let lost = at.map(|at| updates.id.replies_at(at));
+                    progress.long_replies.lost.extend(lost);
+                }
                 own.map_or(Updated::Lost(count), |(_, replies)| {
                     Updated::Applied(replies.clone())
                 })
@@ -188,7 +212,13 @@ impl Evaluation {
             return not_begun(updates);
         }
         if progress.state.is_changed() || progress.state.needs_tombstone() || is_open(updates) {
-            progress.lineage.add(updates.id, self.ballot.hlc, &replies);
+            let mut unrecorded = progress.lineage.add(updates.id, self.ballot.hlc, &replies);
+            // A transaction can do without the reply to a step.
+            unrecorded.retain(|of| {
+                of.id.coordinator != updates.id.coordinator
+                    || !updates.changes.iter().all(Change::is_step)
+            });
+            progress.long_replies.unrecorded.append(&mut unrecorded);
             progress.is_news = true;
         }
         Updated::Applied(replies)
@@ -239,6 +269,7 @@ struct Progress {
     has_begun: bool,
     is_news: bool,
     uses_lineage: bool,
+    long_replies: LongReplies,
 }
 
 /// The outcome of updates that were not started in this evaluation.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use quorate_command::{Reply, StepReply};
 use quorate_core::model::{HlcTime, LineageScope, NodeTag, Version};
-use quorate_core::wire::{FrameReader, encode};
+use quorate_core::wire::{FrameReader, RepliesId, encode};
 
 /// Identifies the updates that one coordinator sent together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -15,6 +15,26 @@ pub struct UpdateId {
     pub coordinator: NodeTag,
     /// The coordinator's number for them. It sends the next updates of a key when these are finished.
     pub sequence: u64,
+}
+
+impl UpdateId {
+    /// Names the replies that these updates got under a ballot of this time.
+    pub(super) const fn replies_at(self, at: HlcTime) -> RepliesId {
+        RepliesId {
+            coordinator: self.coordinator,
+            sequence: self.sequence,
+            at,
+        }
+    }
+}
+
+/// Replies for which a lineage has no room, although their coordinator may still wait for them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UnrecordedReplies {
+    /// Whose they are.
+    pub id: RepliesId,
+    /// One for each update that was applied.
+    pub replies: Vec<Reply>,
 }
 
 /// The last updates of each coordinator that a state contains.
@@ -200,7 +220,14 @@ impl Lineage {
     ///
     /// If the key was locked, nothing was applied but reads, and all of them are sent again: then only the reply that says
     /// so is stored. It is never dropped, because the updates would be taken for applied ones.
-    pub(super) fn add(&mut self, id: UpdateId, at: HlcTime, replies: &[Reply]) {
+    ///
+    /// Returns the replies that it has no room for: these, or recent ones of other coordinators.
+    pub(super) fn add(
+        &mut self,
+        id: UpdateId,
+        at: HlcTime,
+        replies: &[Reply],
+    ) -> Vec<UnrecordedReplies> {
         let locked = replies.iter().find(|reply| is_locked(reply));
         let replies = locked.map_or(replies, slice::from_ref);
         self.applied
@@ -211,15 +238,22 @@ impl Lineage {
         {
             self.forget_oldest();
         }
+        let fits = bytes(replies) <= REPLIES_BYTES_MAX;
         self.applied.reserve_exact(1);
         self.applied.push(Applied {
             coordinator: id.coordinator,
             sequence: id.sequence,
             at,
             count: u32::try_from(replies.len()).unwrap_or(u32::MAX),
-            replies: (bytes(replies) <= REPLIES_BYTES_MAX).then(|| replies.to_vec()),
+            replies: fits.then(|| replies.to_vec()),
         });
-        self.limit_replies(ALL_REPLIES_BYTES_MAX);
+        let mut unrecorded = self.limit_replies(ALL_REPLIES_BYTES_MAX);
+        unrecorded.retain(|dropped| is_young(dropped.id.at, at, AWAITED_MS_MAX));
+        unrecorded.extend((!fits).then(|| UnrecordedReplies {
+            id: id.replies_at(at),
+            replies: replies.to_vec(),
+        }));
+        unrecorded
     }
 
     fn forget_oldest(&mut self) {
@@ -227,8 +261,9 @@ impl Lineage {
         self.known_from = self.known_from.max(forgotten.at);
     }
 
-    /// Drops the oldest replies beyond so many bytes. It stays known that their updates were applied.
-    fn limit_replies(&mut self, mut left: usize) {
+    /// Removes and returns the oldest replies beyond so many bytes. It stays known that their updates were applied.
+    fn limit_replies(&mut self, mut left: usize) -> Vec<UnrecordedReplies> {
+        let mut unrecorded = Vec::new();
         let stays = |applied: &Applied| applied.replies.as_deref().is_none_or(are_always_recorded);
         let dropped = self
             .applied
@@ -236,11 +271,18 @@ impl Lineage {
             .rev()
             .filter(|applied| !stays(applied));
         for applied in dropped {
-            match left.checked_sub(applied.replies.as_deref().map_or(0, bytes)) {
-                Some(rest) => left = rest,
-                None => (applied.replies, left) = (None, 0),
+            let rest = left.checked_sub(applied.replies.as_deref().map_or(0, bytes));
+            left = rest.unwrap_or(0);
+            if let Some(replies) = applied.replies.take_if(|_| rest.is_none()) {
+                let id = RepliesId {
+                    coordinator: applied.coordinator,
+                    sequence: applied.sequence,
+                    at: applied.at,
+                };
+                unrecorded.push(UnrecordedReplies { id, replies });
             }
         }
+        unrecorded
     }
 }
 
@@ -267,6 +309,8 @@ const USUAL_BYTES: usize = 112;
 const COORDINATORS_MAX: usize = 16;
 /// Or of this many, while they may still be retried.
 const YOUNG_COORDINATORS_MAX: usize = 64;
+/// After this time no coordinator retries a short update.
+const AWAITED_MS_MAX: u64 = 5_000;
 const YOUNG_MS_MAX: u64 = 1_000;
 /// Longer than a write is in progress, even by a slow clock.
 const PLAIN_MS_MAX: u64 = 30_000;
@@ -342,8 +386,16 @@ mod tests {
     fn the_replies_of_all_coordinators_together_are_bounded() {
         let mut lineage = Lineage::default();
         let reply = Reply::Bulk(vec![b'x'; REPLIES_BYTES_MAX / 2 - 8].into());
+        let unrecorded = Vec::from_iter((0..16).flat_map(|coordinator| {
+            lineage.add(id(coordinator, 1), HlcTime(10), slice::from_ref(&reply))
+        }));
+        // Each reply is either in the lineage or was handed out.
         for coordinator in 0..16 {
-            lineage.add(id(coordinator, 1), HlcTime(10), slice::from_ref(&reply));
+            let is_handed_out = unrecorded
+                .iter()
+                .any(|of| of.id.coordinator.0 == coordinator);
+            let verdict = lineage.verdict(id(coordinator, 1), HlcTime(5));
+            assert_eq!(verdict == Verdict::Lost(1), is_handed_out);
         }
         assert!(lineage.encode().len() < ALL_REPLIES_BYTES_MAX + 1_024);
         // The replies to the first updates are lost, but not that they were applied.

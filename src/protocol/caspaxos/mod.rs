@@ -46,8 +46,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-pub use evaluation::{Evaluated, Evaluation};
-pub use lineage::{Lineage, UpdateId};
+pub use evaluation::{Evaluated, Evaluation, LongReplies};
+pub use lineage::{Lineage, UnrecordedReplies, UpdateId};
 pub use plan::UpdatePlan;
 pub use promise::Promise;
 pub use updates::{Updated, Updates};

@@ -1,11 +1,13 @@
 //! Blocking pops while nodes die or are replaced.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
+use quorate::env::{Clock, SystemClock};
 use redis::{Commands, Direction};
 
 use super::users::{call, expect};
-use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, eventually};
+use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, eventually, signal, suspend};
 use crate::deployed::{Deployed, OTHER_PROXY, PROXY};
 
 #[test]
@@ -63,6 +65,78 @@ fn each_element_moves_once_while_a_home_is_killed() {
     );
     let done: Vec<usize> = cluster.connect(PROXY).lrange("done", 0, -1).unwrap();
     assert!(done.into_iter().eq(0..ELEMENTS + 32));
+}
+
+/// Regression test: only the proposer knew a reply of more than 2 KiB.
+#[test]
+#[ignore = "slow: real processes"]
+fn no_long_job_is_lost_while_a_member_is_killed_or_paused() {
+    let _turn = Deployed::shared();
+    let mut cluster = Cluster::start_dev(
+        5,
+        &["--nodes=3", "--proxies=2"],
+        &["keyspace_evict=jobs=never"],
+    );
+    let (owners, _) = cluster.ask(0, &["ring", "owners", "jobs", "--json"]);
+    let first = serde_json::from_str::<serde_json::Value>(&owners).unwrap()["homes"][0].to_string();
+    let is_long_run = std::env::var_os("QUORATE_TEST_SCALE").is_some();
+    for member in (0..3).filter(|member| is_long_run || first.contains(&format!("node-{member}"))) {
+        for (bytes, jobs) in [(3_000, 1_500), (300_000, 16)] {
+            let () = cluster.connect(3).del("jobs").unwrap();
+            let () = cluster
+                .connect(3)
+                .rpush("jobs", vec![vec![b'x'; bytes]; jobs])
+                .unwrap();
+            for is_killed in [false, false, true] {
+                let longest = circulate_jobs(&cluster, member, is_killed);
+                println!(
+                    "{bytes} bytes, node-{member}, killed: {is_killed}, longest wait: {longest:?}"
+                );
+                if is_killed {
+                    cluster.restart(member);
+                } else {
+                    signal(cluster.nodes[member].pid, "-CONT");
+                }
+                eventually("it is back", PATIENCE, || cluster.settled());
+                assert_eq!(cluster.connect(3).llen("jobs"), Ok(jobs));
+            }
+        }
+    }
+}
+
+/// Eight workers on the two proxies take jobs and put them back, before and after a member fails. Returns their longest wait.
+fn circulate_jobs(cluster: &Cluster, member: usize, is_killed: bool) -> Duration {
+    let taken = AtomicUsize::new(0);
+    let work = |node: usize| {
+        let mut worker = cluster.connect(node);
+        let mut longest = Duration::ZERO;
+        loop {
+            match taken.fetch_add(1, Ordering::Relaxed) {
+                40 if is_killed => cluster.kill(member),
+                40 => suspend(cluster.nodes[member].pid),
+                120.. => return longest,
+                _ => {}
+            }
+            let begun = SystemClock.monotonic();
+            let (_, job): (String, Vec<u8>) = worker.blpop("jobs", 0.0).unwrap();
+            let popped = SystemClock.monotonic();
+            let () = worker.rpush("jobs", job).unwrap();
+            longest = longest.max(popped - begun).max(popped.elapsed());
+        }
+    };
+    std::thread::scope(|scope| {
+        let workers = Vec::from_iter(
+            [3, 4]
+                .repeat(4)
+                .into_iter()
+                .map(|node| scope.spawn(move || work(node))),
+        );
+        workers
+            .into_iter()
+            .map(|worker| worker.join().unwrap())
+            .max()
+            .unwrap()
+    })
 }
 
 #[test]

@@ -15,8 +15,8 @@ use quorate::net::{
 };
 use quorate::store::Store;
 use quorate::wire::{
-    Answer, FrameReader, LENGTH_BYTES, Operation, ResponseHeader, WireRecord, finish_frame,
-    split_frame, start_frame,
+    Answer, FrameReader, LENGTH_BYTES, Operation, RequestHeader, ResponseHeader, WireRecord,
+    finish_frame, split_frame, start_frame,
 };
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -43,6 +43,10 @@ pub(crate) struct State {
     pub(crate) hosts: BTreeMap<NodeTag, NodeTag>,
     /// From, to: all messages are lost.
     cut_links: BTreeSet<(NodeTag, NodeTag)>,
+    /// How much longer a message takes on these links.
+    slow_links: BTreeMap<(NodeTag, NodeTag), Duration>,
+    /// When the replies that were last sent ahead on each link arrive.
+    replies_arrive: BTreeMap<(NodeTag, NodeTag), Instant>,
     /// From, to: the sender believes that there is no connection.
     believed_away: BTreeSet<(NodeTag, NodeTag)>,
     /// Nodes that are dead for good: nobody has a connection to them.
@@ -135,6 +139,8 @@ impl Network {
             addresses: BTreeMap::new(),
             hosts: BTreeMap::new(),
             cut_links: BTreeSet::new(),
+            slow_links: BTreeMap::new(),
+            replies_arrive: BTreeMap::new(),
             believed_away: BTreeSet::new(),
             dead: BTreeSet::new(),
             weather: Weather::USUAL,
@@ -230,6 +236,10 @@ impl Network {
         self.with(tag, |peer| peer.slow = slow);
     }
 
+    pub(crate) fn set_delay(&self, from: NodeTag, to: NodeTag, delay: Duration) {
+        self.lock().slow_links.insert((from, to), delay);
+    }
+
     pub(crate) fn cut(&self, from: NodeTag, to: NodeTag, is_cut: bool) {
         set(&mut self.lock().cut_links, (from, to), is_cut);
     }
@@ -253,6 +263,7 @@ impl Network {
     pub(crate) fn heal(&self) {
         let mut state = self.lock();
         state.cut_links.clear();
+        state.slow_links.clear();
         state.believed_away.clear();
         state.weather = Weather::USUAL;
         for peer in state.peers.values_mut() {
@@ -295,7 +306,10 @@ impl Network {
         if let Some(breakage) = self.breakage() {
             crate::broken::offers::on_sent(breakage, self, from, &request);
         }
-        let (there, back) = self.lock().delays(from, to);
+        let (mut there, back) = self.lock().delays(from, to);
+        if lane == Lane::Foreground {
+            there = self.lock().behind_replies(from, to, &request, there);
+        }
         let is_older = self.lock().has_older([from, to]);
         if is_older {
             previous::note(previous::check_request(&request));
@@ -535,6 +549,31 @@ impl State {
         Some(Arc::clone(&peer.service))
     }
 
+    /// A real lane keeps its order. The protocol relies on that only for replies that are sent ahead of their result, so here
+    /// only those cannot be overtaken.
+    fn behind_replies(
+        &mut self,
+        from: NodeTag,
+        to: NodeTag,
+        request: &[u8],
+        delay: Duration,
+    ) -> Duration {
+        let sent = now();
+        let earlier = self
+            .replies_arrive
+            .get(&(from, to))
+            .filter(|at| **at > sent);
+        let delay = earlier.map_or(delay, |at| delay.max(*at - sent + Duration::from_millis(1)));
+        let mut reader = FrameReader::new(request);
+        let first = reader
+            .read::<RequestHeader<'_>>()
+            .and_then(|_| reader.read());
+        if matches!(first, Ok(Operation::KeepReplies(..))) {
+            self.replies_arrive.insert((from, to), sent + delay);
+        }
+        delay
+    }
+
     fn delays(&self, from: NodeTag, to: NodeTag) -> (Duration, Duration) {
         let slow = |tag| {
             self.peers
@@ -552,7 +591,8 @@ impl State {
             let jitter = self.rng.next_u64() % (most + 1);
             Duration::from_millis(self.weather.delay_ms + jitter) + slow
         };
-        (delay(), delay())
+        let on_link = |link| self.slow_links.get(&link).copied().unwrap_or_default();
+        (delay() + on_link((from, to)), delay() + on_link((to, from)))
     }
 }
 

@@ -244,10 +244,12 @@ impl Proposer {
             replies: replies.clone(),
             end: begun,
             earliest_end: begun,
+            lagging: 0,
             large: LargePromises::default(),
             acknowledged: 0,
             first_acknowledged: None,
             own_waits: None,
+            lost_replies: Vec::new(),
         };
         let action = op.begin(ballot, now.wall);
         if let Some(own) = round.homes.own()

@@ -8,6 +8,7 @@ pub(crate) mod batch;
 pub(crate) mod homes;
 pub(crate) mod laggards;
 pub mod large;
+mod long_replies;
 mod offers;
 pub(crate) mod outbox;
 pub mod reply_queue;
@@ -34,6 +35,7 @@ use self::reply_queue::ReplyQueue;
 use self::rivals::Rival;
 use self::round::Round;
 use self::routes::Routes;
+use super::KeptReplies;
 use super::budget::Budget;
 use crate::context::NodeContext;
 use quorate_command::Limit;
@@ -56,6 +58,7 @@ struct Inner {
     routes: Mutex<Routes>,
     is_stopping: AtomicBool,
     large: LargeTurns,
+    kept_replies: Arc<KeptReplies>,
     stats: ProposerStats,
 }
 
@@ -85,6 +88,7 @@ impl Proposer {
                 outbox,
                 laggards: Arc::new(Laggards::new(&node)),
             },
+            kept_replies: KeptReplies::new(&node),
             node,
             keys: Mutex::default(),
             routes: Mutex::default(),
@@ -305,10 +309,12 @@ impl Proposer {
             replies: ReplyQueue::default(),
             end: begun,
             earliest_end: begun,
+            lagging: 0,
             large: LargePromises::default(),
             acknowledged: 0,
             first_acknowledged: None,
             own_waits: None,
+            lost_replies: Vec::new(),
         };
         let mut op = UpdateOp::new(plan, updates);
         self.drive(&mut op, &mut round).await;
@@ -320,7 +326,7 @@ impl Proposer {
         }
         for (reply_to, (updates, updated)) in senders.into_iter().zip(op.outcomes()) {
             self.stats().count(&updates, &updated);
-            let _gone = reply_to.send(updated);
+            self.reply(reply_to, updates.id, updated, &round);
         }
     }
 
@@ -488,13 +494,13 @@ impl Proposer {
 
     /// Applies the updates to the current state: directly if that is fast, otherwise on the pool
     /// for slow work, so that requests for other keys do not wait for a script of this one.
-    async fn evaluate(&self, op: &mut UpdateOp, round: &Round<'_>) -> UpdateAction {
+    async fn evaluate(&self, op: &mut UpdateOp, round: &mut Round<'_>) -> UpdateAction {
         // Read after the homes have promised, so that it includes every flush acknowledged before the ballot.
         let flushes = self.0.node.flushes.all();
         let Some(evaluation) = op.evaluation(self.now(), flushes) else {
             return op.on_deadline();
         };
-        let evaluated = if evaluation.is_slow() {
+        let mut evaluated = if evaluation.is_slow() {
             let env = &self.0.node.env;
             let work = Box::pin(env.compute_update(move |limit| evaluation.run(limit)));
             match timeout_at(round.budget.deadline(), work).await {
@@ -508,6 +514,10 @@ impl Proposer {
         } else {
             evaluation.run(&Limit::at_once())
         };
+        let long = std::mem::take(&mut evaluated.long_replies);
+        if !long.unrecorded.is_empty() || !long.lost.is_empty() {
+            Box::pin(self.send_ahead(long, evaluated.proposed(), round)).await;
+        }
         self.judge(op, evaluated, round)
     }
 
@@ -522,7 +532,11 @@ impl Proposer {
         if evaluation.is_slow() {
             return Some(op.on_deadline());
         }
-        let evaluated = evaluation.run(&Limit::at_once());
+        let mut evaluated = evaluation.run(&Limit::at_once());
+        self.send_short_ahead(
+            std::mem::take(&mut evaluated.long_replies.unrecorded),
+            round,
+        );
         Some(self.judge(op, evaluated, round))
     }
 
@@ -622,18 +636,22 @@ impl Proposer {
                     self.on_reply(op, own, round)
                 })
             }
-            HomeReply::Preempted { home, ballot, by } => match self.observe_moment(by.hlc) {
-                Ok(()) => op.on_preempted(home, ballot, by),
-                Err(refusal) => op.on_failed(home, ballot, Some(refusal)),
-            },
+            HomeReply::Preempted { home, ballot, by } => {
+                if ballot == op.ballot() {
+                    round.on_caught_up(home);
+                }
+                match self.observe_moment(by.hlc) {
+                    Ok(()) => op.on_preempted(home, ballot, by),
+                    Err(refusal) => op.on_failed(home, ballot, Some(refusal)),
+                }
+            }
             HomeReply::Failed {
+                home,
                 ballot,
                 refusal: Some(Refusal::OtherBase),
-                ..
             } => {
                 if let Some(proposed) = op.proposal().filter(|_| ballot == op.ballot()) {
-                    // The home may need a whole copy.
-                    round.extend(proposed.record.value_bytes());
+                    round.on_lagging(home, proposed.record.value_bytes());
                 }
                 None
             }

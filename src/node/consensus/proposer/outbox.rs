@@ -277,6 +277,11 @@ impl ReplySink for BatchSink {
         node.note_lease_marks(&response);
         node.clock.note_peer(to, response.clock, now);
         node.clock.note(response.clock, clock.wall());
+        if node.clock.is_in_doubt(response.clock) {
+            // An update would be evaluated at a time long past.
+            waiting.iter().for_each(Waiting::fail);
+            return Ok(());
+        }
         let mut malformed = Ok(());
         for waiting in waiting.iter() {
             // After a malformed answer it is unknown where the next one begins.

@@ -9,6 +9,9 @@ use super::homes::Homes;
 use super::large::LargePromises;
 use super::reply_queue::ReplyQueue;
 use crate::consensus::budget::Budget;
+use crate::consensus::kept_replies::OtherHomes;
+use quorate_core::wire::RepliesId;
+use quorate_protocol::Voters;
 
 /// Updates of one key in progress.
 pub(crate) struct Round<'a> {
@@ -25,6 +28,8 @@ pub(crate) struct Round<'a> {
     pub(crate) end: Instant,
     /// No refusal shortens the wait below this: a value needs the time for its way.
     pub(super) earliest_end: Instant,
+    /// The homes that lack the base of the current result and may need a copy, one bit each.
+    pub(super) lagging: u64,
     /// Promises whose large value is still on its way.
     pub(crate) large: LargePromises,
     /// How many homes have accepted the current result.
@@ -32,15 +37,26 @@ pub(crate) struct Round<'a> {
     pub(super) first_acknowledged: Option<Instant>,
     /// The result is large or offered, and was not given to this node's own copy yet. This is its encoded lineage.
     pub(super) own_waits: Option<Bytes>,
+    /// The replies that the last evaluation has missed in the lineage.
+    pub(super) lost_replies: Vec<RepliesId>,
 }
 
 impl Round<'_> {
+    pub(super) fn other_homes(&self) -> OtherHomes {
+        let peers = self.homes.peers(Voters::EVERYONE);
+        OtherHomes {
+            key: self.key.clone(),
+            homes: peers.map(|(_, tag)| tag).collect(),
+        }
+    }
+
     /// A request starts that sends this many bytes to each home.
     pub(super) fn begin_request(&mut self, bytes: usize) {
         let now = self.homes.now.monotonic;
         self.budget.on_move(bytes);
         self.end = self.budget.round_end(now, bytes);
         self.earliest_end = now;
+        self.lagging = 0;
         self.large.clear();
         self.acknowledged = 0;
         self.first_acknowledged = None;
@@ -52,7 +68,21 @@ impl Round<'_> {
         let now = self.homes.now.monotonic;
         self.budget.on_move(bytes);
         self.end = self.end.max(self.budget.round_end(now, bytes));
+    }
+
+    /// A home lacks the base of the current result, and may need a whole copy of this length.
+    pub(super) fn on_lagging(&mut self, home: usize, bytes: usize) {
+        self.lagging |= 1 << home;
+        self.extend(bytes);
         self.earliest_end = self.end;
+    }
+
+    /// A home has given its final reply, so no copy is on its way to it.
+    pub(super) const fn on_caught_up(&mut self, home: usize) {
+        if self.lagging == 1 << home {
+            self.earliest_end = self.homes.now.monotonic;
+        }
+        self.lagging &= !(1 << home);
     }
 
     /// Waits only until then for replies to the current request, unless a large value is on its way.

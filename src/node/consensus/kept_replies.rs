@@ -1,0 +1,197 @@
+//! Makes replies that are too long for a lineage survive their proposer.
+//!
+//! The proposer sends them to the other homes ahead of its result. If it fails after the result is decided, the next proposer
+//! learns from the lineage that the updates were applied, and fetches their replies from a home.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use serde_bytes::Bytes as ByteSlice;
+use tokio::time::{Instant, sleep};
+
+use super::budget::of_coordinator;
+use super::reply_store::ReplyStore;
+use crate::context::NodeContext;
+use quorate_command::Reply;
+use quorate_core::model::{MemoryPart, MemoryShare, NodeTag, lock};
+use quorate_core::wire::{
+    Answer, FrameReader, KEPT_REPLIES_SINCE, Operation, RESPONSE_VALUES_BYTES_MAX, RepliesId,
+    encode,
+};
+use quorate_net::{LARGE_BYTES, Lane, Response, time_budget};
+use quorate_protocol::{UnrecordedReplies, Updated};
+
+/// The long replies that this node keeps for others, and its way to those that others keep.
+#[derive(Debug)]
+pub struct KeptReplies {
+    node: Arc<NodeContext>,
+    memory: MemoryPart,
+    store: Mutex<ReplyStore>,
+}
+
+/// The homes of a key besides this node.
+pub(super) struct OtherHomes {
+    pub(super) key: Bytes,
+    pub(super) homes: Vec<NodeTag>,
+}
+
+impl KeptReplies {
+    pub(super) fn new(node: &Arc<NodeContext>) -> Arc<Self> {
+        Arc::new(Self {
+            memory: MemoryPart::new(&node.memory, MemoryShare::KeptReplies, KEPT_BYTES_MAX),
+            node: Arc::clone(node),
+            store: Mutex::default(),
+        })
+    }
+
+    /// Keeps the encoded outcome of updates for as long as their coordinator may retry them.
+    pub fn keep(self: &Arc<Self>, key: &[u8], id: RepliesId, outcome: &[u8]) {
+        let node = &self.node;
+        let time = of_coordinator(2 * node.timeout, outcome.len());
+        let until = node.env.clock.monotonic() + time;
+        let bytes_max = self
+            .memory
+            .bytes()
+            .max(RESULT_BYTES_MAX + RESULT_BYTES_MAX / 4);
+        let outcome = Bytes::copy_from_slice(outcome);
+        let mut store = lock(&self.store);
+        if store.is_empty() {
+            node.env.tasks.spawn(Arc::clone(self).expire());
+        }
+        store.keep(node.hasher.hash(key), id, outcome, until, bytes_max);
+    }
+
+    /// An encoded outcome that this node keeps.
+    #[must_use]
+    pub fn get(&self, key: &[u8], id: RepliesId) -> Option<Bytes> {
+        lock(&self.store).get(self.node.hasher.hash(key), id)
+    }
+
+    async fn expire(self: Arc<Self>) {
+        loop {
+            sleep(EXPIRY_INTERVAL).await;
+            let mut store = lock(&self.store);
+            store.expire(self.node.env.clock.monotonic());
+            if store.is_empty() {
+                return;
+            }
+        }
+    }
+
+    /// Removes the replies that need no keeping, or cannot be kept. Returns about how long the rest is.
+    pub(super) fn select(&self, unrecorded: &mut Vec<UnrecordedReplies>) -> usize {
+        let node = &self.node;
+        let own = node.clock.writer(node.writer);
+        let mut bytes = 0;
+        unrecorded.retain(|of| {
+            let with_these = bytes + of.replies.iter().map(Reply::bytes).sum::<usize>();
+            // This node's clients end with it.
+            let is_kept = of.id.coordinator.of_plain_writes() != own
+                && with_these <= RESULT_BYTES_MAX
+                && self.is_supported();
+            if is_kept {
+                bytes = with_these;
+            }
+            is_kept
+        });
+        bytes
+    }
+
+    /// Sends replies to the other homes. The future resolves when one home has each of them, or none will. Short ones
+    /// arrive before any short request that is sent later, even if it is dropped.
+    pub(super) fn send(
+        &self,
+        to: &OtherHomes,
+        outcomes: &[(RepliesId, Bytes)],
+        deadline: Instant,
+    ) -> impl Future<Output = ()> + use<> {
+        let node = &self.node;
+        let send_one = |(id, outcome): &(RepliesId, Bytes)| {
+            let keep =
+                Operation::KeepReplies(ByteSlice::new(&to.key), *id, ByteSlice::new(outcome));
+            let mut operations = node.frame(node.env.clock.wall());
+            operations.push_sharing(&keep, outcome);
+            let lane = match operations.bytes() {
+                LARGE_BYTES.. => Lane::Large,
+                _ => Lane::Foreground,
+            };
+            let is_kept = |response: &mut Response<'_>| {
+                Ok(matches!(response.answers.read()?, Answer::Released))
+            };
+            let call = |home: &NodeTag| {
+                node.call(*home, lane, deadline)
+                    .send(&operations, is_kept)
+                    .ok()
+            };
+            to.homes
+                .iter()
+                .filter_map(call)
+                .collect::<FuturesUnordered<_>>()
+        };
+        let sent = Vec::from_iter(outcomes.iter().map(send_one));
+        async {
+            for mut calls in sent {
+                while calls.next().await.is_some_and(|kept| kept != Ok(true)) {}
+            }
+        }
+    }
+
+    /// The outcome with these replies, from this node or the first other home that has it.
+    pub(super) async fn fetch(&self, from: OtherHomes, id: RepliesId) -> Option<Updated> {
+        let node = &self.node;
+        let outcome = match self.get(&from.key, id) {
+            Some(outcome) => outcome,
+            None if self.is_supported() => self.fetch_remote(from, id).await?,
+            None => return None,
+        };
+        let read = move || FrameReader::new(&outcome).read().ok();
+        node.env.tasks.offload(read).await.ok()?
+    }
+
+    async fn fetch_remote(&self, from: OtherHomes, id: RepliesId) -> Option<Bytes> {
+        let node = &self.node;
+        let deadline = node.env.clock.monotonic() + time_budget(node.timeout / 2, RESULT_BYTES_MAX);
+        let fetch = Operation::FetchReplies(ByteSlice::new(&from.key), id);
+        let outcome_in = |response: &mut Response<'_>| {
+            Ok(match response.answers.read()? {
+                Answer::Updated(outcome) => Some(response.frame.slice_ref(outcome)),
+                _ => None,
+            })
+        };
+        let call = |home: &NodeTag| {
+            let call = node.call(*home, Lane::Large, deadline);
+            call.send_one(&fetch, outcome_in).ok()
+        };
+        let mut calls: FuturesUnordered<_> = from.homes.iter().filter_map(call).collect();
+        loop {
+            if let Ok(Some(outcome)) = calls.next().await? {
+                return Some(outcome);
+            }
+        }
+    }
+
+    fn is_supported(&self) -> bool {
+        let versions = &self.node.versions;
+        versions.oldest().min(versions.own()) >= KEPT_REPLIES_SINCE
+    }
+}
+
+/// Encodes replies as the outcomes of their updates, in time proportional to their length.
+pub(super) fn encode_outcomes(unrecorded: Vec<UnrecordedReplies>) -> Vec<(RepliesId, Bytes)> {
+    let encode_one = |UnrecordedReplies { id, replies }| {
+        let mut outcome = Vec::new();
+        encode(&Updated::Applied(replies), &mut outcome);
+        (id, outcome.into())
+    };
+    unrecorded.into_iter().map(encode_one).collect()
+}
+
+/// The replies of one result that are kept. A result takes no further update once its replies have half of this, so each
+/// reply of up to that half is covered.
+const RESULT_BYTES_MAX: usize = 2 * RESPONSE_VALUES_BYTES_MAX;
+/// What a home keeps in all.
+const KEPT_BYTES_MAX: usize = 64 * 1024 * 1024;
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
