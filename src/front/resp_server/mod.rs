@@ -652,7 +652,8 @@ impl Shared {
             if let Some((session, rest)) = session {
                 Box::pin(connection.restore(&session, tracking, rest)).await;
             }
-            let moves = Box::pin(connection.run()).await;
+            let messages = shared.channels.open_stream();
+            let moves = messages.id.scope(Box::pin(connection.run())).await;
             let stream = connection.into_stream();
             if let Some(moved) = moves {
                 return shared.moving.add(stream, &moved);

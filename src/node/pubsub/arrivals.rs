@@ -1,7 +1,8 @@
-//! Recognises the second copy of a message. Pure.
+//! Recognises the second copy of a message, and one that comes after a later one of its connection. Pure.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::StreamId;
 use quorate_core::model::NodeTag;
 use quorate_core::wire::MessageId;
 
@@ -12,12 +13,15 @@ pub(super) struct Arrivals {
     order: VecDeque<MessageId>,
     /// For each publisher, the greatest number that is no longer recent. A slow relay may be that far behind.
     floors: BTreeMap<NodeTag, u64>,
+    /// The number of the last message of each stream.
+    latest: BTreeMap<(NodeTag, StreamId), u64>,
 }
 
 impl Arrivals {
-    /// Notes a message, and returns whether it is new.
+    /// Notes a message, and returns whether it is new and in time.
     pub(super) fn is_first(&mut self, id: MessageId) -> bool {
-        if self.floors.get(&id.0) >= Some(&id.1) || !self.recent.insert(id) {
+        if self.floors.get(&id.0) >= Some(&id.1) || self.is_overtaken(id) || !self.recent.insert(id)
+        {
             return false;
         }
         self.order.push_back(id);
@@ -33,15 +37,47 @@ impl Arrivals {
         }
         true
     }
+
+    fn is_overtaken(&mut self, id: MessageId) -> bool {
+        let (publisher, number) = id;
+        let Some(stream) = StreamId::of(number) else {
+            return false;
+        };
+        if self.latest.len() >= STREAMS_MAX {
+            self.latest.clear();
+        }
+        let latest = self.latest.entry((publisher, stream)).or_default();
+        *latest = number.max(*latest);
+        number < *latest
+    }
 }
 
 /// Threads of one publisher overtake each other by far fewer messages. They take about a megabyte.
 const RECENT_MAX: usize = 16_383;
+const STREAMS_MAX: usize = 65_536;
 const PUBLISHERS_MAX: usize = 8_192;
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pubsub::streams::MessageNumbers;
+
+    #[tokio::test]
+    async fn only_a_later_message_of_the_same_connection_makes_one_late() {
+        let numbers = MessageNumbers::default();
+        let streams = [numbers.open(), numbers.open()];
+        let mut ids = Vec::new();
+        for stream in [0, 1, 0] {
+            ids.push((
+                NodeTag(1),
+                streams[stream].id.scope(async { numbers.next() }).await,
+            ));
+        }
+        ids.extend([numbers.next(), numbers.next()].map(|number| (NodeTag(1), number)));
+        let mut arrivals = Arrivals::default();
+        let delivered = [4, 3, 2, 1, 0].map(|place| arrivals.is_first(ids[place]));
+        assert_eq!(delivered, [true, true, true, true, false]);
+    }
 
     #[test]
     fn each_message_is_new_once_however_late_its_copy_is() {

@@ -10,10 +10,11 @@ mod key_events;
 mod mailbox;
 mod relaying;
 mod relays;
+mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
@@ -30,6 +31,8 @@ pub use self::mailbox::{
 };
 use self::mailbox::{Room, SHORT_QUEUE_BYTES, Waiting};
 use self::relays::Relays;
+use self::streams::MessageNumbers;
+pub use self::streams::{MessageStream, StreamId};
 use quorate_command::{CHANNEL_BYTES_MAX, PATTERN_BYTES_MAX, Pattern};
 pub use quorate_command::{EventClasses, KeyEvent};
 use quorate_core::model::{
@@ -48,7 +51,7 @@ pub struct Channels {
     subscriptions_max: MemoryPart,
     key_events: KeyEvents,
     peer_interests: Mutex<PeerInterests>,
-    numbers: AtomicU64,
+    numbers: MessageNumbers,
     arrivals: Mutex<Arrivals>,
     relays: watch::Sender<Relays>,
 }
@@ -176,7 +179,7 @@ impl Channels {
             ),
             key_events: KeyEvents::default(),
             peer_interests: Mutex::default(),
-            numbers: AtomicU64::new(0),
+            numbers: MessageNumbers::default(),
             arrivals: Mutex::default(),
             relays: watch::Sender::default(),
         }

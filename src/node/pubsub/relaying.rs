@@ -1,19 +1,23 @@
 //! The subscriptions of proxies, on the proxy and on its relays. `docs/design/proxies.md` describes how messages travel.
 
-use std::sync::atomic::Ordering;
-
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::Channels;
 use super::interest::ChannelFilter;
+use super::{Channels, MessageStream};
 use quorate_core::model::{ChannelKind, NodeTag, Published, lock};
 use quorate_core::wire::MessageId;
 
 impl Channels {
     /// The number of the next message that this node publishes.
     pub(crate) fn next_number(&self) -> u64 {
-        self.numbers.fetch_add(1, Ordering::Relaxed)
+        self.numbers.next()
+    }
+
+    /// A stream for the messages of a new connection.
+    #[must_use]
+    pub fn open_stream(&self) -> MessageStream {
+        self.numbers.open()
     }
 
     /// On a relay: sets the encoded filter of a proxy. Without a valid one, nothing is passed on.
@@ -40,7 +44,7 @@ impl Channels {
         self.listeners().interest.is_announced(proxy)
     }
 
-    /// On a proxy: delivers a message, unless the other relay has been faster. Returns how many clients got it.
+    /// On a proxy: delivers a message, unless the other relay has been faster, with it or with a later one. Returns how many clients got it.
     pub fn publish_relayed(
         &self,
         relay: NodeTag,

@@ -6,7 +6,7 @@ use quorate::ring::Role;
 use tokio::time::sleep;
 
 use crate::bystanders::with_ring;
-use crate::cluster::Memory;
+use crate::cluster::{Memory, now};
 use crate::deployed::{Deployed, SECOND};
 
 /// Publishes through these nodes in turn while something happens. A subscriber on that node must get all of it.
@@ -88,6 +88,37 @@ fn no_stop_or_crash_of_one_member_loses_a_message_between_proxies() {
             assert_delivered(&ring, &ring.proxies[..1], ring.proxies[1], maintenance).await;
         });
     }
+}
+
+#[test]
+fn a_message_that_a_later_one_has_overtaken_is_dropped() {
+    with_ring(0, 3, &[], async |ring| {
+        let [publisher, subscriber] = ring.proxies;
+        let mut listener = ring.listen(subscriber, "SUBSCRIBE news").await;
+        let mut client = ring.listen(publisher, "PING").await;
+        let network = ring.cluster().network.clone();
+        let tag = |node| ring.cluster().tag(node);
+        for fast in ring.members.clone() {
+            let slow = || ring.members.clone().filter(|member| *member != fast);
+            slow()
+                .for_each(|member| network.set_delay(tag(member), tag(subscriber), SECOND * 2 / 5));
+            let mut received = Vec::new();
+            let begun = now();
+            for number in (0..).take_while(|_| now() < begun + 8 * SECOND) {
+                network.cut(tag(publisher), tag(fast), now() < begun + 4 * SECOND);
+                client.pipeline(&format!("PUBLISH news {number}")).await;
+                received.extend(listener.received().await);
+            }
+            network.heal();
+            sleep(3 * SECOND).await;
+            received.extend(listener.received().await);
+            let numbers = Vec::from_iter(received.iter().map(|text| text.parse::<u32>().unwrap()));
+            assert!(
+                numbers.len() > 10 && numbers.is_sorted_by(|a, b| a < b),
+                "{numbers:?}"
+            );
+        }
+    });
 }
 
 #[test]

@@ -239,7 +239,7 @@ impl Executor<'_> {
         self.meter_plain(*kind, &command, bytes);
         let hash = self.prefetched.hash();
         if !self.run_here(*kind, &command, RequestFacts { bytes, hash }) {
-            self.plan.push(*kind, command, self.now);
+            self.plan.push(*kind, command, self.ring_time());
         }
         true
     }
@@ -550,7 +550,7 @@ impl Executor<'_> {
                 key,
                 update: update @ Update::Set(SetUpdate::Contains(_)),
             } if self.is_mergeable(key) => self.plan.push_merging(kind, key, update),
-            command => self.plan.push(kind, command, self.now),
+            command => self.plan.push(kind, command, self.ring_time()),
         }
     }
 
@@ -580,7 +580,7 @@ impl Executor<'_> {
         };
         let stats = &self.shared.stats;
         let mut reply = self.output.encoder(self.session.protocol());
-        let ran = run_local(local, command, request, self.now, stats, &mut reply);
+        let ran = run_local(local, command, request, local.now(), stats, &mut reply);
         let Some(is_ok) = ran else {
             return false;
         };
@@ -708,6 +708,12 @@ impl Executor<'_> {
             listening::send(&delivery, &mut self.output, self.session.protocol()).await;
         }
         self.output.send().await;
+    }
+
+    /// The time by which TTLs are judged, when the current input arrived.
+    fn ring_time(&self) -> Millis {
+        let clock = &self.shared.coordinator.node().clock;
+        clock.read(self.now).millis()
     }
 
     /// Shows a command to the clients that use `MONITOR`.

@@ -17,6 +17,7 @@ use tokio::time::timeout_at;
 
 pub use self::inquiry::{ChannelNames, Respondents};
 pub use self::letter::Letter;
+pub(in crate::coordinator) use self::queries::ConnectionMessenger;
 use crate::context::NodeContext;
 use crate::peers::call::Collector;
 use crate::peers::canvass::canvass;

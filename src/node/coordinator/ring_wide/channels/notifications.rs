@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::consensus::UpdateError;
 use crate::coordinator::batch::item::beyond_majority;
 use crate::coordinator::{Action, Coordinator, Outcome, Request, RequestError};
-use quorate_command::{Change, ExpiryArg, KeyEvent, Reply, SetIf, StringUpdate, Update};
+use quorate_command::{Change, KeyEvent, Reply, SetIf, StringUpdate, Update};
 use quorate_core::model::Millis;
 use quorate_core::wire::Refusal;
 
@@ -23,7 +23,7 @@ impl Coordinator {
         action: Action,
         outcome: &mut Outcome,
     ) {
-        for event in take_events(action, outcome, self.0.node.env.clock.wall()) {
+        for event in take_events(action, outcome, self.0.node.ring_time()) {
             self.0.channels.key_events().note(event, key);
         }
     }
@@ -39,10 +39,8 @@ impl Coordinator {
                     *update = Update::Reporting(Box::new(update.clone()));
                 }
             }
-            Action::Set { value, expires_at } if reports_new => {
-                let expiry =
-                    expires_at.map(|at| ExpiryArg::At(at.0.try_into().unwrap_or(i64::MAX)));
-                let set = StringUpdate::Set(SetIf::plain(value.clone(), expiry));
+            Action::Set { value, expiry } if reports_new => {
+                let set = StringUpdate::Set(SetIf::plain(value.clone(), *expiry));
                 let change = Change::Update(Update::Reporting(Box::new(set.into())));
                 return (
                     key,
@@ -75,12 +73,7 @@ fn take_events(action: Action, outcome: &mut Outcome, now: Millis) -> Vec<KeyEve
     match (action, &mut *outcome) {
         (_, Outcome::Value(None) | Outcome::Summary(None)) => vec![E::KeyMiss],
         (_, Outcome::Deleted(true)) => vec![E::Del],
-        (
-            Action::Set {
-                expires_at: None, ..
-            },
-            Outcome::Written,
-        ) => vec![E::Set],
+        (Action::Set { expiry: None, .. }, Outcome::Written) => vec![E::Set],
         (Action::Set { .. }, Outcome::Written) => vec![E::Set, E::Expire],
         (Action::Set { .. }, Outcome::Updated(reply)) => {
             let events = reply.take_events();
@@ -91,9 +84,11 @@ fn take_events(action: Action, outcome: &mut Outcome, now: Millis) -> Vec<KeyEve
             };
             events
         }
-        (Action::Expire { at: Some(_) }, Outcome::Expiry { existed: true, .. }) => vec![E::Expire],
+        (Action::Expire { expiry: Some(_) }, Outcome::Expiry { existed: true, .. }) => {
+            vec![E::Expire]
+        }
         (
-            Action::Expire { at: None },
+            Action::Expire { expiry: None },
             Outcome::Expiry {
                 existed: true,
                 had_end: true,

@@ -8,6 +8,7 @@ use thiserror::Error;
 
 use super::Respondents;
 use crate::coordinator::{ChannelNames, Coordinator, RequestError};
+use crate::pubsub::StreamId;
 use crate::transactions::Messenger;
 use quorate_command::{
     ChannelQuery, Command, Pattern, PatternTooLong, Reply, RingCommand, RingQuery,
@@ -67,13 +68,23 @@ impl Coordinator {
     }
 }
 
-impl Messenger for Coordinator {
+/// Publishes for a connection, on whichever task its transaction is committed.
+#[derive(Debug)]
+pub(in crate::coordinator) struct ConnectionMessenger {
+    pub(in crate::coordinator) coordinator: Coordinator,
+    pub(in crate::coordinator) stream: StreamId,
+}
+
+impl Messenger for ConnectionMessenger {
     fn deliver<'a>(&'a self, messages: &'a [Published]) -> BoxFuture<'a, Vec<u64>> {
-        Box::pin(self.broadcast().deliver(messages))
+        Box::pin(
+            self.stream
+                .scope(self.coordinator.broadcast().deliver(messages)),
+        )
     }
 
     fn count<'a>(&'a self, messages: &'a [Published]) -> BoxFuture<'a, Vec<u64>> {
-        Box::pin(self.broadcast().count(messages))
+        Box::pin(self.coordinator.broadcast().count(messages))
     }
 }
 
