@@ -1,6 +1,8 @@
 //! What applications see while pods come and go, members are maintained, and discovery is outdated.
 
 mod drains;
+mod hints;
+mod long_replies;
 mod messages;
 mod overrides;
 mod proxies;

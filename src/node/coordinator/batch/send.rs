@@ -222,8 +222,10 @@ impl Batch {
             purpose: Purpose::Written(version),
         };
         let quorum = self.shared.node.quorum;
-        let is_sloppy =
+        let is_overlooked =
             stood_in_for.is_some() && op.may_be_overlooked() && !payload.kind.is_mergeable();
+        // Homes put a sloppy hint in order by consensus, whose ballot would hide later writes that are on no majority.
+        let is_sloppy = is_overlooked && quorum.w() >= quorum.majority_of_n();
         let record = RecordRef {
             version,
             expiry: Expiry {
@@ -234,7 +236,8 @@ impl Batch {
             kind: payload.kind,
             // A read may then ask only homes that miss it. When it expires, the hint must still hide what it has replaced.
             covers: payload.value.is_some()
-                && (is_sloppy || (stood_in_for.is_some() && op.missed_by() >= quorum.r().into())),
+                && (is_overlooked
+                    || (stood_in_for.is_some() && op.missed_by() >= quorum.r().into())),
             origin_age: payload.origin_age,
             is_sloppy,
         };

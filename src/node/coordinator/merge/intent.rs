@@ -8,7 +8,7 @@ use serde_bytes::Bytes as ByteSlice;
 
 use crate::coordinator::{Action, Inner, Outcome};
 use quorate_command::{
-    Change, ExpiryUpdate, Held, Reply, SetUpdate, SiblingsUpdate, StringUpdate, Update,
+    Change, ExpiryArg, ExpiryUpdate, Held, Reply, SetUpdate, SiblingsUpdate, StringUpdate, Update,
 };
 use quorate_core::model::{
     Dots, Form, HlcTime, Kind, Mergeable, Millis, Packed, Stamp, Summary, Version,
@@ -22,6 +22,8 @@ pub(super) struct Intent {
     inner: Arc<Inner>,
     key: Bytes,
     goal: Goal,
+    /// The expiry that the edit sets. It is computed when the homes have replied.
+    expiry: Option<ExpiryArg>,
     /// The hashes of the members that it is about.
     members: Option<Vec<u8>>,
 }
@@ -45,23 +47,33 @@ impl Intent {
         kind: Kind,
         action: Action,
     ) -> Result<Self, MergeError> {
+        let expiry = match &action {
+            Action::Set { expiry, .. }
+            | Action::Expire { expiry }
+            | Action::Update(Change::Update(Update::Siblings(SiblingsUpdate::Put(.., expiry)))) => {
+                *expiry
+            }
+            _ => None,
+        };
         let goal = match action {
             Action::Get | Action::Dump | Action::Query(_) => Goal::Value,
             Action::Summary => Goal::Summary,
-            Action::Set { value, expires_at } if kind == Kind::Siblings => {
-                Goal::Edit(Edit::Put(Dots::default(), value, expires_at), |_, _| {
+            Action::Set { value, .. } if kind == Kind::Siblings => {
+                Goal::Edit(Edit::Put(Dots::default(), value, None), |_, _| {
                     Outcome::Written
                 })
             }
-            Action::Set { value, expires_at } if kind == Kind::Counter => {
+            Action::Set { value, .. } if kind == Kind::Counter => {
                 let count = integer(&value).ok_or(MergeError::NotAnInteger)?;
-                Goal::Edit(Edit::Reset(count, expires_at), |_, _| Outcome::Written)
+                Goal::Edit(Edit::Reset(count, None), |_, _| Outcome::Written)
             }
             Action::Delete => Goal::Edit(Edit::Clear, |keys, _| Outcome::Deleted(keys > 0)),
-            Action::Expire { at } => Goal::Edit(Edit::Expire(at), |keys, before| Outcome::Expiry {
-                existed: keys > 0,
-                had_end: before.expires_at().is_some(),
-            }),
+            Action::Expire { .. } => {
+                Goal::Edit(Edit::Expire(None), |keys, before| Outcome::Expiry {
+                    existed: keys > 0,
+                    had_end: before.expires_at().is_some(),
+                })
+            }
             Action::Update(Change::Update(update)) => Goal::of(&inner, &key, kind, update)?,
             Action::Set { .. } | Action::Update(_) | Action::Barrier(_) | Action::Merge(_) => {
                 return Err(MergeError::Unsupported(kind));
@@ -82,12 +94,24 @@ impl Intent {
             inner,
             key,
             goal,
+            expiry,
             members,
         })
     }
 
     pub(super) const fn is_read(&self) -> bool {
         !matches!(self.goal, Goal::Edit(..) | Goal::Expiry(_))
+    }
+
+    /// Whether it has its effect whatever the homes hold.
+    pub(super) const fn only_adds(&self) -> bool {
+        matches!(
+            self.goal,
+            Goal::Edit(
+                Edit::Put(..) | Edit::Add(_) | Edit::Insert(_) | Edit::Remove(_),
+                _
+            )
+        )
     }
 
     /// The part of the state that it needs.
@@ -113,7 +137,10 @@ impl Intent {
     ) -> Result<(Outcome, Option<Planned>), MergeError> {
         let state = &read.state;
         let outcome = match self.goal {
-            Goal::Edit(edit, outcome) => {
+            Goal::Edit(mut edit, outcome) => {
+                if let Edit::Put(.., at) | Edit::Reset(_, at) | Edit::Expire(at) = &mut edit {
+                    *at = self.expiry.map(|expiry| expiry.moment(now.millis()));
+                }
                 let plan = edit.plan(read, limits, now)?;
                 return Ok((outcome(plan.result, state), Some(plan)));
             }
@@ -172,9 +199,8 @@ impl Goal {
         };
         Ok(match (kind, update) {
             (Kind::Siblings, Update::Siblings(SiblingsUpdate::Get)) => Self::Siblings,
-            (Kind::Siblings, Update::Siblings(SiblingsUpdate::Put(context, value, expiry))) => {
-                let expires_at = expiry.map(|expiry| expiry.moment(inner.node.env.clock.wall()));
-                confirmed(Edit::Put(open(&context)?, value, expires_at))
+            (Kind::Siblings, Update::Siblings(SiblingsUpdate::Put(context, value, _))) => {
+                confirmed(Edit::Put(open(&context)?, value, None))
             }
             (Kind::Siblings, Update::Siblings(SiblingsUpdate::Remove(context))) => {
                 confirmed(Edit::Remove(open(&context)?))

@@ -182,15 +182,12 @@ impl Merger<'_> {
         let intent = self
             .work(move || Intent::of(shared, key, kind, action))
             .await??;
-        let (read, issuer) =
-            self.read(intent.part(), intent.is_read())
-                .await
-                .map_err(|stopped| match stopped {
-                    Stopped::Failed(RequestError::Read(why)) if !intent.is_read() => {
-                        UpdateError::NotApplied(why).into()
-                    }
-                    stopped => stopped,
-                })?;
+        let (read, issuer) = self.read(&intent).await.map_err(|stopped| match stopped {
+            Stopped::Failed(RequestError::Read(why)) if !intent.is_read() => {
+                UpdateError::NotApplied(why).into()
+            }
+            stopped => stopped,
+        })?;
         let flushed = inner.node.flushes.of(self.key).unwrap_or_default().hlc;
         let now = inner.node.clock.tick(inner.node.env.clock.wall());
         if read.has_other_type(flushed, now.millis())

@@ -10,6 +10,7 @@ use futures_util::stream::FuturesUnordered;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::time::{Instant, timeout_at};
 
+use super::intent::Intent;
 use super::{Merger, Stopped};
 use crate::coordinator::RequestError;
 use crate::coordinator::retries::Retries;
@@ -28,6 +29,8 @@ struct Reading<'a> {
     view: Arc<View>,
     partition: PartitionId,
     part: StatePart<'a>,
+    /// Stand-ins know only of recent writes, and their silence does not prove that the key is missing.
+    needs_home: bool,
     deadline: Instant,
     /// The homes whose replies count, this node first.
     homes: Vec<NodeTag>,
@@ -67,20 +70,19 @@ impl Received {
 }
 
 impl Merger<'_> {
-    /// Reads a part of the state. Also returns the first home that has replied. `is_read`: no write follows.
+    /// Reads a part of the state. Also returns the first home that has replied.
     pub(super) async fn read(
         &self,
-        part: StatePart<'_>,
-        is_read: bool,
+        intent: &Intent,
     ) -> Result<(MergeRead, Option<NodeTag>), Stopped> {
         let (inner, stats) = (self.inner, &self.inner.stats);
         let timeout = time_budget(inner.node.timeout, self.large.unwrap_or(0));
         let mut retries = Retries::within(&inner.node, inner.node.env.clock.monotonic(), timeout);
         loop {
-            let mut reading = Reading::new(self, part, retries.deadline());
+            let mut reading = Reading::new(self, intent, retries.deadline());
             let read = reading.run().await?;
             let has_moved = reading.refusal == Some(Refusal::OtherRing);
-            let is_sloppy = is_read && reading.rests_on_stand_ins();
+            let is_sloppy = intent.is_read() && reading.rests_on_stand_ins();
             let is_early = is_sloppy
                 && self.level != Level::One
                 && reading
@@ -119,7 +121,7 @@ impl Merger<'_> {
 }
 
 impl<'a> Reading<'a> {
-    fn new(merger: &'a Merger<'a>, part: StatePart<'a>, deadline: Instant) -> Self {
+    fn new(merger: &'a Merger<'a>, intent: &'a Intent, deadline: Instant) -> Self {
         let inner = merger.inner;
         let view = Arc::clone(&inner.node.view.borrow());
         let partition = inner.node.hashed(&view, merger.key).partition;
@@ -137,7 +139,8 @@ impl<'a> Reading<'a> {
             merger,
             view,
             partition,
-            part,
+            part: intent.part(),
+            needs_home: !intent.only_adds(),
             deadline,
             is_to_retry: homes.len() < need.count.into(),
             homes,
@@ -186,7 +189,10 @@ impl<'a> Reading<'a> {
     fn has_enough(&self, read: &MergeRead) -> bool {
         let need = usize::from(self.need);
         let has_synced = read.replies() >= need.min(majority(self.homes.len())) + self.syncing;
+        let has_home = self.replied.iter().any(|node| self.homes.contains(node));
+        let takes_hints = self.merger.level == Level::One && !read.is_absent();
         read.replies() >= need
+            && (has_home || takes_hints || !self.needs_home)
             && (has_synced || !needs_synced_homes(self.merger.level, self.merger.is_sloppy))
     }
 

@@ -58,7 +58,7 @@ impl Databases {
         databases: &'f [Database],
     ) -> BoxFuture<'f, Result<(), RequestError>> {
         Box::pin(async move {
-            if let Some(ahead_ms) = self.node.clock.refused_ahead_ms() {
+            if let Err(ahead_ms) = self.node.check_clock(|| false).await {
                 return Err(RequestError::ClockRefused(ahead_ms));
             }
             let databases: DatabaseSet = databases.iter().copied().collect();

@@ -4,9 +4,9 @@
 //! node, even if nodes join, leave or fail between two pages. A key that exists from the first page
 //! to the last is returned; one that is created or deleted meanwhile may be.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -14,13 +14,14 @@ use serde_bytes::Bytes as ByteSlice;
 use tokio::time::{Instant, timeout_at};
 
 use crate::context::NodeContext;
-use crate::coordinator::RequestError;
 use crate::coordinator::retries::Retries;
+use crate::coordinator::{Action, Coordinator, Outcome, Request, RequestError};
+use crate::handoff::Owed;
 use crate::peers::call::Collector;
 use crate::replica::Replica;
 use crate::replica::key_pages::{KeysWanted, key_pages};
 use quorate_command::Cursor;
-use quorate_core::model::{NodeTag, PartitionId, Summary};
+use quorate_core::model::{Level, NodeTag, PartitionId, Summary};
 use quorate_core::ring::View;
 use quorate_core::wire::{
     Answer, FrameError, FrameReader, KeyQuery, KeysRequest, Operation, encode,
@@ -41,8 +42,7 @@ pub struct KeyPage {
 #[derive(Debug, Clone, Copy)]
 pub struct Keyspace<'a> {
     pub(crate) node: &'a NodeContext,
-    /// Counts each partition that is listed by too few complete homes.
-    pub(crate) incomplete_reads: &'a AtomicU64,
+    pub(crate) coordinator: &'a Coordinator,
     pub(crate) query: Option<&'a KeyQuery>,
 }
 
@@ -69,7 +69,7 @@ impl<'a> Keyspace<'a> {
         Self: 'f,
     {
         Box::pin(async move {
-            if let Some(ahead_ms) = self.node.clock.refused_ahead_ms() {
+            if let Err(ahead_ms) = self.node.check_clock(|| false).await {
                 return Err(RequestError::ClockRefused(ahead_ms));
             }
             let mut page = KeyPage {
@@ -203,7 +203,12 @@ impl Keyspace<'_> {
         page: &mut KeyPage,
         received_bytes: &mut usize,
     ) -> Result<u64, RequestError> {
-        let replies = self.request_keys(view, partitions, page.next, limit).await;
+        let owed = Arc::clone(&self.coordinator.0.owed.borrow());
+        let current = |partition: &PartitionId| self.current_homes(view, &owed, *partition);
+        let mut awaited = partitions.iter().filter_map(current).flatten().collect();
+        let replies = self
+            .request_keys(view, partitions, page.next, limit, &mut awaited)
+            .await;
         *received_bytes += replies.bytes();
         let now = self.node.clock.read(self.node.env.clock.wall()).millis();
         let count = view.params().partitions.count();
@@ -217,7 +222,8 @@ impl Keyspace<'_> {
                 enough => enough.map_err(RequestError::Read)?,
             }
             if !replies.is_complete(partition) {
-                self.incomplete_reads.fetch_add(1, Ordering::Relaxed);
+                let incomplete_reads = &self.coordinator.stats().incomplete_reads;
+                incomplete_reads.fetch_add(1, Ordering::Relaxed);
             }
             let merged = replies.merge(partition, now, |key| self.node.hasher.hash(key));
             if let Some(query) = self
@@ -241,7 +247,13 @@ impl Keyspace<'_> {
                 ))
                 .await;
             }
-            page.keys.extend(merged.keys);
+            let is_stale = |homes: Vec<NodeTag>| homes.iter().all(|home| awaited.contains(home));
+            if current(&partition).is_some_and(is_stale) {
+                page.keys
+                    .extend(Box::pin(self.still_live(merged.keys)).await?);
+            } else {
+                page.keys.extend(merged.keys);
+            }
             if let Some(until) = merged.until {
                 return Ok(until.saturating_add(1));
             }
@@ -256,21 +268,52 @@ impl Keyspace<'_> {
         Ok(first_hash(next, count))
     }
 
-    /// Requests the keys of partitions from their homes, until r homes of each have replied or no
-    /// further reply can come.
+    /// The reachable homes of a partition that have missed no write, if r others could answer without them.
+    fn current_homes(
+        self,
+        view: &View,
+        owed: &Owed,
+        partition: PartitionId,
+    ) -> Option<Vec<NodeTag>> {
+        let is_owed = |home: &&NodeTag| !owed.holders(**home).is_empty();
+        let homes = view.homes(partition).iter();
+        let need = usize::from(view.needed(self.node.quorum.r()));
+        let is_current = |home: &&NodeTag| !is_owed(home) && view.is_reachable(**home);
+        (homes.clone().filter(is_owed).count() >= need)
+            .then(|| homes.filter(is_current).copied().collect())
+    }
+
+    /// Leaves out the keys that hints have deleted. A read asks the stand-ins, which a listing cannot.
+    async fn still_live(self, keys: Vec<FoundKey>) -> Result<Vec<FoundKey>, RequestError> {
+        let read = |found: &FoundKey| Request {
+            key: found.key.clone(),
+            action: Action::Summary,
+            level: Level::Quorum,
+            is_sloppy: true,
+        };
+        let ran = self.coordinator.run(keys.iter().map(read).collect()).await;
+        let mut live = Vec::with_capacity(keys.len());
+        for (found, outcome) in keys.into_iter().zip(ran.outcomes) {
+            match outcome {
+                Outcome::Failed(error) => return Err(error),
+                Outcome::Summary(None) => {}
+                _ => live.push(found),
+            }
+        }
+        Ok(live)
+    }
+
+    /// Requests the keys of partitions from their homes, until r homes of each and all that are `awaited` have replied, or no
+    /// further reply can come. Those that have not replied stay in `awaited`.
     async fn request_keys(
         self,
         view: &View,
         partitions: &[PartitionId],
         cursor: u64,
         limit: usize,
+        awaited: &mut BTreeSet<NodeTag>,
     ) -> KeysReplies {
-        let mut wanted: BTreeMap<NodeTag, Vec<PartitionId>> = BTreeMap::new();
-        for &partition in partitions {
-            for &home in view.homes(partition) {
-                wanted.entry(home).or_default().push(partition);
-            }
-        }
+        let wanted = by_home(view, partitions);
         let deadline = self.node.env.clock.monotonic() + self.node.timeout;
         let (collector, mut replies) = Collector::new(wanted.len(), read_pages);
         let mut collected = KeysReplies::new(partitions, view.needed(self.node.quorum.r()));
@@ -319,11 +362,15 @@ impl Keyspace<'_> {
                 None => own_pages(&service.replica, partitions.iter().map(own).collect()).await,
             };
             collected.on_reply(partitions, keys);
+            awaited.remove(&self.node.self_tag);
         }
-        while !collected.is_enough() {
+        while !collected.is_enough() || !awaited.is_empty() {
             match timeout_at(deadline, replies.recv()).await {
                 Ok(Some((home, replies))) => {
                     let partitions = wanted.get(&home).map_or(&[][..], Vec::as_slice);
+                    if !replies.pages.is_empty() {
+                        awaited.remove(&home);
+                    }
                     collected.on_reply(partitions, replies);
                 }
                 Ok(None) | Err(_) => break,
@@ -333,6 +380,17 @@ impl Keyspace<'_> {
         collected.leave_out(|key, stamp| self.node.flushes.covers(key, stamp));
         collected
     }
+}
+
+/// Which of these partitions each of their homes holds.
+fn by_home(view: &View, partitions: &[PartitionId]) -> BTreeMap<NodeTag, Vec<PartitionId>> {
+    let mut held: BTreeMap<NodeTag, Vec<PartitionId>> = BTreeMap::new();
+    for &partition in partitions {
+        for &home in view.homes(partition) {
+            held.entry(home).or_default().push(partition);
+        }
+    }
+    held
 }
 
 async fn own_pages(replica: &Replica, wanted: Vec<KeysWanted>) -> HomeKeys {
