@@ -110,7 +110,6 @@ async fn send_to_homes(
         .seed(seed)
         .connect()
         .await?;
-    let now = SystemClock.wall();
     let (key, action) = match request {
         AdminRequest::RingOwners { key } => {
             return Ok(AdminReply::RingOwners(KeyOwners::of(key, &client.view())));
@@ -119,12 +118,13 @@ async fn send_to_homes(
         AdminRequest::Delete { key } => (key, Action::Delete),
         AdminRequest::Set { key, value, ttl_ms } => {
             let value = value.clone().into();
-            let expires_at = ttl_ms.map(|ms| now.saturating_add(Duration::from_millis(ms)));
-            (key, Action::Set { value, expires_at })
+            let expiry = ttl_ms.map(|ms| Duration::from_millis(ms).into());
+            (key, Action::Set { value, expiry })
         }
         _ => bail!("{identity} is not an admin: `quorate certs issue --admin NAME` makes one"),
     };
-    Ok(admin::reply_to(client.act(key, action).await?, now))
+    let outcome = client.act(key, action).await?;
+    Ok(admin::reply_to(outcome, client.ring_time()))
 }
 
 /// Sends a request to a node through its admin socket.

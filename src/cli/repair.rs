@@ -189,6 +189,12 @@ fn compare(args: &RunArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         });
         writeln!(out, "{document}")?;
     } else {
+        if let Some(peer) = args.peer.as_ref().filter(|_| count == 0) {
+            writeln!(
+                out,
+                "this node shares no data with {peer}: nothing needs doing"
+            )?;
+        }
         writeln!(
             out,
             "{ended} comparisons: {differences} differences found, {fixed} records repaired"

@@ -32,7 +32,7 @@ pub(crate) use self::quic::tls::quic_server;
 pub use self::quic::tls::{SERVER_NAME, quic_client};
 pub use announced::Reservation;
 pub use client::{ClientEndpoint, DialError, Dialler};
-pub use endpoint::{Config, Endpoint, NetError};
+pub use endpoint::{Config, Endpoint, NAME_IN_USE, NetError};
 pub use gossip::{GossipMessage, GossipNet, OnSilence};
 pub use lane::{CLIENT_ANSWERS_MAX, QUEUES_BYTES_MAX, RECEIVED_BYTES_MAX};
 pub use listen::listen_advice;

@@ -1,6 +1,6 @@
 //! The machines of a cluster, and the configuration of each. Writes no files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use anyhow::{Context, bail, ensure};
@@ -14,6 +14,9 @@ use quorate_core::model::NodeId;
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Inventory {
     machines: Vec<Machine>,
+    /// The names of those that were given with `--proxy`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    proxies: BTreeSet<NodeId>,
     /// The `--set` of the first call, and the ring-wide ones of later calls.
     set: Vec<String>,
 }
@@ -31,6 +34,24 @@ pub(super) struct BundlePlan {
 impl Inventory {
     pub(super) const fn is_empty(&self) -> bool {
         self.machines.is_empty()
+    }
+
+    /// The machines that hold data, in the order in which they were added.
+    pub(super) fn members(&self) -> impl Iterator<Item = &Machine> {
+        self.machines
+            .iter()
+            .filter(|of| !self.proxies.contains(&of.name))
+    }
+
+    /// Makes proxies of machines that are about to be added. One that has its bundle keeps its role.
+    pub(super) fn mark_proxies(&mut self, machines: &[Machine]) {
+        let new = machines.iter().filter(|of| !self.machines.contains(of));
+        self.proxies.extend(new.map(|of| of.name.clone()));
+    }
+
+    /// Forgets the roles of machines that are removed and not replaced.
+    pub(super) fn forget_proxies(&mut self, names: &[NodeId]) {
+        self.proxies.retain(|name| !names.contains(name));
     }
 
     /// Forgets machines.
@@ -71,6 +92,10 @@ impl Inventory {
             self.machines.len() > before,
             "these machines have their bundles already, and nothing is overwritten"
         );
+        ensure!(
+            self.members().next().is_some(),
+            "proxies hold no data: name the members too, or give the --dir of their cluster"
+        );
         if before == 0 {
             // There are earlier ones if all machines are replaced.
             self.set.extend_from_slice(set);
@@ -104,7 +129,7 @@ impl Inventory {
                 .extend(set.iter().filter(|set| is_ring_wide(set)).cloned());
         } else {
             ensure!(
-                plans.len() > 1 || given.given("n").is_some(),
+                self.members().count() > 1 || given.given("n").is_some(),
                 "one machine cannot keep 3 copies of each key: name more machines, or add --set n=1. To add a machine to \
                  a cluster, give the --dir that its `quorate init` wrote"
             );
@@ -152,19 +177,25 @@ impl Inventory {
         if self.machines.len() == 1 {
             return Vec::new();
         }
+        let is_proxy = self.proxies.contains(&self.machines[place].name);
+        let earlier = self.machines[..place].iter();
+        let place = earlier
+            .filter(|of| !self.proxies.contains(&of.name))
+            .count();
         // The first machines may be retired one day, so the latest ones are seeds too.
-        let seeds = self.machines.iter().enumerate();
+        let seeds = self.members().enumerate();
         let seeds = seeds.filter(|(at, _)| *at < FOUNDERS_MAX || at.abs_diff(place) < FOUNDERS_MAX);
         let seeds: Vec<_> = seeds
             .map(|(_, seed)| format!("\"{}\"", seed.address))
             .collect();
         let founders: Vec<_> = self
-            .machines
-            .iter()
+            .members()
             .take(FOUNDERS_MAX)
             .map(|of| format!("\"{}\"", of.name))
             .collect();
-        let start = if is_founder {
+        let start = if is_proxy {
+            "role=proxy".to_owned()
+        } else if is_founder {
             format!("birth=[{}]", founders.join(","))
         } else {
             "join_only=true".to_owned()

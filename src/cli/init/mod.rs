@@ -28,6 +28,7 @@ use quorate_net::utc_text;
     --dir.\n\nExamples:\n  \
     quorate init cache-1=10.0.0.5 cache-2=10.0.0.6 cache-3=10.0.0.7\n  \
     quorate init cache-4=10.0.0.8\n  \
+    quorate init --proxy app-1=10.0.1.5 --proxy app-2=10.0.1.6\n  \
     quorate init --replace cache-3=10.0.0.9\n  \
     quorate init --remove cache-2\n  \
     quorate init --cluster blue --set max_memory=4GiB a=fd00::5 b=fd00::6 'c=[fd00::7]:7480'"
@@ -35,8 +36,11 @@ use quorate_net::utc_text;
 pub struct InitArgs {
     /// The name of each node, and the IP address or host name at which the others reach it, with its UDP port if that is
     /// not 7479
-    #[arg(value_name = "NAME=ADDRESS", required_unless_present_any = ["replace", "remove"])]
+    #[arg(value_name = "NAME=ADDRESS", required_unless_present_any = ["proxy", "replace", "remove"])]
     machines: Vec<Machine>,
+    /// A machine whose node is a proxy, which serves its application but holds no data; can be repeated
+    #[arg(long, value_name = "NAME=ADDRESS")]
+    proxy: Vec<Machine>,
     /// Write a new bundle for a machine that the cluster has, at its new address; can be repeated
     #[arg(long, value_name = "NAME=ADDRESS")]
     replace: Vec<Machine>,
@@ -65,7 +69,9 @@ pub fn run(args: &InitArgs, now: Millis, out: &mut dyn Write) -> anyhow::Result<
     cluster
         .inventory
         .remove(&[&args.remove[..], &replaced].concat())?;
-    let machines = [&args.replace[..], &args.machines].concat();
+    cluster.inventory.forget_proxies(&args.remove);
+    cluster.inventory.mark_proxies(&args.proxy);
+    let machines = [&args.replace[..], &args.machines, &args.proxy].concat();
     let plans = if machines.is_empty() {
         ensure!(args.set.is_empty(), "--set applies only to new bundles");
         ensure!(
@@ -150,7 +156,7 @@ fn print_bundles(
     }
     let quorum = checked.settings.quorum();
     let need = quorum.r().max(quorum.w());
-    if cluster.is_new() && plans.len() < need.into() {
+    if cluster.is_new() && cluster.inventory.members().count() < need.into() {
         writeln!(
             out,
             "warning: with n = {}, requests fail until {need} machines run",

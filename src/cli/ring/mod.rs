@@ -167,7 +167,9 @@ pub fn run(command: &RingCommand, out: &mut dyn Write) -> anyhow::Result<()> {
                 Some(node) => node.clone(),
                 None => ring(&args.change)?.self_id,
             };
+            let before = ring(&args.change)?;
             submit(&args.change, RingRequest::Leave(args.node.clone()))?;
+            name_proxies(&args.change, &before, std::slice::from_ref(&leaving), out)?;
             finish(&args.change, &Awaited::without(vec![leaving]), out)
         }
         RingCommand::Remove(args) => remove(args, out),
@@ -204,10 +206,12 @@ fn remove(args: &RemoveArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         change,
     } = args;
     let mut awaited = Awaited::without(nodes.clone());
+    let before = ring(change)?;
     if !force {
         for node in nodes {
             submit(change, RingRequest::Remove(node.clone()))?;
         }
+        name_proxies(change, &before, nodes, out)?;
         return finish(change, &awaited, out);
     }
     if !nodes.is_empty() {
@@ -216,7 +220,7 @@ fn remove(args: &RemoveArgs, out: &mut dyn Write) -> anyhow::Result<()> {
             Ok(AdminReply::RingLoss(loss)) => Some(loss),
             Ok(_) | Err(_) => None,
         };
-        let shortage = shortage_without(&ring(change)?, nodes);
+        let shortage = shortage_without(&before, nodes);
         if !change.admin.json {
             write_loss(loss.as_ref(), out)?;
             if let Some(shortage) = &shortage {
@@ -227,7 +231,30 @@ fn remove(args: &RemoveArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         awaited.fields.insert("loss".to_owned(), json!(loss));
     }
     submit(change, RingRequest::RemoveForced(nodes.clone()))?;
+    name_proxies(change, &before, nodes, out)?;
     finish(change, &awaited, out)
+}
+
+/// Says which of the nodes of an accepted request were not in the ring.
+fn name_proxies(
+    args: &ChangeArgs,
+    before: &RingStatus,
+    names: &[String],
+    out: &mut dyn Write,
+) -> std::io::Result<()> {
+    let is_outside = |name: &&String| {
+        before
+            .nodes
+            .iter()
+            .all(|node| node.attached || node.id != **name)
+    };
+    let mut outside = names.iter().filter(|_| !args.admin.json).filter(is_outside);
+    outside.try_for_each(|name| {
+        writeln!(
+            out,
+            "`{name}` is not in the ring and holds no data: nothing needs doing"
+        )
+    })
 }
 
 /// A warning if too few nodes for r and w are left without the lost ones.

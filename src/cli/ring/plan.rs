@@ -78,6 +78,9 @@ pub(crate) fn plan(args: &PlanArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         return Ok(());
     }
     write_plan(&plan, args.wide.style(), out)?;
+    if plan.moves.is_empty() && plan.joining.is_empty() && plan.missing_copies == 0 {
+        writeln!(out, "no data would move: nothing needs doing")?;
+    }
     if has_invented_names {
         writeln!(
             out,

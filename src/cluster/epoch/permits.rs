@@ -1,5 +1,6 @@
 //! Keeps the permit of this node renewed, and reports what a ring must know before it gives something up.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,10 +9,11 @@ use tokio::time::{sleep, timeout};
 
 use super::decide::Proposing;
 use super::keeper::RingKeeper;
-use quorate_core::model::{PartitionId, majority};
+use quorate_core::model::{NodeTag, PartitionId, majority};
 use quorate_core::ring::RingRecord;
-use quorate_core::wire::{Answer, NodeCensus, Operation};
+use quorate_core::wire::{Answer, FrameReader, NodeCensus, Operation};
 use quorate_net::FrameContext;
+use quorate_node::context::NodeContext;
 use quorate_node::peers::call::Collector;
 use quorate_node::replica::serve::ReplicaService;
 use quorate_protocol::PERMIT_AT_HOLDER;
@@ -117,6 +119,35 @@ pub fn own_census(service: &ReplicaService, keeper: &RingKeeper) -> NodeCensus {
         is_proven: service.is_proven(&view) && view.has_few_homes(),
         has_leases: service.has_leases_before(epoch),
     }
+}
+
+/// The reports of those of these peers that reply in time. This node's clock moves past theirs.
+pub(crate) async fn request_census(
+    node: &NodeContext,
+    peers: &[NodeTag],
+    wait_max: Duration,
+) -> BTreeMap<NodeTag, NodeCensus> {
+    let now = node.env.clock.now();
+    let (collector, mut replies) = Collector::new(peers.len(), |response| {
+        Ok(match response.answers.read()? {
+            Answer::Census(census) => Some((response.clock, FrameReader::new(census).read()?)),
+            _ => None,
+        })
+    });
+    let mut operations = node.frame(now.wall);
+    operations.push(&Operation::Census);
+    for &peer in peers {
+        collector.call(&node.transport, peer, &operations, now.monotonic + wait_max);
+    }
+    drop(collector);
+    let mut all = BTreeMap::new();
+    while let Some((peer, reply)) = replies.recv().await {
+        if let Some((clock, census)) = reply {
+            node.clock.note(clock, now.wall);
+            all.insert(peer, census);
+        }
+    }
+    all
 }
 
 /// Three more attempts fit into the rest of a permit.

@@ -7,6 +7,9 @@
 //! That needs the same list on all nodes, so each publishes a hash of its own. A node begins no ring while it sees another
 //! list, or after it has seen that a ring exists. A node without a list waits for those that have one.
 //!
+//! A proxy never votes, so a node strikes those from its list that it knows to be proxies. A node that knows of fewer needs more
+//! votes, and all votes come from members: each decision still has a majority of the members in the list.
+//!
 //! A voter with an empty data directory cannot know that it has voted. If most nodes of the list lose theirs, and then reach
 //! no node of the ring, they begin a second one.
 
@@ -15,7 +18,7 @@ use std::net::SocketAddr;
 
 use thiserror::Error;
 
-use quorate_core::model::{NodeId, majority};
+use quorate_core::model::{NodeId, NodeTag, majority};
 use quorate_core::ring::View;
 
 /// Who may decide the first epoch now.
@@ -51,8 +54,10 @@ pub enum Seeds {
 pub enum BirthWait {
     /// Too few voters can be reached.
     #[error(
-        "a new ring needs {need} of the nodes in `birth`, and has {reached}: start {}, with the same `birth`",
-        listed(.missing)
+        "a new ring needs {need} of the nodes in `birth`, and has {reached}: start {}, with the same `birth`. \
+         If they run, check that UDP gets through{}",
+        listed(.missing),
+        silence(.silent_seeds)
     )]
     NoMajority {
         /// How many can be reached.
@@ -61,6 +66,8 @@ pub enum BirthWait {
         need: usize,
         /// The others.
         missing: Vec<NodeId>,
+        /// The seeds that have not answered.
+        silent_seeds: Vec<String>,
     },
     /// These nodes have another list.
     #[error(
@@ -176,8 +183,13 @@ impl Founding {
         }
     }
 
-    /// Who may decide. `reachable`: the nodes that can be reached, also this one, each with the hash of its list.
-    pub(super) fn birth(&self, reachable: &[(&NodeId, Option<u64>)]) -> Birth {
+    /// Who may decide. `reachable`: the nodes that can be reached, also this one, each with the hash of its list. `proxies`: those
+    /// that are attached to this node.
+    pub(super) fn birth(
+        &self,
+        reachable: &[(&NodeId, Option<u64>)],
+        proxies: &BTreeSet<NodeTag>,
+    ) -> Birth {
         let with_list = reachable.iter().filter(|(_, hash)| hash.is_some());
         let own = self.hash();
         let other = with_list.filter(|(_, hash)| *hash != own);
@@ -193,14 +205,20 @@ impl Founding {
             return Birth::Waits(BirthWait::OtherList(other));
         }
         let is_there = |id: &NodeId| reachable.contains(&(id, own));
-        let (voters, missing): (Vec<_>, Vec<_>) = self.list.iter().cloned().partition(is_there);
-        let (reached, need) = (voters.len(), majority(self.list.len()));
+        let members = self.list.iter().filter(|id| !proxies.contains(&id.tag()));
+        let (voters, missing): (Vec<_>, Vec<_>) = members.cloned().partition(is_there);
+        if voters.is_empty() && missing.is_empty() {
+            return Birth::Unlisted(self.seeds);
+        }
+        let reached = voters.len();
+        let need = majority(reached + missing.len());
         match reached >= need {
             true => Birth::Listed { voters, need },
             false => Birth::Waits(BirthWait::NoMajority {
                 reached,
                 need,
                 missing,
+                silent_seeds: Vec::new(),
             }),
         }
     }
@@ -208,6 +226,14 @@ impl Founding {
 
 fn listed(ids: &[NodeId]) -> String {
     Vec::from_iter(ids.iter().map(NodeId::as_str)).join(", ")
+}
+
+fn silence(seeds: &[String]) -> String {
+    if seeds.is_empty() {
+        String::new()
+    } else {
+        format!(": these seeds have never answered: {}", seeds.join(", "))
+    }
 }
 
 /// As many as one decision can have.

@@ -10,7 +10,7 @@ use serde_bytes::{ByteBuf, Bytes as ByteSlice};
 
 use crate::membership::published::{Details, Load};
 use crate::membership::roster::Candidate;
-use quorate_core::model::{NodeId, NodeTag};
+use quorate_core::model::{Millis, NodeId, NodeTag};
 use quorate_core::msgpack::{decode, encode_named};
 use quorate_core::ring::{LossState, Member, Phase, epoch_of};
 use quorate_core::wire::{Answer, Operation};
@@ -50,6 +50,9 @@ pub(crate) struct CheckIn {
     pub(crate) unreached: BTreeSet<NodeTag>,
     /// A node that has this proxy as its seed, and is looking for members.
     pub(crate) stranger: Option<SocketAddr>,
+    /// The clock of its machine. A proxy of 0.2.0 sends none.
+    #[serde(default)]
+    pub(crate) clock: Option<Millis>,
 }
 
 /// What a proxy says about itself.
@@ -59,6 +62,9 @@ pub struct AttachedProxy {
     pub node: Member,
     /// Its state.
     pub load: WholeLoad,
+    /// How far its machine's clock was ahead of that of the member which lists it, in milliseconds.
+    #[serde(skip)]
+    pub clock_ahead_ms: Option<i64>,
 }
 
 /// A load that is encoded together with its details.
@@ -124,6 +130,17 @@ impl ProxyRequest {
         to: NodeTag,
         wait: Duration,
     ) -> impl Future<Output = Result<T, CallError>> + use<T> {
+        let asked = self.ask(node, to, wait);
+        async { asked.await?.ok_or(CallError::Busy) }
+    }
+
+    /// Sends it at once. `None`: it was refused.
+    pub(crate) fn ask<T: DeserializeOwned + Send + 'static>(
+        &self,
+        node: &NodeContext,
+        to: NodeTag,
+        wait: Duration,
+    ) -> impl Future<Output = Result<Option<T>, CallError>> + use<T> {
         let (hybrid, clock) = (node.clock.clone(), node.env.clock.clone());
         let call = node.call(to, Lane::Foreground, clock.monotonic() + wait);
         let sent = call.send_one(
@@ -136,7 +153,7 @@ impl ProxyRequest {
                 })
             },
         );
-        async { sent?.await?.ok_or(CallError::Busy) }
+        async { sent?.await }
     }
 }
 

@@ -62,6 +62,11 @@ pub trait Directory: DigestGossip {
         Birth::Unlisted(Seeds::None)
     }
 
+    /// The seeds at which this node has met no other node.
+    fn silent_seeds(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Whether another node never begins a ring.
     fn joins_only(&self, _id: &NodeId) -> bool {
         false
@@ -156,6 +161,9 @@ pub trait ProxySide: Send + Sync {
 
     /// What this proxy says about itself.
     fn introduction(&self) -> AttachedProxy;
+
+    /// Why a member has refused this proxy lately, if one has.
+    fn refusal(&self) -> Option<String>;
 
     /// The ring as a member has outlined it.
     fn outline(&self) -> Option<Arc<Outline>>;

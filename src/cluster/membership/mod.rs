@@ -354,6 +354,10 @@ impl Directory for Membership {
         self.0.birth()
     }
 
+    fn silent_seeds(&self) -> Vec<String> {
+        self.0.silent_seeds()
+    }
+
     fn joins_only(&self, id: &NodeId) -> bool {
         self.0.roster().joins_only(id)
     }
@@ -635,7 +639,12 @@ impl Inner {
                 return Birth::Waits(BirthWait::Unreached(*addr));
             }
         }
-        roster.birth()
+        let mut birth = roster.birth(&self.proxies.borrow());
+        drop(roster);
+        if let Birth::Waits(BirthWait::NoMajority { silent_seeds, .. }) = &mut birth {
+            *silent_seeds = self.silent_seeds();
+        }
+        birth
     }
 
     fn gossip(&self) -> Arc<Gossip> {

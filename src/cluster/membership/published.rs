@@ -135,6 +135,9 @@ pub struct Details {
     /// There are more older clients than gossip has room for.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_more_clients: bool,
+    /// It was told to stop, and waits for other homes first. It still serves.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub wants_stop: bool,
 }
 
 /// The nodes that act by this version of the ring, and are not syncing.

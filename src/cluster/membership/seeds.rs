@@ -90,6 +90,23 @@ impl Inner {
         }
     }
 
+    /// The seeds at which no node is known. Those that are names count only while this node knows no other at all.
+    pub(super) fn silent_seeds(&self) -> Vec<String> {
+        let nodes = self.roster().candidates();
+        let is_silent = |seed: &&String| match seed.parse::<SocketAddr>() {
+            Ok(addr) => {
+                !is_own(addr, self.config.quic) && nodes.iter().all(|node| node.entry.quic != addr)
+            }
+            Err(_name) => nodes.len() <= 1,
+        };
+        self.config
+            .seeds
+            .iter()
+            .filter(is_silent)
+            .cloned()
+            .collect()
+    }
+
     /// Warns once if this node still waits for its first ring after a while. Failed dials are not logged as warnings,
     /// because they are normal while a cluster starts.
     pub(super) async fn warn_without_ring(self: Arc<Self>) {

@@ -15,7 +15,7 @@ use tracing::{debug, warn};
 
 use self::bulletin::Bulletin;
 use super::membership::briefing::{BRIEFING_MAX, Briefing, CheckIn, Company, ProxyRequest};
-use super::membership::{Wanted, WholeLoad};
+use super::membership::{AttachedProxy, Wanted, WholeLoad};
 use super::status::NodeStatus;
 use quorate_core::model::{NodeTag, lock};
 use quorate_core::msgpack::{decode, encode_named};
@@ -93,7 +93,7 @@ impl ProxyHost {
                     encode_named(&Box::pin(self.brief(from, check_in)).await?)
                 }
                 (ProxyRequest::List, None) => encode_named(&Vec::from_iter(
-                    status.attached_proxies().iter().map(Arc::as_ref),
+                    status.listed_proxies().iter().map(Arc::as_ref),
                 )),
                 (ProxyRequest::Change(request), None) => {
                     let request = decode(&request).ok()?;
@@ -204,13 +204,19 @@ impl ProxyHost {
                 had_connection: node.transport.connection(from).is_some(),
             },
         );
-        lock(&status.proxies).insert(from, Arc::new(check_in.proxy.clone()));
+        let own_clock = status.env.clock.machine_wall();
+        let proxy = AttachedProxy {
+            clock_ahead_ms: check_in.clock.map(|clock| clock.ahead_of(own_clock)),
+            ..check_in.proxy.clone()
+        };
+        lock(&status.proxies).insert(from, Arc::new(proxy));
         self.coordinator()
             .broadcast()
             .channels
             .set_relayed(from, &check_in.filter);
         if is_new {
             debug!(proxy = %id, "a proxy has attached");
+            lock(&status.former_proxies).on_attached(from);
             node.neighbours.set_attached(from, true);
             status.membership.set_proxies(node.neighbours.proxies());
             self.wake.notify_one();
@@ -286,7 +292,10 @@ impl ProxyHost {
                 node.transport.disconnect(proxy);
             }
             if is_silent || has_ended {
-                lock(&status.proxies).remove(&proxy);
+                let gone = lock(&status.proxies).remove(&proxy);
+                if let Some(gone) = gone {
+                    lock(&status.former_proxies).on_gone(&gone, node.env.clock.monotonic());
+                }
                 self.coordinator().broadcast().channels.forget_peer(proxy);
                 node.neighbours.set_attached(proxy, false);
             }

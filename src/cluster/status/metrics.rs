@@ -126,19 +126,29 @@ impl NodeStatus {
                 lock(&self.proxies).len() as u64,
             ),
         ];
+        let proxies = self.listed_proxies();
+        let outside = proxies
+            .iter()
+            .filter(|proxy| view.member(proxy.node.tag).is_none());
         let others = view
             .members()
             .iter()
             .filter(|member| member.id != self.self_id);
+        let others = others.chain(outside.clone().map(|proxy| &proxy.node));
         rows.extend(others.map(|member| {
             let help = "1 if this node can reach a peer";
             let is_reachable = u64::from(member.reachable);
             Metric::gauge("peer_reachable", help, is_reachable).of("peer", member.id.as_str())
         }));
-        rows.extend(self.clocks.known().into_iter().filter_map(|(tag, offset)| {
+        let known = self.clocks.known().into_iter();
+        let of_members =
+            known.filter_map(|(tag, offset)| Some((view.member(tag)?, offset.ahead_ms)));
+        let attached = outside.filter(|proxy| proxy.node.reachable);
+        let of_proxies = attached.filter_map(|proxy| Some((&proxy.node, proxy.clock_ahead_ms?)));
+        rows.extend(of_members.chain(of_proxies).map(|(peer, ahead_ms)| {
             let help = "How far a peer's clock is ahead of this node's";
-            let row = Metric::fraction("peer_clock_offset_seconds", help, seconds(offset.ahead_ms));
-            Some(row.of("peer", view.member(tag)?.id.as_str()))
+            Metric::fraction("peer_clock_offset_seconds", help, seconds(ahead_ms))
+                .of("peer", peer.id.as_str())
         }));
         rows
     }

@@ -1,7 +1,9 @@
 //! The status of a node and of the ring as this node sees it, for operators and tools.
 
 mod departure;
+mod former_proxies;
 pub(crate) mod key_owners;
+mod last_copies;
 pub(crate) mod metrics;
 mod partition_counts;
 mod protocols;
@@ -20,7 +22,9 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 pub use self::departure::Departure;
+pub use self::former_proxies::FormerProxies;
 pub use self::key_owners::KeyOwners;
+pub use self::last_copies::CopyPatience;
 pub use self::partition_counts::PartitionCensus;
 use self::partition_counts::PartitionCounts;
 pub use self::protocols::{OlderProtocol, Speaker};
@@ -81,6 +85,8 @@ pub struct NodeStatus {
     pub certificate_until: watch::Receiver<Option<CertificateEnd>>,
     /// Whether the node is being stopped.
     pub is_stopping: Arc<AtomicBool>,
+    /// See [`Details::wants_stop`].
+    pub wants_stop: Arc<AtomicBool>,
     /// See [`Self::finish_start`].
     pub has_started: watch::Sender<bool>,
     /// See [`Self::has_joined`].
@@ -99,6 +105,8 @@ pub struct NodeStatus {
     pub census: Arc<PartitionCensus>,
     /// The proxies that are attached to it.
     pub proxies: Arc<ProxyList>,
+    /// The proxies that were attached to it.
+    pub former_proxies: Arc<Mutex<FormerProxies>>,
     /// The settings that clients can change for the whole ring.
     pub policy: Arc<RingPolicy>,
 }
@@ -132,6 +140,7 @@ impl NodeStatus {
                 restoring: self.replica.seals.count(),
                 older_clients: self.replica.versions.older_clients(),
                 has_more_clients: false,
+                wants_stop: self.wants_stop.load(Ordering::Relaxed),
                 serving: self
                     .coordinator
                     .node()

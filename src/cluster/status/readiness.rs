@@ -8,9 +8,10 @@ use thiserror::Error;
 
 use super::NodeStatus;
 use crate::change::outlook::waiting_joins;
-use crate::membership::BirthWait;
+use crate::membership::{BirthWait, ProxySide};
 use quorate_core::model::{ClockDrift, PartitionId};
 use quorate_core::ring::{Member, MemberState, Role, View};
+use quorate_net::NAME_IN_USE;
 use quorate_node::replica::Voting;
 use quorate_protocol::{Presence, Standing};
 
@@ -29,6 +30,9 @@ pub enum NotReady {
     /// Its hybrid clock is too far ahead of the wall clock.
     #[error("the hybrid clock is wrong: {0}")]
     ClockWrong(ClockDrift),
+    /// It is a proxy, and the members refuse it for this reason.
+    #[error("the members refuse this node: {0}")]
+    Refused(String),
     /// Too few nodes that hold data can be reached.
     #[error(
         "too few nodes with data can be reached: {reachable} of the {need} that are needed, so all partitions lack a quorum"
@@ -110,7 +114,8 @@ impl NodeStatus {
             let is_unfit = self.birth_wait().is_some_and(|why| {
                 why == BirthWait::NameTaken || !self.membership.incompatible_peers().is_empty()
             });
-            return self.serves() || (*self.has_started.borrow() && !is_unfit);
+            let is_refused = matches!(self.readiness(), Err(NotReady::Refused(_)));
+            return self.serves() || (*self.has_started.borrow() && !is_unfit && !is_refused);
         }
         let view = self.coordinator.view();
         let Some(own) = view
@@ -227,6 +232,22 @@ impl NodeStatus {
     /// # Errors
     /// The first reason that they cannot.
     pub fn readiness(&self) -> Result<(), NotReady> {
+        let ready = self.readiness_if_accepted();
+        let lacks_members = matches!(
+            ready,
+            Err(NotReady::Alone { .. } | NotReady::NoQuorum { .. })
+                | Err(NotReady::Unborn(
+                    BirthWait::NoSeedReached | BirthWait::MembersUnborn
+                ))
+        );
+        match self.membership.attachment().and_then(ProxySide::refusal) {
+            // A namesake is served for some seconds after each refusal, but gets no messages or recalls.
+            Some(why) if lacks_members || why.contains(NAME_IN_USE) => Err(NotReady::Refused(why)),
+            Some(_) | None => ready,
+        }
+    }
+
+    fn readiness_if_accepted(&self) -> Result<(), NotReady> {
         if self.is_stopping.load(Ordering::Relaxed) {
             return Err(NotReady::Stopping);
         }

@@ -7,8 +7,10 @@ use crate::change::copy_sizes::{CopySizes, LISTING_MAX};
 use crate::change::error::RingRequestError;
 use crate::change::plan::{PlanRequest, RingPlan};
 use crate::change::requests::{RingDesk, RingLoss, RingRequest, StuckRing};
+use crate::membership::AttachedProxy;
 use crate::membership::Wanted;
 use crate::membership::briefing::{BRIEFING_MAX, ProxyRequest};
+use quorate_core::model::{NodeId, lock};
 use quorate_core::msgpack::encode_named;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -34,16 +36,9 @@ impl RingAdmin<'_> {
             if self.0.membership.attachment().is_some() {
                 return self.change_as_proxy(request).await;
             }
-            if let RingRequest::Leave(Some(name)) | RingRequest::Remove(name) = &request
-                && self
-                    .0
-                    .attached_proxies()
-                    .iter()
-                    .any(|proxy| proxy.node.id.as_str() == name)
-            {
-                // It is not in the ring, and is forgotten when it stops.
+            let Some(request) = self.without_proxies(request) else {
                 return Ok(());
-            }
+            };
             if let RingRequest::Leave(name) = &request
                 && name.as_ref().is_none_or(|name| name == own.as_str())
                 && self.0.is_stopping.load(Ordering::Relaxed)
@@ -65,6 +60,46 @@ impl RingAdmin<'_> {
             };
             self.0.env.tasks.offload(submit).await?
         })
+    }
+
+    /// The part of a request that concerns members. Proxies are not in the ring, so they are only no longer shown as down.
+    fn without_proxies(self, request: RingRequest) -> Option<RingRequest> {
+        match request {
+            RingRequest::Leave(Some(name))
+            | RingRequest::Remove(name)
+            | RingRequest::Replace(name, _)
+                if self.dismiss_proxy(&name) =>
+            {
+                None
+            }
+            RingRequest::RemoveForced(mut names) if !names.is_empty() => {
+                names.retain(|name| !self.dismiss_proxy(name));
+                (!names.is_empty()).then_some(RingRequest::RemoveForced(names))
+            }
+            request => Some(request),
+        }
+    }
+
+    /// Returns whether this is the name of a proxy. If it was shown as down, the other members are told to forget it too.
+    fn dismiss_proxy(self, name: &str) -> bool {
+        let Some(id) = name
+            .parse::<NodeId>()
+            .ok()
+            .filter(|_| self.0.is_proxy(name))
+        else {
+            return false;
+        };
+        if lock(&self.0.former_proxies).dismiss(id.tag()) {
+            let node = self.0.coordinator.node();
+            let request = encode_named(&RingRequest::Remove(name.to_owned()));
+            let request = ProxyRequest::Change(request.into());
+            for member in self.0.coordinator.view().members() {
+                if member.reachable && member.tag != node.self_tag {
+                    drop(request.send::<Option<String>>(node, member.tag, BRIEFING_MAX));
+                }
+            }
+        }
+        true
     }
 
     /// A proxy decides only whether it is listed. It passes other requests on to a member.
@@ -115,13 +150,21 @@ impl RingAdmin<'_> {
     /// Says why it is not possible.
     pub fn plan_ring<'f>(
         self,
-        request: PlanRequest,
+        mut request: PlanRequest,
     ) -> BoxFuture<'f, Result<RingPlan, RingRequestError>>
     where
         Self: 'f,
     {
         Box::pin(async move {
             let (view, known) = (self.0.coordinator.view(), self.0.membership.candidates());
+            let proxies = self.0.all_proxies().await;
+            let is_proxy = |name: &str| {
+                let is_listed = |of: &Arc<AttachedProxy>| {
+                    of.node.id.as_str() == name && view.member(of.node.tag).is_none()
+                };
+                self.0.is_proxy(name) || proxies.iter().any(is_listed)
+            };
+            request.leaving.retain(|name| !is_proxy(name));
             let stored = self.0.stored(&view, &self.0.membership.loads());
             let (store, replica) = (Arc::clone(&self.0.store), Arc::clone(&self.0.replica));
             let quorum = self.0.coordinator.node().quorum;

@@ -5,7 +5,7 @@ use crate::change::outcome::EndedChange;
 use crate::change::outlook::waiting_joins;
 use crate::change::progress::RingChange;
 use crate::membership::{Absence, AttachedProxy, IncompatiblePeer, Load};
-use quorate_core::model::NodeId;
+use quorate_core::model::{NodeId, lock};
 use quorate_core::ring::{MemberState, View};
 use quorate_net::{days_left, utc_text};
 use serde::{Deserialize, Serialize};
@@ -200,7 +200,14 @@ impl RingStatus {
             .iter()
             .chain(proxies.iter().map(|proxy| &proxy.node));
         let all = BTreeMap::from_iter(all.map(|node| (&node.id, node)));
-        let absences = status.membership.absences();
+        let mut absences = status.membership.absences();
+        for (proxy, since) in lock(&status.former_proxies).vanished(status.env.clock.monotonic()) {
+            absences.entry(proxy.node.id.clone()).or_insert(Absence {
+                since,
+                is_stopping: false,
+                is_connected: false,
+            });
+        }
         let leaving = leaving(status);
         let node = status.coordinator.node();
         let (now, monotonic) = (status.env.clock.wall(), status.env.clock.monotonic());

@@ -370,6 +370,9 @@ async fn talk(mut stream: UnixStream, desk: &AdminDesk, turns: &Semaphore) -> io
 
 async fn answer(request: AdminRequest, desk: &AdminDesk) -> AdminReply {
     let AdminDesk { status, resp, .. } = desk;
+    if let Some(reply) = about_proxy(&request, status).await {
+        return reply;
+    }
     match request {
         AdminRequest::Doctor => AdminReply::Doctor(desk.doctor.examine().await),
         AdminRequest::Ready => readiness(status),
@@ -427,9 +430,9 @@ async fn answer(request: AdminRequest, desk: &AdminDesk) -> AdminReply {
         AdminRequest::Get { key } => carry_out(key, Action::Get, desk).await,
         AdminRequest::Delete { key } => carry_out(key, Action::Delete, desk).await,
         AdminRequest::Set { key, value, ttl_ms } => {
-            let (now, value) = (status.env.clock.wall(), Bytes::from(value));
-            let expires_at = ttl_ms.map(|ms| now.saturating_add(Duration::from_millis(ms)));
-            carry_out(key, Action::Set { value, expires_at }, desk).await
+            let value = Bytes::from(value);
+            let expiry = ttl_ms.map(|ms| Duration::from_millis(ms).into());
+            carry_out(key, Action::Set { value, expiry }, desk).await
         }
     }
 }
@@ -483,7 +486,7 @@ async fn carry_out(key: Vec<u8>, action: Action, desk: &AdminDesk) -> AdminReply
         is_sloppy,
     };
     match status.coordinator.run(vec![request]).await.outcomes.pop() {
-        Some(outcome) => reply_to(outcome, status.env.clock.wall()),
+        Some(outcome) => reply_to(outcome, status.coordinator.node().ring_time()),
         None => AdminReply::Error("the node returned no result".to_owned()),
     }
 }
@@ -560,6 +563,22 @@ fn on_repair(partition: Option<u16>, peer: Option<&str>, status: &NodeStatus) ->
         },
     };
     AdminReply::RepairCount(status.anti_entropy.want(partition, tag))
+}
+
+/// The reply to a request for the hints or the repair of a proxy, which holds no data.
+async fn about_proxy(request: &AdminRequest, status: &NodeStatus) -> Option<AdminReply> {
+    let (name, reply) = match request {
+        AdminRequest::HintsFor { node }
+        | AdminRequest::HintsReplay { node }
+        | AdminRequest::HintsDrop { node } => (node, AdminReply::HintsCount(0)),
+        AdminRequest::RepairRun { peer, .. } => (peer.as_ref()?, AdminReply::RepairCount(0)),
+        _ => return None,
+    };
+    let view = status.coordinator.view();
+    let mut proxies = status.all_proxies().await.into_iter();
+    let is_listed =
+        proxies.any(|of| of.node.id.as_str() == name && view.member(of.node.tag).is_none());
+    (is_listed || status.is_proxy(name)).then_some(reply)
 }
 
 /// Calls `act` for a node if there are hints for it. Replies with their number; zero is no error.

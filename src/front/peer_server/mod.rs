@@ -135,6 +135,18 @@ impl PeerServer {
                 unpack_hashes(hashes).for_each(|hash| self.service.replica.touch(hash));
                 encode(&Answer::Released, out);
             }
+            Operation::KeepReplies(key, id, outcome)
+                if let Some(proposer) = self.proposer.get() =>
+            {
+                proposer.kept_replies().keep(key, id, outcome);
+                encode(&Answer::Released, out);
+            }
+            Operation::FetchReplies(key, id) if let Some(proposer) = self.proposer.get() => {
+                match proposer.kept_replies().get(key, id) {
+                    Some(outcome) => encode(&Answer::Updated(ByteSlice::new(&outcome)), out),
+                    None => encode(&Answer::Released, out),
+                }
+            }
             Operation::Evict(eviction) => encode(&self.service.evict(&eviction), out),
             Operation::Purge(purge) => self.service.answer_purge(&purge, out),
             Operation::Channels(kind, pattern, after) => {

@@ -9,6 +9,7 @@ use tokio::time::timeout;
 
 use super::Endpoint;
 use super::hub::Hub;
+use super::refusals::RefusedConnection;
 use crate::{DialError, Dialler, GossipNet};
 use quorate_core::model::{NodeTag, lock};
 
@@ -49,6 +50,14 @@ impl Dialler for Endpoint {
             .ok_or(DialError::Silent)
     }
 
+    fn refusal(&self) -> Option<String> {
+        let now = self.0.env.clock.wall();
+        let is_recent = |of: &RefusedConnection| now < of.at.saturating_add(REFUSED_FOR);
+        let all = self.refusals().into_iter();
+        let last = all.filter(|of| of.is_by_peer).rfind(is_recent)?;
+        Some(last.reason)
+    }
+
     fn set_background_port(&self, node: NodeTag, port: u16) {
         self.on_background_port(node, port);
     }
@@ -71,5 +80,7 @@ impl Drop for DialTurn<'_> {
     }
 }
 
+/// Longer than a member needs to find out that two nodes have one name.
+const REFUSED_FOR: Duration = Duration::from_secs(20);
 /// A member that hundreds of proxies dial at once is slow. A handshake that is given up has cost it as much as one that ends.
 const ATTACH_MAX: Duration = Duration::from_secs(3);

@@ -13,7 +13,7 @@ use super::background::CLIENTS_MAX;
 use super::hub::Hub;
 use super::link::run_link;
 use super::peers::{CloseCode, Link, Opened, RACE_WINDOW, RETIRED_MAX};
-use super::refusals::{RefusalReason, is_refusal};
+use super::refusals::{RefusalReason, is_refusal, is_refusal_by_peer};
 use crate::quic::alpn::{Protocol, no_common_version};
 use crate::quic::tls::{SERVER_NAME, admit, negotiated, negotiated_alpn, peer_identity};
 use crate::trust::Identity;
@@ -134,8 +134,8 @@ impl Hub {
             Ok(Ok(connection)) => Some((connection, generation)),
             Ok(Err(error)) => {
                 let is_ours = matches!(error, quinn::ConnectionError::TransportError(_));
-                let refusal =
-                    no_common_version(&error).or_else(|| is_ours.then(|| error.to_string()));
+                let refusal = no_common_version(&error)
+                    .or_else(|| (is_ours || is_refusal_by_peer(&error)).then(|| error.to_string()));
                 if let Some(error) = refusal {
                     self.on_refused(addr, &RefusalReason::parse(&error));
                     warn!(%addr, %error, "the handshake with a node that was dialled failed");

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quinn::{ConnectionError, RecvStream, SendStream};
+use quinn::{RecvStream, SendStream};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tracing::{debug, info, warn};
@@ -13,7 +13,7 @@ use tracing::{debug, info, warn};
 use super::hub::Hub;
 use super::namesakes::{NOTICE, PROCESS};
 use super::peers::{CloseCode, Link};
-use super::refusals::RefusalReason;
+use super::refusals::{RefusalReason, is_refusal_by_peer};
 use crate::gossip::{GOSSIP_BYTES_MAX, GossipMessage};
 use crate::lane::{Frames, serve_lane};
 use crate::quic::alpn::Protocol;
@@ -43,8 +43,7 @@ pub(super) async fn run_link(hub: &Arc<Hub>, link: &Arc<Link>, outbox: mpsc::Rec
     tasks.spawn(receive_gossip(Arc::clone(hub), Arc::clone(link)));
     tasks.spawn(Arc::clone(hub).watch_silence(Arc::clone(link)));
     let reason = link.connection.closed().await;
-    if matches!(&reason, ConnectionError::ApplicationClosed(close) if close.error_code == CloseCode::NotAdmitted.into())
-    {
+    if is_refusal_by_peer(&reason) {
         hub.refusals.note(
             link.connection.remote_address(),
             &RefusalReason::parse(&reason.to_string()),

@@ -13,6 +13,9 @@ use super::peers::{Link, RACE_WINDOW, RETIRED_MAX};
 use super::refusals::RefusalReason;
 use quorate_core::model::lock;
 
+/// What the reason says when a second node of the same name is refused.
+pub const NAME_IN_USE: &str = "runs already";
+
 impl Hub {
     /// Waits until `new` may replace `first`, or has ended. If they lead to two nodes that both go on running, it refuses
     /// `new`, and both nodes learn why.
@@ -52,7 +55,7 @@ impl Hub {
         }
         let (id, at) = (&new.id, first.connection.remote_address());
         let reason =
-            format!("a node named `{id}` runs already, at {at}: give one of them another name");
+            format!("a node named `{id}` {NAME_IN_USE}, at {at}: give one of them another name");
         self.refuse(&new.connection, &RefusalReason::plain(reason));
         let _may_be_lost = timeout(NOTICE_MAX, send_notice(first, second_at)).await;
     }

@@ -25,6 +25,8 @@ pub struct RefusedConnection {
     pub is_of_other_authority: bool,
     /// Its wire version, if the reason is that this is too old.
     pub outdated: Option<u32>,
+    /// Whether the other side has refused this node.
+    pub is_by_peer: bool,
     /// When it last happened for this reason.
     pub at: Millis,
 }
@@ -36,6 +38,7 @@ pub(crate) struct RefusalReason {
     who: Option<Identity>,
     is_of_other_authority: bool,
     outdated: Option<u32>,
+    is_by_peer: bool,
 }
 
 impl RefusalReason {
@@ -46,13 +49,15 @@ impl RefusalReason {
             who: None,
             is_of_other_authority: false,
             outdated: None,
+            is_by_peer: false,
         }
     }
 
     /// A reason of which there is only a text: a peer has sent it, or QUIC reports a failed handshake.
     pub(crate) fn parse(text: &str) -> Self {
+        let is_by_peer = text.contains("by peer");
         // How wire version 12 complains of the `*` in a shared certificate.
-        let text = if text.contains("by peer") && text.contains("*` must have 1 to") {
+        let text = if is_by_peer && text.contains("*` must have 1 to") {
             "its release does not accept certificates for a prefix of names: upgrade it".to_owned()
         } else {
             printable(text)
@@ -61,6 +66,7 @@ impl RefusalReason {
             who: named_in(&text),
             is_of_other_authority: text.contains(OTHER_AUTHORITY),
             outdated: None,
+            is_by_peer,
             text,
         }
     }
@@ -95,6 +101,7 @@ impl From<rustls::Error> for RefusalReason {
             who: refused.and_then(|refused| refused.who.clone()),
             is_of_other_authority: refused.is_some_and(|refused| refused.is_of_other_authority),
             outdated: None,
+            is_by_peer: false,
         }
     }
 }
@@ -118,6 +125,7 @@ impl Refusals {
             who: reason.who.clone(),
             is_of_other_authority: reason.is_of_other_authority,
             outdated: reason.outdated,
+            is_by_peer: reason.is_by_peer,
             reason: text,
             at,
         });
@@ -153,6 +161,18 @@ pub(super) fn is_refusal(error: &ConnectionError) -> bool {
         | ConnectionError::CidsExhausted => false,
     }
 }
+
+/// Whether the other side has ended a connection because it does not accept this node's certificate or name.
+pub(super) fn is_refusal_by_peer(error: &ConnectionError) -> bool {
+    match error {
+        ConnectionError::ConnectionClosed(close) => TLS_ALERTS.contains(&close.error_code.into()),
+        ConnectionError::ApplicationClosed(_) => is_refusal(error),
+        _ => false,
+    }
+}
+
+/// The error codes by which QUIC carries them (RFC 9001, section 4.8).
+const TLS_ALERTS: std::ops::Range<u64> = 0x100..0x200;
 
 /// Safe to print on a terminal, and not too long.
 fn printable(text: &str) -> String {

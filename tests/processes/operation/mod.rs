@@ -9,6 +9,8 @@ mod metrics;
 pub(crate) mod operate;
 pub(crate) mod outside;
 mod overrides;
+mod privacy;
+mod proxies;
 pub(crate) mod takeover;
 pub(crate) mod top;
 pub(crate) mod trust;

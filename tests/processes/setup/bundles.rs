@@ -79,6 +79,77 @@ fn the_steps_of_the_readme_make_a_cluster() {
     assert_eq!(nodes.len(), 4);
 }
 
+/// Regression test: the proxies counted in `birth`, so the members were no majority.
+#[test]
+#[ignore = "slow: real processes"]
+fn bundles_with_proxies_among_the_first_machines_form_a_ring() {
+    for flag in ["", "--proxy"] {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        let port = free_ports(6);
+        let names = ["m1", "m2", "m3", "app1", "app2", "app3"];
+        let machines = names.iter().zip(port + 100..).map(|(name, port)| {
+            let flag = if name.starts_with('m') { "" } else { flag };
+            format!(" {flag} {name}=127.0.0.1:{port}")
+        });
+        let init = format!(
+            "init --dir . --set partitions=256{}",
+            String::from_iter(machines)
+        );
+        expect(&mut command(dir, &init), 0, "Created");
+        let start = |name: &&str| {
+            let mut run = command(dir, &format!("run {name}"));
+            if name.starts_with('a') && flag.is_empty() {
+                run.env("QUORATE_ROLE", "proxy");
+            }
+            Started::new(&mut run)
+        };
+        let _nodes = Vec::from_iter(names.iter().map(start));
+        eventually("a proxy is ready", PATIENCE, || {
+            command(dir, "health --ready --config app3")
+                .output()
+                .unwrap()
+                .status
+                .success()
+        });
+        expect(
+            &mut command(dir, "doctor --config app3 --json"),
+            0,
+            "this node is a proxy",
+        );
+        assert_eq!(
+            connect(&format!("127.0.0.1:{}", port + 5)).incr("visits", 1),
+            Ok(1)
+        );
+    }
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn a_node_names_the_seeds_that_do_not_answer_and_udp() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let port = free_ports(3) + 100;
+    let [a, b, c] = [0, 1, 2].map(|number| format!("127.0.0.1:{}", port + number));
+    // As if a firewall dropped all packets.
+    let _silent = [&b, &c].map(|address| std::net::UdpSocket::bind(address).unwrap());
+    expect(
+        &mut command(dir, &format!("init --dir . a={a} b={b} c={c}")),
+        0,
+        "Created",
+    );
+    let _node = Started::new(&mut command(dir, "run a"));
+    eventually("it runs", PATIENCE, || {
+        command(dir, "health --config a")
+            .output()
+            .unwrap()
+            .status
+            .success()
+    });
+    let advice = format!("UDP gets through: these seeds have never answered: {b}, {c}");
+    expect(&mut command(dir, "doctor --config a --json"), 1, &advice);
+}
+
 fn has_members(home: &Path, count: usize) -> bool {
     let output = command(home, "ring status --json").output().unwrap();
     let ring: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();

@@ -96,18 +96,20 @@ fn a_member_joins_during_a_rollout_and_the_keys_that_move_stay_tracked() {
 }
 
 #[test]
-fn a_silent_proxy_is_forgotten_under_both_policies_and_may_come_back() {
+fn a_silent_proxy_is_shown_as_down_under_both_policies_and_may_come_back() {
     for settings in [&[], CONTINUES] {
         with_ring(0, 3, settings, async |ring| {
             let mut listener = ring.listen(4, "SUBSCRIBE news").await;
-            for (is_paused, listed) in [(true, 4), (false, 5)] {
+            for is_paused in [true, false] {
                 ring.cluster()
                     .network
                     .set_paused(ring.cluster().tag(4), is_paused);
                 sleep(SECOND * 11 / 2).await;
                 for node in 0..4 {
                     let status = ring.cluster().status(node).unwrap().clone();
-                    assert_eq!(status.ring().await.nodes.len(), listed);
+                    let nodes = status.ring().await.nodes;
+                    let reachable = Vec::from_iter(nodes.iter().map(|row| row.reachable));
+                    assert_eq!(reachable, [true, true, true, true, !is_paused]);
                 }
             }
             assert_eq!(ring.send(3, "PUBLISH news back").await, "1");

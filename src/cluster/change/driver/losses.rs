@@ -10,12 +10,11 @@ use tracing::warn;
 use super::seen::Seen;
 use super::{Electorate, FIRST_MAX, PAUSE, PAUSE_IN_CHANGE, PROGRESS_MAX, RingChanges};
 use crate::epoch::keeper::UNANIMOUS;
-use crate::epoch::permits::own_census;
+use crate::epoch::permits::{own_census, request_census};
 use crate::membership::{Candidate, Wanted};
 use quorate_core::model::{NodeId, NodeTag};
 use quorate_core::ring::{LossState, MemberState, RingMember, RingRecord, View};
-use quorate_core::wire::{Answer, FrameReader, NodeCensus, Operation};
-use quorate_node::peers::call::Collector;
+use quorate_core::wire::NodeCensus;
 use quorate_protocol::Survey;
 
 impl RingChanges {
@@ -101,6 +100,8 @@ impl RingChanges {
             lasted(&mut seen.broken_since, record.epoch, self.now()),
         );
         let next = if is_closed {
+            // What is given up is dated by this node, even if no other member is left to agree with.
+            node.clock.trust.set();
             let renames = survey.is_unanimous();
             survey
                 .reopening(broken_for, node.clock.tick(node.env.clock.wall()))
@@ -202,40 +203,16 @@ impl RingChanges {
     }
 
     async fn take_census(&self, nodes: &[Candidate]) -> BTreeMap<NodeTag, NodeCensus> {
-        let (node, now) = (&self.proposing.node, self.proposing.node.env.clock.now());
-        let (collector, mut replies) = Collector::new(nodes.len(), |response| {
-            Ok(match response.answers.read()? {
-                Answer::Census(census) => Some((
-                    response.clock,
-                    FrameReader::new(census).read::<NodeCensus>()?,
-                )),
-                _ => None,
-            })
-        });
-        let mut operations = node.frame(now.wall);
-        operations.push(&Operation::Census);
-        for peer in nodes
+        let node = &self.proposing.node;
+        let peers = nodes
             .iter()
-            .filter(|of| of.is_reachable && of.entry.id != self.self_id)
-        {
-            collector.call(
-                &node.transport,
-                peer.entry.id.tag(),
-                &operations,
-                now.monotonic + PROGRESS_MAX,
-            );
-        }
-        drop(collector);
-        let mut all = BTreeMap::from([(
+            .filter(|of| of.is_reachable && of.entry.id != self.self_id);
+        let peers = Vec::from_iter(peers.map(|peer| peer.entry.id.tag()));
+        let mut all = request_census(node, &peers, PROGRESS_MAX).await;
+        all.insert(
             node.self_tag,
             own_census(&self.service, &self.proposing.keeper),
-        )]);
-        while let Some((peer, reply)) = replies.recv().await {
-            if let Some((clock, census)) = reply {
-                node.clock.note(clock, now.wall);
-                all.insert(peer, census);
-            }
-        }
+        );
         all
     }
 }

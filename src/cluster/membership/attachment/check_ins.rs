@@ -114,6 +114,7 @@ impl Attending {
     /// Checks in with one node, for as long as that is wanted.
     async fn follow(self: Arc<Self>, member: NodeTag, wake: Arc<Notify>) {
         let (mut known, mut backoff) = (0, RETRIES);
+        let mut was_turned_away = false;
         loop {
             if !Box::pin(self.connect(member, &wake)).await {
                 // The search may replace its outline meanwhile.
@@ -122,13 +123,18 @@ impl Attending {
                 let _elapsed = timeout(self.jittered(&mut backoff), wake.notified()).await;
                 continue;
             }
-            match Box::pin(self.check_in(member, &mut known)).await {
-                Ok(()) if self.is_foreign(member) => {
+            let checked_in = Box::pin(self.check_in(member, &mut known)).await;
+            // A handshake seems to succeed even if the member refuses this node's certificate.
+            let is_turned_away = matches!(checked_in, Ok(false) | Err(CallError::ConnectionLost));
+            let is_refused =
+                std::mem::replace(&mut was_turned_away, is_turned_away) && is_turned_away;
+            match checked_in {
+                Ok(true) if self.is_foreign(member) => {
                     // Its replies must count in no quorum.
                     self.node.transport.disconnect(member);
                     sleep(self.jittered(&mut backoff)).await;
                 }
-                Ok(()) => {
+                Ok(true) => {
                     backoff = RETRIES;
                     tokio::select! {
                         biased;
@@ -137,11 +143,11 @@ impl Attending {
                         () = sleep(self.until_check_in()) => {}
                     }
                 }
-                Err(error) => {
+                failed @ (Ok(false) | Err(_)) => {
                     self.channels.on_offer_ended(member, &[]);
                     self.set_touch(
                         member,
-                        if error == CallError::Unreachable {
+                        if is_refused || failed == Err(CallError::Unreachable) {
                             Touch::Lost
                         } else {
                             Touch::Silent
@@ -197,13 +203,23 @@ impl Attending {
         }
     }
 
-    /// `known`: the hash of the member's last outline.
-    async fn check_in(self: &Arc<Self>, member: NodeTag, known: &mut u64) -> Result<(), CallError> {
+    /// Returns whether the member has taken it. `known`: the hash of the member's last outline.
+    async fn check_in(
+        self: &Arc<Self>,
+        member: NodeTag,
+        known: &mut u64,
+    ) -> Result<bool, CallError> {
         let (state, clock) = (&self.attachment.0, &self.node.env.clock);
         let is_first_relay = self.channels.first_relay() == Some(member);
         let filter = self.channels.offer_filter(member, clock.monotonic());
         let request = self.request(*known, filter.clone(), is_first_relay);
-        let briefing: Box<Briefing> = request.send(&self.node, member, BRIEFING_MAX).await?;
+        let briefing: Option<Box<Briefing>> = request.ask(&self.node, member, BRIEFING_MAX).await?;
+        if let Some(node) = lock(&state.sightings).nodes.get_mut(&member) {
+            node.is_refusing = briefing.is_none();
+        }
+        let Some(briefing) = briefing else {
+            return Ok(false);
+        };
         self.channels
             .on_offer_ended(member, if briefing.is_announced { &filter } else { &[] });
         let outline = decode::<Outline>(&briefing.outline).ok().map(Arc::new);
@@ -233,7 +249,7 @@ impl Attending {
         }
         let has_hearsay = !sightings.hearsay.is_empty();
         let Some(node) = sightings.nodes.get_mut(&member) else {
-            return Ok(());
+            return Ok(true);
         };
         let load = briefing.load.0;
         let is_news = node.touch != Touch::Replies
@@ -250,7 +266,7 @@ impl Attending {
         if is_news {
             self.revise(|_| ());
         }
-        Ok(())
+        Ok(true)
     }
 
     fn request(&self, known: u64, filter: Vec<u8>, is_first_relay: bool) -> ProxyRequest {
@@ -268,6 +284,7 @@ impl Attending {
                 BTreeSet::new()
             },
             stranger: lock(&state.stranger).take(),
+            clock: Some(self.node.env.clock.machine_wall()),
         }))
     }
 

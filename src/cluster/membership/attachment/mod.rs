@@ -115,7 +115,18 @@ impl ProxySide for Attachment {
         AttachedProxy {
             node: entry.to_member(true),
             load: WholeLoad(load.clone()),
+            clock_ahead_ms: None,
         }
+    }
+
+    fn refusal(&self) -> Option<String> {
+        let sightings = lock(&self.0.sightings);
+        let refusing = sightings.nodes.values().find(|node| node.is_refusing);
+        let of_member = refusing.map(|node| {
+            let id = &node.member.id;
+            format!("{id} does not attach it: it has too many proxies, or a member has this name")
+        });
+        self.0.dialler.refusal().or(of_member)
     }
 
     fn outline(&self) -> Option<Arc<Outline>> {
@@ -182,6 +193,12 @@ impl Directory for Attachment {
 
     fn birth(&self) -> Birth {
         Birth::Waits(lock(&self.0.sightings).wait.clone())
+    }
+
+    fn silent_seeds(&self) -> Vec<String> {
+        let has_met_none = lock(&self.0.sightings).adopted.is_none();
+        let seeds = self.0.config.seeds.iter();
+        seeds.filter(|_| has_met_none).cloned().collect()
     }
 
     fn candidates(&self) -> Vec<Candidate> {

@@ -38,6 +38,8 @@ pub(super) struct Sighting {
     pub(super) outline: Option<Arc<Outline>>,
     pub(super) load: Option<Load>,
     pub(super) replied_at: Instant,
+    /// Its last reply to a check-in was a refusal.
+    pub(super) is_refusing: bool,
 }
 
 /// How the last check-in has ended, the best first.
@@ -171,6 +173,7 @@ impl Sightings {
                 outline: None,
                 load: None,
                 replied_at: now,
+                is_refusing: false,
             });
         }
     }

@@ -580,7 +580,7 @@ impl Roster {
     }
 
     /// Who may decide the first epoch.
-    pub(super) fn birth(&self) -> Birth {
+    pub(super) fn birth(&self, proxies: &BTreeSet<NodeTag>) -> Birth {
         let peers = self.peers.iter();
         let peers = peers.filter(|(_, peer)| peer.reachable);
         let mut reachable: Vec<_> = peers.map(|(id, peer)| (id, peer.birth)).collect();
@@ -600,7 +600,7 @@ impl Roster {
                 with_ring,
             );
         }
-        self.founding.birth(&reachable)
+        self.founding.birth(&reachable, proxies)
     }
 
     /// [`Self::members`], also after a ring was forgotten.
