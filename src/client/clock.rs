@@ -8,14 +8,20 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_core::model::{Millis, NodeTag, lock};
-use quorate_env::{Clock, Now};
 use quorate_node::clock::agreed_clock::AgreedClock;
 
 /// The last reading of each node's wall clock.
 #[derive(Debug)]
 pub(super) struct ClockReadings {
     clock: Arc<AgreedClock>,
-    readings: Mutex<BTreeMap<NodeTag, Now>>,
+    readings: Mutex<BTreeMap<NodeTag, Reading>>,
+}
+
+/// A node's wall clock, and the uptime of this machine when it arrived.
+#[derive(Debug)]
+struct Reading {
+    wall: Millis,
+    uptime: Duration,
 }
 
 impl ClockReadings {
@@ -29,13 +35,15 @@ impl ClockReadings {
     /// Sets the clock to the median of the readings. Their way here only makes it late, which harms nobody else.
     pub(super) fn on_reading(&self, node: NodeTag, wall: Millis) {
         let mut readings = lock(&self.readings);
-        let monotonic = self.clock.monotonic();
-        readings.retain(|_, reading| monotonic < reading.monotonic + READING_AGE_MAX);
-        readings.insert(node, Now { wall, monotonic });
-        let by_now = |reading: &Now| reading.wall.saturating_add(monotonic - reading.monotonic);
+        let now = self.clock.machine_time();
+        readings.retain(|_, reading| now.uptime < reading.uptime + READING_AGE_MAX);
+        let uptime = now.uptime;
+        readings.insert(node, Reading { wall, uptime });
+        let by_now = |of: &Reading| of.wall.saturating_add(uptime.saturating_sub(of.uptime));
         let mut walls: Vec<_> = readings.values().map(by_now).collect();
         walls.sort_unstable();
-        self.clock.agree_on(walls[(walls.len() - 1) / 2]);
+        self.clock
+            .step(now, walls[(walls.len() - 1) / 2].ahead_of(now.wall()));
     }
 }
 

@@ -202,9 +202,8 @@ impl Client {
     fn plan(&self, command: DataCommand<'_>) -> Result<(Request, Option<Update>), Error> {
         let is_delete = matches!(command, DataCommand::Del { .. });
         if let DataCommand::Set { key, value, expiry } = command {
-            let expires_at = expiry.map(|expiry| expiry.moment(self.shared.env.clock.wall()));
             let value = Bytes::copy_from_slice(value);
-            return Ok((self.request(key, Action::Set { value, expires_at })?, None));
+            return Ok((self.request(key, Action::Set { value, expiry })?, None));
         }
         let (key, update) = command
             .update()
@@ -232,11 +231,11 @@ impl Client {
             (Outcome::Updated(reply), _) => reply,
             (Outcome::Value(value), Some(Update::String(StringUpdate::Get))) => value.into(),
             (Outcome::Summary(summary), Some(Update::Metadata(question))) => {
-                question.reply(summary.map(Known::from), env.clock.wall())
+                question.reply(summary.map(Known::from), self.ring_time())
             }
             (read, Some(question)) => question.answer(
                 read.found().unwrap_or_default(),
-                env.clock.wall(),
+                self.ring_time(),
                 env.rng.next_u64(),
             ),
             (_, None) => return Err(Error::unexpected()),

@@ -159,7 +159,7 @@ impl Computation<'_> {
         let client = self.client;
         if let Some((caller, token)) = self.caller.zip(self.token) {
             client.check_length(value.len())?;
-            let expires_at = client.after(ttl);
+            let expires_at = client.ring_time().saturating_add(ttl);
             let value = FillValue {
                 caller,
                 token,

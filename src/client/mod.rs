@@ -159,8 +159,9 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn set(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Result<(), Error> {
-        let (value, expires_at) = (value.into(), None);
-        self.act(key.as_ref(), Action::Set { value, expires_at })
+        let value = value.into();
+        let expiry = None;
+        self.act(key.as_ref(), Action::Set { value, expiry })
             .await
             .map(drop)
     }
@@ -178,8 +179,9 @@ impl Client {
         value: impl Into<Bytes>,
         ttl: Duration,
     ) -> Result<(), Error> {
-        let (value, expires_at) = (value.into(), Some(self.after(ttl)));
-        self.act(key.as_ref(), Action::Set { value, expires_at })
+        let value = value.into();
+        let expiry = Some(ttl.into());
+        self.act(key.as_ref(), Action::Set { value, expiry })
             .await
             .map(drop)
     }
@@ -206,9 +208,9 @@ impl Client {
         if ttl.is_zero() {
             return self.delete(key).await;
         }
-        let at = Some(self.after(ttl));
-        let expiry = self.act(key.as_ref(), Action::Expire { at }).await?;
-        Ok(matches!(expiry, Outcome::Expiry { existed: true, .. }))
+        let expiry = Some(ttl.into());
+        let outcome = self.act(key.as_ref(), Action::Expire { expiry }).await?;
+        Ok(matches!(outcome, Outcome::Expiry { existed: true, .. }))
     }
 
     /// The names of the home nodes of a key: those that its requests are sent to.
@@ -231,8 +233,9 @@ impl Client {
         self.shared.coordinator.view()
     }
 
-    fn after(&self, time: Duration) -> Millis {
-        self.shared.env.clock.wall().saturating_add(time)
+    /// The time by which TTLs are judged.
+    pub(crate) fn ring_time(&self) -> Millis {
+        self.shared.coordinator.node().ring_time()
     }
 }
 

@@ -133,8 +133,15 @@ impl Update {
 
     /// A write such as `GETDEL` finds no value while one is being computed, but must still keep that from being stored.
     pub(super) fn void_placeholder(&self, state: &mut State) {
-        if !self.is_read() && !matches!(self, Self::Fill(_) | Self::Script(_) | Self::Reporting(_))
-        {
+        // `EXPIRE` with a time in the future deletes nothing.
+        let is_exempt = matches!(
+            self,
+            Self::Fill(_)
+                | Self::Script(_)
+                | Self::Reporting(_)
+                | Self::Expiry(ExpiryUpdate::Expire(ExpiryArg::After(1..), _))
+        );
+        if !self.is_read() && !is_exempt {
             state.set_placeholder(None);
         }
     }

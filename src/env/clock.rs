@@ -41,6 +41,12 @@ pub trait Clock: Debug + Send + Sync + 'static {
         None
     }
 
+    /// The clock by which a node's agreed time advances. It is [`Self::since_boot`], unless a simulation stops it as in a
+    /// paused virtual machine.
+    fn uptime(&self) -> Option<Duration> {
+        self.since_boot()
+    }
+
     /// The processor time of the calling thread, if this clock knows it.
     fn thread_time(&self) -> Option<Duration> {
         None

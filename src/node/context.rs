@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
+use tracing::info;
 
 use super::clock::NodeClock;
 use super::flushes::KnownFlushes;
@@ -189,6 +191,46 @@ impl NodeContext {
                 contacts.on_view(&before, &known, clock.monotonic());
             }
         });
+    }
+
+    /// The time by which TTLs are computed and judged.
+    #[must_use]
+    pub fn ring_time(&self) -> Millis {
+        self.clock.read(self.env.clock.wall()).millis()
+    }
+
+    /// Waits at most so long for a node that has just started to agree on a time. Without one it goes on by the clocks in
+    /// the homes' replies, or by its own if it may serve without others.
+    pub fn await_time(&self, wait_max: Duration, needs_no_peer: bool) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let has_peers = || {
+                let view = self.view.borrow();
+                let mut members = view.members().iter();
+                members.any(|member| member.reachable && member.tag != self.self_tag)
+            };
+            if has_peers() || self.contacts.is_settling(self.env.clock.monotonic()) {
+                let _elapsed = timeout(wait_max, self.clock.trust.until_set()).await;
+            }
+            let may_serve = (needs_no_peer || self.quorum.r().min(self.quorum.w()) == 1)
+                && (has_peers() || !self.neighbours.is_proxy());
+            if may_serve && self.clock.trust.set() {
+                info!(
+                    "no other member has told the time: this machine's clock is used until one does"
+                );
+            }
+        })
+    }
+
+    /// Checks that this node's clock is good enough to coordinate requests, and waits for it after a start. `needs_no_peer`:
+    /// one copy is a quorum for them. The error is how far the clock is ahead, in milliseconds.
+    pub(crate) async fn check_clock(
+        &self,
+        needs_no_peer: impl FnOnce() -> bool,
+    ) -> Result<(), u64> {
+        if !self.clock.trust.is_set() {
+            self.await_time(self.timeout / 4, needs_no_peer()).await;
+        }
+        self.clock.refused_ahead_ms().map_or(Ok(()), Err)
     }
 
     /// Begins a frame to a peer.

@@ -7,7 +7,7 @@ const LEVELS: [Level; 2] = [Level::Quorum, Level::Linearizable];
 fn set(text: &'static str) -> Action {
     Action::Set {
         value: Bytes::from_static(text.as_bytes()),
-        expires_at: None,
+        expiry: None,
     }
 }
 

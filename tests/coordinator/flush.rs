@@ -69,7 +69,14 @@ async fn an_expiry_does_not_bring_back_what_was_flushed() {
         for node in 0..3 {
             let ring = one_missed_it(missed).await;
             let at = Some(Millis(ring.nodes[0].clock.wall().0 + 100_000));
-            let outcome = ring.run(node, Action::Expire { at }).await;
+            let outcome = ring
+                .run(
+                    node,
+                    Action::Expire {
+                        expiry: at.map(Into::into),
+                    },
+                )
+                .await;
             let nothing = Outcome::Expiry {
                 existed: false,
                 had_end: false,
@@ -263,7 +270,7 @@ async fn no_page_of_keys_contains_keys_flushed_while_it_was_collected() {
             key: Bytes::from(format!("k{i}")),
             action: Action::Set {
                 value: Bytes::from_static(b"v"),
-                expires_at: None,
+                expiry: None,
             },
             level: Level::Quorum,
             is_sloppy: false,

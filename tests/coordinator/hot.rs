@@ -20,7 +20,7 @@ async fn storm(ring: &Ring, node: usize, pipeline: u64) {
         let set = |number: u64| {
             request(Action::Set {
                 value: Bytes::from((round * pipeline + number).to_string()),
-                expires_at: None,
+                expiry: None,
             })
         };
         let requests = (0..pipeline).map(set).collect();
@@ -54,7 +54,15 @@ async fn a_write_outlasts_a_burst_of_other_writes_while_a_home_is_down() {
     assert_eq!(ring.get(1).await, value("last"));
     let wall = ring.nodes[0].clock.wall();
     let at = Some(wall.saturating_add(Duration::from_secs(60)));
-    let ((), outcome) = tokio::join!(burst(&ring, 1), ring.run(0, Action::Expire { at }));
+    let ((), outcome) = tokio::join!(
+        burst(&ring, 1),
+        ring.run(
+            0,
+            Action::Expire {
+                expiry: at.map(Into::into)
+            }
+        )
+    );
     assert!(matches!(outcome, Outcome::Expiry { .. }), "{outcome:?}");
     assert_eq!(ring.held(1).unwrap().expiry.at, at);
 }

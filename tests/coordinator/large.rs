@@ -27,7 +27,7 @@ async fn an_update_of_a_large_value_has_enough_time_through_any_node() {
     let value = Bytes::from(vec![b'v'; LONG]);
     let action = Action::Set {
         value,
-        expires_at: None,
+        expiry: None,
     };
     assert_eq!(ring.run(0, action).await, Outcome::Written);
     let mut long = i64::try_from(LONG).unwrap();
@@ -61,7 +61,7 @@ async fn the_length_of_a_large_value_is_read_although_a_home_missed_it() {
     ring.isolate(missed);
     let set = Action::Set {
         value: Bytes::from(vec![b'v'; 4 << 20]),
-        expires_at: None,
+        expiry: None,
     };
     let node = (0..5).find(|&node| node != missed).unwrap();
     assert_eq!(ring.run(node, set).await, Outcome::Written);
@@ -82,7 +82,7 @@ async fn a_home_that_missed_a_large_value_can_update_it() {
     let value = Bytes::from(vec![b'v'; 4 << 20]);
     let action = Action::Set {
         value,
-        expires_at: None,
+        expiry: None,
     };
     let node = (0..5).find(|&node| node != missed).unwrap();
     assert_eq!(ring.run(node, action).await, Outcome::Written);

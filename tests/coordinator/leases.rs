@@ -31,7 +31,7 @@ impl Leased {
         let expires_at = ttl.map(|ttl| ring.nodes[0].clock.wall().saturating_add(ttl));
         let set = Action::Set {
             value: "old".into(),
-            expires_at,
+            expiry: expires_at.map(Into::into),
         };
         assert_eq!(ring.run(others[1], set).await, Outcome::Written);
         ring.warm(others[0]).await;
@@ -137,10 +137,10 @@ async fn a_write_takes_one_more_round_trip() {
 async fn every_write_waits_for_a_silent_holder_once_and_needs_no_stand_in() {
     let set = Action::Set {
         value: "new".into(),
-        expires_at: None,
+        expiry: None,
     };
     let expire = Action::Expire {
-        at: Some(Millis(1 << 42)),
+        expiry: Some(Millis(1 << 42).into()),
     };
     for action in [
         set,
@@ -172,7 +172,7 @@ async fn every_write_waits_for_a_silent_holder_once_and_needs_no_stand_in() {
 async fn whoever_meets_a_write_in_progress_waits_too() {
     let set = Action::Set {
         value: "newer".into(),
-        expires_at: None,
+        expiry: None,
     };
     for action in [Action::Get, set, Action::Update(Change::of("SET key x NX"))] {
         let leased = Leased::new().await.cut_off();

@@ -263,7 +263,7 @@ impl Ring {
             node,
             Action::Set {
                 value,
-                expires_at: None,
+                expiry: None,
             },
         )
         .await
@@ -440,7 +440,14 @@ async fn an_expiry_reaches_all_replicas_and_is_undone() {
     ring.set(0, "value").await;
     settle().await;
     let at = Some(Millis(ring.nodes[0].clock.wall().0 + 60_000));
-    let outcome = ring.run(1, Action::Expire { at }).await;
+    let outcome = ring
+        .run(
+            1,
+            Action::Expire {
+                expiry: at.map(Into::into),
+            },
+        )
+        .await;
     assert_eq!(
         outcome,
         Outcome::Expiry {
@@ -455,7 +462,7 @@ async fn an_expiry_reaches_all_replicas_and_is_undone() {
             "node {node}"
         );
     }
-    let outcome = ring.run(2, Action::Expire { at: None }).await;
+    let outcome = ring.run(2, Action::Expire { expiry: None }).await;
     assert_eq!(
         outcome,
         Outcome::Expiry {
@@ -464,7 +471,14 @@ async fn an_expiry_reaches_all_replicas_and_is_undone() {
         }
     );
     ring.run(0, Action::Delete).await;
-    let outcome = ring.run(0, Action::Expire { at }).await;
+    let outcome = ring
+        .run(
+            0,
+            Action::Expire {
+                expiry: at.map(Into::into),
+            },
+        )
+        .await;
     assert_eq!(
         outcome,
         Outcome::Expiry {
@@ -484,7 +498,14 @@ async fn an_expiry_repairs_a_replica_that_holds_an_older_value() {
     settle().await;
     ring.heal(2);
     let at = Some(Millis(ring.nodes[0].clock.wall().0 + 60_000));
-    let outcome = ring.run(2, Action::Expire { at }).await;
+    let outcome = ring
+        .run(
+            2,
+            Action::Expire {
+                expiry: at.map(Into::into),
+            },
+        )
+        .await;
     assert_eq!(
         outcome,
         Outcome::Expiry {
@@ -522,7 +543,7 @@ async fn writes_of_one_key_in_one_batch_keep_their_order() {
         key: Bytes::from_static(b"key"),
         action: Action::Set {
             value: Bytes::from(number.to_string()),
-            expires_at: None,
+            expiry: None,
         },
         level: Level::Quorum,
         is_sloppy: true,

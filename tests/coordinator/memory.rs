@@ -57,7 +57,7 @@ async fn a_value_that_would_evict_half_of_all_records_is_refused() {
     let append = Change::of(&format!("APPEND key {long}"));
     let set = Action::Set {
         value: Bytes::from(long),
-        expires_at: None,
+        expiry: None,
     };
     let refused = ring.run(1, set).await;
     assert_eq!(refusal(&refused), Some(Refusal::ExceedsMemory));
@@ -75,12 +75,12 @@ async fn only_keys_with_an_expiry_make_room_if_others_must_stay() {
             .wall()
             .saturating_add(Duration::from_secs(900)),
     );
-    let set = |name: &str, expires_at| {
+    let set = |name: &str, expires_at: Option<Millis>| {
         let request = Request {
             key: Bytes::from(name.to_owned()),
             action: Action::Set {
                 value: Bytes::from(vec![b'v'; 1_000]),
-                expires_at,
+                expiry: expires_at.map(Into::into),
             },
             level: Level::Quorum,
             is_sloppy: false,
@@ -117,7 +117,7 @@ async fn a_key_that_only_one_home_had_memory_for_can_be_read() {
     };
     let set = || Action::Set {
         value: Bytes::from(vec![b'v'; 100]),
-        expires_at: None,
+        expiry: None,
     };
     for key in 0..100 {
         assert_eq!(run(key, set()).await.outcomes, [Outcome::Written]);
@@ -150,7 +150,7 @@ async fn writes_go_on_while_a_lowered_limit_is_exceeded() {
             key: Bytes::from(format!("key:{key}")),
             action: Action::Set {
                 value: Bytes::from(vec![b'v'; 100]),
-                expires_at: None,
+                expiry: None,
             },
             level: Level::Quorum,
             is_sloppy: false,
@@ -185,7 +185,7 @@ impl Ring {
             key: Bytes::from(format!("key:{key}")),
             action: Action::Set {
                 value: Bytes::from(vec![b'v'; bytes]),
-                expires_at: None,
+                expiry: None,
             },
             level: Level::Quorum,
             is_sloppy: false,

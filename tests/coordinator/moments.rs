@@ -30,7 +30,7 @@ async fn a_request_without_connections_waits_for_them_until_its_deadline() {
         };
         let action = Action::Set {
             value: Bytes::from_static(b"v"),
-            expires_at: None,
+            expiry: None,
         };
         assert_eq!(ring.run_at(level, 0, action).await, Outcome::Written);
         // The same for a read, and for a delete, which returns whether the key existed.
@@ -75,7 +75,7 @@ async fn a_page_of_keys_is_limited_by_the_keys_scanned_not_by_the_keys_found() {
         };
         let set = request(Action::Set {
             value: Bytes::from_static(b"v"),
-            expires_at: None,
+            expiry: None,
         });
         let mut requests = vec![set];
         if i != 234 {

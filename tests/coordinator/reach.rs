@@ -68,6 +68,6 @@ async fn a_write_that_former_homes_refuse_is_repeated_at_once() {
 fn write(text: &'static str) -> Action {
     Action::Set {
         value: Bytes::from_static(text.as_bytes()),
-        expires_at: None,
+        expiry: None,
     }
 }

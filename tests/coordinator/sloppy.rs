@@ -162,7 +162,7 @@ async fn there_are_no_stand_ins_for_strict_quorums_and_linearizable_writes() {
     let value = Bytes::from_static(b"v");
     let set = Action::Set {
         value,
-        expires_at: None,
+        expiry: None,
     };
     let refused = away.ring.run_at(Level::Linearizable, away.homes[0], set);
     assert!(matches!(
@@ -239,7 +239,7 @@ async fn a_full_stand_in_is_skipped() {
     let value = Bytes::from(vec![1; 2_000]);
     let set = Action::Set {
         value,
-        expires_at: None,
+        expiry: None,
     };
     assert_eq!(away.ring.run(away.homes[0], set).await, Outcome::Written);
     assert_eq!(away.ring.nodes[away.stand_ins[1]].handoff.count(), 1);
@@ -258,7 +258,15 @@ async fn deletes_and_expiries_are_replayed_as_well() {
         .clock
         .wall()
         .saturating_add(Duration::from_secs(600));
-    let expired = away.ring.run(node, Action::Expire { at: Some(at) }).await;
+    let expired = away
+        .ring
+        .run(
+            node,
+            Action::Expire {
+                expiry: Some(at.into()),
+            },
+        )
+        .await;
     assert!(
         matches!(expired, Outcome::Expiry { existed: true, .. }),
         "{expired:?}"
@@ -288,7 +296,7 @@ async fn a_hint_that_expires_before_its_home_returns_is_dropped() {
     let now = away.ring.nodes[node].clock.wall();
     let set = Action::Set {
         value: Bytes::from_static(b"v"),
-        expires_at: Some(now.saturating_add(Duration::from_secs(5))),
+        expiry: Some(now.saturating_add(Duration::from_secs(5)).into()),
     };
     assert_eq!(away.ring.run(node, set).await, Outcome::Written);
     assert_eq!(away.hints(), 1);
@@ -322,7 +330,7 @@ async fn a_hint_is_kept_until_its_home_has_memory_for_it() {
     away.cut_off(gone, true);
     let set = Action::Set {
         value: Bytes::from(vec![b'v'; 1_000]),
-        expires_at: None,
+        expiry: None,
     };
     assert_eq!(away.ring.run(away.homes[0], set).await, Outcome::Written);
     let memory = Arc::clone(away.ring.nodes[gone].replica.memory());
@@ -401,13 +409,15 @@ async fn plain_writes_succeed_in_time_without_a_majority_of_the_homes() {
         let at = Some(Millis(1_900_000_000_000));
         let set = Action::Set {
             value: "new".into(),
-            expires_at: None,
+            expiry: None,
         };
         for (action, outcome, left) in [
             (set, Outcome::Written, value("new")),
             (Action::Delete, Outcome::Deleted(true), None),
             (
-                Action::Expire { at },
+                Action::Expire {
+                    expiry: at.map(Into::into),
+                },
                 Outcome::Expiry {
                     existed: true,
                     had_end: false,

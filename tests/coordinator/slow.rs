@@ -147,7 +147,7 @@ async fn pipelined_updates_with_long_replies_are_all_answered() {
     let long = Bytes::from(vec![b'v'; 1_000_000]);
     let action = Action::Set {
         value: long.clone(),
-        expires_at: None,
+        expiry: None,
     };
     assert!(matches!(
         run(&coordinator, request("key", action)).await,

@@ -32,7 +32,7 @@ async fn run(
 fn set(value: &str) -> Action {
     Action::Set {
         value: value.to_owned().into(),
-        expires_at: None,
+        expiry: None,
     }
 }
 

@@ -52,6 +52,8 @@ pub(crate) struct SimClock {
     offset_ms: AtomicI64,
     /// Since when the clock drifts, and by how many parts per million it runs fast.
     drift: Mutex<(Instant, i64)>,
+    /// For how long the clocks have stood still before, and since when they do now.
+    still: Mutex<(Duration, Option<Instant>)>,
 }
 
 impl SimClock {
@@ -60,6 +62,7 @@ impl SimClock {
             started,
             offset_ms: AtomicI64::new(0),
             drift: Mutex::new((started, 0)),
+            still: Mutex::default(),
         }
     }
 
@@ -82,6 +85,20 @@ impl SimClock {
         *self.drift.lock().unwrap_or_else(PoisonError::into_inner) = (SystemClock.monotonic(), ppm);
     }
 
+    /// Stops the wall clock and the uptime as in a paused virtual machine, or lets them go on from where they were. Timers do
+    /// not stop.
+    pub(crate) fn set_still(&self, is_still: bool) {
+        let present = self.present_standstill();
+        let mut still = self.still.lock().unwrap_or_else(PoisonError::into_inner);
+        *still = (still.0 + present, is_still.then(now));
+        self.offset_ms.fetch_sub(millis(present), Ordering::Relaxed);
+    }
+
+    fn present_standstill(&self) -> Duration {
+        let (_, since) = *self.still.lock().unwrap_or_else(PoisonError::into_inner);
+        since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
     fn drifted(&self) -> i64 {
         let (since, ppm) = *self.drift.lock().unwrap_or_else(PoisonError::into_inner);
         let elapsed = i64::try_from(since.elapsed().as_millis()).unwrap_or(i64::MAX);
@@ -92,13 +109,23 @@ impl SimClock {
 impl Clock for SimClock {
     fn wall(&self) -> Millis {
         let elapsed = i64::try_from(self.started.elapsed().as_millis()).unwrap_or(i64::MAX);
-        let ms = EPOCH_MS + elapsed + self.drifted() + self.offset_ms.load(Ordering::Relaxed);
+        let ms = EPOCH_MS + elapsed + self.drifted() + self.offset_ms.load(Ordering::Relaxed)
+            - millis(self.present_standstill());
         Millis(u64::try_from(ms).unwrap_or(0))
     }
 
     fn monotonic(&self) -> Instant {
         SystemClock.monotonic()
     }
+
+    fn uptime(&self) -> Option<Duration> {
+        let (before, since) = *self.still.lock().unwrap_or_else(PoisonError::into_inner);
+        Some((since.unwrap_or_else(now) - self.started).saturating_sub(before))
+    }
+}
+
+fn millis(time: Duration) -> i64 {
+    i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
 }
 
 /// The data that a node has when it starts.

@@ -268,7 +268,7 @@ fn a_node_that_the_first_one_cannot_reach_gets_the_epochs_from_others() {
 fn a_coordinator_that_has_missed_an_epoch_gets_it_from_a_home() {
     let set = Action::Set {
         value: Bytes::from_static(b"value"),
-        expires_at: None,
+        expiry: None,
     };
     run_seed(0, miss_an_epoch(3, set));
 }
@@ -407,7 +407,7 @@ fn why_not_ready(cluster: &Cluster, node: usize) -> String {
 pub(crate) async fn fill(cluster: &Cluster, node: usize) {
     let set = Action::Set {
         value: Bytes::from_static(b"value"),
-        expires_at: None,
+        expiry: None,
     };
     for outcome in on_all_keys(cluster, node, &set).await {
         assert!(matches!(outcome, Outcome::Written), "{outcome:?}");

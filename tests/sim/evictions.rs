@@ -326,7 +326,9 @@ impl World {
                     self.request(
                         node,
                         &format!("plain-{key}"),
-                        Action::Expire { at },
+                        Action::Expire {
+                            expiry: at.map(Into::into),
+                        },
                         [Level::One, Level::Quorum][below(2)],
                     )
                     .await;
@@ -335,7 +337,7 @@ impl World {
                     filler += 1;
                     let set = Action::Set {
                         value: Bytes::from(vec![b'x'; 20 + below(300)]),
-                        expires_at: None,
+                        expiry: None,
                     };
                     let name = format!("filler-{client}-{filler}");
                     self.request(node, &name, set, Level::Quorum).await;
@@ -358,7 +360,9 @@ impl World {
             0 => Action::Delete,
             kind => Action::Set {
                 value: Bytes::from(format!("{number}:{}", "v".repeat(30))),
-                expires_at: (kind == 1).then(|| wall.saturating_add(ttl)),
+                expiry: (kind == 1)
+                    .then(|| wall.saturating_add(ttl))
+                    .map(Into::into),
             },
         };
         let outcome = self.request(node, key, action, level).await;

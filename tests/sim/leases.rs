@@ -112,10 +112,11 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
         is_full: memory.is_some(),
         until,
     };
-    // With the clocks go the times of expiry, and `quorum` promises less while homes have lost their data.
+    // Expiries are checked against the true time, so most clocks must stay right. And `quorum` promises less while homes have lost their data.
     let kinds = Fault::ALL.into_iter().filter(|fault| {
-        !fault.is_of_clocks()
-            && (!fault.loses_memory() || (*fault == Fault::CrashWithData && memory.is_none()))
+        let keeps_data = matches!(fault, Fault::CrashWithData | Fault::ClockWrongAtStart);
+        (!fault.is_of_clocks() || matches!(fault, Fault::ClockWrongAtStart | Fault::ClockStill))
+            && (!fault.loses_memory() || (keeps_data && memory.is_none()))
     });
     let scenario = Scenario {
         fault_pace: Pace {
@@ -220,9 +221,9 @@ impl World {
     }
 
     async fn write_once(&self, door: &Door, key: usize, number: u64) {
-        let set = |expires_at| Action::Set {
+        let set = |expires_at: Option<quorate::model::Millis>| Action::Set {
             value: number.to_string().into(),
-            expires_at,
+            expiry: expires_at.map(Into::into),
         };
         let soon = lock(&self.cluster).nodes[0]
             .clock

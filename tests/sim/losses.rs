@@ -431,7 +431,7 @@ impl Fleet {
 fn set(number: u64) -> Action {
     Action::Set {
         value: number.to_string().into(),
-        expires_at: None,
+        expiry: None,
     }
 }
 

@@ -21,6 +21,7 @@ mod evictions;
 mod fills;
 mod fleet;
 mod leases;
+mod lifetimes;
 mod losses;
 mod merging;
 mod mixed;
@@ -201,6 +202,7 @@ fn one_seed() {
         Family::StandIns => seeds::show(stand_ins::cases::run(seed, breakage)),
         Family::Splits => seeds::show(stand_ins::splits::run(seed, breakage)),
         Family::Stalls => seeds::show(stalls::run(seed)),
+        Family::Lifetimes => seeds::show(lifetimes::run(seed)),
         Family::Transfers => seeds::show(transfers::run(seed, breakage)),
     }
 }
@@ -298,6 +300,14 @@ fn breakages_with_a_scenario_are_noticed() {
     for (breakage, family) in Breakage::WITH_SCENARIO {
         is_noticed(family, breakage, SCENARIO_SEEDS_MAX);
     }
+}
+
+/// Regression test: the replay of an older hint wrote an old value under a new ballot.
+#[test]
+#[ignore = "slow: many seeds"]
+fn no_write_with_one_copy_is_lost_while_nodes_keep_being_cut_off() {
+    let failed = Family::Levels.first_to_fail_control(Breakage::HintsUnsynced, series(24));
+    assert_eq!(failed, None);
 }
 
 #[test]

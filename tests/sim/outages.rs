@@ -260,7 +260,7 @@ fn sloppy_set(key: Bytes) -> Request {
         key,
         action: Action::Set {
             value: Bytes::from_static(b"value"),
-            expires_at: None,
+            expiry: None,
         },
         level: Level::Quorum,
         is_sloppy: true,

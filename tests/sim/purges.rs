@@ -165,7 +165,10 @@ fn isolate(cluster: &Cluster, node: usize, is_cut: bool) {
 
 pub(crate) fn set(value: &str, expires_at: Option<Millis>) -> Action {
     let value = Bytes::from(value.to_owned());
-    Action::Set { value, expires_at }
+    Action::Set {
+        value,
+        expiry: expires_at.map(Into::into),
+    }
 }
 
 pub(crate) fn held(cluster: &Cluster, node: usize, key: &str) -> Option<Record> {

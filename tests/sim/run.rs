@@ -244,7 +244,7 @@ impl World {
             let value = Bytes::from(value.to_string());
             Action::Set {
                 value,
-                expires_at: None,
+                expiry: None,
             }
         } else {
             Action::Get

@@ -38,10 +38,11 @@ pub(crate) enum Family {
     StandIns,
     Splits,
     Standing,
+    Lifetimes,
 }
 
 impl Family {
-    const ALL: [Self; 16] = [
+    const ALL: [Self; 17] = [
         Self::Levels,
         Self::Zombies,
         Self::Updates,
@@ -58,6 +59,7 @@ impl Family {
         Self::StandIns,
         Self::Splits,
         Self::Standing,
+        Self::Lifetimes,
     ];
 
     /// The family that `one_seed` runs.
@@ -127,7 +129,7 @@ impl Family {
             Self::Updates | Self::Mixed | Self::Transfers => seed % 10 == 9,
             // Connections wait for their server's settings and shutdown in the same way.
             Self::Stalls | Self::Races | Self::Losses | Self::Images => true,
-            Self::StandIns | Self::Splits | Self::Standing => true,
+            Self::StandIns | Self::Splits | Self::Standing | Self::Lifetimes => true,
             // So do native clients for their own.
             Self::Fills => true,
         };
@@ -214,6 +216,7 @@ impl Family {
             Self::Images => crate::restarts::run(seed, breakage).err(),
             Self::Standing => crate::standing::run(seed, breakage).err(),
             Self::Stalls => stalls::run(seed).err(),
+            Self::Lifetimes => crate::lifetimes::run(seed).err(),
             Self::StandIns => crate::stand_ins::cases::run(seed, breakage).err(),
             Self::Splits => crate::stand_ins::splits::run(seed, breakage).err(),
         }

@@ -204,7 +204,7 @@ fn any_request(rng: &SeededRng) -> Request {
         true => Action::Get,
         false => Action::Set {
             value: Bytes::from_static(b"value"),
-            expires_at: None,
+            expiry: None,
         },
     };
     let (key, action, level) = match rng.next_u64() % 4 {

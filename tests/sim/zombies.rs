@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::env::{Clock, SeededRng};
+use quorate::env::SeededRng;
 use quorate::model::{Level, Quorum};
 use quorate::node::coordinator::{Action, Outcome, Request};
 use serde::{Deserialize, Serialize};
@@ -77,6 +77,8 @@ struct World {
     /// Nodes evict: a key may be missing.
     is_full: bool,
     victim: usize,
+    /// The victim's clocks stand still while it is paused, or are wrong when it starts again.
+    has_bad_clock: bool,
     tally: Tally,
 }
 
@@ -104,6 +106,7 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
         is_full: plan.memory.is_some(),
         rng,
         victim,
+        has_bad_clock: (seed / 5) % 2 == 1,
         tally: Tally::default(),
     };
     sleep(Duration::from_secs(5)).await;
@@ -194,10 +197,9 @@ impl World {
     async fn write(&self, key: usize, value: &'static str, ttl: Option<Duration>, is_away: bool) {
         for _ in 0..ATTEMPTS {
             let node = self.node(is_away);
-            let now = self.cluster().nodes[node].clock.wall();
             let action = Action::Set {
                 value: Bytes::from_static(value.as_bytes()),
-                expires_at: ttl.map(|ttl| now.saturating_add(ttl)),
+                expiry: ttl.map(Into::into),
             };
             let outcome = self.request(node, key, action, Level::Quorum).await;
             if matches!(outcome, Some(Outcome::Written)) {
@@ -241,8 +243,17 @@ impl World {
                     cluster.cut(other, victim, true);
                 }
             }
-            Absence::Paused => cluster.network.set_paused(cluster.tag(victim), true),
-            _ => cluster.kill(victim),
+            Absence::Paused => {
+                cluster.network.set_paused(cluster.tag(victim), true);
+                cluster.nodes[victim].clock.set_still(self.has_bad_clock);
+            }
+            _ => {
+                cluster.kill(victim);
+                if self.has_bad_clock {
+                    let offset = i64::try_from(self.rng.next_u64() % 18_000).unwrap() - 9_000;
+                    cluster.nodes[victim].clock.set_offset(offset);
+                }
+            }
         }
     }
 
@@ -256,7 +267,10 @@ impl World {
                     cluster.cut(other, victim, false);
                 }
             }
-            Absence::Paused => cluster.network.set_paused(cluster.tag(victim), false),
+            Absence::Paused => {
+                cluster.nodes[victim].clock.set_still(false);
+                cluster.network.set_paused(cluster.tag(victim), false);
+            }
             Absence::KilledWithMemory => cluster.start_node(victim, &Memory::Kept),
             Absence::KilledWithOldMemory => cluster.start_node(victim, &Memory::Earlier),
             Absence::KilledWithoutMemory => cluster.start_node(victim, &Memory::Nothing),
@@ -350,6 +364,7 @@ async fn simulate_damage(seed: u64) -> Result<(), String> {
         has_all_changes: false,
     };
     let world = World {
+        has_bad_clock: false,
         cluster: Arc::new(Mutex::new(Cluster::start(seed, 3, plan))),
         rng: SeededRng::from_seed(seed),
         is_sloppy: true,

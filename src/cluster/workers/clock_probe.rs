@@ -2,25 +2,30 @@
 //!
 //! A peer's reading is taken as its time in the middle between request and response (Cristian,
 //! *Probabilistic clock synchronization*, 1989), so the error is at most half the round trip. Between two
-//! readings it is extrapolated with the monotonic clock, so a step of this machine's wall clock does not
+//! readings it is extrapolated with the uptime, so a step of this machine's wall clock does not
 //! distort it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use tokio::time::{Instant, timeout};
+use futures_util::stream::FuturesUnordered;
+use tokio::time::sleep;
 use tracing::{info, warn};
 
 use quorate_core::model::{HlcTime, Millis, NodeTag, lock};
 use quorate_core::ring::{Role, View};
 use quorate_core::wire::{Answer, Operation};
-use quorate_env::until_tick;
+use quorate_env::{Clock, until_tick};
 use quorate_net::{CallError, Lane, Response};
-use quorate_node::clock::agreed_clock::AgreedClock;
+use quorate_node::clock::agreed_clock::{AgreedClock, MachineTime};
 use quorate_node::clock::clock_verdict::{ClockOffset, Verdict, is_most};
+use quorate_node::clock::correction::KnownClocks;
+use quorate_node::clock::trust::JUMP_MS;
 use quorate_node::context::NodeContext;
 use quorate_node::replica::Replica;
 
@@ -33,6 +38,8 @@ pub struct ClockProbe {
     /// The reachable peers whose last probe has failed.
     unanswered: Mutex<BTreeSet<NodeTag>>,
     verdict: Mutex<Option<Verdict>>,
+    /// The offset of the agreed clock that the log has named last, in milliseconds.
+    logged_ms: AtomicI64,
 }
 
 /// The clocks of a peer at one moment.
@@ -41,18 +48,16 @@ struct Reading {
     machine: Millis,
     agreed: Millis,
     hybrid: Millis,
-    at: Instant,
+    /// The uptime of this machine then.
+    at: Duration,
     error_ms: i64,
 }
 
 impl Reading {
-    /// How far these clocks are ahead of `wall` at `now`.
-    fn offset(&self, now: Instant, wall: Millis) -> ClockOffset {
-        let since = now.saturating_duration_since(self.at);
-        let ahead_ms = |theirs: Millis| {
-            let theirs = theirs.saturating_add(since);
-            i64::try_from(i128::from(theirs.0) - i128::from(wall.0)).unwrap_or(i64::MAX)
-        };
+    /// How far these clocks are ahead of this machine's.
+    fn offset(&self, now: MachineTime) -> ClockOffset {
+        let since = now.uptime.saturating_sub(self.at);
+        let ahead_ms = |theirs: Millis| theirs.saturating_add(since).ahead_of(now.wall());
         ClockOffset {
             ahead_ms: ahead_ms(self.machine),
             agreed_ahead_ms: ahead_ms(self.agreed),
@@ -73,42 +78,59 @@ impl ClockProbe {
             readings: Mutex::default(),
             unanswered: Mutex::default(),
             verdict: Mutex::default(),
+            logged_ms: AtomicI64::new(0),
         })
     }
 
+    /// Keeps the machine's clock out of the hybrid clock until a time is agreed on. Call it before the node sends anything.
+    pub fn distrust_machine(&self) {
+        self.replica.clock.trust.unset();
+        let view = Arc::clone(&self.node.view.borrow());
+        self.correct(&view, false);
+    }
+
     /// Probes for as long as the environment's tasks run: one peer after the other while all clocks are as expected, new
-    /// peers at once, and all of them when a clock is stepped or this node's is wrong.
+    /// peers at once, and all of them when a clock has jumped or this node's is wrong.
     pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let mut view = self.node.view.clone();
-            let mut requested = self.node.env.clock.monotonic();
+            let (clock, trust) = (&*self.node.env.clock, &self.replica.clock.trust);
+            let mut views = self.node.view.clone();
+            let mut requested = clock.monotonic();
             self.probe_all().await;
+            trust.watch_for_jumps(true);
             let mut difference = self.correction_ms();
             loop {
-                let changed = timeout(
-                    until_tick(&*self.node.env.clock, POLL_INTERVAL),
-                    view.changed(),
-                )
-                .await;
-                if matches!(changed, Ok(Err(_))) {
-                    return;
-                }
-                let view = Arc::clone(&view.borrow_and_update());
+                let is_urgent = !trust.is_set() && !lock(&self.unanswered).is_empty();
+                let pause = until_tick(clock, if is_urgent { RETRY } else { POLL_INTERVAL });
+                let is_changed = tokio::select! {
+                    biased;
+                    changed = views.changed() => if changed.is_ok() { true } else { return },
+                    () = trust.until_jump() => false,
+                    () = sleep(pause) => false,
+                };
+                let view = Arc::clone(&views.borrow_and_update());
                 let interval = if view.members().len() <= FEW {
                     INTERVAL_OF_FEW
                 } else {
                     INTERVAL
                 };
-                let is_stepped = self.correction_ms().abs_diff(difference) > STEP_MS;
                 let is_due = requested.elapsed() + POLL_INTERVAL / 2 >= interval;
                 if is_due {
-                    requested = self.node.env.clock.monotonic();
+                    requested = clock.monotonic();
                 }
-                if changed.is_ok() || is_stepped || is_due {
-                    if is_stepped || !self.probe_some(&view, is_due).await {
+                let has_jumped = trust.has_jumped();
+                let is_in_doubt = has_jumped
+                    || !trust.is_set()
+                    || self.correction_ms().abs_diff(difference) > STEP_MS;
+                if is_changed || is_in_doubt || is_due {
+                    if is_in_doubt || !self.probe_some(&view, is_due).await {
                         self.probe_all().await;
                     }
-                    difference = self.correction_ms();
+                    let before = std::mem::replace(&mut difference, self.correction_ms());
+                    if has_jumped || (is_due && !trust.has_jumped()) {
+                        // If the jump was another node's, it would otherwise cause one probe after the other.
+                        trust.watch_for_jumps(!has_jumped || difference > before + 1);
+                    }
                 }
             }
         })
@@ -130,35 +152,42 @@ impl ClockProbe {
             oldest == Some(peer) || (is_unread && (is_due || !unanswered.contains(&peer)))
         })
         .await;
-        let clock = &self.node.env.clock;
-        let (now, machine) = (clock.monotonic(), clock.machine_wall());
-        let known = self.known_by(machine);
+        let now = self.agreed.machine_time();
+        let known = self.known_by(now);
         let is_stepped = oldest.is_some_and(|peer| {
-            let expected = before[&peer].offset(now, machine).ahead_ms;
+            let expected = before[&peer].offset(now).ahead_ms;
             known
                 .get(&peer)
                 .is_some_and(|read| read.ahead_ms.abs_diff(expected) > STEP_MS)
         });
-        let (drift_max, members) = (self.replica.clock.drift_max_ms(), Self::judges(view));
-        let verdict = Verdict::of(known.into_values(), 0, drift_max, members);
-        let is_fine = |of: Verdict| of.refusing == 0 && of.correction_ms.is_none_or(|ms| ms == 0);
+        let agreed_ms = self.agreed.offset_ms(now).unwrap_or(0);
+        let is_right = |wanted_ms: i64| wanted_ms.abs_diff(agreed_ms) < JUMP_MS;
+        let drift_max = self.replica.clock.drift_max_ms();
+        let verdict = Verdict::of(
+            known.into_values(),
+            agreed_ms,
+            drift_max,
+            Self::judges(view),
+        );
         let is_confirmed = !is_stepped
-            && is_fine(verdict)
-            && self.verdict().is_none_or(is_fine)
-            && self.replica.clock.ahead(clock.wall()).is_none();
+            && self.wanted_ms(view, now, true).is_none_or(is_right)
+            && verdict.refusing == 0
+            && self.verdict().is_none_or(|before| before.refusing == 0)
+            && self
+                .replica
+                .clock
+                .ahead(self.node.env.clock.wall())
+                .is_none();
         if is_confirmed {
-            self.judge(members);
+            self.judge(view);
         }
         is_confirmed
     }
 
     /// How far the agreed clock is ahead of the machine's.
     fn correction_ms(&self) -> i64 {
-        let (agreed, machine) = (
-            self.node.env.clock.wall().0,
-            self.node.env.clock.machine_wall().0,
-        );
-        i64::try_from(i128::from(agreed) - i128::from(machine)).unwrap_or(i64::MAX)
+        let now = self.agreed.machine_time();
+        self.agreed.offset_ms(now).unwrap_or(0)
     }
 
     /// Probes all reachable peers, forgets the readings of the others, and acts on the result.
@@ -166,7 +195,7 @@ impl ClockProbe {
         Box::pin(async move {
             let view = Arc::clone(&self.node.view.borrow());
             self.read(&view, |_| true).await;
-            self.judge(Self::judges(&view));
+            self.judge(&view);
         })
     }
 
@@ -185,42 +214,105 @@ impl ClockProbe {
         let peers: Vec<NodeTag> = peers.map(|member| member.tag).collect();
         self.readings().retain(|peer, _| peers.contains(peer));
         lock(&self.unanswered).retain(|peer| peers.contains(peer) && !is_wanted(*peer));
-        let calls: Vec<_> = peers
-            .into_iter()
-            .filter(|peer| is_wanted(*peer))
-            .filter_map(|peer| Some((peer, self.request_clock(peer)?)))
-            .collect();
-        for (peer, reply) in calls {
+        let ask = |peer| {
+            let reply = self.request_clock(peer);
             // Resolves at the call's deadline at the latest.
-            let reading = reply.await.ok().flatten();
+            async move { (peer, async { reply?.await.ok()? }.await) }
+        };
+        let wanted = peers.into_iter().filter(|peer| is_wanted(*peer));
+        let mut replies: FuturesUnordered<_> = wanted.map(ask).collect();
+        let is_urgent = !self.replica.clock.trust.is_set() || self.replica.clock.trust.has_jumped();
+        if is_urgent {
+            // They say nothing about the time for which this machine may have stood still.
+            self.readings().clear();
+        }
+        while let Some((peer, reading)) = replies.next().await {
             lock(&self.unanswered).extend(reading.is_none().then_some(peer));
-            let mut readings = self.readings();
             match reading {
-                Some(reading) => _ = readings.insert(peer, reading),
-                // The monotonic clock stops while a machine is suspended, so an old reading may be behind.
-                None => _ = readings.remove(&peer),
+                Some(reading) => _ = self.readings().insert(peer, reading),
+                None => _ = self.readings().remove(&peer),
+            }
+            if is_urgent {
+                self.correct(view, false);
+            }
+        }
+    }
+
+    /// The offset that the agreed clock should have. `is_complete`: no further reply is awaited.
+    fn wanted_ms(&self, view: &View, now: MachineTime, is_complete: bool) -> Option<i64> {
+        let own = view.member(self.node.self_tag);
+        let is_member = own.is_some_and(|own| own.role == Role::Member);
+        let members = Self::judges(view);
+        let known = KnownClocks {
+            peers: &Vec::from_iter(self.known_by(now).into_values()),
+            is_complete,
+            agreed_ms: self.agreed.offset_ms(now),
+            is_member,
+            is_alone: is_member && members == 1 && !view.waits_for_ring(),
+            members,
+            drift_max_ms: self.replica.clock.drift_max_ms(),
+        };
+        known.correction_ms()
+    }
+
+    /// Corrects the agreed clock, if enough is known.
+    fn correct(&self, view: &View, is_complete: bool) {
+        let now = self.agreed.machine_time();
+        let Some(wanted_ms) = self.wanted_ms(view, now, is_complete) else {
+            return;
+        };
+        let clock = &self.replica.clock;
+        let before_ms = self.agreed.offset_ms(now);
+        let moved_ms = wanted_ms.saturating_sub(before_ms.unwrap_or(0));
+        // Peers refuse a clock that is this far ahead, so none has followed it.
+        let is_refused = moved_ms < -clock.drift_max_ms() && !self.readings().is_empty();
+        if before_ms.is_none() || is_refused {
+            self.agreed.step(now, wanted_ms);
+        } else if moved_ms != 0 {
+            self.agreed.slew(now, wanted_ms);
+        }
+        clock.trust.set();
+        let error_ms = self.readings().values().map(|of| of.error_ms).max();
+        let is_certain =
+            |ms: i64| ms.unsigned_abs() > JUMP_MS + 2 * error_ms.unwrap_or(0).unsigned_abs();
+        let since_logged_ms = wanted_ms.saturating_sub(self.logged_ms.load(Ordering::Relaxed));
+        if is_certain(since_logged_ms) || moved_ms.unsigned_abs() > STEP_MS {
+            self.logged_ms.store(wanted_ms, Ordering::Relaxed);
+            let machine_ahead_ms = wanted_ms.saturating_neg();
+            if is_certain(wanted_ms) {
+                warn!(
+                    machine_ahead_ms,
+                    moved_ms,
+                    "corrected this node's clock: its machine disagrees with the other members"
+                );
+            } else {
+                info!(
+                    machine_ahead_ms,
+                    moved_ms, "corrected this node's clock: it agrees with its machine"
+                );
             }
         }
     }
 
     /// Acts on the peers' clocks: corrects this node's agreed clock, resets its hybrid clock, or stops it from
     /// coordinating requests.
-    fn judge(&self, members: usize) {
+    fn judge(&self, view: &View) {
+        self.correct(view, true);
+        let members = Self::judges(view);
         let drift_max = self.replica.clock.drift_max_ms();
-        let machine = self.node.env.clock.machine_wall();
+        let machine = self.agreed.machine_time();
         let verdict = |own_ahead| {
             let offsets = self.known_by(machine).into_values();
             Verdict::of(offsets, own_ahead, drift_max, members)
         };
-        if let Some(correction_ms) = verdict(0).correction_ms {
-            self.agreed
-                .agree_on(Millis(machine.0.saturating_add_signed(correction_ms)));
-        }
         let is_refused = || {
             let wall = self.node.env.clock.wall();
-            let ahead = self.replica.clock.read(wall).millis().0;
-            let ahead = i128::from(ahead) - i128::from(machine.0);
-            let ahead = i64::try_from(ahead).unwrap_or(i64::MAX);
+            let ahead = self
+                .replica
+                .clock
+                .read(wall)
+                .millis()
+                .ahead_of(machine.wall());
             (verdict(ahead), self.replica.clock.ahead(wall))
         };
         let (mut present, ahead) = is_refused();
@@ -271,16 +363,15 @@ impl ClockProbe {
     /// The known clock offsets, by peer.
     #[must_use]
     pub fn known(&self) -> BTreeMap<NodeTag, ClockOffset> {
-        self.known_by(self.node.env.clock.machine_wall())
+        self.known_by(self.agreed.machine_time())
     }
 
-    /// The known clock offsets relative to `wall`.
-    fn known_by(&self, wall: Millis) -> BTreeMap<NodeTag, ClockOffset> {
-        let now = self.node.env.clock.monotonic();
+    /// The known clock offsets relative to this time of the machine.
+    fn known_by(&self, now: MachineTime) -> BTreeMap<NodeTag, ClockOffset> {
         let readings = self.readings();
         let offsets = readings.iter();
         offsets
-            .map(|(&peer, reading)| (peer, reading.offset(now, wall)))
+            .map(|(&peer, reading)| (peer, reading.offset(now)))
             .collect()
     }
 
@@ -288,14 +379,15 @@ impl ClockProbe {
         &self,
         peer: NodeTag,
     ) -> Option<impl Future<Output = Result<Option<Reading>, CallError>> + use<>> {
-        let clock = &self.node.env.clock;
+        let clock = &self.agreed;
         let mut operations = self.node.frame(clock.wall());
         operations.push(&Operation::Clock);
-        let requested = clock.monotonic();
+        let deadline = clock.monotonic() + ANSWER_MAX;
+        let requested = clock.running_for();
         let (clock, replica) = (Arc::clone(clock), Arc::clone(&self.replica));
         let read = move |response: &mut Response<'_>| {
             replica.clock.note(response.clock, clock.wall());
-            let now = clock.monotonic();
+            let now = clock.running_for();
             Ok(match response.answers.read()? {
                 Answer::Clock(machine, agreed) => Some(Reading::new(
                     machine,
@@ -308,7 +400,7 @@ impl ClockProbe {
             })
         };
         self.node
-            .call(peer, Lane::Foreground, requested + ANSWER_MAX)
+            .call(peer, Lane::Foreground, deadline)
             .send(&operations, read)
             .ok()
     }
@@ -333,10 +425,10 @@ impl Reading {
         machine: Millis,
         agreed: Millis,
         hybrid: HlcTime,
-        requested: Instant,
-        replied: Instant,
+        requested: Duration,
+        replied: Duration,
     ) -> Self {
-        let half = replied.saturating_duration_since(requested) / 2;
+        let half = replied.saturating_sub(requested) / 2;
         Self {
             machine,
             agreed,
@@ -353,5 +445,7 @@ const INTERVAL_OF_FEW: Duration = Duration::from_secs(2);
 const FEW: usize = 32;
 /// How often to check whether the machine's clock was stepped.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Requests wait for the first agreed time, so a failed probe is repeated soon.
+const RETRY: Duration = Duration::from_millis(100);
 const STEP_MS: u64 = 500;
 const ANSWER_MAX: Duration = Duration::from_secs(1);

@@ -2,6 +2,7 @@
 //! `SET`.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -148,6 +149,18 @@ impl<'a> ExpiryOption<'a> {
 
     pub(crate) fn read(self, command: &'static str) -> Result<ExpiryArg, CommandError> {
         self.unit.read_positive(self.argument, command)
+    }
+}
+
+impl From<Millis> for ExpiryArg {
+    fn from(at: Millis) -> Self {
+        Self::At(at.0.try_into().unwrap_or(i64::MAX))
+    }
+}
+
+impl From<Duration> for ExpiryArg {
+    fn from(ttl: Duration) -> Self {
+        Self::After(ttl.as_millis().try_into().unwrap_or(i64::MAX))
     }
 }
 

@@ -25,6 +25,12 @@ impl Millis {
         let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         Self(self.0.saturating_add(ms))
     }
+
+    /// How many milliseconds this time is later than another; negative if it is earlier.
+    #[must_use]
+    pub fn ahead_of(self, other: Self) -> i64 {
+        i64::try_from(i128::from(self.0) - i128::from(other.0)).unwrap_or(i64::MAX)
+    }
 }
 
 /// An interval of 4.096 s of the hybrid logical clock. Anti-entropy compares the digests of an epoch:

@@ -40,6 +40,9 @@ impl OwnPromise {
 }
 
 impl NodeTag {
+    /// The writer of a version that only stands for a time.
+    pub const NO_WRITER: Self = Self(0);
+
     /// The tag for this writer's plain writes that are sent once, and become updates unless a majority accepts them.
     #[must_use]
     pub const fn of_writes_sent_once(self) -> Self {

@@ -1,8 +1,8 @@
-//! A wall clock that follows the median of the ring's clocks.
+//! A wall clock that follows the ring's time.
 //!
-//! Expiry and new versions depend on the wall clock, so a node must not use a machine clock that is set
-//! wrong. Once most nodes of the ring have reported their clocks, this clock shows the median. Between
-//! two probes it advances with the monotonic clock, so a step of the machine's own clock has no effect.
+//! It advances with the machine's uptime, which includes a suspend, so a step of the machine's wall clock has no effect. A
+//! correction forwards is a step. One backwards makes it run a tenth slower until it is right: the hybrid clock cannot go back,
+//! and nothing would expire while that stood still.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,76 +11,120 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use quorate_core::model::Millis;
-use quorate_env::{Clock, Now};
+use quorate_env::Clock;
 
 /// The clocks of a machine, with the wall clock corrected to what most nodes agree on.
 #[derive(Debug)]
 pub struct AgreedClock {
     machine: Arc<dyn Clock>,
+    /// Where the uptime begins on a machine that does not know it.
     origin: Instant,
-    /// The agreed time at `origin`; 0 as long as there is none.
-    at_origin: AtomicU64,
+    /// The agreed time at uptime 0, in microseconds; 0 as long as there is none.
+    agreed_base: AtomicU64,
+    /// The base of a slower clock, which is shown while it is ahead of the agreed time.
+    slewed_base: AtomicU64,
+}
+
+/// The uptime and the wall clock of the machine, read together.
+#[derive(Debug, Clone, Copy)]
+pub struct MachineTime {
+    /// See [`Clock::uptime`].
+    pub uptime: Duration,
+    wall_micros: u64,
+}
+
+impl MachineTime {
+    /// The machine's wall clock.
+    #[must_use]
+    pub const fn wall(self) -> Millis {
+        Millis(self.wall_micros / 1_000)
+    }
 }
 
 impl AgreedClock {
-    /// Shows the machine's clocks until [`Self::agree_on`] is called.
+    /// Shows the machine's clocks until a time is agreed on.
     #[must_use]
     pub fn new(machine: Arc<dyn Clock>) -> Arc<Self> {
         Arc::new(Self {
             origin: machine.monotonic(),
             machine,
-            at_origin: AtomicU64::new(0),
+            agreed_base: AtomicU64::new(0),
+            slewed_base: AtomicU64::new(0),
         })
     }
 
-    /// Sets the agreed time to `now`.
-    pub fn agree_on(&self, now: Millis) {
-        let at_origin = now
-            .0
-            .saturating_sub(self.since_origin_ms(self.machine.monotonic()));
-        self.at_origin.store(at_origin.max(1), Ordering::Release);
+    /// Steps the clock to `offset_ms` ahead of the machine's wall clock as it was `at` some time.
+    pub fn step(&self, at: MachineTime, offset_ms: i64) {
+        self.set_agreed(at, offset_ms);
+        self.slewed_base.store(0, Ordering::Release);
     }
 
-    fn since_origin_ms(&self, now: Instant) -> u64 {
-        let since = now.saturating_duration_since(self.origin);
-        since.as_secs() * 1_000 + u64::from(since.subsec_millis())
-    }
-
-    /// The agreed time; `None` if there is none yet.
-    fn agreed(&self, now: Instant) -> Option<Millis> {
-        match self.at_origin.load(Ordering::Acquire) {
-            0 => None,
-            at_origin => Some(Millis(at_origin.saturating_add(self.since_origin_ms(now)))),
+    /// Like [`Self::step`], but never backwards.
+    pub fn slew(&self, at: MachineTime, offset_ms: i64) {
+        let uptime = micros(self.running_for());
+        if let Some(shown) = self.shown(uptime) {
+            let base = shown.saturating_sub(slowed(uptime));
+            self.slewed_base.store(base, Ordering::Release);
         }
+        self.set_agreed(at, offset_ms);
+    }
+
+    /// The machine's time now.
+    #[must_use]
+    pub fn machine_time(&self) -> MachineTime {
+        MachineTime {
+            uptime: self.running_for(),
+            wall_micros: self.machine.wall_micros(),
+        }
+    }
+
+    /// How far the agreed time is ahead of the machine's wall clock, to the nearest millisecond. `None`: there is none yet.
+    #[must_use]
+    pub fn offset_ms(&self, at: MachineTime) -> Option<i64> {
+        let base = self.agreed_base.load(Ordering::Acquire);
+        let agreed = base.saturating_add(micros(at.uptime));
+        let offset = (i128::from(agreed) - i128::from(at.wall_micros) + 500).div_euclid(1_000);
+        (base > 0).then(|| i64::try_from(offset).unwrap_or(i64::MAX))
+    }
+
+    /// The uptime of the machine, or else the time since this clock was created.
+    #[must_use]
+    pub fn running_for(&self) -> Duration {
+        let since_origin = || {
+            let now = self.machine.monotonic();
+            now.saturating_duration_since(self.origin)
+        };
+        self.machine.uptime().unwrap_or_else(since_origin)
+    }
+
+    fn set_agreed(&self, at: MachineTime, offset_ms: i64) {
+        let offset = offset_ms.saturating_mul(1_000);
+        let agreed = at.wall_micros.saturating_add_signed(offset);
+        let base = agreed.saturating_sub(micros(at.uptime));
+        self.agreed_base.store(base.max(1), Ordering::Release);
+    }
+
+    /// What the clock shows at this uptime, both in microseconds; `None` if no time is agreed on yet.
+    fn shown(&self, uptime: u64) -> Option<u64> {
+        let agreed = self.agreed_base.load(Ordering::Acquire);
+        let slewed = self.slewed_base.load(Ordering::Acquire);
+        let slewed = slewed.saturating_add(slowed(uptime));
+        (agreed > 0).then(|| agreed.saturating_add(uptime).max(slewed))
     }
 }
 
 impl Clock for AgreedClock {
     fn wall(&self) -> Millis {
-        self.now().wall
+        Millis(self.wall_micros() / 1_000)
     }
 
     fn wall_micros(&self) -> u64 {
-        let now = self.machine.monotonic();
-        let Some(agreed) = self.agreed(now) else {
-            return self.machine.wall_micros();
-        };
-        let rest = now.saturating_duration_since(self.origin).subsec_micros() % 1_000;
-        agreed.0.saturating_mul(1_000).saturating_add(rest.into())
+        self.shown(micros(self.running_for()))
+            .unwrap_or_else(|| self.machine.wall_micros())
     }
 
     fn thread_time(&self) -> Option<Duration> {
         self.machine.thread_time()
-    }
-
-    fn now(&self) -> Now {
-        let monotonic = self.machine.monotonic();
-        Now {
-            wall: self
-                .agreed(monotonic)
-                .unwrap_or_else(|| self.machine.wall()),
-            monotonic,
-        }
     }
 
     fn since_boot(&self) -> Option<Duration> {
@@ -93,5 +137,57 @@ impl Clock for AgreedClock {
 
     fn monotonic(&self) -> Instant {
         self.machine.monotonic()
+    }
+}
+
+fn micros(time: Duration) -> u64 {
+    time.as_secs() * 1_000_000 + u64::from(time.subsec_micros())
+}
+
+const fn slowed(uptime: u64) -> u64 {
+    uptime - uptime / 10
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_env::SystemClock;
+
+    /// A machine whose clocks move only when they are set.
+    #[derive(Debug, Default)]
+    struct Machine {
+        wall_ms: AtomicU64,
+        uptime_ms: AtomicU64,
+    }
+
+    impl Clock for Machine {
+        fn wall(&self) -> Millis {
+            Millis(self.wall_ms.load(Ordering::Relaxed))
+        }
+
+        fn monotonic(&self) -> Instant {
+            SystemClock.monotonic()
+        }
+
+        fn since_boot(&self) -> Option<Duration> {
+            let uptime_ms = self.uptime_ms.load(Ordering::Relaxed);
+            Some(Duration::from_millis(uptime_ms))
+        }
+    }
+
+    #[test]
+    fn it_follows_the_uptime_and_is_never_slewed_backwards() {
+        let machine = Arc::new(Machine::default());
+        machine.wall_ms.store(100_000, Ordering::Relaxed);
+        let clock = AgreedClock::new(machine.clone());
+        assert_eq!(clock.offset_ms(clock.machine_time()), None);
+        clock.step(clock.machine_time(), -9_000);
+        assert_eq!(clock.wall(), Millis(91_000));
+        clock.slew(clock.machine_time(), -10_000);
+        assert_eq!(clock.offset_ms(clock.machine_time()), Some(-10_000));
+        for (uptime_ms, shown) in [(0, 91_000), (5_000, 95_500), (15_000, 105_000)] {
+            machine.uptime_ms.store(uptime_ms, Ordering::Relaxed);
+            assert_eq!(clock.wall(), Millis(shown));
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Evaluates the clocks of the peers: whether this node's clock is wrong, and by how much. Pure.
+//! Evaluates the clocks of the peers: whether they refuse what this node writes. Pure.
 
 /// How far a peer's clocks are ahead of this machine's, in milliseconds; negative when behind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,13 +16,8 @@ pub struct ClockOffset {
 /// The result of comparing this node's clock with those of its peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Verdict {
-    /// The correction for this machine's clock. `None` if too few nodes have reported their clocks to know
-    /// which clock is wrong.
-    pub correction_ms: Option<i64>,
     /// How many peers would refuse what this node writes.
     pub refusing: usize,
-    /// How many peers have reported their clocks.
-    pub replied: usize,
     /// How many members the ring has, this node included.
     pub members: usize,
 }
@@ -36,30 +31,9 @@ impl Verdict {
         drift_max_ms: i64,
         members: usize,
     ) -> Self {
-        let offsets: Vec<ClockOffset> = offsets.collect();
-        let refuses = |offset: &&ClockOffset| offset.refuses(own_ahead_ms, drift_max_ms);
-        let refusing = offsets.iter().filter(refuses).count();
-        let replied = offsets.len();
-        let mut all: Vec<i64> = offsets.iter().map(|offset| offset.ahead_ms).collect();
-        all.push(0);
-        all.sort_unstable();
-        let is_most = all.len() > members / 2;
-        let is_agreed = all[all.len() - 1].abs_diff(all[0]) <= TOLERATED_MS.unsigned_abs();
-        // With an even number, use the middle value that is nearer to this machine's clock.
-        let (low, high) = (all[(all.len() - 1) / 2], all[all.len() / 2]);
-        let median = if low.abs() <= high.abs() { low } else { high };
-        // If there are only two clocks and they differ, either may be wrong. If they agree, they are taken as
-        // right: that covers a ring of three with one node down.
-        let correction_ms = (is_most && (all.len() >= 3 || (replied == 1 && is_agreed))).then_some(
-            match median.abs() {
-                0..=TOLERATED_MS => 0,
-                _ => median,
-            },
-        );
+        let refuses = |offset: &ClockOffset| offset.refuses(own_ahead_ms, drift_max_ms);
         Self {
-            correction_ms,
-            refusing,
-            replied,
+            refusing: offsets.filter(refuses).count(),
             members,
         }
     }
@@ -91,9 +65,6 @@ pub const fn is_most(peers: usize, members: usize) -> bool {
         3.. => peers > members / 2,
     }
 }
-
-/// Synchronized clocks differ by less than this. The readings are wrong by up to half a round trip.
-const TOLERATED_MS: i64 = 500;
 
 #[cfg(test)]
 mod tests {
@@ -138,23 +109,6 @@ mod tests {
         assert!(verdict(9_000).is_refused());
         assert!(!verdict(59_000).is_refused());
         assert!(verdict(11_000).is_refused(), "it followed another node");
-    }
-
-    #[test]
-    fn the_median_of_most_nodes_corrects_a_clock() {
-        assert_eq!(
-            verdict(&[-60_000, -60_010], 0, 3).correction_ms,
-            Some(-60_000)
-        );
-        assert_eq!(verdict(&[60_000, 3], 0, 3).correction_ms, Some(0));
-        assert_eq!(verdict(&[20, -400], 0, 3).correction_ms, Some(0));
-        // With two clocks either may be wrong, and a few of many nodes are no majority.
-        assert_eq!(verdict(&[-60_000], 0, 2).correction_ms, None);
-        assert_eq!(verdict(&[-60_000], 0, 3).correction_ms, None);
-        assert_eq!(verdict(&[-20], 0, 3).correction_ms, Some(0));
-        assert_eq!(verdict(&[], 0, 1).correction_ms, None);
-        assert_eq!(verdict(&[-20], 0, 5).correction_ms, None);
-        assert_eq!(verdict(&[-60_000, -60_000], 0, 7).correction_ms, None);
     }
 
     #[test]

@@ -2,23 +2,30 @@
 
 pub mod agreed_clock;
 pub mod clock_verdict;
+pub mod correction;
 mod peer_clocks;
+pub mod trust;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use self::peer_clocks::PeerClocks;
-use quorate_core::model::{ClockDrift, Hlc, HlcTime, Millis, NodeTag, Stamp, Version};
+use self::trust::{ClockTrust, JUMP_MS};
+use quorate_core::model::{ClockDrift, Hlc, HlcTime, Millis, NodeTag, RecordRef, Stamp, Version};
 use quorate_core::wire::Refusal;
+use quorate_net::time_budget;
 
 /// The hybrid clock of a node, and the rules for versions that are ahead of it.
 #[derive(Debug)]
 pub struct NodeClock {
     /// The hybrid logical clock, which gives writes their versions.
     pub hlc: Arc<Hlc>,
+    /// Whether the wall clock counts.
+    pub trust: ClockTrust,
     peer_clocks: PeerClocks,
     drift_refusals: AtomicU64,
     /// How often the clock was reset to the wall clock: resets started, and finished.
@@ -37,6 +44,7 @@ impl NodeClock {
     pub fn new(hlc: Arc<Hlc>) -> Self {
         Self {
             hlc,
+            trust: ClockTrust::default(),
             peer_clocks: PeerClocks::default(),
             drift_refusals: AtomicU64::new(0),
             clock_drops: AtomicU64::new(0),
@@ -49,11 +57,12 @@ impl NodeClock {
     /// A time for a new version.
     #[inline]
     pub fn tick(&self, wall: Millis) -> HlcTime {
-        self.hlc.tick(wall)
+        self.hlc.tick(self.trust.trusted(wall))
     }
 
     /// Moves this node's clock past another node's, unless that is too far ahead.
     pub fn note(&self, seen: HlcTime, wall: Millis) {
+        self.trust.on_reading(seen.millis(), wall);
         if let Err(drift) = self.hlc.observe(seen, wall) {
             // Counted and logged when that node tries to write.
             debug!(%drift, "ignored another node's clock");
@@ -74,8 +83,29 @@ impl NodeClock {
         if is_in_epoch {
             self.note(seen, wall);
         } else {
+            self.trust.on_reading(seen.millis(), wall);
             _ = self.hlc.observe(seen, wall);
         }
+    }
+
+    /// Whether a reply with this clock reading must wait for a retry: this node could not follow the reading, and may be the one
+    /// whose clock is wrong.
+    pub(crate) fn is_in_doubt(&self, seen: HlcTime) -> bool {
+        self.trust.has_jumped() && !self.hlc.has_passed(seen)
+    }
+
+    /// The time by which a home refuses a record whose expiry was computed from the time of its version, if that is so long ago
+    /// that the value would expire noticeably early.
+    pub(crate) fn outdates(&self, record: RecordRef<'_>, wall: Millis) -> Option<HlcTime> {
+        let now = self.read(wall);
+        let written = record.version.hlc.millis();
+        let ttl_ms = record
+            .expiry
+            .at
+            .map_or(0, |at| at.0.saturating_sub(written.0));
+        let allowed = Duration::from_millis((ttl_ms / 100).clamp(JUMP_MS, LAG_MS_MAX));
+        let limit = written.saturating_add(time_budget(allowed, record.value_bytes()));
+        (now.millis() > limit && self.refused_ahead_ms().is_none()).then_some(now)
     }
 
     /// Allows a reset whatever others have read so far. Only for a proxy, which has no copies to lose by it.
@@ -155,7 +185,7 @@ impl NodeClock {
     /// value does not reappear because another node's wall clock is behind.
     #[must_use]
     pub fn read(&self, wall: Millis) -> HlcTime {
-        self.hlc.read(wall)
+        self.hlc.read(self.trust.trusted(wall))
     }
 
     /// Moves this node's clock past a version, unless that is too far ahead.
@@ -193,6 +223,8 @@ impl NodeClock {
     }
 }
 
+/// Even a long TTL is computed again if it would be shorter by more than this.
+const LAG_MS_MAX: u64 = 1_000;
 /// Odd, so that the writer IDs of one start do not repeat. (The golden ratio, in 64 bits.)
 const WRITER_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 

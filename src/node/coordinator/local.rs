@@ -315,7 +315,9 @@ impl<'a> Local<'a> {
         }
     }
 
-    fn now(&self) -> Millis {
+    /// The time by which TTLs are computed and judged.
+    #[must_use]
+    pub fn now(&self) -> Millis {
         self.inner.node.clock.read(self.wall).millis()
     }
 

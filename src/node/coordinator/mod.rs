@@ -72,7 +72,7 @@ use crate::context::NodeContext;
 use crate::leases::Leases;
 use crate::leases::reads::LocalReads;
 use quorate_command::Reply;
-use quorate_core::model::{Database, MemoryLimit, Metric, NodeTag, PartitionId, Version};
+use quorate_core::model::{Database, Level, MemoryLimit, Metric, NodeTag, PartitionId, Version};
 use quorate_core::ring::View;
 use quorate_env::Tasks;
 use quorate_net::LARGE_BYTES;
@@ -176,8 +176,8 @@ impl Coordinator {
     #[must_use]
     pub fn keyspace(&self) -> Keyspace<'_> {
         Keyspace {
+            coordinator: self,
             node: &self.0.node,
-            incomplete_reads: &self.0.stats.incomplete_reads,
             query: None,
         }
     }
@@ -225,7 +225,9 @@ impl Coordinator {
     /// Runs requests that may be sent together. Reads whose values do not fit into `room` are
     /// deferred.
     async fn run_together(&self, requests: Vec<Request>, room: usize, ran: &mut Ran) {
-        if let Some(ahead_ms) = self.0.node.clock.refused_ahead_ms() {
+        let is_local = |request: &Request| matches!(request.level, Level::One | Level::LocalQuorum);
+        let checked = self.0.node.check_clock(|| requests.iter().any(is_local));
+        if let Err(ahead_ms) = checked.await {
             let refused = Outcome::Failed(RequestError::ClockRefused(ahead_ms));
             return ran
                 .outcomes

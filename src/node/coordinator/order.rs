@@ -333,7 +333,7 @@ mod tests {
                 "DEL" => Action::Delete,
                 "SET" => Action::Set {
                     value: Bytes::new(),
-                    expires_at: None,
+                    expiry: None,
                 },
                 _ => Action::Update(Change::of(command)),
             };

@@ -4,10 +4,14 @@ use bytes::Bytes;
 use thiserror::Error;
 
 use crate::consensus::UpdateError;
-use quorate_command::{Change, Commands, Held, Reply, State, Update};
+use quorate_command::{
+    Change, Commands, ExpireCondition, ExpiryArg, ExpiryUpdate, Held, Reply, SetIf, State,
+    StringUpdate, Update,
+};
 use quorate_core::model::{
     Kind, LargeCollection, Level, Millis, Published, Record, Stamp, Summary,
 };
+use quorate_core::wire::Refusal;
 use quorate_protocol::{MergeError, QuorumNotMet};
 
 /// One operation on one key, as a protocol server passes it on.
@@ -52,15 +56,15 @@ pub enum Action {
     Set {
         /// The value.
         value: Bytes,
-        /// When it expires.
-        expires_at: Option<Millis>,
+        /// When it expires. A TTL counts from the time of the write's version.
+        expiry: Option<ExpiryArg>,
     },
     /// Delete.
     Delete,
     /// Change when the value expires; `None`: never.
     Expire {
         /// The new expiry.
-        at: Option<Millis>,
+        expiry: Option<ExpiryArg>,
     },
     /// Update it atomically.
     Update(Change),
@@ -129,7 +133,7 @@ pub enum Outcome {
     Expiry {
         /// Whether there was a live value.
         existed: bool,
-        /// Whether it had an expiry before.
+        /// Whether it had an expiry before. Only a request that removes the expiry finds that out for certain.
         had_end: bool,
     },
     /// Of `Update` and `Barrier`.
@@ -225,7 +229,9 @@ pub(super) enum OutcomeShape {
     Summary,
 }
 
+/// The change that carries out an action. A TTL stays relative, so that it counts from when the homes have replied.
 pub(super) fn change(action: Action) -> (Change, OutcomeShape) {
+    let fixed = |expiry: Option<ExpiryArg>| expiry.map(|at| at.moment(Millis(0)));
     match action {
         Action::Get | Action::Query(_) => (Change::Read, OutcomeShape::Get),
         Action::Dump => (Change::Read, OutcomeShape::Dump),
@@ -233,9 +239,25 @@ pub(super) fn change(action: Action) -> (Change, OutcomeShape) {
         Action::Barrier(_) | Action::Summary | Action::Merge(_) => {
             (Change::Read, OutcomeShape::Summary)
         }
-        Action::Set { value, expires_at } => (Change::Set(value, expires_at), OutcomeShape::Write),
+        Action::Set { value, expiry } => {
+            let change = match expiry {
+                Some(ExpiryArg::After(_)) => {
+                    Change::Update(StringUpdate::Set(SetIf::plain(value, expiry)).into())
+                }
+                Some(ExpiryArg::At(_)) | None => Change::Set(value, fixed(expiry)),
+            };
+            (change, OutcomeShape::Write)
+        }
         Action::Delete => (Change::Delete, OutcomeShape::Delete),
-        Action::Expire { at } => (Change::Expire(at), OutcomeShape::Expire),
+        Action::Expire { expiry } => {
+            let change = match expiry {
+                Some(ttl @ ExpiryArg::After(_)) => {
+                    Change::Update(ExpiryUpdate::Expire(ttl, ExpireCondition::default()).into())
+                }
+                Some(ExpiryArg::At(_)) | None => Change::Expire(fixed(expiry)),
+            };
+            (change, OutcomeShape::Expire)
+        }
         Action::Update(change @ Change::Combined(..)) => (change, OutcomeShape::Combined),
         Action::Update(change) => (change, OutcomeShape::Update),
     }
@@ -249,6 +271,13 @@ impl OutcomeShape {
         };
         match (self, reply) {
             (Self::Write, Reply::Ok) => Outcome::Written,
+            (Self::Write, Reply::Error(_)) => {
+                Outcome::Failed(UpdateError::Refused(Refusal::TooBig).into())
+            }
+            (Self::Expire, Reply::Integer(count)) => Outcome::Expiry {
+                existed: count > 0,
+                had_end: count > 0,
+            },
             (Self::Delete, Reply::Integer(count)) => Outcome::Deleted(count > 0),
             (Self::Expire, Reply::Array(replies)) => Outcome::Expiry {
                 existed: replies.first() == Some(&Reply::Integer(1)),

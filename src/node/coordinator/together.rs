@@ -6,8 +6,10 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
+use super::ring_wide::channels::ConnectionMessenger;
 use super::{Action, Coordinator, Inner, Request, RequestError};
 use crate::consensus::{PendingUpdate, UpdateError};
+use crate::pubsub::StreamId;
 use crate::transactions::{KEYS_MAX, Notes, SLICE_COMMANDS, Transactions, WatchedKey, Work};
 use quorate_command::{
     Change, Commands, Host, Joint, Pattern, Reply, Script, ScriptReads, Sighting, StepReply,
@@ -118,6 +120,8 @@ impl Coordinator {
         together: Together,
         adjust: impl FnOnce(&mut Work),
     ) -> Result<(Result<Reply, UpdateError>, Arc<Mutex<Notes>>), RequestError> {
+        let checked = self.0.node.check_clock(|| false).await;
+        checked.map_err(RequestError::ClockRefused)?;
         let uses: usize = together
             .commands
             .iter()
@@ -202,7 +206,10 @@ impl Coordinator {
             together.commands,
             together.watched,
             self.random(),
-            Arc::new(self.clone()),
+            Arc::new(ConnectionMessenger {
+                coordinator: self.clone(),
+                stream: StreamId::current(),
+            }),
         );
         lock(&work.notes).host = Host::new(self.is_notifying());
         let proposer = self.0.updater.proposer();

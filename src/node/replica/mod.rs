@@ -44,8 +44,8 @@ use super::clock::NodeClock;
 use super::flushes::KnownFlushes;
 use super::peers::versions::WireVersions;
 use quorate_core::model::{
-    Database, Expiry, HashedKey, Hlc, HlcTime, KeyLock, Kind, MemoryLimit, Millis, PartitionId,
-    Prior, Record, RecordRef, Stamp, Summary, Version,
+    Database, Expiry, HashedKey, Hlc, HlcTime, KeyLock, Kind, MemoryLimit, Millis, OwnPromise,
+    PartitionId, Prior, Record, RecordRef, Stamp, Summary, Version,
 };
 use quorate_core::wire::Refusal;
 pub use quorate_core::wire::differences::Differences;
@@ -460,6 +460,17 @@ impl Replica {
         let ballot = proposal.record.version;
         if proposal.own.is_some() && self.is_held(key, ballot, now) {
             return Ok(Accepted::Refused { by: ballot });
+        }
+        let has_new_expiry = |own: OwnPromise| {
+            let at = proposal.record.expiry.at;
+            (at.is_some() && at != own.expires_at) || proposal.record.kind == Kind::TimedHash
+        };
+        if proposal.own.is_some_and(has_new_expiry)
+            && self.clock.outdates(proposal.record, wall).is_some()
+        {
+            // The proposer evaluates again, after it has seen this node's clock.
+            let by = Version::default();
+            return Ok(Accepted::Refused { by });
         }
         let is_locked = proposal.record.kind == Kind::Locked;
         let accepted = self

@@ -4,7 +4,7 @@ use serde_bytes::Bytes as ByteSlice;
 
 use super::serve::{Caller, Context, ReplicaService, proposed, write_answer};
 use super::{Replica, Voting, Written};
-use quorate_core::model::{HashedKey, Millis, RecordRef, Summary, Version};
+use quorate_core::model::{HashedKey, Millis, NodeTag, RecordRef, Summary, Version};
 use quorate_core::wire::{
     Answer, Operation, Refusal, WireLineage, WireProposal, from_wire, to_wire,
 };
@@ -58,6 +58,14 @@ impl ReplicaService {
         ready: Option<ReadyRecord>,
         caller: Caller,
     ) -> Answer<'static> {
+        // A hint is old by its nature.
+        if record.expiry.at.is_some()
+            && !record.is_sloppy
+            && let Some(hlc) = self.replica.clock.outdates(record, caller.wall)
+        {
+            let node = NodeTag::NO_WRITER;
+            return Answer::Promised(to_wire(Version { hlc, node }));
+        }
         let checked = self.check(record.version, caller.is_own);
         match checked.and_then(|()| self.replica.write_once(key, record, ready, caller.wall)) {
             Ok(Written::Applied(_)) if !self.replica.is_complete(key.partition) => Answer::Stored,

@@ -40,7 +40,7 @@ impl World {
             true => command(&["QUORATE", "SSET", key, &context, &value]),
             false => Action::Set {
                 value: value.into(),
-                expires_at: None,
+                expiry: None,
             },
         };
         self.request(key, action).await.map(|_| item)

@@ -313,7 +313,14 @@ impl World {
             });
             // The clock of the first node may be an hour ahead.
             let at = Some(lock(&self.cluster).nodes[1].clock.wall());
-            let expired = self.request(key, Action::Expire { at }).await;
+            let expired = self
+                .request(
+                    key,
+                    Action::Expire {
+                        expiry: at.map(Into::into),
+                    },
+                )
+                .await;
             sleep(SKEW_MAX).await;
             if let Some((Outcome::Expiry { existed: true, .. }, true)) = expired {
                 self.oracle(key, |of| of.removed |= before);

@@ -16,9 +16,9 @@
 //!   within ten seconds on every node of that majority.
 //!
 //! Reads through a node whose wall clock or hybrid clock is off by more than `max_clock_drift` are not checked: that
-//! node decides by its clock what has expired, and it and the others refuse each other's versions. In production the
-//! clock probe corrects such a clock, or stops the node from coordinating. The nodes here have no probe, and the fault
-//! would last for an hour. Replies of the other nodes are checked. For the same reason that node is the broken one in
+//! node decides by its clock what has expired, and it and the others refuse each other's versions. The
+//! clock probe corrects such a clock, or stops the node from coordinating, but only if it reaches most nodes.
+//! Replies of the other nodes are checked. For the same reason that node is the broken one in
 //! **Progress** if the run has such a fault: with a second broken node, keys with both as homes would have no majority.
 //!
 //! Unlike in `updates`, requests are not duplicated here, because QUIC delivers a request once. With duplicates, an

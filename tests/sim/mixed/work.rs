@@ -145,9 +145,11 @@ impl Job {
             What::Count => update(&[b"INCR", key]),
             What::Write(value) => Action::Set {
                 value: Bytes::from(value.to_string()),
-                expires_at: None,
+                expiry: None,
             },
-            What::Expire(at) => Action::Expire { at: *at },
+            What::Expire(at) => Action::Expire {
+                expiry: at.map(Into::into),
+            },
             What::Delete => Action::Delete,
             What::Get => Action::Get,
         }
@@ -390,7 +392,7 @@ impl World {
         };
         let set = Action::Set {
             value: Bytes::from_static(b"1"),
-            expires_at: None,
+            expiry: None,
         };
         let is_written = matches!(door.run(request(set)).await, Some(Outcome::Written));
         let is_read = matches!(

@@ -1,4 +1,4 @@
-//! Random splits of five members and two proxies, with restarts, evictions and ring changes.
+//! Random splits of five members and two proxies, with restarts, wrong clocks, evictions and ring changes.
 //!
 //! Each key has one client, which goes from node to node. A value lists the numbers of the commands that have made it.
 
@@ -117,14 +117,32 @@ impl Run {
             if self.below(3) == 0 {
                 let proxy = ring.proxies[self.below(2)];
                 ring.cluster_mut().crash(proxy);
+                let offset = i64::try_from(self.below(18_000)).unwrap() - 9_000;
+                ring.cluster().nodes[proxy].clock.set_offset(offset);
+
                 ring.cluster_mut().start_node(proxy, &Memory::Kept);
             }
             self.pause(4_000).await;
             tracing::info!("heal");
             split(&ring.cluster(), &side, false);
+            if self.below(3) == 0 {
+                self.stand_still(ring.proxies[1]).await;
+            }
         }
         self.is_over.set(true);
         Ok(())
+    }
+
+    /// Pauses a machine with all its clocks.
+    async fn stand_still(&self, node: usize) {
+        let set_still = |is_still| {
+            let cluster = self.ring.cluster();
+            cluster.nodes[node].clock.set_still(is_still);
+            cluster.network.set_paused(cluster.tag(node), is_still);
+        };
+        set_still(true);
+        self.pause(1_500).await;
+        set_still(false);
     }
 
     async fn change_ring(&self) {

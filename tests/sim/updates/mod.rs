@@ -241,7 +241,7 @@ impl World {
         let value = self.value();
         let action = Action::Set {
             value: Bytes::from(value.to_string()),
-            expires_at: None,
+            expiry: None,
         };
         let (call, end, seen) = self.ask_at(level, node, &format!("r{key}"), action).await;
         match seen {

@@ -35,10 +35,12 @@ pub(crate) enum Fault {
     MembershipLies,
     DiskError,
     DiskLosesWrite,
+    ClockWrongAtStart,
+    ClockStill,
 }
 
 impl Fault {
-    pub(crate) const ALL: [Self; 19] = [
+    pub(crate) const ALL: [Self; 21] = [
         Self::CutOneWay,
         Self::CutBothWays,
         Self::Isolate,
@@ -58,6 +60,8 @@ impl Fault {
         Self::MembershipLies,
         Self::DiskError,
         Self::DiskLosesWrite,
+        Self::ClockWrongAtStart,
+        Self::ClockStill,
     ];
 
     pub(crate) const fn loses_memory(self) -> bool {
@@ -67,6 +71,7 @@ impl Fault {
                 | Self::CrashWithoutData
                 | Self::CrashWithOldData
                 | Self::DiskLosesWrite
+                | Self::ClockWrongAtStart
         )
     }
 }
@@ -74,13 +79,21 @@ impl Fault {
 impl Fault {
     /// The memory is lost, but not what is synced to the disk.
     pub(crate) const fn keeps_disk(self) -> bool {
-        matches!(self, Self::CrashWithData | Self::CrashWithOldData)
+        matches!(
+            self,
+            Self::CrashWithData | Self::CrashWithOldData | Self::ClockWrongAtStart
+        )
     }
 
     pub(crate) const fn is_of_clocks(self) -> bool {
         matches!(
             self,
-            Self::ClockOffset | Self::ClockHour | Self::ClockDrift | Self::ClockStepBack
+            Self::ClockOffset
+                | Self::ClockHour
+                | Self::ClockDrift
+                | Self::ClockStepBack
+                | Self::ClockWrongAtStart
+                | Self::ClockStill
         )
     }
 }
@@ -111,6 +124,7 @@ enum Undo {
     Start(usize, Memory),
     Resume(usize),
     Clock(usize),
+    Standstill(usize),
     Slow(usize),
     Weather,
     Disk(usize),
@@ -236,6 +250,10 @@ impl Faults {
         let kind = self.below(self.kinds.len() as u64);
         let fault = self.kinds[usize::try_from(kind).unwrap()];
         let (mut one, other) = (self.node(cluster), self.node(cluster));
+        if matches!(fault, Fault::ClockWrongAtStart | Fault::ClockStill) {
+            // Always the same node, so that most clocks stay right.
+            one = 0;
+        }
         if fault == Fault::ClockHour {
             // Always the same node: what it writes while its clock is an hour ahead is refused by
             // the others for an hour, and a quorum of good nodes must remain.
@@ -244,7 +262,8 @@ impl Faults {
         if fault.loses_memory() && !(cluster.is_complete() && cluster.is_up(one)) {
             return;
         }
-        if fault.loses_memory() && fault != Fault::CrashWithData {
+        if fault.loses_memory() && !matches!(fault, Fault::CrashWithData | Fault::ClockWrongAtStart)
+        {
             if self.losses_left == 0 {
                 return;
             }
@@ -316,6 +335,18 @@ impl Faults {
                 cluster.network.set_paused(cluster.tag(one), true);
                 cure(Undo::Resume(one));
             }
+            Fault::ClockWrongAtStart => {
+                cluster.kill(one);
+                let offset = i64::try_from(self.rng.next_u64() % 18_000).unwrap() - 9_000;
+                cluster.nodes[one].clock.set_offset(offset);
+                cure(Undo::Start(one, Memory::Kept));
+            }
+            Fault::ClockStill => {
+                cluster.network.set_paused(cluster.tag(one), true);
+                cluster.nodes[one].clock.set_still(true);
+                cure(Undo::Standstill(one));
+                cure(Undo::Resume(one));
+            }
             Fault::ClockOffset => {
                 let offset = i64::try_from(self.rng.next_u64() % 10_000).unwrap() - 5_000;
                 cluster.nodes[one].clock.set_offset(offset);
@@ -371,6 +402,7 @@ impl Faults {
             Undo::Start(node, memory) => cluster.start_node(node, &memory),
             Undo::Resume(node) => cluster.network.set_paused(cluster.tag(node), false),
             Undo::Clock(node) => cluster.nodes[node].clock.set_offset(0),
+            Undo::Standstill(node) => cluster.nodes[node].clock.set_still(false),
             Undo::Slow(node) => cluster.network.set_slow(cluster.tag(node), Duration::ZERO),
             Undo::Disk(node) => cluster.nodes[node].disk.set_failing(false),
             Undo::Weather => cluster.network.lock().weather = Weather::USUAL,

@@ -44,7 +44,7 @@ pub(crate) async fn fill(
             key: Bytes::from(format!("filler-{written}")),
             action: Action::Set {
                 value: Bytes::from(vec![b'x'; 20 + below(memory / 10)]),
-                expires_at: None,
+                expiry: None,
             },
             level: Level::Quorum,
             is_sloppy: false,

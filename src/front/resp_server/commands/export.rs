@@ -71,7 +71,7 @@ pub(super) async fn send_page(
     head.array(2);
     head.bulk(next.to_string().as_bytes());
     head.array(entries.len());
-    let now = shared.env.clock.wall();
+    let now = shared.coordinator.node().ring_time();
     for (found, is_read) in entries {
         let outcome = if is_read {
             values.next().boxed().await

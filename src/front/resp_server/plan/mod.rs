@@ -21,7 +21,7 @@ use super::buffers::output::Output;
 use super::executor::replies::Shape;
 use super::executor::retry::Retry;
 use super::stats::counters::Counters;
-use quorate_command::{CommandKind, DataCommand, Needs, Update};
+use quorate_command::{CommandKind, DataCommand, ExpiryArg, Needs, Update};
 use quorate_core::model::{Database, Millis};
 use quorate_core::resp::Protocol;
 use quorate_env::{BudgetShare, ByteBudget};
@@ -236,9 +236,7 @@ impl Plan {
         self.has_writes |= !command.is_read();
         let shape = match command {
             DataCommand::Get { key } => self.step(key, Verb::Get, Shape::Value),
-            DataCommand::Set { key, value, expiry } => {
-                self.set(key, value, expiry.map(|expiry| expiry.moment(now)))
-            }
+            DataCommand::Set { key, value, expiry } => self.set(key, value, expiry),
             DataCommand::MGet { keys } => {
                 keys.iter()
                     .for_each(|key| _ = self.step(key, Verb::Get, Shape::Values));
@@ -299,11 +297,11 @@ impl Plan {
                     false => self.step(key, Verb::Query(number..number + 1), Shape::Answer(number)),
                 }
             }
-            Needs::Expiry(expiry) => match expiry.map(|expiry| expiry.moment(now)) {
+            Needs::Expiry(expiry) => match expiry {
                 // An expiry in the past deletes the key, as in Redis.
-                Some(at) if at <= now => self.step(key, Verb::Delete, Shape::Count),
-                Some(at) => self.step(key, Verb::Expire { at: Some(at) }, Shape::Count),
-                None => self.step(key, Verb::Expire { at: None }, Shape::Persisted),
+                Some(at) if at.moment(now) <= now => self.step(key, Verb::Delete, Shape::Count),
+                Some(_) => self.step(key, Verb::Expire { expiry }, Shape::Count),
+                None => self.step(key, Verb::Expire { expiry }, Shape::Persisted),
             },
             Needs::Consensus => self.pass_on(key, update),
         }
@@ -465,9 +463,9 @@ impl Plan {
         shape
     }
 
-    fn set(&mut self, key: &[u8], value: &[u8], expires_at: Option<Millis>) -> Shape {
+    fn set(&mut self, key: &[u8], value: &[u8], expiry: Option<ExpiryArg>) -> Shape {
         let value = self.keep(value);
-        self.step(key, Verb::Set { value, expires_at }, Shape::Ok)
+        self.step(key, Verb::Set { value, expiry }, Shape::Ok)
     }
 
     /// Shares bytes that are large and a part of the lent request, and copies others.

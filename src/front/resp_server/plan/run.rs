@@ -11,7 +11,7 @@ use crate::resp_server::executor::replies::{
 use crate::resp_server::executor::retry::Retry;
 use crate::resp_server::stats::calls::CallStage;
 use crate::resp_server::stats::counters::{FEW_BYTES, Failed};
-use quorate_command::{CommandKind, Reply, State};
+use quorate_command::{CommandKind, MetadataQuery, Reply, State};
 use quorate_core::model::Database;
 use quorate_core::resp::Encoder;
 use quorate_node::coordinator::{Action, Outcome, RequestError};
@@ -84,7 +84,13 @@ impl Run<'_, '_> {
                     };
                     outcomes.extend(outcome);
                 }
-                let (now, stats) = (self.now, self.counters.stats);
+                // An earlier command of the pipeline may have set the TTL since the plan began.
+                let now = if matches!(shape, Shape::Known(MetadataQuery::Ttl(_))) {
+                    self.coordinator.node().ring_time()
+                } else {
+                    self.now
+                };
+                let stats = self.counters.stats;
                 encode(&outcomes, shape, now, stats, self.retry, &mut self.reply())
             }
         };
@@ -133,7 +139,8 @@ impl Run<'_, '_> {
 
     /// Answers a query from the value that was read, on a background thread if that takes long.
     async fn answer(&mut self, query: usize) -> Option<(usize, RequestError)> {
-        let (query, now) = (&self.queries[query], self.now);
+        let query = &self.queries[query];
+        let now = self.coordinator.node().clock.read(self.now).millis();
         if let Some(Outcome::Failed(error)) = self.last_read {
             self.reply_error(error);
             return Some((0, error));

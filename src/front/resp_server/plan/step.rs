@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use quorate_command::{Change, Update};
-use quorate_core::model::{Database, Level, Levels, Millis};
+use quorate_command::{Change, ExpiryArg, Update};
+use quorate_core::model::{Database, Level, Levels};
 use quorate_node::coordinator::{Action, Barrier, Request};
 
 /// The levels of requests on a key, and whether other nodes may stand in for its home nodes.
@@ -27,11 +27,11 @@ pub(crate) enum Verb {
     Summary,
     Set {
         value: Span,
-        expires_at: Option<Millis>,
+        expiry: Option<ExpiryArg>,
     },
     Delete,
     Expire {
-        at: Option<Millis>,
+        expiry: Option<ExpiryArg>,
     },
     /// The next of the plan's updates.
     Update,
@@ -72,12 +72,12 @@ impl KeyStep {
             Verb::Query(range) => Action::Query(queries[range.clone()].to_vec()),
             Verb::Barrier(barrier) => Action::Barrier(barrier.clone()),
             Verb::Summary => Action::Summary,
-            Verb::Set { value, expires_at } => Action::Set {
+            Verb::Set { value, expiry } => Action::Set {
                 value: value.bytes(buffer, shared),
-                expires_at: *expires_at,
+                expiry: *expiry,
             },
             Verb::Delete => Action::Delete,
-            Verb::Expire { at } => Action::Expire { at: *at },
+            Verb::Expire { expiry } => Action::Expire { expiry: *expiry },
             // There is one update for each of these steps.
             Verb::Update | Verb::MergedRead => {
                 Action::Update(updates.next().map_or(Change::Read, Change::Update))

@@ -2,7 +2,7 @@
 
 use super::{Batch, Expected, Op, Purpose, ReplicaReply, State, has_later_write};
 use crate::replica::Written;
-use quorate_core::model::{Body, Prior, Stamp, Summary, Version};
+use quorate_core::model::{Body, NodeTag, Prior, Stamp, Summary, Version};
 use quorate_core::wire::Refusal;
 use quorate_protocol::ReadReply;
 use quorate_store::ExpiryChange;
@@ -222,8 +222,12 @@ impl Batch {
                 op.on_superseded(replica, version, by, &mut actions);
             }
             ReplicaReply::Written(Written::Promised(ballot))
-                if self.is_sane(Prior::of(ballot)) && !payload.kind.is_mergeable() =>
+                if (ballot.node == NodeTag::NO_WRITER || self.is_sane(Prior::of(ballot)))
+                    && !payload.kind.is_mergeable() =>
             {
+                if let Some(ttl) = &mut payload.ttl {
+                    ttl.on_refused(version, ballot, state.now.monotonic);
+                }
                 op.on_promised(replica, version, ballot, &mut actions);
             }
             ReplicaReply::Failed(refusal) => op.on_failed(replica, version, refusal, &mut actions),

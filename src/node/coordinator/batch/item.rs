@@ -4,10 +4,11 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
+use crate::clock::trust::JUMP_MS;
 use crate::coordinator::{Action, Inner, Outcome, Request, RequestError};
 use crate::handoff::Owed;
 use crate::peers::joint::{other_homes, voters};
-use quorate_command::{Queries, Reply};
+use quorate_command::{ExpiryArg, Queries, Reply};
 use quorate_core::model::{
     Body, Expiry, HashedKey, Kind, Level, Millis, NodeTag, PartitionId, Record, Stamp, Summary,
     Version, majority,
@@ -119,11 +120,32 @@ pub(crate) struct Payload {
     /// `None`: a tombstone.
     pub(crate) value: Option<Bytes>,
     pub(crate) expires_at: Option<Millis>,
+    /// What the expiry was computed from, if that is relative.
+    pub(super) ttl: Option<Ttl>,
     /// Of a record that is copied.
     pub(super) expiry_version: Option<Version>,
     pub(super) origin_age: u64,
     /// The version of a delta of a mergeable value never changes.
     pub(crate) kind: Kind,
+}
+
+/// The TTL of a write.
+#[derive(Clone, Copy)]
+pub(super) struct Ttl {
+    ms: i64,
+    /// When it was turned into an expiry.
+    computed: Instant,
+    /// A home has shown that this node's clock was behind then.
+    is_outdated: bool,
+}
+
+impl Ttl {
+    /// A home has refused the write of this version, and named a later one.
+    pub(super) fn on_refused(&mut self, version: Version, by: Version, now: Instant) {
+        let own_time = version.hlc.millis().saturating_add(now - self.computed);
+        self.is_outdated |=
+            by.node == NodeTag::NO_WRITER && by.hlc.millis().0 > own_time.0 + JUMP_MS / 2;
+    }
 }
 
 /// A change of expiry: each replica applies it to its own record and replies with the result. From
@@ -132,6 +154,8 @@ pub(crate) struct ExpireOp {
     pub(crate) read: ReadOp,
     pub(crate) plan: ReadPlan,
     pub(crate) expiry: Expiry,
+    /// The expiry as it was requested.
+    asked: Option<ExpiryArg>,
     /// The newest value's expiry before the change.
     pub(crate) before: Option<(Stamp, Option<Millis>)>,
     pub(super) restamps_left: u8,
@@ -214,30 +238,24 @@ impl Item {
             hlc: shared.node.clock.tick(wall),
             node: shared.node.clock.writer(shared.node.writer),
         };
-        let write = |value, expires_at| {
-            let payload = Payload {
-                value,
-                expires_at,
-                kind: Kind::String,
-                expiry_version: None,
-                origin_age: 0,
-            };
-            let op = homes.first_write(level, writes, version(), &payload);
+        let write = |value, expiry| {
+            let version = version();
+            let payload = Payload::new(value, expiry, version, start.moment);
+            let op = homes.first_write(level, writes, version, &payload);
             Op::Write { op, payload }
         };
         let operation = match action {
             Action::Get | Action::Dump | Action::Query(_) => Op::Read(read(reads, Want::Record)),
-            Action::Set { value, expires_at } => write(Some(value), expires_at),
+            Action::Set { value, expiry } => write(Some(value), expiry),
             Action::Delete => write(None, None),
             Action::Merge(record) => homes.copy(level, writes, &record),
             // Updates and barriers never get here.
             Action::Summary | Action::Update(_) | Action::Barrier(_) => {
                 Op::Read(read(reads, Want::Summary))
             }
-            Action::Expire { at } => {
+            Action::Expire { expiry } => {
                 let plan = homes.read_plan(level, writes, Want::Summary, now);
-                let version = version();
-                Op::Expire(ExpireOp::new(&homes, plan, Expiry { version, at }))
+                Op::Expire(ExpireOp::new(&homes, plan, expiry, version()))
             }
         };
         // More homes may be known in a moment.
@@ -374,7 +392,7 @@ impl Item {
             }
             Op::Expire(op) => {
                 let (write, before) = (None, op.before);
-                let action = Action::Expire { at: op.expiry.at };
+                let action = Action::Expire { expiry: op.asked };
                 (action, Some(Earlier { write, before }))
             }
         };
@@ -407,12 +425,18 @@ impl Item {
             }
             Op::Expire(op) => is_prevented.then(|| {
                 FollowUp::Undecided(
-                    self.request(Action::Expire { at: op.expiry.at }),
+                    self.request(Action::Expire { expiry: op.asked }),
                     FirstTry::Skipped,
                 )
             }),
             Op::Write { op, payload } => {
-                let first = op.first_try(self.is_to_retry)?;
+                let first = match op.first_try(self.is_to_retry)? {
+                    // The update must replace the expiry that this node's own copy has taken.
+                    FirstTry::Undecided(_) if payload.ttl.is_some_and(|ttl| ttl.is_outdated) => {
+                        FirstTry::Skipped
+                    }
+                    first => first,
+                };
                 Some(FollowUp::Undecided(self.request(payload.action()), first))
             }
         }
@@ -508,11 +532,36 @@ impl Item {
 }
 
 impl Payload {
+    fn new(
+        value: Option<Bytes>,
+        expiry: Option<ExpiryArg>,
+        version: Version,
+        now: Instant,
+    ) -> Self {
+        let ttl = match expiry {
+            Some(ExpiryArg::After(ms)) => Some(Ttl {
+                ms,
+                computed: now,
+                is_outdated: false,
+            }),
+            Some(ExpiryArg::At(_)) | None => None,
+        };
+        Self {
+            value,
+            expires_at: expiry.map(|expiry| expiry.moment(version.hlc.millis())),
+            ttl,
+            kind: Kind::String,
+            expiry_version: None,
+            origin_age: 0,
+        }
+    }
+
     fn action(&self) -> Action {
-        let expires_at = self.expires_at;
+        let ttl = self.ttl.map(|ttl| ExpiryArg::After(ttl.ms));
+        let expiry = ttl.or_else(|| self.expires_at.map(ExpiryArg::from));
         self.value
             .clone()
-            .map_or(Action::Delete, |value| Action::Set { value, expires_at })
+            .map_or(Action::Delete, |value| Action::Set { value, expiry })
     }
 
     fn record(&self, version: Version) -> Record {
@@ -534,6 +583,7 @@ impl Payload {
         Self {
             value: record.whole().cloned(),
             expires_at: record.expiry.at,
+            ttl: None,
             kind: record.kind,
             origin_age: record.origin_age,
             expiry_version: Some(record.expiry.version).filter(|_| !record.kind.is_mergeable()),
@@ -542,7 +592,8 @@ impl Payload {
 }
 
 impl ExpireOp {
-    fn new(homes: &Homes<'_>, plan: ReadPlan, expiry: Expiry) -> Self {
+    fn new(homes: &Homes<'_>, plan: ReadPlan, asked: Option<ExpiryArg>, version: Version) -> Self {
+        let at = asked.map(|expiry| expiry.moment(version.hlc.millis()));
         let plan = ReadPlan {
             // All homes must receive the change.
             voters: Voters::EVERYONE,
@@ -557,7 +608,8 @@ impl ExpireOp {
         Self {
             read: ReadOp::new(homes.count(), plan),
             plan,
-            expiry,
+            expiry: Expiry { version, at },
+            asked,
             before: None,
             restamps_left: RESTAMPS_MAX,
         }

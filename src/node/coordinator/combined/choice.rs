@@ -75,7 +75,8 @@ impl Coordinator {
     }
 
     fn combines(&self) -> bool {
-        self.0.node.clock.refused_ahead_ms().is_none()
+        let clock = &self.0.node.clock;
+        clock.trust.is_set() && clock.refused_ahead_ms().is_none()
     }
 
     /// Whether one transaction takes less time than the waves of these requests.

@@ -5,27 +5,26 @@ use bytes::Bytes;
 use crate::consensus::UpdateError;
 use crate::coordinator::request::{Action, Barrier, Outcome, Request};
 use quorate_command::{
-    Change, Commands, Condition, ExpireCondition, ExpiryArg, ExpiryUpdate, Joint, KeyUpdate,
-    MetadataQuery, Reply, SetIf, StringUpdate, Update,
+    Change, Commands, Condition, ExpireCondition, ExpiryUpdate, Joint, KeyUpdate, MetadataQuery,
+    Reply, SetIf, StringUpdate, Update,
 };
-use quorate_core::model::{Database, Kind, Millis};
+use quorate_core::model::{Database, Kind};
 use quorate_core::wire::Refusal;
 
 /// The operations that do what an action on one key does.
 pub(super) fn updates_of(action: &Action) -> Vec<Update> {
-    let moment = |at: Millis| ExpiryArg::At(at.0.try_into().unwrap_or(i64::MAX));
     vec![match action {
         Action::Get => StringUpdate::Get.into(),
         Action::Summary => MetadataQuery::Summary.into(),
         Action::Query(reads) => return [&[MetadataQuery::Usage(0).into()], &reads[..]].concat(),
-        Action::Set { value, expires_at } => {
-            StringUpdate::Set(SetIf::plain(value.clone(), expires_at.map(moment))).into()
+        Action::Set { value, expiry } => {
+            StringUpdate::Set(SetIf::plain(value.clone(), *expiry)).into()
         }
         Action::Delete => KeyUpdate::Delete(Condition::Always).into(),
-        Action::Expire { at: Some(at) } => {
-            ExpiryUpdate::Expire(moment(*at), ExpireCondition::default()).into()
-        }
-        Action::Expire { at: None } => ExpiryUpdate::Persist.into(),
+        Action::Expire {
+            expiry: Some(expiry),
+        } => ExpiryUpdate::Expire(*expiry, ExpireCondition::default()).into(),
+        Action::Expire { expiry: None } => ExpiryUpdate::Persist.into(),
         Action::Update(Change::Update(update)) => update.clone(),
         Action::Dump | Action::Update(_) | Action::Merge(_) | Action::Barrier(_) => {
             return Vec::new();

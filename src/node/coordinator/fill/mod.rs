@@ -59,6 +59,8 @@ impl Coordinator {
         command: FillCommand<'a>,
     ) -> BoxFuture<'a, Result<FillProgress<'a>, RequestError>> {
         Box::pin(async move {
+            let checked = self.node().check_clock(|| false).await;
+            checked.map_err(RequestError::ClockRefused)?;
             Ok(FillProgress::Done(match command {
                 FillCommand::Fetch(args) => {
                     let fetching = Fetching::new(self, database, args);
