@@ -94,7 +94,7 @@ fn messages_skip_nodes_without_subscribers_and_miss_no_subscriber() {
 
 #[test]
 #[ignore = "waits for restarts"]
-fn proxies_exchange_messages_through_members_and_a_dead_one_does_no_harm() {
+fn proxies_exchange_messages_through_members_and_a_dead_one_is_shown_as_down() {
     let mut cluster = start();
     let epoch = cluster.metric(0, "quorate_ring_epoch");
     let host = "h".repeat(200);
@@ -111,10 +111,12 @@ fn proxies_exchange_messages_through_members_and_a_dead_one_does_no_harm() {
     eventually("it is down", PATIENCE, || {
         (0..4).all(|node| cluster.reachable(node) == [true, true, true, true, false])
     });
-    for node in [0, 3] {
-        let (report, is_healthy) = cluster.doctor(node);
-        assert!(is_healthy && !report.contains("node-4"), "{report}");
-    }
+    let (report, is_healthy) = cluster.doctor(0);
+    assert!(!is_healthy && report.contains("node-4 at"), "{report}");
+    assert_eq!(report.matches("PROBLEM").count(), 1, "{report}");
+    // A proxy does not depend on other proxies.
+    let (report, is_healthy) = cluster.doctor(3);
+    assert!(is_healthy && !report.contains("node-4"), "{report}");
     // Its only seed is down, so it needs the addresses that it has stored.
     cluster.end(0);
     cluster.restart_with(4, &proxy);

@@ -15,7 +15,7 @@ use quorate_command::Change;
 use quorate_core::model::{LARGE_COLLECTION_BYTES, NodeTag};
 use quorate_core::wire::{FrameReader, Operation, WireUpdates, encode};
 use quorate_net::{CallError, LARGE_BYTES, Lane, Operations, Response, time_budget};
-use quorate_protocol::times::{SILENCE_CHECK, SILENCE_MIN, absent_after};
+use quorate_protocol::times::{SILENCE_CHECK, SILENCE_MIN};
 use quorate_protocol::{Updated, Updates};
 
 /// Requests that were given up, but may still get a reply. There is one for each try within the timeout.
@@ -158,7 +158,8 @@ impl Updater {
         let silence = async {
             // A long request may fill the link, and so delay a probe.
             let mut pause = time_budget(SILENCE_MIN, request_bytes.saturating_sub(PASSED_BYTES));
-            let patience = absent_after(node.timeout).saturating_sub(SILENCE_MIN);
+            // In all as long as for the slowest small update, so that the next proposer has time to fetch the value.
+            let patience = (node.timeout / 5).saturating_sub(SILENCE_MIN);
             loop {
                 tokio::time::sleep(std::mem::replace(&mut pause, SILENCE_MIN)).await;
                 let deadline = node.env.clock.monotonic() + patience.max(SILENCE_MIN);
