@@ -123,11 +123,10 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
 
     world.leave(absence);
     let gone = world.delete().await;
-    let lossy = Weather {
+    world.cluster().network.lock().weather = Weather {
         loss: 0.02,
         ..Weather::USUAL
     };
-    world.cluster().network.lock().weather = lossy;
     // Longer than the TTL of the values, and than hints and tombstones are kept.
     let away = plan.tombstone_age() * 2 + Duration::from_secs(world.rng.next_u64() % 60);
     let filling = full::fill(Arc::clone(&world.cluster), plan.memory, seed, now() + away);

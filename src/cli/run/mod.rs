@@ -353,7 +353,7 @@ async fn serve(
         }
     }
     notify::stopping(node.stop_time_max());
-    Ok(stop(node, settings, [terminate, interrupt]).await)
+    Ok(Box::pin(stop(node, settings, [terminate, interrupt])).await)
 }
 
 /// Stops the node once the others can do without its data, or at a second signal.
