@@ -288,11 +288,15 @@ impl Store {
         let before = group.table.len();
         group.table.retain(|slot| {
             let packed = group.slab.get(slot.place());
-            let is_other = packed.is_unreadable()
-                || !partitions.contains(&self.partition_of(self.hasher.hash(packed.key())));
+            if packed.is_unreadable() {
+                return true;
+            }
+            let hash = self.hasher.hash(packed.key());
+            let is_other = !partitions.contains(&self.partition_of(hash));
             if !is_other {
                 self.count(&mut group.total, Held::of(packed), Held::default());
                 group.promises.forget(packed.stamp().newest());
+                group.promises.lineages.on_lost(hash);
                 group.slab.remove(slot.place());
             }
             is_other
@@ -398,6 +402,8 @@ impl Store {
             true
         });
         if scrubbed.damaged > 0 || (has_to_read && !group.slab.is_whole()) {
+            group.promises.lineages.on_any_lost();
+
             group.slab.rescue(&mut group.table);
             let slots = group.table.iter();
             let held = slots.map(|slot| Held::of(group.slab.get(slot.place())));

@@ -99,6 +99,20 @@ impl Lineages {
         self.places.shrink_to(2 * self.stored.len(), hash_at);
     }
 
+    /// The record of this key is gone, and nothing has replaced it. Its lineage would report updates as applied that no
+    /// state contains.
+    pub(crate) fn on_lost(&mut self, key_hash: u64) {
+        if let Some(place) = self.place_of(key_hash) {
+            let bytes = &mut self.stored[place].bytes;
+            bytes.end = bytes.start;
+        }
+    }
+
+    /// Like [`Self::on_lost`], where the key is not known.
+    pub(crate) fn on_any_lost(&mut self) {
+        self.retain(|_, _| false);
+    }
+
     /// Drops those of later versions than this.
     pub(crate) fn forget_after(&mut self, last: Version) {
         self.retain(|version, _| version <= last);

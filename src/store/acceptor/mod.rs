@@ -493,6 +493,31 @@ mod tests {
 
     const ACCEPTED: Accepted = Accepted::Accepted;
 
+    /// Otherwise a proposer that becomes a home again takes its own undecided update for applied.
+    #[test]
+    fn a_cleared_partition_keeps_no_lineage() {
+        let store = store();
+        let hash = store.hasher.hash(KEY.bytes);
+        let key = HashedKey {
+            hash,
+            partition: store.partition_of(hash),
+            ..KEY
+        };
+        let record = record(5, "v");
+        let proposal = Proposal {
+            record: (&record).into(),
+            lineage: b"how",
+            base: None,
+            own: None,
+        };
+        assert_eq!(store.accept(key, proposal, now()), ACCEPTED);
+        assert_eq!(store.clear(&[key.partition]), 1);
+        let promised = store.promise(key, version(6), now(), |record, lineage, floors| {
+            (record.is_some(), lineage.is_some(), floors.scope.newest)
+        });
+        assert_eq!(promised, Promised::Promised((false, false, version(5))));
+    }
+
     #[test]
     fn nothing_older_than_a_promise_is_accepted() {
         let store = store();
