@@ -8,8 +8,8 @@ use smallvec::SmallVec;
 
 use super::time_point::TimePoint;
 use super::times::{
-    LATE_FACTOR, LATE_MAX, LATE_MIN, NEWS_FOR, NO_VOTE_FOR, RECONNECTED_WITHIN, SLOW_MAX, SLOW_MIN,
-    UNWATCHED_MAX, absent_after, late_after,
+    LATE_FACTOR, LATE_MAX, LATE_MIN, NEWS_FOR, NO_VOTE_FOR, PROBED_EVERY, RECONNECTED_WITHIN,
+    SLOW_MAX, SLOW_MIN, UNWATCHED_MAX, absent_after, late_after,
 };
 use quorate_core::model::{NodeTag, lock};
 use quorate_core::ring::View;
@@ -56,12 +56,21 @@ impl<T: TimePoint> Contacts<T> {
         let peer = peers.entry(peer).or_default();
         let since = peer.silent_since.and(peer.watched_since);
         let silence = since.map_or(took, |since| took.max(now - since));
-        if silence > LATE_MAX && silence > peer.latency.p95() * LATE_FACTOR {
+        let is_pause = |time: Duration| time > LATE_MAX.max(peer.latency.p95() * LATE_FACTOR);
+        // All requests that a pause has held up count as one sample.
+        let is_sample = peer.resumed_at.is_none_or(|at| now - at >= took);
+        if since.is_some_and(|since| is_pause(now - since)) {
+            peer.resumed_at = Some(now);
+        }
+        if is_pause(silence) {
             // The pauses between retransmissions double, so other connections may take as long again, or a little longer.
             let until = now + RECONNECTED_WITHIN.min(2 * silence);
             peer.just_back_until = peer.just_back_until.max(Some(until));
         }
-        peer.latency.add(took);
+        if is_sample {
+            peer.latency.add(took);
+        }
+
         (peer.silent_since, peer.unreachable) = (None, None);
     }
 
@@ -97,6 +106,15 @@ impl<T: TimePoint> Contacts<T> {
         self.peers()
             .get(&peer)
             .is_some_and(|peer| peer.is_silent(now))
+    }
+
+    /// Whether a peer is late and was not asked lately, so that nothing would show that it is back.
+    pub fn needs_probe(&self, peer: NodeTag, now: T) -> bool {
+        let is_asked =
+            |peer: &Peer<T>| peer.last_sent.is_some_and(|last| now < last + PROBED_EVERY);
+        self.peers()
+            .get(&peer)
+            .is_some_and(|peer| peer.is_silent(now) && !is_asked(peer))
     }
 
     /// Whether contact with a peer has resumed so recently that others, which were lost with it, may still follow.
@@ -248,7 +266,10 @@ struct Peer<T> {
     last_sent: Option<T>,
     /// Like `silent_since`, but it begins again after a time without requests.
     watched_since: Option<T>,
+    /// When it last replied after a pause.
+    resumed_at: Option<T>,
     unreachable: Option<Unreachable<T>>,
+
     /// Until then it is not expected to vote.
     votes_from: Option<T>,
     syncs_until: Option<T>,
@@ -264,6 +285,7 @@ impl<T> Default for Peer<T> {
             silent_since: None,
             last_sent: None,
             watched_since: None,
+            resumed_at: None,
             unreachable: None,
             votes_from: None,
             syncs_until: None,
@@ -317,7 +339,7 @@ impl Percentile {
         let step = (self.micros * STEP).max(1.0);
         let estimate = match self.samples {
             0 => sample,
-            1..FIRST_SAMPLES => self.micros.max(sample),
+            1..FIRST_SAMPLES if sample <= LATE_MAX.as_secs_f64() * 1e6 => self.micros.max(sample),
             _ if sample > self.micros => self.micros + step * 0.95,
             _ => self.micros - step * 0.05,
         };
@@ -416,6 +438,17 @@ mod tests {
         assert_eq!(contacts.slow_after([fast].into_iter()), SLOW_MIN);
         let both = contacts.slow_after([fast, slow].into_iter());
         assert!((Duration::from_millis(7)..Duration::from_millis(10)).contains(&both));
+    }
+
+    #[test]
+    fn a_pause_does_not_make_a_peer_count_as_slow() {
+        let (contacts, peer, millis) = (Contacts::default(), NodeTag(1), Duration::from_millis);
+        contacts.on_answer(peer, millis(2), START);
+        (0..70).for_each(|step| contacts.on_sent(peer, START + millis(10 * step)));
+        for step in 0..70 {
+            contacts.on_answer(peer, millis(700 - 10 * step), START + millis(700));
+        }
+        assert!(contacts.slow_after([peer].into_iter()) < millis(3));
     }
 
     #[test]

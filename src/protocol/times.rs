@@ -26,6 +26,16 @@ pub fn proposer_patience(p95: Duration, timeout: Duration) -> Duration {
     LATE_MAX.min(timeout / 5).max(2 * late_after(p95))
 }
 
+/// How long a proposer with this 95th percentile may leave a probe unanswered while it updates a large value.
+pub fn probe_patience(p95: Duration, timeout: Duration) -> Duration {
+    late_after(p95).max(timeout / 10)
+}
+
+/// The same for a node whose link may be full of a value, or whose processors may be taken by a script.
+pub fn transfer_patience(timeout: Duration) -> Duration {
+    timeout / 5
+}
+
 /// The timers are no more precise than this.
 pub(crate) const SLOW_MIN: Duration = Duration::from_millis(1);
 /// Also the value before there are samples.
@@ -38,7 +48,11 @@ pub const SILENCE_MIN: Duration = Duration::from_millis(30);
 /// The pause between these checks. If one comes this much too late, the node itself has stalled, and replies may be waiting in
 /// its socket.
 pub const SILENCE_CHECK: Duration = Duration::from_millis(5);
-/// The same for a plain write that waits for a majority.
+/// The same for a wait that probes its peer.
+pub const PROBE_CHECK: Duration = Duration::from_millis(10);
+/// A home that is passed over because it is late gets a probe this often. All nodes then return to it together.
+pub(crate) const PROBED_EVERY: Duration = Duration::from_millis(100);
+/// The pause between the checks of a plain write that waits for a majority.
 pub(crate) const MAJORITY_CHECK: Duration = Duration::from_millis(10);
 /// A proposer that has failed is passed over for a few rounds.
 pub const AVOIDED_MIN: Duration = Duration::from_millis(20);

@@ -69,7 +69,7 @@ impl Attempt {
             .unwrap_or(0)
     }
 
-    fn has_script(&self) -> bool {
+    pub(super) fn has_script(&self) -> bool {
         self.updates.changes.iter().any(Change::is_script)
     }
 

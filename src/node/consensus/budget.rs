@@ -40,6 +40,11 @@ impl Budget {
         }
     }
 
+    /// Whether a large value was transferred.
+    pub(super) const fn has_moved(&self) -> bool {
+        self.moved > 0
+    }
+
     /// The evaluation of changes of this length starts. It may take as long as their coordinator waits.
     pub(super) const fn on_evaluation(&mut self, bytes: usize) {
         self.evaluated = bytes;

@@ -15,7 +15,7 @@ use quorate_command::Change;
 use quorate_core::model::{LARGE_COLLECTION_BYTES, NodeTag};
 use quorate_core::wire::{FrameReader, Operation, WireUpdates, encode};
 use quorate_net::{CallError, LARGE_BYTES, Lane, Operations, Response, time_budget};
-use quorate_protocol::times::{SILENCE_CHECK, SILENCE_MIN};
+use quorate_protocol::times::{SILENCE_CHECK, SILENCE_MIN, probe_patience, transfer_patience};
 use quorate_protocol::{Updated, Updates};
 
 /// Requests that were given up, but may still get a reply. There is one for each try within the timeout.
@@ -76,8 +76,7 @@ impl Updater {
             let asks_first = attempt.value_bytes >= LARGE_COLLECTION_BYTES;
             self.reply_by(home, end, asks_first, &mut reply).await
         } else {
-            self.reply_while_alive(home, operations.bytes(), end, &mut reply)
-                .await
+            self.reply_while_alive(home, attempt, end, &mut reply).await
         };
         let Some(replied) = replied else {
             unanswered.push(reply);
@@ -88,6 +87,19 @@ impl Updater {
             Ok(_) | Err(_) => node.contacts.on_sign(home),
         }
         self.outcome_of(replied).await
+    }
+
+    /// Probes the late homes that come before this proposer. While some nodes have noticed that one is back and others have
+    /// not, two homes propose and preempt each other.
+    pub(super) fn probe_passed_over(&self, key: &Bytes, proposer: NodeTag, now: Instant) {
+        let node = &self.0.node;
+        let view = Arc::clone(&node.view.borrow());
+        let homes = view.homes(node.hashed(&view, key).partition).iter();
+        for &home in homes.take_while(|home| **home != proposer) {
+            if node.contacts.needs_probe(home, now) && view.is_reachable(home) {
+                drop(node.probe(home));
+            }
+        }
     }
 
     /// The replies to updates that were applied, from a home that was only slow. It is the only one that knows long ones.
@@ -136,10 +148,7 @@ impl Updater {
             }
             if !std::mem::replace(&mut is_probed, true) {
                 // A reply to an earlier request may have been its last, and this node may have nothing else to send it.
-                drop(node.call(home, Lane::Foreground, end).timed().ask(
-                    &Operation::Summary(ByteSlice::new(PROBED_KEY)),
-                    |_| Some(()),
-                ));
+                drop(node.probe(home));
             }
             next = now + if is_asked { SILENCE_CHECK } else { SILENCE_MIN };
         }
@@ -150,31 +159,19 @@ impl Updater {
     async fn reply_while_alive<T>(
         &self,
         home: NodeTag,
-        request_bytes: usize,
+        attempt: &Attempt,
         end: Instant,
         reply: impl Future<Output = T>,
     ) -> Option<T> {
         let node = &self.0.node;
-        let silence = async {
-            // A long request may fill the link, and so delay a probe.
-            let mut pause = time_budget(SILENCE_MIN, request_bytes.saturating_sub(PASSED_BYTES));
-            // In all as long as for the slowest small update, so that the next proposer has time to fetch the value.
-            let patience = (node.timeout / 5).saturating_sub(SILENCE_MIN);
-            loop {
-                tokio::time::sleep(std::mem::replace(&mut pause, SILENCE_MIN)).await;
-                let deadline = node.env.clock.monotonic() + patience.max(SILENCE_MIN);
-                let probe = Operation::Summary(ByteSlice::new(PROBED_KEY));
-                // Timed, so that later updates avoid a home that stays silent.
-                let answered = node
-                    .call(home, Lane::Foreground, deadline)
-                    .timed()
-                    .ask(&probe, |_| Some(()));
-                if timeout_at(deadline, answered).await != Ok(Some(())) {
-                    return;
-                }
-                node.contacts.on_sign(home);
-            }
+        // A long request may fill the link, and so delay a probe.
+        let excess = attempt.sent_bytes.saturating_sub(PASSED_BYTES);
+        let patience = if excess > 0 || attempt.has_script() {
+            transfer_patience(node.timeout)
+        } else {
+            probe_patience(node.contacts.slow_after([home].into_iter()), node.timeout)
         };
+        let silence = node.silence_of(home, time_budget(SILENCE_MIN, excess), patience);
         tokio::select! {
             biased;
             reply = timeout_at(end, reply) => reply.ok(),
@@ -229,5 +226,3 @@ impl Updater {
 
 /// A probe gets past this much of a request in time, even on a link of 100 Mbit/s.
 const PASSED_BYTES: usize = 2 * 1024 * 1024;
-/// Any key will do.
-const PROBED_KEY: &[u8] = b"-";

@@ -81,17 +81,18 @@ impl KeptReplies {
         }
     }
 
+    /// Whether other homes keep the replies for this coordinator. This node's own clients end with it.
+    pub(super) fn covers(&self, coordinator: NodeTag) -> bool {
+        let node = &self.node;
+        coordinator.of_plain_writes() != node.clock.writer(node.writer) && self.is_supported()
+    }
+
     /// Removes the replies that need no keeping, or cannot be kept. Returns about how long the rest is.
     pub(super) fn select(&self, unrecorded: &mut Vec<UnrecordedReplies>) -> usize {
-        let node = &self.node;
-        let own = node.clock.writer(node.writer);
         let mut bytes = 0;
         unrecorded.retain(|of| {
             let with_these = bytes + of.replies.iter().map(Reply::bytes).sum::<usize>();
-            // This node's clients end with it.
-            let is_kept = of.id.coordinator.of_plain_writes() != own
-                && with_these <= RESULT_BYTES_MAX
-                && self.is_supported();
+            let is_kept = self.covers(of.id.coordinator) && with_these <= RESULT_BYTES_MAX;
             if is_kept {
                 bytes = with_these;
             }

@@ -515,7 +515,9 @@ impl Updater {
                 wait_for_ring(&node.view, (now + backoff.take()).min(deadline)).await;
                 continue;
             };
+            self.probe_passed_over(key, home, now);
             let is_own = home == node.self_tag;
+
             let end = if is_own || attempt.is_slow() {
                 deadline
             } else {
@@ -529,6 +531,7 @@ impl Updater {
                 }
             };
             tried.push(home);
+
             self.avoid(home, &outcome, end);
             if matches!(outcome, CallOutcome::HomeReply(Updated::Lost(_))) {
                 let late = self.late_replies(std::mem::take(&mut unanswered));

@@ -9,5 +9,6 @@ pub(crate) mod joint;
 pub mod neighbours;
 pub mod pace;
 pub(crate) mod ring_wait;
+mod silence;
 pub mod uses;
 pub mod versions;

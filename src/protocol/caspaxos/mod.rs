@@ -686,10 +686,10 @@ impl UpdateOp {
         }
     }
 
-    /// See [`Updates::has_unrecorded_replies`].
-    #[must_use]
-    pub fn has_unrecorded_replies(&self) -> bool {
-        self.of.iter().any(Updates::has_unrecorded_replies)
+    /// The updates for which [`Updates::has_unrecorded_replies`] holds.
+    pub fn with_unrecorded_replies(&self) -> impl Iterator<Item = UpdateId> {
+        let with = self.of.iter().filter(|of| of.has_unrecorded_replies());
+        with.map(|of| of.id)
     }
 
     /// The number of rounds so far.

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 use crate::bystanders::with_ring;
 use crate::cluster::{Memory, now};
 use crate::deployed::{Deployed, SECOND};
+use crate::scale::scaled;
 
 /// Takes a member away for a while, at a moment that depends on `turn`.
 async fn interrupt(ring: &Deployed, member: usize, is_killed: bool, turn: u64) {
@@ -26,6 +27,7 @@ async fn interrupt(ring: &Deployed, member: usize, is_killed: bool, turn: u64) {
     } else {
         network.set_paused(tag, false);
     }
+    sleep(SECOND / 4).await;
 }
 
 /// Eight workers on two proxies take jobs with `take`, and put each back with `give`, while a member is away. Returns their
@@ -68,8 +70,8 @@ async fn circulate(
     longest.get()
 }
 
-fn assert_no_job_is_lost(bytes: usize, jobs: usize, turns: u64, stall_max: Duration) {
-    with_ring(0, 3, SETTINGS, async move |ring| {
+fn assert_no_job_is_lost(seed: u64, bytes: usize, jobs: usize, turns: u64) {
+    with_ring(seed, 3, SETTINGS, async move |ring| {
         for job in 0..jobs {
             ring.must(0, &format!("RPUSH jobs {job}{}", "x".repeat(bytes)))
                 .await;
@@ -79,7 +81,10 @@ fn assert_no_job_is_lost(bytes: usize, jobs: usize, turns: u64, stall_max: Durat
             for turn in 0..if member == first { turns } else { 2 } {
                 let fault = interrupt(&ring, member, turn % 2 == 0, turn / 2 * 3);
                 let longest = circulate(&ring, "BLPOP jobs 0", "RPUSH jobs", fault).await;
-                assert!(longest <= stall_max, "n{member}, turn {turn}: {longest:?}");
+                assert!(
+                    longest <= STALL_MAX,
+                    "seed {seed}, {bytes} bytes, n{member}, turn {turn}: {longest:?}"
+                );
                 ring.settle().await.unwrap();
                 assert_eq!(ring.send(0, "LLEN jobs").await, jobs.to_string());
             }
@@ -89,23 +94,17 @@ fn assert_no_job_is_lost(bytes: usize, jobs: usize, turns: u64, stall_max: Durat
 
 #[test]
 fn a_worker_gets_its_job_although_a_member_is_lost() {
-    assert_no_job_is_lost(3_000, 20, 2, STALL_MAX);
+    assert_no_job_is_lost(0, 3_000, 20, 2);
 }
 
 #[test]
 #[ignore = "slow without optimisation"]
 fn jobs_of_any_size_survive_the_loss_of_a_member_at_any_moment() {
-    assert_no_job_is_lost(900, 20, 8, STALL_MAX);
-    assert_no_job_is_lost(3_000, 200, 8, Duration::MAX);
-    assert_no_job_is_lost(300_000, 10, 8, Duration::MAX);
-}
-
-/// This bound is not met yet: while two proxies send their updates to different homes, these preempt each other.
-#[test]
-#[ignore = "slow without optimisation"]
-fn the_loss_of_a_member_hardly_delays_the_jobs_of_a_large_queue() {
-    assert_no_job_is_lost(3_000, 200, 8, STALL_MAX);
-    assert_no_job_is_lost(300_000, 10, 8, STALL_MAX);
+    for seed in 0..scaled(1) {
+        assert_no_job_is_lost(seed, 900, 20, 8);
+        assert_no_job_is_lost(seed, 3_000, 200, 8);
+        assert_no_job_is_lost(seed, 300_000, 10, 8);
+    }
 }
 
 #[test]

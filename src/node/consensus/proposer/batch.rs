@@ -244,7 +244,7 @@ impl Proposer {
             replies: replies.clone(),
             end: begun,
             earliest_end: begun,
-            lagging: 0,
+            unasked: Voters::NOBODY,
             large: LargePromises::default(),
             acknowledged: 0,
             first_acknowledged: None,
@@ -309,9 +309,7 @@ impl Proposer {
         if op.is_preparing() && *asked != Voters::EVERYONE {
             let rest = std::mem::replace(asked, Voters::EVERYONE).others();
             self.stats().prepares.fetch_add(1, Ordering::Relaxed);
-            let own = round
-                .homes
-                .send_prepare(rest, op.ballot(), round.end, &round.replies);
+            let own = round.send_prepare(rest, op.ballot());
             debug_assert!(own.is_none(), "this node is among the first");
         }
     }

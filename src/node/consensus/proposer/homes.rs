@@ -114,6 +114,12 @@ impl<'a> Homes<'a> {
             .is_some()
     }
 
+    /// Whether an earlier result is on its way to this home. A promise of a later ballot would make it refuse that.
+    pub(super) fn is_catching_up(&self, home: usize) -> bool {
+        let laggards = &self.senders.laggards;
+        !self.is_own(home) && laggards.is_catching_up(self.key.hash, self.homes[home])
+    }
+
     /// Asks these homes to promise a ballot. Returns the reply of this node's own copy, if it is one of them.
     pub(super) fn send_prepare(
         &self,
@@ -125,7 +131,6 @@ impl<'a> Homes<'a> {
         let key = ByteSlice::new(self.key.bytes);
         let request = Operation::Prepare(key, to_wire(ballot), self.ring);
         let to = self.waiting_for(asked, ballot, queue);
-        let to = to.filter(|(tag, _)| !self.senders.laggards.is_catching_up(self.key.hash, *tag));
         self.senders.outbox.send(to, &request, &NO_VALUE, deadline);
         self.own().filter(|home| asked.contains(*home))?;
         self.serve(&request, &NO_VALUE, ballot, queue)

@@ -15,6 +15,7 @@ pub mod reply_queue;
 mod rivals;
 pub(crate) mod round;
 pub(crate) mod routes;
+mod waiting;
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
@@ -282,14 +283,19 @@ impl Proposer {
         let reach = node
             .liveness(&view, moment.monotonic)
             .reach(hashed.partition);
-        if reach.got < reach.need {
-            // No majority is reachable: the callers get a reply at once, nothing was started.
+        let homes = Homes::new(node, &self.0.senders, &view, hashed, moment);
+        let is_behind = self.is_behind(hashed.hash, &homes);
+        if reach.got < reach.need || is_behind {
+            // The callers get a reply at once, nothing was started.
+            let refused = match is_behind {
+                true => Updated::refused(Refusal::OtherBase),
+                false => Updated::NotApplied(reach),
+            };
             for waiting in timely {
-                let _gone = waiting.reply_to.send(Updated::NotApplied(reach));
+                let _gone = waiting.reply_to.send(refused.clone());
             }
             return;
         }
-        let homes = Homes::new(node, &self.0.senders, &view, hashed, moment);
         let begun = homes.now.monotonic;
         let plan = self.plan(&homes, reach.need);
         let (updates, senders): (Vec<_>, Vec<_>) = timely
@@ -309,7 +315,7 @@ impl Proposer {
             replies: ReplyQueue::default(),
             end: begun,
             earliest_end: begun,
-            lagging: 0,
+            unasked: Voters::NOBODY,
             large: LargePromises::default(),
             acknowledged: 0,
             first_acknowledged: None,
@@ -433,9 +439,7 @@ impl Proposer {
             self.0.stats.prepares.fetch_add(1, Ordering::Relaxed);
         }
         round.begin_request(0);
-        let own = round
-            .homes
-            .send_prepare(asked, op.ballot(), round.end, &round.replies);
+        let own = round.send_prepare(asked, op.ballot());
         // Afterwards, because a home compares epochs by the first operation of a frame.
         if op.deletes() && round.homes.own().is_none() {
             round.homes.recall_copies(round.end);
@@ -556,22 +560,6 @@ impl Proposer {
         action.unwrap_or_else(|| op.on_deadline())
     }
 
-    /// Waits for replies of homes, until one of them requires an action.
-    async fn wait_for_reply(&self, op: &mut UpdateOp, round: &mut Round<'_>) -> UpdateAction {
-        loop {
-            let reply = round.replies.next(round.end).await;
-            round.homes.now = self.0.node.env.clock.now();
-            let action = match reply {
-                Some(answer) => self.on_reply(op, answer, round),
-                None if round.end >= round.budget.deadline() => Some(op.on_deadline()),
-                None => op.on_slow(),
-            };
-            if let Some(action) = action {
-                return action;
-            }
-        }
-    }
-
     pub(super) fn on_reply(
         &self,
         op: &mut UpdateOp,
@@ -638,7 +626,7 @@ impl Proposer {
             }
             HomeReply::Preempted { home, ballot, by } => {
                 if ballot == op.ballot() {
-                    round.on_caught_up(home);
+                    round.on_preempted();
                 }
                 match self.observe_moment(by.hlc) {
                     Ok(()) => op.on_preempted(home, ballot, by),
@@ -646,12 +634,12 @@ impl Proposer {
                 }
             }
             HomeReply::Failed {
-                home,
                 ballot,
                 refusal: Some(Refusal::OtherBase),
+                ..
             } => {
                 if let Some(proposed) = op.proposal().filter(|_| ballot == op.ballot()) {
-                    round.on_lagging(home, proposed.record.value_bytes());
+                    round.on_lagging(proposed.record.value_bytes());
                 }
                 None
             }
@@ -729,6 +717,9 @@ impl Proposer {
                 },
             };
             return self.on_reply(op, reply, round);
+        }
+        if self.gives_way(op, &promise, round) {
+            return Some(op.on_refused(Refusal::OtherBase));
         }
         let bytes = promise.bytes;
         if let Some(home) = round.large.add(promise) {

@@ -7,7 +7,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Proposer;
-use super::homes::is_large;
+use super::homes::{Homes, is_large};
+use super::large::LargePromise;
 use super::round::Round;
 use super::routes::Route;
 use crate::consensus::budget::ROUNDS;
@@ -58,6 +59,37 @@ impl Proposer {
             .fetch_add(is_new.into(), Ordering::Relaxed);
     }
 
+    /// A home has promised with a large value that this node lacks. Returns whether other homes propose instead. They bring
+    /// this one up to date meanwhile, whereas all clients of the key would wait while it fetched the value.
+    pub(super) fn gives_way(
+        &self,
+        op: &UpdateOp,
+        promise: &LargePromise,
+        round: &Round<'_>,
+    ) -> bool {
+        let kept = self.kept_replies();
+        if promise.bytes < FETCHED_BYTES_MAX
+            || round.homes.own().is_none()
+            || op
+                .with_unrecorded_replies()
+                .any(|id| !kept.covers(id.coordinator))
+        {
+            return false;
+        }
+        let key_hash = self.0.node.hasher.hash(round.key);
+        let held = round.homes.held();
+        held < Some(promise.held.stamp)
+            && lock(&self.0.routes).on_behind(key_hash, held, round.homes.now.monotonic)
+    }
+
+    /// Whether it has given way, and has got nothing newer since. Its ballots would only get in the way of what it lacks.
+    pub(super) fn is_behind(&self, key_hash: u64, homes: &Homes<'_>) -> bool {
+        let routes = lock(&self.0.routes);
+        let behind_at = routes.behind_at(key_hash, homes.now.monotonic).copied();
+        drop(routes);
+        behind_at.is_some_and(|outdated| outdated == homes.held())
+    }
+
     /// Whether another home should apply these updates: it keeps preempting this node, and could do so until the deadline.
     /// Or too few homes answer: then the coordinator must learn in time that nothing was changed.
     pub(super) fn leaves_to_others(&self, op: &UpdateOp, round: &Round<'_>) -> bool {
@@ -71,7 +103,7 @@ impl Proposer {
             return op.may_pass_next_round() && liveness.is_shut_out();
         }
         round.is_own
-            && !op.has_unrecorded_replies()
+            && op.with_unrecorded_replies().next().is_none()
             && op.rounds() >= PREEMPTED_MAX
             && liveness.is_preceded(node.hashed(&view, round.key).partition)
     }
@@ -146,6 +178,8 @@ impl Rival {
     }
 }
 
+/// A shorter value is fetched within some milliseconds.
+const FETCHED_BYTES_MAX: usize = 1024 * 1024;
 /// Rounds of pauses that double: some ten milliseconds.
 const PREEMPTED_MAX: u32 = 5;
 /// As long as the first pause.

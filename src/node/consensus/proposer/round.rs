@@ -5,11 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::answer::HomeReply;
 use super::homes::Homes;
 use super::large::LargePromises;
 use super::reply_queue::ReplyQueue;
 use crate::consensus::budget::Budget;
 use crate::consensus::kept_replies::OtherHomes;
+use quorate_core::model::Version;
 use quorate_core::wire::RepliesId;
 use quorate_protocol::Voters;
 
@@ -28,8 +30,8 @@ pub(crate) struct Round<'a> {
     pub(crate) end: Instant,
     /// No refusal shortens the wait below this: a value needs the time for its way.
     pub(super) earliest_end: Instant,
-    /// The homes that lack the base of the current result and may need a copy, one bit each.
-    pub(super) lagging: u64,
+    /// The homes that were not asked for their promises yet, because an earlier result is on its way to them.
+    pub(super) unasked: Voters,
     /// Promises whose large value is still on its way.
     pub(crate) large: LargePromises,
     /// How many homes have accepted the current result.
@@ -56,11 +58,23 @@ impl Round<'_> {
         self.budget.on_move(bytes);
         self.end = self.budget.round_end(now, bytes);
         self.earliest_end = now;
-        self.lagging = 0;
         self.large.clear();
         self.acknowledged = 0;
         self.first_acknowledged = None;
         self.own_waits = None;
+    }
+
+    /// Asks these homes to promise a ballot, but for those that are catching up. Returns the reply of this node's own copy.
+    pub(super) fn send_prepare(&mut self, among: Voters, ballot: Version) -> Option<HomeReply> {
+        let homes = &self.homes;
+        let unasked = Voters::those(homes.count(), |home| {
+            among.contains(home) && homes.is_catching_up(home)
+        });
+        let asked = Voters::those(homes.count(), |home| {
+            among.contains(home) && !unasked.contains(home)
+        });
+        self.unasked = unasked;
+        homes.send_prepare(asked, ballot, self.end, &self.replies)
     }
 
     /// A value of this length is fetched for the current request.
@@ -71,18 +85,14 @@ impl Round<'_> {
     }
 
     /// A home lacks the base of the current result, and may need a whole copy of this length.
-    pub(super) fn on_lagging(&mut self, home: usize, bytes: usize) {
-        self.lagging |= 1 << home;
+    pub(super) fn on_lagging(&mut self, bytes: usize) {
         self.extend(bytes);
         self.earliest_end = self.end;
     }
 
-    /// A home has given its final reply, so no copy is on its way to it.
-    pub(super) const fn on_caught_up(&mut self, home: usize) {
-        if self.lagging == 1 << home {
-            self.earliest_end = self.homes.now.monotonic;
-        }
-        self.lagging &= !(1 << home);
+    /// A home knows a newer ballot. A copy that is on its way would probably be refused too.
+    pub(super) const fn on_preempted(&mut self) {
+        self.earliest_end = self.homes.now.monotonic;
     }
 
     /// Waits only until then for replies to the current request, unless a large value is on its way.

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use quorate_core::model::Stamp;
+
 /// How the next updates of a key are decided.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Route {
@@ -24,6 +26,8 @@ pub(crate) struct Routes {
     contended: HashMap<u64, Instant>,
     /// The lengths of large values that homes have reported, and until when they are believed.
     large: HashMap<u64, (usize, Instant)>,
+    /// Keys of which this node holds an outdated state: that state, and until when other homes propose because of it.
+    behind: HashMap<u64, (Option<Stamp>, Instant)>,
 }
 
 impl Routes {
@@ -56,6 +60,29 @@ impl Routes {
         (now < *until).then_some(*bytes)
     }
 
+    /// Another home has a newer state than the one that this node holds. Returns whether this node leaves the key to others
+    /// for now. It does so once for each state, because they may be out of its callers' reach.
+    pub(super) fn on_behind(&mut self, key_hash: u64, held: Option<Stamp>, now: Instant) -> bool {
+        if self
+            .behind
+            .get(&key_hash)
+            .is_some_and(|(of, _)| *of == held)
+        {
+            return false;
+        }
+        if self.behind.len() >= LARGE_MAX {
+            self.behind.clear();
+        }
+        self.behind.insert(key_hash, (held, now + BEHIND_FOR));
+        true
+    }
+
+    /// The outdated state because of which this node leaves a key to others.
+    pub(super) fn behind_at(&self, key_hash: u64, now: Instant) -> Option<&Option<Stamp>> {
+        let (held, until) = self.behind.get(&key_hash)?;
+        (now < *until).then_some(held)
+    }
+
     /// This node has met another proposer. Returns whether the key is handed over to its first home because of that.
     pub(crate) fn on_preempted(&mut self, key_hash: u64, now: Instant) -> bool {
         if self.contended.len() >= CONTENDED_MAX {
@@ -76,11 +103,23 @@ const CONTENDED_MAX: usize = 10_000;
 /// A value whose length is forgotten costs one round trip more.
 const LARGE_FOR: Duration = Duration::from_secs(10);
 const LARGE_MAX: usize = 4_096;
+/// Another proposer sends it the longest value in this time, on a link of 300 Mbit/s.
+const BEHIND_FOR: Duration = Duration::from_millis(500);
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use quorate_env::{Clock, SystemClock};
+
+    #[test]
+    fn a_home_that_is_behind_gives_way_once_for_each_state() {
+        let (mut routes, now) = (Routes::default(), SystemClock.monotonic());
+        assert!(routes.on_behind(1, None, now));
+        assert_eq!(routes.behind_at(1, now), Some(&None));
+        assert_eq!(routes.behind_at(1, now + BEHIND_FOR), None);
+        assert!(!routes.on_behind(1, None, now + BEHIND_FOR));
+        assert!(routes.on_behind(1, Some(Stamp::default()), now + BEHIND_FOR));
+    }
 
     #[test]
     fn a_key_stays_with_its_first_home_while_it_is_busy() {
