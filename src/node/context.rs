@@ -221,6 +221,15 @@ impl NodeContext {
         })
     }
 
+    /// Waits until this node's clock has reached the time of a home, but at most for a quarter of the timeout. A clock that
+    /// is behind by more than `max_clock_drift` follows only after it was compared with those of the members.
+    pub(crate) async fn await_correction(&self, time: Millis) {
+        let end = self.env.clock.monotonic() + self.timeout / 4;
+        while self.ring_time() < time && self.env.clock.monotonic() < end {
+            tokio::time::sleep(quorate_protocol::times::SILENCE_CHECK).await;
+        }
+    }
+
     /// Checks that this node's clock is good enough to coordinate requests, and waits for it after a start. `needs_no_peer`:
     /// one copy is a quorum for them. The error is how far the clock is ahead, in milliseconds.
     pub(crate) async fn check_clock(

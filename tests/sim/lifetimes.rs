@@ -163,6 +163,12 @@ fn a_ttl_lasts_as_long_as_it_says() {
     Family::Lifetimes.check(0);
 }
 
+/// A proxy goes on after 20 s, further behind than a reply can move its clock, and takes its homes for down.
+#[test]
+fn a_refused_write_waits_for_the_correction_of_its_clock() {
+    Family::Lifetimes.check(8_000_054);
+}
+
 #[test]
 #[ignore = "slow: many seeds"]
 fn no_wrong_clock_shortens_or_lengthens_a_ttl() {

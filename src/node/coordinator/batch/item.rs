@@ -135,16 +135,17 @@ pub(super) struct Ttl {
     ms: i64,
     /// When it was turned into an expiry.
     computed: Instant,
-    /// A home has shown that this node's clock was behind then.
-    is_outdated: bool,
+    /// The time of a home, if it has shown that this node's clock was behind then.
+    outdated_by: Option<Millis>,
 }
 
 impl Ttl {
     /// A home has refused the write of this version, and named a later one.
     pub(super) fn on_refused(&mut self, version: Version, by: Version, now: Instant) {
         let own_time = version.hlc.millis().saturating_add(now - self.computed);
-        self.is_outdated |=
-            by.node == NodeTag::NO_WRITER && by.hlc.millis().0 > own_time.0 + JUMP_MS / 2;
+        if by.node == NodeTag::NO_WRITER && by.hlc.millis().0 > own_time.0 + JUMP_MS / 2 {
+            self.outdated_by.get_or_insert(by.hlc.millis());
+        }
     }
 }
 
@@ -432,13 +433,19 @@ impl Item {
             Op::Write { op, payload } => {
                 let first = match op.first_try(self.is_to_retry)? {
                     // The update must replace the expiry that this node's own copy has taken.
-                    FirstTry::Undecided(_) if payload.ttl.is_some_and(|ttl| ttl.is_outdated) => {
-                        FirstTry::Skipped
-                    }
+                    FirstTry::Undecided(_) if self.outdated_by().is_some() => FirstTry::Skipped,
                     first => first,
                 };
                 Some(FollowUp::Undecided(self.request(payload.action()), first))
             }
+        }
+    }
+
+    /// The time of a home that has refused a write because its expiry was computed in the past.
+    pub(super) fn outdated_by(&self) -> Option<Millis> {
+        match &self.operation {
+            Op::Write { payload, .. } => payload.ttl?.outdated_by,
+            Op::Read(_) | Op::Expire(_) => None,
         }
     }
 
@@ -542,7 +549,7 @@ impl Payload {
             Some(ExpiryArg::After(ms)) => Some(Ttl {
                 ms,
                 computed: now,
-                is_outdated: false,
+                outdated_by: None,
             }),
             Some(ExpiryArg::At(_)) | None => None,
         };

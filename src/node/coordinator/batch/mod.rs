@@ -262,6 +262,10 @@ impl Batch {
         if let Some(end) = tried.leases_run_out {
             Box::pin(batch.wait_out_leases(end)).await;
         }
+        if let Some(time) = tried.outdated_by {
+            Box::pin(shared.node.await_correction(time)).await;
+        }
+
         tried
     }
 
@@ -289,10 +293,13 @@ impl Batch {
             false => Vec::new(),
         };
         self.note_reads(&state);
+        let mut outdated_by = None;
         for (number, _) in &ran.prevented {
             self.note_large(&state.items[*number]);
+            outdated_by = outdated_by.max(state.items[*number].outdated_by());
         }
         let tried = Tried {
+            outdated_by,
             leases_run_out: self.leases_run_out(&state),
             ring: self.view.version(),
             outcomes: ran.outcomes,
@@ -635,6 +642,8 @@ struct Budget {
 struct Tried {
     /// See [`Batch::leases_run_out`].
     leases_run_out: Option<Instant>,
+    /// See [`Item::outdated_by`]. The next try must not compute its expiry before this time.
+    outdated_by: Option<Millis>,
     /// The version of the ring whose homes were asked.
     ring: u64,
     outcomes: Vec<Outcome>,
