@@ -8,6 +8,7 @@ use tokio::time::sleep;
 use crate::bystanders::with_ring;
 use crate::cluster::{Memory, now};
 use crate::deployed::{Deployed, SECOND};
+use crate::scale::scaled;
 
 /// Publishes through these nodes in turn while something happens. A subscriber on that node must get all of it.
 async fn assert_delivered(
@@ -92,7 +93,12 @@ fn no_stop_or_crash_of_one_member_loses_a_message_between_proxies() {
 
 #[test]
 fn a_message_that_a_later_one_has_overtaken_is_dropped() {
-    with_ring(0, 3, &[], async |ring| {
+    (0..scaled(3)).for_each(assert_messages_stay_in_order);
+}
+
+/// With the default timeout, a relay waits long enough for its delayed messages to arrive.
+fn assert_messages_stay_in_order(seed: u64) {
+    with_ring(seed, 3, &["request_timeout=1s"], async move |ring| {
         let [publisher, subscriber] = ring.proxies;
         let mut listener = ring.listen(subscriber, "SUBSCRIBE news").await;
         let mut client = ring.listen(publisher, "PING").await;
@@ -115,7 +121,7 @@ fn a_message_that_a_later_one_has_overtaken_is_dropped() {
             let numbers = Vec::from_iter(received.iter().map(|text| text.parse::<u32>().unwrap()));
             assert!(
                 numbers.len() > 10 && numbers.is_sorted_by(|a, b| a < b),
-                "{numbers:?}"
+                "seed {seed}, n{fast}: {numbers:?}"
             );
         }
     });
