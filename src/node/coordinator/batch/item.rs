@@ -144,7 +144,7 @@ impl Ttl {
     pub(super) fn on_refused(&mut self, version: Version, by: Version, now: Instant) {
         let own_time = version.hlc.millis().saturating_add(now - self.computed);
         if by.node == NodeTag::NO_WRITER && by.hlc.millis().0 > own_time.0 + JUMP_MS / 2 {
-            self.outdated_by.get_or_insert(by.hlc.millis());
+            self.outdated_by.get_or_insert_with(|| by.hlc.millis());
         }
     }
 }
