@@ -215,7 +215,7 @@ impl NodeContext {
                 && (has_peers() || !self.neighbours.is_proxy());
             if may_serve && self.clock.trust.set() {
                 info!(
-                    "no other member has told the time: this machine's clock is used until one does"
+                    "no other member has reported its time: this machine's clock is used until one does"
                 );
             }
         })

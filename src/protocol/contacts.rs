@@ -269,7 +269,6 @@ struct Peer<T> {
     /// When it last replied after a pause.
     resumed_at: Option<T>,
     unreachable: Option<Unreachable<T>>,
-
     /// Until then it is not expected to vote.
     votes_from: Option<T>,
     syncs_until: Option<T>,

@@ -31,7 +31,7 @@ pub fn probe_patience(p95: Duration, timeout: Duration) -> Duration {
     late_after(p95).max(timeout / 10)
 }
 
-/// The same for a node whose link may be full of a value, or whose processors may be taken by a script.
+/// How long a node may leave a probe unanswered if a value may fill its link, or a script may occupy its processors.
 pub fn transfer_patience(timeout: Duration) -> Duration {
     timeout / 5
 }
@@ -48,7 +48,7 @@ pub const SILENCE_MIN: Duration = Duration::from_millis(30);
 /// The pause between these checks. If one comes this much too late, the node itself has stalled, and replies may be waiting in
 /// its socket.
 pub const SILENCE_CHECK: Duration = Duration::from_millis(5);
-/// The same for a wait that probes its peer.
+/// The pause between checks for silence while a wait probes its peer.
 pub const PROBE_CHECK: Duration = Duration::from_millis(10);
 /// A home that is passed over because it is late gets a probe this often. All nodes then return to it together.
 pub(crate) const PROBED_EVERY: Duration = Duration::from_millis(100);

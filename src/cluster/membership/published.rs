@@ -135,7 +135,7 @@ pub struct Details {
     /// There are more older clients than gossip has room for.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_more_clients: bool,
-    /// It was told to stop, and waits for other homes first. It still serves.
+    /// Whether the member is due to stop, but still serves until other homes have synced.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub wants_stop: bool,
 }

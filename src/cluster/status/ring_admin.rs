@@ -80,7 +80,7 @@ impl RingAdmin<'_> {
         }
     }
 
-    /// Returns whether this is the name of a proxy. If it was shown as down, the other members are told to forget it too.
+    /// Returns whether this is the name of a proxy. If it was shown as down, the other members forget it too.
     fn dismiss_proxy(self, name: &str) -> bool {
         let Some(id) = name
             .parse::<NodeId>()

@@ -65,7 +65,7 @@ impl KnownClocks<'_> {
         if machines.len() > (self.members / 2).max(2) {
             return Some(median);
         }
-        // Either of two clocks may be wrong. The later one could not be taken back.
+        // Either of two clocks may be wrong. A step to the later one could not be undone.
         (self.is_complete && machines.len() > 1).then_some(if median.abs() <= self.drift_max_ms {
             median
         } else {

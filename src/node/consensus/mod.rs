@@ -517,7 +517,6 @@ impl Updater {
             };
             self.probe_passed_over(key, home, now);
             let is_own = home == node.self_tag;
-
             let end = if is_own || attempt.is_slow() {
                 deadline
             } else {
@@ -531,7 +530,6 @@ impl Updater {
                 }
             };
             tried.push(home);
-
             self.avoid(home, &outcome, end);
             if matches!(outcome, CallOutcome::HomeReply(Updated::Lost(_))) {
                 let late = self.late_replies(std::mem::take(&mut unanswered));

@@ -12,7 +12,7 @@ use quorate_core::wire::RepliesId;
 #[derive(Debug, Default)]
 pub(super) struct ReplyStore {
     kept: BTreeMap<Place, Kept>,
-    /// The same entries, in the order in which they end.
+    /// The keys of `kept`, in the order in which they expire.
     by_end: BTreeSet<(Instant, Place)>,
     bytes: usize,
 }
