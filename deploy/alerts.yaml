@@ -46,6 +46,13 @@ groups:
         annotations:
           summary: "Requests in {{ $labels.job }} have counted stand-ins"
           description: "Too few home nodes answered, so reads may have been stale. `quorate doctor` names the missing nodes. Protect sessions and locks with keyspace_sloppy."
+      - alert: QuorateOverloaded
+        expr: rate(quorate_admission_wait_seconds_total[5m]) / rate(quorate_admitted_batches_total[5m]) > 0.05
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Requests wait {{ $value | humanizeDuration }} at {{ $labels.instance }} before they begin"
+          description: "More arrive than the ring can serve. `quorate doctor` on the node says whether processor, network or memory is short."
       - alert: QuorateHintsPileUp
         expr: quorate_hint_bytes > 128 * 1024 * 1024 or quorate_hint_bytes > quorate_memory_limit_bytes / 16
         for: 10m

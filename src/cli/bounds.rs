@@ -112,7 +112,8 @@ fn of_peers(settings: &Settings, of: impl Fn(MemoryShare, usize) -> u64) -> Vec<
     vec![
         bound(
             "large requests of clients in progress",
-            value.max(of(MemoryShare::Requests, LARGE_UNDER_WAY_BYTES_MAX)),
+            // Updates, and other requests.
+            2 * value.max(of(MemoryShare::Requests, LARGE_UNDER_WAY_BYTES_MAX)),
         ),
         bound(
             "frames for other nodes that they have not read yet",
@@ -252,7 +253,7 @@ mod tests {
         for line in [
             "256.0 MiB  incomplete commands",
             "256.0 MiB  long replies",
-            "32.0 MiB  large requests of clients in progress",
+            "64.0 MiB  large requests of clients in progress",
             "256.0 MiB  large records being received",
             "512.0 MiB  frames for other nodes",
         ] {

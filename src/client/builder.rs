@@ -246,7 +246,10 @@ async fn assemble(
     let writer = NodeTag(env.rng.next_u64());
     let ring_id = Arc::clone(&topology.ring_id);
     let ring_id = Box::new(move || ring_id.load(Ordering::Relaxed));
+    let memory = Arc::default();
     let node = NodeContext {
+        admission: quorate_node::admission::Admission::new(&memory, &env, settings.timeout, writer),
+
         self_tag: writer,
         writer,
         quorum: settings.quorum,
@@ -272,7 +275,7 @@ async fn assemble(
             settings.partitions,
             ring_id,
         )),
-        memory: Arc::default(),
+        memory,
         value_bytes_max: settings.value_bytes_max,
         service: None,
     };

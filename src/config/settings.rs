@@ -234,8 +234,9 @@ settings! {
         pub unfinished_timeout: Duration = "60s", like "10s", within "100ms" to "1h";
 
         /// How much memory incomplete commands and queued transactions (MULTI) of all Redis clients
-        /// together may use. Beyond that, the clients that use most are disconnected. At least 4
-        /// times `max_value_bytes` are always allowed, so that the largest command fits.
+        /// together may use. It counts as at least 4 times `max_value_bytes`, and then as at most an
+        /// eighth of `max_memory`; the longest value always fits. Each argument takes 96 bytes more.
+        /// Clients with long values wait for room. Beyond it, those that use most are disconnected.
         client_input_bytes_max: ByteSize = "256MiB", like "1GiB", within "1MiB" to "1TiB";
 
         /// A client that does not read its replies or messages for this long is disconnected. Until

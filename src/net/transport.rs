@@ -234,6 +234,11 @@ pub trait Transport: Debug + Send + Sync + 'static {
         None
     }
 
+    /// The usual round trip to a connected peer, if this transport knows it.
+    fn round_trip(&self, _to: NodeTag) -> Option<Duration> {
+        None
+    }
+
     /// Ends the [`connection`](Self::connection) to a peer.
     fn disconnect(&self, _from: NodeTag) {}
 }

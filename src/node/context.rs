@@ -8,6 +8,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 use tracing::info;
 
+use super::admission::Admission;
 use super::clock::NodeClock;
 use super::flushes::KnownFlushes;
 use super::peers::call::Collector;
@@ -55,6 +56,8 @@ pub struct NodeContext {
     pub versions: Arc<WireVersions>,
     /// The flushes that it knows.
     pub flushes: Arc<KnownFlushes>,
+    /// When the requests of its clients begin.
+    pub admission: Arc<Admission>,
     /// When a read asks a further home.
     pub hedging: Arc<Hedging>,
     /// How its peers have answered lately.
@@ -91,6 +94,7 @@ impl NodeContext {
     ) -> Self {
         let replica = &service.replica;
         Self {
+            admission: Admission::new(replica.memory(), &env, timeout, writer),
             self_tag: service.self_tag,
             writer,
             quorum,
@@ -242,6 +246,22 @@ impl NodeContext {
         self.clock.refused_ahead_ms().map_or(Ok(()), Err)
     }
 
+    /// Whether a peer is a member that is much further away than most others.
+    #[must_use]
+    pub fn is_far_member(&self, peer: NodeTag) -> bool {
+        let Some(round_trip) = self.transport.round_trip(peer) else {
+            return false;
+        };
+        quorate_protocol::times::is_far(round_trip, || {
+            let view = Arc::clone(&self.view.borrow());
+            let members = view.members().iter().map(|member| member.tag);
+            let others = members.filter(|other| *other != peer && view.homes_held(peer) > 0);
+            others
+                .filter_map(|other| self.transport.round_trip(other))
+                .collect()
+        })
+    }
+
     /// Begins a frame to a peer.
     pub fn frame(&self, wall: Millis) -> Operations {
         Operations::new(self.flushes.frame_context(wall))
@@ -297,12 +317,14 @@ impl NodeContext {
             params.partitions,
             Box::new(|| 0),
         );
+        let timeout = Duration::from_secs(1);
         Self {
+            admission: Admission::new(&Arc::default(), &env, timeout, self_tag),
             self_tag,
             writer: self_tag,
             quorum: Quorum::new(params.n, params.n, params.n)
                 .expect("a ring has at least one copy"),
-            timeout: Duration::from_secs(1),
+            timeout,
             env,
             view,
             transport,

@@ -1,5 +1,6 @@
 //! The path of a request: a node coordinates those of its clients, and is a replica for other nodes.
 
+pub mod admission;
 pub mod clock;
 pub mod consensus;
 pub mod context;
@@ -14,4 +15,4 @@ pub mod replica;
 pub mod transactions;
 pub mod watches;
 
-pub use self::coordinator::admission::UNDER_WAY_BYTES_MAX as LARGE_UNDER_WAY_BYTES_MAX;
+pub use self::admission::UNDER_WAY_BYTES_MAX as LARGE_UNDER_WAY_BYTES_MAX;

@@ -72,6 +72,7 @@ impl<T: TimePoint> Contacts<T> {
         }
 
         (peer.silent_since, peer.unreachable) = (None, None);
+        peer.last_answer = Some((now, took));
     }
 
     /// The ring has changed, or what gossip says about its members.
@@ -106,6 +107,18 @@ impl<T: TimePoint> Contacts<T> {
         self.peers()
             .get(&peer)
             .is_some_and(|peer| peer.is_silent(now))
+    }
+
+    /// The peers that are still answering what was sent before this time. They are busy, and will get to later requests.
+    pub fn working_off(&self, before: T, now: T) -> SmallVec<[NodeTag; 2]> {
+        let is_busy = |peer: &Peer<T>| {
+            peer.last_answer.is_some_and(|(at, took)| {
+                at < before + took && now - at <= late_after(peer.latency.p95())
+            })
+        };
+        let peers = self.peers();
+        let busy = peers.iter().filter(|(_, peer)| is_busy(peer));
+        busy.map(|(&tag, _)| tag).collect()
     }
 
     /// Whether a peer is late and was not asked lately, so that nothing would show that it is back.
@@ -266,6 +279,8 @@ struct Peer<T> {
     last_sent: Option<T>,
     /// Like `silent_since`, but it begins again after a time without requests.
     watched_since: Option<T>,
+    /// When it last replied, and how long that took.
+    last_answer: Option<(T, Duration)>,
     /// When it last replied after a pause.
     resumed_at: Option<T>,
     unreachable: Option<Unreachable<T>>,
@@ -284,6 +299,7 @@ impl<T> Default for Peer<T> {
             silent_since: None,
             last_sent: None,
             watched_since: None,
+            last_answer: None,
             resumed_at: None,
             unreachable: None,
             votes_from: None,

@@ -4,6 +4,7 @@
 //! sockets, clocks or threads: its driver performs the actions and reports when the deadline passes.
 //! `docs/consistency.md` documents for users what follows from it.
 
+mod admission;
 mod agreement;
 mod caspaxos;
 mod contacts;
@@ -30,6 +31,7 @@ mod waiting;
 mod watch;
 mod write;
 
+pub use admission::{Demand, Gate, GateLoad, Ticket, TimedCall, TooMuchWaits, Woken};
 pub use agreement::{Agreement, PeerAgreement};
 pub use caspaxos::differences::DifferenceLog;
 pub use caspaxos::{

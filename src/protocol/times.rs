@@ -20,12 +20,6 @@ pub fn absent_after(timeout: Duration) -> Duration {
     timeout / 4
 }
 
-/// How long a home with this 95th percentile may take for a small update before the next one is tried. An update takes two
-/// round trips, and a home that is only busy would compete with the next one.
-pub fn proposer_patience(p95: Duration, timeout: Duration) -> Duration {
-    LATE_MAX.min(timeout / 5).max(2 * late_after(p95))
-}
-
 /// How long a proposer with this 95th percentile may leave a probe unanswered while it updates a large value.
 pub fn probe_patience(p95: Duration, timeout: Duration) -> Duration {
     late_after(p95).max(timeout / 10)
@@ -36,6 +30,21 @@ pub fn transfer_patience(timeout: Duration) -> Duration {
     timeout / 5
 }
 
+/// Whether a member with this round trip is much further away than at least half of the `others`.
+pub fn is_far(round_trip: Duration, others: impl FnOnce() -> Vec<Duration>) -> bool {
+    if round_trip <= NEAR_MAX {
+        return false;
+    }
+    let others = others();
+    let is_nearer = |other: &&Duration| round_trip > NEAR_MAX + 3 * **other;
+    !others.is_empty() && 2 * others.iter().filter(is_nearer).count() >= others.len()
+}
+
+/// The longest round trip between nodes that the defaults are made for. A holder of leases that is further away always counts
+/// as slow.
+pub const ROUND_TRIP_MAX: Duration = Duration::from_millis(45);
+/// More than between the zones of a region.
+const NEAR_MAX: Duration = Duration::from_millis(5);
 /// The timers are no more precise than this.
 pub(crate) const SLOW_MIN: Duration = Duration::from_millis(1);
 /// Also the value before there are samples.
@@ -45,8 +54,7 @@ pub(crate) const LATE_MIN: Duration = Duration::from_millis(25);
 pub(crate) const LATE_MAX: Duration = Duration::from_millis(200);
 /// From then on, a wait for a proposer checks whether it has fallen silent.
 pub const SILENCE_MIN: Duration = Duration::from_millis(30);
-/// The pause between these checks. If one comes this much too late, the node itself has stalled, and replies may be waiting in
-/// its socket.
+/// The pause between the checks of a wait that must end soon after its cause.
 pub const SILENCE_CHECK: Duration = Duration::from_millis(5);
 /// The pause between checks for silence while a wait probes its peer.
 pub const PROBE_CHECK: Duration = Duration::from_millis(10);

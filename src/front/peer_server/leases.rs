@@ -7,9 +7,10 @@ use tokio::time::sleep;
 
 use super::deferred::{self, DeferredReply};
 use super::{PeerServer, Requester};
+use quorate_core::model::NodeTag;
 use quorate_core::wire::{
-    Answer, FrameError, FrameReader, LENGTH_BYTES, LeaseMarks, ResponseHeader, STANDING_SINCE,
-    unpack_hashes,
+    Answer, FrameError, FrameReader, LENGTH_BYTES, LeaseMarks, LeaseRequest, Refusal,
+    ResponseHeader, STANDING_SINCE, encode, unpack_hashes,
 };
 use quorate_env::Now;
 use quorate_net::LateResponse;
@@ -43,6 +44,18 @@ impl PeerServer {
                 Ok(None) | Err(_) => out,
             }
         })))
+    }
+
+    /// Answers a request about leases. A far member gets none: the writes of the near ones would wait for it.
+    pub(super) fn serve_lease(&self, from: NodeTag, request: LeaseRequest, out: &mut Vec<u8>) {
+        let is_renewal = matches!(
+            request,
+            LeaseRequest::Renew(..) | LeaseRequest::RenewStanding(_)
+        );
+        if is_renewal && self.host.coordinator().node().is_far_member(from) {
+            return encode(&Answer::Refused(Refusal::NoSession), out);
+        }
+        self.service.serve_lease(from, request, out);
     }
 
     /// Answers when the recalls of the keys with these hashes have closed.

@@ -626,8 +626,7 @@ impl PeerServer {
             Operation::Interest => self.issue_filter(requester, out),
             Operation::RecallInterest => self.drop_filter(requester, out),
             Operation::Lease(request) if let Requester::Node(from) = requester => {
-                self.service
-                    .serve_lease(from, FrameReader::new(request).read()?, out);
+                self.serve_lease(from, FrameReader::new(request).read()?, out);
                 true
             }
             Operation::Permit(epoch, disk)

@@ -340,6 +340,10 @@ impl Transport for Endpoint {
         Some(self.0.peers.link(to)?.number)
     }
 
+    fn round_trip(&self, to: NodeTag) -> Option<Duration> {
+        Some(self.0.peers.link(to)?.connection.rtt())
+    }
+
     fn disconnect(&self, from: NodeTag) {
         if let Some(link) = self.0.peers.link(from) {
             link.close(CloseCode::Silent);

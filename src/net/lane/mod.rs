@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -91,8 +92,8 @@ struct State {
 }
 
 enum Queued {
-    /// Several frames in one buffer.
-    Small(Vec<u8>),
+    /// Several frames in one buffer, and their numbers.
+    Small(Vec<u8>, RangeInclusive<u64>),
     Large(LargeFrame),
 }
 
@@ -235,7 +236,7 @@ impl LaneQueue {
                     // Other tasks that are ready to run may add frames to this write.
                     tokio::task::yield_now().await;
                 }
-                Some(Queued::Small(frames)) => {
+                Some(Queued::Small(frames, _)) => {
                     if stream.write_chunk(Bytes::from(frames)).await.is_err() {
                         return;
                     }
@@ -445,11 +446,14 @@ impl State {
             return self.queue.push_back(Queued::Large(frame));
         }
         // A buffer is no longer counted while it is written, and is freed only as a whole.
-        if !matches!(self.queue.back(), Some(Queued::Small(last)) if last.len() < LARGE_BYTES) {
+        if !matches!(self.queue.back(), Some(Queued::Small(last, _)) if last.len() < LARGE_BYTES) {
             let buffer = Vec::with_capacity(self.buffer_bytes.min(BUFFER_BYTES_KEPT));
-            self.queue.push_back(Queued::Small(buffer));
+            self.queue
+                .push_back(Queued::Small(buffer, header.id..=header.id));
         }
-        if let Some(Queued::Small(buffer)) = self.queue.back_mut() {
+        if let Some(Queued::Small(buffer, ids)) = self.queue.back_mut() {
+            *ids = *ids.start()..=header.id;
+
             let before = buffer.len();
             let start = start_frame(header, buffer);
             buffer.extend_from_slice(&operations.encoded());
@@ -459,15 +463,17 @@ impl State {
         }
     }
 
-    /// Takes what must be written next. Skips large frames whose callers have stopped waiting.
+    /// Takes what must be written next. Skips frames whose callers have stopped waiting.
     fn next(&mut self) -> Option<Queued> {
         loop {
             match self.queue.pop_front()? {
-                Queued::Small(frames) => {
+                Queued::Small(frames, mut ids) => {
                     self.queued_bytes -= frames.len();
                     self.small_bytes -= frames.len();
                     self.buffer_bytes = frames.len();
-                    return Some(Queued::Small(frames));
+                    if ids.any(|id| self.is_waited_for(id)) {
+                        return Some(Queued::Small(frames, ids));
+                    }
                 }
                 Queued::Large(frame) if self.is_waited_for(frame.id) => {
                     return Some(Queued::Large(frame));

@@ -27,7 +27,7 @@ fn call(lane: &LaneQueue, bytes: usize, until: Instant) -> Result<(), CallError>
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_large_frame_that_nobody_waits_for_any_more_is_not_sent() {
+async fn a_frame_that_nobody_waits_for_any_more_is_not_sent() {
     let lane = LaneQueue::new(64 * 1024 * 1024, Arc::default());
     let now = SystemClock.monotonic();
     let (soon, later) = (now + Duration::from_secs(1), now + Duration::from_secs(9));
@@ -36,8 +36,6 @@ async fn a_large_frame_that_nobody_waits_for_any_more_is_not_sent() {
     }
     lane.expire(soon);
     let mut state = lane.lock();
-    // The small frame is in one buffer with others and is still sent.
-    assert!(matches!(state.next(), Some(Queued::Small(_))));
     let Some(Queued::Large(frame)) = state.next() else {
         panic!("the other large one is waited for");
     };

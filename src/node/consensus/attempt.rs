@@ -153,7 +153,7 @@ impl Attempt {
         }
     }
 
-    /// For how long other homes are preferred after this outcome. `is_late`: the home had all the time that it may take.
+    /// For how long other homes are preferred after this outcome. `is_late`: it has taken long.
     ///
     /// While one node avoids the first home of a key and another does not, two homes propose its updates and preempt each
     /// other. So it is tried again soon if that costs little. A home that replies to nothing is avoided anyway.
@@ -163,7 +163,7 @@ impl Attempt {
                 Some(AVOIDED_MIN)
             }
             CallOutcome::HomeReply(Updated::NotApplied(why)) => {
-                is_for_good(*why).then_some(AVOIDED_MAX)
+                (is_for_good(*why) || is_late).then_some(AVOIDED_MAX)
             }
             CallOutcome::HomeReply(_) | CallOutcome::Larger(_) => None,
             CallOutcome::Silent if is_late => Some(AVOIDED_MAX),

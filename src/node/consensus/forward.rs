@@ -1,6 +1,5 @@
 //! Sends updates to another home, which proposes them.
 
-use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,10 +11,10 @@ use tokio::time::{Instant, timeout_at};
 use super::Updater;
 use super::attempt::{Attempt, CallOutcome, Replied, read_updated};
 use quorate_command::Change;
-use quorate_core::model::{LARGE_COLLECTION_BYTES, NodeTag};
+use quorate_core::model::NodeTag;
 use quorate_core::wire::{FrameReader, Operation, WireUpdates, encode};
 use quorate_net::{CallError, LARGE_BYTES, Lane, Operations, Response, time_budget};
-use quorate_protocol::times::{SILENCE_CHECK, SILENCE_MIN, probe_patience, transfer_patience};
+use quorate_protocol::times::{SILENCE_MIN, late_after, probe_patience, transfer_patience};
 use quorate_protocol::{Updated, Updates};
 
 /// Requests that were given up, but may still get a reply. There is one for each try within the timeout.
@@ -63,7 +62,11 @@ impl Updater {
         };
         let sent = node.env.clock.monotonic();
         let deadline = attempt.started + attempt.time(node.timeout);
-        let called = node.call(home, lane, deadline).send(&operations, read);
+        let is_quick = !is_on_large && !attempt.has_script();
+        let called = node
+            .call(home, lane, deadline)
+            .measured(is_quick)
+            .send(&operations, read);
         let Ok(replied) = called else {
             return CallOutcome::Unreached;
         };
@@ -71,13 +74,7 @@ impl Updater {
             node.contacts.on_sent(home, sent);
         }
         let mut reply = Box::pin(replied);
-        let replied = if lane == Lane::Foreground && !is_on_large && !attempt.is_slow() {
-            // A second proposer would have to fetch the value, and would preempt the first again and again.
-            let asks_first = attempt.value_bytes >= LARGE_COLLECTION_BYTES;
-            self.reply_by(home, end, asks_first, &mut reply).await
-        } else {
-            self.reply_while_alive(home, attempt, end, &mut reply).await
-        };
+        let replied = self.reply_while_alive(home, attempt, end, &mut reply).await;
         let Some(replied) = replied else {
             unanswered.push(reply);
             return CallOutcome::Silent;
@@ -123,39 +120,8 @@ impl Updater {
         }
     }
 
-    /// Waits for the reply of a home until `end`, but not if it has stopped replying to any request. `None`: none came.
-    /// With `asks_first`, it is given up only after it has failed to answer a probe as well.
-    async fn reply_by<T>(
-        &self,
-        home: NodeTag,
-        end: Instant,
-        asks_first: bool,
-        reply: impl Future<Output = T>,
-    ) -> Option<T> {
-        let node = &self.0.node;
-        let (mut reply, mut is_probed) = (pin!(reply), false);
-        let mut next = node.env.clock.monotonic() + SILENCE_MIN;
-        loop {
-            if let Ok(reply) = timeout_at(next.min(end), reply.as_mut()).await {
-                return Some(reply);
-            }
-            let now = node.env.clock.monotonic();
-            // If this node itself has stalled, replies may be waiting in its socket.
-            let is_on_time = now < next + SILENCE_CHECK;
-            let is_asked = is_probed || !asks_first;
-            if now >= end || (is_asked && is_on_time && node.contacts.is_late(home, now)) {
-                return None;
-            }
-            if !std::mem::replace(&mut is_probed, true) {
-                // A reply to an earlier request may have been its last, and this node may have nothing else to send it.
-                drop(node.probe(home));
-            }
-            next = now + if is_asked { SILENCE_CHECK } else { SILENCE_MIN };
-        }
-    }
-
-    /// Waits for the reply to a slow update or to one of a large value, for as long as its home answers other requests.
-    /// These may take long, and a second proposer would only preempt the first.
+    /// Waits for the reply of a home for as long as it answers probes. The updates may be slow or wait for slow ones, and a
+    /// second proposer would only preempt the first. `None`: none came until `end`.
     async fn reply_while_alive<T>(
         &self,
         home: NodeTag,
@@ -166,10 +132,13 @@ impl Updater {
         let node = &self.0.node;
         // A long request may fill the link, and so delay a probe.
         let excess = attempt.sent_bytes.saturating_sub(PASSED_BYTES);
+        let p95 = node.contacts.slow_after([home].into_iter());
         let patience = if excess > 0 || attempt.has_script() {
             transfer_patience(node.timeout)
+        } else if attempt.is_alone() {
+            probe_patience(p95, node.timeout)
         } else {
-            probe_patience(node.contacts.slow_after([home].into_iter()), node.timeout)
+            late_after(p95)
         };
         let silence = node.silence_of(home, time_budget(SILENCE_MIN, excess), patience);
         tokio::select! {

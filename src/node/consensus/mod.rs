@@ -47,7 +47,7 @@ use crate::handoff::Owed;
 use quorate_command::{Change, Reply, StepReply};
 use quorate_core::model::{Backoff, HlcTime, KeyLock, LARGE_COLLECTION_BYTES, NodeTag, lock};
 use quorate_core::wire::Refusal;
-use quorate_protocol::times::{CUT_OFF_FOR, proposer_patience};
+use quorate_protocol::times::{CUT_OFF_FOR, absent_after};
 use quorate_protocol::{Contact, Precedence, QuorumNotMet, UpdateId, Updated, Updates};
 
 /// Why an update has no reply.
@@ -520,7 +520,8 @@ impl Updater {
             let end = if is_own || attempt.is_slow() {
                 deadline
             } else {
-                self.patience(home, now, &attempt).min(deadline)
+                // The rest is for another home, in case this one answers but cannot finish.
+                (now + attempt.time(node.timeout) * 2 / 3).min(deadline)
             };
             let mut outcome = match is_own {
                 true => self.submit_here(key, &attempt).await,
@@ -530,7 +531,11 @@ impl Updater {
                 }
             };
             tried.push(home);
-            self.avoid(home, &outcome, end);
+            self.avoid(
+                home,
+                &outcome,
+                now + attempt.time(absent_after(node.timeout)),
+            );
             if matches!(outcome, CallOutcome::HomeReply(Updated::Lost(_))) {
                 let late = self.late_replies(std::mem::take(&mut unanswered));
                 outcome = late.await.unwrap_or(outcome);
@@ -601,13 +606,7 @@ impl Updater {
             .reach(node.hashed(&view, key).partition)
     }
 
-    /// Until when to wait for a home before the next one is tried. Large values get more time.
-    fn patience(&self, home: NodeTag, now: Instant, attempt: &Attempt) -> Instant {
-        let slow = self.0.node.contacts.slow_after([home].into_iter());
-        now + attempt.time(proposer_patience(slow, self.0.node.timeout))
-    }
-
-    /// Prefers other homes for a while, if this one has failed. `end`: until when it had to reply.
+    /// Prefers other homes for a while, if this one has failed. `end`: from when on it was late.
     fn avoid(&self, home: NodeTag, outcome: &CallOutcome, end: Instant) {
         let now = self.0.node.env.clock.monotonic();
         if let Some(time) = Attempt::avoided_for(outcome, now >= end) {

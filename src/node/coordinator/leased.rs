@@ -5,6 +5,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::{Action, Coordinator, Outcome, Request, RequestError};
+use crate::admission::of_plain;
 use crate::leases::reads::{LocalReads, LocalValue, NoCopy};
 use crate::leases::requests::CopyReason;
 use quorate_core::model::{Body, Kind, Level, Millis, Summary};
@@ -53,12 +54,8 @@ impl Coordinator {
         )
         .ok()?;
         let held = copy.long_string()?;
-        let Ok(_admitted) = self
-            .0
-            .admission
-            .admit(usize::try_from(held.value_bytes?).ok()?, node.timeout)
-            .await
-        else {
+        let demand = of_plain(1, usize::try_from(held.value_bytes?).ok()?);
+        let Ok(_admitted) = node.admission.admit(demand).await else {
             return Some(Outcome::Failed(RequestError::Overloaded));
         };
         let read = move || {

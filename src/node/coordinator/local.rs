@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::Inner;
-use super::admission::Admission;
+use super::memory_waits::MemoryWaits;
 use crate::replica::{Replica, Written};
 use quorate_command::{Context, Limit, Reply, State, Update};
 use quorate_core::model::{
@@ -62,7 +62,7 @@ impl<'a> Local<'a> {
     /// Whether a command of so many bytes must take the usual path, which slows writes near the memory limit.
     #[must_use]
     pub fn is_slowed(&self, bytes: usize) -> bool {
-        Admission::is_slowed(bytes, self.replica)
+        MemoryWaits::is_slowed(bytes, self.replica)
     }
 
     fn hashed<'k>(&self, bytes: &'k [u8], known: Option<u64>) -> HashedKey<'k> {

@@ -5,9 +5,7 @@
 //! pipeline that go to the same peer are sent in one frame, and its replies are handled on the task
 //! that reads them. There is no task, channel or timer per operation.
 
-pub(crate) mod admission;
 mod as_update;
-pub(crate) mod backlog;
 mod barriers;
 mod batch;
 mod blocking;
@@ -18,6 +16,7 @@ mod fill;
 mod followers;
 mod leased;
 mod local;
+mod memory_waits;
 mod merge;
 mod order;
 mod plain;
@@ -36,9 +35,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures_util::future::BoxFuture;
-use tokio::sync::{SemaphorePermit, watch};
+use tokio::sync::watch;
 
-use self::admission::{Admission, Admitted, Overloaded};
 use self::batch::Batch;
 use self::batch::item::{Deferred, FollowUp, Mode};
 pub use self::blocking::{PopProgress, PopWait};
@@ -51,6 +49,7 @@ pub use self::fill::flights::{FlightMember, FlightRound, Flights, POLLS};
 pub use self::fill::local_hit::CheckedTags;
 pub use self::fill::stats::FillStats;
 pub use self::local::{Local, LocalKey};
+use self::memory_waits::MemoryWaits;
 use self::plain::PlainRequests;
 pub use self::request::{Action, Barrier, Outcome, Request, RequestError};
 use self::request::{OutcomeShape, change, is_update};
@@ -68,6 +67,7 @@ use super::consensus::{PendingUpdate, UpdateError, Updater};
 use super::handoff::Owed;
 use super::pubsub::Channels;
 use super::transactions::Transactions;
+use crate::admission::{Admitted, Overloaded, of_updates};
 use crate::context::NodeContext;
 use crate::leases::Leases;
 use crate::leases::reads::LocalReads;
@@ -75,7 +75,6 @@ use quorate_command::Reply;
 use quorate_core::model::{Database, Level, MemoryLimit, Metric, NodeTag, PartitionId, Version};
 use quorate_core::ring::View;
 use quorate_env::Tasks;
-use quorate_net::LARGE_BYTES;
 
 /// The outcomes of requests that were run together.
 #[derive(Debug)]
@@ -117,7 +116,7 @@ pub(crate) struct Inner {
     databases: Databases,
     pub(crate) owed: watch::Receiver<Arc<Owed>>,
     pub(crate) stats: CoordinatorStats,
-    admission: Admission,
+    memory_waits: MemoryWaits,
     updater: Updater,
     transactions: Transactions,
     staleness: StalenessMeter,
@@ -147,7 +146,7 @@ impl Coordinator {
             waiters: std::sync::Mutex::default(),
             local_reads: LocalReads::start(Arc::clone(&shared), owed.clone()),
             transactions: Transactions::new(Arc::clone(&shared), updater.clone()),
-            admission: Admission::new(&node.memory, &node.env.clock),
+            memory_waits: MemoryWaits::new(&node.memory, &node.env.clock),
             databases: Databases::new(shared),
             node,
             owed,
@@ -311,38 +310,15 @@ impl Coordinator {
     }
 
     /// Waits until the updates among these requests are admitted.
-    async fn admit_updates(
-        &self,
-        requests: &[Request],
-    ) -> Result<(SemaphorePermit<'_>, Admitted), Overloaded> {
-        let (mut updates, mut of_updates, mut of_others) = (0, 0, 0);
-        for request in requests {
-            updates += usize::from(is_update(request));
-            match &request.action {
-                Action::Update(change) => of_updates += change.bytes(),
-                Action::Set { value, .. } if is_update(request) => of_updates += value.len(),
-                Action::Set { value, .. } => of_others += value.len(),
-                Action::Merge(record) => of_others += record.value_bytes(),
-                Action::Query(_)
-                | Action::Barrier(_)
-                | Action::Get
-                | Action::Dump
-                | Action::Summary
-                | Action::Delete
-                | Action::Expire { .. } => {}
-            }
-        }
-        let (admission, timeout) = (&self.0.admission, self.0.node.timeout);
-        self.0.wait_for_memory(of_updates).await;
-        let small = admission.admit_small_updates(updates, of_updates, timeout);
-        let small = small.await?;
-        let large = match of_others {
-            // The batch admits these writes itself. A large request that was admitted must not wait for
-            // another admission: that could deadlock.
-            LARGE_BYTES.. => Admitted::default(),
-            _ => admission.admit(of_updates, timeout).await?,
-        };
-        Ok((small, large))
+    async fn admit_updates(&self, requests: &[Request]) -> Result<Admitted, Overloaded> {
+        let updates = || requests.iter().filter(|request| is_update(request));
+        let bytes = updates().map(|request| request.action.bytes()).sum();
+        self.0.wait_for_memory(bytes).await;
+        self.0
+            .node
+            .admission
+            .admit(of_updates(updates().count(), bytes))
+            .await
     }
 
     /// Reads a value of this length, which must be admitted like other large requests.
@@ -353,8 +329,7 @@ impl Coordinator {
         {
             return Box::pin(self.run_merging(requests, Some(bytes), ran)).await;
         }
-        let begun = self.0.node.env.clock.monotonic();
-        Box::pin(Batch::run_large(
+        let admitted = Box::pin(Batch::run_large(
             &self.0,
             requests,
             Mode::Ordered,
@@ -362,8 +337,8 @@ impl Coordinator {
             ran,
         ))
         .await;
-        if !ran.prevented.is_empty() {
-            Box::pin(PlainRequests(&self.0).finish_as_updates(ran, begun)).await;
+        if let Some(admitted) = admitted.filter(|_| !ran.prevented.is_empty()) {
+            Box::pin(PlainRequests(&self.0).finish_as_updates(ran, admitted)).await;
         }
     }
 
@@ -371,7 +346,7 @@ impl Coordinator {
     /// three seconds, so that clients that retry at once leave time for requests that are served.
     pub fn back_off(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            tokio::time::sleep_until(self.0.admission.back_off_until()).await;
+            tokio::time::sleep_until(self.0.node.admission.back_off_until()).await;
         })
     }
 
@@ -443,6 +418,7 @@ impl Coordinator {
             let of = |row: Metric| row.of("operation", operation);
             rows.extend(outcomes.metrics().into_iter().map(of));
         }
+        rows.extend(self.node().admission.metrics());
         rows.extend(self.updater().proposer().stats().metrics());
         rows.extend(self.0.transactions.metrics());
         rows.extend(self.fill_stats().metrics());
@@ -504,10 +480,10 @@ impl Inner {
         }
     }
 
-    /// See [`Admission::wait_for_memory`].
+    /// See [`MemoryWaits::wait_for_memory`].
     async fn wait_for_memory(&self, bytes: usize) {
         if let Some(replica) = self.node.replica() {
-            self.admission
+            self.memory_waits
                 .wait_for_memory(bytes, replica, &self.node.env.tasks)
                 .await;
         }

@@ -12,6 +12,7 @@ use super::batch::Batch;
 use super::batch::item::{Deferred, FollowUp, Mode, beyond_majority};
 use super::copies::{COPIED_AT_ONCE, Copies};
 use super::{Action, Inner, Outcome, Ran, Request, RequestError, change};
+use crate::admission::{Admitted, of_plain};
 use crate::consensus::proposer::batch::ALONE_BYTES;
 use quorate_core::ring::View;
 use quorate_protocol::FirstTry;
@@ -22,7 +23,6 @@ pub(super) struct PlainRequests<'a>(pub(super) &'a Arc<Inner>);
 impl PlainRequests<'_> {
     /// Reads of large values are deferred.
     pub(super) async fn run(&self, requests: Vec<Request>, room: usize, ran: &mut Ran) {
-        let begun = self.0.node.env.clock.monotonic();
         // Writes would only collide with the updates of a contended key.
         let joins = requests.iter().all(|request| {
             matches!(request.action, Action::Set { .. })
@@ -31,11 +31,11 @@ impl PlainRequests<'_> {
         });
         if joins || requests.iter().any(depends_on_value) {
             // Boxed: its state is larger than that of a batch.
-            return Box::pin(self.run_with_updates(requests, joins, room, ran, begun)).await;
+            return Box::pin(self.run_with_updates(requests, joins, room, ran)).await;
         }
-        Batch::run(self.0, requests, Mode::Ordered, room, ran).await;
-        if !ran.prevented.is_empty() {
-            Box::pin(self.finish_as_updates(ran, begun)).await;
+        let admitted = Batch::run(self.0, requests, Mode::Ordered, room, ran).await;
+        if let Some(admitted) = admitted.filter(|_| !ran.prevented.is_empty()) {
+            Box::pin(self.finish_as_updates(ran, admitted)).await;
         }
     }
 
@@ -46,8 +46,8 @@ impl PlainRequests<'_> {
         all: bool,
         room: usize,
         ran: &mut Ran,
-        begun: Instant,
     ) {
+        let mut bytes = 0;
         let (view, mut places, mut others) = (self.view(), Vec::new(), Vec::new());
         Copies(self.0).collect_hints(&view, &requests).await;
         for request in requests {
@@ -56,6 +56,7 @@ impl PlainRequests<'_> {
             if (all || depends_on_value(&request))
                 && beyond_majority(self.0, &view, &request).is_some()
             {
+                bytes += request.action.bytes();
                 ran.prevented
                     .push((place, FollowUp::Undecided(request, FirstTry::Skipped)));
             } else {
@@ -67,11 +68,8 @@ impl PlainRequests<'_> {
         if !others.is_empty() {
             Box::pin(self.run_at(&places, others, Mode::Ordered, room, ran)).await;
         }
-        let admitted = self
-            .0
-            .admission
-            .admit_small(count, 0, self.0.node.timeout)
-            .await;
+        let admitted = self.0.node.admission.admit(of_plain(count, bytes)).await;
+        let begun = self.0.node.env.clock.monotonic();
         if admitted.is_err() {
             ran.prevented.drain(..count);
         }
@@ -110,8 +108,10 @@ impl PlainRequests<'_> {
     }
 
     /// Finishes the requests that a batch has left.
-    pub(super) async fn finish_as_updates(&self, ran: &mut Ran, begun: Instant) {
-        let left = self.run_as_updates(ran, begun).await;
+    pub(super) async fn finish_as_updates(&self, ran: &mut Ran, admitted: Admitted) {
+        let left = self.run_as_updates(ran, admitted.at).await;
+        // A batch has an admission of its own.
+        drop(admitted);
         self.complete(left, ran).await;
     }
 

@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 
 use super::ring_wide::channels::ConnectionMessenger;
 use super::{Action, Coordinator, Inner, Request, RequestError};
+use crate::admission::of_updates;
 use crate::consensus::{PendingUpdate, UpdateError};
 use crate::pubsub::StreamId;
 use crate::transactions::{KEYS_MAX, Notes, SLICE_COMMANDS, Transactions, WatchedKey, Work};
@@ -135,16 +136,9 @@ impl Coordinator {
             self.work(together)
         };
         self.0.transactions.check_read(held)?;
-        let (admission, timeout) = (&self.0.admission, self.0.node.timeout);
         self.0.wait_for_memory(work.bytes).await;
-        let small = admission.admit_small_updates(turns(uses), work.bytes, timeout);
-        let Ok(_small) = small.await else {
-            return Err(RequestError::Overloaded);
-        };
-        let Ok(_large) = admission
-            .admit(held.saturating_add(work.bytes), timeout)
-            .await
-        else {
+        let demand = of_updates(turns(uses), held.saturating_add(work.bytes));
+        let Ok(_admitted) = self.0.node.admission.admit(demand).await else {
             return Err(RequestError::Overloaded);
         };
         let notes = Arc::clone(&work.notes);
@@ -158,10 +152,11 @@ impl Coordinator {
     /// If one of them cannot be read.
     pub fn watch(&self, keys: Vec<Bytes>) -> BoxFuture<'_, Result<Vec<WatchedKey>, RequestError>> {
         Box::pin(async move {
-            let admitted =
-                self.0
-                    .admission
-                    .admit_small_updates(turns(keys.len()), 0, self.0.node.timeout);
+            let admitted = self
+                .0
+                .node
+                .admission
+                .admit(of_updates(turns(keys.len()), 0));
             let Ok(_admitted) = admitted.await else {
                 return Err(RequestError::Overloaded);
             };

@@ -20,6 +20,8 @@ pub struct PeerCall<'a> {
     deadline: Instant,
     ring: Option<u64>,
     is_timed: bool,
+    is_measured: bool,
+
     is_held: bool,
 }
 
@@ -33,6 +35,7 @@ impl NodeContext {
             deadline,
             ring: None,
             is_timed: false,
+            is_measured: false,
             is_held: false,
         }
     }
@@ -48,6 +51,12 @@ impl PeerCall<'_> {
     /// The peer answers at once, so a call in the foreground shows how fast it is, or that it is silent.
     pub(crate) const fn timed(mut self) -> Self {
         self.is_timed = matches!(self.lane, Lane::Foreground);
+        self
+    }
+
+    /// A client waits for it, and it takes long only if the peer is busy. The admission learns its time.
+    pub(crate) const fn measured(mut self, is_measured: bool) -> Self {
+        self.is_measured = is_measured;
         self
     }
 
@@ -110,7 +119,22 @@ impl PeerCall<'_> {
                 sent,
             )
         });
+        let measuring = self.is_measured.then(|| {
+            let sent = node.env.clock.monotonic();
+            let call = node
+                .admission
+                .on_sent(to, self.lane, operations.bytes(), sent)?;
+            Some((
+                Arc::clone(&node.admission),
+                Arc::clone(&node.env.clock),
+                call,
+            ))
+        });
         let read = move |response: &mut Response<'_>| {
+            if let Some((admission, clock, call)) = measuring.flatten() {
+                admission.on_answer(call, response.frame.len(), clock.monotonic());
+            }
+
             if let Some((contacts, clock, sent)) = timing {
                 let now = clock.monotonic();
                 contacts.on_answer(to, now - sent, now);

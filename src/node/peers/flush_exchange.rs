@@ -47,6 +47,10 @@ impl Transport for FlushExchange {
         self.transport.connection(to)
     }
 
+    fn round_trip(&self, to: NodeTag) -> Option<std::time::Duration> {
+        self.transport.round_trip(to)
+    }
+
     fn disconnect(&self, from: NodeTag) {
         self.transport.disconnect(from);
     }

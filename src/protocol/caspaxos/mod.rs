@@ -131,8 +131,6 @@ pub struct UpdateOp {
     has_overtaken: bool,
     /// A home has declined the offer because of another proposer.
     has_given_way: bool,
-    /// A majority has accepted a result.
-    has_decided: bool,
     /// The homes that have failed in this round, and whether one of them does not vote yet.
     abstaining: (Voters, bool),
 }
@@ -199,7 +197,6 @@ impl UpdateOp {
             one_round: OneRound::Off,
             unused: SmallVec::new(),
             has_overtaken: false,
-            has_decided: false,
             has_given_way: false,
             abstaining: (Voters::NOBODY, false),
         }
@@ -478,7 +475,6 @@ impl UpdateOp {
             return self.settle();
         }
         if let Phase::Accepting { outcomes, .. } = std::mem::replace(&mut self.phase, Phase::Done) {
-            self.has_decided = true;
             self.outcomes = outcomes;
         }
         Some(self.finish())
@@ -618,11 +614,11 @@ impl UpdateOp {
         self.unused.clone().into_iter()
     }
 
-    /// Whether it has preempted another proposer and finished without a result. That takes one round, so it is hardly ever
-    /// preempted itself, and could keep a writer from ever getting through two. Or whether its offer has met one.
+    /// Whether it has preempted another proposer, or its offer has met one. A quick proposer is hardly ever preempted
+    /// itself, and could keep a slow one from ever getting through.
     #[must_use]
     pub const fn has_met_rival(&self) -> bool {
-        (self.has_overtaken && !self.has_decided) || self.has_given_way
+        self.has_overtaken || self.has_given_way
     }
 
     /// Whether a home holds, or has promised, something newer than the present ballot.

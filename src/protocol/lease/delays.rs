@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::Uptime;
+use crate::times::ROUND_TRIP_MAX;
 
 /// How long requests have waited for one holder lately.
 #[derive(Debug, Default, Clone, Copy)]
@@ -51,8 +52,6 @@ impl HolderDelays {
     }
 }
 
-/// A holder that is further away always counts as late.
-const ROUND_TRIP_MAX: Duration = Duration::from_millis(45);
 const GRACE: Duration = Duration::from_millis(5);
 /// A single pause, however long, is no reason to expect another.
 const WAIT_COUNTED_MAX: Duration = Duration::from_millis(50);

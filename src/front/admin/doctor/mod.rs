@@ -1,6 +1,7 @@
 //! The checks of `quorate doctor`: problems of a node and of its cluster as it sees it, with advice.
 
 mod cluster;
+mod load;
 mod machine;
 mod overrides;
 pub(super) mod queues;
@@ -146,6 +147,8 @@ impl Doctor {
         findings.extend(self.memory());
         findings.extend(self.queues());
         findings.extend(self.threads());
+        findings.push(self.load().await);
+        findings.extend(self.distance());
         findings.extend(self.replicas());
         findings.extend(self.requests());
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));

@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use crate::resp_server::state::clients::{Client, Clients};
-use quorate_env::ByteBudget;
+use quorate_env::{ByteBudget, BytePermit, ByteSemaphore};
 use quorate_net::Reservation;
 
 /// Counts the input memory of all clients.
@@ -25,6 +25,8 @@ pub(crate) struct Inputs {
     next: Semaphore,
     /// How many clients have got memory after a wait.
     served: AtomicUsize,
+    /// Turns to receive long arguments, each a part of the limit.
+    turns: ByteSemaphore,
 }
 
 /// The input memory of one client, until this is dropped.
@@ -36,6 +38,8 @@ pub(crate) struct HeldInput<'a> {
     bytes: usize,
     /// The room for the large argument that is arriving.
     pub(crate) announced: Reservation,
+    /// Its turn to receive a long argument, and how much input it had then.
+    turn: Option<(Option<BytePermit>, usize)>,
 }
 
 impl Default for Inputs {
@@ -44,6 +48,7 @@ impl Default for Inputs {
             held: ByteBudget::fixed(usize::MAX),
             next: Semaphore::new(1),
             served: AtomicUsize::new(0),
+            turns: ByteSemaphore::fixed(TURN_PARTS),
         }
     }
 }
@@ -52,6 +57,22 @@ impl Inputs {
     /// Bytes of all clients.
     pub(crate) fn held(&self) -> usize {
         self.held.bytes()
+    }
+
+    /// Waits for a turn, unless nobody has got one for a while.
+    async fn while_moving<T>(&self, turn: impl Future<Output = T>) -> Option<T> {
+        let mut turn = pin!(turn);
+        for _ in 0..ROOM_WAITS_MAX {
+            let before = self.served.load(Ordering::Relaxed);
+            if let Ok(turn) = timeout(STANDSTILL_MAX, turn.as_mut()).await {
+                self.served.fetch_add(1, Ordering::Relaxed);
+                return Some(turn);
+            }
+            if self.served.load(Ordering::Relaxed) == before {
+                break;
+            }
+        }
+        None
     }
 }
 
@@ -63,6 +84,7 @@ impl<'a> HeldInput<'a> {
             client,
             bytes: 0,
             announced: Reservation::default(),
+            turn: None,
         }
     }
 
@@ -89,20 +111,35 @@ impl<'a> HeldInput<'a> {
         if self.has_room(more, all_max) && self.inputs.next.available_permits() > 0 {
             return;
         }
-        let served = &self.inputs.served;
-        let mut turn = pin!(async {
+        let room = async {
             let _next = self.inputs.next.acquire().await;
             while !self.has_room(more, all_max) {
                 sleep(ROOM_WAIT).await;
             }
-            served.fetch_add(1, Ordering::Relaxed);
-        });
-        for _ in 0..ROOM_WAITS_MAX {
-            let before = served.load(Ordering::Relaxed);
-            let has_room = timeout(STANDSTILL_MAX, turn.as_mut()).await.is_ok();
-            if has_room || served.load(Ordering::Relaxed) == before {
-                return;
-            }
+        };
+        self.inputs.while_moving(room).await;
+    }
+
+    /// Waits until this client may receive `more` bytes of a long argument, after the `arrived` ones. Those whose commands
+    /// arrive or wait to be run share a quarter of the limit. The others are not read from, so that they need not be closed.
+    pub(crate) async fn wait_for_turn(&mut self, arrived: usize, more: usize, all_max: usize) {
+        if self.turn.is_some() {
+            return;
+        }
+        let parts = more.saturating_mul(TURN_PARTS) / (all_max / 4).max(1);
+        let turns = &self.inputs.turns;
+        let turn = match turns.try_acquire(parts) {
+            Some(turn) => Some(turn),
+            None => Box::pin(self.inputs.while_moving(turns.acquire(parts))).await,
+        };
+        self.turn = Some((turn, arrived));
+    }
+
+    /// The client has so many bytes of input. If they are fewer than before, a command has been run.
+    pub(crate) fn on_input(&mut self, arrived: usize) {
+        match &mut self.turn {
+            Some((_, before)) if arrived >= *before => *before = arrived,
+            turn => *turn = None,
         }
     }
 
@@ -125,6 +162,8 @@ impl Drop for HeldInput<'_> {
     }
 }
 
+/// Turns are counted in so many parts of their share, whatever the limit is.
+const TURN_PARTS: usize = 64 * 1024 * 1024;
 /// About the time that a large value takes on a fast link.
 const ROOM_WAIT: Duration = Duration::from_millis(20);
 /// Enough for many large requests.
@@ -133,9 +172,8 @@ const STANDSTILL_MAX: Duration = Duration::from_secs(10);
 const ROOM_WAITS_MAX: usize = 6;
 /// Time to write one line to a client that may not be reading.
 pub(crate) const EXPLAIN_MAX: Duration = Duration::from_millis(10);
-/// Sent to a client that is closed for this reason.
-pub(crate) const OVER_INPUT: &[u8] =
-    b"-ERR the clients of this node have sent too much that is not finished (client_input_bytes_max)\r\n";
+/// How long a client that is closed for its input may go on sending. It reads the reason only afterwards.
+pub(crate) const DISCARD_MAX: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {

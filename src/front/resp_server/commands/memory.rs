@@ -71,6 +71,19 @@ impl crate::resp_server::Shared {
         part.bytes().max(longest + LARGE_BYTES)
     }
 
+    /// The error for a client that is closed because of that limit. It names the setting that raises it.
+    pub(crate) fn over_input(&self, config: &Config) -> String {
+        let limit = self.input_bytes_max(config);
+        let setting = match limit < config.input_bytes_max {
+            true => "limited by max_memory",
+            false => "client_input_bytes_max",
+        };
+        format!(
+            "-ERR the clients of this node have sent too much that is not finished ({setting}): at most {limit} bytes fit, \
+             where each argument counts 96 more\r\n"
+        )
+    }
+
     /// An account that may be a second old. To make one takes the lock of each group of records, and some clients send `INFO`
     /// all the time.
     pub(super) fn recent_memory_account(&self) -> MemoryAccount {

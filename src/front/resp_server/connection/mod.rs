@@ -23,7 +23,7 @@ use self::ending::Ending;
 use self::moved::{Moved, MovedRest};
 use self::reading::{HasRead, Reading, read};
 use super::Shared;
-use super::buffers::inputs::{EXPLAIN_MAX, HeldInput, OVER_INPUT};
+use super::buffers::inputs::{DISCARD_MAX, EXPLAIN_MAX, HeldInput};
 use super::buffers::output::{BYTES_PER_COMMAND, Closed};
 use super::buffers::socket::Socket;
 use super::executor::Executor;
@@ -371,11 +371,22 @@ impl<'a> Connection<'a> {
     /// Sends the reason to a client that is closed because of its incomplete commands.
     async fn explain(&mut self) {
         let Executor {
-            session, output, ..
+            session,
+            output,
+            config,
+            ..
         } = &mut self.executor;
-        if session.client().is_over_input() {
-            drop(timeout(EXPLAIN_MAX, output.stream.write_all(OVER_INPUT)).await);
+        if !session.client().is_over_input() {
+            return;
         }
+        self.input = Vec::new();
+        let reason = self.shared.over_input(config);
+        drop(timeout(EXPLAIN_MAX, output.stream.write_all(reason.as_bytes())).await);
+        let discard = async {
+            output.stream.shutdown().await?;
+            tokio::io::copy(&mut output.stream, &mut tokio::io::sink()).await
+        };
+        drop(Box::pin(timeout(DISCARD_MAX, discard)).await);
     }
 
     /// Runs all complete commands of the input.

@@ -61,6 +61,14 @@ pub(crate) async fn read(
         // The memory of a large value must not stay allocated until the connection ends.
         *input = Vec::new();
     }
+    held.on_input(input.len());
+    let spare = input.capacity() - input.len();
+    if reading.missing_bytes >= LONG_ARGUMENT_BYTES && reading.missing_bytes > spare {
+        // The buffer doubles. A large argument waits once more, for all of its memory.
+        let more = 2 * reading.missing_bytes.min(LARGE_BYTES);
+        held.wait_for_turn(input.len(), more, reading.all_bytes_max)
+            .await;
+    }
     if is_to_fit(input, reading.missing_bytes) {
         held.wait_for_room(reading.missing_bytes, reading.all_bytes_max)
             .await;
@@ -128,6 +136,8 @@ fn is_to_fit(input: &Vec<u8>, missing: usize) -> bool {
 
 /// Enough for a pipeline of small commands, and for an idle connection.
 const READ_BYTES_MIN: usize = 2 * 1024;
+/// From this length on, clients take turns if their arguments do not fit into memory together.
+const LONG_ARGUMENT_BYTES: usize = 4 * 1024;
 /// The largest part of a value to read at once: it takes some hundredths of a millisecond.
 const READ_BYTES_MAX: usize = 128 * 1024;
 const BEHIND_BYTES_MAX: usize = 16 * 1024;

@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use super::reply_queue::Waiting;
+use crate::admission::MeasuredCall;
 use crate::context::NodeContext;
 use quorate_core::model::{NodeTag, RecordRef, lock};
 use quorate_core::wire::{FrameError, Operation, encode};
@@ -235,6 +236,7 @@ fn send(node: &Arc<NodeContext>, to: NodeTag, batch: PeerBatch, lane: Lane) {
         to,
         sent,
         is_timed,
+        measured: node.admission.on_sent(to, lane, operations.bytes(), sent),
         waiting,
     });
     if node
@@ -252,6 +254,8 @@ struct BatchSink {
     sent: Instant,
     /// Whether its duration counts as a sample of the peer's latency.
     is_timed: bool,
+    measured: Option<MeasuredCall>,
+
     waiting: Arc<Vec<Waiting>>,
 }
 
@@ -262,14 +266,18 @@ impl ReplySink for BatchSink {
             to,
             sent,
             is_timed,
+            measured,
             waiting,
         } = *self;
+        let clock = &node.env.clock;
+        let now = clock.monotonic();
+        if let Some(call) = measured {
+            node.on_call_end(call, &reply, now);
+        }
         let Ok(mut response) = reply else {
             waiting.iter().for_each(Waiting::fail);
             return Ok(());
         };
-        let clock = &node.env.clock;
-        let now = clock.monotonic();
         if is_timed {
             let took = now.saturating_duration_since(sent);
             node.contacts.on_answer(to, took, now);

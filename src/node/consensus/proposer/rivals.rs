@@ -90,7 +90,7 @@ impl Proposer {
         behind_at.is_some_and(|outdated| outdated == homes.held())
     }
 
-    /// Whether another home should apply these updates: it keeps preempting this node, and could do so until the deadline.
+    /// Whether another home should apply these updates: this node has met a rival, and is not the first home.
     /// Or too few homes answer: then the coordinator must learn in time that nothing was changed.
     pub(super) fn leaves_to_others(&self, op: &UpdateOp, round: &Round<'_>) -> bool {
         let node = &self.0.node;
@@ -104,7 +104,6 @@ impl Proposer {
         }
         round.is_own
             && op.with_unrecorded_replies().next().is_none()
-            && op.rounds() >= PREEMPTED_MAX
             && liveness.is_preceded(node.hashed(&view, round.key).partition)
     }
 
@@ -180,7 +179,5 @@ impl Rival {
 
 /// A shorter value is fetched within some milliseconds.
 const FETCHED_BYTES_MAX: usize = 1024 * 1024;
-/// Rounds of pauses that double: some ten milliseconds.
-const PREEMPTED_MAX: u32 = 5;
 /// As long as the first pause.
 const PAUSE_AFTER_LOSS: Duration = Duration::from_millis(2);

@@ -1,6 +1,6 @@
 //! Which node proposes the updates of a key. Safety depends on none of this: any node may do it at any time.
 //!
-//! The client's node proposes until it meets another proposer. Then the first home does, until there is a pause.
+//! The client's node proposes until it meets another proposer, whichever of the two wins. Then the first home does, until there is a pause.
 
 use std::collections::HashMap;
 use std::time::Duration;

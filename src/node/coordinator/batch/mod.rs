@@ -23,14 +23,14 @@ use tokio::time::Instant;
 use self::item::{Deferred, ExpireOp, FollowUp, Item, Mode, Op, RetriedRequest, Start};
 use self::outbox::{Expected, Outbox, PeerBatch, Purpose};
 use self::reply::ReplicaReply;
-use super::admission::Admitted;
 use super::retries::Retries;
-use super::{Inner, Outcome, Ran, Request, RequestError};
+use super::{Action, Inner, Outcome, Ran, Request, RequestError};
+use crate::admission::{Admitted, MeasuredCall, of_plain};
 use crate::handoff::Owed;
 use quorate_command::Reply;
 use quorate_core::model::{Millis, NodeTag, PartitionId, Prior, Summary, lock};
 use quorate_core::ring::View;
-use quorate_core::wire::{FrameError, Refusal};
+use quorate_core::wire::{FrameError, RESPONSE_VALUES_BYTES_MAX, Refusal};
 use quorate_env::Now;
 use quorate_net::{CallError, FrameContext, LARGE_BYTES, Lane, ReplySink, Response, time_budget};
 use quorate_protocol::{LeaseCall, QuorumNotMet, ReadOp, WriteSample};
@@ -47,8 +47,6 @@ pub(super) struct Batch {
     timeout: Duration,
     /// It reads a value that is known to be large, and was admitted for that.
     takes_large: bool,
-    /// Its admission as a large request, until its last call has ended.
-    _admitted: Admitted,
     state: Mutex<State>,
     answered: Notify,
 }
@@ -106,26 +104,40 @@ impl Batch {
     /// Runs requests that may be sent together until all have outcomes. Those that found too few
     /// homes connected are retried until the deadline. About `room` bytes of values are held, and
     /// at least one value if that is [`LARGE_BYTES`]; the other reads are deferred.
+    ///
+    /// Returns their admission, for what is left to do. `None`: they were refused.
     pub(super) async fn run(
         shared: &Arc<Inner>,
         requests: Vec<Request>,
         mode: Mode,
         room: usize,
         ran: &mut Ran,
-    ) {
+    ) -> Option<Admitted> {
         let bytes = requests.iter().map(|request| request.action.bytes()).sum();
         let turn = Turn {
             mode,
             bytes,
             takes_large: false,
         };
-        let admission = &shared.admission;
+        let admission = &shared.node.admission;
         shared.wait_for_memory(bytes).await;
-        let small = admission.admit_small(requests.len(), bytes, shared.node.timeout);
-        let Ok(_small) = small.await else {
+        let has_value =
+            |request: &&Request| request.is_read() && !matches!(request.action, Action::Summary);
+        let reads = requests.iter().filter(has_value).count();
+        let mut demand = of_plain(requests.len(), bytes);
+        demand.bytes += admission
+            .expected_bytes(reads)
+            .min(RESPONSE_VALUES_BYTES_MAX);
+        let Ok(admitted) = admission.admit(demand).await else {
             return refuse(requests.len(), ran);
         };
+        let first = ran.outcomes.len();
         Self::run_in_turn(shared, requests, turn, room, ran).await;
+        if reads > 0 {
+            let read = ran.outcomes[first..].iter().map(value_bytes).sum();
+            admission.on_read(reads.saturating_sub(ran.deferred.len()), read);
+        }
+        Some(admitted)
     }
 
     /// The same for one read of a large value, of this length.
@@ -135,13 +147,18 @@ impl Batch {
         mode: Mode,
         bytes: usize,
         ran: &mut Ran,
-    ) {
+    ) -> Option<Admitted> {
         let turn = Turn {
             mode,
             bytes,
             takes_large: true,
         };
+        let demand = of_plain(1, bytes.max(LARGE_BYTES));
+        let Ok(admitted) = shared.node.admission.admit(demand).await else {
+            return refuse(requests.len(), ran);
+        };
         Self::run_in_turn(shared, requests, turn, usize::MAX, ran).await;
+        Some(admitted)
     }
 
     async fn run_in_turn(
@@ -156,9 +173,6 @@ impl Batch {
             bytes,
             takes_large,
         } = turn;
-        let Ok(admitted) = shared.admission.admit(bytes, shared.node.timeout).await else {
-            return refuse(requests.len(), ran);
-        };
         if requests.len() == 1 && room >= LARGE_BYTES {
             // A single value is always read, however long it is.
             room = usize::MAX;
@@ -180,7 +194,6 @@ impl Batch {
                 timeout,
                 takes_large,
                 room,
-                admitted: admitted.clone(),
             };
             let tried = match first_try.take() {
                 Some(requests) => Self::attempt(shared, requests, budget).await,
@@ -252,7 +265,6 @@ impl Batch {
             owed,
             timeout: budget.timeout,
             takes_large: budget.takes_large,
-            _admitted: budget.admitted,
             state: Mutex::new(state),
             answered: Notify::new(),
         });
@@ -375,6 +387,16 @@ impl Batch {
             sent: state.now.monotonic,
             // Replies to hints also wait for a disk.
             is_timed: lane == Lane::Foreground && !has_hints,
+            measured: match has_hints {
+                true => None,
+                false => self.shared.node.admission.on_sent(
+                    to,
+                    lane,
+                    operations.bytes(),
+                    state.now.monotonic,
+                ),
+            },
+
             expected,
             lease: lease.clone(),
         };
@@ -544,6 +566,8 @@ struct CallSink {
     sent: Instant,
     /// Whether its duration counts as a sample of the peer's latency.
     is_timed: bool,
+    measured: Option<MeasuredCall>,
+
     expected: Vec<Expected>,
     lease: Option<LeaseCall>,
 }
@@ -555,11 +579,15 @@ impl ReplySink for CallSink {
             to,
             sent,
             is_timed,
+            measured,
             expected,
             lease,
         } = *self;
         let now = batch.shared.node.env.clock.now();
         let deadline = now.monotonic + batch.timeout;
+        if let Some(call) = measured {
+            batch.shared.node.on_call_end(call, &reply, now.monotonic);
+        }
         if is_timed && reply.is_ok() {
             let took = now.monotonic.saturating_duration_since(sent);
             batch
@@ -623,7 +651,7 @@ struct Turn {
     takes_large: bool,
 }
 
-/// The limits of an attempt, and its admission.
+/// The limits of an attempt.
 struct Budget {
     mode: Mode,
     /// When it starts.
@@ -635,7 +663,6 @@ struct Budget {
     takes_large: bool,
     /// How many bytes of values may be held.
     room: usize,
-    admitted: Admitted,
 }
 
 /// The results of one attempt.
@@ -691,9 +718,10 @@ impl Tried {
 }
 
 /// There are too many requests: nothing was done for these.
-fn refuse(requests: usize, ran: &mut Ran) {
+fn refuse(requests: usize, ran: &mut Ran) -> Option<Admitted> {
     let refused = Outcome::Failed(RequestError::Overloaded);
     ran.outcomes.extend(std::iter::repeat_n(refused, requests));
+    None
 }
 
 fn count_failure(shared: &Inner, is_read: bool) {

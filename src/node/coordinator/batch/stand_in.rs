@@ -110,9 +110,19 @@ impl Batch {
         }
     }
 
-    /// The homes that have not replied are late. `are_absent`: they have timed out.
-    pub(super) fn on_late(&self, state: &mut State, item: usize, are_absent: bool) {
-        for home in 0..self.homes_of(&state.items[item]).len() {
+    /// The homes that have not replied are late, unless they are only `busy`. `are_absent`: they have timed out.
+    pub(super) fn on_late(
+        &self,
+        state: &mut State,
+        item: usize,
+        are_absent: bool,
+        busy: &[NodeTag],
+    ) {
+        for (home, tag) in self.homes_of(&state.items[item]).iter().enumerate() {
+            if busy.contains(tag) {
+                continue;
+            }
+
             self.on_late_home(state, item, home, false);
             if are_absent {
                 self.on_absent(state, item, home);

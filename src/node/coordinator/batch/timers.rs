@@ -44,9 +44,10 @@ impl Batch {
                 return;
             }
             let now = self.shared.node.env.clock.now();
+            let busy = self.shared.node.contacts.working_off(begun, now.monotonic);
             self.with_state(now, deadline, |batch, state| {
                 (0..state.items.len())
-                    .for_each(|item| batch.on_late(state, item, patience.is_zero()));
+                    .for_each(|item| batch.on_late(state, item, patience.is_zero(), &busy));
             });
             let pause = if patience.is_zero() {
                 late_after

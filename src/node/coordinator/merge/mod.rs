@@ -16,6 +16,7 @@ use super::as_update::AsUpdate;
 use super::batch::Batch;
 use super::batch::item::{Deferred, Mode};
 use super::{Action, Coordinator, Inner, Outcome, Ran, Request, RequestError};
+use crate::admission::of_plain;
 use crate::consensus::UpdateError;
 use crate::replica::Merging;
 use quorate_core::model::{DotRange, HlcTime, Kind, Level, NodeTag, Record};
@@ -170,13 +171,11 @@ impl Merger<'_> {
         if bytes >= LONG_COMMAND_BYTES && self.large.is_none() {
             return Err(Stopped::Large(bytes.max(LARGE_BYTES)));
         }
-        let (admission, timeout) = (&inner.admission, inner.node.timeout);
-        let small = admission
-            .admit_small(1, self.large.unwrap_or(bytes), timeout)
-            .await;
-        let _small = small.or(Err(RequestError::Overloaded))?;
-        let large = admission.admit(self.large.unwrap_or(0), timeout).await;
-        let _large = large.or(Err(RequestError::Overloaded))?;
+        let admitted = inner
+            .node
+            .admission
+            .admit(of_plain(1, self.large.unwrap_or(bytes)));
+        let _admitted = admitted.await.or(Err(RequestError::Overloaded))?;
 
         let (shared, key) = (Arc::clone(inner), self.key.clone());
         let intent = self

@@ -302,6 +302,7 @@ impl<'a> Reading<'a> {
             .call(to, lane, self.deadline)
             .in_ring(self.view.version())
             .timed()
+            .measured(true)
             .send_one(operation, read);
         Box::pin(async move {
             match async { called?.await }.await {

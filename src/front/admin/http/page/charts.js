@@ -44,6 +44,7 @@ export function showCharts({ now_ms, started_at_ms, counters, latency, ring }) {
     { title: "Hit ratio", lines: ["hits"], unit: percent, note: "of reads found a value" },
     { title: "Local share", lines: ["local"], unit: percent, note: "of reads stayed here" },
     { title: "Median latency", lines: ["p50", "p99"], unit: microseconds, note: `p99 ${microseconds(recent.p99)}` },
+    { title: "Queueing time", lines: ["queued"], unit: microseconds, note: `admitted ${bytes(recent.admitted)}/s` },
     { title: "Memory", lines: ["memory"], unit: bytes, note: limit },
   ];
   show("period", `figures of the last ${duration(HEADLINE_MS / 1000)}, charts of the last ${duration(span / 1000)}`);
@@ -65,6 +66,8 @@ function between(from, to) {
     local: to.isAlone && lookups > 0 ? 1 : grown("local_reads") / (grown("local_reads") + grown("reads")),
     p50: percentile(0.5, to.latency.bounds_us, counts),
     p99: percentile(0.99, to.latency.bounds_us, counts),
+    queued: grown("admission_wait_us") / Math.max(1, grown("admitted_batches")),
+    admitted: grown("admitted_bytes") / seconds,
     memory: to.memory,
   };
 }

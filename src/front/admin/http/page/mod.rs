@@ -5,6 +5,7 @@ mod verdict;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -113,9 +114,17 @@ fn counters(metrics: &[Metric]) -> BTreeMap<&'static str, u64> {
         "read_misses",
         "reads",
         "local_reads",
+        "admitted_batches",
+        "admitted_bytes",
     ];
     let mut sums = BTreeMap::from(names.map(|name| (name, 0)));
     for metric in metrics {
+        if let ("admission_wait_seconds", MetricValue::Total(seconds)) = (metric.name, metric.value)
+        {
+            let micros = Duration::from_secs_f64(seconds).as_micros();
+            sums.insert("admission_wait_us", micros.try_into().unwrap_or(u64::MAX));
+        }
+
         let MetricValue::Count(count) = metric.value else {
             continue;
         };

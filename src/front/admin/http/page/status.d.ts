@@ -1,7 +1,16 @@
 // The parts of /status.json that the page uses.
 
 type Severity = "ok" | "warning" | "problem";
-type Counter = "requests" | "errors" | "read_hits" | "read_misses" | "reads" | "local_reads";
+type Counter =
+  | "requests"
+  | "errors"
+  | "read_hits"
+  | "read_misses"
+  | "reads"
+  | "local_reads"
+  | "admitted_batches"
+  | "admitted_bytes"
+  | "admission_wait_us";
 
 interface Status {
   started_at_ms: number;

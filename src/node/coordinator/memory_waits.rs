@@ -1,0 +1,105 @@
+//! Slows writes while the memory of this node is nearly used up.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use crate::peers::pace::Pace;
+use crate::replica::Replica;
+use quorate_core::model::MemoryLimit;
+use quorate_env::{Clock, Tasks, trim_memory};
+use quorate_net::LARGE_BYTES;
+
+/// Lets writes wait for memory.
+#[derive(Debug)]
+pub(super) struct MemoryWaits {
+    memory: Arc<MemoryLimit>,
+    /// Of writes, while the memory is nearly used up.
+    slowed: Pace,
+    /// One permit.
+    making_room: Semaphore,
+    clock: Arc<dyn Clock>,
+}
+
+impl MemoryWaits {
+    pub(super) fn new(limit: &Arc<MemoryLimit>, clock: &Arc<dyn Clock>) -> Self {
+        Self {
+            memory: Arc::clone(limit),
+            slowed: Pace::new(0),
+            making_room: Semaphore::new(1),
+            clock: Arc::clone(clock),
+        }
+    }
+
+    /// Waits until the memory of this node allows writes of so many bytes to begin: see [`Self::slowed_until`] and
+    /// [`Self::make_room_ahead`]. It never fails, and takes about a second at most.
+    pub(super) async fn wait_for_memory(&self, bytes: usize, replica: &Replica, tasks: &Tasks) {
+        // Boxed because they are rarely needed.
+        if Self::is_slowed(bytes, replica) {
+            Box::pin(sleep_until(self.slowed_until(bytes))).await;
+        }
+        if bytes >= LARGE_BYTES {
+            let room = self.make_room_ahead(bytes, replica, tasks);
+            let _timed_out = Box::pin(timeout(ROOM_WAIT_MAX, room)).await;
+        }
+    }
+
+    /// Whether writes of so many bytes are slowed, because the memory is nearly used up.
+    pub(super) fn is_slowed(bytes: usize, replica: &Replica) -> bool {
+        bytes >= SLOWED_BYTES_MIN && replica.slows(bytes)
+    }
+
+    /// Until when slowed writes of so many bytes wait. Their copies for a slow peer can grow faster than the memory of
+    /// evicted records is returned.
+    fn slowed_until(&self, bytes: usize) -> Instant {
+        let limit = self.memory.bytes().unwrap_or(u64::MAX);
+        self.slowed.set(limit / SLOWED_PART);
+        let now = self.clock.monotonic();
+        self.slowed.take_within(bytes as u64, now, SLOWED_MAX)
+    }
+
+    /// Evicts records for the copies that are made of a large write, if the spare memory of a full node is too little
+    /// for them. The other homes follow the evictions, so they get room too.
+    async fn make_room_ahead(&self, bytes: usize, replica: &Replica, tasks: &Tasks) {
+        let Some(copies) = self.memory.room_for_copies(bytes) else {
+            return;
+        };
+        // One at a time: each would evict for the same lack.
+        let _alone = self.making_room.acquire().await;
+        if replica.evict_ahead(copies, &*self.clock).await > 0 {
+            // An error means that the node is stopping.
+            let _ended = tasks.offload(trim_memory).await;
+            sleep(MEASURED_WITHIN).await;
+        }
+    }
+}
+
+/// While writes are slowed, this part of the memory limit may be written in a second.
+const SLOWED_PART: u64 = 16;
+/// Less is not worth a timer.
+const SLOWED_BYTES_MIN: usize = 1024;
+const SLOWED_MAX: Duration = Duration::from_millis(100);
+/// Enough to evict a million records.
+const ROOM_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Close to its limit, a node measures its memory every 20 ms.
+const MEASURED_WITHIN: Duration = Duration::from_millis(25);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn slowed_writes_share_a_rate_and_wait_for_a_limited_time() {
+        let limit = Arc::new(MemoryLimit::new(Some(256 << 20)));
+        let clock: Arc<dyn Clock> = Arc::new(quorate_env::SystemClock);
+        let (waits, now) = (MemoryWaits::new(&limit, &clock), clock.monotonic());
+        assert_eq!(
+            waits.slowed_until(1 << 20),
+            now + Duration::from_secs(1) / 16
+        );
+        let last = (0..20).map(|_| waits.slowed_until(1 << 20)).max();
+        assert_eq!(last, Some(now + SLOWED_MAX));
+    }
+}
