@@ -74,9 +74,10 @@ class Cluster:
 
 
 @contextlib.contextmanager
-def cluster(args, count, mib, port=0, wrapper=(), settings=()):
+def cluster(args, count, mib, port=0, wrapper=(), settings=(), proxies=0):
     with tempfile.TemporaryDirectory() as directory:
         options = f"dev --nodes {count} --dir {directory}/c --resp-port {args.port + port} --set max_memory={mib}MiB"
+        options += f" --proxies {proxies}" if proxies else ""
         options += "".join(f" --set {setting}" for setting in settings)
         dev = subprocess.Popen([*wrapper, args.program, *options.split()], stdout=subprocess.PIPE, text=True)
         try:

@@ -4,6 +4,7 @@ mod drains;
 mod hints;
 mod long_replies;
 mod messages;
+mod overload;
 mod overrides;
 mod proxies;
 mod queues;

@@ -1,5 +1,6 @@
 //! The simulated surroundings of the nodes.
 
+pub(crate) mod capacity;
 pub(crate) mod directory;
 pub(crate) mod disk;
 pub(crate) mod faults;

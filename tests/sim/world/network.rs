@@ -20,6 +20,7 @@ use quorate::wire::{
 };
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::capacity::Capacities;
 use crate::breakage::Breakage;
 use crate::broken::{
     Cache, LatestReplies, Sent, Served, broken_call, broken_request, broken_response, broken_serve,
@@ -52,6 +53,8 @@ pub(crate) struct State {
     /// Nodes that are dead for good: nobody has a connection to them.
     dead: BTreeSet<NodeTag>,
     pub(crate) weather: Weather,
+    capacities: Capacities,
+
     pub(crate) breakage: Option<Breakage>,
     /// Versions by the node that sent them first, for breakages of repairs.
     first_sent: BTreeMap<Vec<u8>, NodeTag>,
@@ -144,6 +147,7 @@ impl Network {
             believed_away: BTreeSet::new(),
             dead: BTreeSet::new(),
             weather: Weather::USUAL,
+            capacities: Capacities::default(),
             breakage,
             first_sent: BTreeMap::new(),
             cache: Cache::default(),
@@ -162,6 +166,10 @@ impl Network {
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn capacities(&self) -> Capacities {
+        self.lock().capacities.clone()
     }
 
     /// A node has started.
@@ -314,6 +322,10 @@ impl Network {
         if is_older {
             previous::note(previous::check_request(&request));
         }
+        let capacities = self.capacities();
+        capacities
+            .pass([from, to], lane, false, request.len())
+            .await;
         sleep(there).await;
         self.until_running(to).await;
         if lane == Lane::Bulk && self.lock().is_bulk_lost() {
@@ -340,6 +352,9 @@ impl Network {
         }
         self.lock().count_call(request.len() + response.len());
         let response = self.lock().lose_pages(response);
+        capacities
+            .pass([to, from], lane, true, response.len())
+            .await;
         sleep(back).await;
         self.until_running(from).await;
         if self.lock().is_lost(to, from) {

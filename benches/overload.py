@@ -1,0 +1,130 @@
+"""Goodput and p99 against the offered load, for a ring and for Valkey.
+
+Needs Linux and redis-py. For each size and command, a few clients first find the capacity. Then many clients offer multiples
+of it, each with one request at a time, while a bystander sends `INCR`s of other keys.
+"""
+
+import argparse
+import contextlib
+import subprocess
+import threading
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import redis
+from chart import Row, bar_chart
+from nodes import Load, cluster
+
+# The size of the values, and how many clients overload a server with them.
+CLIENTS = {100: 3_000, 16_000: 3_000, 100_000: 600, 1_000_000: 100}
+FEW_CLIENTS = (8, 50)
+DATA_BYTES = 50_000_000
+
+
+@dataclass(frozen=True)
+class Point:
+    goodput: float
+    p99_ms: float
+    errors: dict[str, int]
+    bystander: str
+
+
+@contextlib.contextmanager
+def bystander(address: str, report: list[str]) -> Iterator[None]:
+    """Sends an `INCR` every 10 ms during the block, and then adds a summary to `report`."""
+    client, is_over = redis.from_url(f"redis://{address}", socket_timeout=60), threading.Event()
+    times: list[float] = []
+    failures: list[redis.RedisError] = []
+
+    def run() -> None:
+        while not is_over.wait(0.01):
+            begun = time.monotonic()
+            try:
+                client.incr(f"bystander:{len(times)}")
+            except redis.RedisError as error:
+                failures.append(error)
+            times.append(time.monotonic() - begun)
+
+    client.ping()
+    thread = threading.Thread(target=run)
+    thread.start()
+    try:
+        yield
+    finally:
+        is_over.set()
+        thread.join()
+    report.append(f"p99 {1000 * sorted(times)[len(times) * 99 // 100]:.0f} ms, {len(failures)} failed")
+
+
+def measure(args: argparse.Namespace, addresses: list[str], options: str) -> Point:
+    report: list[str] = []
+    with bystander(addresses[0], report):
+        result = Load(args.program, addresses, f"{options} --no-populate --warmup 0s").result()
+    return Point(result["goodput"], result["p99_ms"], result["errors"], report[0])
+
+
+def series(args: argparse.Namespace, name: str, addresses: list[str], size: int, command: str) -> list[Point]:
+    """The capacity, and then each multiple of it."""
+    values = f"--value-size {size} --keys {min(100_000, DATA_BYTES // size)}"
+    options = f"{values} --ratio {'1:0' if command == 'GET' else '0:1'}"
+    Load(args.program, addresses, f"{values} --populate --connections 8 --requests 1000 --ratio 1:0").result()
+    tries = [measure(args, addresses, f"{options} --connections {few} --duration 1s") for few in FEW_CLIENTS]
+    points = [max(tries, key=lambda point: point.goodput)]
+    print(f"{name} {command} {size} B: capacity {points[0].goodput:,.0f}/s", flush=True)
+    for factor in args.factors:
+        offered = f"--connections {CLIENTS[size]} --rate {round(factor * points[0].goodput)} --duration {args.seconds}s"
+        point = measure(args, addresses, f"{options} {offered}")
+        share = point.goodput / points[0].goodput
+        print(f"  x{factor:g}: {share:.2f}, p99 {point.p99_ms:.0f} ms, bystander {point.bystander} {point.errors or ''}")
+        points.append(point)
+    return points
+
+
+@contextlib.contextmanager
+def valkey(args: argparse.Namespace) -> Iterator[list[str]]:
+    port = args.port + 50
+    server = subprocess.Popen([args.valkey, "--port", str(port), "--save", ""], stdout=subprocess.PIPE, text=True)
+    try:
+        if server.stdout is None or not any("Ready to accept" in line for line in server.stdout):
+            raise SystemExit(f"{args.valkey} did not start")
+        yield [f"127.0.0.1:{port}"]
+    finally:
+        server.terminate()
+        server.wait()
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("program")
+    parser.add_argument("--valkey", help="a valkey-server to compare with")
+    parser.add_argument("--proxies", type=int, default=0, help="send the load through so many proxies")
+    parser.add_argument("--sizes", type=int, nargs="+", choices=CLIENTS, default=list(CLIENTS))
+    parser.add_argument("--commands", nargs="+", choices=["SET", "GET"], default=["SET", "GET"])
+    parser.add_argument("--factors", type=float, nargs="+", default=[0.5, 2, 10])
+    parser.add_argument("--seconds", type=int, default=10)
+    parser.add_argument("--chart", type=Path, help="write an SVG file")
+    parser.add_argument("--port", type=int, default=17379)
+    args = parser.parse_args(namespace=argparse.Namespace(cgroup=None))
+    rows = []
+    with contextlib.ExitStack() as stack:
+        ring = stack.enter_context(cluster(args, 3, 1024, proxies=args.proxies))
+        targets = {"Quorate": ring.addresses[3:] or ring.addresses}
+        if args.valkey:
+            targets["Valkey"] = stack.enter_context(valkey(args))
+        for size in args.sizes:
+            for command in args.commands:
+                both = [series(args, name, addresses, size, command) for name, addresses in targets.items()]
+                for place, factor in enumerate(args.factors, 1):
+                    shares = [100 * points[place].goodput / points[0].goodput for points in both]
+                    panels = [[points[place].goodput for points in both], shares, [points[place].p99_ms for points in both]]
+                    rows.append(Row(f"{command} of {size:,} bytes", f"{factor:g} x its capacity offered", panels))
+    if args.chart:
+        note = "p99 counts from the time at which a request was due"
+        panels_named = ["requests per second", "% of the capacity", "p99, ms"]
+        args.chart.write_text(bar_chart("Overload", note, list(targets), panels_named, rows))
+
+
+if __name__ == "__main__":
+    main()
