@@ -22,12 +22,47 @@ use quorate_core::wire::{self, FrameError, FrameReader, RequestHeader};
 pub enum Lane {
     /// Requests that a client waits for.
     Foreground,
-    /// The same, from [`LARGE_BYTES`] on.
+    /// Requests of clients whose values have several kilobytes each.
+    Medium,
+    /// Requests of clients, from [`LARGE_BYTES`] on.
     Large,
     /// Background work: repair after the reply to the client, the member table, transfers.
     Bulk,
 }
 
+impl Lane {
+    /// The lane for so many requests of clients, which carry so many bytes in all.
+    #[must_use]
+    pub const fn for_requests(requests: usize, bytes: usize) -> Self {
+        if bytes >= LARGE_BYTES {
+            Self::Large
+        } else if bytes > requests.saturating_mul(MEDIUM_BYTES) {
+            Self::Medium
+        } else {
+            Self::Foreground
+        }
+    }
+
+    /// The lane for a call that moves or rewrites a value of this length. Only large values get the time that the threads for
+    /// background work may need on a busy machine.
+    #[must_use]
+    pub const fn for_value(bytes: usize) -> Self {
+        if bytes >= LARGE_BYTES {
+            Self::Large
+        } else {
+            Self::Medium
+        }
+    }
+
+    /// Whether the time of a call says how quick its peer is, and not how long its values are.
+    #[must_use]
+    pub const fn shows_latency(self) -> bool {
+        matches!(self, Self::Foreground | Self::Medium)
+    }
+}
+
+/// Values beyond this length take several packets, and enough of them would delay probes and small requests.
+const MEDIUM_BYTES: usize = 4 * 1024;
 /// Requests of this size and more use their own lane: sending that much takes about a millisecond
 /// at 1 Gbit/s.
 pub const LARGE_BYTES: usize = 128 * 1024;

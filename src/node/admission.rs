@@ -17,7 +17,7 @@ use crate::peers::pace::Pace;
 use quorate_core::model::{MemoryLimit, MemoryPart, MemoryShare, Metric, NodeTag, lock};
 use quorate_env::{Env, pool_threads};
 use quorate_net::{CallError, LARGE_BYTES, Lane, Response, time_budget};
-use quorate_protocol::{Demand, Gate, GateLoad, Ticket, TimedCall};
+use quorate_protocol::{CallSize, Demand, Gate, GateLoad, Ticket, TimedCall};
 
 /// The admission of one node.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ pub(crate) struct Overloaded;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct MeasuredCall {
     peer: NodeTag,
-    is_large: bool,
+    size: CallSize,
     sent: Instant,
     bytes: usize,
 }
@@ -215,15 +215,16 @@ impl Admission {
         bytes: usize,
         sent: Instant,
     ) -> Option<MeasuredCall> {
-        let is_large = match lane {
-            Lane::Foreground => false,
-            Lane::Large => true,
+        let size = match lane {
+            Lane::Foreground => CallSize::Small,
+            Lane::Medium => CallSize::Medium,
+            Lane::Large => CallSize::Large,
             Lane::Bulk => return None,
         };
-        self.lock().gate.on_sent(peer, is_large, sent);
+        self.lock().gate.on_sent(peer, size, sent);
         Some(MeasuredCall {
             peer,
-            is_large,
+            size,
             sent,
             bytes,
         })
@@ -234,7 +235,7 @@ impl Admission {
         let call = TimedCall {
             peer: call.peer,
             sent: call.sent,
-            is_large: call.is_large,
+            size: call.size,
             transfer: time_budget(Duration::ZERO, call.bytes.saturating_add(bytes)),
         };
         self.lock().gate.on_answer(call, now);

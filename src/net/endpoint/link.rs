@@ -200,7 +200,7 @@ async fn receive_gossip(hub: Arc<Hub>, link: Arc<Link>) {
 async fn open(send: &mut SendStream, lane: Lane) -> Result<(), quinn::WriteError> {
     let (name, priority) = match lane {
         Lane::Foreground => (FOREGROUND, FOREGROUND_PRIORITY),
-        Lane::Large => (LARGE, LARGE_PRIORITY),
+        Lane::Medium | Lane::Large => (LARGE, LARGE_PRIORITY),
         Lane::Bulk => (BULK, BULK_PRIORITY),
     };
     if send.set_priority(priority).is_err() {

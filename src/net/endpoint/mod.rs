@@ -329,7 +329,7 @@ impl Transport for Endpoint {
         let link = link.filter(|link| !link.is_of_other_ring.load(Ordering::Relaxed));
         let link = link.ok_or(CallError::Unreachable)?;
         let second = match lane {
-            Lane::Foreground => None,
+            Lane::Foreground | Lane::Medium => None,
             Lane::Large | Lane::Bulk => self.0.second(&link),
         };
         let queue = second.as_ref().unwrap_or(&link).lane(lane);

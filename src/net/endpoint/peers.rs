@@ -141,7 +141,8 @@ impl Link {
     pub(crate) const fn lane(&self, lane: Lane) -> &Arc<LaneQueue> {
         match lane {
             Lane::Foreground => &self.foreground,
-            Lane::Large => &self.large,
+            // Large frames use the second connection as soon as there is one, which leaves this stream to medium ones.
+            Lane::Medium | Lane::Large => &self.large,
             Lane::Bulk => &self.bulk,
         }
     }

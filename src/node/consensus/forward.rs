@@ -46,13 +46,11 @@ impl Updater {
         };
         let is_short = attempt.updates.changes.iter().all(Change::has_short_reply);
         // Otherwise the reply may be as long as the value.
-        let lane = match operations
-            .bytes()
-            .max(if is_short { 0 } else { attempt.value_bytes })
-        {
-            LARGE_BYTES.. => Lane::Large,
-            _ => Lane::Foreground,
-        };
+        let reply_bytes = if is_short { 0 } else { attempt.value_bytes };
+        let lane = Lane::for_requests(
+            attempt.updates.changes.len(),
+            operations.bytes().max(reply_bytes),
+        );
         let is_on_large = attempt.value_bytes >= LARGE_BYTES;
         let this = Arc::clone(node);
         let read = move |response: &mut Response<'_>| {
@@ -70,7 +68,7 @@ impl Updater {
         let Ok(replied) = called else {
             return CallOutcome::Unreached;
         };
-        if lane == Lane::Foreground && !is_on_large {
+        if lane.shows_latency() && !is_on_large {
             node.contacts.on_sent(home, sent);
         }
         let mut reply = Box::pin(replied);

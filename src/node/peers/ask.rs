@@ -21,7 +21,6 @@ pub struct PeerCall<'a> {
     ring: Option<u64>,
     is_timed: bool,
     is_measured: bool,
-
     is_held: bool,
 }
 
@@ -50,7 +49,7 @@ impl PeerCall<'_> {
 
     /// The peer answers at once, so a call in the foreground shows how fast it is, or that it is silent.
     pub(crate) const fn timed(mut self) -> Self {
-        self.is_timed = matches!(self.lane, Lane::Foreground);
+        self.is_timed = self.lane.shows_latency();
         self
     }
 

@@ -18,10 +18,21 @@ pub struct TimedCall<T> {
     pub peer: NodeTag,
     /// When it was sent.
     pub sent: T,
-    /// It has travelled in the lane of large frames.
-    pub is_large: bool,
+    /// The lane in which it has travelled.
+    pub size: CallSize,
     /// The time that its timeout allows for its bytes.
     pub transfer: Duration,
+}
+
+/// The lanes of calls. Each has a queue of its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CallSize {
+    /// Probes and requests with short values.
+    Small,
+    /// Requests with values of some kilobytes.
+    Medium,
+    /// Large frames.
+    Large,
 }
 
 /// The least delay of some calls.
@@ -127,7 +138,6 @@ impl<T: TimePoint> Delays<T> {
             own,
             sent: call.sent,
             latest,
-
             median: (recent.len() > 1).then(|| recent[(recent.len() - 1) / 2]),
             worst: recent.iter().map(|of| of.late).max().unwrap_or_default(),
         })

@@ -14,7 +14,7 @@ mod window;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-pub use self::delays::TimedCall;
+pub use self::delays::{CallSize, TimedCall};
 use self::window::Window;
 use super::time_point::TimePoint;
 use quorate_core::model::NodeTag;
@@ -165,13 +165,13 @@ impl<T: TimePoint, W> Gate<T, W> {
     }
 
     /// A call was sent whose time will be passed to [`Self::on_answer`].
-    pub fn on_sent(&mut self, peer: NodeTag, is_large: bool, now: T) {
-        self.windows[usize::from(is_large)].on_sent(peer, now);
+    pub fn on_sent(&mut self, peer: NodeTag, size: CallSize, now: T) {
+        self.windows[usize::from(size == CallSize::Large)].on_sent(peer, size, now);
     }
 
     /// A home has answered such a call.
     pub fn on_answer(&mut self, call: TimedCall<T>, now: T) {
-        self.windows[usize::from(call.is_large)].on_answer(call, now);
+        self.windows[usize::from(call.size == CallSize::Large)].on_answer(call, now);
     }
 
     /// Some time has passed.

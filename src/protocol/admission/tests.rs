@@ -37,16 +37,20 @@ impl Load {
         let transfer = SECOND
             * u32::try_from(self.bytes * usize::from(demand.is_large) / 4_096).unwrap()
             / 1_024;
+        let size = match self.bytes {
+            _ if demand.is_large => CallSize::Large,
+            4_096.. => CallSize::Medium,
+            _ => CallSize::Small,
+        };
         let mut gates = Vec::from_iter((0..self.nodes).map(gate));
         for gate in &mut gates {
             for peer in [1, 2, 3].map(NodeTag) {
                 let sent = Duration::ZERO;
-                let is_large = demand.is_large;
                 gate.on_answer(
                     TimedCall {
                         peer,
                         sent,
-                        is_large,
+                        size,
                         transfer,
                     },
                     self.round_trip,
@@ -64,14 +68,28 @@ impl Load {
                 gates.iter_mut().for_each(|gate| gate.on_tick(now));
                 due.extend(0..gates.len());
             }
+            if size == CallSize::Medium && self.nodes < 10 {
+                // Small requests overtake the queue.
+                let sent = now - self.round_trip;
+                for (gate, peer) in gates.iter_mut().zip([1, 2, 3].map(NodeTag)) {
+                    gate.on_answer(
+                        TimedCall {
+                            peer,
+                            sent,
+                            size: CallSize::Small,
+                            transfer,
+                        },
+                        now,
+                    );
+                }
+            }
             while let Some((_, sent, node, ticket)) = calls.pop_front_if(|call| call.0 <= now) {
                 for peer in [1, 2, 3].map(NodeTag) {
-                    let is_large = demand.is_large;
                     gates[node].on_answer(
                         TimedCall {
                             peer,
                             sent,
-                            is_large,
+                            size,
                             transfer,
                         },
                         now,
@@ -87,7 +105,7 @@ impl Load {
             for node in due {
                 let gate = &mut gates[node];
                 while let Some(woken) = gate.next_woken(now, |()| false) {
-                    gate.on_sent(NodeTag(1), demand.is_large, now);
+                    gate.on_sent(NodeTag(1), size, now);
                     free_at = free_at.max(now) + work;
                     calls.push_back((free_at + self.round_trip, now, node, woken.ticket.unwrap()));
                 }
@@ -172,7 +190,7 @@ fn waiting_is_bounded_in_bytes_and_in_time() {
     let (mut gate, now) = (gate(0), Duration::ZERO);
     let large = demand((64 << 20) - REQUEST_BYTES);
     gate.try_enter(large, now).unwrap();
-    gate.on_sent(NodeTag(1), true, now);
+    gate.on_sent(NodeTag(1), CallSize::Large, now);
     let waiting = (0..).take_while(|_| gate.wait(large, (), now).is_ok());
     assert_eq!(waiting.count(), 16);
     assert!(gate.next_woken(29 * SECOND, |()| false).is_none());

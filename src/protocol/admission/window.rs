@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
 
-use super::delays::{Delays, INTERVAL, Reading, TimedCall};
+use super::delays::{CallSize, Delays, INTERVAL, Reading, TimedCall};
 use crate::time_point::TimePoint;
 use quorate_core::model::NodeTag;
 
-/// The window for one lane of calls.
+/// The window for small and medium calls, or for large ones.
 #[derive(Debug)]
 pub(super) struct Window<T> {
     bytes: usize,
@@ -23,15 +23,16 @@ pub(super) struct Window<T> {
     /// It doubles only up to here, because twice as much has been too much.
     doubles_to: usize,
     timeout: Duration,
-    delays: Delays<T>,
+    /// Of small calls, and of the others.
+    delays: [Delays<T>; 2],
     /// When it was last adjusted, and what has happened since.
     adjusted: T,
     since: Usage,
     /// What happened in the period before.
     before: Usage,
 
-    /// When the last call was sent to each home that has not answered it.
-    awaited: BTreeMap<NodeTag, T>,
+    /// When the last call was sent to each home in each lane, if it has not answered it.
+    awaited: BTreeMap<(CallSize, NodeTag), T>,
     /// When the last answer came.
     answered: T,
 
@@ -58,18 +59,14 @@ impl<T: TimePoint> Window<T> {
             bytes: FIRST_BYTES,
             bytes_max: usize::MAX,
             doubles_to: usize::MAX,
-
             timeout,
-            delays: Delays::new(timeout),
+            delays: [(); 2].map(|()| Delays::new(timeout)),
             adjusted: now,
             since: Usage::default(),
             before: Usage::default(),
-
             awaited: BTreeMap::new(),
             answered: now,
-
             pause: Duration::ZERO,
-
             paused_until: now,
             relief: Duration::ZERO,
             phase: seed,
@@ -111,21 +108,32 @@ impl<T: TimePoint> Window<T> {
         }
     }
 
-    pub(super) fn on_sent(&mut self, peer: NodeTag, now: T) {
-        self.awaited.insert(peer, now);
+    pub(super) fn on_sent(&mut self, peer: NodeTag, size: CallSize, now: T) {
+        self.awaited.insert((size, peer), now);
     }
 
     pub(super) fn on_answer(&mut self, call: TimedCall<T>, now: T) {
         self.answered = now;
-        if let Entry::Occupied(last) = self.awaited.entry(call.peer)
+        if let Entry::Occupied(last) = self.awaited.entry((call.size, call.peer))
             && *last.get() <= call.sent
         {
             last.remove();
         }
-        let reading = self
-            .delays
-            .on_answer(call, self.round_trip_max(), self.memory(), now);
-        if let Some(reading) = reading.filter(|reading| reading.sent >= self.adjusted) {
+        let is_small = call.size == CallSize::Small;
+        let round_trip_max = self.round_trip_max();
+        let memory = self.memory();
+        let reading =
+            self.delays[usize::from(!is_small)].on_answer(call, round_trip_max, memory, now);
+        let Some(reading) = reading.filter(|reading| reading.sent >= self.adjusted) else {
+            return;
+        };
+        // Small calls overtake medium ones, so their answers say nothing about the queue of those.
+        let has_overtaken = is_small
+            && self
+                .awaited
+                .iter()
+                .any(|((size, _), sent)| *size != CallSize::Small && now - *sent < self.timeout);
+        if !has_overtaken || reading.own.queued > self.target() {
             self.on_reading(reading, now);
         }
     }
@@ -142,7 +150,8 @@ impl<T: TimePoint> Window<T> {
     }
 
     fn on_reading(&mut self, reading: Reading<T>, now: T) {
-        let (target, danger) = (self.timeout / 32, self.timeout / 8);
+        let target = self.target();
+        let danger = self.timeout / 8;
         let Reading { own, worst, .. } = reading;
         let median = reading.median.unwrap_or(own);
         let recent = median.queued.max(reading.latest);
@@ -196,6 +205,11 @@ impl<T: TimePoint> Window<T> {
         self.doubles_to = used / 2;
         let sixteenths = (16 * target.as_micros() / delay.as_micros().max(1)).clamp(4, 14);
         used / 16 * usize::try_from(sixteenths).unwrap_or(4)
+    }
+
+    /// The queueing delay that keeps the homes busy.
+    fn target(&self) -> Duration {
+        self.timeout / 32
     }
 
     fn doubled(&self) -> usize {

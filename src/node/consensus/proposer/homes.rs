@@ -205,6 +205,7 @@ impl<'a> Homes<'a> {
         &self,
         home: usize,
         ballot: Version,
+        bytes: usize,
         deadline: Instant,
         queue: &ReplyQueue,
     ) {
@@ -218,7 +219,7 @@ impl<'a> Homes<'a> {
                 self.node,
                 Call {
                     to: tag,
-                    lane: Lane::Large,
+                    lane: Lane::for_value(bytes),
                     deadline,
                 },
                 frame(&read, &NO_VALUE),

@@ -103,7 +103,7 @@ impl Outgoing {
             let lane = if is_short {
                 Lane::Foreground
             } else {
-                Lane::Large
+                Lane::for_value(result.proposed.record.value_bytes())
             };
             let waiting = Waiting {
                 hook: Some(Arc::new(delivery)),
@@ -332,7 +332,7 @@ impl Delivery {
             node,
             Call {
                 to: self.to,
-                lane: Lane::Large,
+                lane: Lane::for_value(record.value_bytes()),
                 deadline,
             },
             operations,

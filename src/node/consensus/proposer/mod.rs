@@ -778,7 +778,9 @@ impl Proposer {
         if !round.homes.is_own(home) {
             round.extend(bytes);
         }
-        round.homes.fetch(home, ballot, round.end, &round.replies);
+        round
+            .homes
+            .fetch(home, ballot, bytes, round.end, &round.replies);
     }
 
     /// Fetches the value that this home has promised with from another home.

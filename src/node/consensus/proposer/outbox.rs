@@ -255,7 +255,6 @@ struct BatchSink {
     /// Whether its duration counts as a sample of the peer's latency.
     is_timed: bool,
     measured: Option<MeasuredCall>,
-
     waiting: Arc<Vec<Waiting>>,
 }
 

@@ -47,6 +47,8 @@ pub(super) struct Batch {
     timeout: Duration,
     /// It reads a value that is known to be large, and was admitted for that.
     takes_large: bool,
+    /// Its values do not travel in the foreground lane, so later requests may overtake it.
+    is_bulk: bool,
     state: Mutex<State>,
     answered: Notify,
 }
@@ -114,11 +116,6 @@ impl Batch {
         ran: &mut Ran,
     ) -> Option<Admitted> {
         let bytes = requests.iter().map(|request| request.action.bytes()).sum();
-        let turn = Turn {
-            mode,
-            bytes,
-            takes_large: false,
-        };
         let admission = &shared.node.admission;
         shared.wait_for_memory(bytes).await;
         let has_value =
@@ -130,6 +127,12 @@ impl Batch {
             .min(RESPONSE_VALUES_BYTES_MAX);
         let Ok(admitted) = admission.admit(demand).await else {
             return refuse(requests.len(), ran);
+        };
+        let turn = Turn {
+            mode,
+            bytes,
+            lane: Lane::for_requests(requests.len(), demand.bytes),
+            takes_large: false,
         };
         let first = ran.outcomes.len();
         Self::run_in_turn(shared, requests, turn, room, ran).await;
@@ -151,6 +154,7 @@ impl Batch {
         let turn = Turn {
             mode,
             bytes,
+            lane: Lane::Large,
             takes_large: true,
         };
         let demand = of_plain(1, bytes.max(LARGE_BYTES));
@@ -171,6 +175,7 @@ impl Batch {
         let Turn {
             mode,
             bytes,
+            lane,
             takes_large,
         } = turn;
         if requests.len() == 1 && room >= LARGE_BYTES {
@@ -192,6 +197,7 @@ impl Batch {
                 bytes,
                 deadline: retries.deadline(),
                 timeout,
+                lane,
                 takes_large,
                 room,
             };
@@ -255,6 +261,9 @@ impl Batch {
             outbox: Outbox::for_about(
                 unanswered,
                 if budget.takes_large { 0 } else { budget.bytes },
+                budget.lane != Lane::Foreground
+                    && budget.bytes < LARGE_BYTES
+                    && !budget.takes_large,
             ),
             room: Room::of(budget.room),
         };
@@ -265,6 +274,7 @@ impl Batch {
             owed,
             timeout: budget.timeout,
             takes_large: budget.takes_large,
+            is_bulk: budget.lane != Lane::Foreground,
             state: Mutex::new(state),
             answered: Notify::new(),
         });
@@ -386,7 +396,7 @@ impl Batch {
             to,
             sent: state.now.monotonic,
             // Replies to hints also wait for a disk.
-            is_timed: lane == Lane::Foreground && !has_hints,
+            is_timed: lane.shows_latency() && !has_hints,
             measured: match has_hints {
                 true => None,
                 false => self.shared.node.admission.on_sent(
@@ -396,7 +406,6 @@ impl Batch {
                     state.now.monotonic,
                 ),
             },
-
             expected,
             lease: lease.clone(),
         };
@@ -567,7 +576,6 @@ struct CallSink {
     /// Whether its duration counts as a sample of the peer's latency.
     is_timed: bool,
     measured: Option<MeasuredCall>,
-
     expected: Vec<Expected>,
     lease: Option<LeaseCall>,
 }
@@ -648,6 +656,8 @@ impl ReplySink for CallSink {
 struct Turn {
     mode: Mode,
     bytes: usize,
+    /// The lane that their values and expected replies call for.
+    lane: Lane,
     takes_large: bool,
 }
 
@@ -660,6 +670,7 @@ struct Budget {
     bytes: usize,
     deadline: Instant,
     timeout: Duration,
+    lane: Lane,
     takes_large: bool,
     /// How many bytes of values may be held.
     room: usize,

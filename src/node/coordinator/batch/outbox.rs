@@ -53,6 +53,8 @@ pub(crate) struct PeerBatch {
     pub(super) has_hints: bool,
     /// It contains one operation, which has a large value or may have a large reply.
     is_large: bool,
+    /// Its requests send or expect values that are too long for the foreground lane.
+    is_medium: bool,
     pub(crate) operations: Operations,
     pub(super) expected: Vec<Expected>,
     /// The request for leases that ends the frame.
@@ -65,6 +67,7 @@ impl PeerBatch {
             _ if !self.is_urgent => Lane::Bulk,
             _ if self.is_large => Lane::Large,
             LARGE_BYTES.. => Lane::Large,
+            _ if self.is_medium => Lane::Medium,
             _ => Lane::Foreground,
         }
     }
@@ -80,15 +83,18 @@ pub(crate) struct Outbox {
     pub(crate) own: Own,
     /// How many operations, and bytes of values, the first batches are likely to contain.
     expected: (usize, usize),
+    /// See [`PeerBatch::is_medium`].
+    is_medium: bool,
 }
 
 impl Outbox {
     /// Reserves space for this many operations, and bytes of values, in the first batches.
-    pub(super) fn for_about(operations: usize, bytes: usize) -> Self {
+    pub(super) fn for_about(operations: usize, bytes: usize, is_medium: bool) -> Self {
         Self {
             batches: Vec::new(),
             own: Own::default(),
             expected: (operations, bytes),
+            is_medium,
         }
     }
 
@@ -158,6 +164,7 @@ impl Outbox {
                     is_urgent,
                     has_hints,
                     is_large,
+                    is_medium: self.is_medium,
                     operations,
                     lease: None,
                     expected: Vec::with_capacity(if is_large { 1 } else { count }),

@@ -44,7 +44,9 @@ impl Batch {
                 return;
             }
             let now = self.shared.node.env.clock.now();
-            let busy = self.shared.node.contacts.working_off(begun, now.monotonic);
+            // An answer to a later request does not show that bulk data was lost.
+            let before = if self.is_bulk { now.monotonic } else { begun };
+            let busy = self.shared.node.contacts.working_off(before, now.monotonic);
             self.with_state(now, deadline, |batch, state| {
                 (0..state.items.len())
                     .for_each(|item| batch.on_late(state, item, patience.is_zero(), &busy));
