@@ -49,6 +49,8 @@ mod operation;
 #[path = "../oracle/mod.rs"]
 mod oracle;
 #[cfg(test)]
+mod overload;
+#[cfg(test)]
 mod page;
 #[cfg(test)]
 mod relay;

@@ -65,7 +65,7 @@ fn assert_keeps_its_goodput(capacity: Capacity, bytes: usize, clients: usize, ha
         }
         let (peak, (goodput, longest)) = (results[0].0, results[1]);
         assert!(
-            goodput > 0.8 * peak && longest < SECOND / 2,
+            goodput > 0.8 * peak && longest < SECOND / 4,
             "{bytes} bytes: {results:?}"
         );
         assert_eq!((ring.epoch(), ring.cluster().hints()), (epoch, 0));
@@ -132,6 +132,66 @@ fn a_slow_writer_gets_its_turn_beside_a_quick_one() {
             };
             tokio::join!(biased; Box::pin(quick), Box::pin(slow));
         }
+    });
+}
+
+#[test]
+#[ignore = "slow without optimisation"]
+fn busy_members_stay_in_a_ring_that_continues_and_a_dead_one_is_removed() {
+    const SETTINGS: &[&str] = &[
+        "request_timeout=1s",
+        "on_loss=continue",
+        "auto_remove_after=10s",
+    ];
+    with_ring(0, 4, SETTINGS, async |ring| {
+        ring.write_keys(0, "kept").await;
+        limit(
+            &ring,
+            Capacity {
+                link: 500_000,
+                processor: 500_000,
+            },
+        );
+        let connect = |number: usize| ring.listen(ring.proxies[number % 2], "PING");
+        let clients = join_all((0..300).map(connect)).await;
+        let epoch = ring.epoch();
+        let kill = async {
+            sleep(40 * SECOND).await;
+            assert_eq!((ring.epoch(), ring.cluster().hints()), (epoch, 0));
+            ring.cluster_mut().crash(3);
+            sleep(30 * SECOND).await;
+            assert!(ring.epoch() > epoch, "the dead member was not noticed");
+        };
+        let flood = flood(&ring, clients, 8_000, 70 * SECOND);
+        tokio::join!(biased; Box::pin(flood), Box::pin(kill));
+        ring.assert_keys(0, "kept").await;
+    });
+}
+
+#[test]
+fn a_far_member_that_reads_does_not_slow_the_writes_of_near_ones() {
+    with_ring(0, 3, SETTINGS, async |ring| {
+        let one_way = SECOND * 15 / 1_000;
+        for near in [0, 1] {
+            let cluster = ring.cluster();
+            cluster
+                .network
+                .set_delay(cluster.tag(near), cluster.tag(2), one_way);
+            cluster
+                .network
+                .set_delay(cluster.tag(2), cluster.tag(near), one_way);
+        }
+        let mut times = Vec::new();
+        for round in 0..100 {
+            let begun = now();
+            ring.must(0, &format!("SET k {round}")).await;
+            times.push(now() - begun);
+            for _ in 0..5 {
+                assert_eq!(ring.must(2, "GET k").await, round.to_string());
+            }
+        }
+        times.sort_unstable();
+        assert!(times[90] < 2 * one_way, "{times:?}");
     });
 }
 

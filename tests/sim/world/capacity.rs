@@ -39,6 +39,10 @@ impl Capacities {
         lock(&self.0).nodes.insert(node, capacity);
     }
 
+    pub(crate) fn lift(&self, node: NodeTag) {
+        lock(&self.0).nodes.remove(&node);
+    }
+
     /// Waits while a frame is sent and processed. The frames of a stream follow each other, and streams take turns.
     pub(super) async fn pass(
         &self,

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, Memory, now};
 use crate::scenario::Scenario;
+use crate::world::capacity::Capacity;
 use crate::world::network::Weather;
 
 /// A kind of fault.
@@ -37,10 +38,11 @@ pub(crate) enum Fault {
     DiskLosesWrite,
     ClockWrongAtStart,
     ClockStill,
+    Overload,
 }
 
 impl Fault {
-    pub(crate) const ALL: [Self; 21] = [
+    pub(crate) const ALL: [Self; 22] = [
         Self::CutOneWay,
         Self::CutBothWays,
         Self::Isolate,
@@ -62,6 +64,7 @@ impl Fault {
         Self::DiskLosesWrite,
         Self::ClockWrongAtStart,
         Self::ClockStill,
+        Self::Overload,
     ];
 
     pub(crate) const fn loses_memory(self) -> bool {
@@ -126,6 +129,7 @@ enum Undo {
     Clock(usize),
     Standstill(usize),
     Slow(usize),
+    Capacity(usize),
     Weather,
     Disk(usize),
 }
@@ -371,6 +375,22 @@ impl Faults {
                 cluster.network.set_slow(cluster.tag(one), slow);
                 cure(Undo::Slow(one));
             }
+            Fault::Overload => {
+                // From 20 to 200 frames a second, which is less than the clients of a run ask for.
+                let rate = u32::try_from(10_000 + self.rng.next_u64() % 90_000).unwrap();
+                let capacity = match self.rng.next_u64() % 2 {
+                    0 => Capacity {
+                        link: rate,
+                        processor: u32::MAX,
+                    },
+                    _ => Capacity {
+                        link: u32::MAX,
+                        processor: rate,
+                    },
+                };
+                cluster.network.capacities().set(cluster.tag(one), capacity);
+                cure(Undo::Capacity(one));
+            }
             Fault::Loss | Fault::Duplication | Fault::Reordering => {
                 let mut state = cluster.network.lock();
                 let weather = &mut state.weather;
@@ -404,6 +424,7 @@ impl Faults {
             Undo::Clock(node) => cluster.nodes[node].clock.set_offset(0),
             Undo::Standstill(node) => cluster.nodes[node].clock.set_still(false),
             Undo::Slow(node) => cluster.network.set_slow(cluster.tag(node), Duration::ZERO),
+            Undo::Capacity(node) => cluster.network.capacities().lift(cluster.tag(node)),
             Undo::Disk(node) => cluster.nodes[node].disk.set_failing(false),
             Undo::Weather => cluster.network.lock().weather = Weather::USUAL,
         }

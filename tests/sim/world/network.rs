@@ -628,6 +628,13 @@ impl Dialler for SimTransport {
 }
 
 impl Transport for SimTransport {
+    fn round_trip(&self, to: NodeTag) -> Option<Duration> {
+        let state = self.network.lock();
+        let delay = |link| state.slow_links.get(&link).copied().unwrap_or_default();
+        let usual = Duration::from_millis(2 * state.weather.delay_ms);
+        Some(usual + delay((self.from, to)) + delay((to, self.from)))
+    }
+
     fn call(
         &self,
         to: NodeTag,

@@ -1,0 +1,50 @@
+//! More than a node can take makes clients wait, or gets an error that names the limit.
+
+use redis::{Commands, RedisResult};
+
+use crate::common::{Cluster, FEW_PARTITIONS, json};
+
+#[test]
+#[ignore = "slow: real processes"]
+fn hundreds_of_clients_with_long_values_get_no_error() {
+    let cluster = Cluster::start_for_all_load(3, &[FEW_PARTITIONS, "max_memory=256MiB"]);
+    let targets = Vec::from_iter(cluster.nodes.iter().map(|node| node.resp.as_str())).join(",");
+    // Several clients write each key, so some writes collide and are repeated as updates.
+    for (bytes, clients, keys) in [(100_000, 600, 200), (16_000, 900, 400)] {
+        let load = format!(
+            "bench --json --no-populate --warmup 0s --duration 3s --ratio 0:1 --keys {keys} --value-size {bytes} \
+             --connections {clients} --target {targets}"
+        );
+        let report = &json(&Vec::from_iter(load.split_whitespace())).unwrap()["targets"][0];
+        assert_eq!(report["failed"], 0, "{report}");
+    }
+    let admitted = cluster.metric(0, "admitted_batches_total");
+    assert!(admitted > Some(0), "{admitted:?}");
+    for node in 0..3 {
+        assert!(!cluster.log(node).contains("no response"), "n{node}");
+    }
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn a_command_with_too_many_arguments_gets_an_error_that_names_the_setting() {
+    let push = |cluster: &Cluster, count: usize| -> RedisResult<usize> {
+        cluster.connect(0).rpush("list", vec![1; count])
+    };
+    for (limits, setting) in [
+        (
+            ["max_memory=256MiB", "client_input_bytes_max=1GiB"],
+            "max_memory",
+        ),
+        (
+            ["max_memory=4GiB", "client_input_bytes_max=64MiB"],
+            "client_input_bytes_max",
+        ),
+    ] {
+        let cluster = Cluster::start(1, &limits);
+        let error = push(&cluster, 1_000_000).unwrap_err().to_string();
+        assert!(error.contains(&format!("{setting})")), "{error}");
+    }
+    let cluster = Cluster::start(1, &["max_memory=1GiB"]);
+    assert_eq!(push(&cluster, 300_000).unwrap(), 300_000);
+}
