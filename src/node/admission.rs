@@ -12,12 +12,11 @@ use thiserror::Error;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use crate::context::NodeContext;
 use crate::peers::pace::Pace;
 use quorate_core::model::{MemoryLimit, MemoryPart, MemoryShare, Metric, NodeTag, lock};
 use quorate_env::{Env, pool_threads};
-use quorate_net::{CallError, LARGE_BYTES, Lane, Response, time_budget};
-use quorate_protocol::{CallSize, Demand, Gate, GateLoad, Ticket, TimedCall};
+use quorate_net::{LARGE_BYTES, Lane, time_budget};
+use quorate_protocol::{CallSize, Demand, Gate, GateLoad, GateTicket, TimedCall};
 
 /// The admission of one node.
 #[derive(Debug)]
@@ -26,7 +25,7 @@ pub struct Admission {
     state: Mutex<State>,
     /// About how many bytes a read has returned lately.
     read_bytes: AtomicUsize,
-    is_probing: AtomicBool,
+    pub(crate) is_probing: AtomicBool,
     /// Of refused batches.
     refusals: Pace,
     refused: AtomicU64,
@@ -52,7 +51,7 @@ type Waker = oneshot::Sender<Result<Admitted, Overloaded>>;
 #[derive(Debug)]
 pub(crate) struct Admitted {
     of: Arc<Admission>,
-    ticket: Ticket,
+    ticket: GateTicket,
     /// When their timeout begins.
     pub(crate) at: Instant,
 }
@@ -65,10 +64,10 @@ pub(crate) struct Overloaded;
 /// A call whose time tells the admission how busy a home is.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct MeasuredCall {
-    peer: NodeTag,
+    pub(crate) peer: NodeTag,
     size: CallSize,
     sent: Instant,
-    bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 /// The demand of reads and plain writes whose values have so many bytes.
@@ -146,7 +145,7 @@ impl Admission {
         Err(Box::pin(async { turn.await.unwrap_or(Err(Overloaded)) }))
     }
 
-    fn admitted(self: &Arc<Self>, state: &mut State, ticket: Ticket, at: Instant) -> Admitted {
+    fn admitted(self: &Arc<Self>, state: &mut State, ticket: GateTicket, at: Instant) -> Admitted {
         state.batches += 1;
         state.bytes = state.bytes.wrapping_add(ticket.cost() as u64);
         Admitted {
@@ -308,38 +307,6 @@ impl Admission {
     }
 }
 
-impl NodeContext {
-    /// Tells the admission how a call has ended.
-    pub(crate) fn on_call_end(
-        &self,
-        call: MeasuredCall,
-        reply: &Result<Response<'_>, CallError>,
-        now: Instant,
-    ) {
-        match reply {
-            Ok(response) => self.admission.on_answer(call, response.frame.len(), now),
-            Err(CallError::TimedOut) if call.bytes >= QUEUED_BYTES_MIN => {
-                self.on_timeout(call, now);
-            }
-            Err(_) => {}
-        }
-    }
-
-    /// A call has timed out. If its peer is still there, it has waited in a queue.
-    fn on_timeout(&self, call: MeasuredCall, now: Instant) {
-        if self.admission.is_probing.swap(true, Ordering::AcqRel) {
-            return;
-        }
-        let (admission, probe) = (Arc::clone(&self.admission), self.probe(call.peer));
-        self.env.tasks.spawn(async move {
-            if probe.await {
-                admission.on_answer(call, 0, now);
-            }
-            admission.is_probing.store(false, Ordering::Release);
-        });
-    }
-}
-
 impl Drop for Admitted {
     fn drop(&mut self) {
         let now = self.of.env.clock.monotonic();
@@ -357,8 +324,6 @@ const BYTES_PER_PROCESSOR: usize = 2 * 1024 * 1024;
 const TICK: Duration = Duration::from_millis(10);
 const LONG_WAIT: Duration = Duration::from_millis(100);
 const READ_BYTES_STEP: usize = 16;
-/// Shorter calls do not fill a queue for as long as a timeout.
-const QUEUED_BYTES_MIN: usize = 2 * 1024;
 /// Refused batches per second. Each costs about a hundred microseconds, because nothing of its connection is in the
 /// processor's cache any more.
 const REFUSALS_PER_PROCESSOR_S: u64 = 100;

@@ -31,7 +31,7 @@ mod waiting;
 mod watch;
 mod write;
 
-pub use admission::{CallSize, Demand, Gate, GateLoad, Ticket, TimedCall, TooMuchWaits, Woken};
+pub use admission::{CallSize, Demand, Gate, GateLoad, GateTicket, TimedCall, TooMuchWaits, Woken};
 pub use agreement::{Agreement, PeerAgreement};
 pub use caspaxos::differences::DifferenceLog;
 pub use caspaxos::{

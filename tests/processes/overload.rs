@@ -18,7 +18,7 @@ fn hundreds_of_clients_with_long_values_get_no_error() {
         let report = &json(&Vec::from_iter(load.split_whitespace())).unwrap()["targets"][0];
         assert_eq!(report["failed"], 0, "{report}");
     }
-    let admitted = cluster.metric(0, "admitted_batches_total");
+    let admitted = cluster.metric(0, "quorate_admitted_batches_total");
     assert!(admitted > Some(0), "{admitted:?}");
     for node in 0..3 {
         assert!(!cluster.log(node).contains("no response"), "n{node}");

@@ -8,6 +8,7 @@ pub mod hedging;
 pub(crate) mod joint;
 pub mod neighbours;
 pub mod pace;
+mod queueing;
 pub(crate) mod ring_wait;
 mod silence;
 pub mod uses;

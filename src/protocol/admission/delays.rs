@@ -59,7 +59,7 @@ pub(super) struct Reading<T> {
 
 /// The delays of all homes that have answered lately.
 #[derive(Debug)]
-pub(super) struct Delays<T> {
+pub(super) struct PeerDelays<T> {
     peers: BTreeMap<NodeTag, Peer<T>>,
     timeout: Duration,
 }
@@ -75,7 +75,7 @@ struct Peer<T> {
     least: Option<Delay>,
 }
 
-impl<T: TimePoint> Delays<T> {
+impl<T: TimePoint> PeerDelays<T> {
     pub(super) const fn new(timeout: Duration) -> Self {
         Self {
             peers: BTreeMap::new(),

@@ -44,7 +44,7 @@ pub struct Demand {
 
 /// A batch in flight. It must be given to [`Gate::leave`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Ticket {
+pub struct GateTicket {
     line: usize,
     cost: usize,
 }
@@ -59,7 +59,7 @@ pub struct Woken<W> {
     /// Wakes the batch.
     pub waker: W,
     /// `None`: it has waited for too long, and is refused.
-    pub ticket: Option<Ticket>,
+    pub ticket: Option<GateTicket>,
     /// For how long it has waited.
     pub waited: Duration,
 }
@@ -89,7 +89,7 @@ struct Waiting<T, W> {
 }
 
 impl Demand {
-    const fn ticket(self) -> Ticket {
+    const fn ticket(self) -> GateTicket {
         let cost = self
             .bytes
             .saturating_add(self.requests.saturating_mul(REQUEST_BYTES));
@@ -98,14 +98,14 @@ impl Demand {
             ..=SMALL_BYTES_MAX => SMALL,
             _ => MEDIUM,
         };
-        Ticket {
+        GateTicket {
             line: 2 * size + self.is_update as usize,
             cost,
         }
     }
 }
 
-impl Ticket {
+impl GateTicket {
     /// The bytes that it stands for.
     #[must_use]
     pub const fn cost(self) -> usize {
@@ -134,14 +134,14 @@ impl<T: TimePoint, W> Gate<T, W> {
     }
 
     /// Admits a batch, if it need not wait.
-    pub fn try_enter(&mut self, demand: Demand, now: T) -> Option<Ticket> {
+    pub fn try_enter(&mut self, demand: Demand, now: T) -> Option<GateTicket> {
         let ticket = demand.ticket();
         (self.lines[ticket.line].waiting.is_empty() && self.take(ticket, now)).then_some(ticket)
     }
 
     /// Puts a batch at the end of its line. While any waits, the driver must call [`Self::on_tick`] regularly.
     pub fn wait(&mut self, demand: Demand, waker: W, now: T) -> Result<(), TooMuchWaits> {
-        let Ticket { line, cost } = demand.ticket();
+        let GateTicket { line, cost } = demand.ticket();
         let waiting = &mut self.lines[line].waiting;
         // The first one of a line may always wait, or else large batches could shut out small ones.
         if !waiting.is_empty() && self.waiting_bytes.saturating_add(cost) > WAITING_BYTES_MAX {
@@ -157,7 +157,7 @@ impl<T: TimePoint, W> Gate<T, W> {
     }
 
     /// A batch has ended.
-    pub fn leave(&mut self, ticket: Ticket, now: T) {
+    pub fn leave(&mut self, ticket: GateTicket, now: T) {
         self.lines[ticket.line].in_flight -= ticket.cost;
         if ticket.line / 2 != SMALL {
             self.window(ticket.line).on_bulk_end(now);
@@ -186,7 +186,7 @@ impl<T: TimePoint, W> Gate<T, W> {
         }
         for line in 0..LINES {
             while let Some(first) = self.lines[line].waiting.front() {
-                let ticket = Ticket {
+                let ticket = GateTicket {
                     line,
                     cost: first.cost,
                 };
@@ -222,7 +222,7 @@ impl<T: TimePoint, W> Gate<T, W> {
         }
     }
 
-    fn take(&mut self, ticket: Ticket, now: T) -> bool {
+    fn take(&mut self, ticket: GateTicket, now: T) -> bool {
         let in_flight = self.lines[ticket.line].in_flight;
         let is_bulk = ticket.line / 2 != SMALL;
         let fits = self

@@ -12,6 +12,14 @@ fn demand(bytes: usize) -> Demand {
     }
 }
 
+fn size_of_call(demand: Demand) -> CallSize {
+    match demand.bytes {
+        _ if demand.is_large => CallSize::Large,
+        4_096.. => CallSize::Medium,
+        _ => CallSize::Small,
+    }
+}
+
 fn gate(seed: u64) -> Gate<Duration, ()> {
     Gate::new(
         SECOND,
@@ -37,15 +45,10 @@ impl Load {
         let transfer = SECOND
             * u32::try_from(self.bytes * usize::from(demand.is_large) / 4_096).unwrap()
             / 1_024;
-        let size = match self.bytes {
-            _ if demand.is_large => CallSize::Large,
-            4_096.. => CallSize::Medium,
-            _ => CallSize::Small,
-        };
-        let mut gates = Vec::from_iter((0..self.nodes).map(gate));
-        for gate in &mut gates {
+        let size = size_of_call(demand);
+
+        let answer = |gate: &mut Gate<Duration, ()>, sent, now| {
             for peer in [1, 2, 3].map(NodeTag) {
-                let sent = Duration::ZERO;
                 gate.on_answer(
                     TimedCall {
                         peer,
@@ -53,12 +56,16 @@ impl Load {
                         size,
                         transfer,
                     },
-                    self.round_trip,
+                    now,
                 );
             }
+        };
+        let mut gates = Vec::from_iter((0..self.nodes).map(gate));
+        for gate in &mut gates {
+            answer(gate, Duration::ZERO, self.round_trip);
             (0..self.clients).for_each(|_| gate.wait(demand, (), self.round_trip).unwrap());
         }
-        let mut calls = VecDeque::<(Duration, Duration, usize, Ticket)>::new();
+        let mut calls = VecDeque::<(Duration, Duration, usize, GateTicket)>::new();
         let (mut now, mut free_at) = (self.round_trip, Duration::ZERO);
         let (mut worked, mut longest) = (Duration::ZERO, Duration::ZERO);
         while now < time {
@@ -84,17 +91,7 @@ impl Load {
                 }
             }
             while let Some((_, sent, node, ticket)) = calls.pop_front_if(|call| call.0 <= now) {
-                for peer in [1, 2, 3].map(NodeTag) {
-                    gates[node].on_answer(
-                        TimedCall {
-                            peer,
-                            sent,
-                            size,
-                            transfer,
-                        },
-                        now,
-                    );
-                }
+                answer(&mut gates[node], sent, now);
                 gates[node].leave(ticket, now);
                 due.push(node);
                 gates[node].wait(demand, (), now).unwrap();

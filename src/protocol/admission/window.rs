@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
 
-use super::delays::{CallSize, Delays, INTERVAL, Reading, TimedCall};
+use super::delays::{CallSize, INTERVAL, PeerDelays, Reading, TimedCall};
 use crate::time_point::TimePoint;
 use quorate_core::model::NodeTag;
 
@@ -24,7 +24,7 @@ pub(super) struct Window<T> {
     doubles_to: usize,
     timeout: Duration,
     /// Of small calls, and of the others.
-    delays: [Delays<T>; 2],
+    delays: [PeerDelays<T>; 2],
     /// When it was last adjusted, and what has happened since.
     adjusted: T,
     since: Usage,
@@ -32,7 +32,7 @@ pub(super) struct Window<T> {
     before: Usage,
 
     /// When the last call was sent to each home in each lane, if it has not answered it.
-    awaited: BTreeMap<(CallSize, NodeTag), T>,
+    unanswered: BTreeMap<(CallSize, NodeTag), T>,
     /// When the last answer came.
     answered: T,
 
@@ -60,11 +60,11 @@ impl<T: TimePoint> Window<T> {
             bytes_max: usize::MAX,
             doubles_to: usize::MAX,
             timeout,
-            delays: [(); 2].map(|()| Delays::new(timeout)),
+            delays: [(); 2].map(|()| PeerDelays::new(timeout)),
             adjusted: now,
             since: Usage::default(),
             before: Usage::default(),
-            awaited: BTreeMap::new(),
+            unanswered: BTreeMap::new(),
             answered: now,
             pause: Duration::ZERO,
             paused_until: now,
@@ -83,7 +83,7 @@ impl<T: TimePoint> Window<T> {
         if in_flight == 0 && now - self.adjusted > self.memory() {
             // What it has learned may no longer hold.
             self.pause = Duration::ZERO;
-            self.awaited.clear();
+            self.unanswered.clear();
             self.doubles_to = usize::MAX;
             self.adjust(FIRST_BYTES, now);
         }
@@ -109,12 +109,12 @@ impl<T: TimePoint> Window<T> {
     }
 
     pub(super) fn on_sent(&mut self, peer: NodeTag, size: CallSize, now: T) {
-        self.awaited.insert((size, peer), now);
+        self.unanswered.insert((size, peer), now);
     }
 
     pub(super) fn on_answer(&mut self, call: TimedCall<T>, now: T) {
         self.answered = now;
-        if let Entry::Occupied(last) = self.awaited.entry((call.size, call.peer))
+        if let Entry::Occupied(last) = self.unanswered.entry((call.size, call.peer))
             && *last.get() <= call.sent
         {
             last.remove();
@@ -130,7 +130,7 @@ impl<T: TimePoint> Window<T> {
         // Small calls overtake medium ones, so their answers say nothing about the queue of those.
         let has_overtaken = is_small
             && self
-                .awaited
+                .unanswered
                 .iter()
                 .any(|((size, _), sent)| *size != CallSize::Small && now - *sent < self.timeout);
         if !has_overtaken || reading.own.queued > self.target() {
@@ -142,8 +142,8 @@ impl<T: TimePoint> Window<T> {
     pub(super) fn on_tick(&mut self, now: T) {
         // Longer than a call with the largest value may take.
         let memory = 8 * self.timeout;
-        self.awaited.retain(|_, sent| now - *sent <= memory);
-        let is_stuck = self.since.is_limited && self.awaited.is_empty() && self.pause.is_zero();
+        self.unanswered.retain(|_, sent| now - *sent <= memory);
+        let is_stuck = self.since.is_limited && self.unanswered.is_empty() && self.pause.is_zero();
         if is_stuck && now - self.adjusted >= INTERVAL && now - self.answered >= INTERVAL {
             self.adjust(self.doubled(), now);
         }

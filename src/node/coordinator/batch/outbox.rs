@@ -51,10 +51,9 @@ pub(crate) struct PeerBatch {
     is_urgent: bool,
     /// It contains hints only. Their replies wait for a disk, and other replies must not wait with them.
     pub(super) has_hints: bool,
-    /// It contains one operation, which has a large value or may have a large reply.
-    is_large: bool,
-    /// Its requests send or expect values that are too long for the foreground lane.
-    is_medium: bool,
+    /// The lane for the values that its requests send or expect. A batch for [`Lane::Large`] has one operation.
+    size: Lane,
+
     pub(crate) operations: Operations,
     pub(super) expected: Vec<Expected>,
     /// The request for leases that ends the frame.
@@ -65,10 +64,8 @@ impl PeerBatch {
     pub(crate) fn lane(&self) -> Lane {
         match self.operations.bytes() {
             _ if !self.is_urgent => Lane::Bulk,
-            _ if self.is_large => Lane::Large,
             LARGE_BYTES.. => Lane::Large,
-            _ if self.is_medium => Lane::Medium,
-            _ => Lane::Foreground,
+            _ => self.size,
         }
     }
 }
@@ -83,7 +80,7 @@ pub(crate) struct Outbox {
     pub(crate) own: Own,
     /// How many operations, and bytes of values, the first batches are likely to contain.
     expected: (usize, usize),
-    /// See [`PeerBatch::is_medium`].
+    /// The requests send or expect values that are too long for the foreground lane.
     is_medium: bool,
 }
 
@@ -145,7 +142,8 @@ impl Outbox {
                 && batch.is_urgent == is_urgent
                 && batch.has_hints == has_hints
                 && !is_large
-                && !batch.is_large && batch.lease.is_none()
+                && batch.size != Lane::Large
+                && batch.lease.is_none()
                 // It fits into a frame even with one more value of the maximum length.
                 && batch.operations.bytes() < RESPONSE_VALUES_BYTES_MAX
                 && batch.operations.count() < OPERATIONS_MAX
@@ -163,8 +161,12 @@ impl Outbox {
                     to,
                     is_urgent,
                     has_hints,
-                    is_large,
-                    is_medium: self.is_medium,
+                    size: match (is_large, self.is_medium) {
+                        (true, _) => Lane::Large,
+                        (false, true) => Lane::Medium,
+                        (false, false) => Lane::Foreground,
+                    },
+
                     operations,
                     lease: None,
                     expected: Vec::with_capacity(if is_large { 1 } else { count }),
