@@ -95,6 +95,10 @@ impl Executor<'_> {
         let Some(tracking) = &mut self.tracking else {
             return;
         };
+        let sloppy_reads = &self.shared.coordinator.stats().sloppy_reads;
+        tracking
+            .sloppy_reads_before
+            .get_or_insert_with(|| sloppy_reads.load(Ordering::Relaxed));
         let follower = tracking.follower();
         for key in keys
             .into_iter()
@@ -138,7 +142,13 @@ impl Executor<'_> {
                 .filter(|_| !self.session.client().invalidations.is_target());
             watches.unlocked(own.map(Tracking::follower).as_ref()).await;
         }
-        if let Some(tracking) = &self.tracking {
+        if let Some(tracking) = &mut self.tracking {
+            // Stand-ins may have answered with an old value, about which the watch at the homes says nothing.
+            let sloppy_reads = &self.shared.coordinator.stats().sloppy_reads;
+            let before = tracking.sloppy_reads_before.take();
+            if before.is_some_and(|before| before != sloppy_reads.load(Ordering::Relaxed)) {
+                tracking.tracker.defer_held();
+            }
             if tracking.options.redirect.is_some() && tracking.tracker.holds_any() {
                 self.output.send().await;
             }

@@ -22,6 +22,8 @@ pub(crate) struct Tracking {
     pub(super) tracker: Arc<Tracker>,
     /// Keys of planned reads. Those of a pipeline are followed together.
     pub(super) unfollowed: Vec<Bytes>,
+    /// The node's count of reads through stand-ins when the first of the held keys was noted.
+    pub(super) sloppy_reads_before: Option<u64>,
 }
 
 impl Tracking {
@@ -32,6 +34,7 @@ impl Tracking {
             prefixes: Vec::new(),
             tracker: Arc::new(tracker),
             unfollowed: Vec::new(),
+            sloppy_reads_before: None,
         }
     }
 

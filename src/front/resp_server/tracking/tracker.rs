@@ -61,6 +61,13 @@ impl Tracker {
         !state.is_all_deferred
     }
 
+    /// Invalidates all held keys at their release.
+    pub(super) fn defer_held(&self) {
+        for is_deferred in lock(&self.state).held.values_mut() {
+            *is_deferred = true;
+        }
+    }
+
     /// For reads whose keys are not known.
     pub(super) fn defer_all(&self) {
         lock(&self.state).is_all_deferred = true;
