@@ -179,6 +179,7 @@ pub(super) fn resp_config(settings: &Settings) -> anyhow::Result<resp_server::Co
     let config = resp_server::Config {
         users: Arc::new(users),
         listen: settings.resp_listen,
+        is_protected_mode: settings.protected_mode,
         socket: settings.resp_socket.clone(),
         tls: settings
             .resp_tls()
@@ -201,6 +202,9 @@ pub(super) fn resp_config(settings: &Settings) -> anyhow::Result<resp_server::Co
             is_cluster: settings.cluster_mode == ClusterMode::Emulated,
             sentinel: settings.sentinel_listen,
             primaries: settings.sentinel_names.clone(),
+            announced: settings.resp_announce.clone(),
+            sentinel_announced: settings.sentinel_announce.clone(),
+            machine: Some(settings.quic_advertise().ip()),
         },
     };
     config.check()?;

@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -252,13 +253,7 @@ impl Service {
         self.status.transfers.set_pace(next.transfer_bytes_per_s.0);
         let share = Share::of(&parts::zone(&next), next.weight);
         self.status.membership.set_share(share);
-        let memory = self.status.replica.memory();
-        // What `CONFIG SET` has changed stays, unless it was changed here too.
-        let limit = memory_limit(&next);
-        let is_unknown = limit.is_none() && matches!(next.max_memory, MemorySize::Percent(_));
-        if !is_unknown && std::mem::replace(&mut self.configured_memory, limit) != limit {
-            memory.set(limit);
-        }
+        self.set_memory_limit(next.max_memory, memory_limit(&next));
         self.status.policy.reload(parts::configured_policy(&next));
         self.status
             .restart
@@ -285,6 +280,23 @@ impl Service {
             }
         }
         Ok(())
+    }
+
+    /// Follows the memory of a container that was resized, if `max_memory` is a part of it. Call it every few seconds.
+    pub fn check_memory_limit(&mut self) {
+        let size = self.settings.max_memory;
+        if matches!(size, MemorySize::Percent(_)) {
+            self.set_memory_limit(size, size.bytes(available_bytes()));
+        }
+    }
+
+    /// Applies what `max_memory` comes to. What `CONFIG SET` has changed stays, unless this has changed too.
+    fn set_memory_limit(&mut self, size: MemorySize, limit: Option<u64>) {
+        let is_unknown = limit.is_none() && matches!(size, MemorySize::Percent(_));
+        if !is_unknown && std::mem::replace(&mut self.configured_memory, limit) != limit {
+            info!(limit, "the memory limit has changed");
+            self.status.replica.memory().set(limit);
+        }
     }
 
     /// Logs that the configuration could not be reloaded. The doctor reports it until a reload succeeds.
@@ -582,6 +594,18 @@ struct Facts {
 impl NodeFacts for Facts {
     fn memory_limit(&self) -> &Arc<MemoryLimit> {
         self.status.replica.memory()
+    }
+
+    fn name(&self) -> &str {
+        self.status.self_id.as_str()
+    }
+
+    fn is_shut_out(&self) -> bool {
+        self.status.is_shut_out()
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.status.is_stopping.load(Ordering::Relaxed)
     }
 
     fn policy(&self) -> &RingPolicy {

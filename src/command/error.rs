@@ -32,6 +32,12 @@ pub enum CommandError {
     /// The user has no right to it.
     #[error("NOPERM {0}")]
     Denied(Box<super::Denial>),
+    /// A client in cluster mode is sent to another node: a slot, and an address.
+    #[error("MOVED {0} {1}")]
+    Moved(u16, String),
+    /// `CLIENT KILL` with a wrong age.
+    #[error("ERR maxage {0}")]
+    MaxAge(&'static str),
     /// Options that do not exist or cannot be combined.
     #[error("ERR syntax error")]
     Syntax,
@@ -280,10 +286,12 @@ impl CommandError {
             | Self::UnknownSubcommand { .. }
             | Self::Arity(_)
             | Self::Denied(_)
+            | Self::Moved(..)
             | Self::TooManyOptions(..)
             | Self::Refused(..) => true,
             Self::Syntax
             | Self::ListedId
+            | Self::MaxAge(_)
             | Self::Tracking(_)
             | Self::GetKeys(_)
             | Self::PositionBit

@@ -49,7 +49,7 @@ use bytes::Bytes;
 
 pub use self::acl::{
     ACL_BYTES_MAX, ACL_CATEGORIES, AclError, AclFault, DEFAULT_USER, Denial, Denied, Rights, User,
-    Users, commands_in,
+    Users, commands_in, key_flags,
 };
 pub use self::call_counts::{CallCounts, CallName, CallTally};
 pub use self::change::{Change, Copied, PlainWrite, TOO_LATE};

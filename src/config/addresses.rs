@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::value::{Raw, Value, ValueRefusal, bad, list, list_to_toml, names, optional, quote};
 use quorate_core::model::lock;
-use quorate_core::text::{HostPort, QUIC_PORT, excerpt, is_word, parse_bool};
+use quorate_core::text::{HostPort, QUIC_PORT, RESP_PORT, excerpt, is_word, parse_bool};
 
 impl Value for SocketAddr {
     const FORM: &'static str = "a host, a port or \"host:port\"";
@@ -50,6 +50,38 @@ impl Value for Option<SocketAddr> {
 
     fn to_toml(&self) -> String {
         self.as_ref().map_or_else(|| quote(""), Value::to_toml)
+    }
+}
+
+/// An address that clients are told. It is not looked up: only they need to know the name.
+impl Value for Option<HostPort> {
+    const FORM: &'static str = "a host, a port, \"host:port\" or \"\"";
+
+    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
+        Self::parse_with_port(raw, RESP_PORT)
+    }
+
+    fn parse_with_port(raw: &Raw, port: u16) -> Result<Self, ValueRefusal> {
+        let address = optional(host_port(raw, port))?;
+        let is_unusable = |address: &HostPort| {
+            address.port == 0
+                || address
+                    .host
+                    .parse()
+                    .is_ok_and(|ip: IpAddr| ip.is_unspecified())
+        };
+        if address.as_ref().is_some_and(is_unusable) {
+            return Err(bad("clients cannot connect to this address"));
+        }
+        Ok(address)
+    }
+
+    fn explain(&self) -> Vec<String> {
+        self.iter().map(ToString::to_string).collect()
+    }
+
+    fn to_toml(&self) -> String {
+        quote(&self.explain().concat())
     }
 }
 

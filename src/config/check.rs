@@ -175,12 +175,21 @@ impl Checker<'_> {
         if address.ip().is_loopback() || ((password.is_some() || has_users) && cert.is_some()) {
             return;
         }
+        if draft.protected_mode == Some(false) {
+            self.warnings.push(Warning {
+                place: self.given.place(key),
+                text: format!(
+                    "protected_mode is off: {key} = {address} is open to other machines without a password or without TLS"
+                ),
+            });
+            return;
+        }
         let reason = "other machines could reach it without password or encryption, which \
                       protected mode refuses";
         self.refuse(key, reason.to_owned(), |place| {
             let loopback = SocketAddr::from(([127, 0, 0, 1], address.port()));
             let local = place.advice(key, &format!("\"{loopback}\""));
-            format!("{local}, or set resp_password_file, resp_tls_cert and resp_tls_key as well")
+            format!("{local}, or set resp_password_file, resp_tls_cert and resp_tls_key as well; on a network that you trust, protected_mode = false allows it")
         });
     }
 

@@ -96,11 +96,15 @@ pub(super) fn counterpart(name: &str) -> Option<&'static str> {
     COUNTERPARTS.into_iter().find(has_name).map(|(key, _)| key)
 }
 
-const COUNTERPARTS: [(&str, &str); 18] = [
+const COUNTERPARTS: [(&str, &str); 19] = [
     ("resp_listen", "port bind host listen address resp_port"),
     (
         "resp_password_file",
         "requirepass password password_file resp_password",
+    ),
+    (
+        "resp_announce",
+        "cluster_announce_ip cluster_announce_port cluster_announce_hostname",
     ),
     ("resp_socket", "unixsocket"),
     ("resp_tls_cert", "tls_cert_file"),

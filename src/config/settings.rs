@@ -190,6 +190,15 @@ settings! {
         /// reach requires a password and TLS (protected mode).
         pub resp_listen: Option<SocketAddr> = "127.0.0.1:7379", like "127.0.0.1:6379";
 
+        /// false: `resp_listen` and `sentinel_listen` may be open to other machines without a password
+        /// or TLS, and the node only warns. Anyone who can reach it can then read and change all keys.
+        pub protected_mode: bool = true, like false;
+
+        /// The address at which clients in cluster or Sentinel mode are told to reach this node, for
+        /// example a published port. Empty: `resp_listen`. A node on a loopback address is named to
+        /// the clients of other nodes only if this is set.
+        pub resp_announce: Option<HostPort> = "", like "cache-1.example:7379";
+
         /// The Unix socket for Redis clients on this machine. Empty: no socket.
         pub resp_socket: Option<PathBuf> = "", like "/run/quorate/resp.sock";
 
@@ -211,12 +220,17 @@ settings! {
         /// Several client libraries retry that error by themselves.
         pub resp_tryagain: bool = false, like true;
 
-        /// "emulated": for clients in cluster mode, this node is a Redis Cluster of one that has all slots.
+        /// "emulated": for clients in cluster mode, this node is the primary of all slots of
+        /// a Redis Cluster. Other nodes that clients can reach are its replicas.
         pub cluster_mode: ClusterMode = "off", like "emulated";
 
         /// The TCP address at which this node answers as a Sentinel that names it as the primary, with
         /// the logins and TLS of `resp_listen`. Empty: none.
         pub sentinel_listen: Option<SocketAddr> = "", like "127.0.0.1:26379";
+
+        /// The address at which clients are told to reach that Sentinel. Empty: the host of
+        /// `resp_announce`, with the port of `sentinel_listen`.
+        pub sentinel_announce: Option<HostPort> = "", like "cache-1.example:26379";
 
         /// The primaries that the Sentinel lists. It answers for any name, but redis-py looks for its
         /// name in this list.

@@ -102,7 +102,9 @@ impl Given {
     pub(super) fn default_port(&self, key: &Key) -> u16 {
         let address = match self.entries.get("quic_listen") {
             Some(listen) if key.name == "quic_advertise" => listen.raw.clone(),
-            _ if key.name == "sentinel_listen" => Raw::from_toml(key.example),
+            _ if key.name == "sentinel_listen" || key.name.ends_with("_announce") => {
+                Raw::from_toml(key.example)
+            }
             _ => Raw::from_toml(key.default),
         };
         host_port(&address, QUIC_PORT).map_or(QUIC_PORT, |address| address.port)

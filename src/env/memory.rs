@@ -9,10 +9,28 @@ use tokio::time::sleep;
 use super::Tasks;
 
 /// The resident memory of this process.
+#[cfg(not(target_os = "macos"))]
 #[must_use]
 pub fn resident_bytes() -> Option<u64> {
     let text = fs::read_to_string("/proc/self/status").ok()?;
     kib_of(&text, "VmRSS:")
+}
+
+/// The memory that macOS attributes to this process, compressed pages included.
+#[cfg(target_os = "macos")]
+#[expect(unsafe_code, reason = "there is no safe wrapper of proc_pid_rusage")]
+#[must_use]
+pub fn resident_bytes() -> Option<u64> {
+    let process = libc::c_int::try_from(std::process::id()).ok()?;
+    let mut usage = std::mem::MaybeUninit::<libc::rusage_info_v2>::zeroed();
+    // SAFETY: the kernel fills in a struct of the version that is named. It has only integers, so it is valid either way.
+    let (result, usage) = unsafe {
+        (
+            libc::proc_pid_rusage(process, libc::RUSAGE_INFO_V2, usage.as_mut_ptr().cast()),
+            usage.assume_init(),
+        )
+    };
+    (result == 0).then_some(usage.ri_phys_footprint)
 }
 
 /// The most resident memory that this process has had.
@@ -38,7 +56,21 @@ fn machine_bytes() -> Option<u64> {
     Some(info.totalram.saturating_mul(u64::from(info.mem_unit)))
 }
 
-#[cfg(not(all(target_os = "linux", target_pointer_width = "64")))]
+#[cfg(target_os = "macos")]
+#[expect(unsafe_code, reason = "there is no safe wrapper of sysconf(3)")]
+fn machine_bytes() -> Option<u64> {
+    // SAFETY: sysconf takes a number, and touches no memory of the caller.
+    let [pages, page_bytes] =
+        [libc::_SC_PHYS_PAGES, libc::_SC_PAGESIZE].map(|name| unsafe { libc::sysconf(name) });
+    u64::try_from(pages)
+        .ok()?
+        .checked_mul(u64::try_from(page_bytes).ok()?)
+}
+
+#[cfg(not(any(
+    target_os = "macos",
+    all(target_os = "linux", target_pointer_width = "64")
+)))]
 const fn machine_bytes() -> Option<u64> {
     None
 }

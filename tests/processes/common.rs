@@ -114,7 +114,10 @@ impl Cluster {
         let mut command = program();
         command.arg("dev").args(args);
         command.arg("--dir").arg(dir.path().join("c"));
-        command.args(["--resp-port", &free_ports(count).to_string()]);
+        if !args.iter().any(|arg| arg.starts_with("--resp-port")) {
+            command.args(["--resp-port", &free_ports(count).to_string()]);
+        }
+
         let errors = dir.path().join("errors");
         settings
             .iter()

@@ -11,7 +11,7 @@ use crate::common::{Cluster, FEW_PARTITIONS, PATIENCE, eventually, skipped};
 #[test]
 #[ignore = "slow: starts a cluster"]
 fn an_update_across_a_split_undoes_no_write() {
-    in_namespace("an_update_across_a_split_undoes_no_write", || {
+    in_namespace("cuts::an_update_across_a_split_undoes_no_write", || {
         let cluster = Cluster::start(5, &[FEW_PARTITIONS]);
         let mut smaller = cluster.connect(0);
         let mut larger = cluster.connect(2);
@@ -73,7 +73,7 @@ fn an_update_across_a_split_undoes_no_write() {
     reason = "the reads must go on until the connection has timed out"
 )]
 fn a_read_does_not_wait_for_a_cut_link() {
-    in_namespace("a_read_does_not_wait_for_a_cut_link", || {
+    in_namespace("cuts::a_read_does_not_wait_for_a_cut_link", || {
         let cluster = Cluster::start(3, &[FEW_PARTITIONS, "request_timeout=5s"]);
         let mut writer = cluster.connect(0);
         let mut reader = cluster.connect(1);
@@ -102,7 +102,7 @@ fn a_read_does_not_wait_for_a_cut_link() {
     });
 }
 
-fn in_namespace(name: &str, test: impl FnOnce()) {
+pub(crate) fn in_namespace(name: &str, test: impl FnOnce()) {
     const IS_INSIDE: &str = "QUORATE_TEST_IN_NAMESPACE";
     if std::env::var_os(IS_INSIDE).is_some() {
         run("ip", &["link", "set", "lo", "up"]);
@@ -122,7 +122,7 @@ fn in_namespace(name: &str, test: impl FnOnce()) {
     }
     let output = unshare()
         .arg(std::env::current_exe().unwrap())
-        .args(["--ignored", "--exact", &format!("cuts::{name}")])
+        .args(["--ignored", "--exact", name])
         .env(IS_INSIDE, "1")
         .output()
         .unwrap();
@@ -131,7 +131,7 @@ fn in_namespace(name: &str, test: impl FnOnce()) {
 }
 
 /// Drops all datagrams between two groups of nodes.
-fn cut(cluster: &Cluster, one: &[usize], other: &[usize]) {
+pub(crate) fn cut(cluster: &Cluster, one: &[usize], other: &[usize]) {
     let sockets = run("ss", &["-uapnH"]);
     let ports = |nodes: &[usize]| {
         let own = sockets.lines().filter(|line| {
@@ -153,7 +153,7 @@ fn cut(cluster: &Cluster, one: &[usize], other: &[usize]) {
     }
 }
 
-fn run(program: &str, args: &[&str]) -> String {
+pub(crate) fn run(program: &str, args: &[&str]) -> String {
     let output = Command::new(program).args(args).output().unwrap();
     assert!(output.status.success(), "{program} {args:?}: {output:?}");
     String::from_utf8(output.stdout).unwrap()

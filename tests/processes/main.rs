@@ -26,6 +26,8 @@ mod deployment;
 #[cfg(test)]
 mod embedded;
 #[cfg(test)]
+mod failover;
+#[cfg(test)]
 #[path = "../docs/generated.rs"]
 mod generated;
 #[cfg(test)]

@@ -25,10 +25,12 @@ use self::activation::Activation;
 use self::log::Log;
 use self::standalone::{Standalone, announce};
 use self::takeover::{check_addresses, explain_conflict, release, supervisor_of_node, take_over};
-use crate::app::bundle::{load_settings, read_sources};
+use super::sockets::SERVICE_CONFIG;
+use crate::app::bundle::{is_bundle, load_settings, read_sources};
 use crate::app::single::{load_single, sign_of_cluster};
 use crate::app::{Preloaded, Service, Stopped, admin_socket, check_files, file_warnings};
 use quorate_config::{Checked, ConfigErrors, LogFormat, Settings, Sources};
+use quorate_core::text::RESP_PORT;
 use quorate_env::{
     Clock, Env, Listeners, RealDisk, SeededRng, SystemClock, Tasks, become_background,
     limit_arenas, reuse_freed_blocks, until_tick,
@@ -69,11 +71,24 @@ pub struct RunArgs {
     /// that none is refused. For a systemd service, use `systemctl restart` instead.
     #[arg(long)]
     take_over: bool,
+    /// Run as the image does: with the configuration or bundle in /etc/quorate, if there is one. A single node listens on all
+    /// addresses, with `protected_mode` off.
+    #[arg(long)]
+    container: bool,
 }
 
 impl RunArgs {
     fn path(&self) -> Option<&Path> {
-        self.file.as_deref().or(self.config.as_deref())
+        let mounted = || {
+            let file = Path::new(SERVICE_CONFIG);
+            // A bundle that lacks its configuration must not be taken for a single node.
+            (self.container && (file.exists() || file.parent().is_some_and(is_bundle)))
+                .then_some(file)
+        };
+        self.file
+            .as_deref()
+            .or(self.config.as_deref())
+            .or_else(mounted)
     }
 
     /// What shows that a node of a cluster is meant.
@@ -93,6 +108,13 @@ impl RunArgs {
         load: impl FnOnce(Sources) -> Result<Checked, ConfigErrors>,
     ) -> Result<Sources, ConfigErrors> {
         let mut sources = read_sources(self.path(), self.set.clone())?;
+        if self.container && self.sign_of_cluster(&sources).is_none() {
+            sources.set_default(
+                "resp_listen",
+                SocketAddr::from((Ipv4Addr::UNSPECIFIED, RESP_PORT)),
+            );
+            sources.set_default("protected_mode", false);
+        }
         if let Some(port) = self.port {
             let listen = load(sources.clone())?.settings.resp_listen;
             let ip = listen.map_or_else(|| Ipv4Addr::LOCALHOST.into(), |at| at.ip());
@@ -348,6 +370,7 @@ async fn serve(
             }
             _ = ticks.tick() => {
                 node.check_certificates();
+                node.check_memory_limit();
                 notify::status(&node.summary());
             }
         }
@@ -456,5 +479,5 @@ fn thread_count(setting: u32) -> anyhow::Result<usize> {
 
 /// How long running computations may take to finish after the node has stopped.
 const COMPUTING_MAX: Duration = Duration::from_secs(1);
-/// How often certificate files are checked for changes, and the status is sent to systemd.
+/// How often certificate files and the memory of the container are checked for changes, and the status is sent to systemd.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

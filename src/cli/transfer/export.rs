@@ -7,12 +7,14 @@ use std::path::{Path, PathBuf};
 use anyhow::{anyhow, bail, ensure};
 use clap::Args;
 
+use super::backups;
 use super::files::{Compression, Destination, ExportWriter, is_standard_output};
 use super::key_copy::{Scanned, quoted};
 use super::login::NodeAccess;
 use super::progress::TransferProgress;
 use super::source::LiveSource;
 use quorate_core::text::Escaping;
+use quorate_env::{Clock, SystemClock};
 
 /// Arguments of `export`.
 #[derive(Debug, Args)]
@@ -20,6 +22,7 @@ use quorate_core::text::Escaping;
     after_help = "The file holds Redis commands: load it with `quorate import` or `redis-cli --pipe`. It appears only \
     when it is complete. It is not a snapshot of one moment: each key is read at its own time.\n\nExamples:\n  \
     quorate export cache.resp\n  quorate export cache.resp.zst --compress\n  \
+    quorate export /var/backups/quorate --compress --keep 7\n  \
     quorate export - --match 'session:*' --node 127.0.0.1:7380 | redis-cli --pipe"
 )]
 pub struct ExportArgs {
@@ -31,37 +34,47 @@ pub struct ExportArgs {
     /// Compress it [default format: gzip if the name ends in .gz, otherwise zstd]
     #[arg(long, value_name = "FORMAT", require_equals = true)]
     compress: Option<Option<Compression>>,
+    /// FILE is a directory: add an export with the time in its name, and then keep only the newest COUNT.
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
+    keep: Option<u16>,
     #[command(flatten)]
     node: NodeAccess,
 }
 
 /// Runs the subcommand. It fails if any key cannot be read.
 pub fn export(args: &ExportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
-    let mut name = args.file.display().to_string();
     ensure!(
-        !name.contains("://"),
+        !args.file.to_string_lossy().contains("://"),
         "an export goes to a file; name the node with --node"
     );
     let named = Compression::named_by(&args.file);
     let compression = args
         .compress
         .map(|chosen| chosen.or(named).unwrap_or(Compression::Zstd));
+    let file = match args.keep {
+        Some(_) => backups::next_path(&args.file, compression, SystemClock.wall())?,
+        None => args.file.clone(),
+    };
+    let mut name = file.display().to_string();
     let errors = &mut Escaping(io::stderr());
-    if let Some(advice) = false_promise(&args.file, compression) {
+    if let Some(advice) = false_promise(&file, compression) {
         writeln!(
             errors,
             "warning: {name} will not be what its name says: {advice}"
         )?;
     }
-    let mut progress = if is_standard_output(&args.file) {
+    let mut progress = if is_standard_output(&file) {
         "standard output".clone_into(&mut name);
         TransferProgress::new(errors)
     } else {
         TransferProgress::new(out)
     };
     // Not as an I/O error: a closed pipe would end the program as a success.
-    write_file(args, compression, &mut progress)
+    write_file(args, &file, compression, &mut progress)
         .map_err(|error| anyhow!("cannot export to {name}: {error:#}"))?;
+    if let Some(keep) = args.keep {
+        backups::on_success(&file, keep.into(), SystemClock.wall())?;
+    }
     Ok(progress.finish(&format!("exported {} keys to {name}", progress.copied))?)
 }
 
@@ -85,11 +98,12 @@ fn false_promise(file: &Path, compression: Option<Compression>) -> Option<&'stat
 
 fn write_file(
     args: &ExportArgs,
+    path: &Path,
     compression: Option<Compression>,
     progress: &mut TransferProgress<'_>,
 ) -> anyhow::Result<()> {
     let source = LiveSource::connect(&args.node.login()?, None)?;
-    let mut file = ExportWriter::new(Destination::create(&args.file, compression)?)?;
+    let mut file = ExportWriter::new(Destination::create(path, compression)?)?;
     progress.begin(if args.pattern == "*" {
         source.keys()
     } else {

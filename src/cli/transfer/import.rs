@@ -9,6 +9,7 @@ use clap::Args;
 use clap::error::ErrorKind;
 
 use super::files::SavedKeys;
+use super::follow::{Scope, follow};
 use super::key_copy::{Scanned, Visit};
 use super::login::{NodeAccess, ServerLogin};
 use super::progress::TransferProgress;
@@ -24,6 +25,7 @@ use quorate_command::Pattern;
     Keys that Quorate cannot hold are listed and skipped. A URL that ends in /NUMBER copies only that database.\n\n\
     Examples:\n  quorate import redis://old-cache:6379\n  \
     quorate import rediss://old-cache:6380 --source-password-file secret --match 'session:*'\n  \
+    quorate import --follow redis://old-cache:6379\n  \
     quorate import dump.rdb\n  \
     quorate import shard-*/dump.rdb\n  \
     ssh backups cat cache.resp.zst | quorate import -"
@@ -45,8 +47,21 @@ pub struct ImportArgs {
     /// The name of the primary, if the source is a Sentinel that monitors several.
     #[arg(long, value_name = "NAME")]
     primary: Option<String>,
+    /// Join the source as a replica, and apply its writes until SIGINT. Then catch up, and exit with 0 if nothing is missing.
+    #[arg(long)]
+    follow: bool,
     #[command(flatten)]
     node: NodeAccess,
+}
+
+impl ImportArgs {
+    fn source_login(&self, url: &str) -> anyhow::Result<ServerLogin> {
+        ServerLogin::new(
+            url,
+            self.source_password_file.as_deref(),
+            self.source_ca_file.as_deref(),
+        )
+    }
 }
 
 /// Runs the subcommand.
@@ -57,6 +72,10 @@ pub fn import(args: &ImportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         let message = "unexpected argument: a URL must be the only source\n";
         return Err(clap::Error::raw(ErrorKind::UnknownArgument, message).into());
     }
+    if args.follow && url.is_none() {
+        let message = "--follow needs the URL of a running server\n";
+        return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message).into());
+    }
     let pattern = Pattern::new(args.pattern.as_encoded_bytes())?;
     let node = RespClient::connect(&args.node.login()?)?;
     // With the addresses swapped, it would overwrite the original.
@@ -65,7 +84,13 @@ pub fn import(args: &ImportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         "{} is not a Quorate node; nothing was written",
         node.name
     );
-    let evicted = evictions(&node);
+    if let Some(url) = url.as_ref().filter(|_| args.follow) {
+        let login = args.source_login(url)?;
+        let source = LiveSource::connect(&login, args.primary.as_deref())?;
+        let scope = Scope::new(args.pattern.as_encoded_bytes(), login.database)?;
+        return follow(source, scope, node, out);
+    }
+    let evicted = node.evictions();
     let mut target = ImportTarget::new(node, TransferProgress::new(out));
     match url {
         Some(url) => from_server(args, &url, &mut target)?,
@@ -78,7 +103,7 @@ pub fn import(args: &ImportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         "imported {} keys, {} skipped, {} already expired",
         progress.copied, progress.skipped, progress.expired
     ))?;
-    if evictions(&target.node) > evicted {
+    if target.node.evictions() > evicted {
         progress.print(
             "warning: the cluster is full and has evicted keys; raise max_memory to keep them all",
         )?;
@@ -86,23 +111,8 @@ pub fn import(args: &ImportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A node of an earlier release knows only its own.
-fn evictions(node: &RespClient) -> Option<usize> {
-    node.info_number("ring_evicted_keys")
-        .or_else(|| node.info_number("evicted_keys"))
-}
-
-fn value_bytes_max(node: &RespClient) -> usize {
-    node.info_number("max_value_bytes")
-        .unwrap_or(REDIS_VALUE_BYTES_MAX)
-}
-
 fn from_server(args: &ImportArgs, url: &str, target: &mut ImportTarget<'_>) -> anyhow::Result<()> {
-    let login = ServerLogin::new(
-        url,
-        args.source_password_file.as_deref(),
-        args.source_ca_file.as_deref(),
-    )?;
+    let login = args.source_login(url)?;
     let source = LiveSource::connect(&login, args.primary.as_deref())?;
     let total = if args.pattern == "*" {
         source.keys()
@@ -110,7 +120,7 @@ fn from_server(args: &ImportArgs, url: &str, target: &mut ImportTarget<'_>) -> a
         0
     };
     target.progress.begin(total);
-    let limit = value_bytes_max(&target.node);
+    let limit = target.node.value_bytes_max();
     source
         .read(args.pattern.as_encoded_bytes(), limit, &mut |scanned| {
             target.add(scanned)
@@ -124,7 +134,7 @@ fn from_files(
     pattern: &Pattern,
     target: &mut ImportTarget<'_>,
 ) -> anyhow::Result<()> {
-    let limit = value_bytes_max(&target.node);
+    let limit = target.node.value_bytes_max();
     let is_wanted = |scanned: &Scanned| scanned.key().is_none_or(|key| pattern.matches(key));
     let mut total = 0;
     let mut count = |scanned: Scanned| {
@@ -164,5 +174,3 @@ fn checked_file(path: &Path, limit: usize, visit: &mut Visit<'_>) -> anyhow::Res
 }
 
 const INCOMPLETE: &str = "the import is incomplete, and is safe to run again";
-/// For nodes of earlier releases, which do not report their limit.
-const REDIS_VALUE_BYTES_MAX: usize = 512 << 20;

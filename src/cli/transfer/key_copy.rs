@@ -37,6 +37,8 @@ pub(super) struct KeyCopy {
     pub(super) key: Vec<u8>,
     /// Unix time in milliseconds.
     pub(super) expires_at: Option<u64>,
+    /// When the first of its fields expires.
+    pub(super) field_expires_at: Option<u64>,
     pub(super) commands: Vec<(Verb, Arguments)>,
 }
 
@@ -53,8 +55,16 @@ impl KeyCopy {
             database,
             key: key.to_vec(),
             expires_at: None,
+            field_expires_at: None,
             commands: Vec::new(),
         }
+    }
+
+    /// The copy of a key that does not exist.
+    pub(super) fn deleted(database: u32, key: &[u8]) -> Self {
+        let mut copy = Self::new(database, key);
+        copy.push(Verb::Delete, &[]);
+        copy
     }
 
     /// Adds a command with these arguments after the key.
@@ -105,6 +115,7 @@ impl KeyCopy {
     }
 
     pub(super) fn expire_field(&mut self, name: &[u8], at: u64) {
+        self.field_expires_at = Some(self.field_expires_at.map_or(at, |first| first.min(at)));
         let at = at.to_string();
         self.push(Verb::ExpireFields, &[at.as_bytes(), b"FIELDS", b"1", name]);
     }

@@ -11,6 +11,8 @@ use redis::{
     RedisConnectionInfo, TlsCertificates,
 };
 
+use super::key_copy::encoded;
+use super::raw_connection::{self, RawConnection};
 use crate::cli::node_name::{ClientAddress, NodeName};
 use quorate_core::text::{HostPort, read_text};
 use quorate_front::resp_server::{Password, PasswordError};
@@ -127,6 +129,27 @@ impl ServerLogin {
     /// The address, for messages.
     pub(super) fn name(&self) -> String {
         self.info.addr().to_string()
+    }
+
+    /// The `AUTH` command, if there is a password.
+    pub(super) fn auth(&self) -> Option<Vec<u8>> {
+        let settings = self.info.redis_settings();
+        let words = ["AUTH"]
+            .into_iter()
+            .chain(settings.username())
+            .chain([settings.password()?]);
+        Some(encoded(&Vec::from_iter(words.map(str::as_bytes))))
+    }
+
+    /// Opens a connection for bytes that are no replies. A read fails with a timeout after `read_max`.
+    pub(super) fn connect_raw(&self, read_max: Duration) -> anyhow::Result<Box<dyn RawConnection>> {
+        raw_connection::open(
+            self.info.addr(),
+            self.authority.as_deref(),
+            CONNECT_TIMEOUT,
+            read_max,
+        )
+        .with_context(|| format!("cannot connect to {}", self.name()))
     }
 
     pub(super) fn connect(&self) -> anyhow::Result<redis::Connection> {

@@ -14,6 +14,8 @@ pub(super) struct TransferProgress<'a> {
     pub(super) skipped: u64,
     pub(super) expired: u64,
     pub(super) computed: u64,
+    /// If this is set, skipped keys are collected here instead of being listed: the database, the key and the reason.
+    pub(super) refused: Option<Vec<(u32, Vec<u8>, String)>>,
     out: &'a mut dyn Write,
     bar: ProgressBar,
 }
@@ -25,6 +27,7 @@ impl<'a> TransferProgress<'a> {
             skipped: 0,
             expired: 0,
             computed: 0,
+            refused: None,
             out,
             bar: ProgressBar::hidden(),
         }
@@ -52,6 +55,10 @@ impl<'a> TransferProgress<'a> {
         key: &[u8],
         reason: &str,
     ) -> anyhow::Result<()> {
+        if let Some(refused) = &mut self.refused {
+            refused.push((database, key.to_vec(), reason.to_owned()));
+            return Ok(());
+        }
         self.skipped += 1;
         self.list(&format!("{}: {reason}", quoted(database, key)))
     }

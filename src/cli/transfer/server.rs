@@ -15,7 +15,7 @@ use quorate_env::{Clock, SystemClock};
 
 /// An open connection. If the server has closed it while it was idle, it is opened again.
 pub(super) struct RespClient {
-    login: ServerLogin,
+    pub(super) login: ServerLogin,
     connection: redis::Connection,
     /// How many were opened. A new one has no `WATCH`.
     pub(super) connections: u64,
@@ -64,6 +64,11 @@ impl RespClient {
         if idle < IDLE_MAX || self.exchange(&[encoded(&[b"PING"])]).is_ok() {
             return Ok(());
         }
+        self.reopen()
+    }
+
+    /// Replaces the connection, in the same database.
+    pub(super) fn reopen(&mut self) -> anyhow::Result<()> {
         self.connection = self.login.connect()?;
         self.connections += 1;
         self.used_at = SystemClock.monotonic();
@@ -214,6 +219,17 @@ impl RespClient {
         self.info_text(field)?.parse().ok()
     }
 
+    /// How many keys the ring has evicted. A node of an earlier release knows only its own.
+    pub(super) fn evictions(&self) -> Option<usize> {
+        self.info_number("ring_evicted_keys")
+            .or_else(|| self.info_number("evicted_keys"))
+    }
+
+    pub(super) fn value_bytes_max(&self) -> usize {
+        self.info_number("max_value_bytes")
+            .unwrap_or(REDIS_VALUE_BYTES_MAX)
+    }
+
     pub(super) fn is_quorate(&self) -> bool {
         self.info().any(|(name, _)| name == "quorate_version")
     }
@@ -302,3 +318,5 @@ const RETRY_PAUSE: Backoff = Backoff::millis(100, 3000);
 /// Half the shortest `timeout` that Redis has for idle clients.
 const IDLE_MAX: Duration = Duration::from_millis(500);
 const SEND_BYTES: usize = 64 << 10;
+/// For nodes of earlier releases, which do not report their limit.
+const REDIS_VALUE_BYTES_MAX: usize = 512 << 20;

@@ -50,6 +50,24 @@ impl LiveSource {
         })
     }
 
+    /// The logins of its primaries.
+    pub(super) fn logins(&self) -> Vec<ServerLogin> {
+        self.servers
+            .iter()
+            .map(|server| server.login.clone())
+            .collect()
+    }
+
+    /// Fails if a Redis Cluster was resharded, or has another primary, since the connection was made.
+    pub(super) fn check_slots(&mut self) -> anyhow::Result<()> {
+        let last = self.servers.last_mut().expect("there is a server");
+        ensure!(
+            slots(last)? == self.slots,
+            "slots of the Redis Cluster have moved, so keys may have been missed"
+        );
+        Ok(())
+    }
+
     /// About how many keys there are.
     pub(super) fn keys(&self) -> u64 {
         let all = self.servers.iter().flat_map(key_counts);
@@ -93,12 +111,7 @@ impl LiveSource {
                 "too many nodes are syncing or down, so keys may have been missed: see `quorate ring status`"
             );
         }
-        let last = self.servers.last_mut().expect("there is a server");
-        ensure!(
-            slots(last)? == self.slots,
-            "slots of the Redis Cluster have moved, so keys may have been missed"
-        );
-        Ok(())
+        self.check_slots()
     }
 }
 

@@ -59,7 +59,6 @@ impl<'a> ImportTarget<'a> {
         }
         if copy.database != self.database {
             self.flush()?;
-            self.node.select(copy.database)?;
             self.database = copy.database;
         }
         // `SET` replaces no sibling, so each run would add one.
@@ -74,9 +73,18 @@ impl<'a> ImportTarget<'a> {
         Ok(())
     }
 
+    /// Forgets the keys that were not written yet.
+    pub(super) fn discard(&mut self) {
+        self.batch.clear();
+        self.batch_bytes = 0;
+    }
+
     pub(super) fn flush(&mut self) -> anyhow::Result<()> {
         let mut pending = Vec::from_iter(std::mem::take(&mut self.batch).into_values());
         self.batch_bytes = 0;
+        if !pending.is_empty() {
+            self.node.select(self.database)?;
+        }
         with_retries(|| self.write(&mut pending))
     }
 

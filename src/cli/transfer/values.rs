@@ -81,6 +81,18 @@ impl<'a> ValueReader<'a> {
         }
     }
 
+    /// Visits those of these keys that exist.
+    pub(super) fn read_keys(
+        &mut self,
+        database: u32,
+        keys: Items,
+        visit: &mut Visit<'_>,
+    ) -> anyhow::Result<()> {
+        self.database = database;
+        self.server.select(database)?;
+        self.read(keys, visit)
+    }
+
     /// Visits the entries of `QUORATE EXPORT` that have their values. Returns the other keys.
     fn take_records(
         &self,
@@ -116,6 +128,7 @@ impl<'a> ValueReader<'a> {
         let (mut batch, mut batch_bytes) = (Vec::new(), 0);
         for ((key, name), size) in keys.into_iter().zip(names).zip(sizes) {
             match (Shape::named(&name), size) {
+                _ if name == "none" => {}
                 _ if name == Kind::Cached.name() => visit(Scanned::Computed)?,
                 (Some(shape), Some(bytes)) if bytes <= PAGE_BYTES => {
                     batch.push((key, shape));

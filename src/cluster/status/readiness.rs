@@ -247,6 +247,39 @@ impl NodeStatus {
         }
     }
 
+    /// Whether this node cannot serve for a reason that other nodes may not have, so that its clients should go to them.
+    #[must_use]
+    pub fn is_shut_out(&self) -> bool {
+        match self.readiness() {
+            Err(
+                NotReady::Alone { .. }
+                | NotReady::CutOff
+                | NotReady::Refused(_)
+                | NotReady::ClockRefused { .. }
+                | NotReady::ClockWrong(_),
+            ) => true,
+            Err(NotReady::NoQuorum { .. }) => {
+                let view = self.coordinator.view();
+                let holders = || {
+                    view.members()
+                        .iter()
+                        .filter(|member| view.homes_held(member.tag) > 0)
+                };
+                2 * holders().filter(|member| member.reachable).count() < holders().count()
+            }
+            Ok(())
+            | Err(
+                NotReady::Stopping
+                | NotReady::NoVoters { .. }
+                | NotReady::Forming
+                | NotReady::Unborn(_)
+                | NotReady::NoVoter
+                | NotReady::Joining
+                | NotReady::Syncing { .. },
+            ) => false,
+        }
+    }
+
     fn readiness_if_accepted(&self) -> Result<(), NotReady> {
         if self.is_stopping.load(Ordering::Relaxed) {
             return Err(NotReady::Stopping);

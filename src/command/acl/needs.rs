@@ -61,7 +61,7 @@ pub(super) const fn channels(kind: CommandKind, args: Args<'_>) -> std::ops::Ran
 /// What a request does with its first key, and with the others.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the last arm asks for the most that a command can need")]
 #[rustfmt::skip]
-fn accesses(kind: CommandKind, args: Args<'_>) -> (KeyAccess, KeyAccess) {
+pub(super) fn accesses(kind: CommandKind, args: Args<'_>) -> (KeyAccess, KeyAccess) {
     use CommandKind as K;
     use KeyAccess as A;
     let has_word = |from, word: &[u8]| args.from(from).iter().any(|own| own.eq_ignore_ascii_case(word));

@@ -99,6 +99,8 @@ pub struct KillFilter<'a> {
     pub client_type: Option<ClientType>,
     /// Connections of this user.
     pub user: Option<&'a [u8]>,
+    /// Connections that are at least so many seconds old.
+    pub age_s: Option<u64>,
     /// Whether the client's own connection is excluded.
     pub skips_own: bool,
     /// The old form of the command, which fails if there is no connection from the address.
@@ -262,7 +264,7 @@ fn list_filter(call: Call<'_>) -> Result<ClientFilter<'_>, CommandError> {
     }
 }
 
-/// `CLIENT KILL [ID id] [ADDR address] [LADDR address] [TYPE type] [USER user] [SKIPME yes | no]`
+/// `CLIENT KILL [ID id] [ADDR address] [LADDR address] [TYPE type] [USER user] [MAXAGE seconds] [SKIPME yes | no]`
 fn kill_filter(call: Call<'_>) -> Result<KillFilter<'_>, CommandError> {
     let mut filter = KillFilter {
         skips_own: true,
@@ -284,6 +286,12 @@ fn kill_filter(call: Call<'_>) -> Result<KillFilter<'_>, CommandError> {
             b"SKIPME" if value.eq_ignore_ascii_case(b"yes") => filter.skips_own = true,
             b"TYPE" => filter.client_type = Some(ClientType::parse(value)?),
             b"USER" => filter.user = Some(value),
+            b"MAXAGE" => {
+                let age = integer(value)
+                    .ok_or(CommandError::MaxAge("is not an integer or out of range"))?;
+                let age = u64::try_from(age).ok().filter(|age| *age > 0);
+                filter.age_s = Some(age.ok_or(CommandError::MaxAge("should be greater than 0"))?);
+            }
             _ => return Err(CommandError::Syntax),
         }
     }

@@ -31,6 +31,8 @@ pub enum CommandQuery<'a> {
     List(CommandFilter<'a>),
     /// `COMMAND GETKEYS`
     Keys(Args<'a>),
+    /// `COMMAND GETKEYSANDFLAGS`
+    KeysAndFlags(Args<'a>),
 }
 
 /// Which commands `COMMAND LIST` returns.
@@ -94,7 +96,8 @@ pub(crate) fn command(call: Call<'_>) -> Parsed<'_> {
             })
         }
         (b"GETKEYS", 4..) => Q::Keys(call.args.from(2)),
-        (b"COUNT" | b"GETKEYS", _) => return Err(call.subcommand_arity()),
+        (b"GETKEYSANDFLAGS", 4..) => Q::KeysAndFlags(call.args.from(2)),
+        (b"COUNT" | b"GETKEYS" | b"GETKEYSANDFLAGS", _) => return Err(call.subcommand_arity()),
         (b"LIST", _) => return Err(CommandError::Syntax),
         _ => return Err(call.unknown_subcommand()),
     };

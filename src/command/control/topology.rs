@@ -24,9 +24,13 @@ pub enum ClusterQuery<'a> {
     MyId,
     Nodes,
     Shards,
-    Slots,
-    /// `LINKS`, `REPLICAS` and `SLAVES`
-    Peers,
+    /// `is_capitals`: the subcommand was written in capital letters.
+    Slots {
+        is_capitals: bool,
+    },
+    Links,
+    /// `REPLICAS` and `SLAVES`, with the ID of a primary
+    Replicas(&'a [u8]),
     /// `ASKING`, `READONLY` and `READWRITE`
     Routing,
     /// One that changes a cluster or lists the keys of a slot.
@@ -43,8 +47,9 @@ pub enum SentinelQuery {
     Master,
     Masters,
     MyId,
-    /// `REPLICAS`, `SENTINELS` and `SLAVES`
-    Peers,
+    /// `REPLICAS` and `SLAVES`
+    Replicas,
+    Sentinels,
     /// One that changes what is monitored.
     Other,
 }
@@ -72,9 +77,14 @@ pub(crate) fn cluster(call: Call<'_>, exists: fn(&[u8]) -> bool) -> Parsed<'_> {
         b"MYID" | b"MYSHARDID" => (Q::MyId, 2),
         b"NODES" => (Q::Nodes, 2),
         b"SHARDS" => (Q::Shards, 2),
-        b"SLOTS" => (Q::Slots, 2),
-        b"LINKS" => (Q::Peers, 2),
-        b"REPLICAS" | b"SLAVES" => (Q::Peers, 3),
+        b"SLOTS" => (
+            Q::Slots {
+                is_capitals: call.word(1) == b"SLOTS",
+            },
+            2,
+        ),
+        b"LINKS" => (Q::Links, 2),
+        b"REPLICAS" | b"SLAVES" => (Q::Replicas(call.word(2)), 3),
         _ if exists(call.word(1)) => (Q::Other, call.len()),
         _ => return Err(call.unknown_subcommand()),
     };
@@ -90,7 +100,8 @@ pub(crate) fn sentinel(call: Call<'_>) -> Parsed<'_> {
         b"MASTER" | b"PRIMARY" => (Q::Master, 3),
         b"MASTERS" | b"PRIMARIES" => (Q::Masters, 2),
         b"MYID" => (Q::MyId, 2),
-        b"REPLICAS" | b"SENTINELS" | b"SLAVES" => (Q::Peers, 3),
+        b"REPLICAS" | b"SLAVES" => (Q::Replicas, 3),
+        b"SENTINELS" => (Q::Sentinels, 3),
         _ => (Q::Other, call.len()),
     };
     with_words(call, words, TopologyQuery::Sentinel(query, call.word(2)))

@@ -48,7 +48,7 @@ pub use standing::{
     HomeReports, KeyReport, RecallPosition, SettledNotice, StandingRecalls, StandingRenewal,
     StandingRenewed,
 };
-pub use survey::{NodeTraffic, SurveyTopic};
+pub use survey::{CLIENT_SURVEYS_SINCE, ClientAddresses, NamedClient, NodeTraffic, SurveyTopic};
 pub use watch::{
     ChangedKey, PrefixPosition, WantedWatch, WatchEdits, WatchId, WatchNotice, WatchReply,
     WatchRequest, WatchedState, Watcher,

@@ -1,4 +1,4 @@
-//! What nodes report to each other for `INFO`, `OBJECT FREQ` and `quorate top`.
+//! What nodes report to each other for `INFO`, `OBJECT FREQ`, `CLIENT LIST`, `quorate top` and clients that look for a node.
 
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +22,59 @@ pub enum SurveyTopic {
     /// How many keys the node has evicted.
     #[serde(rename = "e")]
     Evictions,
+    /// A [`ClientAddresses`], if clients on other machines can reach the node. Since [`CLIENT_SURVEYS_SINCE`].
+    #[serde(rename = "a")]
+    Addresses,
+    /// A list of [`NamedClient`]. Since [`CLIENT_SURVEYS_SINCE`].
+    #[serde(rename = "n")]
+    NamedClients,
+}
+
+impl SurveyTopic {
+    /// Whether it concerns clients, so that nodes without data are asked too.
+    #[must_use]
+    pub const fn is_about_clients(self) -> bool {
+        match self {
+            Self::Traffic | Self::Frequencies | Self::Addresses | Self::NamedClients => true,
+            Self::Keyspace | Self::Largest | Self::Evictions => false,
+        }
+    }
+
+    /// Whether nodes of this wire version know it.
+    #[must_use]
+    pub const fn is_known_in(self, wire_version: u32) -> bool {
+        wire_version >= CLIENT_SURVEYS_SINCE
+            || !matches!(self, Self::Addresses | Self::NamedClients)
+    }
+}
+
+/// The wire version from which nodes report their addresses for clients, and their named clients.
+pub const CLIENT_SURVEYS_SINCE: u32 = 15;
+
+/// Where clients in cluster or Sentinel mode reach a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientAddresses {
+    /// The host and the port for commands.
+    pub resp: (String, u16),
+    /// Those of its Sentinel.
+    pub sentinel: Option<(String, u16)>,
+    /// It answers the commands of Redis Cluster.
+    pub is_cluster: bool,
+    /// Clients need TLS.
+    pub has_tls: bool,
+    /// It is neither starting, stopping nor cut off.
+    pub serves: bool,
+}
+
+/// A connection that has a name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NamedClient {
+    /// Its number on its node.
+    pub id: u64,
+    /// It has subscriptions.
+    pub is_subscriber: bool,
+    /// Its line of `CLIENT LIST`, without the ID and the line end.
+    pub fields: String,
 }
 
 /// What the Redis clients of a node do.

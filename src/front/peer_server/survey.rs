@@ -38,6 +38,8 @@ async fn report(topic: SurveyTopic, service: &ReplicaService, tasks: &Tasks) -> 
         SurveyTopic::Traffic => encode(&source()?.traffic(), &mut out),
         SurveyTopic::Frequencies => encode(&source()?.frequencies(), &mut out),
         SurveyTopic::Evictions => encode(&source()?.evictions(), &mut out),
+        SurveyTopic::Addresses => encode(&source()?.addresses()?, &mut out),
+        SurveyTopic::NamedClients => encode(&source()?.named_clients(), &mut out),
         SurveyTopic::Keyspace | SurveyTopic::Largest if service.is_barred() => return None,
         SurveyTopic::Largest => {
             encode(

@@ -11,8 +11,8 @@
 //!   maximum length (see `Config::limits`), and 1,048,576 arguments.
 //! - **A plan** runs when it has 256 steps or replies, or 256 KiB of keys and values (`plan`). Up to 1,024 of its
 //!   requests are in progress at once, with about a kilobyte of state for each, and 32 if shared memory is used up.
-//! - **All clients together** have at most 2,048 small requests per processor in progress. More wait for their turn, and
-//!   are refused with `BUSY` after `request_timeout`.
+//! - **All clients together** have as many bytes in progress as the homes answer promptly. Further requests wait for their
+//!   turn: see [`Admission`](quorate_node::admission::Admission).
 //! - **Values** are read 16 KiB at a time, up to 1 MiB if there is memory for that, or a single longer value when
 //!   there is room for it. The next ones are read when the client has received those. Their lengths need not be
 //!   known: a value that does not fit is read again in its turn. At most 16 updates whose replies may contain a
@@ -35,6 +35,7 @@
 mod buffers;
 mod commands;
 mod connection;
+mod discovery;
 mod executor;
 mod plan;
 mod state;
@@ -76,6 +77,7 @@ use self::connection::Connection;
 use self::connection::closing::Closing;
 use self::connection::ending::CLOSES_AFTER;
 use self::connection::moved::{Moved, Moving};
+use self::discovery::Discovery;
 pub use self::plan::OWN_PLAN_BYTES;
 use self::state::clients::{self, Clients};
 use self::state::levels::Door;
@@ -109,6 +111,8 @@ use quorate_store::{EvictionReport, HitEstimate};
 pub struct Config {
     /// The TCP address to listen on; `None`: no TCP.
     pub listen: Option<SocketAddr>,
+    /// Whether an address that other machines can reach needs TLS and passwords.
+    pub is_protected_mode: bool,
     /// The path of the Unix socket; `None`: none.
     pub socket: Option<PathBuf>,
     /// TLS for the TCP address.
@@ -167,7 +171,7 @@ pub enum RespServerError {
     #[error(
         "{setting} = {addr} can be reached from other machines: set resp_tls_cert and \
          resp_tls_key, and give every user a password, `default` too (resp_password_file or \
-         acl_file); or listen on 127.0.0.1"
+         acl_file); or listen on 127.0.0.1; on a network that you trust, protected_mode = false allows it"
     )]
     Unprotected {
         /// The setting that names it.
@@ -183,6 +187,12 @@ pub trait NodeFacts: fmt::Debug + Send + Sync + 'static {
     fn memory_limit(&self) -> &Arc<MemoryLimit>;
     /// The settings that clients can change for the whole ring.
     fn policy(&self) -> &RingPolicy;
+    /// The name of this node.
+    fn name(&self) -> &str;
+    /// Whether this node cannot serve, while others may.
+    fn is_shut_out(&self) -> bool;
+    /// Whether it has announced that it is about to stop.
+    fn is_stopping(&self) -> bool;
 
     /// Keys, bytes of records and uptime of this node.
     fn local(&self) -> LocalFacts;
@@ -248,8 +258,7 @@ struct Shared {
     moving: Moving,
     /// With the port that the system has chosen.
     listening_on: Option<SocketAddr>,
-    /// The primaries that clients have asked the Sentinel for.
-    primaries: Mutex<std::collections::BTreeSet<String>>,
+    discovery: Discovery,
 }
 
 impl RespServer {
@@ -275,6 +284,7 @@ impl RespServer {
             }
 
             let unix = config.listen_unix(listeners)?;
+            let discovery = Discovery::new(facts.memory_limit());
             let shared = Arc::new(Shared {
                 config: watch::Sender::new(Arc::new(config)),
                 closes_soon: watch::Sender::new(None),
@@ -302,7 +312,7 @@ impl RespServer {
                 closing: Arc::default(),
                 moving: Moving::default(),
                 listening_on: tcp.first().and_then(|(tcp, _)| tcp.local_addr().ok()),
-                primaries: Mutex::default(),
+                discovery,
             });
             shared
                 .coordinator
@@ -315,6 +325,7 @@ impl RespServer {
             for connection in listeners.take_moved() {
                 shared.resume(connection).await;
             }
+            env.tasks.spawn(Arc::clone(&shared).run_discovery());
             for (listener, is_sentinel) in tcp {
                 env.tasks
                     .spawn(Arc::clone(&shared).accept_tcp(listener, is_sentinel));
@@ -445,12 +456,13 @@ impl RespServer {
 }
 
 impl Config {
-    /// Refuses to serve other machines without TLS, or with a user that needs no password.
+    /// In protected mode, refuses to serve other machines without TLS, or with a user that needs no password.
     pub fn check(&self) -> Result<(), RespServerError> {
-        let is_protected = self.tls.is_some() && !self.users.iter().any(User::is_open);
+        let is_allowed = !self.is_protected_mode
+            || (self.tls.is_some() && !self.users.iter().any(User::is_open));
         match self
             .addresses()
-            .find(|(_, addr, _)| !addr.ip().is_loopback() && !is_protected)
+            .find(|(_, addr, _)| !addr.ip().is_loopback() && !is_allowed)
         {
             Some((setting, addr, _)) => Err(RespServerError::Unprotected { setting, addr }),
             None => Ok(()),
@@ -640,6 +652,9 @@ impl Shared {
                 Some(identity) => shared.clients.add(identity, now),
                 None => shared.clients.register(ends.peer, ends.local, now),
             };
+            if ends.reached.is_sentinel {
+                shared.discovery.on_sentinel_client(client.id);
+            }
             let open = OpenConnection {
                 shared: Arc::clone(&shared),
                 client: Arc::clone(&client),
@@ -702,6 +717,7 @@ impl Drop for OpenConnection {
     fn drop(&mut self) {
         self.shared.clients.forget(&self.client);
         self.shared.channels.forget(self.client.id);
+        self.shared.discovery.forget(self.client.id);
         if self.client.tracking().is_some()
             && let Some(watching) = self.shared.coordinator.watching()
         {

@@ -5,11 +5,13 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use serde_bytes::ByteBuf;
+use tokio::time::Instant;
 
 use super::Replica;
 use quorate_core::model::{Flushes, Millis, NodeTag, PartitionKeys};
 use quorate_core::ring::View;
-use quorate_core::wire::NodeTraffic;
+use quorate_core::wire::{ClientAddresses, NamedClient, NodeTraffic};
 use quorate_env::{Clock, Rationed, Tasks};
 use quorate_store::{Inventory, Store};
 
@@ -23,13 +25,24 @@ pub trait TrafficSource: Debug + Send + Sync {
 
     /// How many keys the node has evicted to make room for them.
     fn evictions(&self) -> u64;
+
+    /// Where they reach the node. `None`: it is not offered to the clients of other nodes.
+    fn addresses(&self) -> Option<ClientAddresses>;
+
+    /// Those that have a name, up to a limit.
+    fn named_clients(&self) -> Vec<NamedClient>;
 }
+
+/// Encoded reports, each with its node.
+pub type SurveyReports = Vec<(NodeTag, ByteBuf)>;
 
 /// The sources of this node's reports.
 #[derive(Debug, Default)]
 pub struct SurveySources {
     /// Set when the RESP server has started.
     pub traffic: OnceLock<Weak<dyn TrafficSource>>,
+    /// The encoded addresses of the attached proxies, and when they had been collected. Each proxy may ask for them all the time.
+    pub proxy_addresses: tokio::sync::Mutex<Option<(Instant, SurveyReports)>>,
     scans: Rationed<Scan>,
 }
 

@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
 use super::clients::python;
+use super::transfer::run;
 use super::users::expect;
 use crate::common::{Cluster, LOAD_TIMEOUT, connect, free_ports, skipped};
 
@@ -80,4 +81,49 @@ fn clients_find_a_node_and_move_on_when_it_dies() {
     for mut client in clients {
         assert!(client.wait().unwrap().success());
     }
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn named_clients_of_other_nodes_are_listed_and_their_ids_hit_nobody_here() {
+    let cluster = Cluster::start(3, &[LOAD_TIMEOUT]);
+    let [mut asking, mut worker, mut nameless] = [0, 1, 2].map(|node| cluster.connect(node));
+    expect(&mut worker, "CLIENT SETNAME worker", "ok");
+    expect(&mut nameless, "PING", "PONG");
+    let list: String = run(&mut asking, "CLIENT LIST");
+    let [own, other] = Vec::from_iter(list.lines())[..] else {
+        panic!("{list}");
+    };
+    assert!(
+        !own.contains("node=") && other.contains(" name=worker ") && other.contains(" node=node-1"),
+        "{list}"
+    );
+    let id = other.split([' ', '=']).nth(1).unwrap();
+    assert_eq!(
+        run::<u64>(&mut asking, &format!("CLIENT KILL ID {id} SKIPME no")),
+        0
+    );
+    expect(&mut worker, "PING", "PONG");
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn a_sidecar_on_loopback_lists_only_itself_and_its_sentinel_has_its_own_channels() {
+    let port = free_ports(1);
+    let sentinel = format!("--set-on=node-0:sentinel_listen={port}");
+    let cluster = Cluster::start_dev(
+        3,
+        &["--nodes=3", &sentinel],
+        &[LOAD_TIMEOUT, "cluster_mode=emulated"],
+    );
+    let node = &mut cluster.connect(0);
+    assert_eq!(run::<String>(node, "CLUSTER NODES").lines().count(), 1);
+    let mut sentinel = connect(&format!("127.0.0.1:{port}"));
+    assert_eq!(
+        run::<Vec<redis::Value>>(&mut sentinel, "SENTINEL SENTINELS mymaster"),
+        []
+    );
+    let mut subscriber = sentinel.as_pubsub();
+    subscriber.psubscribe("*").unwrap();
+    assert_eq!(run::<u64>(node, "PUBLISH +switch-master forged"), 0);
 }

@@ -5,6 +5,7 @@ mod busy_sources;
 pub(crate) mod clients;
 pub(crate) mod discovery;
 pub(crate) mod fills;
+mod following;
 pub(crate) mod hyperloglog;
 pub(crate) mod idioms;
 pub(crate) mod isolation;

@@ -635,6 +635,24 @@ fn tls_to_a_port_without_it_is_named() {
     }
 }
 
+#[test]
+fn a_backup_replaces_the_oldest_only_if_it_succeeds() {
+    let cluster = Cluster::start(1, &[FEW_PARTITIONS]);
+    run::<()>(&mut cluster.connect(0), "SET a 1");
+    let (dir, old) = temporary("quorate-20200101T000000Z.resp.zst");
+    fs::write(&old, "").unwrap();
+    let line = format!("export {} --compress --keep 1", dir.path().display());
+    fails(
+        &cluster,
+        &format!("{line} --password-file {old}"),
+        "no password",
+    );
+    assert!(fs::exists(&old).unwrap());
+    assert!(succeeds(&cluster, 0, &line).contains("exported 1 keys"));
+    assert!(!fs::exists(&old).unwrap() && dir.path().join("last-success.prom").exists());
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
+}
+
 /// All types, with and without expiry. The collections of database 15 need several pages.
 pub(super) fn fill(server: &mut Connection) {
     let binary = Vec::from_iter(0..=u8::MAX);

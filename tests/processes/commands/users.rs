@@ -338,5 +338,5 @@ const RULES: [&str; 9] = [
 const SPECIAL: &str = "set b v get;set b get;set b v nx;bitfield b get u8 0;bitfield b set u8 0 1;bitfield b overflow sat get u8 0;\
     bitfield b get u8;select 1;select 0;psubscribe a*;psubscribe a?;subscribe a b;get;client nothing;zunion 9 b;eval x 9 b";
 /// Also those that would change the users of Redis.
-const UNKNOWN_HERE: &str = "acl|load acl|save command|getkeysandflags latency|graph latency|histogram memory|doctor \
+const UNKNOWN_HERE: &str = "acl|load acl|save latency|graph latency|histogram memory|doctor \
     memory|malloc-stats memory|purge script|debug";

@@ -23,7 +23,7 @@ pub(super) use self::resp::ExportWriter;
 use super::key_copy::Visit;
 
 /// A file that can be read twice: once to check it, and once to load it.
-pub(super) struct SavedKeys(File);
+pub(super) struct SavedKeys(pub(super) File);
 
 impl SavedKeys {
     /// `-` is standard input. What comes through a pipe is stored in a temporary file.
@@ -57,6 +57,12 @@ impl SavedKeys {
             format!("cannot store it in {} (TMPDIR) to check it", dir.display())
         })?;
         Ok(Self(spooled))
+    }
+
+    /// The database that is selected at the start of the stream of writes that follows this snapshot.
+    pub(super) fn stream_database(&self) -> anyhow::Result<u32> {
+        (&self.0).rewind()?;
+        rdb::stream_database(&mut BufReader::new(&self.0))
     }
 
     /// Visits all keys, and holds one at a time. Only its end shows whether the file is whole.

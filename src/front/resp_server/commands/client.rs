@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::remote_clients;
 use crate::resp_server::Shared;
 use crate::resp_server::executor::Executor;
 use crate::resp_server::executor::replier::Replier;
@@ -91,7 +92,8 @@ pub(super) async fn run(command: ClientCommand<'_>, executor: &mut Executor<'_>)
             true
         }
         ClientCommand::List(filter) => {
-            let list = shared.clients.list(filter, now).await;
+            let of_others = Box::pin(remote_clients::lines(filter, &shared.coordinator));
+            let list = shared.clients.list(filter, now, of_others).await;
             // Counted as a long reply.
             out.output.hold(list.len());
             out.encoder().verbatim(&list);
@@ -140,7 +142,7 @@ fn kill(filter: &KillFilter<'_>, own: u64, shared: &Shared, mut out: Replier<'_>
         let error = CommandError::User(String::from_utf8_lossy(user).into());
         return (out.error(&error.to_string()), Next::Go);
     }
-    let (killed, is_own) = shared.clients.kill(filter, own);
+    let (killed, is_own) = shared.clients.kill(filter, own, shared.env.clock.wall());
     let is_ok = match (filter.is_old, killed) {
         (true, 0) => out.error("ERR No such client"),
         (true, _) => out.simple("OK"),

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use crate::resp_server::buffers::output::Output;
 use crate::resp_server::executor::replies::{encode_reply, number};
 use quorate_command::{
-    CommandFacts, CommandFilter, CommandKind, CommandQuery, Pattern, Reply, Typed, commands,
-    keys_in,
+    CommandError, CommandFacts, CommandFilter, CommandKind, CommandQuery, Pattern, Reply, Typed,
+    commands, key_flags, keys_in,
 };
 use quorate_core::resp::{Args, Encoder, Protocol};
 
@@ -22,6 +22,19 @@ pub(crate) async fn answer(query: CommandQuery<'_>, output: &mut Output, protoco
                 reply.array(keys.len());
                 for key in keys {
                     output.encoder(protocol).bulk(key);
+                    output.relieve().await;
+                    if output.closed().is_some() {
+                        return;
+                    }
+                }
+            }
+            Err(error) => reply.error(&error.to_string()),
+        },
+        CommandQuery::KeysAndFlags(args) => match with_flags(args) {
+            Ok(keys) => {
+                reply.array(keys.len());
+                for key in keys {
+                    encode_reply(&key, &mut output.encoder(protocol));
                     output.relieve().await;
                     if output.closed().is_some() {
                         return;
@@ -65,6 +78,10 @@ pub(crate) fn whole(query: CommandQuery<'_>) -> Reply {
             ),
             Err(error) => Reply::Error(error.to_string()),
         },
+        CommandQuery::KeysAndFlags(args) => match with_flags(args) {
+            Ok(keys) => Reply::Array(keys.collect()),
+            Err(error) => Reply::Error(error.to_string()),
+        },
         CommandQuery::Info(names) if !names.is_empty() => Reply::Array(
             names
                 .iter()
@@ -77,6 +94,21 @@ pub(crate) fn whole(query: CommandQuery<'_>) -> Reply {
         CommandQuery::All | CommandQuery::Info(_) => Reply::Array(commands().map(info).collect()),
         CommandQuery::Docs(_) => Reply::Named(commands().map(named).collect()),
     }
+}
+
+/// The keys of a request, each with what the request does with it.
+fn with_flags(args: Args<'_>) -> Result<impl ExactSizeIterator<Item = Reply>, CommandError> {
+    let keys = keys_in(args)?;
+    let flags = CommandKind::of(args.word(0)).map_or([""; 2], |kind| key_flags(kind, args));
+    Ok(keys.into_iter().enumerate().map(move |(place, key)| {
+        let flags = flags[place.min(1)]
+            .split(' ')
+            .map(|flag| Reply::Status(flag.to_owned()));
+        Reply::Array(vec![
+            Reply::bulk(key),
+            Reply::Typed(Typed::Set(flags.collect())),
+        ])
+    }))
 }
 
 fn is_listed(facts: &CommandFacts, filter: CommandFilter<'_>) -> bool {

@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 
 use crate::resp_server::Shared;
 use crate::resp_server::plan::VALUES_BYTES_MAX;
-use crate::resp_server::stats::DENIAL_REASONS;
-use quorate_command::{CallCounts, CallName, Pattern, REDIS_VERSION, script_name};
+use crate::resp_server::stats::{DENIAL_REASONS, slowlog};
+use quorate_command::{CallCounts, CallName, CommandKind, Pattern, REDIS_VERSION, script_name};
 use quorate_core::model::{Database, EvictionPolicy, KeyCounts};
 use quorate_core::resp::Args;
 use quorate_env::{CpuTime, peak_resident_bytes, resident_bytes};
@@ -108,6 +108,7 @@ pub(super) fn settings(shared: &Shared) -> Vec<(&'static str, String)> {
             "slowlog-log-slower-than",
             config.slow.threshold.as_micros().to_string(),
         ),
+        ("slowlog-max-len", slowlog::ENTRIES_MAX.to_string()),
         ("timeout", config.idle_max.as_secs().to_string()),
     ]
 }
@@ -234,6 +235,14 @@ fn persistence(shared: &Shared, text: &mut String) {
         "loading:{}",
         u8::from(shared.facts.local().is_starting)
     );
+    // Nothing is saved while a node runs, so every write since its start counts.
+    let writes = CommandKind::ALL
+        .into_iter()
+        .filter(|kind| kind.facts().flags.contains(&"write"));
+    let changes: u64 = writes
+        .map(|kind| shared.stats.calls.of(kind.into()).calls)
+        .sum();
+    line!(text, "rdb_changes_since_last_save:{changes}");
     line!(text, "rdb_bgsave_in_progress:0");
     line!(text, "aof_enabled:0");
 }

@@ -3,7 +3,6 @@
 use super::{client, transaction};
 use crate::resp_server::executor::Executor;
 use crate::resp_server::executor::replier::Replier;
-use crate::resp_server::state::listening::Subscriber;
 use crate::resp_server::state::session::{Next, Session};
 use quorate_command::SessionCommand;
 use quorate_core::model::{Database, Level};
@@ -59,6 +58,7 @@ impl Executor<'_> {
                 self.replier().send(&reply).await
             }
             C::Topology(query) => {
+                shared.refresh_fellows(query).await;
                 let reply = self.answer_topology(query);
                 self.replier().send(&reply).await
             }
@@ -94,7 +94,7 @@ impl Executor<'_> {
                 self.replier().simple("OK")
             }
             C::Subscribe(names, kind) => {
-                let subscriber = Subscriber::new(client, shared.coordinator.broadcast());
+                let subscriber = shared.subscriber(client, self.reached.is_sentinel);
                 self.listening
                     .subscribe(subscriber, names, kind, &mut self.output, protocol)
                     .await;
@@ -102,7 +102,7 @@ impl Executor<'_> {
                 true
             }
             C::Unsubscribe(names, kind) => {
-                let subscriber = Subscriber::new(client, shared.coordinator.broadcast());
+                let subscriber = shared.subscriber(client, self.reached.is_sentinel);
                 self.listening
                     .unsubscribe(subscriber, names, kind, &mut self.output, protocol)
                     .await;

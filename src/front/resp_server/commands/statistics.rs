@@ -12,7 +12,7 @@ use crate::resp_server::stats::DENIAL_REASONS;
 use crate::resp_server::stats::recent::{RecentState, TrafficTotals};
 use crate::resp_server::{RespServer, Shared};
 use quorate_core::model::{Database, KeyLabel, Metric, TOP_KEYS};
-use quorate_core::wire::{NodeTraffic, SurveyTopic};
+use quorate_core::wire::{ClientAddresses, NamedClient, NodeTraffic, SurveyTopic};
 use quorate_env::Rationed;
 use quorate_node::coordinator::RingKeys;
 use quorate_node::replica::survey::TrafficSource;
@@ -147,6 +147,14 @@ impl TrafficSource for Shared {
 
     fn evictions(&self) -> u64 {
         self.facts.evictions().evicted
+    }
+
+    fn addresses(&self) -> Option<ClientAddresses> {
+        self.public_addresses()
+    }
+
+    fn named_clients(&self) -> Vec<NamedClient> {
+        self.clients.named(self.facts.name(), self.env.clock.wall())
     }
 }
 

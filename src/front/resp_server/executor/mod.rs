@@ -365,7 +365,11 @@ impl Executor<'_> {
                 Next::Go
             }
             // Boxed because the future is large and rarely needed.
-            Dispatch::Transaction(queue) => Box::pin(self.run_transaction(&queue)).await,
+            Dispatch::Transaction(queue) => {
+                let next = Box::pin(self.run_transaction(&queue)).await;
+                self.session.note(CommandKind::Exec, self.now);
+                next
+            }
         }
     }
 

@@ -14,6 +14,7 @@ use quorate_command::{
 };
 use quorate_core::model::{Database, Millis, lock};
 use quorate_core::resp::{Protocol, integer};
+use quorate_core::wire::NamedClient;
 use quorate_node::pubsub::Subscriptions;
 
 /// All connections that are open.
@@ -178,7 +179,7 @@ impl Clients {
 
     /// Closes the connections that match, except the caller's own, which closes after its reply. Returns how many
     /// match, and whether the caller's is one of them.
-    pub(crate) fn kill(&self, filter: &KillFilter<'_>, own: u64) -> (usize, bool) {
+    pub(crate) fn kill(&self, filter: &KillFilter<'_>, own: u64, now: Millis) -> (usize, bool) {
         let open = lock(&self.open);
         let is_meant = |client: &&Arc<Client>| {
             filter
@@ -190,6 +191,9 @@ impl Clients {
                 && filter
                     .user
                     .is_none_or(|user| user == client.details().user().as_bytes())
+                && filter
+                    .age_s
+                    .is_none_or(|age_s| now.0.saturating_sub(client.since.0) / 1_000 >= age_s)
                 && !(filter.skips_own && client.id == own)
                 && filter
                     .client_type
@@ -235,8 +239,38 @@ impl Clients {
         }
     }
 
-    /// One line for each of these connections. Yields to other tasks in between: there may be ten thousand connections.
-    pub(crate) async fn list(&self, filter: ClientFilter<'_>, now: Millis) -> String {
+    /// The oldest connections that have a name, for other nodes. `node` is the name of this one.
+    pub(crate) fn named(&self, node: &str, now: Millis) -> Vec<NamedClient> {
+        let mut bytes = 0;
+        let named = self
+            .all()
+            .into_iter()
+            .filter(|client| !client.details().name.is_empty());
+        let described = named.filter_map(|client| {
+            let line = client.line(now);
+            let (_id, fields) = line.trim_end().split_once(' ')?;
+            Some(NamedClient {
+                id: client.id,
+                is_subscriber: client.client_type() == ClientType::PubSub,
+                fields: format!("{fields} node={node}"),
+            })
+        });
+        described
+            .take_while(|client| {
+                bytes += client.fields.len();
+                bytes <= NAMED_BYTES_MAX
+            })
+            .collect()
+    }
+
+    /// One line for each of these connections, and then `of_others`. Yields to other tasks in between: there may be ten
+    /// thousand connections.
+    pub(crate) async fn list(
+        &self,
+        filter: ClientFilter<'_>,
+        now: Millis,
+        of_others: impl Future<Output = String>,
+    ) -> String {
         // The semaphore is never closed.
         let _turn = self.listing.0.acquire().await;
         let open: Vec<_> = {
@@ -262,7 +296,7 @@ impl Clients {
             some.iter().for_each(|client| text += &client.line(now));
             tokio::task::yield_now().await;
         }
-        text
+        text + &of_others.await
     }
 }
 
@@ -344,6 +378,12 @@ impl Client {
 
     pub(crate) fn name(&self) -> String {
         self.details().name.clone()
+    }
+
+    /// Whether it has told nothing about itself or its library.
+    pub(crate) fn is_anonymous(&self) -> bool {
+        let details = self.details();
+        details.name.is_empty() && details.library.is_empty() && details.protocol == Protocol::Resp2
     }
 
     pub(crate) fn set_name(&self, name: &[u8]) {
@@ -492,3 +532,5 @@ impl Details {
 
 /// They take some tenths of a millisecond.
 const LINES_A_TURN: usize = 128;
+/// About 200 connections.
+const NAMED_BYTES_MAX: usize = 64 * 1024;

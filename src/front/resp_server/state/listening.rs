@@ -26,7 +26,8 @@ pub(crate) struct Listening {
 pub(crate) struct Subscriber<'a> {
     pub(crate) client: u64,
     pub(crate) channels: &'a Channels,
-    pub(crate) broadcast: Broadcast<'a>,
+    /// `None`: no other node publishes to these channels.
+    pub(crate) broadcast: Option<Broadcast<'a>>,
 }
 
 impl<'a> Subscriber<'a> {
@@ -34,7 +35,7 @@ impl<'a> Subscriber<'a> {
         Self {
             client,
             channels: broadcast.channels,
-            broadcast,
+            broadcast: Some(broadcast),
         }
     }
 }
@@ -147,7 +148,9 @@ impl Listening {
                 }
             }
             // Once the client has a confirmation, a message through any node must reach it.
-            broadcast.announce_subscriptions().await;
+            if let Some(broadcast) = broadcast {
+                broadcast.announce_subscriptions().await;
+            }
             for (name, count) in listened {
                 let mut reply = output.encoder(protocol);
                 match count {

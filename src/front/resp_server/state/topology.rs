@@ -1,6 +1,8 @@
 //! How a node presents itself to clients that look for their server.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
+
+use quorate_core::text::HostPort;
 
 /// What a node pretends to be.
 #[derive(Debug, Clone, Default)]
@@ -11,9 +13,51 @@ pub struct Topology {
     pub sentinel: Option<SocketAddr>,
     /// The primaries that this Sentinel lists.
     pub primaries: Vec<String>,
+    /// Where clients are told to send their commands.
+    pub announced: Option<HostPort>,
+    /// Where clients are told to find the Sentinel.
+    pub sentinel_announced: Option<HostPort>,
+    /// The address at which other nodes reach this one. It stands for a listener on all addresses.
+    pub machine: Option<IpAddr>,
 }
 
 impl Topology {
+    /// Whether clients may ask it for other nodes.
+    pub(crate) const fn has_discovery(&self) -> bool {
+        self.is_cluster || self.sentinel.is_some()
+    }
+
+    /// Where the clients of other nodes reach a node that listens on this address. `None`: they cannot.
+    pub(crate) fn public_address(&self, listen: SocketAddr) -> Option<HostPort> {
+        self.announced.clone().or_else(|| self.public(listen))
+    }
+
+    /// Where the clients of other nodes reach the Sentinel.
+    pub(crate) fn public_sentinel(&self) -> Option<HostPort> {
+        let listen = self.sentinel?;
+        let beside = |resp: &HostPort| HostPort {
+            host: resp.host.clone(),
+            port: listen.port(),
+        };
+        let announced = self.sentinel_announced.clone();
+        announced
+            .or_else(|| self.announced.as_ref().map(beside))
+            .or_else(|| self.public(listen))
+    }
+
+    fn public(&self, listen: SocketAddr) -> Option<HostPort> {
+        let ip = if listen.ip().is_unspecified() {
+            self.machine?
+        } else {
+            listen.ip()
+        }
+        .to_canonical();
+        (!ip.is_loopback()).then(|| HostPort {
+            host: ip.to_string(),
+            port: listen.port(),
+        })
+    }
+
     pub(crate) const fn mode(&self) -> &'static str {
         if self.is_cluster {
             "cluster"

@@ -142,7 +142,7 @@ impl Default for SlowRules {
     }
 }
 
-const ENTRIES_MAX: usize = 1_000;
+pub(crate) const ENTRIES_MAX: usize = 1_000;
 /// The longest part of a key that is recorded. An entry also has the names of all commands and of at most sixteen home
 /// nodes.
 pub(super) const KEY_BYTES_SHOWN: usize = 512;

@@ -6,7 +6,7 @@ pub(crate) mod log;
 use tracing::{info, warn};
 
 use self::log::Offence;
-use super::commands::topology::as_sentinel;
+use super::discovery::sentinel::as_sentinel;
 use super::executor::Executor;
 use super::state::clients::Client;
 use super::state::login::{Attempt, Login};
@@ -31,6 +31,8 @@ impl Executor<'_> {
         }
         if self.reached.is_sentinel {
             as_sentinel(command);
+        } else if self.shared.discovery.is_shut_out() {
+            self.redirect(command, args);
         }
     }
 

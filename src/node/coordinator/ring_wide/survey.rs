@@ -99,7 +99,9 @@ impl Coordinator {
         let inquiry = self.broadcast().inquiry(whom, &Operation::Survey(topic));
         let mut frames = inquiry.to_peers;
         frames.push(inquiry.to_proxies);
-        if !matches!(topic, SurveyTopic::Traffic | SurveyTopic::Frequencies) {
+        if !topic.is_known_in(node.versions.oldest()) {
+            frames.clear();
+        } else if !topic.is_about_clients() {
             frames.truncate(1);
             frames[0]
                 .0

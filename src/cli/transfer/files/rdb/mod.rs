@@ -39,6 +39,20 @@ pub(super) fn read(
     }
 }
 
+/// Reads the header of a snapshot for a replica. A primary selects a database before its first write, but a replica passes
+/// on the stream of its own primary as it is.
+pub(super) fn stream_database(input: &mut dyn BufRead) -> anyhow::Result<u32> {
+    let mut input = RdbInput::open(input)?;
+    while input.byte()? == op_code::AUX {
+        let name = input.string(AUX_BYTES_MAX)?.unwrap_or_default();
+        let value = input.string(AUX_BYTES_MAX)?.unwrap_or_default();
+        if name == b"repl-stream-db" {
+            return Ok(String::from_utf8_lossy(&value).parse().unwrap_or(0));
+        }
+    }
+    Ok(0)
+}
+
 /// Returns what it has read of the next file.
 fn read_one(
     input: &mut dyn BufRead,

@@ -1,0 +1,312 @@
+//! The replica's end of Redis's replication protocol: `PSYNC`, the snapshot, and acknowledgements.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail};
+use tokio::time::Instant;
+
+use super::spool::Spool;
+use super::{Fatal, Job};
+use crate::cli::transfer::files::SavedKeys;
+use crate::cli::transfer::key_copy::encoded;
+use crate::cli::transfer::login::ServerLogin;
+use crate::cli::transfer::raw_connection::RawConnection;
+use quorate_core::model::lock;
+use quorate_core::text::excerpt;
+use quorate_env::{Clock, SystemClock};
+
+/// The connection to one primary, which is opened again when it breaks.
+pub(super) struct Link {
+    pub(super) primary: ServerLogin,
+    /// The ID of the primary's history, and its stream since the last snapshot.
+    present: Mutex<Option<(String, Arc<Spool>)>>,
+    broken_since: Mutex<Option<Instant>>,
+    wants_snapshot: AtomicBool,
+    sessions: SyncSender<Session>,
+}
+
+/// A snapshot, and the writes that follow it. The stream is closed when the primary can no longer continue it.
+pub(super) struct Session {
+    pub(super) snapshot: SavedKeys,
+    pub(super) stream: Arc<Spool>,
+}
+
+impl Link {
+    pub(super) fn new(primary: ServerLogin) -> (Arc<Self>, Receiver<Session>) {
+        let (sessions, received) = sync_channel(1);
+        let link = Self {
+            primary,
+            present: Mutex::default(),
+            broken_since: Mutex::default(),
+            wants_snapshot: AtomicBool::new(false),
+            sessions,
+        };
+        (Arc::new(link), received)
+    }
+
+    /// Gives up the present stream, and asks the primary for a new snapshot.
+    pub(super) fn restart(&self, stream: &Spool) {
+        if !stream.is_closed() {
+            self.wants_snapshot.store(true, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn is_broken(&self) -> bool {
+        lock(&self.broken_since).is_some()
+    }
+
+    /// Whether offsets of the history with this ID are those of the stream.
+    pub(super) fn follows(&self, history: &str, stream: &Arc<Spool>) -> bool {
+        lock(&self.present)
+            .as_ref()
+            .is_some_and(|(id, own)| id == history && Arc::ptr_eq(own, stream))
+    }
+
+    /// See [`Spool::oldest_unapplied`].
+    pub(super) fn oldest_unapplied(&self) -> Duration {
+        lock(&self.present)
+            .as_ref()
+            .map_or(Duration::ZERO, |(_, stream)| stream.oldest_unapplied())
+    }
+
+    /// Receives until that has become impossible. Returns why.
+    pub(super) fn run(&self, job: &Job) -> anyhow::Error {
+        loop {
+            if self.wants_snapshot.swap(false, Ordering::Relaxed) {
+                self.end_session();
+            }
+            let Err(error) = self.receive(job) else {
+                continue;
+            };
+            if error.is::<Fatal>() {
+                return error;
+            }
+            let is_news = !self.is_broken();
+            let since = *lock(&self.broken_since).get_or_insert_with(|| SystemClock.monotonic());
+            let error = error.context(format!("lost the connection to {}", self.primary.name()));
+            if since.elapsed() >= job.outage_max() {
+                return error;
+            }
+            if is_news {
+                job.say(&format!("{error:#}"));
+            }
+            std::thread::park_timeout(RECONNECT_PAUSE);
+        }
+    }
+
+    fn end_session(&self) {
+        if let Some((_, stream)) = lock(&self.present).take() {
+            stream.close();
+        }
+    }
+
+    /// Uses one connection. It ends without an error if a new snapshot is wanted.
+    fn receive(&self, job: &Job) -> anyhow::Result<()> {
+        let mut primary = Primary::log_in(&self.primary)?;
+        let present = lock(&self.present).clone();
+        let (id, next) = present.as_ref().map_or_else(
+            || ("?", "-1".to_owned()),
+            |(id, stream)| (id, (stream.received() + 1).to_string()),
+        );
+        let reply = primary.call(&encoded(&[b"PSYNC", id.as_bytes(), next.as_bytes()]))?;
+        let stream = match (&Vec::from_iter(reply.split(' '))[..], present) {
+            (["+CONTINUE", new_id @ ..], Some((id, stream))) => {
+                let id = new_id.first().map_or(id, |id| (*id).to_owned());
+                *lock(&self.present) = Some((id, Arc::clone(&stream)));
+                job.say(&format!("resumed following {}", self.primary.name()));
+                stream
+            }
+            (["+FULLRESYNC", id, offset], _) => {
+                self.end_session();
+                let offset = offset
+                    .parse()
+                    .context("the offset of the snapshot is no number")?;
+                let snapshot = SavedKeys(primary.snapshot()?);
+                let stream = Arc::new(Spool::new(offset).map_err(no_room)?);
+                *lock(&self.present) = Some(((*id).to_owned(), Arc::clone(&stream)));
+                self.wants_snapshot.store(false, Ordering::Relaxed);
+                let session = Session {
+                    snapshot,
+                    stream: Arc::clone(&stream),
+                };
+                // It fails only if the other thread has caught up and ended.
+                drop(self.sessions.send(session));
+                stream
+            }
+            (["-NOMASTERLINK" | "-LOADING" | "-BUSY", ..], _) => bail!("{}", excerpt(&reply)),
+            _ => bail!(Fatal(format!(
+                "{} refuses replication ({}): --follow needs a Redis or Valkey whose user has +psync +replconf +info. Most managed \
+                 services do not allow that; stop the writes, and import without --follow",
+                self.primary.name(),
+                excerpt(reply.trim_start_matches('-'))
+            ))),
+        };
+        *lock(&self.broken_since) = None;
+        primary.stream_into(&stream, &self.wants_snapshot)
+    }
+}
+
+/// One connection to a primary.
+struct Primary {
+    input: BufReader<Box<dyn RawConnection>>,
+    heard_at: Instant,
+}
+
+impl Primary {
+    fn log_in(login: &ServerLogin) -> anyhow::Result<Self> {
+        let mut primary = Self {
+            input: BufReader::with_capacity(BUFFER_BYTES, login.connect_raw(POLL)?),
+            heard_at: SystemClock.monotonic(),
+        };
+        if let Some(auth) = login.auth() {
+            let reply = primary.call(&auth)?;
+            if reply != "+OK" {
+                bail!(Fatal(format!(
+                    "{} refuses the login: {}",
+                    login.name(),
+                    excerpt(&reply)
+                )));
+            }
+        }
+        let reply = primary.call(&encoded(&[
+            b"REPLCONF",
+            b"capa",
+            b"eof",
+            b"capa",
+            b"psync2",
+        ]))?;
+        if reply.starts_with("-NOPERM") {
+            bail!(Fatal(format!(
+                "{} refuses replication ({}): its user needs +psync +replconf +info",
+                login.name(),
+                excerpt(reply.trim_start_matches('-'))
+            )));
+        }
+        // Valkey writes the expiry of hash fields only for a replica that can read it. Redis refuses this option.
+        primary.call(&encoded(&[b"REPLCONF", b"version", b"9.1.0"]))?;
+        Ok(primary)
+    }
+
+    fn send(&mut self, command: &[u8]) -> io::Result<()> {
+        self.input.get_mut().write_all(command)?;
+        self.input.get_mut().flush()
+    }
+
+    fn call(&mut self, command: &[u8]) -> anyhow::Result<String> {
+        self.send(command)?;
+        self.line()
+    }
+
+    /// The next line that is not empty. A primary sends empty ones while it makes a snapshot.
+    fn line(&mut self) -> anyhow::Result<String> {
+        let mut line = Vec::new();
+        loop {
+            let mut byte = [0];
+            if self.arrived()?.read(&mut byte)? == 0 {
+                continue;
+            }
+            self.input.consume(1);
+            match byte {
+                [b'\n'] if !line.is_empty() => {
+                    return Ok(String::from_utf8_lossy(&line).into_owned());
+                }
+                [b'\r' | b'\n'] => {}
+                [byte] if line.len() < LINE_BYTES_MAX => line.push(byte),
+                _ => bail!("a reply is too long"),
+            }
+        }
+    }
+
+    /// Stores the snapshot in a temporary file. It has a length before it, or a mark at both ends.
+    fn snapshot(&mut self) -> anyhow::Result<File> {
+        let header = self.line()?;
+        let mark = header.strip_prefix("$EOF:").map(str::as_bytes);
+        let mut left = match (mark, header.strip_prefix('$').map(str::parse::<usize>)) {
+            (Some(_), _) => usize::MAX,
+            (None, Some(Ok(length))) => length,
+            (None, _) => bail!("it has sent no snapshot: {}", excerpt(&header)),
+        };
+        let mut file = tempfile::tempfile().map_err(no_room)?;
+        let mut tail = Vec::new();
+        while left > 0 && mark != Some(&tail[..]) {
+            let arrived = self.arrived()?;
+            let part = &arrived[..arrived.len().min(left)];
+            file.write_all(part).map_err(no_room)?;
+            tail.extend_from_slice(&part[part.len().saturating_sub(MARK_BYTES)..]);
+            tail.drain(..tail.len().saturating_sub(MARK_BYTES));
+            let count = part.len();
+            self.input.consume(count);
+            left -= count;
+        }
+        Ok(file)
+    }
+
+    /// Passes on the stream of writes, and acknowledges what is applied. It ends without an error when `stops` is set.
+    fn stream_into(&mut self, stream: &Spool, stops: &AtomicBool) -> anyhow::Result<()> {
+        let mut acknowledged_at = None::<Instant>;
+        while !stops.load(Ordering::Relaxed) {
+            if acknowledged_at.is_none_or(|at| at.elapsed() >= POLL) {
+                self.send(&encoded(&[
+                    b"REPLCONF",
+                    b"ACK",
+                    stream.applied().to_string().as_bytes(),
+                ]))?;
+                acknowledged_at = Some(SystemClock.monotonic());
+            }
+            if stream.is_full() {
+                std::thread::park_timeout(POLL);
+                self.heard_at = SystemClock.monotonic();
+                continue;
+            }
+            let arrived = self.arrived()?;
+            let count = arrived.len();
+            if count > 0 {
+                stream.append(arrived).map_err(no_room)?;
+            }
+            self.input.consume(count);
+        }
+        Ok(())
+    }
+
+    /// What has arrived. It is empty if nothing has within [`POLL`].
+    fn arrived(&mut self) -> anyhow::Result<&[u8]> {
+        match self.input.fill_buf().map(<[u8]>::len) {
+            Ok(0) => bail!("it has closed the connection"),
+            Ok(_) => self.heard_at = SystemClock.monotonic(),
+            Err(error)
+                if !matches!(
+                    error.kind(),
+                    ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted
+                ) =>
+            {
+                return Err(error.into());
+            }
+            Err(_) if self.heard_at.elapsed() >= SILENCE_MAX => {
+                bail!("it has sent nothing for {SILENCE_MAX:?}")
+            }
+            Err(_) => {}
+        }
+        Ok(self.input.buffer())
+    }
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
+fn no_room(error: io::Error) -> anyhow::Error {
+    anyhow!(Fatal(format!(
+        "cannot store what the source sends in {} (TMPDIR): {error}",
+        std::env::temp_dir().display()
+    )))
+}
+
+const POLL: Duration = Duration::from_millis(100);
+/// A primary sends a `PING` every ten seconds.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
+const BUFFER_BYTES: usize = 256 << 10;
+const LINE_BYTES_MAX: usize = 4 << 10;
+const MARK_BYTES: usize = 40;

@@ -1,0 +1,205 @@
+//! Presents this node as the primary of all slots of a Redis Cluster, and other nodes as its replicas.
+
+use crc::{CRC_16_XMODEM, Crc};
+
+use super::{Server, named, text, verbatim};
+use crate::resp_server::Shared;
+use crate::resp_server::executor::Executor;
+use quorate_command::{ClusterQuery, Command, CommandError, Reply, keys_in};
+use quorate_core::model::lock;
+use quorate_core::resp::Args;
+use quorate_core::wire::ClientAddresses;
+
+/// The only shard.
+struct Shard {
+    primary: Server,
+    replicas: Vec<Server>,
+}
+
+impl Shared {
+    /// Where clients in cluster mode are sent while this node cannot serve. It changes every second: some may be dead.
+    pub(super) fn refuge(&self) -> Option<Server> {
+        let mut refuges = self.refuges();
+        (!refuges.is_empty()).then(|| refuges.swap_remove(0))
+    }
+
+    fn refuges(&self) -> Vec<Server> {
+        let config = self.config();
+        if !config.topology.is_cluster || !self.discovery.is_shut_out() {
+            return Vec::new();
+        }
+        let suits = |of: &ClientAddresses| of.is_cluster && of.has_tls == config.tls.is_some();
+        let mut refuges =
+            lock(&self.discovery.fellows).refuges(self.coordinator.node().self_tag, suits);
+        let second = usize::try_from(self.env.clock.wall().0 / 1_000).unwrap_or(0);
+        let first = second.checked_rem(refuges.len()).unwrap_or(0);
+        refuges.rotate_left(first);
+        refuges.into_iter().map(Server::of).collect()
+    }
+}
+
+impl Executor<'_> {
+    /// Replaces a command on keys with a redirection, if there is a node to go to.
+    #[cold]
+    pub(crate) fn redirect(&self, command: &mut Result<Command<'_>, CommandError>, args: Args<'_>) {
+        if command.is_ok()
+            && self.session.is_logged_in()
+            && self.peer_ip.is_some()
+            && let Some(slot) = keys_in(args)
+                .ok()
+                .and_then(|keys| Some(slot_of(keys.first()?)))
+            && let Some(Server { host, port, .. }) = self.shared.refuge()
+        {
+            *command = Err(CommandError::Moved(slot, format!("{host}:{port}")));
+        }
+    }
+
+    pub(super) fn answer_cluster(&self, query: ClusterQuery<'_>) -> Reply {
+        let own_id = || self.own_server().id;
+        match query {
+            ClusterQuery::Routing => Reply::Ok,
+            ClusterQuery::MyId => text(own_id()),
+            ClusterQuery::Links => Reply::Array(Vec::new()),
+            ClusterQuery::KeySlot(key) => Reply::integer(slot_of(key)),
+            // That is how phpredis asks. It tries only primaries when its node is dead, so it must know another one.
+            ClusterQuery::Slots { is_capitals } => self
+                .shard()
+                .slots(is_capitals && self.session.client().is_anonymous()),
+            ClusterQuery::Shards => self.shard().described(self.config.tls.is_some()),
+            ClusterQuery::Nodes => verbatim(self.shard().lines(&own_id()).join("\n") + "\n"),
+            ClusterQuery::Replicas(primary) => {
+                let shard = self.shard();
+                let lines = shard.lines(&own_id()).into_iter().skip(1);
+                Reply::Array(
+                    lines
+                        .filter(|_| primary == shard.primary.id.as_bytes())
+                        .map(text)
+                        .collect(),
+                )
+            }
+            ClusterQuery::Info => verbatim(format!(
+                "cluster_state:ok\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{SLOTS}\r\ncluster_slots_pfail:0\r\n\
+                 cluster_slots_fail:0\r\ncluster_known_nodes:{}\r\ncluster_size:1\r\ncluster_current_epoch:1\r\ncluster_my_epoch:1\r\n",
+                1 + self.shard().replicas.len()
+            )),
+            ClusterQuery::Other => Reply::error(
+                "ERR this cluster is emulated, and only describes itself: see `quorate ring`",
+            ),
+        }
+    }
+
+    fn shard(&self) -> Shard {
+        let mut refuges = self.shared.refuges().into_iter();
+        if let Some(primary) = refuges.next() {
+            return Shard {
+                primary,
+                replicas: refuges.collect(),
+            };
+        }
+        let fellows = self.shared.fellows(|of| of.is_cluster);
+        Shard {
+            primary: self.own_server(),
+            replicas: fellows.into_iter().map(Server::of).collect(),
+        }
+    }
+}
+
+impl Shard {
+    /// The reply to `CLUSTER SLOTS`. `has_spares`: some replicas are also the primary of one slot each.
+    fn slots(&self, has_spares: bool) -> Reply {
+        let range = |first: u16, last: u16, servers: &mut dyn Iterator<Item = &Server>| {
+            let servers = servers.map(|of| {
+                Reply::Array(vec![
+                    text(&of.host),
+                    Reply::integer(of.port),
+                    text(&of.id),
+                    named([]),
+                ])
+            });
+            Reply::Array(
+                [Reply::integer(first), Reply::integer(last)]
+                    .into_iter()
+                    .chain(servers)
+                    .collect(),
+            )
+        };
+        let mut ranges = Vec::new();
+        let mut last = SLOTS - 1;
+        for spare in self
+            .replicas
+            .iter()
+            .take(if has_spares { SPARES_MAX } else { 0 })
+        {
+            ranges.push(range(last, last, &mut std::iter::once(spare)));
+            last -= 1;
+        }
+        ranges.push(range(0, last, &mut self.servers()));
+        ranges.reverse();
+        Reply::Array(ranges)
+    }
+
+    /// The reply to `CLUSTER SHARDS`.
+    fn described(&self, has_tls: bool) -> Reply {
+        let nodes = self.servers().enumerate().map(|(place, server)| {
+            named([
+                ("id", text(&server.id)),
+                (
+                    if has_tls { "tls-port" } else { "port" },
+                    Reply::integer(server.port),
+                ),
+                ("ip", text(&server.host)),
+                ("endpoint", text(&server.host)),
+                ("role", text(if place == 0 { "master" } else { "replica" })),
+                ("replication-offset", Reply::Integer(0)),
+                ("health", text("online")),
+            ])
+        });
+        Reply::Array(vec![named([
+            (
+                "slots",
+                Reply::Array(vec![Reply::Integer(0), Reply::integer(SLOTS - 1)]),
+            ),
+            ("nodes", Reply::Array(nodes.collect())),
+        ])])
+    }
+
+    /// The lines of `CLUSTER NODES`.
+    fn lines(&self, own_id: &str) -> Vec<String> {
+        let line = |Server { id, host, port }: &Server| {
+            let own = if id == own_id { "myself," } else { "" };
+            if *id == self.primary.id {
+                format!(
+                    "{id} {host}:{port}@{port} {own}master - 0 0 1 connected 0-{}",
+                    SLOTS - 1
+                )
+            } else {
+                format!(
+                    "{id} {host}:{port}@{port} slave {} 0 0 1 connected",
+                    self.primary.id
+                )
+            }
+        };
+        self.servers().map(line).collect()
+    }
+
+    fn servers(&self) -> impl Iterator<Item = &Server> {
+        std::iter::once(&self.primary).chain(&self.replicas)
+    }
+}
+
+/// Only what is between the first braces counts, unless that is nothing.
+fn slot_of(key: &[u8]) -> u16 {
+    static CRC: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
+    let rest = key
+        .splitn(2, |byte| *byte == b'{')
+        .nth(1)
+        .unwrap_or_default();
+    let length = rest
+        .iter()
+        .position(|byte| *byte == b'}')
+        .filter(|length| *length > 0);
+    CRC.checksum(length.map_or(key, |length| &rest[..length])) % SLOTS
+}
+
+const SLOTS: u16 = 16_384;
+const SPARES_MAX: usize = 2;

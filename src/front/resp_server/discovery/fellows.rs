@@ -1,0 +1,161 @@
+//! What a node knows of the other nodes that clients can reach, and whether it sends its own clients to them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::model::NodeTag;
+use quorate_core::wire::ClientAddresses;
+
+/// Another node that clients can reach.
+pub(super) type Fellow = (NodeTag, ClientAddresses);
+
+/// The results of the surveys so far.
+#[derive(Debug, Default)]
+pub(super) struct Fellows {
+    /// The nodes that served in the last survey, or have said so in the present one.
+    serving: BTreeMap<NodeTag, ClientAddresses>,
+    /// The nodes that have said so in the present survey.
+    confirmed: BTreeSet<NodeTag>,
+    /// The nodes that served before this one lost touch with them.
+    remembered: BTreeMap<NodeTag, ClientAddresses>,
+    /// In how many checks in a row this node was shut out.
+    failed_checks: u32,
+}
+
+impl Fellows {
+    /// A node has answered the present survey.
+    pub(super) fn on_report(&mut self, node: NodeTag, addresses: ClientAddresses) {
+        if addresses.serves {
+            self.confirmed.insert(node);
+            self.remembered.insert(node, addresses.clone());
+            self.serving.insert(node, addresses);
+        } else {
+            self.remembered.remove(&node);
+        }
+    }
+
+    /// The survey is over. Returns the nodes that served before, and no longer do.
+    pub(super) fn on_survey_end(&mut self) -> Vec<Fellow> {
+        let confirmed = std::mem::take(&mut self.confirmed);
+        let lost = self
+            .serving
+            .extract_if(.., |node, _| !confirmed.contains(node))
+            .collect();
+        // If nobody has answered, it may be this node that is cut off.
+        if !confirmed.is_empty() {
+            self.remembered.retain(|node, _| confirmed.contains(node));
+        }
+        lost
+    }
+
+    /// This node has checked itself. Returns whether that has changed [`Self::is_shut_out`].
+    pub(super) fn on_check(&mut self, is_shut_out: bool) -> bool {
+        let before = self.is_shut_out();
+        self.failed_checks = if is_shut_out {
+            self.failed_checks.saturating_add(1)
+        } else {
+            0
+        };
+        if self.is_shut_out() && !before {
+            self.serving.clear();
+        }
+        self.is_shut_out() != before
+    }
+
+    /// Whether this node sends its clients away.
+    pub(super) const fn is_shut_out(&self) -> bool {
+        self.failed_checks >= FAILED_CHECKS_MIN
+    }
+
+    /// Some of the nodes that are known to serve. Each node lists those that follow it, so that clients spread.
+    pub(super) fn serving(
+        &self,
+        own: NodeTag,
+        suits: impl Fn(&ClientAddresses) -> bool,
+    ) -> Vec<Fellow> {
+        following(&self.serving, own, suits)
+    }
+
+    /// Where to send clients: to nodes that are known to serve, or else to those that did.
+    pub(super) fn refuges(
+        &self,
+        own: NodeTag,
+        suits: impl Fn(&ClientAddresses) -> bool,
+    ) -> Vec<Fellow> {
+        let serving = self.serving(own, &suits);
+        if serving.is_empty() {
+            following(&self.remembered, own, suits)
+        } else {
+            serving
+        }
+    }
+}
+
+fn following(
+    all: &BTreeMap<NodeTag, ClientAddresses>,
+    own: NodeTag,
+    suits: impl Fn(&ClientAddresses) -> bool,
+) -> Vec<Fellow> {
+    let suitable = all
+        .range(own..)
+        .chain(all.range(..own))
+        .filter(|(_, addresses)| suits(addresses));
+    suitable
+        .take(LISTED_MAX)
+        .map(|(node, addresses)| (*node, addresses.clone()))
+        .collect()
+}
+
+/// Some clients connect to every node that is listed.
+pub(super) const LISTED_MAX: usize = 8;
+/// A connection to a peer that is restored at once must not cost the clients theirs.
+const FAILED_CHECKS_MIN: u32 = 3;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn survey(fellows: &mut Fellows, reports: &[(u64, bool)]) -> Vec<u64> {
+        for &(node, serves) in reports {
+            let resp = (format!("node-{node}"), 7379);
+            fellows.on_report(
+                NodeTag(node),
+                ClientAddresses {
+                    resp,
+                    sentinel: None,
+                    is_cluster: true,
+                    has_tls: false,
+                    serves,
+                },
+            );
+        }
+        numbers(&fellows.on_survey_end())
+    }
+
+    fn numbers(fellows: &[Fellow]) -> Vec<u64> {
+        fellows.iter().map(|(node, _)| node.0).collect()
+    }
+
+    #[test]
+    fn a_node_is_lost_once_when_it_is_silent_or_stops_serving() {
+        let mut fellows = Fellows::default();
+        assert!(survey(&mut fellows, &[(1, true), (2, true), (7, true)]).is_empty());
+        assert_eq!(numbers(&fellows.serving(NodeTag(5), |_| true)), [7, 1, 2]);
+        assert_eq!(survey(&mut fellows, &[(1, false), (7, true)]), [1, 2]);
+        assert!(survey(&mut fellows, &[(1, false), (7, true)]).is_empty());
+    }
+
+    #[test]
+    fn a_node_that_is_cut_off_remembers_where_to_send_clients() {
+        let mut fellows = Fellows::default();
+        survey(&mut fellows, &[(1, true), (2, true)]);
+        // The first one is on the same side of the split.
+        survey(&mut fellows, &[(1, false)]);
+        assert_eq!(
+            [true; 4].map(|failed| fellows.on_check(failed)),
+            [false, false, true, false]
+        );
+        assert!(fellows.serving(NodeTag(0), |_| true).is_empty());
+        assert_eq!(numbers(&fellows.refuges(NodeTag(0), |_| true)), [2]);
+        assert!(fellows.on_check(false) && !fellows.is_shut_out());
+    }
+}

@@ -1,0 +1,132 @@
+//! Clients in cluster mode and in Sentinel mode leave a node that is dead or cut off.
+
+use std::io::{BufRead, BufReader, Read};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use crate::commands::clients::python;
+use crate::common::{Cluster, FEW_PARTITIONS, PATIENCE, eventually, free_ports, skipped};
+use crate::cuts::{cut, in_namespace, run};
+
+#[test]
+#[ignore = "slow: real processes"]
+fn clients_leave_a_dead_node() {
+    clients_recover(|cluster, _| cluster.kill(0));
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn clients_leave_a_node_that_has_lost_its_peers() {
+    in_namespace(
+        "failover::clients_leave_a_node_that_has_lost_its_peers",
+        || {
+            clients_recover(|cluster, _| cut(cluster, &[0], &[1, 2, 3, 4]));
+        },
+    );
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn clients_leave_a_node_that_nobody_reaches() {
+    in_namespace("failover::clients_leave_a_node_that_nobody_reaches", || {
+        clients_recover(|cluster, ports| {
+            cut(cluster, &[0], &[1, 2, 3, 4]);
+            for side in ["sport", "dport"] {
+                run(
+                    "nft",
+                    &[&format!(
+                        "add rule ip cuts all_in tcp {side} {{{ports}}} drop"
+                    )],
+                );
+            }
+        });
+    });
+}
+
+/// All clients begin at the first of five nodes. The fault gets its TCP ports.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the clients measure how long they fail"
+)]
+fn clients_recover(fault: impl FnOnce(&Cluster, &str)) {
+    let has = |program: &str, args: [&str; 2]| {
+        let output = Command::new(program).args(args).output();
+        output.is_ok_and(|output| output.status.success())
+    };
+    let has_others = has("ruby", ["-rredis", "-e1"]) && has("php", ["--ri", "redis"]);
+    let Some(python) = python().filter(|_| has_others) else {
+        return skipped("failover", "no libraries: run tests/clients/install");
+    };
+    let first_sentinel = free_ports(5);
+    let cluster = announced_cluster(first_sentinel);
+    let port = cluster.nodes[0].resp.replace("127.0.0.1:", "");
+    let sentinels = [0, 1, 2]
+        .map(|node| (first_sentinel + node).to_string())
+        .join(" ");
+    let python = python.to_str().unwrap();
+    let mut clients = [
+        (python, format!("failover.py cluster {port}")),
+        (python, format!("failover.py sentinel {sentinels}")),
+        (python, format!("failover.py jedis {sentinels}")),
+        ("ruby", format!("failover.rb {port}")),
+        ("php", format!("failover.php {port}")),
+    ]
+    .map(|(interpreter, line)| (start(interpreter, &line), line));
+    fault(&cluster, &format!("{port},{first_sentinel}"));
+    std::thread::sleep(Duration::from_secs(7));
+    for (client, _) in &mut clients {
+        drop(client.stdin.take());
+    }
+    let outages = clients.map(|(mut client, line)| {
+        let mut seconds = String::new();
+        client
+            .stdout
+            .take()
+            .unwrap()
+            .read_to_string(&mut seconds)
+            .unwrap();
+        assert!(client.wait().unwrap().success(), "{line}");
+        (seconds.trim().parse::<f64>().unwrap(), line)
+    });
+    eprintln!("{outages:.2?}");
+    assert!(
+        outages.iter().all(|(seconds, _)| *seconds < 5.0),
+        "{outages:?}"
+    );
+}
+
+/// Five nodes in both modes, of which the first lists the others.
+fn announced_cluster(first_sentinel: u16) -> Cluster {
+    let first_port = free_ports(5);
+    let mut args = vec!["--nodes=5".to_owned(), format!("--resp-port={first_port}")];
+    for node in 0..5 {
+        let on = format!("--set-on=node-{node}");
+        args.push(format!("{on}:sentinel_listen={}", first_sentinel + node));
+        args.push(format!(
+            "{on}:resp_announce=127.0.0.1:{}",
+            first_port + node
+        ));
+    }
+    let args = Vec::from_iter(args.iter().map(String::as_str));
+    let cluster = Cluster::start_dev(5, &args, &[FEW_PARTITIONS, "cluster_mode=emulated"]);
+    eventually("the first node lists the others", PATIENCE, || {
+        let mut nodes = redis::cmd("CLUSTER");
+        let nodes: String = nodes.arg("NODES").query(&mut cluster.connect(0)).unwrap();
+        nodes.lines().count() == 5
+    });
+    cluster
+}
+
+fn start(interpreter: &str, line: &str) -> Child {
+    let mut client = Command::new(interpreter)
+        .args(format!("tests/clients/{line}").split(' '))
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let first = BufReader::new(client.stdout.as_mut().unwrap())
+        .lines()
+        .next();
+    assert_eq!(first.expect(line).unwrap(), "ready");
+    client
+}
