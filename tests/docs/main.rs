@@ -99,6 +99,14 @@ fn every_redis_subcommand_is_listed() {
 }
 
 #[test]
+fn the_chart_has_the_same_alerts() {
+    assert!(
+        read("deploy/helm/quorate/alerts.yaml") == read("deploy/alerts.yaml"),
+        "copy deploy/alerts.yaml to deploy/helm/quorate/"
+    );
+}
+
+#[test]
 fn every_alert_is_listed() {
     let (page, rules) = (read("docs/monitoring.md"), read("deploy/alerts.yaml"));
     let alerts = rules

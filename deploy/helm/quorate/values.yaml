@@ -15,7 +15,7 @@ cluster: quorate
 zones: auto
 
 image:
-  # Build it with deploy/Dockerfile, and push it to your registry.
+  # The chart of a release names its image. In a clone, build deploy/Dockerfile and push it to your registry.
   repository: quorate
   # Empty: the chart's appVersion.
   tag: ""
@@ -111,6 +111,29 @@ metricsService:
   annotations:
     prometheus.io/scrape: "true"
     prometheus.io/port: "7579"
+
+# For the Prometheus Operator, which ignores the annotations above.
+prometheusOperator:
+  # Scrapes all members and sidecars.
+  podMonitor: false
+  # The alerts of deploy/alerts.yaml.
+  rules: false
+  # Those by which your Prometheus selects these objects, such as {release: kube-prometheus-stack}.
+  labels: {}
+
+# A CronJob that exports all keys to a volume. Its pod has a proxy of its own, which needs a certificate.
+export:
+  enabled: false
+  schedule: "0 3 * * *"
+  # A PersistentVolumeClaim that you have created. It needs room for one export more than are kept.
+  claimName: ""
+  # Older exports are removed after a new one has succeeded.
+  keep: 7
+  deadlineSeconds: 3600
+  # A Secret whose key `password` the export logs in with. Empty: none.
+  passwordSecret: ""
+  # For `quorate export`, such as [--user=backup, "--match=session:*"].
+  extraArgs: []
 
 # Without cert-manager, create the Secrets yourself: `helm install` prints the commands.
 certManager:

@@ -126,6 +126,7 @@ def check_values() -> None:
     for values, reason in {
         "layout=member,members.persistence.enabled=true": "needs the layout proxy",
         "layout=both": "layout",
+        "export.enabled=true": "export.claimName",
         "members.replica=5": "replica",
         "members.resources.limits.memory=1Gi": "limits",
         "settings.discovery=other": "the chart sets this",
@@ -263,6 +264,38 @@ def check_persistence() -> None:
     assert 'on_loss = "wait"' in str(of_kind(objects, "ConfigMap"))
 
 
+def check_export() -> None:
+    """Its pod is admitted, has a certificate that covers its name, and is no member in either layout."""
+    values = "export.enabled=true,export.claimName=backups,export.passwordSecret=login,image.pullSecrets={registry}"
+    for layout, release in zip(LAYOUTS, ("cache", "x" * 44), strict=True):
+        objects = render(f"layout={layout},{values},certManager.enabled=true", release=release)
+        [job] = of_kind(objects, "CronJob")
+        template = job["spec"]["jobTemplate"]["spec"]["template"]
+        dry_run([job, {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "pod"}, "spec": template["spec"]}])
+        [sidecar] = template["spec"]["initContainers"]
+        assert sidecar["restartPolicy"] == "Always" and {"name": "QUORATE_ROLE", "value": "proxy"} in sidecar["env"]
+        name = job["metadata"]["name"]
+        assert len(f"{name}-29876543-abcde") <= 63
+        uris = [uri for found in of_kind(objects, "Certificate") for uri in found["spec"].get("uris", [])]
+        assert f"quorate://quorate/node/{name}-*" in uris
+        for service in of_kind(objects, "Service"):
+            assert not service["spec"]["selector"].items() <= template["metadata"]["labels"].items()
+
+
+def check_prometheus_operator() -> None:
+    assert not of_kind(render(""), "PodMonitor", "PrometheusRule", "CronJob")
+    objects = render("prometheusOperator.podMonitor=true,prometheusOperator.rules=true,prometheusOperator.labels.a=b")
+    [monitor], [rules] = of_kind(objects, "PodMonitor"), of_kind(objects, "PrometheusRule")
+    assert rules["spec"] == yaml.safe_load((DEPLOY / "alerts.yaml").read_text())
+    assert monitor["metadata"]["labels"]["a"] == rules["metadata"]["labels"]["a"] == "b"
+    selector, [endpoint] = monitor["spec"]["selector"], monitor["spec"]["podMetricsEndpoints"]
+    for workload in of_kind(objects, "Deployment", "StatefulSet"):
+        labels = workload["spec"]["template"]["metadata"]["labels"]
+        assert selector["matchLabels"].items() <= labels.items()
+        assert all(labels[match["key"]] in match["values"] for match in selector["matchExpressions"])
+        assert endpoint["port"] in [port["name"] for port in node_container(workload)["ports"]]
+
+
 def schedule(values: str, hosts: str, *, has_zones: bool) -> list[str]:
     """The hosts that three members get. A host's first letter is its zone, and the first hosts have the most room."""
     objects: list[Object] = []
@@ -311,12 +344,14 @@ def main() -> None:
     check_default_waits()
     check_roles()
     check_acl_volume()
+    check_prometheus_operator()
     for family, service_range in {"IPv4": "10.96.0.0/24", "IPv6": "fd00:96::/112"}.items():
         with tempfile.TemporaryDirectory() as work, api_server(Path(work), service_range):
             for layout in LAYOUTS:
                 check_layout(layout, family)
             check_as_dependency(Path(work, "parent"))
             check_persistence()
+            check_export()
             check_plain_manifests()
             if family == "IPv4":
                 check_placement()

@@ -21,9 +21,17 @@ quorate/ring: {{ include "quorate.name" . }}
 quorate/role: member
 {{- end }}
 
-{{/* The names of the StatefulSet and the Deployments, as a JSON list. Each has one certificate for all its pods. */}}
+{{/* The CronJob. Its pods' names are 15 characters longer, and must not be shortened. */}}
+{{- define "quorate.exportName" -}}
+{{- $ring := include "quorate.name" . -}}
+{{- if gt (len $ring) 40 }}{{ $ring = printf "%s-%s" (trunc 31 $ring) (sha256sum $ring | trunc 8) }}{{ end -}}
+export-{{ $ring }}
+{{- end }}
+
+{{/* The names of the StatefulSet, the CronJob and the Deployments, as a JSON list. Each has one certificate for all its pods. */}}
 {{- define "quorate.workloads" -}}
 {{- $names := ternary (list (include "quorate.name" .)) list (eq .Values.layout "proxy") -}}
+{{- if (.Values.export).enabled }}{{ $names = append $names (include "quorate.exportName" .) }}{{ end -}}
 {{- range .Values.applications -}}
 {{- if has .name $names }}{{ fail (printf "applications: the name %s is used twice" .name) }}{{ end -}}
 {{- $names = append $names .name -}}
