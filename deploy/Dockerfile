@@ -1,5 +1,12 @@
 # Build: docker build -f deploy/Dockerfile -t quorate .
-FROM docker.io/library/rust:1.95-bookworm AS build
+# Run:   docker run -p 127.0.0.1:7379:7379 quorate
+ARG BUILD_IMAGE=docker.io/library/rust:1.95-bookworm
+# Contains only the C library, CA certificates and an unprivileged user: no shell, no package manager.
+ARG BASE_IMAGE=gcr.io/distroless/cc-debian13:nonroot
+
+FROM ${BUILD_IMAGE} AS build
+# `release` builds faster, because it does not optimise across crates.
+ARG PROFILE=dist
 WORKDIR /src
 COPY Cargo.toml Cargo.lock ./
 COPY src src
@@ -7,14 +14,16 @@ COPY benches benches
 # Cargo.toml names these.
 COPY tests/skipped tests/skipped
 COPY tests/upgrade/client.rs tests/upgrade/
-RUN cargo build --profile dist --locked --bin quorate && strip target/dist/quorate && mkdir /data
+# The caches keep the compiled dependencies for the next build.
+RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
+  cargo build --profile "$PROFILE" --locked --bin quorate && strip -o /quorate "target/$PROFILE/quorate" && mkdir /data
 
-# Contains only the C library, CA certificates and an unprivileged user: no shell, no package manager.
-FROM gcr.io/distroless/cc-debian12:nonroot
-COPY --from=build /src/target/dist/quorate /usr/bin/quorate
-# For the member table and hints; the data itself is in memory. 65532 is the user of the image.
+FROM ${BASE_IMAGE}
+COPY --from=build /quorate /usr/bin/quorate
+# For the member table, hints and saved data. 65532 is the user of the image.
 COPY --from=build --chown=65532:65532 /data /var/lib/quorate
 ENV RUNTIME_DIRECTORY=/var/lib/quorate
+WORKDIR /var/lib/quorate
 USER 65532:65532
 VOLUME /var/lib/quorate
 EXPOSE 7379/tcp 7479/udp 7579/tcp
@@ -22,4 +31,5 @@ HEALTHCHECK --interval=5s --timeout=3s --start-period=10s --retries=3 \
   CMD ["/usr/bin/quorate", "health"]
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["/usr/bin/quorate"]
-CMD ["run", "--config", "/etc/quorate/quorate.toml"]
+# A single node on all addresses, or the node whose bundle is mounted at /etc/quorate.
+CMD ["run", "--container"]

@@ -13,9 +13,10 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 90
     # As root on Debian, .ci/run installs what the tests need. The init process reaps the nodes that tests kill.
+    # The tests of cut links and full disks need network namespaces and mounts.
     container:
       image: rust:1.95-bookworm
-      options: --init
+      options: --init --privileged
     env:
       CI_CACHE_DIR: /var/cache/quorate-ci
     steps:
@@ -26,6 +27,11 @@ jobs:
       - uses: actions/setup-node@v4
         with:
           node-version: 20
+      # For Valkey, and for other versions of Redis.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - uses: actions/cache@v4
         with:
           path: ${{ env.CI_CACHE_DIR }}
@@ -33,3 +39,14 @@ jobs:
           restore-keys: ci-
       - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
       - run: .ci/run
+
+  # The other platforms of a release must compile.
+  platforms:
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04-arm, macos-15]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install 1.95 --profile minimal && cargo +1.95 check --locked --bin quorate

@@ -1,0 +1,67 @@
+# Three members on one machine, for development. They serve any Redis client without a password: other containers at
+# cache-1:7379 and so on, and this machine at 127.0.0.1:7379 to 7381. Needs Docker 26 or later.
+#
+#   docker build -f deploy/Dockerfile -t quorate .
+#   docker compose -f deploy/compose.ring.yaml run --rm init    # once: writes the bundles to a volume
+#   docker compose -f deploy/compose.ring.yaml up
+name: quorate-ring
+
+x-container: &container
+  image: ${QUORATE_IMAGE:-quorate}
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+
+x-member: &member
+  <<: *container
+  restart: unless-stopped
+  stop_grace_period: 40s
+  ulimits:
+    nofile: 65536
+  mem_limit: 1g
+
+services:
+  init:
+    <<: *container
+    profiles: [init]
+    network_mode: none
+    volumes: ["bundles:/var/lib/quorate"]
+    command:
+      - init
+      - cache-1=172.30.1.11
+      - cache-2=172.30.1.12
+      - cache-3=172.30.1.13
+      - --set=resp_listen=0.0.0.0:7379
+      - --set=protected_mode=false
+  cache-1:
+    <<: *member
+    networks: {ring: {ipv4_address: 172.30.1.11}}
+    ports: ["127.0.0.1:7379:7379"]
+    volumes:
+      - {type: volume, source: bundles, target: /etc/quorate, read_only: true, volume: {subpath: quorate-cluster/cache-1}}
+      - cache-1:/var/lib/quorate
+  cache-2:
+    <<: *member
+    networks: {ring: {ipv4_address: 172.30.1.12}}
+    ports: ["127.0.0.1:7380:7379"]
+    volumes:
+      - {type: volume, source: bundles, target: /etc/quorate, read_only: true, volume: {subpath: quorate-cluster/cache-2}}
+      - cache-2:/var/lib/quorate
+  cache-3:
+    <<: *member
+    networks: {ring: {ipv4_address: 172.30.1.13}}
+    ports: ["127.0.0.1:7381:7379"]
+    volumes:
+      - {type: volume, source: bundles, target: /etc/quorate, read_only: true, volume: {subpath: quorate-cluster/cache-3}}
+      - cache-3:/var/lib/quorate
+
+volumes:
+  bundles:
+  cache-1:
+  cache-2:
+  cache-3:
+
+networks:
+  ring:
+    ipam:
+      config: [{subnet: 172.30.1.0/24}]
