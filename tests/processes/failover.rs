@@ -5,7 +5,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use crate::commands::clients::python;
-use crate::common::{Cluster, FEW_PARTITIONS, PATIENCE, eventually, free_ports, skipped};
+use crate::common::{
+    Cluster, FEW_PARTITIONS, Node, PATIENCE, connect, eventually, free_ports, skipped,
+};
 use crate::cuts::{cut, in_namespace, run};
 
 #[test]
@@ -21,6 +23,32 @@ fn clients_leave_a_node_that_has_lost_its_peers() {
         "failover::clients_leave_a_node_that_has_lost_its_peers",
         || {
             clients_recover(|cluster, _| cut(cluster, &[0], &[1, 2, 3, 4]));
+        },
+    );
+}
+
+/// A client obeys whichever Sentinel has spoken last.
+#[test]
+#[ignore = "slow: real processes"]
+fn the_last_word_of_a_sentinel_in_a_minority_is_a_node_of_the_majority() {
+    in_namespace(
+        "failover::the_last_word_of_a_sentinel_in_a_minority_is_a_node_of_the_majority",
+        || {
+            let port = free_ports(5);
+            let cluster = announced_cluster(port);
+            let mut sentinel = connect(&format!("127.0.0.1:{port}"));
+            let mut subscriber = sentinel.as_pubsub();
+            subscriber.subscribe("+switch-master").unwrap();
+            cut(&cluster, &[0, 1], &[2, 3, 4]);
+            subscriber
+                .set_read_timeout(Some(Duration::from_secs(6)))
+                .unwrap();
+            let last = std::iter::from_fn(|| subscriber.get_message().ok())
+                .last()
+                .unwrap();
+            let last: String = last.get_payload().unwrap();
+            let is_named = |node: &Node| last.ends_with(&node.resp.replace(':', " "));
+            assert!(cluster.nodes[2..].iter().any(is_named), "{last}");
         },
     );
 }

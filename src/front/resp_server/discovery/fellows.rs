@@ -15,8 +15,10 @@ pub(super) struct Fellows {
     serving: BTreeMap<NodeTag, ClientAddresses>,
     /// The nodes that have said so in the present survey.
     confirmed: BTreeSet<NodeTag>,
-    /// The nodes that served before this one lost touch with them.
+    /// The nodes that served when this one last heard of them.
     remembered: BTreeMap<NodeTag, ClientAddresses>,
+    /// How many surveys in a row each of those has missed while this node served.
+    missed: BTreeMap<NodeTag, u32>,
     /// In how many checks in a row this node was shut out.
     failed_checks: u32,
 }
@@ -26,10 +28,12 @@ impl Fellows {
     pub(super) fn on_report(&mut self, node: NodeTag, addresses: ClientAddresses) {
         if addresses.serves {
             self.confirmed.insert(node);
+            self.missed.insert(node, 0);
             self.remembered.insert(node, addresses.clone());
             self.serving.insert(node, addresses);
         } else {
             self.remembered.remove(&node);
+            self.missed.remove(&node);
         }
     }
 
@@ -40,9 +44,13 @@ impl Fellows {
             .serving
             .extract_if(.., |node, _| !confirmed.contains(node))
             .collect();
-        // If nobody has answered, it may be this node that is cut off.
-        if !confirmed.is_empty() {
-            self.remembered.retain(|node, _| confirmed.contains(node));
+        if !self.is_shut_out() {
+            self.missed.retain(|node, missed| {
+                *missed += u32::from(!confirmed.contains(node));
+                *missed <= MISSED_MAX
+            });
+            self.remembered
+                .retain(|node, _| self.missed.contains_key(node));
         }
         lost
     }
@@ -72,10 +80,10 @@ impl Fellows {
         own: NodeTag,
         suits: impl Fn(&ClientAddresses) -> bool,
     ) -> Vec<Fellow> {
-        following(&self.serving, own, suits)
+        following(&self.serving, own, |_, of| suits(of))
     }
 
-    /// Where to send clients: to nodes that are known to serve, or else to those that did.
+    /// Where to send clients: to nodes that are known to serve, or else to those that did last.
     pub(super) fn refuges(
         &self,
         own: NodeTag,
@@ -83,7 +91,11 @@ impl Fellows {
     ) -> Vec<Fellow> {
         let serving = self.serving(own, &suits);
         if serving.is_empty() {
-            following(&self.remembered, own, suits)
+            let suitable = self.remembered.iter().filter(|(_, of)| suits(of));
+            let fewest = suitable.filter_map(|(node, _)| self.missed.get(node)).min();
+            following(&self.remembered, own, |node, of| {
+                suits(of) && self.missed.get(&node) == fewest
+            })
         } else {
             serving
         }
@@ -93,12 +105,12 @@ impl Fellows {
 fn following(
     all: &BTreeMap<NodeTag, ClientAddresses>,
     own: NodeTag,
-    suits: impl Fn(&ClientAddresses) -> bool,
+    suits: impl Fn(NodeTag, &ClientAddresses) -> bool,
 ) -> Vec<Fellow> {
     let suitable = all
         .range(own..)
         .chain(all.range(..own))
-        .filter(|(_, addresses)| suits(addresses));
+        .filter(|(node, addresses)| suits(**node, addresses));
     suitable
         .take(LISTED_MAX)
         .map(|(node, addresses)| (*node, addresses.clone()))
@@ -107,6 +119,8 @@ fn following(
 
 /// Some clients connect to every node that is listed.
 pub(super) const LISTED_MAX: usize = 8;
+/// A node that is cut off misses the others in a few surveys before it notices that.
+const MISSED_MAX: u32 = 8;
 /// A connection to a peer that is restored at once must not cost the clients theirs.
 const FAILED_CHECKS_MIN: u32 = 3;
 
@@ -147,8 +161,10 @@ mod tests {
     #[test]
     fn a_node_that_is_cut_off_remembers_where_to_send_clients() {
         let mut fellows = Fellows::default();
+        survey(&mut fellows, &[(1, true), (2, true), (3, true)]);
+        // The last one has died before. The first one is on the same side of the split, and notices it later.
         survey(&mut fellows, &[(1, true), (2, true)]);
-        // The first one is on the same side of the split.
+        survey(&mut fellows, &[(1, true)]);
         survey(&mut fellows, &[(1, false)]);
         assert_eq!(
             [true; 4].map(|failed| fellows.on_check(failed)),

@@ -96,8 +96,10 @@ impl Shared {
     }
 
     async fn check_self(&self) {
+        let mut named = None;
         loop {
             sleep(CHECK_INTERVAL).await;
+            named = self.announce_refuge(named);
             let is_shut_out = !self.facts.local().is_starting && self.facts.is_shut_out();
             if !lock(&self.discovery.fellows).on_check(is_shut_out) {
                 continue;

@@ -13,7 +13,7 @@ use quorate_command::{
     Command, CommandError, CommandKind, REDIS_VERSION, Reply, SentinelQuery, SessionCommand,
     TopologyQuery,
 };
-use quorate_core::model::{ChannelKind, lock};
+use quorate_core::model::{ChannelKind, NodeTag, lock};
 use quorate_core::wire::ClientAddresses;
 
 impl Shared {
@@ -40,8 +40,30 @@ impl Shared {
         else {
             return;
         };
-        let (old_host, old_port) = &lost.unwrap_or(&own).resp;
-        let (host, port) = &own.resp;
+        self.publish_switch(lost.unwrap_or(&own), &own);
+    }
+
+    /// While this node is shut out, tells subscribers of another primary, unless that is the one `named` before. Returns it.
+    /// This node may have named itself when it lost the others, and a client obeys the last message of any Sentinel.
+    pub(super) fn announce_refuge(&self, named: Option<NodeTag>) -> Option<NodeTag> {
+        if !self.discovery.is_shut_out() {
+            return None;
+        }
+        let own = self.public_addresses()?;
+        let suits = |of: &ClientAddresses| of.sentinel.is_some() && of.has_tls == own.has_tls;
+        let refuges =
+            lock(&self.discovery.fellows).refuges(self.coordinator.node().self_tag, suits);
+        if refuges.iter().any(|(node, _)| Some(*node) == named) {
+            return named;
+        }
+        let (node, refuge) = refuges.first()?;
+        self.publish_switch(&own, refuge);
+        Some(*node)
+    }
+
+    fn publish_switch(&self, old: &ClientAddresses, new: &ClientAddresses) {
+        let (old_host, old_port) = &old.resp;
+        let (host, port) = &new.resp;
         for name in self.primaries() {
             let message = Bytes::from(format!("{name} {old_host} {old_port} {host} {port}"));
             let channel = Bytes::from_static(b"+switch-master");
