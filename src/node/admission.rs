@@ -80,7 +80,7 @@ pub(crate) const fn of_plain(requests: usize, bytes: usize) -> Demand {
     }
 }
 
-/// The same for atomic updates.
+/// The demand of atomic updates whose values have so many bytes.
 pub(crate) const fn of_updates(requests: usize, bytes: usize) -> Demand {
     Demand {
         is_update: true,
@@ -319,7 +319,7 @@ impl Drop for Admitted {
 /// Of large reads and writes, and again of large updates. Two values of the default maximum size: one is prepared while the
 /// other is being sent.
 pub const UNDER_WAY_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// The same for each kind of smaller requests.
+/// The most that may be in flight of each kind of smaller requests.
 const BYTES_PER_PROCESSOR: usize = 2 * 1024 * 1024;
 const TICK: Duration = Duration::from_millis(10);
 const LONG_WAIT: Duration = Duration::from_millis(100);

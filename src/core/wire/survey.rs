@@ -56,7 +56,7 @@ pub const CLIENT_SURVEYS_SINCE: u32 = 15;
 pub struct ClientAddresses {
     /// The host and the port for commands.
     pub resp: (String, u16),
-    /// Those of its Sentinel.
+    /// The host and the port of the node's Sentinel.
     pub sentinel: Option<(String, u16)>,
     /// It answers the commands of Redis Cluster.
     pub is_cluster: bool,

@@ -29,7 +29,7 @@ pub trait TrafficSource: Debug + Send + Sync {
     /// Where they reach the node. `None`: it is not offered to the clients of other nodes.
     fn addresses(&self) -> Option<ClientAddresses>;
 
-    /// Those that have a name, up to a limit.
+    /// The node's clients that have a name, up to a limit.
     fn named_clients(&self) -> Vec<NamedClient>;
 }
 

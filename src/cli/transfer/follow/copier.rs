@@ -36,7 +36,7 @@ pub(super) struct Copier<'a> {
     listed: BTreeSet<u64>,
     /// The commands that the cluster lacks, each with the place of its key if it always has one.
     unknown: BTreeMap<Vec<u8>, Option<usize>>,
-    /// Those without keys that were listed.
+    /// The commands without keys that the cluster lacks, and that were listed as skipped.
     keyless: BTreeSet<Vec<u8>>,
     /// A `SET` of a mergeable key would add a sibling.
     has_siblings: bool,

@@ -288,7 +288,7 @@ const SHOWN_EVERY: Duration = Duration::from_secs(1);
 const LOGGED_EVERY: Duration = Duration::from_secs(2);
 /// For how long the source or the cluster may be out of reach.
 const OUTAGE_MAX: Duration = Duration::from_mins(5);
-/// The same while the user waits for the end.
+/// For how long either may be out of reach while the user waits for the import to end.
 const LAST_OUTAGE_MAX: Duration = Duration::from_secs(15);
 /// Twice the default `request_timeout`: an update whose outcome was unknown has taken effect by then, or never will.
 const LATE_MAX: Duration = Duration::from_secs(2);

@@ -89,7 +89,7 @@ impl Shard<'_> {
         while !stream.is_closed() {
             if goal.is_none() && self.job.is_ending.load(Ordering::Relaxed) {
                 let (history, offset) = self.copier.position()?;
-                // A source that has restarted counts anew, which the link is about to notice.
+                // A source that has restarted begins a new history, which the link is about to notice.
                 goal = self.link.follows(&history, stream).then_some(offset);
             }
             if goal.is_some_and(|goal| commands.offset() >= goal) {

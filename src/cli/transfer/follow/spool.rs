@@ -15,11 +15,11 @@ use quorate_env::{Clock, SystemClock};
 /// A queue of bytes between two threads. Offsets are those of replication.
 pub(super) struct Spool {
     file: File,
-    state: Mutex<RepairState>,
+    state: Mutex<SpoolState>,
     changed: Condvar,
 }
 
-struct RepairState {
+struct SpoolState {
     /// The offset of the first byte of the file.
     start: u64,
     read: u64,
@@ -33,7 +33,7 @@ struct RepairState {
 impl Spool {
     /// An empty one, for a stream that begins after this offset.
     pub(super) fn new(offset: u64) -> io::Result<Self> {
-        let state = RepairState {
+        let state = SpoolState {
             start: offset,
             read: offset,
             received: offset,
@@ -86,7 +86,7 @@ impl Spool {
 
     /// Waits for at most this long until there is something to read. Returns whether there is.
     pub(super) fn await_input(&self, wait_max: Duration) -> bool {
-        let is_empty = |state: &mut RepairState| state.read == state.received && !state.is_closed;
+        let is_empty = |state: &mut SpoolState| state.read == state.received && !state.is_closed;
         let waited = self
             .changed
             .wait_timeout_while(lock(&self.state), wait_max, is_empty);
@@ -125,7 +125,7 @@ impl Spool {
 /// A read waits for input. The end comes when the spool is closed.
 impl Read for &Spool {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let is_empty = |state: &mut RepairState| state.read == state.received && !state.is_closed;
+        let is_empty = |state: &mut SpoolState| state.read == state.received && !state.is_closed;
         let waited = self.changed.wait_while(lock(&self.state), is_empty);
         let mut state = waited.unwrap_or_else(PoisonError::into_inner);
         let count = self.file.read_at(buffer, state.read - state.start)?;

@@ -380,7 +380,7 @@ impl Client {
         self.details().name.clone()
     }
 
-    /// Whether it has told nothing about itself or its library.
+    /// Whether the client uses RESP2, and has set neither its name nor that of its library.
     pub(crate) fn is_anonymous(&self) -> bool {
         let details = self.details();
         details.name.is_empty() && details.library.is_empty() && details.protocol == Protocol::Resp2
