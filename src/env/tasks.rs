@@ -223,6 +223,16 @@ impl Tasks {
         }
     }
 
+    /// The number of processors that limits are scaled to. A simulation gets the same on every machine.
+    #[must_use]
+    pub fn processors(&self) -> usize {
+        if self.pool.is_inline {
+            2
+        } else {
+            pool_threads()
+        }
+    }
+
     /// The time limit for scripts.
     #[must_use]
     pub fn watchdog(&self) -> &Watchdog {

@@ -34,7 +34,7 @@ pub use announced::Reservation;
 pub use client::{ClientEndpoint, DialError, Dialler};
 pub use endpoint::{Config, Endpoint, NAME_IN_USE, NetError};
 pub use gossip::{GossipMessage, GossipNet, OnSilence};
-pub use lane::{CLIENT_ANSWERS_MAX, QUEUES_BYTES_MAX, RECEIVED_BYTES_MAX};
+pub use lane::{CLIENT_ANSWERS_MAX, QUEUES_BYTES_MAX, QUEUES_PER_ADMITTED, RECEIVED_BYTES_MAX};
 pub use listen::listen_advice;
 #[cfg(any(test, feature = "testing"))]
 pub use memory::{MemoryNetwork, MemoryTransport};

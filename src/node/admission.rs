@@ -14,8 +14,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::peers::pace::Pace;
 use quorate_core::model::{MemoryLimit, MemoryPart, MemoryShare, Metric, NodeTag, lock};
-use quorate_env::{Env, pool_threads};
-use quorate_net::{LARGE_BYTES, Lane, time_budget};
+use quorate_env::Env;
+use quorate_net::{LARGE_BYTES, Lane, QUEUES_BYTES_MAX, QUEUES_PER_ADMITTED, time_budget};
 use quorate_protocol::{CallSize, Demand, Gate, GateLoad, GateTicket, TimedCall};
 
 /// The admission of one node.
@@ -29,8 +29,10 @@ pub struct Admission {
     /// Of refused batches.
     refusals: Pace,
     refused: AtomicU64,
-    /// What may be in flight in other frames, and in large ones.
-    bytes_max: [MemoryPart; 2],
+    /// How many bytes may be in flight in small frames, and in large ones, unless `queues` allows fewer.
+    bytes_max: [usize; 2],
+    /// The room for frames that wait for the network. It must hold a copy of each admitted value for each home.
+    queues: MemoryPart,
     env: Env,
 }
 
@@ -97,7 +99,7 @@ impl Admission {
         timeout: Duration,
         writer: NodeTag,
     ) -> Arc<Self> {
-        let part = |most| MemoryPart::new(limit, MemoryShare::Requests, most);
+        let processors = env.tasks.processors();
         Arc::new(Self {
             state: Mutex::new(State {
                 gate: Gate::new(timeout, writer.0, env.clock.monotonic()),
@@ -109,9 +111,10 @@ impl Admission {
             }),
             read_bytes: AtomicUsize::new(0),
             is_probing: AtomicBool::new(false),
-            refusals: Pace::new(REFUSALS_PER_PROCESSOR_S * pool_threads() as u64),
+            refusals: Pace::new(REFUSALS_PER_PROCESSOR_S * processors as u64),
             refused: AtomicU64::new(0),
-            bytes_max: [BYTES_PER_PROCESSOR * pool_threads(), UNDER_WAY_BYTES_MAX].map(part),
+            bytes_max: [BYTES_PER_PROCESSOR * processors, UNDER_WAY_BYTES_MAX],
+            queues: MemoryPart::new(limit, MemoryShare::Queues, QUEUES_BYTES_MAX),
             env: env.clone(),
         })
     }
@@ -134,7 +137,8 @@ impl Admission {
             return Ok(self.admitted(&mut state, ticket, now));
         }
         // The window grows only while requests wait, and the memory limit may have changed.
-        let bytes_max = self.bytes_max[usize::from(demand.is_large)].bytes();
+        let bytes_max = self.bytes_max[usize::from(demand.is_large)]
+            .min(self.queues.bytes() / QUEUES_PER_ADMITTED);
         state.gate.set_bytes_max(demand.is_large, bytes_max);
         let (waker, turn) = oneshot::channel();
         if state.gate.wait(demand, waker, now).is_err() {

@@ -147,9 +147,9 @@ impl LaneQueue {
             return Err(CallError::Unreachable);
         }
         let [small, large] = self.frames.queued();
+        // A lane leaves as much free as it takes, so that one to a slow or dead peer cannot block those to the others.
         let taken = match operations.bytes() {
-            LARGE_BYTES.. => large,
-            // A lane leaves as much free as it takes, so that one to a dead peer cannot block those to the others.
+            LARGE_BYTES.. => large + state.queued_bytes - state.small_bytes,
             _ => small + state.small_bytes,
         };
         // An empty queue accepts one frame of any size.
@@ -725,6 +725,9 @@ const HEADER_BYTES_MAX: usize = 64 + quorate_core::model::Flushes::BYTES_MAX;
 const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The same for all peers together, not counting one frame each: four peers that do not read do not block the others.
 pub const QUEUES_BYTES_MAX: usize = 4 * QUEUE_BYTES_MAX;
+/// The values of admitted requests may have one part in so many of that. Then their copies for three homes fit even while
+/// a slow home takes half, with copies that nobody waits for any more.
+pub const QUEUES_PER_ADMITTED: usize = 8;
 /// The memory for large frames that are being received, for all peers together. Small frames use less than
 /// [`LARGE_BYTES`] per lane.
 pub const RECEIVED_BYTES_MAX: usize = 128 * 1024 * 1024;

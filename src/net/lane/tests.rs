@@ -171,3 +171,20 @@ async fn what_waits_for_all_peers_is_bounded_and_one_frame_fits_for_each() {
     drop(lanes);
     assert_eq!(frames.queued(), [0, 0]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_home_leaves_room_for_all_copies_of_the_admitted_writes() {
+    for limit in [64 << 20, 256 << 20, 4 << 30] {
+        for bytes in [16_000, 1_000_000] {
+            let frames = Arc::new(Frames::new(&Arc::new(MemoryLimit::new(Some(limit)))));
+            let until = SystemClock.monotonic() + Duration::from_secs(1);
+            let [slow, second, third] =
+                [(); 3].map(|()| LaneQueue::new(64 << 20, Arc::clone(&frames)));
+            while call(&slow, bytes, until).is_ok() {}
+            for _ in 0..frames.queued_max.bytes() / QUEUES_PER_ADMITTED / bytes {
+                assert_eq!(call(&second, bytes, until), Ok(()), "{bytes} of {limit}");
+                assert_eq!(call(&third, bytes, until), Ok(()), "{bytes} of {limit}");
+            }
+        }
+    }
+}
