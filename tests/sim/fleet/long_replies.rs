@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate::protocol::SESSION_AT_HOME;
 use tokio::time::sleep;
 
 use crate::bystanders::with_ring;
@@ -77,13 +78,16 @@ fn assert_no_job_is_lost(seed: u64, bytes: usize, jobs: usize, turns: u64) {
                 .await;
         }
         let first = ring.places("jobs")[0];
+        // A large job takes longer on the simulated links. A lost member adds the time in which its leases run out.
+        let usual = circulate(&ring, "BLPOP jobs 0", "RPUSH jobs", sleep(SECOND)).await;
+        let wait_max = STALL_MAX.max(usual + SESSION_AT_HOME);
         for member in ring.members.clone() {
             for turn in 0..if member == first { turns } else { 2 } {
                 let fault = interrupt(&ring, member, turn % 2 == 0, turn / 2 * 3);
                 let longest = circulate(&ring, "BLPOP jobs 0", "RPUSH jobs", fault).await;
                 assert!(
-                    longest <= STALL_MAX,
-                    "seed {seed}, {bytes} bytes, n{member}, turn {turn}: {longest:?}"
+                    longest <= wait_max,
+                    "seed {seed}, {bytes} bytes, n{member}, turn {turn}: {longest:?}, usually {usual:?}"
                 );
                 ring.settle().await.unwrap();
                 assert_eq!(ring.send(0, "LLEN jobs").await, jobs.to_string());
