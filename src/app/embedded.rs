@@ -129,7 +129,7 @@ impl NodeBuilder {
         failure.disarm();
         let (status, for_clients) = (joined.node.status, joined.node.client_settings.subscribe());
         Ok(Node {
-            client: Client::of_node(status.coordinator.clone(), status.env.clone(), for_clients),
+            client: Client::of_node(status.gateway.clone(), status.env.clone(), for_clients),
             status,
             endpoint: joined.endpoint,
             settings: settings.clone(),

@@ -49,14 +49,14 @@ use quorate_front::peer_server::client_server::{self, ClientServer};
 use quorate_net::{CertificateEnd, Transport};
 use quorate_node::clock::agreed_clock::AgreedClock;
 use quorate_node::context::NodeContext;
-use quorate_node::coordinator::Coordinator;
-use quorate_node::handoff::replay::Replay;
+use quorate_node::gateway::Gateway;
 use quorate_node::handoff::{Handoff, Owed};
 use quorate_node::leases::Leases;
 use quorate_node::policy::RingPolicy;
 use quorate_node::pubsub::Channels;
-use quorate_node::replica::serve::ReplicaService;
+use quorate_node::replay::Replay;
 use quorate_node::replica::{Merging, Replica, SyncState, voting_delay};
+use quorate_node::service::ReplicaService;
 use quorate_protocol::ClientSettings;
 #[cfg(feature = "testing")]
 use quorate_protocol::RingProgress;
@@ -262,16 +262,18 @@ impl Plan<'_> {
         restart: Arc<Restart>,
     ) -> NodeStatus {
         let settings = self.settings;
+        let gateway = Gateway::new(
+            self.node.clone(),
+            self.owed.subscribe(),
+            Arc::clone(&self.channels),
+        );
         let status = NodeStatus {
             self_id: settings.node.clone(),
             started_at: self.node.env.clock.wall(),
             env: self.node.env.clone(),
             membership: Arc::clone(&self.directory),
-            coordinator: Coordinator::new(
-                self.node.clone(),
-                self.owed.subscribe(),
-                Arc::clone(&self.channels),
-            ),
+            coordinator: gateway.coordinator.clone(),
+            gateway,
             store: Arc::clone(&self.held.store),
             handoff: Arc::clone(&self.held.handoff),
             anti_entropy: self.anti_entropy(),

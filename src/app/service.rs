@@ -504,7 +504,7 @@ async fn start_servers(
     let resp = RespServer::start(
         resp_config,
         env,
-        status.coordinator.clone(),
+        status.gateway.clone(),
         facts,
         Arc::clone(&node.channels),
         listeners,
@@ -573,11 +573,9 @@ impl Node {
                 socket: None,
                 ..config?
             };
-            let NodeStatus {
-                env, coordinator, ..
-            } = facts.status.clone();
+            let NodeStatus { env, gateway, .. } = facts.status.clone();
             let (channels, listeners) = (Arc::clone(&facts.channels), Listeners::default());
-            Ok(RespServer::start(config, &env, coordinator, facts, channels, &listeners).await?)
+            Ok(RespServer::start(config, &env, gateway, facts, channels, &listeners).await?)
         }
     }
 }

@@ -20,8 +20,8 @@ use quorate_env::{Clock, Env, NoDisk, SeededRng, SystemClock, Tasks};
 use quorate_net::{ClientEndpoint, CredentialFiles, Credentials, Dialler, Role, TlsError};
 use quorate_node::clock::NodeClock;
 use quorate_node::context::NodeContext;
-use quorate_node::coordinator::Coordinator;
 use quorate_node::flushes::KnownFlushes;
+use quorate_node::gateway::Gateway;
 use quorate_node::pubsub::Channels;
 use quorate_node::replica::Merging;
 use quorate_protocol::Description;
@@ -194,7 +194,7 @@ impl Client {
         };
         certificates.check_role()?;
         let identity = certificates.0.identity();
-        let view = self.shared.coordinator.view();
+        let view = self.shared.gateway.coordinator.view();
         if identity.cluster() != view.params().cluster {
             return refused(format!(
                 "{identity} is not of the cluster `{}`",
@@ -280,7 +280,7 @@ async fn assemble(
         service: None,
     };
     let channels = Arc::new(Channels::new(&node.memory));
-    let coordinator = Coordinator::new(node, topology.owed.subscribe(), channels);
+    let gateway = Gateway::new(node, topology.owed.subscribe(), channels);
     let mut reach = topology.reach.subscribe();
     drop(
         timeout(
@@ -291,7 +291,7 @@ async fn assemble(
     );
     failure.disarm();
     Ok(Client::new(
-        coordinator,
+        gateway,
         env,
         topology.settings.subscribe(),
         near,

@@ -143,7 +143,7 @@ impl Client {
         // The empty key stands for those that a script uses without naming them.
         let keys = joint.ring_keys(database).into_iter().chain([Bytes::new()]);
         let written: Vec<_> = keys.filter(|_| !joint.is_read()).collect();
-        let running = self.shared.coordinator.run_commands(Together {
+        let running = self.shared.gateway.coordinator.run_commands(Together {
             commands: vec![(database, joint)],
             watched: Vec::new(),
         });
@@ -194,7 +194,7 @@ impl Client {
                 names.iter().map(ring_key).collect::<Result<_, Error>>()?
             }
         };
-        let running = self.shared.coordinator.run_fill(self.database, command);
+        let running = self.shared.gateway.fills.run(self.database, command);
         Value::of(self.limited(&written, running).await?.map_err(Error::of)?)
     }
 
@@ -210,6 +210,7 @@ impl Client {
             .ok_or_else(|| Error::Refused(NOT_ONE_KEY.to_owned()))?;
         let is_mergeable = self
             .shared
+            .gateway
             .coordinator
             .is_mergeable(&self.database.key(key));
         let (action, question) = match update.needs() {

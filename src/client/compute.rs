@@ -10,7 +10,8 @@ use super::error::Error;
 use super::{Client, string};
 use quorate_command::{FetchArgs, FillClaim, FillUpdate, FillValue, Reply};
 use quorate_core::model::FillId;
-use quorate_node::coordinator::{Action, POLLS};
+use quorate_node::coordinator::Action;
+use quorate_node::fill::POLLS;
 
 impl Client {
     /// Reads a string. If there is none, computes it and stores it for `ttl`.
@@ -95,8 +96,9 @@ impl Client {
         let written = [self.request(key, Action::Delete)?.key];
         let updating = self
             .shared
-            .coordinator
-            .fill_records()
+            .gateway
+            .fills
+            .records()
             .update_entry(&written[0], update);
         self.limited(&written, updating).await?.map_err(Error::of)
     }
@@ -128,7 +130,7 @@ impl Computation<'_> {
             let claim = FillClaim {
                 caller: *self
                     .caller
-                    .insert(client.shared.coordinator.fill_records().new_fill_id()),
+                    .insert(client.shared.gateway.fills.records().new_fill_id()),
                 lease: FetchArgs::LEASE,
                 token_life: TOKEN_LIFE,
                 tags: Bytes::new(),
@@ -181,7 +183,7 @@ impl Computation<'_> {
     }
 
     fn has_leases(&self) -> bool {
-        let coordinator = &self.client.shared.coordinator;
+        let coordinator = &self.client.shared.gateway.coordinator;
         !coordinator.is_mergeable(&self.client.database.key(self.key))
     }
 }

@@ -223,19 +223,19 @@ impl Client {
     #[must_use]
     pub fn homes(&self, key: impl AsRef<[u8]>) -> Vec<String> {
         let key = self.database.key(key.as_ref());
-        let (_, homes) = self.shared.coordinator.homes_of(&key);
+        let (_, homes) = self.shared.gateway.coordinator.homes_of(&key);
         homes.into_iter().map(|(name, _)| name).collect()
     }
 
     /// The ring as it knows it.
     #[cfg(feature = "server")]
     pub(crate) fn view(&self) -> Arc<quorate_core::ring::View> {
-        self.shared.coordinator.view()
+        self.shared.gateway.coordinator.view()
     }
 
     /// The time by which TTLs are judged.
     pub(crate) fn ring_time(&self) -> Millis {
-        self.shared.coordinator.node().ring_time()
+        self.shared.gateway.coordinator.node().ring_time()
     }
 }
 

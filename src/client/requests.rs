@@ -16,13 +16,15 @@ use quorate_command::Change;
 use quorate_core::model::{Database, Level, check_key};
 use quorate_env::Env;
 use quorate_net::ClientEndpoint;
-use quorate_node::coordinator::{Action, Coordinator, Flights, Outcome, Request};
+use quorate_node::coordinator::{Action, Outcome, Request};
+use quorate_node::fill::Flights;
+use quorate_node::gateway::Gateway;
 use quorate_protocol::ClientSettings;
 
 /// What the clones of a client share.
 #[derive(Debug)]
 pub(super) struct Shared {
-    pub(super) coordinator: Coordinator,
+    pub(super) gateway: Gateway,
     pub(super) env: Env,
     pub(super) near: Option<Arc<NearCache>>,
     pub(super) computations: Flights<Bytes>,
@@ -43,14 +45,14 @@ impl Drop for Shared {
 impl Client {
     /// A client that stops the tasks of `env` when its last clone is dropped.
     pub(super) fn new(
-        coordinator: Coordinator,
+        gateway: Gateway,
         env: Env,
         settings: watch::Receiver<ClientSettings>,
         near: Option<Arc<NearCache>>,
         in_flight_max: usize,
     ) -> Self {
         let shared = Shared {
-            coordinator,
+            gateway,
             env,
             near,
             computations: Flights::default(),
@@ -70,11 +72,11 @@ impl Client {
     /// The client of a node in this process.
     #[cfg(feature = "server")]
     pub(crate) fn of_node(
-        coordinator: Coordinator,
+        gateway: Gateway,
         env: Env,
         settings: watch::Receiver<ClientSettings>,
     ) -> Self {
-        Self::new(coordinator, env, settings, None, IN_FLIGHT_MAX)
+        Self::new(gateway, env, settings, None, IN_FLIGHT_MAX)
     }
 
     /// Checks a request, and finds its level.
@@ -128,7 +130,7 @@ impl Client {
         let attempts = async {
             let mut attempt = 1;
             loop {
-                let ran = shared.coordinator.run(requests.clone()).await;
+                let ran = shared.gateway.coordinator.run(requests.clone()).await;
                 let results: Vec<_> = ran.outcomes.into_iter().map(checked).collect();
                 let has_failed = results
                     .iter()
@@ -179,7 +181,7 @@ impl Client {
         near: &NearCache,
         request: Request,
     ) -> Result<Outcome, Error> {
-        let view = self.shared.coordinator.view();
+        let view = self.shared.gateway.coordinator.view();
         let mut ticket = match near.get(&request.key, &view, self.shared.env.clock.now()) {
             Ok(value) => return Ok(Outcome::Value(value)),
             Err(ticket) => ticket,
@@ -192,6 +194,7 @@ impl Client {
         let key = request.key.clone();
         let incomplete = || {
             self.shared
+                .gateway
                 .coordinator
                 .stats()
                 .incomplete_reads

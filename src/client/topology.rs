@@ -24,9 +24,9 @@ use quorate_core::ring::{RingParams, View, epoch_of};
 use quorate_core::wire::{Answer, FrameError, LogPosition, Operation, WIRE_VERSION};
 use quorate_env::{Env, Tasks};
 use quorate_net::{CallError, Dialler, Lane, Operations, Response, Transport};
+use quorate_node::calls::collector::call;
 use quorate_node::clock::agreed_clock::AgreedClock;
 use quorate_node::handoff::Owed;
-use quorate_node::peers::call::call;
 use quorate_node::peers::versions::WireVersions;
 use quorate_protocol::{ClientSettings, Description};
 

@@ -4,28 +4,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tracing::info;
 
 use super::admission::Admission;
 use super::clock::NodeClock;
 use super::flushes::KnownFlushes;
-use super::peers::call::Collector;
 use super::peers::flush_exchange::FlushExchange;
 use super::peers::hedging::Hedging;
 use super::peers::neighbours::Neighbours;
 use super::peers::versions::WireVersions;
-use super::replica::serve::ReplicaService;
 use super::replica::{Merging, Replica, Voting};
 use crate::leases::Leases;
 use crate::leases::waits::RecallWaits;
 use crate::peers::uses::UseReports;
+use crate::service::ReplicaService;
 use quorate_core::model::{HashedKey, KeyHasher, MemoryLimit, Millis, NodeTag, Quorum};
 use quorate_core::ring::View;
-use quorate_core::wire::FrameError;
 use quorate_env::Env;
-use quorate_net::{Operations, Response, Transport};
+use quorate_net::{Operations, Transport};
 use quorate_protocol::{Contacts, Liveness, Presence};
 
 /// A node or a native client: who it is, what it knows of the cluster, and how it reaches the others.
@@ -280,23 +278,6 @@ impl NodeContext {
             hash,
             partition: view.params().partitions.of(hash),
         }
-    }
-
-    /// Sends a request to every other reachable member. Returns their replies, until all have
-    /// replied or the deadline has passed.
-    pub(super) fn call_all<T: Send + 'static>(
-        &self,
-        view: &View,
-        operations: &Operations,
-        read: impl Fn(&mut Response<'_>) -> Result<T, FrameError> + Send + Sync + 'static,
-    ) -> mpsc::Receiver<(NodeTag, T)> {
-        let deadline = self.env.clock.monotonic() + self.timeout;
-        let (collector, replies) = Collector::new(view.members().len(), read);
-        let others = view.members().iter();
-        for member in others.filter(|member| member.reachable && member.tag != self.self_tag) {
-            collector.call(&self.transport, member.tag, operations, deadline);
-        }
-        replies
     }
 }
 

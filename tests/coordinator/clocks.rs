@@ -116,8 +116,8 @@ async fn an_acknowledged_flush_stays_when_a_later_one_from_a_wrong_clock_is_drop
         ring.isolate(2);
         let database = Database::default();
         let flushed = ring.nodes[through]
-            .coordinator
-            .databases()
+            .gateway
+            .databases
             .flush(&[database])
             .await;
         assert!(flushed.is_ok(), "{flushed:?}");

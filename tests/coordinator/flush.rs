@@ -3,10 +3,11 @@
 use super::*;
 use quorate::command::{Change, Copied, Reply};
 use quorate::model::Database;
+use quorate::node::ring_wide::Keyspace;
 
 async fn flush(ring: &Ring, node: usize) {
     let all: Vec<Database> = Database::all().collect();
-    let flushed = ring.nodes[node].coordinator.databases().flush(&all).await;
+    let flushed = ring.nodes[node].gateway.databases.flush(&all).await;
     assert!(flushed.is_ok(), "{flushed:?}");
 }
 
@@ -37,8 +38,8 @@ async fn is_gone(ring: &Ring) {
     for node in 0..3 {
         assert_eq!(ring.held(node), None, "node {node}");
         let count = ring.nodes[node]
-            .coordinator
-            .databases()
+            .gateway
+            .databases
             .count(Database::default())
             .await;
         assert_eq!(count.unwrap(), 0, "through {node}");
@@ -156,7 +157,7 @@ async fn a_flush_without_a_majority_fails_and_does_not_block_updates() {
     let ring = Ring::new(3, 2, 2);
     ring.isolate(0);
     let all: Vec<Database> = Database::all().collect();
-    let flushed = ring.nodes[0].coordinator.databases().flush(&all).await;
+    let flushed = ring.nodes[0].gateway.databases.flush(&all).await;
     assert!(
         matches!(flushed, Err(RequestError::Write(_))),
         "{flushed:?}"
@@ -208,7 +209,7 @@ async fn hints_do_not_bring_back_flushed_keys_after_a_restart_of_all_nodes() {
 
 async fn is_refused(ring: &Ring, node: usize) -> bool {
     let all: Vec<Database> = Database::all().collect();
-    let flushed = ring.nodes[node].coordinator.databases().flush(&all).await;
+    let flushed = ring.nodes[node].gateway.databases.flush(&all).await;
     matches!(flushed, Err(RequestError::Write(_)))
 }
 
@@ -287,9 +288,7 @@ async fn no_page_of_keys_contains_keys_flushed_while_it_was_collected() {
         };
         let listing = async {
             tokio::time::sleep(Duration::from_millis(after_ms)).await;
-            let page = ring.nodes[0]
-                .coordinator
-                .keyspace()
+            let page = Keyspace::of(&ring.nodes[0].coordinator)
                 .keys(0, 1_000)
                 .await
                 .unwrap();

@@ -249,7 +249,7 @@ async fn neither_a_restarted_home_nor_a_stopped_holder_delays_a_write() {
 #[tokio::test(start_paused = true)]
 async fn a_flush_waits_for_all_copies() {
     let leased = Leased::new().await.cut_off();
-    let databases = leased.ring.nodes[leased.outsider].coordinator.databases();
+    let databases = &leased.ring.nodes[leased.outsider].gateway.databases;
     databases.flush(&[Database::default()]).await.unwrap();
     assert!(!leased.has_copy());
 }

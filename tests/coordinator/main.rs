@@ -36,6 +36,7 @@ use quorate::model::{HashedKey, KeyHasher, Level, Millis, NodeId, NodeTag, Quoru
 use quorate::net::{MemoryNetwork, PeerService};
 use quorate::node::consensus::UpdateError;
 use quorate::node::coordinator::{Action, Coordinator, Outcome, Request, RequestError};
+use quorate::node::gateway::Gateway;
 use quorate::node::handoff::{self, Handoff, Owed};
 use quorate::node::replica::Replica;
 use quorate::ring::{Member, Partitions, RingParams, View};
@@ -78,6 +79,7 @@ struct Node {
     store: Arc<Store>,
     replica: Arc<Replica>,
     coordinator: Coordinator,
+    gateway: Gateway,
     handoff: Arc<Handoff>,
     view: watch::Sender<Arc<View>>,
     owed: watch::Sender<Arc<Owed>>,
@@ -210,6 +212,7 @@ impl Ring {
             store: status.store,
             replica: status.replica,
             coordinator: status.coordinator,
+            gateway: status.gateway,
             handoff: status.handoff,
             view,
             owed: node.owed.clone(),

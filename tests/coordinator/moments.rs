@@ -12,6 +12,7 @@ use quorate::command::{Change, Reply};
 use quorate::model::{Body, HlcTime, Millis, NodeTag, Version};
 
 use super::*;
+use quorate::node::ring_wide::Keyspace;
 
 #[tokio::test(start_paused = true)]
 async fn a_request_without_connections_waits_for_them_until_its_deadline() {
@@ -87,9 +88,7 @@ async fn a_page_of_keys_is_limited_by_the_keys_scanned_not_by_the_keys_found() {
     }
     let (mut cursor, mut pages, mut found) = (0, 0, Vec::new());
     loop {
-        let page = ring.nodes[1]
-            .coordinator
-            .keyspace()
+        let page = Keyspace::of(&ring.nodes[1].coordinator)
             .keys(cursor, 1_000)
             .await
             .unwrap();

@@ -20,9 +20,9 @@ use quorate::model::{
 };
 use quorate::net::MemoryGossip;
 use quorate::node::consensus::ProposerStats;
-use quorate::node::coordinator::{
-    CheckedTags, Coordinator, Outcome, Request, RequestError, Together,
-};
+use quorate::node::coordinator::{Coordinator, Outcome, Request, RequestError, Together};
+use quorate::node::fill::CheckedTags;
+use quorate::node::gateway::Gateway;
 use quorate::node::transactions::WatchedKey;
 use quorate::protocol::RingProgress;
 use quorate::resp::KeptRequest;
@@ -177,6 +177,7 @@ impl Node {
 #[derive(Clone)]
 pub(crate) struct Door {
     coordinator: Coordinator,
+    gateway: Gateway,
     tasks: Tasks,
 }
 
@@ -184,6 +185,7 @@ impl Door {
     pub(crate) fn of(status: &NodeStatus) -> Self {
         Self {
             coordinator: status.coordinator.clone(),
+            gateway: status.gateway.clone(),
             tasks: status.env.tasks.clone(),
         }
     }
@@ -239,16 +241,20 @@ impl Door {
         let wall = self.coordinator.node().env.clock.wall();
         if let FillCommand::Fetch(args) = command
             && self.is_open()
-            && let Some(reply) =
-                self.coordinator
-                    .fetch_local(args.key, None, wall, &mut CheckedTags::default(), hit)
+            && let Some(reply) = self.gateway.fills.fetch_local(
+                args.key,
+                None,
+                wall,
+                &mut CheckedTags::default(),
+                hit,
+            )
         {
             return Some(reply);
         }
         tokio::select! {
             biased;
             () = self.tasks.stopped() => None,
-            reply = self.coordinator.run_fill(Database::default(), command) => reply.ok(),
+            reply = self.gateway.fills.run(Database::default(), command) => reply.ok(),
         }
     }
 
@@ -272,7 +278,7 @@ impl Door {
         tokio::select! {
             biased;
             () = self.tasks.stopped() => false,
-            flushed = self.coordinator.databases().flush(&databases) => flushed.is_ok(),
+            flushed = self.gateway.databases.flush(&databases) => flushed.is_ok(),
         }
     }
 }

@@ -13,9 +13,9 @@ use quorate_core::model::{NodeTag, PartitionId, majority};
 use quorate_core::ring::RingRecord;
 use quorate_core::wire::{Answer, FrameReader, NodeCensus, Operation};
 use quorate_net::FrameContext;
+use quorate_node::calls::collector::Collector;
 use quorate_node::context::NodeContext;
-use quorate_node::peers::call::Collector;
-use quorate_node::replica::serve::ReplicaService;
+use quorate_node::service::ReplicaService;
 use quorate_protocol::PERMIT_AT_HOLDER;
 
 impl Proposing {

@@ -23,6 +23,7 @@ use quorate_core::ring::{Member, Role};
 use quorate_env::until_tick;
 use quorate_node::coordinator::Coordinator;
 use quorate_node::handoff::Owed;
+use quorate_node::watching::Followers;
 
 /// Answers the requests that concern proxies.
 #[derive(Debug)]
@@ -61,6 +62,12 @@ impl ProxyHost {
     #[must_use]
     pub const fn coordinator(&self) -> &Coordinator {
         &self.status.coordinator
+    }
+
+    /// Follows keys for the clients of this node.
+    #[must_use]
+    pub const fn followers(&self) -> &Followers {
+        &self.status.gateway.followers
     }
 
     /// Starts the work of a member, until its tasks are stopped.

@@ -65,7 +65,7 @@ impl NodeStatus {
         rows.extend(self.ring_metrics(&view));
         rows.extend(self.replica.memory_metrics());
         rows.extend(self.peer_metrics(&view));
-        rows.extend(self.coordinator.metrics());
+        rows.extend(self.gateway.metrics());
         rows.extend(self.handoff.metrics(&view));
         rows.extend(self.anti_entropy.metrics());
         rows

@@ -47,6 +47,7 @@ use quorate_core::ring::{Member, Phase, View};
 use quorate_env::Env;
 use quorate_net::CertificateEnd;
 use quorate_node::coordinator::Coordinator;
+use quorate_node::gateway::Gateway;
 use quorate_node::handoff::{Handoff, HintsReport};
 use quorate_node::policy::RingPolicy;
 use quorate_node::replica::Replica;
@@ -65,6 +66,8 @@ pub struct NodeStatus {
     pub membership: Arc<dyn Directory>,
     /// The coordinator, for its quorums and counters.
     pub coordinator: Coordinator,
+    /// The coordinator, with everything that is built on it.
+    pub gateway: Gateway,
     /// The records that it holds.
     pub store: Arc<Store>,
     /// The hints that it holds for other nodes.

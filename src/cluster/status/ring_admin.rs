@@ -12,6 +12,7 @@ use crate::membership::Wanted;
 use crate::membership::briefing::{BRIEFING_MAX, ProxyRequest};
 use quorate_core::model::{NodeId, lock};
 use quorate_core::msgpack::encode_named;
+use quorate_node::ring_wide::Keyspace;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -181,12 +182,8 @@ impl RingAdmin<'_> {
                 self.0.env.tasks.compute(measure).await?;
             let deadline = self.0.env.clock.monotonic() + LISTING_MAX;
             for (source, partitions) in unknown?.into_iter().filter(|(source, _)| *source != own) {
-                let keys = |wanted| {
-                    self.0
-                        .coordinator
-                        .keyspace()
-                        .keys_of(source, wanted, deadline)
-                };
+                let keys =
+                    |wanted| Keyspace::of(&self.0.coordinator).keys_of(source, wanted, deadline);
                 sizes.list(partitions, keys).await;
             }
             let plan = move || {

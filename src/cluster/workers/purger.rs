@@ -33,7 +33,7 @@ use quorate_core::ring::{Phase, View};
 use quorate_core::wire::{Answer, Operation, PURGE_KEYS_MAX, PurgeStep, WirePurge};
 use quorate_net::Lane;
 use quorate_node::context::NodeContext;
-use quorate_node::replica::serve::ReplicaService;
+use quorate_node::service::ReplicaService;
 use quorate_store::{PurgeVote, Store, TombstoneId};
 
 /// The task that purges the tombstones of one node.

@@ -10,6 +10,7 @@ use crate::resp_server::RespServer;
 use quorate_cluster::status::{NodeRow, NodeState, NodeStatus};
 use quorate_core::model::{HotKey, KeyLabel, LargeKey, NodeId, TOP_KEYS};
 use quorate_core::wire::{NodeTraffic, SurveyTopic};
+use quorate_node::ring_wide::RingSurvey;
 
 /// This is the JSON of `quorate top`: its names must stay stable.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -109,10 +110,10 @@ pub struct TopLargeKey {
 /// Asks all nodes. Those that do not reply delay it by two seconds at most.
 pub(super) async fn sample(status: &NodeStatus, resp: &RespServer) -> TopSample {
     let coordinator = &status.coordinator;
-    let mut traffic_replies = coordinator.survey::<NodeTraffic>(SurveyTopic::Traffic);
-    let mut large_replies = coordinator.survey::<Vec<LargeKey>>(SurveyTopic::Largest);
+    let mut traffic_replies = RingSurvey(coordinator).survey::<NodeTraffic>(SurveyTopic::Traffic);
+    let mut large_replies = RingSurvey(coordinator).survey::<Vec<LargeKey>>(SurveyTopic::Largest);
     let mut traffic = BTreeMap::from([(status.self_id.tag(), resp.traffic())]);
-    let mut large = coordinator.largest().await.largest.clone();
+    let mut large = RingSurvey(coordinator).largest().await.largest.clone();
     while let Some((node, report)) = traffic_replies.next().await {
         traffic.extend(report.map(|report| (node, report)));
     }

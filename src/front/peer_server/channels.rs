@@ -11,7 +11,7 @@ use quorate_command::Pattern;
 use quorate_core::model::{ChannelKind, NodeTag};
 use quorate_core::wire::{Answer, FrameError, FrameReader, Onward, ResponseHeader, encode};
 use quorate_net::LateResponse;
-use quorate_node::coordinator::Letter;
+use quorate_node::broadcast::Letter;
 use quorate_node::pubsub::Channels;
 
 impl PeerServer {

@@ -44,9 +44,9 @@ impl PeerServer {
         let stored = self.service.handoff.keep_flushes();
         header.is_complete = false;
         let replica = Arc::clone(&self.service.replica);
-        let coordinator = self.host.coordinator().clone();
+        let followers = self.host.followers().clone();
         Box::pin(async move {
-            if let Some(watching) = coordinator.watching() {
+            if let Some(watching) = followers.watching() {
                 watching.report_flush().await;
             }
             let mut reply = DeferredReply::new(&header);

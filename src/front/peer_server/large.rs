@@ -11,8 +11,8 @@ use quorate_core::model::Millis;
 use quorate_core::wire::{Operation, Refusal, ResponseHeader};
 use quorate_env::BytePermit;
 use quorate_net::{LARGE_BYTES, LateResponse};
-use quorate_node::replica::large::LargeOperation;
-use quorate_node::replica::serve::{Caller, CallerRing};
+use quorate_node::service::large::LargeOperation;
+use quorate_node::service::{Caller, CallerRing};
 
 impl PeerServer {
     /// Runs the only operation of a frame, or refuses it if too many bytes are in transfer already.

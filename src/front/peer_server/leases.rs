@@ -14,7 +14,7 @@ use quorate_core::wire::{
 };
 use quorate_env::Now;
 use quorate_net::LateResponse;
-use quorate_node::replica::serve::ReplicaService;
+use quorate_node::service::ReplicaService;
 use quorate_protocol::SESSION_AT_HOME;
 
 impl PeerServer {

@@ -46,7 +46,7 @@ use quorate_env::{ByteSemaphore, Now, Tasks};
 use quorate_net::{LARGE_BYTES, LateResponse, PeerService};
 use quorate_node::consensus::Proposer;
 use quorate_node::replica::Replica;
-use quorate_node::replica::serve::{CallerRing, Context, ReplicaService, hint_answer, new_hint};
+use quorate_node::service::{CallerRing, Context, ReplicaService, hint_answer, new_hint};
 use quorate_protocol::{RingProgress, UpdateId, Updated, Updates};
 use quorate_store::ScanSlice;
 

@@ -14,8 +14,10 @@ use quorate_core::wire::{
     Answer, FrameReader, Operation, RESPONSE_VALUES_BYTES_MAX, ResponseHeader, SurveyTopic, encode,
 };
 use quorate_net::LateResponse;
-use quorate_node::coordinator::{ChannelNames, Coordinator, Respondents};
+use quorate_node::broadcast::{ChannelNames, Respondents};
+use quorate_node::coordinator::Coordinator;
 use quorate_node::replica::survey::SurveyReports;
+use quorate_node::ring_wide::RingSurvey;
 
 impl PeerServer {
     /// Answers [`Operation::Proxy`].
@@ -97,7 +99,10 @@ async fn ask_proxies(
             let mut reports = if topic == SurveyTopic::Addresses {
                 proxy_addresses(coordinator).await
             } else {
-                coordinator.encoded_survey(whom, topic).collect().await
+                RingSurvey(coordinator)
+                    .encoded_survey(whom, topic)
+                    .collect()
+                    .await
             };
             let mut bytes = 0;
             reports.retain(|(_, report)| {
@@ -122,7 +127,7 @@ async fn proxy_addresses(coordinator: &Coordinator) -> SurveyReports {
     if let Some((_, reports)) = last.as_ref().filter(|(at, _)| now < *at + SHARED_FOR) {
         return reports.clone();
     }
-    let survey = coordinator.encoded_survey(
+    let survey = RingSurvey(coordinator).encoded_survey(
         Respondents::ProxiesBut(node.self_tag),
         SurveyTopic::Addresses,
     );

@@ -9,7 +9,7 @@ use super::deferred::DeferredReply;
 use quorate_core::wire::{Answer, Refusal, ResponseHeader, SurveyTopic, encode};
 use quorate_env::Tasks;
 use quorate_net::LateResponse;
-use quorate_node::replica::serve::ReplicaService;
+use quorate_node::service::ReplicaService;
 
 impl PeerServer {
     /// This may need a scan of the store: responses to later frames can be sent before it.

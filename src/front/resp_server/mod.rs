@@ -33,11 +33,13 @@
 //! - **A line of `MONITOR`** has at most 4 KiB, and one more argument of at most 4 KiB.
 
 mod buffers;
+pub(crate) mod clients;
 mod commands;
 mod connection;
 mod discovery;
 mod executor;
 mod plan;
+pub(crate) mod replies;
 mod state;
 mod stats;
 mod tracking;
@@ -68,6 +70,7 @@ pub use self::buffers::output::OWN_BUFFER_BYTES;
 use self::buffers::read_ahead::ReadAhead;
 use self::buffers::socket::Socket;
 pub use self::buffers::unread::UNREAD_BYTES_MAX;
+use self::clients::Clients;
 use self::commands::keys::Listings;
 pub use self::commands::keys::{KEYS_BYTES_MAX, PAGES_BYTES_MAX};
 pub use self::commands::memory::MemoryReport;
@@ -79,7 +82,7 @@ use self::connection::ending::CLOSES_AFTER;
 use self::connection::moved::{Moved, Moving};
 use self::discovery::Discovery;
 pub use self::plan::OWN_PLAN_BYTES;
-use self::state::clients::{self, Clients};
+use self::state::acl_log::DenialLog;
 use self::state::levels::Door;
 pub use self::state::levels::LevelRules;
 use self::state::login::Logins;
@@ -93,7 +96,6 @@ pub(crate) use self::stats::RespStats;
 use self::stats::recent::RecentTraffic;
 use self::stats::slowlog::SlowLog;
 pub use self::stats::slowlog::{SLOW_LOG_BYTES_MAX, SlowEntry, SlowRules};
-use self::users::log::DenialLog;
 use super::listen::places::{Places, Source};
 use super::listen::unix::bind_unix;
 use quorate_command::{User, Users};
@@ -102,8 +104,10 @@ use quorate_core::resp::Limits;
 use quorate_env::{Env, Listeners, MovedConnection, RunsOn};
 use quorate_net::listen_advice;
 use quorate_node::coordinator::Coordinator;
+use quorate_node::gateway::Gateway;
 use quorate_node::policy::RingPolicy;
 use quorate_node::pubsub::Channels;
+use quorate_node::ring_wide::RingSurvey;
 use quorate_store::{EvictionReport, HitEstimate};
 
 /// Settings of the RESP server.
@@ -237,6 +241,7 @@ struct Shared {
     slow: SlowLog,
     env: Env,
     coordinator: Coordinator,
+    gateway: Gateway,
     facts: Arc<dyn NodeFacts>,
     stats: RespStats,
     recent: RecentTraffic,
@@ -266,7 +271,7 @@ impl RespServer {
     pub fn start<'f>(
         config: Config,
         env: &'f Env,
-        coordinator: Coordinator,
+        gateway: Gateway,
         facts: Arc<dyn NodeFacts>,
         channels: Arc<Channels>,
         listeners: &'f Listeners,
@@ -294,7 +299,8 @@ impl RespServer {
                 slow: SlowLog::default(),
                 denials: DenialLog::default(),
                 env: env.clone(),
-                coordinator,
+                coordinator: gateway.coordinator.clone(),
+                gateway,
                 stats: RespStats::default(),
                 recent: RecentTraffic::new(env.clock.monotonic()),
                 surveys: Surveys::default(),
@@ -314,9 +320,7 @@ impl RespServer {
                 listening_on: tcp.first().and_then(|(tcp, _)| tcp.local_addr().ok()),
                 discovery,
             });
-            shared
-                .coordinator
-                .report_traffic(&(Arc::clone(&shared) as _));
+            RingSurvey(&shared.coordinator).report_traffic(&(Arc::clone(&shared) as _));
             env.tasks.watchdog().observe_calls(Box::new(ScriptCalls {
                 shared: Arc::downgrade(&shared),
                 channels: Arc::clone(&shared.channels),
@@ -719,7 +723,7 @@ impl Drop for OpenConnection {
         self.shared.channels.forget(self.client.id);
         self.shared.discovery.forget(self.client.id);
         if self.client.tracking().is_some()
-            && let Some(watching) = self.shared.coordinator.watching()
+            && let Some(watching) = self.shared.gateway.followers.watching()
         {
             watching.watches().on_follower_left();
         }

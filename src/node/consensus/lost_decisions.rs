@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use super::Updater;
-use crate::peers::call::Collector;
+use crate::calls::collector::Collector;
 use crate::replica::voting_delay;
 use quorate_core::model::{KeyLock, majority};
 use quorate_core::wire::{Answer, Operation};

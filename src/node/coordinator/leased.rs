@@ -6,8 +6,8 @@ use smallvec::SmallVec;
 
 use super::{Action, Coordinator, Outcome, Request, RequestError};
 use crate::admission::of_plain;
-use crate::leases::reads::{LocalReads, LocalValue, NoCopy};
-use crate::leases::requests::CopyReason;
+use crate::local_reads::requests::CopyReason;
+use crate::local_reads::{LocalReads, LocalValue, NoCopy};
 use quorate_core::model::{Body, Kind, Level, Millis, Summary};
 
 impl Coordinator {
@@ -77,7 +77,7 @@ impl Coordinator {
     }
 
     /// Takes out the requests that copies answer, and makes slots for the copies that are missed. Their values count against `room`.
-    pub(super) fn take_hits(
+    pub(crate) fn take_hits(
         &self,
         requests: &mut Vec<Request>,
         room: &mut usize,
@@ -145,7 +145,7 @@ impl Coordinator {
 
 /// What copies have answered of some requests.
 #[derive(Default)]
-pub(super) struct Hits {
+pub(crate) struct Hits {
     /// With the places of their requests.
     outcomes: Vec<(usize, LocalHit)>,
     /// The key hashes of the other requests.
@@ -155,7 +155,7 @@ pub(super) struct Hits {
 }
 
 /// A read that needs no other node.
-pub(super) enum LocalHit {
+pub(crate) enum LocalHit {
     Done(Outcome),
     /// It has to wait for its turn among the large values.
     Long(Box<Request>, Summary),
@@ -163,7 +163,7 @@ pub(super) enum LocalHit {
 
 impl Hits {
     /// Puts the outcomes between those of the other requests.
-    pub(super) fn merge<T>(self, others: Vec<T>, of_outcome: impl Fn(LocalHit) -> T) -> Vec<T> {
+    pub(crate) fn merge<T>(self, others: Vec<T>, of_outcome: impl Fn(LocalHit) -> T) -> Vec<T> {
         if self.outcomes.is_empty() {
             return others;
         }

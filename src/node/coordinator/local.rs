@@ -83,7 +83,7 @@ impl<'a> Local<'a> {
 
     /// Like [`Self::get`], for a key as the ring names it.
     #[inline]
-    pub(super) fn get_stored<T>(
+    pub(crate) fn get_stored<T>(
         &self,
         key: &[u8],
         hash: Option<u64>,

@@ -8,12 +8,10 @@
 mod as_update;
 mod barriers;
 mod batch;
-mod blocking;
 mod combined;
 mod copies;
 mod errors;
-mod fill;
-mod followers;
+mod events;
 mod leased;
 mod local;
 mod memory_waits;
@@ -21,56 +19,44 @@ mod merge;
 mod order;
 mod plain;
 mod request;
-mod retries;
-mod ring_wide;
+pub(crate) mod retries;
 pub mod staleness;
 mod stats;
 mod stream;
 mod together;
 mod uses;
-mod watching;
 
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use self::batch::Batch;
 use self::batch::item::{Deferred, FollowUp, Mode};
-pub use self::blocking::{PopProgress, PopWait};
 pub use self::errors::error_text;
-pub use self::fill::FillProgress;
-pub use self::fill::access::FillRecords;
-use self::fill::fetch::EntryState;
-pub use self::fill::fetch::Fetching;
-pub use self::fill::flights::{FlightMember, FlightRound, Flights, POLLS};
-pub use self::fill::local_hit::CheckedTags;
-pub use self::fill::stats::FillStats;
+pub(crate) use self::leased::LocalHit;
 pub use self::local::{Local, LocalKey};
 use self::memory_waits::MemoryWaits;
 use self::plain::PlainRequests;
 pub use self::request::{Action, Barrier, Outcome, Request, RequestError};
 use self::request::{OutcomeShape, change, is_update};
-pub use self::ring_wide::channels::{Broadcast, ChannelNames, Letter, Respondents};
-pub use self::ring_wide::databases::Databases;
-pub use self::ring_wide::keyspace::{KeyPage, Keyspace, PAGE_RECEIVED_BYTES_MAX};
-pub use self::ring_wide::survey::RingKeys;
 use self::staleness::StalenessMeter;
 pub use self::stats::{CoordinatorStats, QuorumOutcomes};
 pub use self::stream::{Stream, WINDOW_MAX};
 use self::together::KeyScript;
-pub use self::together::{Footprint, Together};
-pub use self::watching::Watching;
+pub use self::together::{Footprint, RingQueries, Together};
 use super::consensus::{PendingUpdate, UpdateError, Updater};
 use super::handoff::Owed;
 use super::pubsub::Channels;
 use super::transactions::Transactions;
 use crate::admission::{Admitted, Overloaded, of_updates};
+use crate::broadcast::Broadcast;
 use crate::context::NodeContext;
 use crate::leases::Leases;
-use crate::leases::reads::LocalReads;
+use crate::local_reads::LocalReads;
 use quorate_command::Reply;
 use quorate_core::model::{Database, Level, MemoryLimit, Metric, NodeTag, PartitionId, Version};
 use quorate_core::ring::View;
@@ -113,7 +99,7 @@ pub struct Coordinator(Arc<Inner>);
 
 pub(crate) struct Inner {
     node: Arc<NodeContext>,
-    databases: Databases,
+    ring_queries: Arc<dyn RingQueries>,
     pub(crate) owed: watch::Receiver<Arc<Owed>>,
     pub(crate) stats: CoordinatorStats,
     memory_waits: MemoryWaits,
@@ -121,10 +107,6 @@ pub(crate) struct Inner {
     transactions: Transactions,
     staleness: StalenessMeter,
     local_reads: Option<Arc<LocalReads>>,
-    watching: Option<Arc<Watching>>,
-    waiters: std::sync::Mutex<blocking::Waiters>,
-    fetches: Flights<Result<EntryState, RequestError>>,
-    fill_stats: FillStats,
     /// Sends the messages of scripts.
     channels: Arc<Channels>,
 }
@@ -132,53 +114,27 @@ pub(crate) struct Inner {
 impl Coordinator {
     /// `owed`: which nodes hold hints, and for which homes. `channels`: the subscribers on this node.
     #[must_use]
-    pub fn new(
-        node: NodeContext,
+    pub(crate) fn new(
+        node: Arc<NodeContext>,
+        ring_queries: Arc<dyn RingQueries>,
         owed: watch::Receiver<Arc<Owed>>,
         channels: Arc<Channels>,
     ) -> Self {
-        let node = Arc::new(node.exchanging_flushes());
         let shared = Arc::clone(&node);
         let updater = Updater::new(Arc::clone(&shared), owed.clone());
         node.env.tasks.spawn(uses::report(Arc::clone(&shared)));
         Self(Arc::new(Inner {
-            watching: Watching::start(&shared),
-            waiters: std::sync::Mutex::default(),
             local_reads: LocalReads::start(Arc::clone(&shared), owed.clone()),
             transactions: Transactions::new(Arc::clone(&shared), updater.clone()),
             memory_waits: MemoryWaits::new(&node.memory, &node.env.clock),
-            databases: Databases::new(shared),
+            ring_queries,
             node,
             owed,
             stats: CoordinatorStats::default(),
             updater,
             staleness: StalenessMeter::default(),
-            fetches: Flights::default(),
-            fill_stats: FillStats::default(),
             channels,
         }))
-    }
-
-    /// Flushes and counts whole databases.
-    #[must_use]
-    pub fn databases(&self) -> &Databases {
-        &self.0.databases
-    }
-
-    /// Watches keys. A native client cannot.
-    #[must_use]
-    pub fn watching(&self) -> Option<&Watching> {
-        self.0.watching.as_deref()
-    }
-
-    /// Lists the keys of the ring.
-    #[must_use]
-    pub fn keyspace(&self) -> Keyspace<'_> {
-        Keyspace {
-            coordinator: self,
-            node: &self.0.node,
-            query: None,
-        }
     }
 
     /// Reaches the subscribers on other nodes.
@@ -219,6 +175,32 @@ impl Coordinator {
         room: usize,
     ) -> Stream<'a> {
         Stream::new(self, Box::new(requests), room)
+    }
+
+    /// Asks the homes about these keys. No client learns of that, and it takes only the leases that were reserved.
+    pub(crate) async fn summaries(
+        &self,
+        keys: &[Bytes],
+        is_sloppy: impl Fn(&[u8]) -> bool,
+    ) -> Vec<Outcome> {
+        let read = |key: &Bytes| Request {
+            key: key.clone(),
+            action: Action::Summary,
+            level: Level::Quorum,
+            is_sloppy: is_sloppy(Database::split(key).1),
+        };
+        let mut stream = self
+            .stream(
+                Vec::from_iter(keys.iter().map(read)).into_iter(),
+                usize::MAX,
+            )
+            .without_events()
+            .without_copies();
+        let mut outcomes = Vec::with_capacity(keys.len());
+        while let Some(outcome) = stream.next().await {
+            outcomes.push(outcome);
+        }
+        outcomes
     }
 
     /// Runs requests that may be sent together. Reads whose values do not fit into `room` are
@@ -409,7 +391,17 @@ impl Coordinator {
         &self.0.staleness
     }
 
-    /// Its rows in `/metrics`.
+    /// Which nodes hold hints, and for which homes.
+    pub(crate) fn owed(&self) -> Arc<Owed> {
+        Arc::clone(&self.0.owed.borrow())
+    }
+
+    /// Reads and takes the leases of this node. `None`: it takes none.
+    pub(crate) fn local_reads(&self) -> Option<&LocalReads> {
+        self.0.local_reads.as_deref()
+    }
+
+    /// The coordinator's rows in `/metrics`.
     #[must_use]
     pub fn metrics(&self) -> Vec<Metric> {
         let stats = self.stats();
@@ -421,26 +413,9 @@ impl Coordinator {
         rows.extend(self.node().admission.metrics());
         rows.extend(self.updater().proposer().stats().metrics());
         rows.extend(self.0.transactions.metrics());
-        rows.extend(self.fill_stats().metrics());
-        rows.push(Metric::gauge(
-            "fill_waiters",
-            "Fetches that wait for a value",
-            self.fill_stats().waiters(),
-        ));
-        rows.push(Metric::gauge(
-            "pop_waiters",
-            "Blocking pops that wait for an element",
-            self.pop_waiters() as u64,
-        ));
         rows.extend(self.node().leases().into_iter().flat_map(Leases::metrics));
         rows.extend(self.staleness().metrics(self.node().quorum));
         rows
-    }
-
-    /// What was counted about fills.
-    #[must_use]
-    pub fn fill_stats(&self) -> &FillStats {
-        &self.0.fill_stats
     }
 
     /// What was counted so far.

@@ -18,7 +18,7 @@ use crate::peers::ring_wait::wait_for_ring;
 use quorate_core::model::Backoff;
 
 /// The retries of one request or batch, until its deadline.
-pub(super) struct Retries<'a> {
+pub(crate) struct Retries<'a> {
     node: &'a NodeContext,
     deadline: Instant,
     backoff: Backoff,
@@ -26,7 +26,7 @@ pub(super) struct Retries<'a> {
 
 impl<'a> Retries<'a> {
     /// From now on, with the timeout of a request.
-    pub(super) fn new(node: &'a NodeContext) -> Self {
+    pub(crate) fn new(node: &'a NodeContext) -> Self {
         Self::within(node, node.env.clock.monotonic(), node.timeout)
     }
 
@@ -40,13 +40,13 @@ impl<'a> Retries<'a> {
     }
 
     /// The deadline of the request.
-    pub(super) const fn deadline(&self) -> Instant {
+    pub(crate) const fn deadline(&self) -> Instant {
         self.deadline
     }
 
     /// Waits before the next attempt. Returns `false` if there should be none: too few homes have been connected for
     /// too long, or there is no time left. Call it after an attempt that lacked connected homes.
-    pub(super) async fn wait(&mut self) -> bool {
+    pub(crate) async fn wait(&mut self) -> bool {
         let now = self.node.env.clock.monotonic();
         let is_news = self.node.contacts.on_unreachable(self.node.self_tag, now);
         is_news && self.pause().await

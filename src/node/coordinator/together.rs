@@ -6,17 +6,16 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
-use super::ring_wide::channels::ConnectionMessenger;
 use super::{Action, Coordinator, Inner, Request, RequestError};
 use crate::admission::of_updates;
 use crate::consensus::{PendingUpdate, UpdateError};
 use crate::pubsub::StreamId;
-use crate::transactions::{KEYS_MAX, Notes, SLICE_COMMANDS, Transactions, WatchedKey, Work};
+use crate::transactions::{Messenger, Notes, SLICE_COMMANDS, Transactions, WatchedKey, Work};
 use quorate_command::{
-    Change, Commands, Host, Joint, Pattern, Reply, Script, ScriptReads, Sighting, StepReply,
+    Change, Commands, Host, Joint, Pattern, Reply, RingQuery, Script, ScriptReads, Sighting,
+    StepReply,
 };
-use quorate_core::model::{Database, Level, lock};
-use quorate_core::wire::KeyQuery;
+use quorate_core::model::{Database, Level, Published, lock};
 
 /// Commands that are executed together.
 #[derive(Debug)]
@@ -34,6 +33,25 @@ pub struct Footprint {
     pub reads: Option<ScriptReads>,
     /// The keys that were changed, as they were right afterwards. After a fault, some may be missing.
     pub writes: Option<BTreeMap<Bytes, Sighting>>,
+}
+
+/// Answers what scripts ask about the whole ring. That is built on the coordinator, so the coordinator knows only this.
+pub trait RingQueries: Send + Sync {
+    /// The reply to `PUBSUB` or `DBSIZE`.
+    fn answer<'a>(
+        &'a self,
+        coordinator: &'a Coordinator,
+        query: &'a RingQuery,
+    ) -> BoxFuture<'a, Result<Reply, RequestError>>;
+
+    /// The keys of a database that match a pattern with this text, if one transaction can use all of them.
+    fn matching<'a>(
+        &self,
+        coordinator: &'a Coordinator,
+        database: Database,
+        text: &'a Bytes,
+        pattern: &'a Pattern,
+    ) -> BoxFuture<'a, Result<Vec<Bytes>, RequestError>>;
 }
 
 impl Together {
@@ -219,7 +237,10 @@ impl Coordinator {
             let unlisted = std::mem::take(&mut lock(&work.notes).unlisted);
             let query = lock(&work.notes).host.take_query();
             if let Some(query) = query {
-                let answer = Box::pin(self.answer_script(&query))
+                let answer = self
+                    .0
+                    .ring_queries
+                    .answer(self, &query)
                     .await
                     .map_err(of_query)?;
                 lock(&work.notes).host.on_answer(query, answer);
@@ -238,52 +259,35 @@ impl Coordinator {
                     Ok(pattern) => pattern,
                     Err(error) => return Ok(Reply::Error(format!("TOOBIG {error}"))),
                 };
-                let keys = Box::pin(self.matching(database, &text, &pattern))
+                let keys = self
+                    .0
+                    .ring_queries
+                    .matching(self, database, &text, &pattern)
                     .await
                     .map_err(of_query)?;
                 work.add_listing((database, text), keys);
             }
         }
     }
+}
 
-    /// The keys of a database that match a pattern, if one transaction can use all of them.
-    async fn matching(
-        &self,
-        database: Database,
-        text: &Bytes,
-        pattern: &Pattern,
-    ) -> Result<Vec<Bytes>, RequestError> {
-        let query = KeyQuery {
-            database: database.number(),
-            pattern: Some(text.clone()),
-            kind: None,
-        };
-        let (mut found, mut cursor, mut steps) = (Vec::new(), 0, 0);
-        loop {
-            let page = self
-                .keyspace()
-                .narrowed(&query)
-                .keys(cursor, KEYS_MAX)
-                .await?;
-            for key in page.keys {
-                let (own, rest) = Database::split(&key.key);
-                if own == database && pattern.matches_counted(rest, &mut steps) {
-                    found.push(Bytes::copy_from_slice(rest));
-                }
-                if steps >= STEPS_A_TURN {
-                    steps = 0;
-                    tokio::task::yield_now().await;
-                }
-            }
-            if found.len() > KEYS_MAX {
-                return Err(UpdateError::TooManyKeys(KEYS_MAX).into());
-            }
-            if page.next == 0 {
-                return Ok(found);
-            }
-            cursor = page.next;
-            tokio::task::yield_now().await;
-        }
+/// Publishes for a connection, on whichever task its transaction is committed.
+#[derive(Debug)]
+struct ConnectionMessenger {
+    coordinator: Coordinator,
+    stream: StreamId,
+}
+
+impl Messenger for ConnectionMessenger {
+    fn deliver<'a>(&'a self, messages: &'a [Published]) -> BoxFuture<'a, Vec<u64>> {
+        Box::pin(
+            self.stream
+                .scope(self.coordinator.broadcast().deliver(messages)),
+        )
+    }
+
+    fn count<'a>(&'a self, messages: &'a [Published]) -> BoxFuture<'a, Vec<u64>> {
+        Box::pin(self.coordinator.broadcast().count(messages))
     }
 }
 
@@ -331,7 +335,5 @@ impl KeyScript {
 
 /// So many keys are sorted or listed in less than a millisecond.
 const FEW_KEYS: usize = 1_024;
-/// About half a millisecond.
-const STEPS_A_TURN: usize = 500_000;
 /// A longer transaction is not sent as one update.
 const UPDATE_BYTES_MAX: usize = 1024 * 1024;

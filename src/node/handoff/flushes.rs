@@ -33,7 +33,7 @@ impl Handoff {
     }
 
     /// Drops hints that were invalidated by flushes since the last call.
-    pub(super) fn drop_flushed(&self) {
+    pub(crate) fn drop_flushed(&self) {
         let order = lock(&self.order);
         let known = self.replica.flushes.all();
         let mut dropped = lock(&self.dropped);

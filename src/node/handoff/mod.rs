@@ -7,10 +7,8 @@ mod entry;
 mod flushes;
 mod load;
 mod owed;
-pub mod replay;
 mod report;
 mod seal;
-mod sloppy;
 mod spare;
 
 use std::collections::BTreeMap;
@@ -59,11 +57,11 @@ pub struct Config {
 
 /// The hints of one node.
 pub struct Handoff {
-    config: Config,
-    clock: Arc<dyn Clock>,
+    pub(crate) config: Config,
+    pub(crate) clock: Arc<dyn Clock>,
     /// Checks hints by the same rules as any write.
-    replica: Arc<Replica>,
-    journal: Arc<dyn Journal>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) journal: Arc<dyn Journal>,
     /// Whether the hints of the journal are in memory.
     is_loaded: watch::Sender<bool>,
     /// Held while both the queues and the journal are changed, so that both see the same order of changes.
@@ -73,14 +71,14 @@ pub struct Handoff {
     /// The flushes for which hints were already dropped.
     dropped: Mutex<Flushes>,
     /// The first hint was stored or the last one removed: notifies the task that publishes this.
-    changed: Notify,
+    pub(crate) changed: Notify,
     /// The same, for the replay task.
-    wake: Notify,
+    pub(crate) wake: Notify,
     /// The rate limit of the replay.
     pub(crate) pace: Pace,
-    stats: HandoffStats,
+    pub(crate) stats: HandoffStats,
     seal: seal::Seal,
-    sloppy: SloppyReplay,
+    pub(crate) sloppy: SloppyReplay,
 }
 
 counters! {
@@ -466,7 +464,7 @@ impl Handoff {
     }
 
     /// Drops hints that have expired or are too old at `now`.
-    fn expire(&self, now: Millis) {
+    pub(crate) fn expire(&self, now: Millis) {
         let order = lock(&self.order);
         let Ended { hints, too_old } = self.queues().expire(now);
         let erased: Vec<_> = hints.iter().map(|(home, key)| (*home, &key[..])).collect();
@@ -481,7 +479,7 @@ impl Handoff {
     }
 
     /// Removes hints that are no longer needed, unless they were replaced by newer ones.
-    fn remove(&self, home: NodeTag, hints: &[(&[u8], Stamp)]) {
+    pub(crate) fn remove(&self, home: NodeTag, hints: &[(&[u8], Stamp)]) {
         let order = lock(&self.order);
         let mut queues = self.queues();
         let is_removed = |(key, stamp): &(&[u8], Stamp)| queues.remove(home, key, *stamp);
@@ -517,7 +515,7 @@ impl Handoff {
 
     /// Readdresses hints: those for `from` become hints for the homes in `moved`. Only the hints in `done` are
     /// removed, because new ones may have arrived since. The result arrives when they are on disk.
-    fn readdress(
+    pub(crate) fn readdress(
         &self,
         from: NodeTag,
         moved: &[(NodeTag, &bytes::Bytes, &Missed)],
@@ -561,7 +559,7 @@ impl Handoff {
     }
 
     /// Writes all hints to a journal that was created again.
-    fn rewrite(&self) {
+    pub(crate) fn rewrite(&self) {
         let order = lock(&self.order);
         let entries = self.hint_entries();
         let hints = entries.chunks(REWRITE_HINTS).map(|some| Changes {
@@ -589,18 +587,18 @@ impl Handoff {
             .collect()
     }
 
-    fn notify(&self) {
+    pub(crate) fn notify(&self) {
         self.changed.notify_one();
         self.wake.notify_one();
         self.sloppy.wake.notify_one();
     }
 
-    fn queues(&self) -> MutexGuard<'_, HintQueues> {
+    pub(crate) fn queues(&self) -> MutexGuard<'_, HintQueues> {
         // std Mutex: never held across an await.
         lock(&self.queues)
     }
 
-    fn progress(&self) -> MutexGuard<'_, BTreeMap<NodeTag, Progress>> {
+    pub(crate) fn progress(&self) -> MutexGuard<'_, BTreeMap<NodeTag, Progress>> {
         // std Mutex: never held across an await.
         lock(&self.progress)
     }
@@ -621,31 +619,31 @@ fn summary(record: Option<&Record>) -> Option<Summary> {
 
 /// What the task for sloppy hints shares with the rest of its node.
 #[derive(Debug, Default)]
-struct SloppyReplay {
-    wake: Notify,
+pub(crate) struct SloppyReplay {
+    pub(crate) wake: Notify,
     /// Since when no pass has delivered anything.
-    stuck_since: Mutex<Option<Instant>>,
+    pub(crate) stuck_since: Mutex<Option<Instant>>,
 }
 
 /// The progress of the replay to one home.
 #[derive(Debug, Clone, Default)]
-struct Progress {
+pub(crate) struct Progress {
     /// Whether a task is replaying to this home now.
-    is_running: bool,
+    pub(crate) is_running: bool,
     /// Hints, bytes and duration of the current or last replay.
-    replayed: u64,
-    bytes: u64,
-    since: Option<Instant>,
-    lasted: Duration,
-    last_error: Option<String>,
+    pub(crate) replayed: u64,
+    pub(crate) bytes: u64,
+    pub(crate) since: Option<Instant>,
+    pub(crate) lasted: Duration,
+    pub(crate) last_error: Option<String>,
     /// Since when no attempt has found a node that could take any of the hints of this one, which leaves.
-    stranded_since: Option<Instant>,
+    pub(crate) stranded_since: Option<Instant>,
     /// Attempts that failed in a row.
-    failures: u32,
+    pub(crate) failures: u32,
     /// When the next attempt may begin.
-    next: Option<Instant>,
+    pub(crate) next: Option<Instant>,
     /// Since when the home has not been a member of the ring.
-    absent: Option<Instant>,
+    pub(crate) absent: Option<Instant>,
 }
 
 impl Progress {
@@ -666,7 +664,7 @@ impl Progress {
 /// The name of the journal in the data directory.
 pub const JOURNAL: &str = "hints";
 /// Longer than a restart takes.
-const STRANDED_AFTER: Duration = Duration::from_secs(30);
+pub(crate) const STRANDED_AFTER: Duration = Duration::from_secs(30);
 const REWRITE_HINTS: usize = 1_000;
 
 #[cfg(test)]

@@ -7,8 +7,9 @@ use tokio::sync::watch;
 
 use super::*;
 use crate::context::NodeContext;
-use crate::replica::serve::ReplicaService;
+use crate::replay;
 use crate::replica::{Merging, SyncState};
+use crate::service::ReplicaService;
 use quorate_core::model::{Conflicts, Database, Expiry, Hlc, HlcTime, KeyHasher, Version};
 use quorate_core::ring::{Member, MemberState, Partitions, Phase, RingParams};
 use quorate_core::wire::{

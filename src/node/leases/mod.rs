@@ -2,13 +2,7 @@
 //!
 //! Locks are taken in this order: a key in the store, then the grantor or the holder, never both.
 
-mod calls;
-mod home;
-mod marks;
-pub(crate) mod reads;
-pub(crate) mod requests;
 mod standing;
-mod upkeep;
 pub mod waits;
 
 use std::fmt;
@@ -36,32 +30,32 @@ use quorate_store::ChangeObserver;
 
 /// The leases of a node, as a home and as a holder.
 pub struct Leases {
-    writer: NodeTag,
-    clock: Arc<dyn Clock>,
+    pub(crate) writer: NodeTag,
+    pub(crate) clock: Arc<dyn Clock>,
     started: Instant,
-    grantor: Mutex<Grantor>,
+    pub(crate) grantor: Mutex<Grantor>,
     /// Without sessions, a write pays for one load.
-    has_sessions: AtomicBool,
-    holder: Mutex<Holder>,
-    standing: StandingGrants,
+    pub(crate) has_sessions: AtomicBool,
+    pub(crate) holder: Mutex<Holder>,
+    pub(crate) standing: StandingGrants,
     /// Their notices count as recalls, and they share the memory.
     pub watches: Watches,
     /// For grants and copies together. Each side publishes what it takes, because their locks are never held together.
     memory: MemoryPart,
-    grants_bytes: AtomicUsize,
+    pub(crate) grants_bytes: AtomicUsize,
     copies_bytes: AtomicUsize,
     /// The task wakes often enough to renew sessions.
-    is_ticking: AtomicBool,
+    pub(crate) is_ticking: AtomicBool,
     keyspaces: RwLock<Keyspaces<bool>>,
-    is_stopping: AtomicBool,
+    pub(crate) is_stopping: AtomicBool,
     /// Wakes the task that sends recalls and renews sessions.
-    wake: Notify,
+    pub(crate) wake: Notify,
     /// Signals that recalls were acknowledged.
-    acknowledged: Notify,
+    pub(crate) acknowledged: Notify,
     /// Signals that notices wait to be sent.
-    noticed: Notify,
+    pub(crate) noticed: Notify,
     pub(crate) waits: Arc<RecallWaits>,
-    stats: LeaseStats,
+    pub(crate) stats: LeaseStats,
 }
 
 counters! {
@@ -131,7 +125,7 @@ impl Leases {
     }
 
     /// Grants a key. Returns whether the grant is a long one.
-    fn grant(
+    pub(crate) fn grant(
         &self,
         session: u64,
         key_hash: u64,
@@ -170,7 +164,7 @@ impl Leases {
     }
 
     /// Ordinary reads leave some memory for the leases that clients need in order to cache.
-    fn kept_free(&self, is_optional: bool) -> usize {
+    pub(crate) fn kept_free(&self, is_optional: bool) -> usize {
         if is_optional {
             self.memory.bytes() / 4
         } else {
@@ -178,7 +172,7 @@ impl Leases {
         }
     }
 
-    fn copies_max(&self) -> usize {
+    pub(crate) fn copies_max(&self) -> usize {
         self.single_keys_max()
             .saturating_sub(self.grants_bytes.load(Ordering::Relaxed))
     }
@@ -199,7 +193,7 @@ impl Leases {
     }
 
     /// Whether a recall of a key's copies is open at this home. `clock` is the time by which values expire.
-    fn is_open(&self, key_hash: u64, clock: Millis) -> bool {
+    pub(crate) fn is_open(&self, key_hash: u64, clock: Millis) -> bool {
         let has_notice = self.watches.open_number(key_hash).is_some();
         if key_hash != ALL_KEYS && !lock(&self.grantor).is_granted(key_hash) {
             return has_notice;
@@ -212,7 +206,7 @@ impl Leases {
     }
 
     /// The open recalls of a key's copies, and its open notices.
-    fn copy_mark(&self, hash: u64) -> Option<CopyMark> {
+    pub(crate) fn copy_mark(&self, hash: u64) -> Option<CopyMark> {
         let of_copies = self.granted_mark(hash);
         let Some(number) = self.watches.open_number(hash) else {
             return of_copies;
@@ -234,13 +228,16 @@ impl Leases {
             .then(|| grantor.mark(key_hash, self.now()))?
     }
 
-    fn is_standing_open(&self, key_hash: u64) -> bool {
+    pub(crate) fn is_standing_open(&self, key_hash: u64) -> bool {
         self.standing.has_granted.load(Ordering::SeqCst)
             && lock(&self.standing.grantor).is_open(key_hash, self.now())
     }
 
     /// Changes the standing grants that this node has given.
-    fn with_standing<T>(&self, change: impl FnOnce(&mut StandingGrantor, Uptime) -> T) -> T {
+    pub(crate) fn with_standing<T>(
+        &self,
+        change: impl FnOnce(&mut StandingGrantor, Uptime) -> T,
+    ) -> T {
         let mut grantor = lock(&self.standing.grantor);
         let result = change(&mut grantor, self.now());
         if grantor.has_pushes() {
@@ -257,7 +254,7 @@ impl Leases {
     }
 
     /// Whether [`Self::is_open`] is false for all keys.
-    fn is_calm(&self, clock: impl FnOnce() -> Millis) -> bool {
+    pub(crate) fn is_calm(&self, clock: impl FnOnce() -> Millis) -> bool {
         !self.watches.has_open()
             && (!self.has_sessions.load(Ordering::SeqCst)
                 || lock(&self.grantor).is_calm(clock(), self.now()))
@@ -315,7 +312,7 @@ impl Leases {
     }
 
     /// Drops what a home has recalled.
-    fn on_recall(&self, home: NodeTag, hashes: Option<&[u64]>) {
+    pub(crate) fn on_recall(&self, home: NodeTag, hashes: Option<&[u64]>) {
         self.with_holder(|holder| match hashes {
             Some(hashes) => hashes.iter().for_each(|hash| holder.on_recall(*hash)),
             None => holder.end_session(home),
@@ -323,7 +320,7 @@ impl Leases {
     }
 
     /// Changes the copies, and wakes the task if there were none.
-    fn with_holder<T>(&self, change: impl FnOnce(&mut Holder) -> T) -> T {
+    pub(crate) fn with_holder<T>(&self, change: impl FnOnce(&mut Holder) -> T) -> T {
         let mut holder = lock(&self.holder);
         let was_empty = holder.is_empty();
         let result = change(&mut holder);
@@ -418,4 +415,4 @@ pub(crate) const TIMEOUT_MIN: Duration = Duration::from_millis(500);
 pub const LEASES_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// How many keys one request may ask for.
-const KEYS_MAX: usize = 256;
+pub(crate) const KEYS_MAX: usize = 256;

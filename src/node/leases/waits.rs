@@ -17,8 +17,8 @@ use quorate_protocol::MarkTally;
 #[derive(Debug, Default)]
 pub struct RecallWaits {
     /// The marks of standing grants.
-    pub(super) tally: Mutex<MarkTally<Instant, Arc<oneshot::Sender<()>>>>,
-    pub(super) has_tally: AtomicBool,
+    pub(crate) tally: Mutex<MarkTally<Instant, Arc<oneshot::Sender<()>>>>,
+    pub(crate) has_tally: AtomicBool,
     /// By key hash.
     open: Mutex<HashMap<u64, Vec<KeyRecall>>>,
     has_open: AtomicBool,
@@ -31,39 +31,39 @@ pub struct RecallWaits {
 
 /// The recalls of one home in one response.
 #[derive(Debug)]
-pub(super) struct OpenRecalls {
+pub(crate) struct OpenRecalls {
     home: NodeTag,
-    pub(super) closed: CancellationToken,
+    pub(crate) closed: CancellationToken,
 }
 
 /// With the number of its mark, if it is only about copies.
 type KeyRecall = (Arc<OpenRecalls>, Option<u64>);
 
 impl RecallWaits {
-    pub(super) fn has(&self, key_hash: u64) -> bool {
+    pub(crate) fn has(&self, key_hash: u64) -> bool {
         !self.is_empty() && lock(&self.open).contains_key(&key_hash)
     }
 
     /// Whether this home was asked about the same recalls already.
-    pub(super) fn is_watched(&self, home: NodeTag, mark: &CopyMark) -> bool {
+    pub(crate) fn is_watched(&self, home: NodeTag, mark: &CopyMark) -> bool {
         lock(&self.open).get(&mark.hash).is_some_and(|all| {
             all.iter()
                 .any(|(open, number)| open.home == home && *number == Some(mark.number))
         })
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         !self.has_open.load(Ordering::SeqCst)
     }
 
     /// The homes at which a recall of this key is known to be open.
-    pub(super) fn homes_of(&self, key_hash: u64, now: Instant) -> Vec<NodeTag> {
+    pub(crate) fn homes_of(&self, key_hash: u64, now: Instant) -> Vec<NodeTag> {
         let mut homes = Vec::from_iter(lock(&self.tally).open(key_hash, now).map(|(home, _)| home));
         homes.extend(self.of(key_hash).into_iter().map(|open| open.home));
         homes
     }
 
-    pub(super) fn of(&self, key_hash: u64) -> Vec<Arc<OpenRecalls>> {
+    pub(crate) fn of(&self, key_hash: u64) -> Vec<Arc<OpenRecalls>> {
         lock(&self.open)
             .get(&key_hash)
             .into_iter()
@@ -72,7 +72,7 @@ impl RecallWaits {
             .collect()
     }
 
-    pub(super) fn add(&self, home: NodeTag, keys: &[(u64, Option<u64>)]) -> Arc<OpenRecalls> {
+    pub(crate) fn add(&self, home: NodeTag, keys: &[(u64, Option<u64>)]) -> Arc<OpenRecalls> {
         let (recalls, mut open) = (
             Arc::new(OpenRecalls {
                 home,
@@ -91,7 +91,7 @@ impl RecallWaits {
         recalls
     }
 
-    pub(super) fn close(&self, recalls: &Arc<OpenRecalls>, hashes: &[u64]) {
+    pub(crate) fn close(&self, recalls: &Arc<OpenRecalls>, hashes: &[u64]) {
         let mut open = lock(&self.open);
         for hash in hashes {
             let of_key = open.entry(*hash).or_default();
@@ -104,7 +104,7 @@ impl RecallWaits {
         recalls.closed.cancel();
     }
 
-    pub(super) fn on_restarted(&self, home: NodeTag, until: Instant) {
+    pub(crate) fn on_restarted(&self, home: NodeTag, until: Instant) {
         let mut restarted = lock(&self.restarted);
         restarted.insert(home, until);
         self.has_restarted.store(true, Ordering::SeqCst);

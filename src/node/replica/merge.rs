@@ -159,7 +159,7 @@ impl Replica {
     }
 
     /// The length of the mergeable value of a key; 0: there is none.
-    pub(super) fn mergeable_bytes(&self, key: HashedKey<'_>) -> usize {
+    pub(crate) fn mergeable_bytes(&self, key: HashedKey<'_>) -> usize {
         let held = self.summary(key).filter(|held| held.kind.is_mergeable());
         let bytes = held.and_then(|held| held.value_bytes).unwrap_or(0);
         usize::try_from(bytes).unwrap_or(usize::MAX)
@@ -167,7 +167,7 @@ impl Replica {
 
     /// A copy of the mergeable record of a key. `Err`: there is none, and this is the newest version that may have been
     /// evicted.
-    pub(super) fn mergeable(&self, key: HashedKey<'_>) -> Result<Record, Version> {
+    pub(crate) fn mergeable(&self, key: HashedKey<'_>) -> Result<Record, Version> {
         self.read_with_floor(key, |record, floor| match record {
             Some(record) => Ok(record.to_record()),
             None if self.store.is_exempt(key.bytes) => Err(Version::default()),
@@ -181,7 +181,7 @@ fn rule_hash(prefix: &[u8], kind: Option<Kind>) -> u32 {
 }
 
 /// Replies with the requested part of a record.
-pub(super) fn reply_with_state<T>(
+pub(crate) fn reply_with_state<T>(
     record: &Record,
     wanted: StateWanted<'_>,
     reply: impl FnOnce(Answer<'_>) -> T,

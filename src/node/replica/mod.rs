@@ -1,22 +1,14 @@
 //! This node as a replica: its own copies of records, for its own requests and those of peers.
 
-mod differences;
 mod flushes;
 pub(crate) mod holds;
 pub mod key_pages;
-pub mod large;
 mod late_writes;
-mod listing;
-mod merge;
-mod older_callers;
+pub(crate) mod merge;
 mod order;
-pub(crate) mod own;
 mod permit;
-mod purge;
-mod queries;
 mod room;
 mod seals;
-pub mod serve;
 pub mod survey;
 mod sync_state;
 mod unlocks;
@@ -29,7 +21,6 @@ use futures_util::future::BoxFuture;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-pub(crate) use self::differences::is_short_change;
 use self::holds::Holds;
 use self::late_writes::LateWrites;
 pub use self::merge::Merging;

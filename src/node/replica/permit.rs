@@ -51,7 +51,7 @@ impl RingPermit {
     }
 
     /// When it ends. `None`: the node needs none.
-    pub(super) fn end(&self) -> Option<Uptime> {
+    pub(crate) fn end(&self) -> Option<Uptime> {
         self.is_required
             .load(Ordering::SeqCst)
             .then(|| Uptime::from_millis(self.until_ms.load(Ordering::SeqCst)))

@@ -42,7 +42,7 @@ impl Seals {
     }
 
     /// The same for a request. The partition is restored ahead of others.
-    pub(super) fn holds_back(&self, partition: PartitionId) -> bool {
+    pub(crate) fn holds_back(&self, partition: PartitionId) -> bool {
         self.has(partition)
             && self
                 .of(partition)

@@ -74,7 +74,7 @@ pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<[u64; 2], Str
         }
         let cluster = run.ring.cluster();
         let nodes = (0..=run.ring.spare).filter_map(|node| cluster.status(node));
-        let metrics = Vec::from_iter(nodes.flat_map(|node| node.coordinator.metrics()));
+        let metrics = Vec::from_iter(nodes.flat_map(|node| node.gateway.metrics()));
         Ok(["sloppy_writes", "local_reads"]
             .map(|name| metrics.iter().map(|row| count(row, name)).sum()))
     })

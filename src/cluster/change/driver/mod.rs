@@ -39,7 +39,7 @@ use quorate_core::ring::{
 use quorate_core::wire::{Answer, Operation};
 use quorate_net::Lane;
 use quorate_node::context::NodeContext;
-use quorate_node::replica::serve::ReplicaService;
+use quorate_node::service::ReplicaService;
 use quorate_protocol::RingProgress;
 
 /// What the task needs from its node.

@@ -10,7 +10,7 @@ pub(in crate::admin) const EXAMPLE: &str = ", such as ";
 impl Doctor {
     pub(super) fn queues(&self) -> Option<Finding> {
         let replica = &self.status.replica;
-        let mut keys = self.status.coordinator.awaited_keys();
+        let mut keys = self.status.gateway.pops.awaited_keys();
         keys.retain(|key| replica.may_evict_lasting(key));
         let example = Database::split(keys.first()?).1.escape_ascii().to_string();
         Some(Finding::warning(

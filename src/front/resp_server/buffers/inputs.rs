@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use crate::resp_server::state::clients::{Client, Clients};
+use crate::resp_server::clients::{Client, Clients};
 use quorate_env::{ByteBudget, BytePermit, ByteSemaphore};
 use quorate_net::Reservation;
 

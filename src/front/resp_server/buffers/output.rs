@@ -20,8 +20,8 @@ use tokio::time::{Instant, sleep_until};
 use super::budget::Memory;
 use super::socket::Socket;
 use super::unread::Reserved;
-use crate::resp_server::state::clients::Client;
-use crate::resp_server::stats::calls::CallMeter;
+use crate::resp_server::clients::Client;
+use crate::resp_server::clients::calls::CallMeter;
 use quorate_core::resp::{Encoder, Protocol};
 use quorate_env::{BudgetShare, Clock, RunsOn};
 use quorate_net::LARGE_BYTES;
@@ -620,7 +620,7 @@ mod tests {
     }
 
     fn client() -> Arc<Client> {
-        let clients = crate::resp_server::state::clients::Clients::default();
+        let clients = crate::resp_server::clients::Clients::default();
         clients.register(String::new(), String::new(), quorate_core::model::Millis(0))
     }
 
@@ -764,11 +764,8 @@ mod tests {
             Reply::Array(vec![Reply::Bulk(small); 1_000]),
             Reply::Map(vec![pair; 128]),
         ]);
-        let sending = crate::resp_server::executor::replies::send(
-            &reply,
-            &mut opened.output,
-            Protocol::Resp3,
-        );
+        let sending =
+            crate::resp_server::replies::send(&reply, &mut opened.output, Protocol::Resp3);
         let ((), turns) = polls(sending).await;
         assert!(turns > 1_000, "{turns}");
         assert!(opened.output.buffer.capacity() <= 4 * BUFFER_BYTES_KEPT);
@@ -777,11 +774,8 @@ mod tests {
         assert!(sent > reply.bytes(), "{sent}");
         // For a client that wants no reply, nothing is copied.
         opened.output.mute();
-        let sending = crate::resp_server::executor::replies::send(
-            &reply,
-            &mut opened.output,
-            Protocol::Resp3,
-        );
+        let sending =
+            crate::resp_server::replies::send(&reply, &mut opened.output, Protocol::Resp3);
         sending.await;
         assert!(opened.output.buffer.capacity() <= 4 * BUFFER_BYTES_KEPT);
     }

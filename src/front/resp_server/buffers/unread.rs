@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 use tracing::warn;
 
-use crate::resp_server::state::clients::Client;
+use crate::resp_server::clients::Client;
 use quorate_core::model::{MemoryLimit, MemoryPart, MemoryShare, lock};
 use quorate_env::Clock;
 use quorate_net::LARGE_BYTES;
@@ -331,7 +331,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp_server::state::clients::Clients;
+    use crate::resp_server::clients::Clients;
     use quorate_core::model::Millis;
     use quorate_env::SystemClock;
 

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use bytes::Bytes;
 
 use crate::resp_server::buffers::output::Output;
-use crate::resp_server::executor::replies::{encode_reply, number};
+use crate::resp_server::replies::{encode_reply, number};
 use quorate_command::{
     CommandError, CommandFacts, CommandFilter, CommandKind, CommandQuery, Pattern, Reply, Typed,
     commands, key_flags, keys_in,

@@ -8,13 +8,14 @@ use futures_util::FutureExt;
 
 use super::keys::{KeysError, Of, matching};
 use crate::resp_server::Shared;
-use crate::resp_server::executor::replier::Replier;
+use crate::resp_server::replies::replier::Replier;
 use crate::resp_server::state::session::Session;
 use quorate_command::{Command, Cursor, Reply, Rights, State};
 use quorate_core::model::{Kind, Level, Millis};
 use quorate_core::resp::KeptRequest;
 use quorate_core::wire::KeyQuery;
 use quorate_node::coordinator::{Action, Outcome, Request};
+use quorate_node::ring_wide::Keyspace;
 use quorate_protocol::FoundKey;
 
 /// Replies with a page. Returns whether it succeeded.
@@ -43,7 +44,7 @@ pub(super) async fn send_page(
         Err(KeysError::Request(error)) => return out.error(&out.retry.error(error)),
         Err(error) => return out.error(&error.to_string()),
     };
-    let position = |found: &FoundKey| coordinator.keyspace().position(&database.key(&found.key));
+    let position = |found: &FoundKey| Keyspace::of(coordinator).position(&database.key(&found.key));
     let next = end_where_full(&mut keys, position).map_or(next, |end| end.0);
     let mut room = PAGE_BYTES;
     let mut requests = Vec::new();

@@ -10,8 +10,9 @@ use quorate_command::{CallCounts, CallName, CommandKind, Pattern, REDIS_VERSION,
 use quorate_core::model::{Database, EvictionPolicy, KeyCounts};
 use quorate_core::resp::Args;
 use quorate_env::{CpuTime, peak_resident_bytes, resident_bytes};
-use quorate_node::coordinator::Watching;
 use quorate_node::pubsub::{MAILBOX_BYTES_MAX, MAILBOX_SOFT_BYTES, MAILBOX_SOFT_MAX};
+use quorate_node::ring_wide::RingSurvey;
+use quorate_node::watching::Watching;
 
 /// The requested sections: the default ones for none or `default`, all for `all` or `everything`.
 pub(crate) async fn text(shared: &Shared, wanted: &[&[u8]]) -> String {
@@ -32,7 +33,9 @@ pub(crate) async fn text(shared: &Shared, wanted: &[&[u8]]) -> String {
 /// The requested sections for a script, which cannot wait for other nodes or for a long scan.
 pub(crate) fn text_at_once(shared: &Shared, wanted: &[&[u8]]) -> String {
     let keys = is_wanted(KEYSPACE, wanted).then(|| {
-        let own = shared.coordinator.ring_keys_at_once().databases();
+        let own = RingSurvey(&shared.coordinator)
+            .ring_keys_at_once()
+            .databases();
         own.or_else(|| shared.surveys.keys.last()?.databases())
     });
     render(shared, wanted, keys.flatten().as_ref())
@@ -181,7 +184,7 @@ fn clients(shared: &Shared, text: &mut String) {
     line!(
         text,
         "blocked_clients:{}",
-        shared.coordinator.fill_stats().waiters() + shared.coordinator.pop_waiters() as u64
+        shared.gateway.fills.stats().waiters() + shared.gateway.pops.waiters() as u64
     );
     line!(text, "tracking_clients:{}", shared.clients.tracking().len());
     line!(text, "pubsub_clients:{}", shared.channels.totals().1);
@@ -272,14 +275,15 @@ fn stats(shared: &Shared, text: &mut String) {
     line!(text, "pubsub_channels:{}", names.channels);
     line!(text, "pubsub_patterns:{}", names.patterns);
     line!(text, "pubsubshard_channels:{}", names.shards);
-    let (keys, items) = shared.coordinator.followed();
+    let (keys, items) = shared.gateway.followers.followed();
     line!(text, "tracking_total_keys:{keys}");
     line!(text, "tracking_total_items:{items}");
     line!(
         text,
         "tracking_total_prefixes:{}",
         shared
-            .coordinator
+            .gateway
+            .followers
             .watching()
             .map_or(0, Watching::prefix_count)
     );

@@ -10,7 +10,9 @@ use quorate_core::model::{Database, Kind, MemoryPart, MemoryShare};
 use quorate_core::resp::Protocol;
 use quorate_core::wire::KeyQuery;
 use quorate_env::Env;
-use quorate_node::coordinator::{Coordinator, PAGE_RECEIVED_BYTES_MAX, RequestError, error_text};
+use quorate_node::coordinator::{Coordinator, RequestError, error_text};
+use quorate_node::ring_wide::Keyspace;
+use quorate_node::ring_wide::PAGE_RECEIVED_BYTES_MAX;
 use quorate_protocol::FoundKey;
 
 /// What was found.
@@ -129,9 +131,7 @@ pub(super) async fn matching(
 async fn page(of: Of<'_>, cursor: u64, count: usize) -> Result<(Vec<FoundKey>, u64), KeysError> {
     // The semaphore is never closed.
     let _turn = of.listings.pages.acquire().await;
-    let page = of
-        .coordinator
-        .keyspace()
+    let page = Keyspace::of(&of.coordinator)
         .narrowed(of.wanted)
         .scan(cursor, count)
         .await?;

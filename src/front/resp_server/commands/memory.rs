@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::info::load;
-use crate::resp_server::executor::replies::number;
+use crate::resp_server::replies::number;
 use crate::resp_server::{Config, RespServer};
 use quorate_command::Reply;
 use quorate_core::model::{MemoryAccount, MemoryPart, MemoryShare, MemoryUse, lock};

@@ -1,16 +1,13 @@
 //! The commands that do not run as a part of a plan.
 
-pub(crate) mod client;
 pub(crate) mod command_info;
 mod export;
 pub(crate) mod info;
 pub(crate) mod keys;
 pub(crate) mod memory;
 pub(crate) mod monitor;
-mod remote_clients;
+pub(crate) mod remote_clients;
 pub(crate) mod ring_wide;
 pub(crate) mod script;
 pub(crate) mod server;
-pub(crate) mod session;
 pub(crate) mod statistics;
-pub(crate) mod transaction;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::{command_info, info};
 use crate::resp_server::Shared;
-use crate::resp_server::users::log::Offence;
+use crate::resp_server::state::acl_log::Offence;
 use quorate_command::{CallTally, Denial, Reply, ServerCommand};
 use quorate_core::model::{Database, Millis};
 use quorate_core::resp::Args;

@@ -10,9 +10,10 @@ use quorate_core::model::NodeTag;
 use quorate_core::resp::integer;
 use quorate_core::wire::{NamedClient, SurveyTopic};
 use quorate_node::coordinator::Coordinator;
+use quorate_node::ring_wide::RingSurvey;
 
 /// Asks the other nodes, and returns the lines of the clients that match.
-pub(super) async fn lines(filter: ClientFilter<'_>, coordinator: &Coordinator) -> String {
+pub(crate) async fn lines(filter: ClientFilter<'_>, coordinator: &Coordinator) -> String {
     let mut text = String::new();
     let mut wanted = BTreeSet::new();
     if let ClientFilter::Ids(ids) = filter {
@@ -22,7 +23,7 @@ pub(super) async fn lines(filter: ClientFilter<'_>, coordinator: &Coordinator) -
             return text;
         }
     }
-    let mut reports = coordinator.survey::<Vec<NamedClient>>(SurveyTopic::NamedClients);
+    let mut reports = RingSurvey(coordinator).survey::<Vec<NamedClient>>(SurveyTopic::NamedClients);
     while let Some((node, clients)) = reports.next().await {
         for client in clients.into_iter().flatten() {
             let id = remote_id(node, client.id);

@@ -5,13 +5,14 @@ use bytes::Bytes;
 use super::keys::{self, KeysError};
 use super::{export, info};
 use crate::resp_server::Shared;
-use crate::resp_server::executor::replier::Replier;
-use crate::resp_server::executor::replies::number;
 use crate::resp_server::plan::Plan;
+use crate::resp_server::replies::number;
+use crate::resp_server::replies::replier::Replier;
 use crate::resp_server::state::session::Session;
 use quorate_command::{KeysQuery, Reply, RingCommand};
 use quorate_core::model::{ChannelKind, Database, Published};
 use quorate_node::coordinator::error_text;
+use quorate_node::ring_wide::answer_channel_query;
 
 /// Runs a command and replies to it. Returns whether it succeeded.
 pub(crate) async fn run(
@@ -31,12 +32,12 @@ pub(crate) async fn run(
             Reply::Bulk(Box::pin(info::text_for_transfers(shared)).await.into())
         }
         RingCommand::DatabaseSize => {
-            let count = shared.coordinator.databases().count(database).await;
+            let count = shared.gateway.databases.count(database).await;
             count.map_or_else(|error| Reply::Error(out.retry.error(error)), number)
         }
         RingCommand::Flush { is_all } => flush(is_all, database, shared).await,
         RingCommand::Channels(query) => {
-            let answer = shared.coordinator.channels(query);
+            let answer = answer_channel_query(shared.coordinator.broadcast(), query);
             let mut reply = Reply::error("ERR the connection was closed");
             out.output.unless_over(async { reply = answer.await }).await;
             return out.send(&reply).await;
@@ -83,8 +84,8 @@ async fn flush(is_all: bool, database: Database, shared: &Shared) -> Reply {
         true => Database::all().collect(),
         false => vec![database],
     };
-    let flushed = shared.coordinator.databases().flush(&databases).await;
-    if let (Ok(()), Some(watching)) = (flushed, shared.coordinator.watching()) {
+    let flushed = shared.gateway.databases.flush(&databases).await;
+    if let (Ok(()), Some(watching)) = (flushed, shared.gateway.followers.watching()) {
         shared.clients.invalidate_all(watching.report_flush().await);
     }
     flushed.map_or_else(|error| Reply::Error(error_text(error)), |()| Reply::Ok)

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::resp_server::Shared;
-use crate::resp_server::executor::replier::Replier;
+use crate::resp_server::replies::replier::Replier;
 use crate::resp_server::state::scripts::NotRun;
 use quorate_command::{Limit, Reply, Script, ScriptQuery, Update};
 use quorate_core::model::Millis;

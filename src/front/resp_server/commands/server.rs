@@ -7,8 +7,8 @@ use thiserror::Error;
 use tracing::warn;
 
 use super::{command_info, info, script};
-use crate::resp_server::executor::replier::Replier;
-use crate::resp_server::executor::replies;
+use crate::resp_server::replies;
+use crate::resp_server::replies::replier::Replier;
 use crate::resp_server::{Config, Shared};
 use quorate_command::{Reply, ServerCommand};
 use quorate_core::model::{EvictionPolicy, MEMORY_MIN};

@@ -14,8 +14,9 @@ use crate::resp_server::{RespServer, Shared};
 use quorate_core::model::{Database, KeyLabel, Metric, TOP_KEYS};
 use quorate_core::wire::{ClientAddresses, NamedClient, NodeTraffic, SurveyTopic};
 use quorate_env::Rationed;
-use quorate_node::coordinator::RingKeys;
 use quorate_node::replica::survey::TrafficSource;
+use quorate_node::ring_wide::RingKeys;
+use quorate_node::ring_wide::RingSurvey;
 use quorate_store::Inventory;
 
 /// What was last found out about the ring.
@@ -63,7 +64,10 @@ impl Shared {
 
     /// Reads the counters that other parts of the node keep. Returns what this node holds.
     pub(super) async fn collect_counters(&self) -> Inventory {
-        let (own, evictions) = (self.coordinator.inventory().await, self.facts.evictions());
+        let (own, evictions) = (
+            RingSurvey(&self.coordinator).inventory().await,
+            self.facts.evictions(),
+        );
         self.stats.expired.fetch_max(own.expired, Ordering::Relaxed);
         self.stats
             .evicted
@@ -76,7 +80,8 @@ impl Shared {
 
     pub(super) async fn ring_keys(&self, own: &Inventory) -> Arc<RingKeys> {
         let is_valid = |last: &RingKeys| !last.is_outdated(&self.coordinator);
-        let count = Box::pin(self.coordinator.ring_keys(own));
+        let survey = RingSurvey(&self.coordinator);
+        let count = Box::pin(survey.ring_keys(own));
         self.surveys
             .keys
             .get(&*self.env.clock, self.survey_interval(), is_valid, count)
@@ -86,7 +91,7 @@ impl Shared {
     /// How many keys the members have evicted.
     pub(super) async fn ring_evictions(&self) -> u64 {
         let mut sum = self.evictions();
-        let mut replies = self.coordinator.survey::<u64>(SurveyTopic::Evictions);
+        let mut replies = RingSurvey(&self.coordinator).survey::<u64>(SurveyTopic::Evictions);
         while let Some((_, evicted)) = replies.next().await {
             sum = sum.saturating_add(evicted.unwrap_or(0));
         }
@@ -101,9 +106,8 @@ impl Shared {
     )]
     pub(crate) async fn key_frequency(&self, database: Database, key: &[u8]) -> u8 {
         let survey = async {
-            let mut replies = self
-                .coordinator
-                .survey::<Vec<(u64, f64)>>(SurveyTopic::Frequencies);
+            let mut replies =
+                RingSurvey(&self.coordinator).survey::<Vec<(u64, f64)>>(SurveyTopic::Frequencies);
             let mut all = BTreeMap::new();
             while let Some((_, report)) = replies.next().await {
                 for (hash, requests) in report.into_iter().flatten() {

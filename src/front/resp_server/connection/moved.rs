@@ -14,7 +14,7 @@ use tokio::net::{TcpStream, UnixStream};
 use tracing::debug;
 
 use crate::resp_server::buffers::socket::Socket;
-use crate::resp_server::state::clients::Identity;
+use crate::resp_server::clients::Identity;
 use crate::resp_server::state::scripts::Scripts;
 use crate::resp_server::state::session::SessionState;
 use crate::resp_server::{Ends, Shared};

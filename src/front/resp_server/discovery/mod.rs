@@ -25,6 +25,7 @@ use quorate_core::model::{MemoryLimit, NodeTag, lock};
 use quorate_core::text::HostPort;
 use quorate_core::wire::{ClientAddresses, SurveyTopic};
 use quorate_node::pubsub::Channels;
+use quorate_node::ring_wide::RingSurvey;
 
 /// The state of the two modes.
 #[derive(Debug)]
@@ -138,9 +139,8 @@ impl Shared {
         let own = self.coordinator.node().self_tag;
         loop {
             if self.public_addresses().is_some() {
-                let mut reports = self
-                    .coordinator
-                    .survey::<ClientAddresses>(SurveyTopic::Addresses);
+                let mut reports =
+                    RingSurvey(&self.coordinator).survey::<ClientAddresses>(SurveyTopic::Addresses);
                 while let Some((node, report)) = reports.next().await {
                     if let Some(addresses) = report.filter(|_| node != own) {
                         lock(&discovery.fellows).on_report(node, addresses);

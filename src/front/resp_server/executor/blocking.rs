@@ -9,7 +9,8 @@ use tokio::time::{Instant, sleep_until};
 use super::Executor;
 use crate::resp_server::state::session::Next;
 use quorate_command::{BlockingPop, CommandKind, Reply};
-use quorate_node::coordinator::{PopProgress, PopWait, RequestError};
+use quorate_node::blocking::{PopProgress, PopWait};
+use quorate_node::coordinator::RequestError;
 
 /// Why a wait ends without an element.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -36,8 +37,9 @@ impl Executor<'_> {
             .timeout
             .and_then(|timeout| begun.checked_add(timeout.saturating_sub(waited)));
         let result = match shared
-            .coordinator
-            .begin_pop(self.session.database(), pop, since)
+            .gateway
+            .pops
+            .begin(self.session.database(), pop, since)
             .await
         {
             Ok(PopProgress::Done(reply)) => Ok(reply),

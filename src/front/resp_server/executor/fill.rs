@@ -3,9 +3,10 @@
 use std::future::poll_fn;
 
 use super::Executor;
-use super::replies::count_read;
+use crate::resp_server::replies::count_read;
 use quorate_command::{CommandKind, FillCommand, Reply};
-use quorate_node::coordinator::{Fetching, FillProgress, RequestError};
+use quorate_node::coordinator::RequestError;
+use quorate_node::fill::{Fetching, FillProgress};
 
 impl Executor<'_> {
     /// Answers a `FETCH` if it is a hit that needs no other node. Returns whether it did.
@@ -20,8 +21,8 @@ impl Executor<'_> {
             reply.bulk(value);
             reply.null();
         };
-        let (coordinator, key) = (&self.shared.coordinator, self.session.database().key(key));
-        let is_hit = coordinator
+        let (fills, key) = (&self.shared.gateway.fills, self.session.database().key(key));
+        let is_hit = fills
             .fetch_local(
                 &key,
                 self.local.as_ref(),
@@ -42,8 +43,9 @@ impl Executor<'_> {
         self.checked_tags.clear();
         let shared = self.shared;
         let result = match shared
-            .coordinator
-            .begin_fill(self.session.database(), command)
+            .gateway
+            .fills
+            .begin(self.session.database(), command)
             .await
         {
             Ok(FillProgress::Done(reply)) => Ok(reply),

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use super::replies::{Outcomes, Shape, count_read, encode, encode_reply, one};
-use super::retry::Retry;
 use crate::resp_server::plan::VALUES_BYTES_MAX;
+use crate::resp_server::replies::retry::Retry;
+use crate::resp_server::replies::{Outcomes, Shape, count_read, encode, encode_reply, one};
 use crate::resp_server::stats::RespStats;
 use quorate_command::{DataCommand, Held, Needs, State, Update, WRONG_TYPE};
 use quorate_core::model::{Kind, LargeCollection, LockedValue, Millis};

@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Executor;
+use crate::resp_server::clients::calls::CallStage;
 use crate::resp_server::state::session::Dispatch;
-use crate::resp_server::stats::calls::CallStage;
 use crate::resp_server::stats::counters::SlowKey;
 use crate::resp_server::stats::recent::KeySampler;
 use crate::resp_server::stats::sketch::KeyAccess;

@@ -2,13 +2,14 @@
 
 pub(crate) mod barriers;
 mod blocking;
+pub(crate) mod client;
 mod fill;
 pub(crate) mod local;
 mod metering;
 pub(crate) mod prefetched;
-pub(crate) mod replier;
-pub(crate) mod replies;
-pub(crate) mod retry;
+pub(crate) mod session;
+mod tracking;
+pub(crate) mod transaction;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -22,14 +23,15 @@ use tracing::warn;
 use self::local::{RequestFacts, run_local};
 use self::metering::Metering;
 use self::prefetched::Prefetched;
-use self::replier::Replier;
-use self::retry::Retry;
 use super::buffers::output::{BYTES_PER_COMMAND, Closed, Output, Signals};
 use super::buffers::socket::Socket;
+use super::clients::Client;
 use super::commands::{monitor, ring_wide, script, server};
 use super::plan::shapes::{WORK_OF_OTHERS, Wide, is_never_paused, work_of};
 use super::plan::{Plan, RunContext};
-use super::state::clients::Client;
+use super::replies;
+use super::replies::replier::Replier;
+use super::replies::retry::Retry;
 use super::state::levels::{Door, level_of};
 use super::state::listening::{self, Listening};
 use super::state::scripts::NotRun;
@@ -47,8 +49,10 @@ use quorate_command::{
 use quorate_core::model::{Kind, Millis};
 use quorate_core::resp::{Args, Encoder, KeptRequest, Limits, ProtocolError, Received};
 use quorate_env::Now;
-use quorate_node::coordinator::{CheckedTags, Local};
+use quorate_node::coordinator::Local;
+use quorate_node::fill::CheckedTags;
 use quorate_node::pubsub::{Delivery, KeyEvent};
+use quorate_node::ring_wide::key_usage;
 
 /// Runs the commands of a connection and collects their replies.
 pub(super) struct Executor<'a> {
@@ -464,7 +468,7 @@ impl Executor<'_> {
             return;
         }
         let stored = self.session.database().key(key);
-        let Some(usage) = self.shared.coordinator.usage(&stored).await else {
+        let Some(usage) = key_usage(self.shared.coordinator.node(), &stored).await else {
             let update = KeyUpdate::Object(query).into();
             return self.plan_narrow(kind, DataCommand::Update { key, update });
         };

@@ -6,9 +6,9 @@ use tracing::warn;
 
 use super::step::{KeyStep, Verb};
 use super::{Plan, Planned, Run};
-use crate::resp_server::executor::replies::{self, Shape};
-use crate::resp_server::executor::retry::Retry;
-use crate::resp_server::stats::calls::CallStage;
+use crate::resp_server::clients::calls::CallStage;
+use crate::resp_server::replies::retry::Retry;
+use crate::resp_server::replies::{self, Shape};
 use quorate_command::{CommandKind, Commands, Joint, Reply};
 use quorate_core::model::Published;
 use quorate_net::LARGE_BYTES;

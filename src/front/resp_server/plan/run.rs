@@ -5,11 +5,11 @@ use std::ops::Range;
 use super::step::Verb;
 use super::{Planned, Run, VALUES_BYTES_MAX};
 use crate::resp_server::buffers::output::{BYTES_PER_COMMAND, Closed};
-use crate::resp_server::executor::replies::{
+use crate::resp_server::clients::calls::CallStage;
+use crate::resp_server::replies::retry::Retry;
+use crate::resp_server::replies::{
     self, Outcomes, Shape, count_read, counts, encode, encode_value, value_bytes,
 };
-use crate::resp_server::executor::retry::Retry;
-use crate::resp_server::stats::calls::CallStage;
 use crate::resp_server::stats::counters::{FEW_BYTES, Failed};
 use quorate_command::{CommandKind, MetadataQuery, Reply, State};
 use quorate_core::model::Database;

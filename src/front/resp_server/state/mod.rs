@@ -1,6 +1,6 @@
 //! What the server remembers between commands, for one connection and for all.
 
-pub(crate) mod clients;
+pub(crate) mod acl_log;
 pub(crate) mod levels;
 pub(crate) mod listening;
 pub(crate) mod login;

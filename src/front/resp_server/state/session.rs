@@ -5,10 +5,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::clients::Client;
 use super::levels::{ConnectionLevels, Door};
 use super::watch_list::WatchList;
 use crate::resp_server::Config;
+use crate::resp_server::clients::Client;
 use quorate_command::{
     Command, CommandError, CommandKind, DEFAULT_USER, FillCommand, Replies, Rights, SessionCommand,
     Users,

@@ -4,7 +4,7 @@ use tokio::time::Instant;
 
 use super::slowlog::{KEY_BYTES_SHOWN, SlowEntry, SlowLog, SlowRules};
 use super::{RespStats, Tally};
-use crate::resp_server::state::clients::Client;
+use crate::resp_server::clients::Client;
 use quorate_command::CommandKind;
 use quorate_core::model::{Database, Level, Millis};
 use quorate_env::Clock;

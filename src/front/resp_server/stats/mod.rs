@@ -1,6 +1,5 @@
 //! Counters of the RESP server. They are plain atomics, because every request updates some of them.
 
-pub(crate) mod calls;
 pub(crate) mod counters;
 pub(crate) mod recent;
 pub(crate) mod sketch;
@@ -13,8 +12,8 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use self::calls::CallStats;
 use super::buffers::metered::NetBytes;
+use super::clients::calls::CallStats;
 use super::state::login::Login;
 use quorate_command::CommandKind;
 use quorate_core::model::{HistogramFamily, HistogramSeries, Level, Metric, lock};

@@ -8,26 +8,26 @@ use super::tracker::Tracker;
 use crate::resp_server::LevelRules;
 use quorate_command::{TrackingMode, TrackingOptions};
 use quorate_core::model::Level;
-use quorate_node::coordinator::Coordinator;
 use quorate_node::watches::Follower;
+use quorate_node::watching::Followers;
 
 /// The state of a connection with tracking on.
 #[derive(Debug)]
 pub(crate) struct Tracking {
-    pub(super) options: TrackingOptions,
+    pub(crate) options: TrackingOptions,
     /// `CLIENT CACHING` applies to the next command or transaction.
     pub(crate) has_opted: bool,
     /// With `BCAST`, at least one.
     pub(crate) prefixes: Vec<Bytes>,
-    pub(super) tracker: Arc<Tracker>,
+    pub(crate) tracker: Arc<Tracker>,
     /// Keys of planned reads. Those of a pipeline are followed together.
-    pub(super) unfollowed: Vec<Bytes>,
+    pub(crate) unfollowed: Vec<Bytes>,
     /// The node's count of reads through stand-ins when the first of the held keys was noted.
-    pub(super) sloppy_reads_before: Option<u64>,
+    pub(crate) sloppy_reads_before: Option<u64>,
 }
 
 impl Tracking {
-    pub(super) fn new(options: TrackingOptions, tracker: Tracker) -> Self {
+    pub(crate) fn new(options: TrackingOptions, tracker: Tracker) -> Self {
         Self {
             options,
             has_opted: false,
@@ -38,7 +38,7 @@ impl Tracking {
         }
     }
 
-    pub(super) const fn tracks_reads(&self) -> bool {
+    pub(crate) const fn tracks_reads(&self) -> bool {
         match self.options.mode {
             TrackingMode::All => true,
             TrackingMode::Broadcast => false,
@@ -47,19 +47,14 @@ impl Tracking {
         }
     }
 
-    pub(super) fn follower(&self) -> Arc<dyn Follower> {
+    pub(crate) fn follower(&self) -> Arc<dyn Follower> {
         Arc::<Tracker>::clone(&self.tracker)
     }
 
     /// Follows held keys.
-    pub(super) async fn follow(
-        &self,
-        keys: &[Bytes],
-        coordinator: &Coordinator,
-        rules: &LevelRules,
-    ) {
+    pub(crate) async fn follow(&self, keys: &[Bytes], followers: &Followers, rules: &LevelRules) {
         for keys in keys.chunks(FOLLOWED_TOGETHER) {
-            coordinator
+            followers
                 .follow(keys, &self.follower(), &|key| rules.is_sloppy(key))
                 .await;
         }

@@ -6,8 +6,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use bytes::Bytes;
 
-use super::queue::InvalidationQueue;
-use crate::resp_server::state::clients::Client;
+use crate::resp_server::clients::Client;
+use crate::resp_server::clients::invalidations::InvalidationQueue;
 use quorate_command::{Sighting, TrackingMode};
 use quorate_core::model::{Version, lock};
 use quorate_env::ByteBudget;
@@ -16,7 +16,7 @@ use quorate_node::watches::{Follower, WatchEnd};
 /// Follows the keys that a client has read. A key is *held* from its read until the reply is on its way: an invalidation
 /// that arrived first would leave the old value in the client's cache for good.
 #[derive(Debug)]
-pub(super) struct Tracker {
+pub(crate) struct Tracker {
     client: Arc<Client>,
     budget: Arc<ByteBudget>,
     state: Mutex<TrackerState>,
@@ -37,7 +37,7 @@ struct TrackerState {
 }
 
 impl Tracker {
-    pub(super) fn new(client: Arc<Client>, budget: Arc<ByteBudget>) -> Self {
+    pub(crate) fn new(client: Arc<Client>, budget: Arc<ByteBudget>) -> Self {
         Self {
             client,
             budget,
@@ -46,12 +46,12 @@ impl Tracker {
         }
     }
 
-    pub(super) fn set_target(&self, target: &Arc<Client>) {
+    pub(crate) fn set_target(&self, target: &Arc<Client>) {
         lock(&self.state).target = Arc::downgrade(target);
     }
 
     /// Defers invalidations of a key. Returns `false` if too many are held.
-    pub(super) fn hold(&self, key: &Bytes) -> bool {
+    pub(crate) fn hold(&self, key: &Bytes) -> bool {
         let mut state = lock(&self.state);
         state.holds += 1;
         state.is_all_deferred |= state.holds > HELD_MAX;
@@ -62,24 +62,24 @@ impl Tracker {
     }
 
     /// Invalidates all held keys at their release.
-    pub(super) fn defer_held(&self) {
+    pub(crate) fn defer_held(&self) {
         for is_deferred in lock(&self.state).held.values_mut() {
             *is_deferred = true;
         }
     }
 
     /// For reads whose keys are not known.
-    pub(super) fn defer_all(&self) {
+    pub(crate) fn defer_all(&self) {
         lock(&self.state).is_all_deferred = true;
     }
 
     /// Keeps back all changes until it is known which are the client's own.
-    pub(super) fn begin_write(&self) {
+    pub(crate) fn begin_write(&self) {
         lock(&self.own).unsorted = Some(Vec::new());
     }
 
     /// The client has made these changes. Returns those that were kept back.
-    pub(super) fn end_write(&self, written: &BTreeMap<Bytes, Sighting>) -> Vec<Bytes> {
+    pub(crate) fn end_write(&self, written: &BTreeMap<Bytes, Sighting>) -> Vec<Bytes> {
         let mut own = lock(&self.own);
         let (skipped, others): (Vec<_>, Vec<_>) = own
             .unsorted
@@ -123,7 +123,7 @@ impl Tracker {
     }
 
     /// Releases all keys, and queues what was deferred.
-    pub(super) fn release(&self) {
+    pub(crate) fn release(&self) {
         let mut state = lock(&self.state);
         let released = std::mem::take(&mut *state);
         state.target = Weak::clone(&released.target);
@@ -140,17 +140,17 @@ impl Tracker {
         }
     }
 
-    pub(super) fn is_held(&self, key: &[u8]) -> bool {
+    pub(crate) fn is_held(&self, key: &[u8]) -> bool {
         lock(&self.state).held.contains_key(key)
     }
 
-    pub(super) fn holds_any(&self) -> bool {
+    pub(crate) fn holds_any(&self) -> bool {
         let state = lock(&self.state);
         state.holds > 0 || state.is_all_deferred
     }
 
     /// Whether an invalidation was deferred since the last release.
-    pub(super) fn has_deferred(&self) -> bool {
+    pub(crate) fn has_deferred(&self) -> bool {
         lock(&self.state).has_deferred
     }
 

@@ -1,14 +1,13 @@
 //! Holds connections to the rights of their users.
 
 mod commands;
-pub(crate) mod log;
 
 use tracing::{info, warn};
 
-use self::log::Offence;
+use super::clients::Client;
 use super::discovery::sentinel::as_sentinel;
 use super::executor::Executor;
-use super::state::clients::Client;
+use super::state::acl_log::Offence;
 use super::state::login::{Attempt, Login};
 use super::state::session::LoginError;
 use super::{Password, Shared};

@@ -15,8 +15,8 @@ use super::outbox::{Call, Outbox};
 use super::reply_queue::{ReplyQueue, Waiting};
 use crate::context::NodeContext;
 use crate::peers::joint::voters;
-use crate::replica::own::{NO_VALUE, OwnReply, OwnRequest, SlowOperation};
-use crate::replica::serve::{CallerRing, accept_answer};
+use crate::service::own::{NO_VALUE, OwnReply, OwnRequest, SlowOperation};
+use crate::service::{CallerRing, accept_answer};
 use quorate_core::model::{
     Body, Database, HashedKey, NodeTag, OwnPromise, Record, RecordRef, Stamp, Version,
 };

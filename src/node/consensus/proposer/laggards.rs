@@ -16,7 +16,7 @@ use super::large::LargeTurns;
 use super::outbox::{Call, Outbox};
 use super::reply_queue::{ReplyHook, ReplyQueue, Waiting};
 use crate::context::NodeContext;
-use crate::replica::is_short_change;
+use crate::service::is_short_change;
 use quorate_core::model::{Body, NodeTag, RecordRef, Stamp, lock};
 use quorate_core::wire::{Answer, Operation, Refusal, WireProposal, encode};
 use quorate_net::{Lane, Operations, time_budget};

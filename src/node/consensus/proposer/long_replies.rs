@@ -8,7 +8,7 @@ use super::Proposer;
 use super::round::Round;
 use crate::consensus::KeptReplies;
 use crate::consensus::kept_replies::encode_outcomes;
-use crate::replica::is_short_change;
+use crate::service::is_short_change;
 use quorate_net::LARGE_BYTES;
 use quorate_protocol::{LongReplies, Proposed, UnrecordedReplies, UpdateId, Updated};
 

@@ -10,7 +10,7 @@ use super::answer::HomeReply;
 use super::laggards::Outgoing;
 use super::outbox::Outbox;
 use super::reply_queue::{ReplyHook, Waiting};
-use crate::replica::own::NO_VALUE;
+use crate::service::own::NO_VALUE;
 use quorate_core::model::{NodeTag, OwnPromise, RecordRef, Version, lock};
 use quorate_core::wire::{Operation, WireProposal, encode};
 

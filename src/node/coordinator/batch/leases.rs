@@ -6,7 +6,7 @@ use tokio::time::{Instant, timeout_at};
 use super::item::{Item, Op};
 use super::{Batch, State};
 use crate::leases::TIMEOUT_MIN;
-use crate::leases::requests::StartedRead;
+use crate::local_reads::requests::StartedRead;
 use quorate_core::model::{Body, Kind, Level};
 use quorate_net::LARGE_BYTES;
 use quorate_protocol::{SESSION_AT_HOME, Voters, grants_needed};

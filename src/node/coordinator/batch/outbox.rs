@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::replica::own::{SlowOperation, transfers_large};
+use crate::service::own::{SlowOperation, transfers_large};
 use quorate_core::model::{NodeTag, Version};
 use quorate_core::wire::{
     LeaseRequest, OPERATIONS_MAX, Operation, RESPONSE_VALUES_BYTES_MAX, WantedGrant, encode,

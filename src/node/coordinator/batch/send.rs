@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 use super::outbox::{Outbox, Own, ReplicaRequest};
 use super::{Batch, Expected, Op, Purpose, ReplicaReply, State, count};
-use crate::replica::own::{NO_VALUE, OwnReply, OwnRequest};
-use crate::replica::serve::CallerRing;
+use crate::service::CallerRing;
+use crate::service::own::{NO_VALUE, OwnReply, OwnRequest};
 use quorate_core::model::cache_line::PREFETCH_KEYS;
 use quorate_core::model::{Expiry, RecordRef, Version};
 use quorate_core::wire::{Operation, to_wire};

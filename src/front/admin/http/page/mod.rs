@@ -78,7 +78,7 @@ pub(super) fn status_json(
         findings.as_deref().unwrap_or_default(),
     );
     let (hints, repair) = (status.hints(), status.repairs());
-    let metrics = [resp.stats().metrics(), status.coordinator.metrics()].concat();
+    let metrics = [resp.stats().metrics(), status.gateway.metrics()].concat();
     json!({
         "started_at_ms": status.started_at.0,
         "now_ms": status.env.clock.wall().0,

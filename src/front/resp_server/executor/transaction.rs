@@ -1,0 +1,561 @@
+//! Commands on several keys together, and transactions: the commands between `MULTI` and `EXEC`.
+
+use std::collections::{HashSet, VecDeque};
+use std::hash::BuildHasher;
+
+use bytes::Bytes;
+use tracing::warn;
+
+use crate::resp_server::Shared;
+use crate::resp_server::buffers::output::{BYTES_PER_COMMAND, Closed};
+use crate::resp_server::executor::Executor;
+use crate::resp_server::executor::barriers::message_of;
+use crate::resp_server::replies;
+use crate::resp_server::replies::replier::Replier;
+use crate::resp_server::replies::retry::{Retry, has_no_effect};
+use crate::resp_server::state::levels::level_of;
+use crate::resp_server::state::scripts::NotRun;
+use crate::resp_server::state::session::{Next, Queue, Session};
+use quorate_command::{
+    ClientCommand, Command, CommandError, CommandKind, Commands, DataCommand, Joint, Keys, Reply,
+    RingCommand, SessionCommand, TrackingCommand,
+};
+use quorate_core::model::{Database, Level};
+use quorate_core::resp::{QueueReader, Received, RequestQueue};
+use quorate_net::LARGE_BYTES;
+use quorate_node::consensus::UpdateError;
+use quorate_node::coordinator::{RequestError, Together, error_text};
+use quorate_node::transactions::{KEYS_MAX, WatchedKey};
+
+/// How the commands on keys of a `MULTI` are executed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Grouping {
+    Whole,
+    /// In parts that are each atomic, because the whole exceeds a limit.
+    Parts,
+    /// Like commands outside of a transaction, but each waits for the one before it.
+    Single,
+}
+
+/// What the commands on keys of a `MULTI` amount to.
+#[derive(Debug, Default)]
+struct Extent {
+    commands: usize,
+    /// How often they name a key, and how often a mergeable one.
+    uses: usize,
+    mergeable_uses: usize,
+    bytes: usize,
+    has_writes: bool,
+    /// Whether it publishes, and whether its only key could be locked for that.
+    has_messages: bool,
+    may_lock: bool,
+    /// The limit that they exceed. Then the other fields are incomplete.
+    excess: Option<String>,
+}
+
+/// Queued requests whose commands on keys are executed together, before the others.
+#[derive(Default)]
+struct Part {
+    requests: usize,
+    /// For each command on keys, why it is not executed, if so.
+    refused: VecDeque<Option<String>>,
+    /// The replies of the others. `None`: they run one by one instead.
+    replies: Option<VecDeque<Reply>>,
+    /// How many of its first `PUBLISH` commands are executed with them.
+    messages: usize,
+}
+
+/// Why commands have no replies.
+enum NotExecuted {
+    /// A watched key has changed.
+    Changed,
+    /// They cannot be atomic; with the error reply.
+    Unfit(String),
+    Failed(RequestError),
+}
+
+/// Remembers the versions of keys, so that a transaction fails if they change.
+pub(super) async fn watch(
+    keys: Keys<'_>,
+    session: &mut Session,
+    shared: &Shared,
+    mut out: Replier<'_>,
+) -> bool {
+    if keys.len() > KEYS_MAX {
+        return out.error(TOO_MANY_WATCHED);
+    }
+    let (coordinator, database) = (&shared.coordinator, session.database());
+    let keys = Vec::from_iter(
+        keys.iter()
+            .map(|key| Bytes::copy_from_slice(&database.key(key))),
+    );
+    match coordinator.watch(keys).await {
+        Ok(watched) => {
+            if watched.into_iter().all(|key| session.watch(key)) {
+                return out.simple("OK");
+            }
+            out.error(TOO_MANY_WATCHED)
+        }
+        Err(error) => out.error(&out.retry.error(error)),
+    }
+}
+
+impl Executor<'_> {
+    /// Runs a command on several keys.
+    pub(crate) async fn run_joint(&mut self, kind: CommandKind, joint: Joint) {
+        let Shared { scripts, env, .. } = self.shared;
+        let joint = match scripts.prepare(joint, &env.tasks).await {
+            Ok(joint) => joint,
+            Err(error) => {
+                self.shared.stats.count(kind, false);
+                return self.refuse(error.to_string()).await;
+            }
+        };
+        if self.may_plan(&joint) {
+            self.plan.push_joint(kind, joint);
+            return self.flush_if_full().await;
+        }
+        let reply = self.transact_one(joint).await;
+        self.send_result(kind, None, reply).await;
+    }
+
+    /// Whether a command is an `MGET` or `MSET` of several keys, of which one has the level `linearizable`.
+    pub(crate) fn must_be_atomic(&self, command: &DataCommand<'_>) -> bool {
+        let is_linearizable = |key| {
+            let levels = self.session.levels().of(key, &self.config.levels);
+            level_of(command, levels) == Level::Linearizable
+        };
+        let keys = || command.keys().take(KEYS_MAX);
+        matches!(command, DataCommand::MGet { .. } | DataCommand::MSet { .. })
+            && !self.is_ordered
+            && keys().nth(1).is_some()
+            && keys().any(is_linearizable)
+            && !keys().any(|key| self.is_mergeable(key))
+    }
+
+    /// Runs an `MGET` or `MSET` as a transaction. Returns `false` if it is too large for that, and has not run.
+    pub(crate) async fn run_atomically(
+        &mut self,
+        kind: CommandKind,
+        command: &DataCommand<'_>,
+    ) -> bool {
+        let copy = if let DataCommand::MGet { keys } = *command {
+            (keys.len() <= KEYS_MAX).then_some(DataCommand::MGet { keys })
+        } else if let DataCommand::MSet { pairs } = *command {
+            (pairs.len() <= KEYS_MAX).then_some(DataCommand::MSet { pairs })
+        } else {
+            None
+        };
+        let reply = match copy.and_then(DataCommand::joint) {
+            Some(joint) => self.transact_one(joint).await,
+            None => Err(NotExecuted::Unfit(format!(
+                "it has more than {KEYS_MAX} keys"
+            ))),
+        };
+        if let Err(NotExecuted::Unfit(why)) = &reply {
+            self.output.release();
+            self.note_not_atomic(why);
+            return false;
+        }
+        self.send_result(kind, Some(Level::Linearizable), reply)
+            .await;
+        true
+    }
+
+    /// Runs a write as a transaction, which knows the version that it has made. Returns `false` if it has not run.
+    pub(crate) async fn run_own_write(
+        &mut self,
+        kind: CommandKind,
+        command: DataCommand<'_>,
+    ) -> bool {
+        let Some(joint) = command.joint() else {
+            return false;
+        };
+        match self.transact_one(joint).await {
+            Err(NotExecuted::Failed(error)) if has_no_effect(error) => {}
+            Err(NotExecuted::Unfit(_)) => {}
+            reply => {
+                self.send_result(kind, None, reply).await;
+                return true;
+            }
+        }
+        self.output.release();
+        false
+    }
+
+    async fn transact_one(&mut self, joint: Joint) -> Result<Reply, NotExecuted> {
+        self.flush().await;
+        let commands = vec![(self.session.database(), joint)];
+        let mut replies = self.transact(commands, Vec::new()).await?;
+        Ok(replies.pop().unwrap_or(Reply::Nil))
+    }
+
+    async fn send_result(
+        &mut self,
+        kind: CommandKind,
+        level: Option<Level>,
+        reply: Result<Reply, NotExecuted>,
+    ) {
+        let reply = reply.unwrap_or_else(|why| why.into_reply(self.retry()));
+        self.shared
+            .stats
+            .count(kind, !matches!(reply, Reply::Error(_)));
+        self.tally.add(kind, level);
+        replies::send(&reply, &mut self.output, self.session.protocol()).await;
+        self.output.release();
+    }
+
+    /// Runs the commands of a `MULTI`, to their end even if the client leaves.
+    ///
+    /// Those on keys are executed together. A command that is about the whole ring, such as `FLUSHDB`, runs between those
+    /// before it and those behind it. The queue holds arguments and not commands, which take far more memory:
+    /// millions may be queued.
+    pub(crate) async fn run_transaction(&mut self, queued: &Queue) -> Next {
+        let queue = &queued.requests;
+        let mut watched = self.session.take_watched();
+        if watched.is_empty() && Box::pin(self.plan_transaction(queued)).await {
+            return Next::Go;
+        }
+        self.flush().await;
+        // A client would repeat it without its `WATCH`.
+        let retry = Retry(self.config.tryagain && watched.is_empty());
+        let extent = self.measure(queue).await;
+        let may_split = watched.is_empty() && extent.may_split();
+        let mut grouping = match &extent.excess {
+            Some(why) if watched.is_empty() => {
+                self.note_not_atomic(why);
+                Grouping::Parts
+            }
+            Some(why) => {
+                self.reply().error(&format!(
+                    "ERR a transaction after WATCH is too large: {why}; nothing was changed"
+                ));
+                return Next::Go;
+            }
+            None if watched.is_empty() && !extent.needs_transaction() => Grouping::Single,
+            None => Grouping::Whole,
+        };
+        let (mut is_first, mut next, mut reader) = (true, Next::Go, queue.reader());
+        self.is_ordered = true;
+        while is_first || (reader.remaining() > 0 && !self.is_stopping()) {
+            let (mut part, commands) = self.gather(queued, reader.clone(), grouping).await;
+            let count = commands.len();
+            if count > 0 || grouping == Grouping::Whole {
+                part.replies = match self.transact(commands, std::mem::take(&mut watched)).await {
+                    Ok(replies) => Some(replies.into()),
+                    Err(NotExecuted::Unfit(_)) if grouping == Grouping::Parts => None,
+                    Err(NotExecuted::Unfit(why)) if may_split => {
+                        self.note_not_atomic(&why);
+                        grouping = Grouping::Parts;
+                        continue;
+                    }
+                    Err(why) if is_first => {
+                        self.replier().send(&why.into_reply(retry)).await;
+                        break;
+                    }
+                    // The commands before these have run.
+                    Err(why) => Some(vec![why.into_reply(Retry::NEVER); count].into()),
+                };
+            }
+            if std::mem::take(&mut is_first) {
+                self.reply().array(queue.len());
+            }
+            next = next.max(self.reply_to_part(queued, &mut reader, part).await);
+            self.flush().await;
+        }
+        self.output.release();
+        self.is_ordered = false;
+        next
+    }
+
+    /// Whether this node has ended the connection, by `CLIENT KILL` or a shutdown. Only that stops a transaction that runs in
+    /// parts.
+    pub(crate) const fn is_stopping(&self) -> bool {
+        matches!(
+            self.output.closed(),
+            Some(Closed::Killed | Closed::Draining)
+        )
+    }
+
+    fn note_not_atomic(&self, why: &str) {
+        self.shared.coordinator.transactions().count_not_atomic();
+        let client = self.session.client().address();
+        warn!(
+            client,
+            why,
+            "a transaction cannot be atomic and runs in parts: other clients may see it half done"
+        );
+    }
+
+    /// Takes time linear in the queue, and memory linear in the limit for keys.
+    async fn measure(&mut self, queue: &RequestQueue) -> Extent {
+        // Commands are longer than what they write. If that does not fit, the commit says so.
+        let bytes_max = PART_BYTES_MAX.max(2 * self.limits().value_bytes_max);
+        let (mut extent, mut hashes) = (Extent::default(), HashSet::new());
+        let mut reader = queue.reader();
+        while let Some(Received { args, bytes }) = reader.read() {
+            let mut uses = 0;
+            let parsed = Command::parse(args);
+            extent.has_messages |=
+                matches!(parsed, Ok(Command::Ring(_, RingCommand::Publish { .. })));
+            if let Ok(Command::Data(_, command)) = parsed {
+                extent.may_lock = extent.commands == 0
+                    && command.keys().next().is_some_and(|key| self.may_lock(key));
+                for key in command.keys().take(KEYS_MAX + 1) {
+                    uses += 1;
+                    extent.mergeable_uses += usize::from(self.is_mergeable(key));
+                    hashes.insert(hashes.hasher().hash_one(key));
+                }
+                extent.commands += 1;
+                extent.uses += uses;
+                extent.bytes += bytes;
+                extent.has_writes |= !command.is_read();
+            }
+            if hashes.len() > KEYS_MAX || uses > KEYS_MAX {
+                extent.excess = Some(format!("it has more than {KEYS_MAX} keys"));
+                break;
+            }
+            if extent.bytes > bytes_max {
+                extent.excess = Some(format!("its commands have more than {bytes_max} bytes"));
+                break;
+            }
+            self.pause_after(bytes).await;
+        }
+        extent
+    }
+
+    /// The next part, and its commands on keys. It ends with a command that is about the whole ring.
+    async fn gather(
+        &mut self,
+        queue: &Queue,
+        mut reader: QueueReader<'_>,
+        grouping: Grouping,
+    ) -> (Part, Commands) {
+        let (mut part, mut commands) = (Part::default(), Vec::new());
+        if grouping == Grouping::Single {
+            part.requests = reader.remaining();
+            return (part, commands);
+        }
+        let Shared { scripts, env, .. } = self.shared;
+        let (mut uses, mut all_bytes, mut database) = (0, 0, self.session.database());
+        // A message must not overtake a subscription of its own client.
+        let mut takes_messages = grouping == Grouping::Whole;
+        while let Some(Received { args, bytes }) = reader.read() {
+            match queue.parse(args) {
+                Ok(Command::Data(kind, command)) => {
+                    uses += command.keys().take(PART_USES_MAX + 1).count().max(1);
+                    all_bytes += bytes;
+                    if grouping == Grouping::Parts
+                        && (uses > PART_USES_MAX || all_bytes > PART_BYTES_MAX)
+                    {
+                        // A command that is larger than a part runs by itself.
+                        part.requests = part.requests.max(1);
+                        break;
+                    }
+                    self.track(database, kind, &command);
+                    let joint = match command.joint() {
+                        Some(joint) => scripts.prepare(joint, &env.tasks).await,
+                        None => Err(NotRun::Unknown),
+                    };
+                    part.refused
+                        .push_back(joint.as_ref().err().map(NotRun::to_string));
+                    commands.extend(joint.map(|joint| (database, joint)));
+                }
+                Ok(Command::Session(_, SessionCommand::Select(number))) => {
+                    // An index out of range is an error and selects nothing.
+                    database = Database::try_from(number).unwrap_or(database);
+                }
+                Ok(Command::Session(
+                    _,
+                    SessionCommand::Client(ClientCommand::Tracking(TrackingCommand::Caching(
+                        Some(true),
+                    ))),
+                )) => self.opt_in_early(),
+                Ok(Command::Session(
+                    _,
+                    SessionCommand::Subscribe(..) | SessionCommand::Unsubscribe(..),
+                )) => takes_messages = false,
+                Ok(ref command)
+                    if takes_messages && let Some(message) = message_of(command, usize::MAX) =>
+                {
+                    part.messages += 1;
+                    part.refused.push_back(None);
+                    commands.push((database, Joint::of_message(message)));
+                }
+                Ok(Command::Ring(_, command)) if is_about_keys(&command) => {
+                    part.requests += 1;
+                    break;
+                }
+                Ok(_) | Err(_) => {}
+            }
+            part.requests += 1;
+            self.pause_after(bytes).await;
+        }
+        (part, commands)
+    }
+
+    /// Replies to the requests of a part. Those that have no result yet run now.
+    async fn reply_to_part(
+        &mut self,
+        queue: &Queue,
+        reader: &mut QueueReader<'_>,
+        mut part: Part,
+    ) -> Next {
+        let mut next = Next::Go;
+        for _ in 0..part.requests {
+            let Some(Received { args, bytes }) = reader.read() else {
+                break;
+            };
+            self.begin_again();
+            let command = queue.parse(args);
+            self.meter_queued(&command, Received { args, bytes });
+            match (command, &mut part.replies) {
+                (Err(CommandError::Denied(denial)), _) => {
+                    self.note_denial(&denial);
+                    self.refuse(format!("NOPERM ACLs rules changed since MULTI: {denial}"))
+                        .await;
+                }
+                (Err(error), _) => self.refuse(error.to_string()).await,
+                (Ok(command), Some(replies)) if is_executed(&command, &mut part.messages) => {
+                    let kind = command.kind();
+                    self.flush().await;
+                    let reply = match part.refused.pop_front().flatten() {
+                        None => replies.pop_front().unwrap_or(Reply::Nil),
+                        Some(text) => Reply::Error(text),
+                    };
+                    let is_ok = !matches!(reply, Reply::Error(_));
+                    self.shared.stats.count(kind, is_ok);
+                    replies::send(&reply, &mut self.output, self.session.protocol()).await;
+                }
+                (Ok(command), _) if self.output.closed().is_some() && !has_effect(&command) => {}
+                (Ok(command), _) => next = next.max(self.run(command, bytes).await),
+            }
+            self.pause_after(bytes).await;
+            if self.is_stopping() {
+                break;
+            }
+        }
+        next
+    }
+
+    /// Lets other connections run now and then, also if this one was killed.
+    async fn pause_after(&mut self, bytes: usize) {
+        self.output.spend(bytes / BYTES_PER_COMMAND);
+        self.output.relieve().await;
+        if self.output.closed().is_some() {
+            tokio::task::consume_budget().await;
+        }
+    }
+
+    /// Executes commands together.
+    async fn transact(
+        &mut self,
+        commands: Commands,
+        watched: Vec<WatchedKey>,
+    ) -> Result<Vec<Reply>, NotExecuted> {
+        if commands.is_empty() && watched.is_empty() {
+            return Ok(Vec::new());
+        }
+        let coordinator = &self.shared.coordinator;
+        // The replies may contain the values.
+        let (mut held, mut seen) = (0, HashSet::new());
+        for (database, joint) in &commands {
+            if joint.is_blind() {
+                continue;
+            }
+            for key in joint.ring_keys(*database) {
+                let bytes = coordinator.updater().proposer().held_bytes(&key);
+                held += if bytes > 0 && seen.insert(key) {
+                    bytes
+                } else {
+                    0
+                };
+                self.pause_after(0).await;
+            }
+        }
+        if held >= LARGE_BYTES {
+            self.output.reserve(held).await;
+        }
+        if self.has_unfollowed() {
+            Box::pin(self.follow_planned()).await;
+        }
+        let together = Together { commands, watched };
+        let replied = if self.needs_footprint(&together.commands) {
+            Box::pin(self.run_tracked(together)).await
+        } else {
+            match together.into_update() {
+                Ok(request) => coordinator.run_update(request).await,
+                Err(together) => coordinator.run_commands(together).await,
+            }
+        };
+        match replied {
+            Ok(Reply::Array(replies)) => Ok(replies),
+            Ok(Reply::Error(text)) => Err(NotExecuted::Unfit(text)),
+            Ok(_) => Err(NotExecuted::Changed),
+            Err(
+                error @ RequestError::Update(
+                    UpdateError::TooManyKeys(_)
+                    | UpdateError::TooManyBytes(_)
+                    | UpdateError::Mergeable,
+                ),
+            ) => Err(NotExecuted::Unfit(error_text(error))),
+            Err(error) => Err(NotExecuted::Failed(error)),
+        }
+    }
+}
+
+impl Extent {
+    /// One command on one key is atomic anyway. Changes of mergeable values have no order that a transaction could keep.
+    const fn needs_transaction(&self) -> bool {
+        (self.commands > 1 || self.uses > 1 || (self.has_messages && self.may_lock))
+            && (self.uses == 0 || self.mergeable_uses < self.uses)
+    }
+
+    /// Whether it runs in parts if it cannot be atomic. A few short commands that write get the error instead.
+    const fn may_split(&self) -> bool {
+        let is_short = self.uses <= PART_USES_MAX && self.bytes <= PART_BYTES_MAX;
+        !is_short || !self.has_writes || self.commands == 1
+    }
+}
+
+impl NotExecuted {
+    fn into_reply(self, retry: Retry) -> Reply {
+        match self {
+            Self::Changed => Reply::NoArray,
+            Self::Unfit(text) => Reply::Error(text),
+            Self::Failed(error) => Reply::Error(retry.error(error)),
+        }
+    }
+}
+
+/// Whether a command was executed with its part, of whose messages so many are left.
+const fn is_executed(command: &Command<'_>, messages: &mut usize) -> bool {
+    match command {
+        Command::Ring(_, RingCommand::Publish { .. }) if *messages > 0 => {
+            *messages -= 1;
+            true
+        }
+        _ => matches!(command, Command::Data(..)),
+    }
+}
+
+/// Whether a command matters although nobody receives its reply.
+const fn has_effect(command: &Command<'_>) -> bool {
+    command.may_write() || matches!(command, Command::Session(_, SessionCommand::Select(_)))
+}
+
+/// Whether a command on the whole ring reads or changes keys.
+const fn is_about_keys(command: &RingCommand<'_>) -> bool {
+    match command {
+        RingCommand::Keys(_) | RingCommand::DatabaseSize | RingCommand::Flush { .. } => true,
+        RingCommand::Export { .. } => true,
+        RingCommand::Publish { .. } | RingCommand::Channels(_) | RingCommand::TransferFacts => {
+            false
+        }
+    }
+}
+
+const TOO_MANY_WATCHED: &str = "ERR too many keys are watched";
+/// The limits for each part of a transaction that runs in parts.
+const PART_USES_MAX: usize = 256;
+const PART_BYTES_MAX: usize = 1024 * 1024;

@@ -1,0 +1,60 @@
+//! Standing grants on a node. `protocol::lease::standing` has the argument.
+//!
+//! Locks are taken in this order: a key in the store or the tally, then the grantor or the holder, never both.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use quorate_core::model::NodeTag;
+use quorate_core::wire::SettledNotice;
+use quorate_protocol::{SESSION_AT_HOME, StandingGrantor, StandingHolder, Uptime};
+
+/// Both sides of a node's standing grants.
+#[derive(Debug)]
+pub(crate) struct StandingGrants {
+    pub(crate) grantor: Mutex<StandingGrantor>,
+    /// Without sessions, a write pays for one load.
+    pub(crate) has_granted: AtomicBool,
+    pub(crate) holder: Mutex<StandingHolder>,
+    /// About how many changes the store has had.
+    pub(crate) changes: AtomicU64,
+    /// The homes that do not know yet that this node has ended these sessions.
+    pub(crate) given_up: Mutex<Vec<(NodeTag, u64)>>,
+    /// In milliseconds of uptime: no session in either direction is live from then on.
+    active_until: AtomicU64,
+    /// The notices that wait for the next frame, by home.
+    pub(crate) notices: Mutex<BTreeMap<NodeTag, Vec<SettledNotice>>>,
+    pub(crate) has_notices: AtomicBool,
+}
+
+impl StandingGrants {
+    pub(super) fn new(writer: NodeTag, need: usize, wall_micros: u64) -> Self {
+        Self {
+            grantor: Mutex::new(StandingGrantor::new(wall_micros)),
+            has_granted: AtomicBool::new(false),
+            holder: Mutex::new(StandingHolder::new(writer, need)),
+            active_until: AtomicU64::new(0),
+            changes: AtomicU64::new(0),
+            given_up: Mutex::default(),
+            notices: Mutex::default(),
+            has_notices: AtomicBool::new(false),
+        }
+    }
+
+    /// A session is about to be renewed. At the other home it begins a little later.
+    pub(crate) fn on_renewal(&self, now: Uptime) {
+        self.active_until
+            .fetch_max(millis(now + 2 * SESSION_AT_HOME), Ordering::SeqCst);
+    }
+
+    /// Whether responses need reports.
+    pub(crate) fn is_active(&self, now: impl FnOnce() -> Uptime) -> bool {
+        let until = self.active_until.load(Ordering::SeqCst);
+        until > 0 && millis(now()) < until
+    }
+}
+
+fn millis(time: Uptime) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}

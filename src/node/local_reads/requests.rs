@@ -1,0 +1,179 @@
+//! Asks for leases. A read that finds no copy makes a slot, and its batch takes the request to the homes.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+use super::LocalReads;
+use crate::leases::{KEYS_MAX, Leases};
+use quorate_core::model::{NodeTag, PartitionId, Stamp};
+use quorate_core::ring::View;
+use quorate_core::wire::{Answer, FrameError, FrameReader, Renewed, WantedGrant};
+use quorate_protocol::{LeaseCall, Voters, Wish, grants_needed};
+
+/// A read that is about to be sent.
+pub(crate) struct StartedRead<'a> {
+    pub(crate) key: &'a Bytes,
+    pub(crate) hash: u64,
+    pub(crate) partition: PartitionId,
+    pub(crate) asked: Voters,
+}
+
+/// Why a key is to get a copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CopyReason {
+    Read,
+    /// A part of it is read again, and its copy has no value.
+    LacksValue,
+    Followed,
+}
+
+impl LocalReads {
+    /// Makes the slots for those of these keys and their hashes whose next reads are to ask for a lease.
+    pub(crate) fn reserve(&self, keys: &[(Bytes, u64, CopyReason)]) {
+        let (leases, clock) = (self.leases(), self.clock());
+        leases.with_holder(|holder| {
+            // Read under the lock, so that the holder never goes back to an earlier ring.
+            let (view, now) = (self.node.view.borrow().clone(), leases.now());
+            self.follow_ring(holder, &view);
+            for (key, hash, reason) in keys.iter().filter(|(key, ..)| self.allows(key)) {
+                let wish = match reason {
+                    CopyReason::Read | CopyReason::Followed
+                        if holder.has(key, *hash, clock, now) =>
+                    {
+                        None
+                    }
+                    CopyReason::Read => holder.wish(),
+                    CopyReason::LacksValue | CopyReason::Followed => Some(Wish::Value),
+                };
+                if let Some(wish) = wish {
+                    holder.reserve(
+                        key,
+                        *hash,
+                        wish,
+                        now,
+                        leases
+                            .copies_max()
+                            .saturating_sub(leases.kept_free(*reason != CopyReason::Followed)),
+                    );
+                }
+            }
+        });
+    }
+
+    /// Asks for the keys of these reads that have new slots. `attach` adds a request to the frame of the reads, or returns it.
+    pub(crate) fn ask_with(
+        &self,
+        reads: &[StartedRead<'_>],
+        mut attach: impl FnMut(LeaseCall, Vec<WantedGrant>) -> Option<(LeaseCall, Vec<WantedGrant>)>,
+    ) {
+        let leases = self.leases();
+        for reads in reads.chunks(KEYS_MAX) {
+            let calls =
+                leases.with_holder(|holder| {
+                    let view = self.node.view.borrow().clone();
+                    self.follow_ring(holder, &view);
+                    let mut wanted = BTreeMap::<NodeTag, (Vec<u64>, Vec<WantedGrant>)>::new();
+                    for read in reads {
+                        let Some(wish) = holder.take_wish(read.key, read.hash) else {
+                            continue;
+                        };
+                        let Some(homes) = self.homes_to_ask(&view, read) else {
+                            holder.remove(read.hash);
+                            continue;
+                        };
+                        for (number, home) in homes.into_iter().enumerate() {
+                            let grant = WantedGrant {
+                                key: read.key.clone(),
+                                // A home reads the value from its own store. A grant in a frame of its own may come after the read.
+                                with_value: wish == Wish::Value
+                                    && number == 0
+                                    && home != self.node.self_tag,
+                                only_live: wish == Wish::Live,
+                            };
+                            wanted.entry(home).or_default().extend([(read.hash, grant)]);
+                        }
+                    }
+                    Vec::from_iter(wanted.into_iter().map(|(home, (hashes, keys))| {
+                        (holder.call(home, hashes, leases.now()), keys)
+                    }))
+                });
+            for (call, keys) in calls {
+                if let Some((call, keys)) = attach(call, keys) {
+                    self.send(call, keys);
+                }
+            }
+        }
+    }
+
+    /// Those that the read asks, this node first. More are needed only if r is below a majority.
+    fn homes_to_ask(&self, view: &View, read: &StartedRead<'_>) -> Option<SmallVec<[NodeTag; 3]>> {
+        if view.others(read.partition).is_some() || self.leases().is_stopping.load(Ordering::SeqCst)
+        {
+            return None;
+        }
+        let own = self.node.self_tag;
+        let may_grant = |home| {
+            !self.is_owed(home)
+                && if home == own {
+                    self.service.replica.is_complete(read.partition)
+                } else {
+                    view.is_reachable(home)
+                }
+        };
+        let mut homes: SmallVec<[_; 3]> = view
+            .homes(read.partition)
+            .iter()
+            .copied()
+            .enumerate()
+            .filter(|(_, home)| may_grant(*home))
+            .collect();
+        homes.sort_by_key(|(number, home)| Reverse((*home == own, read.asked.contains(*number))));
+        Some(
+            homes
+                .get(..grants_needed(self.node.quorum))?
+                .iter()
+                .map(|(_, home)| *home)
+                .collect(),
+        )
+    }
+
+    /// Reads have fetched the values of these key hashes and stamps.
+    pub(crate) fn on_values(&self, values: &[(u64, Stamp, &Bytes)]) {
+        let leases = self.leases();
+        leases.with_holder(|holder| {
+            for &(hash, stamp, value) in values {
+                holder.on_value(hash, stamp, value, self.node.self_tag, leases.copies_max());
+            }
+        });
+    }
+}
+
+impl Leases {
+    /// A call has ended with this answer, or with none.
+    pub(crate) fn on_answer(
+        &self,
+        call: &LeaseCall,
+        answer: Option<Answer<'_>>,
+    ) -> Result<(), FrameError> {
+        let reply = match answer {
+            Some(Answer::Renewed(encoded)) => Some(FrameReader::new(encoded).read()?),
+            _ => None,
+        };
+        self.on_renewed(call, reply);
+        Ok(())
+    }
+
+    pub(crate) fn on_renewed(&self, call: &LeaseCall, reply: Option<Renewed>) {
+        let must_wake = self.with_holder(|holder| {
+            holder.on_reply(call, reply, self.copies_max());
+            !self.is_ticking.load(Ordering::SeqCst) && holder.is_warm(self.now())
+        });
+        if must_wake {
+            self.wake.notify_one();
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! The task of the leases: it sends recalls, renews sessions, and frees what has run out. Without leases it sleeps.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::LocalReads;
+use crate::leases::Leases;
+use quorate_core::model::lock;
+use quorate_core::wire::{Answer, LeaseRequest};
+use quorate_protocol::Holder;
+
+impl Leases {
+    /// A node that is about to stop ends its sessions in both roles, so that no request has to wait them out.
+    pub fn set_stopping(&self, is_stopping: bool) {
+        self.is_stopping.store(is_stopping, Ordering::SeqCst);
+        self.watches
+            .is_stopping
+            .store(is_stopping, Ordering::SeqCst);
+        self.watches.wake.notify_one();
+        if is_stopping {
+            self.revoke_all();
+            self.wake.notify_one();
+        }
+    }
+
+    fn sweep(&self) {
+        lock(&self.waits.tally).clear_if_idle(self.clock.monotonic());
+        self.with_standing(|grantor, now| {
+            grantor.sweep(now);
+            self.standing
+                .has_granted
+                .store(!grantor.is_empty(), Ordering::SeqCst);
+        });
+        self.with_holder(|holder| holder.sweep(self.now()));
+        let mut grantor = lock(&self.grantor);
+        grantor.sweep(self.now());
+        self.grants_bytes.store(grantor.bytes(), Ordering::Relaxed);
+        self.has_sessions
+            .store(!grantor.is_empty(), Ordering::SeqCst);
+    }
+
+    /// How soon there is work even if nothing happens.
+    fn next_work(&self) -> Option<Duration> {
+        // First, so that a session that is granted meanwhile wakes the task.
+        self.is_ticking.store(false, Ordering::SeqCst);
+        let is_standing_warm = lock(&self.standing.holder).is_warm(self.now());
+        let holder = lock(&self.holder);
+        let ticks = is_standing_warm || holder.is_warm(self.now());
+        self.is_ticking.store(ticks, Ordering::SeqCst);
+        if ticks {
+            return Some(TICK);
+        }
+        (!holder.is_empty()
+            || self.standing.has_granted.load(Ordering::SeqCst)
+            || self.has_sessions.load(Ordering::SeqCst))
+        .then_some(SWEEP_EVERY)
+    }
+}
+
+impl LocalReads {
+    pub(super) async fn keep_up(self: Arc<Self>) {
+        let leases = self.leases();
+        let mut swept = leases.now();
+        loop {
+            match leases.next_work() {
+                Some(wait) => drop(timeout(wait, leases.wake.notified()).await),
+                None => leases.wake.notified().await,
+            }
+            self.push_recalls();
+            self.keep_standing();
+            if leases.is_stopping.load(Ordering::SeqCst) {
+                self.end_sessions();
+            }
+            let now = leases.now();
+            for home in leases.with_holder(|holder| holder.keep_warm(self.node.self_tag, now)) {
+                self.renew(home);
+            }
+            if now >= swept + SWEEP_EVERY {
+                swept = now;
+                leases.sweep();
+            }
+        }
+    }
+
+    /// Sends the notices that no other frame has taken along.
+    pub(super) async fn send_late_notices(self: Arc<Self>) {
+        loop {
+            self.leases().noticed.notified().await;
+            sleep(NOTICE_WAIT).await;
+            self.node.send_notices();
+        }
+    }
+
+    fn keep_standing(&self) {
+        let (standing, now) = (&self.leases().standing, self.leases().now());
+        let pushes = lock(&standing.grantor).take_pushes(now);
+        for push in pushes {
+            let (leases, recall) = (
+                Arc::clone(self.leases()),
+                LeaseRequest::RecallStanding(push.holder, push.recalls.clone()),
+            );
+            let _else_it_runs_out = self.node.lease_request(push.node, &recall, move |answer| {
+                if answer == Some(Answer::Released) {
+                    leases.with_standing(|grantor, now| grantor.on_acknowledged(&push, now));
+                    leases.acknowledged.notify_waiters();
+                }
+                Ok(())
+            });
+        }
+        let given_up = std::mem::take(&mut *lock(&standing.given_up));
+        for (home, session) in given_up {
+            let _else_it_runs_out = self.node.lease_request(
+                home,
+                &LeaseRequest::EndStanding(self.node.writer, session),
+                |_| Ok(()),
+            );
+        }
+        let warm = lock(&standing.holder).keep_warm(now);
+        for home in warm {
+            self.renew_standing(home);
+        }
+    }
+
+    fn push_recalls(&self) {
+        let next = || lock(&self.leases().grantor).take_push(None);
+        while let Some(push) = next() {
+            let (leases, recall) = (
+                Arc::clone(self.leases()),
+                LeaseRequest::Recall(push.holder, push.hashes.clone()),
+            );
+            let _else_it_runs_out = self.node.lease_request(push.node, &recall, move |answer| {
+                if answer == Some(Answer::Released) {
+                    lock(&leases.grantor).on_acknowledged(&push, leases.now());
+                    leases.acknowledged.notify_waiters();
+                }
+                Ok(())
+            });
+        }
+    }
+
+    fn end_sessions(&self) {
+        for (home, session) in self.leases().with_holder(Holder::end_all) {
+            if home != self.node.self_tag {
+                let _else_it_runs_out = self.node.lease_request(
+                    home,
+                    &LeaseRequest::End(self.node.writer, session),
+                    |_| Ok(()),
+                );
+            }
+        }
+    }
+}
+
+/// Short enough to renew a session in the second half of its time.
+const TICK: Duration = Duration::from_millis(40);
+const NOTICE_WAIT: Duration = Duration::from_millis(1);
+const SWEEP_EVERY: Duration = Duration::from_secs(10);

@@ -1,0 +1,274 @@
+//! Answers the lease messages of other nodes, and finds the marks of a response.
+
+use futures_util::future::BoxFuture;
+use smallvec::SmallVec;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+
+use super::ReplicaService;
+use crate::leases::KEYS_MAX;
+use quorate_core::model::{DatabaseSet, HlcTime, NodeTag, lock};
+use quorate_core::ring::View;
+use quorate_core::wire::{
+    Answer, Granted, HoldWords, LeaseMarks, LeaseRequest, Operation, OperationRole, OwnMarks,
+    RESPONSE_VALUES_BYTES_MAX, Refusal, Renewal, Renewed, WantedGrant, encode,
+};
+use quorate_env::Now;
+use quorate_net::LARGE_BYTES;
+use quorate_protocol::{ALL_KEYS, as_granted, may_serve};
+
+impl ReplicaService {
+    /// Encodes the answer to a node's request.
+    pub fn serve_lease(&self, from: NodeTag, request: LeaseRequest, out: &mut Vec<u8>) {
+        let (leases, mut encoded) = (&self.leases, Vec::new());
+        let answer = match request {
+            LeaseRequest::Renew(renewal, keys) => match self.renew(from, renewal, &keys) {
+                Some(renewed) => {
+                    encode(&renewed, &mut encoded);
+                    Answer::Renewed(serde_bytes::Bytes::new(&encoded))
+                }
+                None => Answer::Refused(Refusal::NoSession),
+            },
+            LeaseRequest::RenewStanding(renewal) => match self.renew_standing(from, renewal) {
+                Some(renewed) => {
+                    encode(&renewed, &mut encoded);
+                    Answer::Renewed(serde_bytes::Bytes::new(&encoded))
+                }
+                None => Answer::Refused(Refusal::NoSession),
+            },
+            // Another process of this node may still be serving its clients.
+            LeaseRequest::Recall(holder, _) | LeaseRequest::RecallStanding(holder, _)
+                if holder != leases.writer =>
+            {
+                Answer::Refused(Refusal::NoSession)
+            }
+            LeaseRequest::Recall(_, hashes) => {
+                leases.on_recall(from, hashes.as_deref());
+                Answer::Released
+            }
+            LeaseRequest::RecallStanding(_, recalls) => {
+                self.on_standing_recalls(from, recalls.as_ref());
+                Answer::Released
+            }
+            LeaseRequest::Settled(notices) => {
+                self.on_notices(&notices);
+                Answer::Released
+            }
+            LeaseRequest::EndStanding(holder, session) => {
+                leases.with_standing(|grantor, now| grantor.end(holder, session, now));
+                leases.acknowledged.notify_waiters();
+                Answer::Released
+            }
+            LeaseRequest::End(holder, session) => {
+                lock(&leases.grantor).end(holder, session);
+                leases.acknowledged.notify_waiters();
+                Answer::Released
+            }
+        };
+        encode(&answer, out);
+    }
+
+    /// Renews a session, and grants what it can of these keys.
+    pub(crate) fn renew(
+        &self,
+        from: NodeTag,
+        renewal: Renewal,
+        keys: &[WantedGrant],
+    ) -> Option<Renewed> {
+        let (leases, versions) = (&self.leases, &self.replica.versions);
+        if leases.standing.has_granted.load(Ordering::Relaxed)
+            && leases.with_standing(|grantor, now| {
+                grantor.barred(now).any(|slow| slow == renewal.holder)
+            })
+        {
+            return None;
+        }
+        // All conditions are read under the lock: code that changes one looks at the sessions afterwards.
+        let mut grantor = lock(&leases.grantor);
+        if leases.is_stopping.load(Ordering::SeqCst)
+            || self.is_barred()
+            || !versions.callers_have_leases()
+        {
+            return None;
+        }
+        let view = self.view.borrow().clone();
+        let renewed = grantor.renew(from, renewal, view.version(), leases.now());
+        if !leases.has_sessions.swap(true, Ordering::SeqCst) {
+            leases.wake.notify_one();
+        }
+        drop(grantor);
+        leases.acknowledged.notify_waiters();
+        let (mut renewed, mut room, now) =
+            (renewed?, RESPONSE_VALUES_BYTES_MAX / 4, self.clock.now());
+        for wanted in keys.iter().take(KEYS_MAX) {
+            let granted = self.grant(renewed.session, wanted, &view, now);
+            let bytes = granted
+                .as_ref()
+                .and_then(|granted| granted.value.as_ref())
+                .map_or(0, Bytes::len);
+            renewed.grants.push(granted);
+            let Some(left) = room.checked_sub(bytes) else {
+                break;
+            };
+            room = left;
+        }
+        Some(renewed)
+    }
+
+    fn grant(&self, session: u64, wanted: &WantedGrant, view: &View, now: Now) -> Option<Granted> {
+        let (key, leases) = (self.hashed(&wanted.key).ok()?, &self.leases);
+        if view.others(key.partition).is_some()
+            || !view.homes(key.partition).contains(&self.self_tag)
+        {
+            return None;
+        }
+        let clock = self.replica.clock.read(now.wall).millis();
+        self.replica
+            .vouch_for(key, now.monotonic, |held, copy_value| {
+                let held = held.map(|held| as_granted(held, clock));
+                let expires_at = held.and_then(|held| held.expires_at);
+                if held.is_some_and(|held| !may_serve(held, clock))
+                    || (wanted.only_live && held.is_none_or(|held| held.value_bytes.is_none()))
+                {
+                    return None;
+                }
+                let is_long = leases.grant(session, key.hash, expires_at, wanted.only_live)?;
+                let is_small = held
+                    .and_then(|held| held.value_bytes)
+                    .is_some_and(|bytes| bytes < LARGE_BYTES as u64);
+                Some(Granted {
+                    held,
+                    is_long,
+                    value: (wanted.with_value && is_small).then(copy_value).flatten(),
+                })
+            })
+    }
+
+    /// The first round of a flush: see [`Replica::hold`](crate::replica::Replica::hold). Nothing is granted during it.
+    pub fn hold(
+        &self,
+        databases: DatabaseSet,
+        number: HoldWords,
+        now: Now,
+    ) -> Result<HlcTime, Refusal> {
+        let held = self.replica.hold(databases, number, now)?;
+        self.leases.revoke_all();
+        Ok(held)
+    }
+
+    /// Recalls everything if a native client that knows no leases is connected.
+    pub fn on_callers_changed(&self) {
+        if !self.replica.versions.callers_have_leases() {
+            self.leases.revoke_all();
+        }
+    }
+
+    /// Resolves when the recalls of these keys have closed, also those of this node's last process.
+    pub fn recalls_closed(&self, hashes: Vec<u64>, with_standing: bool) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(until) = self
+                .leases
+                .waits
+                .unknown_until(self.self_tag, self.clock.monotonic())
+            {
+                tokio::time::sleep_until(until).await;
+            }
+            self.leases.closed(hashes, with_standing).await;
+        })
+    }
+
+    /// Whether nodes may still serve what this one has granted in another ring, or before its restart.
+    pub fn has_leases_before(&self, ring: u64) -> bool {
+        let leases = &self.leases;
+        leases
+            .waits
+            .unknown_until(self.self_tag, self.clock.monotonic())
+            .is_some()
+            || leases.with_standing(|grantor, now| grantor.has_sessions_before(ring, now))
+            || lock(&leases.grantor).has_sessions_before(ring, leases.now())
+    }
+
+    /// The marks of the response to these operations. Call it after they have run. In most cases they are not looked at.
+    #[expect(single_use_lifetimes, reason = "it cannot be elided in `impl Trait`")]
+    pub fn lease_marks<'a>(
+        &self,
+        caller: Option<NodeTag>,
+        operations: impl Iterator<Item = Operation<'a>>,
+        now: Now,
+    ) -> LeaseMarks {
+        let (leases, waits, mut marks) = (&self.leases, &self.leases.waits, LeaseMarks::default());
+        let clock = || self.replica.clock.read(now.wall).millis();
+        let (is_active, unknown) = (
+            leases.standing.is_active(|| leases.now()),
+            waits.unknown_until(self.self_tag, now.monotonic),
+        );
+        if !is_active
+            && unknown.is_none()
+            && waits.is_empty()
+            && !waits.has_tally.load(Ordering::SeqCst)
+            && leases.is_calm(clock)
+        {
+            return marks;
+        }
+        let (mut hashes, mut reported) = (SmallVec::<[_; 4]>::new(), SmallVec::<[_; 4]>::new());
+        for operation in operations {
+            let class = operation.class();
+            let hash = match (class.role, class.key) {
+                (OperationRole::Notice | OperationRole::Hint, _) => continue,
+                (_, Some(key)) => self.hasher.hash(key),
+                _ if matches!(operation, Operation::Hold(..)) => ALL_KEYS,
+                _ => continue,
+            };
+            hashes.push(hash);
+            match operation {
+                Operation::Hold(..)
+                    if leases.is_open(hash, clock()) || leases.is_standing_open(hash) =>
+                {
+                    marks.recalls.push((self.self_tag, hash));
+                }
+                // This node has asked the homes in place of the coordinator.
+                Operation::Update(..) => marks.recalls.extend(
+                    waits
+                        .homes_of(hash, now.monotonic)
+                        .into_iter()
+                        .map(|home| (home, hash)),
+                ),
+                _ if is_active && class.role != OperationRole::Other => {
+                    reported.push((hash, operation.changes_record()));
+                }
+                _ => {}
+            }
+        }
+        if hashes.is_empty() {
+            return marks;
+        }
+        let mut reports = self.reports(caller, reported.into_iter(), now);
+        // Only a home has a use for the others.
+        reports.keys.retain(|key| {
+            key.unaware != 0
+                || (key.held.is_some() && (key.is_written || reports.position.is_some()))
+        });
+        // After the reports, whose stamps may be newer than the answers.
+        let mut copies = Vec::new();
+        if !leases.is_calm(clock) {
+            copies.extend(
+                hashes
+                    .into_iter()
+                    .filter(|hash| leases.is_open(*hash, clock()))
+                    .filter_map(|hash| leases.copy_mark(hash)),
+            );
+        }
+        marks.own = (!copies.is_empty() || !reports.keys.is_empty())
+            .then_some(OwnMarks { copies, reports });
+        marks.restarted = unknown.map(|until| {
+            (
+                self.self_tag,
+                u64::try_from((until - now.monotonic).as_millis() + 1).unwrap_or(u64::MAX),
+            )
+        });
+        marks.recalls.sort_unstable();
+        marks.recalls.dedup();
+        marks
+    }
+}

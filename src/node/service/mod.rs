@@ -1,0 +1,744 @@
+//! Runs operations on this node's own records and hints, for peers and for this node itself.
+
+mod differences;
+pub mod large;
+mod leases;
+mod listing;
+mod older_callers;
+mod order;
+pub(crate) mod own;
+mod purge;
+mod queries;
+mod standing;
+mod watches;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::watch;
+
+pub(crate) use self::differences::is_short_change;
+use self::older_callers::without_placeholder;
+use crate::handoff::{Handoff, HintReply, MissedRef, NewHint};
+use crate::leases::Leases;
+use crate::replica::merge::{Merging, reply_with_state};
+use crate::replica::{Followed, Replica, Written};
+use quorate_command::Effort;
+use quorate_core::model::{
+    HashedKey, KeyHasher, KeyUsage, Kind, Millis, NodeTag, PartitionId, Record, RecordRef, Summary,
+    Version, check_key, lock,
+};
+use quorate_core::ring::{LossState, MemberState, Partitions, Phase, RingRecord, View};
+use quorate_core::wire::differences::Differences;
+use quorate_core::wire::{
+    Answer, DotsWanted, Operation, OperationClass, OperationRole, Refusal, StateWanted,
+    WireEviction, WireExpiry, WireProposal, WireVersion, from_wire, to_wire,
+};
+use quorate_env::{Clock, Now};
+use quorate_net::LARGE_BYTES;
+use quorate_protocol::{MissedExpiry, RingProgress};
+use quorate_store::{
+    Accepted, Eviction, EvictionCheck, ExpiryChange, KeyFilter, PrefetchedHashes, Proposal,
+};
+
+/// Serves this node's records and hints.
+#[derive(Debug)]
+pub struct ReplicaService {
+    /// This node.
+    pub self_tag: NodeTag,
+    /// Its copies, as a home.
+    pub replica: Arc<Replica>,
+    /// Its hints, as a stand-in.
+    pub handoff: Arc<Handoff>,
+    /// Time.
+    pub clock: Arc<dyn Clock>,
+    /// The cluster's hash.
+    pub hasher: KeyHasher,
+    /// How the keys of the cluster are partitioned.
+    pub partitions: Partitions,
+    /// The ring, as it changes.
+    pub view: watch::Receiver<Arc<View>>,
+    /// The version of the ring for which it was last asked for its progress, and when that began.
+    pub ring_since: Mutex<(u64, Millis)>,
+    /// What mergeable values need.
+    pub merging: Arc<Merging>,
+    /// Its read leases.
+    pub leases: Arc<Leases>,
+}
+
+/// The context of an operation.
+#[derive(Debug)]
+pub struct Context<'a> {
+    /// When it arrived.
+    pub now: Now,
+    /// The ring by which the caller chose the home nodes.
+    pub ring: &'a CallerRing,
+    /// How many more bytes fit into the reply.
+    pub room: usize,
+    /// Whether this node itself is the caller. A version that other nodes would refuse must not
+    /// replace acknowledged writes here.
+    pub is_own: bool,
+}
+
+/// Who has requested an operation, and when.
+#[derive(Debug, Clone, Copy)]
+pub struct Caller {
+    /// When the request arrived.
+    pub wall: Millis,
+    /// See [`Context::is_own`].
+    pub is_own: bool,
+}
+
+impl Caller {
+    /// This node itself.
+    #[must_use]
+    pub(crate) const fn own(wall: Millis) -> Self {
+        Self { wall, is_own: true }
+    }
+
+    /// Another node, or a native client.
+    #[must_use]
+    pub const fn peer(wall: Millis) -> Self {
+        let is_own = false;
+        Self { wall, is_own }
+    }
+}
+
+impl Context<'_> {
+    const fn caller(&self) -> Caller {
+        Caller {
+            wall: self.now.wall,
+            is_own: self.is_own,
+        }
+    }
+}
+
+/// The ring by which a caller chose the home nodes.
+#[derive(Debug, Default)]
+pub struct CallerRing {
+    pub(super) version: Option<u64>,
+    /// The current ring, if it is a different one.
+    other: Option<Arc<View>>,
+}
+
+impl Replica {
+    /// See [`Store::prefetch`](quorate_store::Store::prefetch).
+    pub fn prefetch<K: AsRef<[u8]>>(&self, keys: impl Iterator<Item = K>) -> PrefetchedHashes {
+        self.store.prefetch(keys)
+    }
+
+    /// See [`Store::prefetch_for_votes`](quorate_store::Store::prefetch_for_votes).
+    pub(crate) fn prefetch_for_votes<K: AsRef<[u8]>>(&self, keys: impl Iterator<Item = K>) {
+        self.store.prefetch_for_votes(keys);
+    }
+
+    /// Prefetches for operations. Those that come together are mostly of one kind.
+    pub fn prefetch_for(&self, operations: &[Operation<'_>]) {
+        let keys = operations
+            .iter()
+            .filter_map(|operation| operation.class().key);
+        let keys = keys.filter(|key| check_key(key).is_ok());
+        match operations.first().map(|first| first.class().role) {
+            Some(OperationRole::Vote(_)) => self.prefetch_for_votes(keys),
+            _ => drop(self.prefetch(keys)),
+        }
+    }
+
+    /// What eviction knows of a key.
+    fn usage(&self, key: HashedKey<'_>) -> Option<KeyUsage> {
+        self.store.usage(key)
+    }
+}
+
+impl ReplicaService {
+    /// Runs an operation on one key. `reply` gets the answer, and whether this node's copy is
+    /// complete. It may run under a lock and must be short.
+    ///
+    /// Operations that wait for a disk or for other nodes, or that are not on one key, are answered with
+    /// [`Refusal::Busy`].
+    pub fn serve<T>(
+        &self,
+        operation: &Operation<'_>,
+        context: &Context<'_>,
+        mut reply: impl FnMut(Answer<'_>, bool) -> T,
+    ) -> T {
+        self.serve_as_held(operation, context, |mut answer, is_complete| {
+            if !self.replica.versions.clients_have_fills() {
+                answer = without_placeholder(answer);
+            }
+            reply(answer, is_complete)
+        })
+    }
+
+    fn serve_as_held<T>(
+        &self,
+        operation: &Operation<'_>,
+        context: &Context<'_>,
+        mut reply: impl FnMut(Answer<'_>, bool) -> T,
+    ) -> T {
+        let wall = context.now.wall;
+        let mut refuse = |refusal| reply(Answer::Refused(refusal), true);
+        let key = match operation.class().key.map(|key| self.hashed(key)) {
+            Some(Ok(key)) => key,
+            Some(Err(refusal)) => return refuse(refusal),
+            None => return refuse(Refusal::Busy),
+        };
+        if self.has_other_homes(context.ring, operation, key) {
+            return refuse(Refusal::OtherRing);
+        }
+        match *operation {
+            Operation::Read(_) => self.read(key, None, context, reply),
+            Operation::Query(_, queries) => self.read(key, Some(queries), context, reply),
+            Operation::Summary(_) => self.read_summary(key, reply),
+            Operation::HintedRead(_) => self.read_hint(key.bytes, |record| {
+                reply(record_answer(record, context.room > 0), false)
+            }),
+            Operation::HintedSummary(_) => {
+                let held = self.read_hint(key.bytes, |record| record.map(Summary::of));
+                reply(Answer::Summary(held), false)
+            }
+            Operation::Write(_, record) => reply(self.write(key, record.into(), context), true),
+            Operation::Restore(_, record, floor) => {
+                let floor = from_wire(floor);
+                let written = self.replica.restore(key, record.into(), floor, wall);
+                reply(write_answer(written), true)
+            }
+            Operation::Expire(_, expiry, of) => {
+                let is_complete = self.replica.is_complete(key.partition);
+                reply(self.change_expiry(key, expiry, of, context), is_complete)
+            }
+            Operation::WriteOnce(_, record) => reply(
+                self.write_once(key, record.into(), None, context.caller()),
+                true,
+            ),
+            Operation::Promise(..) | Operation::Prepare(..) => {
+                self.promise(key, operation, context, reply)
+            }
+            Operation::RecallCopies(_) => {
+                if self
+                    .replica
+                    .summary(key)
+                    .is_some_and(|held| held.value_bytes.is_some())
+                {
+                    self.leases.recall_copies(key.hash);
+                }
+                reply(Answer::Released, true)
+            }
+            Operation::Decided(..) => reply(Answer::Released, true),
+            Operation::Accept(_, proposal, ring) => {
+                let accepted = self.accept(key, proposal, ring, context);
+                reply(accept_answer(accepted), true)
+            }
+            Operation::AcceptChange(_, proposal, base, ring)
+            | Operation::AcceptChanges(_, proposal, base, ring) => {
+                let accepted = Differences::of(operation, base).and_then(|changes| {
+                    self.change_entries(key, proposed(&proposal), &changes, ring, context.caller())
+                });
+                reply(accept_answer(accepted), true)
+            }
+            Operation::State(_, wanted) if context.room > 0 => self.read_state(key, wanted, reply),
+            Operation::Usage(_) => reply(Answer::Usage(self.replica.usage(key)), true),
+            Operation::Issue(_, wanted) => reply(self.issue(key, wanted, wall), true),
+            Operation::Release(_, ballot) => {
+                self.replica.release(key, from_wire(ballot));
+                reply(Answer::Released, true)
+            }
+            _ => refuse(Refusal::Busy),
+        }
+    }
+
+    #[inline]
+    fn read<T>(
+        &self,
+        key: HashedKey<'_>,
+        queries: Option<&[u8]>,
+        context: &Context<'_>,
+        mut reply: impl FnMut(Answer<'_>, bool) -> T,
+    ) -> T {
+        if let Some(queries) = queries.filter(|_| context.room > 0)
+            && let Some(queried) = self.query(key, queries, context.now.wall, Effort::Quick)
+        {
+            return reply(queried.answer(), queried.is_complete);
+        }
+        match self.large_summary(key) {
+            Some(large) => reply(
+                Answer::Summary(Some(large)),
+                self.replica.is_complete(key.partition),
+            ),
+            None => self.read_own(key, reply, |record| record_answer(record, context.room > 0)),
+        }
+    }
+
+    #[inline]
+    fn write(
+        &self,
+        key: HashedKey<'_>,
+        record: RecordRef<'_>,
+        context: &Context<'_>,
+    ) -> Answer<'static> {
+        let checked = self.check(record.version, context.is_own);
+        write_answer(checked.and_then(|()| self.replica.write(key, record, context.now.wall)))
+    }
+
+    fn issue(&self, key: HashedKey<'_>, wanted: DotsWanted, wall: Millis) -> Answer<'static> {
+        let replica = &*self.replica;
+        let issued = self
+            .merging
+            .issue(&replica.clock, Some(replica), key.hash, wanted, wall);
+        issued.map_or_else(Answer::Refused, Answer::Issued)
+    }
+
+    fn read_summary<T>(&self, key: HashedKey<'_>, reply: impl FnOnce(Answer<'_>, bool) -> T) -> T {
+        // Checked before the read, because the partition may become complete meanwhile.
+        let is_complete = self.replica.is_complete(key.partition);
+        let (held, floor) = self.replica.summary_with_floor(key);
+        let evicted = evicted_answer(floor).filter(|_| held.is_none());
+        reply(evicted.unwrap_or(Answer::Summary(held)), is_complete)
+    }
+
+    /// Replies with a part of a mergeable value, in time proportional to the whole.
+    pub(super) fn read_state<T>(
+        &self,
+        key: HashedKey<'_>,
+        wanted: StateWanted<'_>,
+        reply: impl FnOnce(Answer<'_>, bool) -> T,
+    ) -> T {
+        let is_complete = !wanted.is_hinted && self.replica.is_complete(key.partition);
+        if !wanted.is_hinted
+            && let Some(held) = self
+                .replica
+                .summary(key)
+                .filter(|held| !held.kind.is_mergeable())
+        {
+            // It was written without the rule. The caller must know that it exists, but needs no value.
+            return reply(
+                Answer::State(serde_bytes::Bytes::new(&[]), held),
+                is_complete,
+            );
+        }
+        let held = match wanted.is_hinted {
+            true => self
+                .handoff
+                .read_merged(key.bytes)
+                .ok_or_else(Version::default),
+            false => self.replica.mergeable(key),
+        };
+        match held {
+            Ok(record) => reply_with_state(&record, wanted, |answer| reply(answer, is_complete)),
+            Err(floor) => reply(Answer::Evicted(to_wire(floor)), is_complete),
+        }
+    }
+
+    /// Whether an operation works on a large mergeable value, however short it is itself.
+    #[inline]
+    #[must_use]
+    pub fn merges_large(&self, operation: &Operation<'_>) -> bool {
+        let key = match *operation {
+            Operation::State(key, _) => key,
+            Operation::Write(key, record) if RecordRef::from(record).kind.is_mergeable() => key,
+            _ => return false,
+        };
+        self.hashed(key)
+            .is_ok_and(|key| self.replica.mergeable_bytes(key) >= LARGE_BYTES)
+    }
+
+    /// The summary of the record of a key, if its value is too long for a reply with others. The value is not touched.
+    pub(super) fn large_summary(&self, key: HashedKey<'_>) -> Option<Summary> {
+        if self.replica.longest() < LARGE_BYTES as u64 {
+            return None;
+        }
+        let held = self.replica.summary(key);
+        held.filter(|held| {
+            held.value_bytes
+                .is_some_and(|bytes| bytes >= LARGE_BYTES as u64)
+        })
+    }
+
+    /// The record that a read of this node itself returns, if it is a large collection, and whether this node's copy is
+    /// complete. It is not copied.
+    pub(super) fn collection(
+        &self,
+        operation: &Operation<'_>,
+        ring: &CallerRing,
+    ) -> Option<(Record, bool)> {
+        let (key, is_whole) = match operation {
+            Operation::Read(key) | Operation::ReadLarge(key) => (key, true),
+            Operation::Query(key, _) | Operation::QueryLarge(key, _) => (key, false),
+            _ => return None,
+        };
+        if is_whole && !self.replica.store.may_have_collections() {
+            return None;
+        }
+        let key = self.hashed(key).ok()?;
+        if self.has_other_homes(ring, operation, key) {
+            return None;
+        }
+        // Checked before the read, because the partition may become complete meanwhile.
+        let is_complete = self.replica.is_complete(key.partition);
+        let record = self.replica.collection(key)?;
+        // A whole string is admitted and put together like one from a peer.
+        (!is_whole || record.kind != Kind::String).then_some((record, is_complete))
+    }
+
+    /// Shows the record that this node holds, or up to which version it has evicted others.
+    fn read_own<T>(
+        &self,
+        key: HashedKey<'_>,
+        mut reply: impl FnMut(Answer<'_>, bool) -> T,
+        show: impl FnOnce(Option<RecordRef<'_>>) -> Answer<'_>,
+    ) -> T {
+        // Checked before the read, because the partition may become complete meanwhile.
+        let is_complete = self.replica.is_complete(key.partition);
+        self.replica.read_with_floor(key, |record, floor| {
+            let evicted = evicted_answer(floor).filter(|_| record.is_none());
+            reply(evicted.unwrap_or_else(|| show(record)), is_complete)
+        })
+    }
+
+    fn change_expiry(
+        &self,
+        key: HashedKey<'_>,
+        expiry: WireExpiry,
+        of: Option<WireVersion>,
+        context: &Context<'_>,
+    ) -> Answer<'static> {
+        let change = MissedExpiry {
+            expiry: expiry.into(),
+            of: of.map(from_wire),
+        };
+        let changed = self
+            .check(change.expiry.version, context.is_own)
+            .and_then(|()| self.replica.change_expiry_of(key, change, context.now.wall));
+        let evicted = match changed {
+            // Read after the change, so that it includes whatever was evicted before.
+            Ok(ExpiryChange::Done { now_held: None, .. }) => {
+                evicted_answer(self.replica.summary_with_floor(key).1)
+            }
+            _ => None,
+        };
+        evicted.unwrap_or_else(|| expiry_answer(changed))
+    }
+
+    /// Whether each of its complete partitions holds all acknowledged writes: see [`View::collects`].
+    #[must_use]
+    pub fn is_proven(&self, view: &View) -> bool {
+        view.collects(self.self_tag) && self.replica.has_collected(view.version())
+    }
+
+    /// How far this node is with the present change of the ring. `disk` is the number of its data directory.
+    #[must_use]
+    pub fn ring_progress(&self, disk: u64) -> RingProgress {
+        let view = Arc::clone(&self.view.borrow());
+        let is_missing = |partition: &PartitionId| {
+            let writers = view.writers(*partition);
+            writers.contains(&self.self_tag) && !self.replica.is_complete(*partition)
+        };
+        // A node that does not vote yet is not ready for any partition.
+        let is_waiting = !self.replica.has_waited(self.clock.monotonic());
+        let missing = view.params().partitions.all().filter(is_missing).count();
+        let is_collecting =
+            view.takes_over(self.self_tag) && !self.replica.has_collected(view.version());
+        let missing = missing + usize::from(is_waiting || is_collecting);
+        let wall = self.clock.wall();
+        let since = {
+            let mut ring_since = lock(&self.ring_since);
+            if ring_since.0 != view.version() {
+                *ring_since = (
+                    view.version(),
+                    wall.saturating_add(Duration::from_millis(1)),
+                );
+            }
+            ring_since.1
+        };
+        // Later ones do not matter: while homes change, a write needs a quorum on both sides. There can be a new one at any
+        // moment, so a change would never end if it waited for them.
+        let is_leaving = |tag| {
+            view.member(tag)
+                .is_some_and(|m| m.state == MemberState::Leaving)
+        };
+        let is_waited_for = |home: &NodeTag| {
+            // A node that leaves is stopped afterwards, so it passes on the hints for homes that are down or removed.
+            // It does not wait until that is possible: the removal of these homes would wait for the leave.
+            let is_passed_on = is_leaving(self.self_tag) && !self.handoff.is_stranded(*home);
+            let matters = is_passed_on
+                || view
+                    .member(*home)
+                    .is_some_and(|m| m.reachable || m.state == MemberState::Leaving);
+            matters && self.handoff.has_older(*home, since)
+        };
+        // Read first: hints that are loaded afterwards would be missing below.
+        let is_loaded = self.handoff.is_loaded();
+        let has_sloppy = self
+            .handoff
+            .holds_up_with_sloppy(since, is_leaving(self.self_tag));
+        let homes = self.handoff.summaries().into_keys();
+        let hints =
+            homes.filter(is_waited_for).count() as u64 + u64::from(!is_loaded || has_sloppy);
+        // Leases hold up the change like hints: the next homes could not recall them.
+        let hints = hints
+            + u64::from(view.phase() == Phase::Copying && self.has_leases_before(view.version()));
+        RingProgress {
+            epoch: view.epoch().unwrap_or(0),
+            disk,
+            missing: u32::try_from(missing).unwrap_or(u32::MAX),
+            hints,
+        }
+    }
+
+    /// Drops the records that another home has evicted.
+    #[must_use]
+    pub fn evict(&self, eviction: &WireEviction<'_>) -> Answer<'static> {
+        let filter = eviction.is_filter.then(|| KeyFilter::decode(eviction.keys));
+        let (keys, _rest) = match filter {
+            None => eviction.keys.as_chunks(),
+            Some(Some(_)) => Default::default(),
+            Some(None) => return Answer::Differs,
+        };
+        let keys: Vec<u32> = keys.iter().map(|key| u32::from_le_bytes(*key)).collect();
+        let followed = Eviction {
+            group: eviction.group,
+            epoch: eviction.epoch,
+            up_to: from_wire(eviction.up_to),
+            keys: &keys,
+            all_but: eviction
+                .all_but
+                .map(|(partitions, count, sum)| EvictionCheck {
+                    partitions,
+                    count,
+                    sum,
+                }),
+            filter: filter.flatten(),
+        };
+        match self
+            .replica
+            .follow_eviction(&followed, eviction.memory, self.clock.wall())
+        {
+            Followed::Dropped(dropped) => Answer::Dropped(dropped),
+            Followed::Kept => Answer::Kept,
+            Followed::Differs => Answer::Differs,
+        }
+    }
+
+    /// Checks a key and finds its hash and partition.
+    ///
+    /// # Errors
+    /// When it is too long, or empty.
+    pub fn hashed<'a>(&self, key: &'a [u8]) -> Result<HashedKey<'a>, Refusal> {
+        check_key(key).map_err(|_broken_limit| Refusal::TooBig)?;
+        let hash = self.hasher.hash(key);
+        Ok(HashedKey {
+            bytes: key,
+            hash,
+            partition: self.partitions.of(hash),
+        })
+    }
+
+    /// Passes the newest hint for a key to `read`, unless it was flushed.
+    pub(super) fn read_hint<T>(
+        &self,
+        key: &[u8],
+        read: impl FnOnce(Option<RecordRef<'_>>) -> T,
+    ) -> T {
+        self.handoff.read(key, |record| {
+            let record = record.map(RecordRef::from);
+            read(record.filter(|record| !self.replica.flushes.covers(key, record.stamp())))
+        })
+    }
+
+    /// This node is about to act by an epoch, in which it must copy some partitions again, and others begin empty.
+    pub fn prepare_for(&self, record: &RingRecord, cleared: &[PartitionId], fresh: &[PartitionId]) {
+        self.replica.begin(cleared);
+        let Some(losses) = &record.losses else { return };
+        self.replica.permit.require(true);
+        self.replica.give_up(&losses.emptied, self.clock.wall());
+        self.replica.set_fresh(fresh, record.epoch);
+        let before = Arc::clone(&self.view.borrow());
+        if before.version().checked_add(1) == Some(record.epoch) && self.is_proven(&before) {
+            self.replica.set_collected(record.epoch);
+        }
+        if losses.is_closed || losses.reopened_in > before.version() {
+            self.leases.revoke_all();
+        }
+    }
+
+    /// Whether it must answer for no key, because its ring may have gone on without it, or is about to give something up.
+    #[must_use]
+    pub fn is_barred(&self) -> bool {
+        self.replica.permit.end().is_some_and(|end| {
+            end <= self.leases.now() || self.view.borrow().loss_state() == LossState::Closed
+        })
+    }
+
+    /// Whether an operation was sent to the homes that a key had in another ring, and the current
+    /// homes must answer it instead.
+    pub(super) fn has_other_homes(
+        &self,
+        ring: &CallerRing,
+        operation: &Operation<'_>,
+        key: HashedKey<'_>,
+    ) -> bool {
+        let class = operation.class();
+        if self.is_barred() && class.role != OperationRole::Notice {
+            return true;
+        }
+        let needs_image = || {
+            class.has(OperationClass::NEEDS_IMAGE)
+                || (class.has(OperationClass::NEEDS_ONLY_IMAGE)
+                    && self.view.borrow().params().n == 1)
+        };
+        // Callers of all versions ask the other homes then, and retry.
+        if self.replica.seals.holds_back(key.partition) && needs_image() {
+            return true;
+        }
+        match class.role {
+            OperationRole::Write => {
+                // A node that does not know yet that it is a home would delete the write when it becomes one.
+                let is_home = |now: &View| now.writers(key.partition).contains(&self.self_tag);
+                ring.is_refused(|now, theirs| {
+                    now.accepts_writes_of(theirs, key.partition)
+                        && (now.epoch().is_none() || is_home(now))
+                        && !now.may_lose_before(theirs, key.partition)
+                })
+            }
+            OperationRole::Read => {
+                ring.is_refused(|now, theirs| now.answers_reads_of(theirs, key.partition))
+            }
+            // The homes wait for the hints of earlier rings before they change. No others may follow.
+            OperationRole::Hint => {
+                ring.is_refused(|now, theirs| now.accepts_writes_of(theirs, key.partition))
+            }
+            // Votes are checked against their own ring version.
+            OperationRole::Vote(_) | OperationRole::Notice | OperationRole::Other => false,
+        }
+    }
+
+    /// Whether a hint comes from an earlier ring, in which its key had other homes.
+    #[must_use]
+    pub fn refuses_hint(
+        &self,
+        ring: &CallerRing,
+        operation: &Operation<'_>,
+        hint: &NewHint<'_>,
+    ) -> bool {
+        let key = self.hashed(hint.key);
+        key.is_ok_and(|key| self.has_other_homes(ring, operation, key))
+    }
+
+    /// Stores hints as a stand-in. The future resolves to the results once they are on disk.
+    pub fn keep_hints(&self, hints: &[NewHint<'_>]) -> BoxFuture<'static, Vec<HintReply>> {
+        let view = Arc::clone(&self.view.borrow());
+        Box::pin(self.handoff.keep_in(&view, &self.hasher, hints))
+    }
+
+    /// Refuses a version that this node itself created and no other node would accept.
+    pub(super) fn check(&self, version: Version, is_own: bool) -> Result<(), Refusal> {
+        if is_own && !self.replica.clock.may_keep(version, self.clock.monotonic()) {
+            return Err(Refusal::ClockDrift);
+        }
+        Ok(())
+    }
+}
+
+impl CallerRing {
+    /// The ring of this version.
+    #[must_use]
+    pub fn of(version: Option<u64>, view: &watch::Receiver<Arc<View>>) -> Self {
+        let now = view.borrow();
+        let is_other = version.is_some_and(|version| version != now.version());
+        Self {
+            version,
+            other: is_other.then(|| Arc::clone(&now)),
+        }
+    }
+
+    /// Whether it is too different from the current ring, for which `is_fit` is called.
+    fn is_refused(&self, is_fit: impl FnOnce(&View, u64) -> bool) -> bool {
+        let now_and_theirs = self.other.as_ref().zip(self.version);
+        now_and_theirs.is_some_and(|(now, theirs)| !is_fit(now, theirs))
+    }
+}
+
+/// The answer of a replica that holds nothing, if it has evicted something.
+pub(super) fn evicted_answer(floor: Version) -> Option<Answer<'static>> {
+    (floor > Version::default()).then(|| Answer::Evicted(to_wire(floor)))
+}
+
+/// The whole record if it is small and the reply has room for it, otherwise its summary. The caller
+/// then requests what it still needs.
+fn record_answer(record: Option<RecordRef<'_>>, has_room: bool) -> Answer<'_> {
+    match record {
+        Some(record) if !has_room || record.value_bytes() >= LARGE_BYTES => {
+            Answer::Summary(Some(Summary::of(record)))
+        }
+        record => Answer::Record(record.map(Into::into)),
+    }
+}
+
+pub(super) fn write_answer(written: Result<Written, Refusal>) -> Answer<'static> {
+    match written {
+        Ok(Written::Applied(prior)) => Answer::Applied(prior),
+        Ok(Written::Superseded(by)) => Answer::Superseded(by),
+        Ok(Written::Promised(ballot)) => Answer::Promised(to_wire(ballot)),
+        Err(refusal) => Answer::Refused(refusal),
+    }
+}
+
+fn expiry_answer(changed: Result<ExpiryChange, Refusal>) -> Answer<'static> {
+    match changed {
+        Ok(ExpiryChange::Done {
+            now_held,
+            expired_at_before,
+        }) => Answer::Expiry(now_held, expired_at_before),
+        Ok(ExpiryChange::Superseded { by }) => Answer::ExpirySuperseded(by),
+        Err(refusal) => Answer::Refused(refusal),
+    }
+}
+
+/// The answer of a home that was asked to accept a result.
+#[must_use]
+pub(crate) fn accept_answer(accepted: Result<Accepted, Refusal>) -> Answer<'static> {
+    match accepted {
+        Ok(Accepted::Accepted) => Answer::Accepted(false),
+        Ok(Accepted::Refused { by }) => Answer::Preempted(to_wire(by)),
+        Err(refusal) => Answer::Refused(refusal),
+    }
+}
+
+/// The answer to [`Operation::Hint`] and [`Operation::HintExpiry`].
+#[must_use]
+pub fn hint_answer(reply: HintReply) -> Answer<'static> {
+    match reply {
+        HintReply::Written(written) => write_answer(Ok(written)),
+        HintReply::Expiry(change) => expiry_answer(Ok(change)),
+        HintReply::Refused(refusal) => Answer::Refused(refusal),
+    }
+}
+
+/// The hint that an operation asks to store; `None` for other operations, and for an invalid key.
+#[must_use]
+pub fn new_hint<'a>(operation: &Operation<'a>) -> Option<NewHint<'a>> {
+    let (home, key, missed) = match *operation {
+        Operation::Hint(home, key, record) => (home, key, MissedRef::Write(record.into())),
+        Operation::HintExpiry(home, key, expiry, of) => {
+            let expiry = MissedExpiry {
+                expiry: expiry.into(),
+                of: of.map(from_wire),
+            };
+            (home, key, MissedRef::Expiry(expiry))
+        }
+        _ => return None,
+    };
+    check_key(key).ok()?;
+    Some(NewHint { home, key, missed })
+}
+
+/// The result of an update, as a proposer has sent it.
+pub(super) fn proposed<'a>(proposal: &WireProposal<'a>) -> Proposal<'a> {
+    Proposal {
+        record: RecordRef::from(proposal.record),
+        lineage: proposal.lineage,
+        base: proposal.base,
+        own: proposal.own_promise(),
+    }
+}

@@ -1,0 +1,67 @@
+//! This node's part in a purge of tombstones: see `cluster::workers::purger`.
+
+use std::sync::Arc;
+
+use super::ReplicaService;
+use quorate_core::model::HlcTime;
+use quorate_core::ring::Phase;
+use quorate_core::wire::{Answer, PURGE_KEYS_MAX, PurgeStep, Refusal, WirePurge, encode};
+use quorate_store::{PurgeVote, TombstoneId};
+
+impl ReplicaService {
+    /// Encodes the result of [`Self::purge`].
+    pub fn answer_purge(&self, purge: &WirePurge<'_>, out: &mut Vec<u8>) {
+        match self.purge(purge) {
+            Ok((up_to, votes)) => {
+                encode(&Answer::Purge(up_to, serde_bytes::Bytes::new(&votes)), out);
+            }
+            Err(refusal) => encode(&Answer::Refused(refusal), out),
+        }
+    }
+
+    /// Runs one step, in time linear in its tombstones. Returns up to which time it holds, and any votes.
+    ///
+    /// # Errors
+    /// When the ring is another one or is changing, the time is still to come, or there are too many tombstones.
+    pub fn purge(&self, purge: &WirePurge<'_>) -> Result<(HlcTime, Vec<u8>), Refusal> {
+        let view = Arc::clone(&self.view.borrow());
+        let (replica, up_to) = (&self.replica, purge.up_to);
+        if view.version() != purge.ring || view.phase() != Phase::Stable || self.is_barred() {
+            return Err(Refusal::OtherRing);
+        }
+        if purge.tombstones.len() > PURGE_KEYS_MAX * size_of::<TombstoneId>() {
+            return Err(Refusal::TooBig);
+        }
+        let now = replica.clock.read(self.clock.wall());
+        let mut hashes = purge
+            .tombstones
+            .as_chunks()
+            .0
+            .iter()
+            .copied()
+            .map(u64::from_le_bytes);
+        let tombstones = std::iter::from_fn(|| {
+            let (key_hash, state) = hashes.next().zip(hashes.next())?;
+            Some(TombstoneId { key_hash, state })
+        });
+        let vote = |tombstone: TombstoneId| {
+            if replica.is_complete(self.partitions.of(tombstone.key_hash)) {
+                replica.store.vote_on_purge(tombstone, up_to) as u8
+            } else {
+                PurgeVote::Needed as u8
+            }
+        };
+        match purge.step {
+            PurgeStep::Seal => Ok((self.handoff.seal(up_to.min(now)), Vec::new())),
+            PurgeStep::Vote | PurgeStep::Remove(_) if up_to > now => Err(Refusal::ClockDrift),
+            PurgeStep::Vote => Ok((up_to, tombstones.map(vote).collect())),
+            PurgeStep::Remove(epoch) => {
+                let tombstones: Vec<_> = tombstones.collect();
+                replica
+                    .store
+                    .purge_tombstones(&tombstones, up_to, epoch, now.millis());
+                Ok((up_to, Vec::new()))
+            }
+        }
+    }
+}
