@@ -195,6 +195,29 @@ fn paths(tree: &str) -> Vec<String> {
     found
 }
 
+/// The imports within these crates as arrows between siblings: a folder imports what any of its files does.
+fn between_folders(
+    imports: &BTreeMap<Module, BTreeSet<Module>>,
+    crates: &[&str],
+) -> BTreeMap<Module, BTreeSet<Module>> {
+    let mut arrows: BTreeMap<Module, BTreeSet<Module>> = BTreeMap::new();
+    for (file, imported) in imports
+        .iter()
+        .filter(|(file, _)| crates.contains(&file[0].as_str()))
+    {
+        for other in imported {
+            let common = file.iter().zip(other).take_while(|(a, b)| a == b).count();
+            if common > 0 && common < file.len().min(other.len()) {
+                arrows
+                    .entry(file[..=common].to_vec())
+                    .or_default()
+                    .insert(other[..=common].to_vec());
+            }
+        }
+    }
+    arrows
+}
+
 /// A path of imports from a file back to itself.
 fn circle(imports: &BTreeMap<Module, BTreeSet<Module>>) -> Option<Vec<String>> {
     // Repeatedly remove files that import none of the remaining ones. What is left is in a circle, or imports one.
@@ -323,8 +346,12 @@ fn the_source_follows_the_rules() {
         files.insert(module, code);
     }
     all.extend(names_defined_thrice(&files));
-    if let Some(circle) = circle(&imports(&files)) {
+    let imports = imports(&files);
+    if let Some(circle) = circle(&imports) {
         all.push(format!("a circle of imports: {}", circle.join(" -> ")));
+    }
+    if let Some(circle) = circle(&between_folders(&imports, &["node", "front"])) {
+        all.push(format!("a circle of folders: {}", circle.join(" -> ")));
     }
     assert!(all.is_empty(), "{}", all.join("\n"));
 }
@@ -428,6 +455,18 @@ fn circles_and_names_are_found() {
         ("a::c", "use crate::b::{Y, Z};"),
     ];
     assert_eq!(round(&direct), Some(2));
+    // No file is in a circle, but their folders are.
+    let folders = imports(&modules(&[
+        ("a::b::x", "use crate::c::x::X;"),
+        ("a::b::y", "pub struct Y;"),
+        ("a::c::x", "pub struct X;"),
+        ("a::c::y", "use crate::b::y::Y;"),
+    ]));
+    assert_eq!(circle(&folders), None);
+    assert_eq!(
+        circle(&between_folders(&folders, &["a"])).unwrap(),
+        ["a::b", "a::c"]
+    );
     // Through a parent module that re-exports names.
     let parent = ("a", "mod b;\nmod c;\npub use b::Y;\npub use self::c::{X};");
     let through = [
@@ -479,9 +518,9 @@ const UNBOXED: [&str; 6] = [
     "node::coordinator::stream",
     "node::consensus::proposer::reply_queue",
     "node::pubsub::mailbox",
-    "node::coordinator::fill::flights",
-    "node::peers::ask",
-    "node::peers::call",
+    "node::fill::flights",
+    "node::calls",
+    "node::consensus::driver",
 ];
 /// The maximum number of re-exports of one name.
 const REEXPORTS_MAX: usize = 5;

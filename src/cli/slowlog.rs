@@ -16,7 +16,8 @@ use quorate_net::utc_text;
 #[derive(Debug, Args)]
 #[command(
     after_help = "Requests that took longer than slowlog_threshold (100ms) are slow. Pipelined requests \
-    are measured together. Keys are shown only with slowlog_keys = true.\n\nExamples:\n  \
+    are measured together. Keys are shown only with slowlog_keys = true. --wide also shows the routes of each \
+    request, and what it waited for.\n\nExamples:\n  \
     quorate slowlog\n  quorate slowlog --count 100 --json\n  quorate slowlog --failed\n  \
     quorate slowlog --clear"
 )]
@@ -74,6 +75,8 @@ pub fn run(args: &SlowlogArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         "PARTITION",
         "KEY",
         "HOMES",
+        "ROUTES",
+        "WAITED",
     ])
     .with_text("ERROR");
     for entry in &entries {
@@ -90,9 +93,12 @@ fn row(entry: &SlowEntry) -> Vec<String> {
         0 => "-".to_owned(),
         us => format!("{:.1} ms", us as f64 / 1e3),
     };
-    let homes = match entry.homes.is_empty() {
-        true => "-".to_owned(),
-        false => entry.homes.join(", "),
+    let unless_empty = |text: String| {
+        if text.is_empty() {
+            "-".to_owned()
+        } else {
+            text
+        }
     };
     vec![
         utc_text(Millis(entry.at_ms)),
@@ -105,6 +111,8 @@ fn row(entry: &SlowEntry) -> Vec<String> {
             .partition
             .map_or_else(|| "-".to_owned(), |p| p.to_string()),
         or_dash(&entry.key),
-        homes,
+        unless_empty(entry.homes.join(", ")),
+        unless_empty(entry.routes.join(", ")),
+        unless_empty(entry.waits_text()),
     ]
 }

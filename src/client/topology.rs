@@ -24,7 +24,7 @@ use quorate_core::ring::{RingParams, View, epoch_of};
 use quorate_core::wire::{Answer, FrameError, LogPosition, Operation, WIRE_VERSION};
 use quorate_env::{Env, Tasks};
 use quorate_net::{CallError, Dialler, Lane, Operations, Response, Transport};
-use quorate_node::calls::collector::call;
+use quorate_node::calls::call;
 use quorate_node::clock::agreed_clock::AgreedClock;
 use quorate_node::handoff::Owed;
 use quorate_node::peers::versions::WireVersions;

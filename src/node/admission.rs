@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use crate::peers::pace::Pace;
+use crate::trace::{self, Wait};
 use quorate_core::model::{MemoryLimit, MemoryPart, MemoryShare, Metric, NodeTag, lock};
 use quorate_env::Env;
 use quorate_net::{LARGE_BYTES, Lane, QUEUES_BYTES_MAX, QUEUES_PER_ADMITTED, time_budget};
@@ -40,6 +41,8 @@ pub struct Admission {
 struct State {
     gate: Gate<Instant, Waker>,
     is_ticking: bool,
+    /// How many batches are admitted now.
+    in_flight: usize,
     batches: u64,
     bytes: u64,
     waited: Duration,
@@ -56,6 +59,8 @@ pub(crate) struct Admitted {
     ticket: GateTicket,
     /// When their timeout begins.
     pub(crate) at: Instant,
+    /// Whether no other requests were in flight at that time.
+    pub(crate) is_alone: bool,
 }
 
 /// Too much is waiting already, or the request has waited for too long. Nothing was done for it.
@@ -104,6 +109,7 @@ impl Admission {
             state: Mutex::new(State {
                 gate: Gate::new(timeout, writer.0, env.clock.monotonic()),
                 is_ticking: false,
+                in_flight: 0,
                 batches: 0,
                 bytes: 0,
                 waited: Duration::ZERO,
@@ -146,16 +152,26 @@ impl Admission {
         } else if !std::mem::replace(&mut state.is_ticking, true) {
             self.env.tasks.spawn(Arc::clone(self).tick());
         }
-        Err(Box::pin(async { turn.await.unwrap_or(Err(Overloaded)) }))
+        let clock = Arc::clone(&self.env.clock);
+        Err(Box::pin(async move {
+            let turn = turn.await.unwrap_or(Err(Overloaded));
+            let end = turn
+                .as_ref()
+                .map_or_else(|_| clock.monotonic(), |admitted| admitted.at);
+            trace::note_wait(Wait::Admission, end.saturating_duration_since(now));
+            turn
+        }))
     }
 
     fn admitted(self: &Arc<Self>, state: &mut State, ticket: GateTicket, at: Instant) -> Admitted {
+        state.in_flight += 1;
         state.batches += 1;
         state.bytes = state.bytes.wrapping_add(ticket.cost() as u64);
         Admitted {
             of: Arc::clone(self),
             ticket,
             at,
+            is_alone: state.in_flight == 1,
         }
     }
 
@@ -314,7 +330,9 @@ impl Admission {
 impl Drop for Admitted {
     fn drop(&mut self) {
         let now = self.of.env.clock.monotonic();
+        trace::note_admitted(now.saturating_duration_since(self.at));
         let mut state = self.of.lock();
+        state.in_flight -= 1;
         state.gate.leave(self.ticket, now);
         self.of.wake(state, now);
     }

@@ -21,6 +21,7 @@ pub mod replay;
 pub mod replica;
 pub mod ring_wide;
 pub mod service;
+pub mod trace;
 pub mod transactions;
 pub mod watches;
 pub mod watching;

@@ -24,6 +24,7 @@ mod presence;
 mod quorum;
 mod read;
 mod ring_change;
+mod route;
 mod staleness;
 mod time_point;
 pub mod times;
@@ -65,6 +66,7 @@ pub use read::{OtherHomes, ReadAction, ReadOp, ReadPlan, ReadReply, StandIns, Wa
 pub use ring_change::{
     RingProgress, RingProgresses, is_blocked, may_abort, may_advance, may_roll_back,
 };
+pub use route::{Combination, RequestKind, Route, RouteFacts};
 pub use staleness::{Samples, WriteSample};
 pub use time_point::TimePoint;
 pub use waiting::{WaitPlace, WaitingLines};

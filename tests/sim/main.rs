@@ -47,6 +47,7 @@ mod seeds;
 mod stalls;
 mod stand_ins;
 mod standing;
+mod traces;
 mod transfers;
 mod updates;
 mod world;

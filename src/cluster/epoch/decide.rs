@@ -1,5 +1,6 @@
 //! Decides something once, by consensus of some nodes: the next epoch of the ring.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,9 +9,13 @@ use tokio::time::{Instant, sleep};
 
 use super::keeper::RingKeeper;
 use quorate_command::{Change, Copied, Limit, Reply};
-use quorate_core::model::{Backoff, Database, Flushes, Kind, NodeTag, Record, RecordRef, Version};
+use quorate_core::model::{
+    Backoff, Database, Flushes, Kind, Millis, NodeTag, Record, RecordRef, Version,
+};
 use quorate_core::wire::{Operation, WireProposal, to_wire};
-use quorate_net::{CallError, Lane, Response};
+use quorate_env::Now;
+use quorate_net::Lane;
+use quorate_node::consensus::driver::{Proposal, drive_alone};
 use quorate_node::consensus::proposer::answer::{HomeReply, failed, home_reply};
 use quorate_node::consensus::proposer::reply_queue::{ReplyQueue, Waiting};
 use quorate_node::context::NodeContext;
@@ -57,8 +62,6 @@ impl Proposing {
         failures: u32,
     ) -> Option<Bytes> {
         let clock = &self.node.env.clock;
-        let deadline = clock.monotonic() + DECIDE_MAX;
-        let round = round_max(failures);
         let plan = UpdatePlan {
             homes: voters.len(),
             need,
@@ -68,54 +71,19 @@ impl Proposing {
             ring: epoch,
             is_ordered: false,
         };
-        let mut op = UpdateOp::new(plan, vec![self.updates(value)]);
-        let mut action = UpdateAction::Retry {
-            past: Version::default(),
-            pause: Duration::ZERO,
+        let proposal = EpochProposal {
+            of: self,
+            epoch,
+            voters,
+            op: UpdateOp::new(plan, vec![self.updates(value)]),
+            replies: ReplyQueue::default(),
+            own_vote: None,
+            round: round_max(failures),
+            round_end: clock.monotonic(),
+            deadline: clock.monotonic() + DECIDE_MAX,
         };
-        let replies = ReplyQueue::default();
-        loop {
-            let now = || self.node.clock.read(clock.wall()).millis();
-            action = match action {
-                UpdateAction::Finished => break,
-                UpdateAction::Retry { .. } if clock.monotonic() >= deadline => op.on_deadline(),
-                UpdateAction::Retry { past, pause } => {
-                    sleep(pause.mul_f64(1.0 + self.node.env.rng.fraction())).await;
-                    self.node.clock.hlc.observe(past.hlc, clock.wall()).ok()?;
-                    let ballot = self.ballot();
-                    // No other voter would promise it, and this node's promise would keep out all later ballots.
-                    if !self.node.clock.may_keep(ballot, clock.monotonic()) {
-                        return None;
-                    }
-                    op.begin(ballot, now())
-                }
-                UpdateAction::Evaluate => {
-                    let evaluation = op.evaluation(now(), Flushes::default())?;
-                    op.on_evaluated(evaluation.run(&Limit::at_once()))?
-                }
-                UpdateAction::Promise => {
-                    let request = VoteRequest {
-                        epoch,
-                        ballot: op.ballot(),
-                        proposal: None,
-                    };
-                    self.request_votes(request, voters, &replies, round).await;
-                    self.wait(&mut op, &replies, round).await
-                }
-                UpdateAction::Accept => {
-                    let proposed = op.proposal()?;
-                    let proposal = Some((proposed.record.clone(), proposed.lineage.encode()));
-                    let request = VoteRequest {
-                        epoch,
-                        ballot: op.ballot(),
-                        proposal,
-                    };
-                    self.request_votes(request, voters, &replies, round).await;
-                    self.wait(&mut op, &replies, round).await
-                }
-            };
-        }
-        match op.outcomes().pop()?.1 {
+        let ended = drive_alone(proposal, &**clock).await?;
+        match ended.op.outcomes().pop()?.1 {
             Updated::Applied(applied) => match applied.into_iter().next_back()? {
                 Reply::Seen(Some((value, ..)), _) => Some(value),
                 _ => None,
@@ -155,86 +123,162 @@ impl Proposing {
             node: self.node.clock.writer(self.node.writer).of_updates(),
         }
     }
+}
 
-    async fn request_votes(
-        &self,
-        request: VoteRequest,
-        voters: &[NodeTag],
-        replies: &ReplyQueue,
-        round: Duration,
-    ) {
-        let (ballot, wall) = (request.ballot, self.node.env.clock.wall());
-        let deadline = self.node.env.clock.monotonic() + round;
-        for (home, &to) in voters
+/// The proposal of a value for one epoch.
+struct EpochProposal<'a> {
+    of: &'a Proposing,
+    epoch: u64,
+    voters: &'a [NodeTag],
+    op: UpdateOp,
+    replies: ReplyQueue,
+    /// The request of the present round, until this node has voted on it.
+    own_vote: Option<VoteRequest>,
+    /// How long a round waits for votes.
+    round: Duration,
+    round_end: Instant,
+    /// No further ballot is tried after this time.
+    deadline: Instant,
+}
+
+impl EpochProposal<'_> {
+    fn now(&self) -> Millis {
+        self.of.node.ring_time()
+    }
+
+    /// Sends a request to the other voters. This node votes in [`Self::receive`], because that waits for the disk.
+    fn request_votes(&mut self, proposal: Option<(Record, Vec<u8>)>) {
+        let node = &self.of.node;
+        let request = VoteRequest {
+            epoch: self.epoch,
+            ballot: self.op.ballot(),
+            proposal,
+        };
+        let deadline = node.env.clock.monotonic() + self.round;
+        let mut operations = node.frame(node.env.clock.wall());
+        operations.push(&request.operation());
+        let others = self
+            .voters
             .iter()
             .enumerate()
-            .filter(|(_, to)| **to != self.node.self_tag)
-        {
-            let mut operations = self.node.frame(wall);
-            operations.push(&request.operation());
+            .filter(|(_, to)| **to != node.self_tag);
+        for (home, &to) in others {
             let waiting = Waiting {
                 hook: None,
                 home,
-                ballot,
-                queue: replies.clone(),
+                ballot: request.ballot,
+                queue: self.replies.clone(),
             };
             let unsent = waiting.clone();
-            let on_response = move |response: Result<Response<'_>, CallError>| match response {
-                Ok(mut response) => waiting.read(&mut response),
-                Err(_) => {
-                    waiting.fail();
-                    Ok(())
-                }
-            };
-            let sink = Box::new(on_response);
-            if self
-                .node
-                .transport
-                .call(to, Lane::Bulk, &operations, deadline, sink)
-                .is_err()
-            {
+            let sent = node
+                .call(to, Lane::Bulk, deadline)
+                .send_to(&operations, move |response| {
+                    let Ok(mut response) = response else {
+                        waiting.fail();
+                        return Ok(());
+                    };
+                    waiting.read(&mut response)
+                });
+            if sent.is_err() {
                 unsent.fail();
             }
         }
-        let Some(own) = voters.iter().position(|&to| to == self.node.self_tag) else {
+        self.own_vote = Some(request);
+    }
+
+    async fn vote(&self, request: VoteRequest) {
+        let node = &self.of.node;
+        let Some(own) = self.voters.iter().position(|&to| to == node.self_tag) else {
             return;
         };
-        // The vote waits for the disk.
-        let keeper = Arc::clone(&self.keeper);
+        let ballot = request.ballot;
+        let keeper = Arc::clone(&self.of.keeper);
         let vote = move || {
             keeper.vote(&request.operation(), |answer| {
                 home_reply(own, ballot, answer, |record| record.to_record())
             })
         };
-        let voted = self.node.env.tasks.offload(vote).await;
-        replies.push(voted.unwrap_or_else(|_ended| failed(own, ballot, None)));
+        let voted = node.env.tasks.offload(vote).await;
+        self.replies
+            .push(voted.unwrap_or_else(|_ended| failed(own, ballot, None)));
+    }
+}
+
+impl Proposal for EpochProposal<'_> {
+    fn ballot(&self) -> Version {
+        self.op.ballot()
     }
 
-    async fn wait(&self, op: &mut UpdateOp, replies: &ReplyQueue, round: Duration) -> UpdateAction {
-        let end: Instant = self.node.env.clock.monotonic() + round;
-        loop {
-            let next = match replies.next(end).await {
-                Some(HomeReply::Promised {
-                    home,
-                    ballot,
-                    promise,
-                }) => op.on_promise(home, ballot, promise),
-                Some(HomeReply::Accepted { home, ballot, .. }) => op.on_accepted(home, ballot),
-                Some(HomeReply::Preempted { home, ballot, by }) => {
-                    op.on_preempted(home, ballot, by)
-                }
-                Some(HomeReply::Failed {
-                    home,
-                    ballot,
-                    refusal,
-                }) => op.on_failed(home, ballot, refusal),
-                Some(HomeReply::PromisedLarge { .. } | HomeReply::Fetched { .. }) => None,
-                None => op.on_slow().or_else(|| Some(op.on_deadline())),
-            };
-            if let Some(next) = next {
-                return next;
-            }
+    fn wakes_at(&self) -> Instant {
+        self.round_end
+    }
+
+    async fn begin_round(&mut self, past: Version, pause: Duration) -> UpdateAction {
+        let node = &self.of.node;
+        let clock = &node.env.clock;
+        if clock.monotonic() >= self.deadline {
+            return self.op.on_deadline();
         }
+        sleep(pause.mul_f64(1.0 + node.env.rng.fraction())).await;
+        if node.clock.hlc.observe(past.hlc, clock.wall()).is_err() {
+            return self.op.on_deadline();
+        }
+        let ballot = self.of.ballot();
+        // No other voter would promise it, and this node's promise would keep out all later ballots.
+        if !node.clock.may_keep(ballot, clock.monotonic()) {
+            return self.op.on_deadline();
+        }
+        self.op.begin(ballot, self.now())
+    }
+
+    async fn evaluate(&mut self) -> Option<UpdateAction> {
+        let evaluation = self.op.evaluation(self.now(), Flushes::default());
+        let action = evaluation.and_then(|of| self.op.on_evaluated(of.run(&Limit::at_once())));
+        Some(action.unwrap_or_else(|| self.op.on_deadline()))
+    }
+
+    fn send_prepare(&mut self) -> Option<HomeReply> {
+        self.request_votes(None);
+        None
+    }
+
+    fn send_accept(&mut self) -> Option<HomeReply> {
+        let proposed = self.op.proposal()?;
+        self.request_votes(Some((proposed.record.clone(), proposed.lineage.encode())));
+        None
+    }
+
+    async fn receive(&mut self, arrived: &mut VecDeque<HomeReply>, _until: Instant) {
+        if let Some(request) = self.own_vote.take() {
+            self.vote(request).await;
+            self.round_end = self.of.node.env.clock.monotonic() + self.round;
+        }
+        arrived.extend(self.replies.next(self.round_end).await);
+    }
+
+    fn resume(&mut self, _now: Now) {}
+
+    fn on_reply(&mut self, reply: HomeReply) -> Option<UpdateAction> {
+        let op = &mut self.op;
+        match reply {
+            HomeReply::Promised {
+                home,
+                ballot,
+                promise,
+            } => op.on_promise(home, ballot, promise),
+            HomeReply::Accepted { home, ballot } => op.on_accepted(home, ballot),
+            HomeReply::Preempted { home, ballot, by } => op.on_preempted(home, ballot, by),
+            HomeReply::Failed {
+                home,
+                ballot,
+                refusal,
+            } => op.on_failed(home, ballot, refusal),
+            HomeReply::PromisedLarge { .. } | HomeReply::Fetched { .. } => None,
+        }
+    }
+
+    fn on_wake(&mut self, _wakes_at: Instant) -> Option<UpdateAction> {
+        self.op.on_slow().or_else(|| Some(self.op.on_deadline()))
     }
 }
 
@@ -258,7 +302,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use quorate_core::model::{Hlc, HlcTime, KeyHasher, Millis, NodeId, lock};
+    use quorate_core::model::{Hlc, HlcTime, KeyHasher, NodeId, lock};
     use quorate_core::ring::{
         MemberState, Partitions, RingMember, RingParams, RingRecord, Role, View,
     };

@@ -76,12 +76,7 @@ impl Proposing {
                 ..operations.context().clone()
             });
             operations.push(&Operation::Permit(record.epoch, disk));
-            collector.call(
-                &node.transport,
-                voter,
-                &operations,
-                now.monotonic + PERMIT_AT_HOLDER,
-            );
+            collector.call(node, voter, &operations, now.monotonic + PERMIT_AT_HOLDER);
         }
         drop(collector);
         while lacking > 0
@@ -137,7 +132,7 @@ pub(crate) async fn request_census(
     let mut operations = node.frame(now.wall);
     operations.push(&Operation::Census);
     for &peer in peers {
-        collector.call(&node.transport, peer, &operations, now.monotonic + wait_max);
+        collector.call(node, peer, &operations, now.monotonic + wait_max);
     }
     drop(collector);
     let mut all = BTreeMap::new();

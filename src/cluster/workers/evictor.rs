@@ -34,7 +34,7 @@ use quorate_core::model::{Backoff, Epoch, NodeTag, PartitionId, Version};
 use quorate_core::wire::{Answer, Operation, WireEviction, to_wire};
 use quorate_env::Clock;
 use quorate_net::{CallError, Lane, Operations, Response, Transport};
-use quorate_node::calls::collector::call;
+use quorate_node::calls::call;
 use quorate_node::context::NodeContext;
 use quorate_node::pubsub::{Channels, KeyEvent};
 use quorate_node::replica::{Evicted, Replica};

@@ -137,11 +137,9 @@ impl Notifier {
                 .borrow()
                 .allows_stand_ins(Database::split(&found.key).1),
         });
-        let requests: Vec<_> = requests.collect();
-        let mut outcomes = self
-            .coordinator
-            .stream(requests.into_iter(), usize::MAX)
-            .without_events();
+        let mut requests = Vec::from_iter(requests).into_iter();
+        let mut outcomes = self.coordinator.stream(&mut requests, usize::MAX);
+        outcomes.omit_events();
         for found in keys {
             if let Some(Outcome::Summary(live)) = outcomes.next().await
                 && live.is_none_or(|live| live.stamp.value.hlc.millis() >= found.at)

@@ -108,6 +108,7 @@ use quorate_node::gateway::Gateway;
 use quorate_node::policy::RingPolicy;
 use quorate_node::pubsub::Channels;
 use quorate_node::ring_wide::RingSurvey;
+use quorate_node::trace;
 use quorate_store::{EvictionReport, HitEstimate};
 
 /// Settings of the RESP server.
@@ -672,7 +673,10 @@ impl Shared {
                 Box::pin(connection.restore(&session, tracking, rest)).await;
             }
             let messages = shared.channels.open_stream();
-            let moves = messages.id.scope(Box::pin(connection.run())).await;
+            let moves = messages
+                .id
+                .scope(trace::scope(Box::pin(connection.run())))
+                .await;
             let stream = connection.into_stream();
             if let Some(moved) = moves {
                 return shared.moving.add(stream, &moved);

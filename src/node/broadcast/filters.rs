@@ -66,7 +66,7 @@ impl Broadcast<'_> {
         let mut operations = self.operations();
         operations.push(&Operation::Interest);
         let channels = Arc::clone(self.channels);
-        let sink = Box::new(move |response: Result<Response<'_>, CallError>| {
+        let sink = move |response: Result<Response<'_>, CallError>| {
             let answer = response.ok().map(|mut response| response.answers.read());
             let filter = match answer.transpose()? {
                 Some(Answer::Interest(filter)) => ChannelFilter::from_bytes(filter),
@@ -74,11 +74,10 @@ impl Broadcast<'_> {
             };
             channels.peer_interests().on_reply(ticket, filter);
             Ok(())
-        });
+        };
         let deadline = self.node.env.clock.monotonic() + self.node.timeout;
-        let transport = &self.node.transport;
-        let sent = transport.call(ticket.peer, Lane::Foreground, &operations, deadline, sink);
-        if sent.is_err() {
+        let call = self.node.call(ticket.peer, Lane::Foreground, deadline);
+        if call.send_to(&operations, sink).is_err() {
             self.channels.peer_interests().on_reply(ticket, None);
         }
     }

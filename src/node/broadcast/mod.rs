@@ -217,7 +217,7 @@ impl Broadcast<'_> {
         let (collector, replies) = Collector::new(frames, |_: &mut Response<'_>| Ok(()));
         for (to, letters) in wanted {
             for some in letters.chunks(MESSAGES_A_FRAME) {
-                collector.call(&self.node.transport, to, &self.frame(some), deadline);
+                collector.call(self.node, to, &self.frame(some), deadline);
             }
         }
         replies

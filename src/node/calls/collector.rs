@@ -1,47 +1,15 @@
-//! Requests to one peer or to several at once, and their responses.
+//! Requests to several peers at once, and their responses.
 
 use std::sync::Arc;
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
 use quorate_core::model::NodeTag;
 use quorate_core::ring::View;
 use quorate_core::wire::FrameError;
-use quorate_net::{CallError, Lane, Operations, Response, Transport};
-
-/// Sends operations to a peer. The future resolves to the response as decoded by `read`, at `deadline` at
-/// the latest. The request is sent even if the future is never polled.
-///
-/// # Errors
-/// When the operations cannot be sent now. Later errors are returned by the future. A malformed response
-/// closes the connection.
-pub fn call<T, F>(
-    transport: &Arc<dyn Transport>,
-    to: NodeTag,
-    lane: Lane,
-    operations: &Operations,
-    deadline: Instant,
-    read: F,
-) -> Result<impl Future<Output = Result<T, CallError>> + Send + use<T, F>, CallError>
-where
-    T: Send + 'static,
-    F: FnOnce(&mut Response<'_>) -> Result<T, FrameError> + Send + 'static,
-{
-    let (reply, replied) = oneshot::channel();
-    let on_response = move |response: Result<Response<'_>, CallError>| {
-        let read = match response {
-            Ok(mut response) => Ok(read(&mut response)?),
-            Err(error) => Err(error),
-        };
-        // An error means that the caller no longer waits.
-        drop(reply.send(read));
-        Ok(())
-    };
-    transport.call(to, lane, operations, deadline, Box::new(on_response))?;
-    Ok(async move { replied.await.unwrap_or(Err(CallError::ConnectionLost)) })
-}
+use quorate_net::{CallError, Lane, Operations, Response};
 
 /// Collects the responses of several peers as they arrive.
 pub struct Collector<T> {
@@ -72,7 +40,7 @@ impl<T: Send + 'static> Collector<T> {
     /// Sends operations to a peer. If it cannot be reached, there is no reply from it.
     pub fn call(
         &self,
-        transport: &Arc<dyn Transport>,
+        node: &NodeContext,
         to: NodeTag,
         operations: &Operations,
         deadline: Instant,
@@ -86,8 +54,9 @@ impl<T: Send + 'static> Collector<T> {
             }
             Ok(())
         };
-        let lane = Lane::Foreground;
-        let _sent = transport.call(to, lane, operations, deadline, Box::new(on_response));
+        let _sent = node
+            .call(to, Lane::Foreground, deadline)
+            .send_to(operations, on_response);
     }
 }
 
@@ -104,7 +73,7 @@ impl NodeContext {
         let (collector, replies) = Collector::new(view.members().len(), read);
         let others = view.members().iter();
         for member in others.filter(|member| member.reachable && member.tag != self.self_tag) {
-            collector.call(&self.transport, member.tag, operations, deadline);
+            collector.call(self, member.tag, operations, deadline);
         }
         replies
     }

@@ -40,13 +40,8 @@ impl NodeContext {
             clock.note_of(is_in_epoch, response.clock, machine.wall());
             on_answer(Some(response.answers.read()?))
         };
-        self.transport.call(
-            to,
-            Lane::Foreground,
-            &operations,
-            now.monotonic + SESSION_AT_HOLDER,
-            Box::new(sink),
-        )
+        self.call(to, Lane::Foreground, now.monotonic + SESSION_AT_HOLDER)
+            .send_to(&operations, sink)
     }
 
     /// Asks a home to say when recalls have closed. If it does not, they close by themselves.

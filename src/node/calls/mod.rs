@@ -1,22 +1,26 @@
-//! A node's call to one peer, with a typed reply.
+//! Calls to other nodes. Each is a [`PeerCall`], which tells the rest of the node what its response shows about the peer.
 
 pub(crate) mod canvass;
 pub mod collector;
 mod leases;
 mod marks;
+pub(crate) mod outbox;
 mod queueing;
 mod silence;
 mod standing_marks;
 
 use std::sync::Arc;
 
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use self::collector::call;
+use crate::admission::MeasuredCall;
 use crate::context::NodeContext;
 use quorate_core::model::NodeTag;
 use quorate_core::wire::{Answer, FrameError, Operation};
-use quorate_net::{CallError, FrameContext, Lane, Operations, Response};
+use quorate_env::Clock;
+use quorate_net::{CallError, FrameContext, Lane, Operations, Response, Transport};
+use quorate_protocol::Contacts;
 
 /// A call that is being prepared. Once it is made, the request is sent even if nobody awaits the reply.
 #[derive(Debug, Clone, Copy)]
@@ -30,6 +34,8 @@ pub struct PeerCall<'a> {
     is_timed: bool,
     is_measured: bool,
     is_held: bool,
+    /// The node again, if the call is for requests on keys.
+    on_keys: Option<&'a Arc<NodeContext>>,
 }
 
 impl NodeContext {
@@ -44,6 +50,20 @@ impl NodeContext {
             is_timed: false,
             is_measured: false,
             is_held: false,
+            on_keys: None,
+        }
+    }
+
+    /// Prepares a call for requests on keys. The clock and the lease marks of its response are noted before its answers are read.
+    pub(crate) fn call_on_keys(
+        self: &Arc<Self>,
+        to: NodeTag,
+        lane: Lane,
+        deadline: Instant,
+    ) -> PeerCall<'_> {
+        PeerCall {
+            on_keys: Some(self),
+            ..self.call(to, lane, deadline)
         }
     }
 }
@@ -61,7 +81,7 @@ impl PeerCall<'_> {
         self
     }
 
-    /// A client waits for it, and it takes long only if the peer is busy. The admission learns its time.
+    /// Tells the admission the time of a call on keys. Use it if a client waits, and the call takes long only if the peer is busy.
     pub(crate) const fn measured(mut self, is_measured: bool) -> Self {
         self.is_measured = is_measured;
         self
@@ -106,7 +126,7 @@ impl PeerCall<'_> {
         self.send(&operations, read)
     }
 
-    /// Sends a frame. For the errors, see [`call`].
+    /// Sends a frame. The future resolves to the response as `read` decodes it. For the errors, see [`Self::send_to`].
     pub fn send<T, F>(
         self,
         operations: &Operations,
@@ -116,45 +136,132 @@ impl PeerCall<'_> {
         T: Send + 'static,
         F: FnOnce(&mut Response<'_>) -> Result<T, FrameError> + Send + 'static,
     {
-        let Self { node, to, .. } = self;
-        let timing = self.is_timed.then(|| {
-            let sent = node.env.clock.monotonic();
-            node.contacts.on_sent(to, sent);
-            (
-                Arc::clone(&node.contacts),
-                Arc::clone(&node.env.clock),
-                sent,
-            )
-        });
-        let measuring = self.is_measured.then(|| {
-            let sent = node.env.clock.monotonic();
-            let call = node
-                .admission
-                .on_sent(to, self.lane, operations.bytes(), sent)?;
-            Some((
-                Arc::clone(&node.admission),
-                Arc::clone(&node.env.clock),
-                call,
-            ))
-        });
-        let read = move |response: &mut Response<'_>| {
-            if let Some((admission, clock, call)) = measuring.flatten() {
-                admission.on_answer(call, response.frame.len(), clock.monotonic());
-            }
+        let (sink, replied) = awaited(read);
+        self.send_to(operations, sink)?;
+        Ok(replied)
+    }
 
-            if let Some((contacts, clock, sent)) = timing {
-                let now = clock.monotonic();
-                contacts.on_answer(to, now - sent, now);
+    /// Sends a frame. `sink` gets the response, or the error that ends the call, on the task that reads from the peer.
+    ///
+    /// # Errors
+    /// When the frame cannot be sent now. Then `sink` is not called. If `sink` fails, the connection is closed.
+    pub fn send_to(
+        self,
+        operations: &Operations,
+        sink: impl FnOnce(Result<Response<'_>, CallError>) -> Result<(), FrameError> + Send + 'static,
+    ) -> Result<(), CallError> {
+        let observer = self.observer(operations.bytes());
+        let observed = move |reply: Result<Response<'_>, CallError>| {
+            if let Some(observer) = observer {
+                observer.on_end(&reply);
             }
-            read(response)
+            sink(reply)
         };
-        call(
-            &node.transport,
-            to,
+        self.node.transport.call(
+            self.to,
             self.lane,
             operations,
             self.deadline,
-            read,
+            Box::new(observed),
         )
     }
+
+    /// Notes that a frame of so many bytes is sent. `None`: nothing is to be learned from its response.
+    fn observer(self, bytes: usize) -> Option<CallObserver> {
+        let Self { node, to, lane, .. } = self;
+        if !self.is_timed && self.on_keys.is_none() {
+            return None;
+        }
+        let sent = node.env.clock.monotonic();
+        if self.is_timed {
+            node.contacts.on_sent(to, sent);
+        }
+        let is_measured = self.is_measured && self.on_keys.is_some();
+        Some(CallObserver {
+            to,
+            sent,
+            clock: Arc::clone(&node.env.clock),
+            timed: self.is_timed.then(|| Arc::clone(&node.contacts)),
+            measured: is_measured
+                .then(|| node.admission.on_sent(to, lane, bytes, sent))
+                .flatten(),
+            on_keys: self.on_keys.cloned(),
+        })
+    }
+}
+
+/// Tells the rest of a node what the end of a call shows about its peer.
+struct CallObserver {
+    to: NodeTag,
+    sent: Instant,
+    clock: Arc<dyn Clock>,
+    timed: Option<Arc<Contacts<Instant>>>,
+    measured: Option<MeasuredCall>,
+    on_keys: Option<Arc<NodeContext>>,
+}
+
+impl CallObserver {
+    fn on_end(self, reply: &Result<Response<'_>, CallError>) {
+        let now = self.clock.now();
+        if let Some((node, call)) = self.on_keys.as_ref().zip(self.measured) {
+            node.on_call_end(call, reply, now.monotonic);
+        }
+        let Ok(response) = reply else { return };
+        if let Some(contacts) = self.timed {
+            let took = now.monotonic.saturating_duration_since(self.sent);
+            contacts.on_answer(self.to, took, now.monotonic);
+        }
+        if let Some(node) = self.on_keys {
+            node.note_lease_marks(response);
+            node.clock.note_peer(self.to, response.clock, now.monotonic);
+            node.clock.note(response.clock, now.wall);
+        }
+    }
+}
+
+/// Sends a frame for a caller that has no [`NodeContext`], as [`PeerCall::send`] does.
+///
+/// # Errors
+/// When the frame cannot be sent now.
+pub fn call<T, F>(
+    transport: &Arc<dyn Transport>,
+    to: NodeTag,
+    lane: Lane,
+    operations: &Operations,
+    deadline: Instant,
+    read: F,
+) -> Result<impl Future<Output = Result<T, CallError>> + Send + use<T, F>, CallError>
+where
+    T: Send + 'static,
+    F: FnOnce(&mut Response<'_>) -> Result<T, FrameError> + Send + 'static,
+{
+    let (sink, replied) = awaited(read);
+    transport.call(to, lane, operations, deadline, Box::new(sink))?;
+    Ok(replied)
+}
+
+/// A sink that decodes a response with `read`, and the future of the result.
+fn awaited<T, F>(
+    read: F,
+) -> (
+    impl FnOnce(Result<Response<'_>, CallError>) -> Result<(), FrameError> + Send + 'static,
+    impl Future<Output = Result<T, CallError>> + Send + use<T, F>,
+)
+where
+    T: Send + 'static,
+    F: FnOnce(&mut Response<'_>) -> Result<T, FrameError> + Send + 'static,
+{
+    let (reply, replied) = oneshot::channel();
+    let on_response = move |response: Result<Response<'_>, CallError>| {
+        let read = match response {
+            Ok(mut response) => Ok(read(&mut response)?),
+            Err(error) => Err(error),
+        };
+        // An error means that the caller no longer waits.
+        drop(reply.send(read));
+        Ok(())
+    };
+    (on_response, async move {
+        replied.await.unwrap_or(Err(CallError::ConnectionLost))
+    })
 }

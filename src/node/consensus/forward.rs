@@ -13,7 +13,7 @@ use super::attempt::{Attempt, CallOutcome, Replied, read_updated};
 use quorate_command::Change;
 use quorate_core::model::NodeTag;
 use quorate_core::wire::{FrameReader, Operation, WireUpdates, encode};
-use quorate_net::{CallError, LARGE_BYTES, Lane, Operations, Response, time_budget};
+use quorate_net::{CallError, LARGE_BYTES, Lane, Operations, time_budget};
 use quorate_protocol::times::{SILENCE_MIN, late_after, probe_patience, transfer_patience};
 use quorate_protocol::{Updated, Updates};
 
@@ -52,19 +52,13 @@ impl Updater {
             operations.bytes().max(reply_bytes),
         );
         let is_on_large = attempt.value_bytes >= LARGE_BYTES;
-        let this = Arc::clone(node);
-        let read = move |response: &mut Response<'_>| {
-            this.clock.note(response.clock, this.env.clock.wall());
-            this.note_lease_marks(response);
-            read_updated(response)
-        };
         let sent = node.env.clock.monotonic();
         let deadline = attempt.started + attempt.time(node.timeout);
         let is_quick = !is_on_large && !attempt.has_script();
         let called = node
-            .call(home, lane, deadline)
+            .call_on_keys(home, lane, deadline)
             .measured(is_quick)
-            .send(&operations, read);
+            .send(&operations, read_updated);
         let Ok(replied) = called else {
             return CallOutcome::Unreached;
         };

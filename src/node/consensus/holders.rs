@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Updater;
 use super::steps::Unlocked;
+use crate::trace::{self, Wait};
 use quorate_command::{Change, Reply, Step, StepReply, Write, committed_writes};
 use quorate_core::model::{KeyLock, Kind, Millis, TransactionId, lock};
 
@@ -122,6 +123,7 @@ impl Updater {
             }
         };
         let is_woken = timeout(pause, unlocked).await.is_ok();
+        trace::note_wait(Wait::Lock, node.env.clock.monotonic() - now);
         let patience = if is_woken {
             INSPECT_AFTER
         } else {

@@ -45,12 +45,7 @@ impl Updater {
             if home == node.self_tag {
                 answers.push(replica.seals.lost_until(partition) > lock.begun);
             } else {
-                collector.call(
-                    &node.transport,
-                    home,
-                    &operations,
-                    now.monotonic + node.timeout,
-                );
+                collector.call(node, home, &operations, now.monotonic + node.timeout);
             }
         }
         drop(collector);

@@ -10,12 +10,13 @@
 
 mod attempt;
 mod budget;
-
 mod catch_up;
+pub mod driver;
 mod forward;
 mod holders;
 mod kept_replies;
 mod lost_decisions;
+mod pending;
 pub mod proposer;
 mod references;
 mod reply_store;
@@ -29,21 +30,23 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use thiserror::Error;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::attempt::{Attempt, CallOutcome, Judged, Results, applied, lost};
 pub(crate) use self::holders::{INQUIRE_AFTER, LockWait, Waited};
 pub use self::kept_replies::KeptReplies;
+pub(crate) use self::pending::{PendingUpdate, ReplyTo, reply_channel};
 use self::proposer::batch::{KEYS_TOGETHER_MAX, Tried};
 pub use self::proposer::large::UPDATED_BYTES_MAX;
-use self::proposer::routes::Route;
+use self::proposer::routes::ProposerChoice;
 pub use self::proposer::{Proposer, ProposerStats};
 pub(crate) use self::steps::Unlocked;
 use super::peers::ring_wait::wait_for_ring;
 use crate::clock::writer_after;
 use crate::context::NodeContext;
 use crate::handoff::Owed;
+use crate::trace::Wait;
 use quorate_command::{Change, Reply, StepReply};
 use quorate_core::model::{Backoff, HlcTime, KeyLock, LARGE_COLLECTION_BYTES, NodeTag, lock};
 use quorate_core::wire::Refusal;
@@ -125,11 +128,6 @@ struct Pending {
     reply_to: ReplyTo,
 }
 
-type ReplyTo = oneshot::Sender<Result<Reply, UpdateError>>;
-
-/// The reply to an update, once it has come.
-pub(crate) type PendingUpdate = oneshot::Receiver<Result<Reply, UpdateError>>;
-
 impl Updater {
     pub(crate) fn new(node: Arc<NodeContext>, owed: watch::Receiver<Arc<Owed>>) -> Self {
         node.follow_view();
@@ -164,7 +162,7 @@ impl Updater {
         key: &Bytes,
         change: Change,
     ) -> Result<PendingUpdate, UpdateError> {
-        let (reply_to, reply_rx) = oneshot::channel();
+        let (reply_to, reply_rx) = reply_channel();
         let pending = Pending { change, reply_to };
         let mut keys = self.keys();
         if let Some(queue) = keys.get_mut(key) {
@@ -191,7 +189,7 @@ impl Updater {
                 .0
                 .proposer
                 .route(key, self.0.node.env.clock.monotonic())
-                == Route::FirstHome
+                == ProposerChoice::FirstHome
     }
 
     /// Checks that the writes of a key have an order.
@@ -204,7 +202,7 @@ impl Updater {
     fn start(&self, key: Bytes) {
         let (this, tasks) = (self.clone(), &self.0.node.env.tasks);
         let now = self.0.node.env.clock.monotonic();
-        if self.0.proposer.route(&key, now) != Route::Together
+        if self.0.proposer.route(&key, now) != ProposerChoice::Together
             || self.0.proposer.is_active(&key)
             || !self.sloppy_holders(&key).is_empty()
         {
@@ -326,7 +324,7 @@ impl Updater {
         let mut waited = LockWait::default();
         loop {
             let is_unlocked = match lock {
-                Some(lock) => Box::pin(self.wait_for_unlock(&key, lock, &mut waited)).await,
+                Some(lock) => Box::pin(self.hold_queue(&key, lock, &mut waited)).await,
                 None => {
                     waited = LockWait::default();
                     true
@@ -346,9 +344,22 @@ impl Updater {
                 Box::pin(self.catch_up(&key, holders)).await;
             }
             let mut attempt = self.attempt(&key, changes);
-            attempt.is_own_first = self.0.proposer.route(&key, attempt.started) == Route::Together;
+            attempt.is_own_first =
+                self.0.proposer.route(&key, attempt.started) == ProposerChoice::Together;
             lock = self.carry_out_and_deliver(&key, attempt, reply_to).await;
         }
+    }
+
+    /// Lets the queued updates of a locked key wait for a moment. Returns `false` if they have waited too long.
+    async fn hold_queue(&self, key: &Bytes, lock: KeyLock, waited: &mut LockWait) -> bool {
+        let clock = &self.0.node.env.clock;
+        let begun = clock.monotonic();
+        let is_in_time = self.wait_for_unlock(key, lock, waited).await;
+        let time = clock.monotonic() - begun;
+        for pending in self.keys().get_mut(key).into_iter().flatten() {
+            pending.reply_to.waits.add(Wait::Lock, time);
+        }
+        is_in_time
     }
 
     async fn carry_out_and_deliver(
@@ -390,15 +401,18 @@ impl Updater {
             } else if closed.is_some() {
                 held_back.push((reply_to, result));
             } else {
-                // The client may have disconnected.
-                let _gone = reply_to.send(result);
+                reply_to.send(result);
             }
         }
         if let Some(closed) = closed {
+            let clock = Arc::clone(&self.0.node.env.clock);
             self.0.node.env.tasks.spawn(async move {
+                let begun = clock.monotonic();
                 closed.await;
-                for (reply_to, result) in held_back {
-                    let _gone = reply_to.send(result);
+                let waited = clock.monotonic() - begun;
+                for (mut reply_to, result) in held_back {
+                    reply_to.waits.add(Wait::Recall, waited);
+                    reply_to.send(result);
                 }
             });
         }

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::attempt::Attempt;
 use super::proposer::batch::{KEYS_TOGETHER_MAX, Tried};
-use super::proposer::routes::Route;
+use super::proposer::routes::ProposerChoice;
 use super::{UpdateError, Updater};
 use quorate_command::{Change, Reply, Sighting, Step, StepReply, Write};
 use quorate_core::model::{Backoff, NodeTag, TransactionId};
@@ -91,7 +91,7 @@ impl Updater {
         let (mut batch, mut places, mut aside) = (Vec::new(), Vec::new(), Vec::new());
         for (place, (key, step)) in steps.iter().enumerate() {
             let attempt = self.step_attempt(key, step.clone());
-            if attempt.is_alone() || self.0.proposer.route(key, now) == Route::FirstHome {
+            if attempt.is_alone() || self.0.proposer.route(key, now) == ProposerChoice::FirstHome {
                 aside.push((place, self.step_aside(key.clone(), step.clone(), until)));
             } else {
                 batch.push((key.clone(), attempt.updates));

@@ -1,9 +1,7 @@
 //! Notes the keyspace events of requests on single keys. Nothing here runs while no client wants them.
 
-use bytes::Bytes;
-
 use crate::consensus::UpdateError;
-use crate::coordinator::batch::item::beyond_majority;
+use crate::coordinator::batch::beyond_majority;
 use crate::coordinator::{Action, Coordinator, Outcome, Request, RequestError};
 use quorate_command::{Change, KeyEvent, Reply, SetIf, StringUpdate, Update};
 use quorate_core::model::Millis;
@@ -11,7 +9,7 @@ use quorate_core::wire::Refusal;
 
 impl Coordinator {
     /// Whether a client of any node wants the events of commands.
-    #[must_use]
+    #[inline]
     pub(crate) fn is_notifying(&self) -> bool {
         self.0.channels.key_events().follows_commands()
     }
@@ -29,9 +27,8 @@ impl Coordinator {
     }
 
     /// Makes the homes report the events of a request, if they can. Returns what [`Self::note_events`] needs.
-    pub(in crate::coordinator) fn ask_for_events(&self, request: &mut Request) -> (Bytes, Action) {
-        let key = request.key.clone();
-        let can_report = !self.is_mergeable(&key);
+    pub(in crate::coordinator) fn ask_for_events(&self, request: &mut Request) -> Action {
+        let can_report = !self.is_mergeable(&request.key);
         let reports_new = can_report && self.reports_new(request);
         match &mut request.action {
             Action::Update(change) if can_report => {
@@ -42,14 +39,11 @@ impl Coordinator {
             Action::Set { value, expiry } if reports_new => {
                 let set = StringUpdate::Set(SetIf::plain(value.clone(), *expiry));
                 let change = Change::Update(Update::Reporting(Box::new(set.into())));
-                return (
-                    key,
-                    std::mem::replace(&mut request.action, Action::Update(change)),
-                );
+                return std::mem::replace(&mut request.action, Action::Update(change));
             }
             _ => {}
         }
-        (key, request.action.clone())
+        request.action.clone()
     }
 
     /// Whether a `SET` must be an update, because only that knows whether the key is new. A write that needs

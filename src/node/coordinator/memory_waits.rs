@@ -36,14 +36,18 @@ impl MemoryWaits {
     /// Waits until the memory of this node allows writes of so many bytes to begin: see [`Self::slowed_until`] and
     /// [`Self::make_room_ahead`]. It never fails, and takes about a second at most.
     pub(super) async fn wait_for_memory(&self, bytes: usize, replica: &Replica, tasks: &Tasks) {
-        // Boxed because they are rarely needed.
         if Self::is_slowed(bytes, replica) {
-            Box::pin(sleep_until(self.slowed_until(bytes))).await;
+            sleep_until(self.slowed_until(bytes)).await;
         }
         if bytes >= LARGE_BYTES {
             let room = self.make_room_ahead(bytes, replica, tasks);
-            let _timed_out = Box::pin(timeout(ROOM_WAIT_MAX, room)).await;
+            let _timed_out = timeout(ROOM_WAIT_MAX, room).await;
         }
+    }
+
+    /// Whether [`Self::wait_for_memory`] may have to wait for writes of so many bytes.
+    pub(super) fn may_wait(bytes: usize, replica: &Replica) -> bool {
+        bytes >= LARGE_BYTES || Self::is_slowed(bytes, replica)
     }
 
     /// Whether writes of so many bytes are slowed, because the memory is nearly used up.

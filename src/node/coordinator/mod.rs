@@ -1,29 +1,26 @@
 //! Coordinates requests: sends them to the home nodes, waits for quorums and repairs stale replicas.
 //!
-//! Any node can coordinate any request. The state machines of [`quorate_protocol`] make the
-//! decisions; this module carries them out, one batch at a time. All operations of a client's
-//! pipeline that go to the same peer are sent in one frame, and its replies are handled on the task
-//! that reads them. There is no task, channel or timer per operation.
+//! Any node can coordinate any request. A [`Stream`] gives each request of a pipeline a [slot](slot), and has them
+//! [ordered](order). The [router](router) takes each along its [routes](quorate_protocol::Route) until the slot is filled. The
+//! state machines of [`quorate_protocol`] make the decisions; this module carries them out. All operations that go to the same
+//! peer together are sent in one frame, and its replies are handled on the task that reads them. There is no task, channel or
+//! timer per operation.
 
-mod as_update;
-mod barriers;
 mod batch;
-mod combined;
-mod copies;
+mod changes;
 mod errors;
 mod events;
-mod leased;
 mod local;
 mod memory_waits;
-mod merge;
 mod order;
-mod plain;
 mod request;
 pub(crate) mod retries;
+mod router;
+mod routes;
+mod slot;
 pub mod staleness;
 mod stats;
 mod stream;
-mod together;
 mod uses;
 
 use std::fmt;
@@ -34,33 +31,31 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-use self::batch::Batch;
-use self::batch::item::{Deferred, FollowUp, Mode};
+use self::batch::Gathering;
 pub use self::errors::error_text;
-pub(crate) use self::leased::LocalHit;
 pub use self::local::{Local, LocalKey};
 use self::memory_waits::MemoryWaits;
-use self::plain::PlainRequests;
 pub use self::request::{Action, Barrier, Outcome, Request, RequestError};
-use self::request::{OutcomeShape, change, is_update};
+pub use self::routes::transaction::{Footprint, RingQueries, Together};
 use self::staleness::StalenessMeter;
+use self::stats::RouteCounts;
 pub use self::stats::{CoordinatorStats, QuorumOutcomes};
 pub use self::stream::{Stream, WINDOW_MAX};
-use self::together::KeyScript;
-pub use self::together::{Footprint, RingQueries, Together};
 use super::consensus::{PendingUpdate, UpdateError, Updater};
 use super::handoff::Owed;
 use super::pubsub::Channels;
 use super::transactions::Transactions;
-use crate::admission::{Admitted, Overloaded, of_updates};
 use crate::broadcast::Broadcast;
 use crate::context::NodeContext;
 use crate::leases::Leases;
 use crate::local_reads::LocalReads;
+use crate::replica::Merging;
+use crate::trace::{self, Wait};
 use quorate_command::Reply;
 use quorate_core::model::{Database, Level, MemoryLimit, Metric, NodeTag, PartitionId, Version};
 use quorate_core::ring::View;
 use quorate_env::Tasks;
+use quorate_protocol::{Combination, RequestKind, Route, RouteFacts};
 
 /// The outcomes of requests that were run together.
 #[derive(Debug)]
@@ -69,28 +64,6 @@ pub struct Ran {
     pub outcomes: Vec<Outcome>,
     /// How many writes needed stand-ins for their quorum.
     pub sloppy_writes: u64,
-    /// Reads to be repeated, with their positions, in order: they have no outcome yet.
-    deferred: Vec<(usize, Request, Deferred)>,
-    /// Requests that their batch has not finished, with their positions.
-    prevented: Vec<(usize, FollowUp)>,
-}
-
-impl Ran {
-    fn new(requests: usize) -> Self {
-        Self {
-            outcomes: Vec::with_capacity(requests.min(WINDOW_MAX)),
-            sloppy_writes: 0,
-            deferred: Vec::new(),
-            prevented: Vec::new(),
-        }
-    }
-}
-
-/// Where the outcome of a request comes from.
-enum Awaited {
-    Update(Result<PendingUpdate, UpdateError>, OutcomeShape),
-    Script(Box<KeyScript>),
-    Plain,
 }
 
 /// Coordinates the requests of one node. All its connections share it.
@@ -102,6 +75,8 @@ pub(crate) struct Inner {
     ring_queries: Arc<dyn RingQueries>,
     pub(crate) owed: watch::Receiver<Arc<Owed>>,
     pub(crate) stats: CoordinatorStats,
+    routes: RouteCounts,
+    gathering: Gathering,
     memory_waits: MemoryWaits,
     updater: Updater,
     transactions: Transactions,
@@ -131,6 +106,8 @@ impl Coordinator {
             node,
             owed,
             stats: CoordinatorStats::default(),
+            routes: RouteCounts::default(),
+            gathering: Gathering::default(),
             updater,
             staleness: StalenessMeter::default(),
             channels,
@@ -157,24 +134,26 @@ impl Coordinator {
     /// held in memory at once, so use it for few or small requests.
     pub fn run(&self, requests: Vec<Request>) -> BoxFuture<'_, Ran> {
         Box::pin(async move {
-            let mut ran = Ran::new(requests.len());
-            let mut stream = self.stream(requests.into_iter(), usize::MAX);
+            let mut outcomes = Vec::with_capacity(requests.len());
+            let mut requests = requests.into_iter();
+            let mut stream = self.stream(&mut requests, usize::MAX);
             while let Some(outcome) = stream.next().await {
-                ran.outcomes.push(outcome);
+                outcomes.push(outcome);
             }
-            ran.sloppy_writes = stream.sloppy_writes();
-            ran
+            Ran {
+                outcomes,
+                sloppy_writes: stream.sloppy_writes(),
+            }
         })
     }
 
-    /// The same, but returns the outcomes one by one and holds about `room` bytes of values at a
-    /// time.
+    /// Runs requests as [`Self::run`] does, but returns the outcomes one by one and holds about `room` bytes of values at a time.
     pub fn stream<'a>(
         &'a self,
-        requests: impl Iterator<Item = Request> + Send + Sync + 'a,
+        requests: &'a mut (impl Iterator<Item = Request> + Send + Sync),
         room: usize,
     ) -> Stream<'a> {
-        Stream::new(self, Box::new(requests), room)
+        Stream::new(self, requests, room)
     }
 
     /// Asks the homes about these keys. No client learns of that, and it takes only the leases that were reserved.
@@ -189,13 +168,10 @@ impl Coordinator {
             level: Level::Quorum,
             is_sloppy: is_sloppy(Database::split(key).1),
         };
-        let mut stream = self
-            .stream(
-                Vec::from_iter(keys.iter().map(read)).into_iter(),
-                usize::MAX,
-            )
-            .without_events()
-            .without_copies();
+        let mut reads = Vec::from_iter(keys.iter().map(read)).into_iter();
+        let mut stream = self.stream(&mut reads, usize::MAX);
+        stream.omit_events();
+        stream.ignore_leases();
         let mut outcomes = Vec::with_capacity(keys.len());
         while let Some(outcome) = stream.next().await {
             outcomes.push(outcome);
@@ -203,125 +179,47 @@ impl Coordinator {
         outcomes
     }
 
-    /// Runs requests that may be sent together. Reads whose values do not fit into `room` are
-    /// deferred.
-    async fn run_together(&self, requests: Vec<Request>, room: usize, ran: &mut Ran) {
-        let is_local = |request: &Request| matches!(request.level, Level::One | Level::LocalQuorum);
-        let checked = self.0.node.check_clock(|| requests.iter().any(is_local));
-        if let Err(ahead_ms) = checked.await {
-            let refused = Outcome::Failed(RequestError::ClockRefused(ahead_ms));
-            return ran
-                .outcomes
-                .extend(std::iter::repeat_n(refused, requests.len()));
+    /// The route of a request that no earlier one of its client precedes, if the caller can take it without waiting:
+    /// `SingleNode` with [`Self::local`], or `Lease` with [`Self::read_local`]. `is_alone`: the first of these is possible.
+    #[inline]
+    #[must_use]
+    pub fn direct_route(&self, kind: RequestKind, level: Level, is_alone: bool) -> Option<Route> {
+        // Only a stream notes keyspace events.
+        if self.is_notifying() {
+            return None;
         }
-        if requests
-            .first()
-            .is_some_and(|first| self.is_mergeable(&first.key))
-        {
-            return Box::pin(self.run_merging(requests, None, ran)).await;
-        }
-        if !requests.iter().any(is_update) {
-            return PlainRequests(&self.0).run(requests, room, ran).await;
-        }
-        // Boxed: its state is larger than that of plain requests.
-        Box::pin(self.run_with_updates(requests, room, ran)).await;
-    }
-
-    /// The same for requests of which some are updates.
-    async fn run_with_updates(&self, requests: Vec<Request>, room: usize, ran: &mut Ran) {
-        let Ok(_admitted) = self.admit_updates(&requests).await else {
-            let refused = Outcome::Failed(RequestError::Overloaded);
-            let refused = std::iter::repeat_n(refused, requests.len());
-            return ran.outcomes.extend(refused);
+        let facts = RouteFacts {
+            kind,
+            level,
+            combination: Combination::Single,
+            // A node with mergeable keys does not count as alone, and takes no leases on them.
+            is_mergeable: false,
+            is_alone,
+            may_have_lease: self.0.local_reads.is_some(),
         };
-        let (mut all_pending, mut others) = (Vec::with_capacity(requests.len()), Vec::new());
-        for request in requests {
-            if let Some(script) = KeyScript::submit(&self.0, &request) {
-                all_pending.push(Awaited::Script(Box::new(script)));
-            } else if is_update(&request) {
-                let (change, shape) = change(request.action);
-                all_pending.push(Awaited::Update(
-                    self.0.updater.submit(&request.key, change),
-                    shape,
-                ));
-            } else {
-                all_pending.push(Awaited::Plain);
-                others.push(request);
-            }
-        }
-        let mut of_others = Ran::new(others.len());
-        if !others.is_empty() {
-            // Boxed: its state would be most of this one, which is copied for each update.
-            Box::pin(PlainRequests(&self.0).run(others, room, &mut of_others)).await;
-        }
-        ran.sloppy_writes += of_others.sloppy_writes;
-        let mut deferred = of_others.deferred.into_iter().peekable();
-        let mut of_others = of_others.outcomes.into_iter().enumerate();
-        for pending in all_pending {
-            match pending {
-                // Its requests are counted one by one.
-                Awaited::Update(Ok(pending), OutcomeShape::Combined) => {
-                    ran.outcomes.push(
-                        OutcomeShape::Update
-                            .outcome(pending.await.unwrap_or(Err(UpdateError::Uncertain))),
-                    );
-                }
-                Awaited::Update(pending, shape) => {
-                    ran.outcomes
-                        .push(shape.outcome(self.0.wait_for_update(pending).await));
-                }
-                Awaited::Script(script) => {
-                    // Boxed: its state is that of a whole transaction.
-                    let reply = Box::pin(self.finish_script(*script)).await;
-                    ran.outcomes.push(OutcomeShape::Update.outcome(reply));
-                }
-                // There is one outcome for each request that is not an update.
-                Awaited::Plain => {
-                    let Some((number, outcome)) = of_others.next() else {
-                        continue;
-                    };
-                    if let Some((_, request, why)) =
-                        deferred.next_if(|(place, ..)| *place == number)
-                    {
-                        ran.deferred.push((ran.outcomes.len(), request, why));
-                    }
-                    ran.outcomes.push(outcome);
-                }
-            }
+        Some(Route::choose(facts, || true))
+            .filter(|route| matches!(route, Route::SingleNode | Route::Lease))
+    }
+
+    /// So many requests of the running task have taken a route.
+    pub fn count_route(&self, route: Route, requests: usize) {
+        if requests > 0 {
+            self.0.routes.add(route, requests);
+            trace::note_route(route);
         }
     }
 
-    /// Waits until the updates among these requests are admitted.
-    async fn admit_updates(&self, requests: &[Request]) -> Result<Admitted, Overloaded> {
-        let updates = || requests.iter().filter(|request| is_update(request));
-        let bytes = updates().map(|request| request.action.bytes()).sum();
-        self.0.wait_for_memory(bytes).await;
-        self.0
-            .node
-            .admission
-            .admit(of_updates(updates().count(), bytes))
-            .await
+    /// Whether the value of a key is mergeable: see `keyspace_conflict`.
+    #[inline]
+    #[must_use]
+    pub fn is_mergeable(&self, key: &[u8]) -> bool {
+        self.0.node.merging.conflicts.kind_of(key).is_some()
     }
 
-    /// Reads a value of this length, which must be admitted like other large requests.
-    async fn run_large(&self, requests: Vec<Request>, bytes: usize, ran: &mut Ran) {
-        if requests
-            .first()
-            .is_some_and(|first| self.is_mergeable(&first.key))
-        {
-            return Box::pin(self.run_merging(requests, Some(bytes), ran)).await;
-        }
-        let admitted = Box::pin(Batch::run_large(
-            &self.0,
-            requests,
-            Mode::Ordered,
-            bytes,
-            ran,
-        ))
-        .await;
-        if let Some(admitted) = admitted.filter(|_| !ran.prevented.is_empty()) {
-            Box::pin(PlainRequests(&self.0).finish_as_updates(ran, admitted)).await;
-        }
+    /// The rules and the state for mergeable values.
+    #[must_use]
+    pub fn merging(&self) -> &Merging {
+        &self.0.node.merging
     }
 
     /// Call it after a client was sent [`RequestError::Overloaded`], before more of its requests are read. It takes up to
@@ -410,6 +308,7 @@ impl Coordinator {
             let of = |row: Metric| row.of("operation", operation);
             rows.extend(outcomes.metrics().into_iter().map(of));
         }
+        rows.extend(self.0.routes.metrics());
         rows.extend(self.node().admission.metrics());
         rows.extend(self.updater().proposer().stats().metrics());
         rows.extend(self.0.transactions.metrics());
@@ -457,10 +356,20 @@ impl Inner {
 
     /// See [`MemoryWaits::wait_for_memory`].
     async fn wait_for_memory(&self, bytes: usize) {
-        if let Some(replica) = self.node.replica() {
-            self.memory_waits
-                .wait_for_memory(bytes, replica, &self.node.env.tasks)
-                .await;
+        if let Some(replica) = self
+            .node
+            .replica()
+            .filter(|replica| MemoryWaits::may_wait(bytes, replica))
+        {
+            let env = &self.node.env;
+            let begun = env.clock.monotonic();
+            // Boxed because it is rarely needed.
+            Box::pin(
+                self.memory_waits
+                    .wait_for_memory(bytes, replica, &env.tasks),
+            )
+            .await;
+            trace::note_wait(Wait::Admission, env.clock.monotonic() - begun);
         }
     }
 }

@@ -1,17 +1,11 @@
-//! Requests and their outcomes, and how they map to updates and their replies.
+//! Requests and their outcomes, as the servers of a node see them.
 
 use bytes::Bytes;
 use thiserror::Error;
 
 use crate::consensus::UpdateError;
-use quorate_command::{
-    Change, Commands, ExpireCondition, ExpiryArg, ExpiryUpdate, Held, Reply, SetIf, State,
-    StringUpdate, Update,
-};
-use quorate_core::model::{
-    Kind, LargeCollection, Level, Millis, Published, Record, Stamp, Summary,
-};
-use quorate_core::wire::Refusal;
+use quorate_command::{Change, Commands, ExpiryArg, Held, Reply, Script, State, Update};
+use quorate_core::model::{Kind, LargeCollection, Level, Published, Record, Summary};
 use quorate_protocol::{MergeError, QuorumNotMet};
 
 /// One operation on one key, as a protocol server passes it on.
@@ -30,6 +24,22 @@ pub struct Request {
 impl Request {
     pub(super) const fn is_read(&self) -> bool {
         self.action.is_read()
+    }
+
+    /// Whether the request needs consensus: every atomic update does, and every change at level `linearizable`.
+    pub(super) fn is_update(&self) -> bool {
+        match self.action {
+            Action::Update(_) => true,
+            Action::Set { .. } | Action::Delete | Action::Expire { .. } => {
+                self.level == Level::Linearizable
+            }
+            Action::Query(_)
+            | Action::Barrier(_)
+            | Action::Get
+            | Action::Dump
+            | Action::Summary
+            | Action::Merge(_) => false,
+        }
     }
 
     pub(super) fn barrier(&self) -> Option<&Barrier> {
@@ -93,6 +103,14 @@ impl Action {
         )
     }
 
+    /// The script that the action runs, if it runs one.
+    pub(super) fn script(&self) -> Option<&Script> {
+        let Self::Update(Change::Update(update)) = self else {
+            return None;
+        };
+        update.script()
+    }
+
     /// About how many bytes of it are sent to each home.
     #[must_use]
     pub fn bytes(&self) -> usize {
@@ -143,6 +161,23 @@ pub enum Outcome {
 }
 
 impl Outcome {
+    /// How many bytes of values the outcome holds. A large collection shares the memory of the store, and does not count.
+    #[must_use]
+    pub fn value_bytes(&self) -> usize {
+        match self {
+            Self::Answered(replies) => replies.iter().map(Reply::bytes).sum(),
+            Self::Value(Some(value)) | Self::Collection(_, value) => value.len(),
+            Self::Large(_)
+            | Self::Value(None)
+            | Self::Summary(_)
+            | Self::Written
+            | Self::Deleted(_)
+            | Self::Expiry { .. }
+            | Self::Updated(_)
+            | Self::Failed(_) => 0,
+        }
+    }
+
     /// The value that a read has found; `None`: there is none.
     #[must_use]
     pub fn found(self) -> Option<State> {
@@ -197,109 +232,6 @@ pub enum RequestError {
     /// The request does not fit a mergeable value.
     #[error(transparent)]
     Merge(#[from] MergeError),
-}
-
-/// Whether a request needs consensus: every atomic update, and every change at level
-/// `linearizable`.
-pub(super) fn is_update(request: &Request) -> bool {
-    match request.action {
-        Action::Update(_) => true,
-        Action::Set { .. } | Action::Delete | Action::Expire { .. } => {
-            request.level == Level::Linearizable
-        }
-        Action::Query(_)
-        | Action::Barrier(_)
-        | Action::Get
-        | Action::Dump
-        | Action::Summary
-        | Action::Merge(_) => false,
-    }
-}
-
-/// How the reply to an update becomes an outcome.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum OutcomeShape {
-    Update,
-    Combined,
-    Write,
-    Delete,
-    Expire,
-    Get,
-    Dump,
-    Summary,
-}
-
-/// The change that carries out an action. A TTL stays relative, so that it counts from when the homes have replied.
-pub(super) fn change(action: Action) -> (Change, OutcomeShape) {
-    let fixed = |expiry: Option<ExpiryArg>| expiry.map(|at| at.moment(Millis(0)));
-    match action {
-        Action::Get | Action::Query(_) => (Change::Read, OutcomeShape::Get),
-        Action::Dump => (Change::Read, OutcomeShape::Dump),
-        // A delta or a barrier never becomes an update.
-        Action::Barrier(_) | Action::Summary | Action::Merge(_) => {
-            (Change::Read, OutcomeShape::Summary)
-        }
-        Action::Set { value, expiry } => {
-            let change = match expiry {
-                Some(ExpiryArg::After(_)) => {
-                    Change::Update(StringUpdate::Set(SetIf::plain(value, expiry)).into())
-                }
-                Some(ExpiryArg::At(_)) | None => Change::Set(value, fixed(expiry)),
-            };
-            (change, OutcomeShape::Write)
-        }
-        Action::Delete => (Change::Delete, OutcomeShape::Delete),
-        Action::Expire { expiry } => {
-            let change = match expiry {
-                Some(ttl @ ExpiryArg::After(_)) => {
-                    Change::Update(ExpiryUpdate::Expire(ttl, ExpireCondition::default()).into())
-                }
-                Some(ExpiryArg::At(_)) | None => Change::Expire(fixed(expiry)),
-            };
-            (change, OutcomeShape::Expire)
-        }
-        Action::Update(change @ Change::Combined(..)) => (change, OutcomeShape::Combined),
-        Action::Update(change) => (change, OutcomeShape::Update),
-    }
-}
-
-impl OutcomeShape {
-    pub(super) fn outcome(self, reply: Result<Reply, UpdateError>) -> Outcome {
-        let reply = match reply {
-            Ok(reply) => reply,
-            Err(error) => return Outcome::Failed(RequestError::Update(error)),
-        };
-        match (self, reply) {
-            (Self::Write, Reply::Ok) => Outcome::Written,
-            (Self::Write, Reply::Error(_)) => {
-                Outcome::Failed(UpdateError::Refused(Refusal::TooBig).into())
-            }
-            (Self::Expire, Reply::Integer(count)) => Outcome::Expiry {
-                existed: count > 0,
-                had_end: count > 0,
-            },
-            (Self::Delete, Reply::Integer(count)) => Outcome::Deleted(count > 0),
-            (Self::Expire, Reply::Array(replies)) => Outcome::Expiry {
-                existed: replies.first() == Some(&Reply::Integer(1)),
-                had_end: replies.get(1) == Some(&Reply::Integer(1)),
-            },
-            (Self::Get, Reply::Seen(None, _)) => Outcome::Value(None),
-            (Self::Get, Reply::Seen(Some((value, Kind::String, _)), _)) => {
-                Outcome::Value(Some(value))
-            }
-            (Self::Get, Reply::Seen(Some((value, kind, _)), _)) => Outcome::Collection(kind, value),
-            (Self::Dump, seen @ Reply::Seen(..)) => Outcome::Answered(vec![seen]),
-            (Self::Summary, Reply::Seen(seen, version)) => {
-                Outcome::Summary(seen.map(|(value, kind, expires_at)| Summary {
-                    stamp: Stamp::fresh(version.unwrap_or_default()),
-                    expires_at,
-                    value_bytes: Some(value.len() as u64),
-                    kind,
-                }))
-            }
-            (_, reply) => Outcome::Updated(reply),
-        }
-    }
 }
 
 fn why(error: QuorumNotMet) -> String {

@@ -9,8 +9,6 @@
 //!
 //! A write that other writes of its key supersede again and again is retried too: during the pause they can finish.
 
-use std::time::Duration;
-
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
@@ -27,14 +25,14 @@ pub(crate) struct Retries<'a> {
 impl<'a> Retries<'a> {
     /// From now on, with the timeout of a request.
     pub(crate) fn new(node: &'a NodeContext) -> Self {
-        Self::within(node, node.env.clock.monotonic(), node.timeout)
+        Self::until(node, node.env.clock.monotonic() + node.timeout)
     }
 
-    /// From `now` on, with this timeout.
-    pub(super) fn within(node: &'a NodeContext, now: Instant, timeout: Duration) -> Self {
+    /// Until this deadline.
+    pub(crate) const fn until(node: &'a NodeContext, deadline: Instant) -> Self {
         Self {
             node,
-            deadline: now + timeout,
+            deadline,
             backoff: BACKOFF,
         }
     }

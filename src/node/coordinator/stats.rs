@@ -1,6 +1,9 @@
 //! What the coordinator counts.
 
-use quorate_core::model::counters;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use quorate_core::model::{Metric, counters};
+use quorate_protocol::Route;
 
 counters! {
     /// What the coordinator counts.
@@ -31,5 +34,23 @@ counters! {
         met = "quorums" { outcome: "met" }, "Quorums of reads and writes. Outcome: met, sloppy (with stand-ins) or `not_met`";
         sloppy = "quorums" { outcome: "sloppy" }, "Quorums of reads and writes. Outcome: met, sloppy (with stand-ins) or `not_met`";
         not_met = "quorums" { outcome: "not_met" }, "Quorums of reads and writes. Outcome: met, sloppy (with stand-ins) or `not_met`";
+    }
+}
+
+/// How many requests have taken each route.
+#[derive(Debug, Default)]
+pub(super) struct RouteCounts([AtomicU64; Route::ALL.len()]);
+
+impl RouteCounts {
+    pub(super) fn add(&self, route: Route, requests: usize) {
+        self.0[route as usize].fetch_add(requests as u64, Ordering::Relaxed);
+    }
+
+    pub(super) fn metrics(&self) -> impl Iterator<Item = Metric> {
+        let help = "Requests by the route that they have taken. One that goes on to another route counts for each";
+        let counted = Route::ALL.iter().zip(&self.0);
+        counted.map(move |(route, count)| {
+            Metric::counter("routed_requests", help, count).of("route", route.name())
+        })
     }
 }

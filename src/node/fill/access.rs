@@ -6,7 +6,6 @@ use futures_util::future::BoxFuture;
 use tokio::time::sleep;
 
 use crate::consensus::UpdateError;
-use crate::coordinator::LocalHit;
 use crate::coordinator::{Action, Coordinator, Outcome, Request, RequestError};
 use quorate_command::{Change, FillUpdate, Reply, Update};
 use quorate_core::model::{Backoff, Database, FillId, Level, Millis};
@@ -44,37 +43,15 @@ impl<'a> FillRecords<'a> {
     /// Reads from local copies where there are some. The other reads are linearizable, because r may be less than a
     /// majority.
     pub(super) async fn read_latest(self, keys: Vec<Bytes>) -> Result<Vec<Outcome>, RequestError> {
+        let leased = self.0.read_leased(&keys);
         let read = |key| Request {
             key,
             action: Action::Get,
-            level: Level::Quorum,
+            level: Level::Linearizable,
             is_sloppy: false,
         };
-        let (mut requests, mut room) = (Vec::from_iter(keys.into_iter().map(read)), usize::MAX);
-        let hits = self.0.take_hits(&mut requests, &mut room, true);
-        for request in &mut requests {
-            request.level = Level::Linearizable;
-        }
-        let others = self
-            .run_repeatable(requests)
-            .await?
-            .into_iter()
-            .map(LocalHit::Done)
-            .collect();
-        let mut outcomes = Vec::new();
-        for hit in hits.merge(others, std::convert::identity) {
-            match hit {
-                LocalHit::Done(outcome) => outcomes.push(outcome),
-                LocalHit::Long(request, _) => outcomes.extend(
-                    self.run_repeatable(vec![Request {
-                        level: Level::Linearizable,
-                        ..*request
-                    }])
-                    .await?,
-                ),
-            }
-        }
-        Ok(outcomes)
+        self.run_repeatable(keys.into_iter().map(read).collect(), leased)
+            .await
     }
 
     /// Applies an update to the entry of a key.
@@ -117,23 +94,28 @@ impl<'a> FillRecords<'a> {
             }
         };
         Ok(self
-            .run_repeatable(requests)
+            .run_repeatable(requests, Vec::new())
             .await?
             .into_iter()
             .map(reply)
             .collect())
     }
 
-    /// Runs reads or updates, and repeats those whose outcome is unknown. Boxed because the future is large.
+    /// Runs reads or updates, and repeats those whose outcome is unknown. The first ones may have `known` outcomes already.
+    /// Boxed because the future is large.
     fn run_repeatable(
         self,
         requests: Vec<Request>,
+        mut known: Vec<Option<Outcome>>,
     ) -> BoxFuture<'a, Result<Vec<Outcome>, RequestError>> {
         Box::pin(async move {
             let is_update = requests
                 .iter()
                 .any(|request| matches!(request.action, Action::Update(_)));
-            let mut outcomes = vec![Outcome::Failed(RequestError::Contended); requests.len()];
+            known.resize(requests.len(), None);
+            let unknown = || Outcome::Failed(RequestError::Contended);
+            let mut outcomes =
+                Vec::from_iter(known.into_iter().map(|known| known.unwrap_or_else(unknown)));
             let mut may_have_changed = false;
             for attempt in 0..ATTEMPTS_MAX {
                 let open =
@@ -144,10 +126,11 @@ impl<'a> FillRecords<'a> {
                 if attempt > 0 {
                     sleep(RETRY.after(attempt)).await;
                 }
-                let batch = Vec::from_iter(open.iter().map(|place| requests[*place].clone()));
-                let mut stream = self.0.stream(batch.into_iter(), usize::MAX);
+                let mut batch =
+                    Vec::from_iter(open.iter().map(|place| requests[*place].clone())).into_iter();
+                let mut stream = self.0.stream(&mut batch, usize::MAX);
                 if !is_update {
-                    stream = stream.without_events();
+                    stream.omit_events();
                 }
                 for place in open {
                     if let Some(outcome) = Box::pin(stream.next()).await {

@@ -352,7 +352,7 @@ impl Keyspace<'_> {
                     operations.push(&Operation::Keys(partition, after(partition), limit));
                 });
             }
-            collector.call(&self.node.transport, home, &operations, deadline);
+            collector.call(self.node, home, &operations, deadline);
         }
         drop(collector);
         if let Some(partitions) = wanted.get(&self.node.self_tag)

@@ -124,7 +124,7 @@ impl RingSurvey<'_> {
         let deadline = node.env.clock.monotonic() + wait;
         for (receivers, frame) in frames {
             for to in receivers {
-                collector.call(&node.transport, to, &frame, deadline);
+                collector.call(node, to, &frame, deadline);
             }
         }
         stream::poll_fn(move |context| replies.poll_recv(context)).flat_map(|(from, reports)| {

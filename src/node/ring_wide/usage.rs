@@ -46,7 +46,7 @@ pub fn key_usage<'f>(node: &'f NodeContext, key: &'f [u8]) -> BoxFuture<'f, Opti
                     found.extend(usage);
                 }
             } else {
-                collector.call(&node.transport, home, &operations, deadline);
+                collector.call(node, home, &operations, deadline);
             }
         }
         drop(collector);

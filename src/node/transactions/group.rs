@@ -14,6 +14,7 @@ use super::placement::KEYS_CONSIDERED;
 use super::queues::{QueueId, Ticket};
 use super::{PAUSE, SHORT_BYTES, Setback, Transactions};
 use crate::consensus::UpdateError;
+use crate::trace;
 use quorate_command::{ReceiverCounts, Reply, State, States};
 use quorate_core::model::{HlcTime, KeyLock, Millis, TransactionId, lock};
 
@@ -43,7 +44,7 @@ impl Transactions {
                     begun: None,
                     asked_at: None,
                 };
-                group.run().await;
+                trace::scope(group.run()).await;
             }
         })
     }
@@ -56,6 +57,10 @@ impl CommitGroup<'_> {
         inner
             .queues
             .fill(self.queue, &mut self.tickets, GROUP_KEYS_MAX);
+        let now = inner.node.env.clock.monotonic();
+        self.tickets
+            .iter_mut()
+            .for_each(|ticket| ticket.on_turn(now));
         loop {
             let now = inner.node.env.clock.monotonic();
             self.fail(UpdateError::Overloaded, |ticket| now >= ticket.until);

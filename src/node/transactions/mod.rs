@@ -69,7 +69,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use self::hot_keys::HotKeys;
@@ -79,7 +78,7 @@ use self::unlocking::Unlocking;
 pub(crate) use self::work::SLICE_COMMANDS;
 pub use self::work::WatchedKey;
 pub(crate) use self::work::{Messenger, Notes, Work};
-use super::consensus::{UPDATED_BYTES_MAX, UpdateError, Updater};
+use super::consensus::{UPDATED_BYTES_MAX, UpdateError, Updater, reply_channel};
 use crate::context::NodeContext;
 use quorate_command::Reply;
 use quorate_core::model::{MemoryPart, MemoryShare, Metric, counters};
@@ -174,8 +173,8 @@ impl Transactions {
             // It must not lock anything: that would only hold up those that can still succeed.
             return Ok(Reply::NoArray);
         }
-        let (reply_to, reply) = oneshot::channel();
-        self.enqueue(Ticket::new(work, until, reply_to));
+        let (reply_to, reply) = reply_channel();
+        self.enqueue(Ticket::new(work, env.clock.monotonic(), until, reply_to));
         // Without a reply, the node is stopping.
         reply.await.unwrap_or(Err(UpdateError::Uncertain))
     }

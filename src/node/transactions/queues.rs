@@ -7,11 +7,11 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::work::Work;
-use crate::consensus::UpdateError;
+use crate::consensus::{ReplyTo, UpdateError};
+use crate::trace::{self, Wait};
 use quorate_command::Reply;
 use quorate_core::model::{KeyHasher, lock};
 
@@ -25,11 +25,11 @@ pub(super) struct Ticket {
     pub(super) until: Instant,
     /// Whether it must be a group of its own.
     pub(super) is_alone: bool,
+    /// When it was last queued.
+    queued_at: Instant,
     reply_to: ReplyTo,
     claim: Option<KeyClaim>,
 }
-
-type ReplyTo = oneshot::Sender<Result<Reply, UpdateError>>;
 
 /// All queues of a node. Its mutexes are never held across an await, and `open` is locked first.
 pub(super) struct Queues {
@@ -54,19 +54,27 @@ struct KeyClaim {
 }
 
 impl Ticket {
-    pub(super) const fn new(work: Work, until: Instant, reply_to: ReplyTo) -> Self {
+    pub(super) const fn new(work: Work, now: Instant, until: Instant, reply_to: ReplyTo) -> Self {
         Self {
             is_alone: work.notes_writes,
             work,
             until,
+            queued_at: now,
             reply_to,
             claim: None,
         }
     }
 
-    pub(super) fn reply(self, result: Result<Reply, UpdateError>) {
-        // The client may have disconnected.
-        let _gone = self.reply_to.send(result);
+    /// The transaction's group begins. Until now it has waited for earlier transactions on its keys.
+    pub(super) fn on_turn(&mut self, now: Instant) {
+        let queued_at = std::mem::replace(&mut self.queued_at, now);
+        self.reply_to.waits.add(Wait::Lock, now - queued_at);
+    }
+
+    /// Sends the result, with what the running task has waited for on behalf of the group.
+    pub(super) fn reply(mut self, result: Result<Reply, UpdateError>) {
+        self.reply_to.waits.add_all(trace::current_waits());
+        self.reply_to.send(result);
     }
 }
 

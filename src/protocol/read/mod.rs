@@ -21,6 +21,7 @@ mod other_side;
 mod plan;
 mod replica;
 mod reports;
+mod states;
 mod thrifty;
 
 use self::floors::FloorVerdict;
@@ -536,6 +537,9 @@ impl ReadOp {
         if matches!(self.outcome, Some(Err(_))) || !self.has_quorum(actions) {
             return;
         }
+        if let Want::States { needs_home } = self.plan.want {
+            return self.finish_with_states(needs_home, actions);
+        }
         let answer = self.answer();
         let is_over = answer.is_some_and(|summary| summary.is_over(self.plan.now));
         let newest_rank = answer.as_ref().map(rank);
@@ -702,7 +706,8 @@ impl ReadOp {
         let replied = self.count(Replica::has_replied);
         let any = self.stood_in(replied, Replica::has_replied);
         let with_state = self.stood_in(replied, |replica| replica.held().is_some());
-        if replied == 0 && self.plan.stand_ins == StandIns::WhereNeeded {
+        let needs_home = self.plan.want != Want::States { needs_home: false };
+        if replied == 0 && needs_home && self.plan.stand_ins == StandIns::WhereNeeded {
             // A node that cannot reach any home must not reply that the key does not exist.
             return with_state;
         }

@@ -10,6 +10,11 @@ pub enum Want {
     Record,
     /// Whether the key exists, its expiry and its length, without sending the value over the network.
     Summary,
+    /// The states of a mergeable value, which the driver keeps. Nothing is repaired.
+    States {
+        /// Whether a home must reply. An edit that only adds has its effect whatever the homes hold.
+        needs_home: bool,
+    },
 }
 
 /// Which replicas a read asks, and how many must reply.

@@ -1,4 +1,4 @@
-//! Counts the bytes that each thread allocates. A simulated cluster runs on one thread, beside other tests.
+//! Counts how often each thread allocates, and how many bytes. A simulated cluster runs on one thread, beside other tests.
 
 #![expect(unsafe_code, reason = "an allocator")]
 
@@ -7,6 +7,7 @@ use std::cell::Cell;
 
 thread_local! {
     pub(super) static ALLOCATED: Cell<usize> = const { Cell::new(0) };
+    pub(super) static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
 }
 
 struct Counting;
@@ -18,6 +19,7 @@ static ALLOCATOR: Counting = Counting;
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATED.set(ALLOCATED.get() + layout.size());
+        ALLOCATIONS.set(ALLOCATIONS.get() + 1);
         // SAFETY: the caller's guarantees are the same.
         unsafe { System.alloc(layout) }
     }
@@ -29,6 +31,7 @@ unsafe impl GlobalAlloc for Counting {
 
     unsafe fn realloc(&self, memory: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         ALLOCATED.set(ALLOCATED.get() + size);
+        ALLOCATIONS.set(ALLOCATIONS.get() + 1);
         // SAFETY: as above.
         unsafe { System.realloc(memory, layout, size) }
     }

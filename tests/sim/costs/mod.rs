@@ -6,6 +6,7 @@ mod large;
 mod listings;
 mod pipelines;
 mod round_trips;
+mod small;
 
 use std::time::Duration;
 

@@ -83,6 +83,47 @@ fn mixed_commands_transactions_and_messages_share_their_round_trips() {
 }
 
 #[test]
+fn commands_without_replies_share_their_round_trips() {
+    with_ring(0, 4, &[], async |ring| {
+        ring.set_delay(DELAY_MS);
+        for node in [0, ring.proxies[0]] {
+            for (first, commands, trips_max) in [
+                ("CLIENT REPLY OFF", "SET a# #;GET b#", 1),
+                ("CLIENT REPLY OFF", "SET a# #;NOSUCH;HGET b#", 1),
+                ("CLIENT REPLY SKIP;PING", "CLIENT REPLY SKIP;SET a# #", 1),
+                ("CLIENT REPLY OFF", "INCRBY c# 1;SET a# #", 2),
+            ] {
+                ring.must(node, "FLUSHALL").await;
+                // A new connection reads only a little at a time.
+                let mut client = ring
+                    .listen(node, &format!("ECHO {}", "x".repeat(8_000)))
+                    .await;
+                sleep(2 * SECOND).await;
+                let begun = now();
+                let muted = format!("{first};{}", repeated(commands, 0..40, ";"));
+                client.begin(&muted.replace(';', "\r\n")).await;
+                assert_eq!(client.pipeline("CLIENT REPLY ON").await, ["OK"]);
+                let trips = (now() - begun).as_millis() / u128::from(2 * DELAY_MS);
+                assert!(
+                    trips <= trips_max,
+                    "{commands} through n{node}: {trips} round trips"
+                );
+                let reads = repeated("GET a#", 0..40, ";");
+                assert_eq!(
+                    client.pipeline(&reads).await.join(";"),
+                    repeated("#", 0..40, ";")
+                );
+            }
+            let mut client = ring.listen(node, "SET a 0").await;
+            let skips = "GET a;CLIENT REPLY SKIP;INCR a;GET a;CLIENT REPLY OFF;INCR a;RESET;GET a";
+            client.begin(&skips.replace(';', "\r\n")).await;
+            sleep(SECOND).await;
+            assert_eq!(client.received().await, ["0", "1", "RESET", "2"]);
+        }
+    });
+}
+
+#[test]
 fn a_message_or_a_queue_entry_is_never_seen_before_its_data() {
     with_ring(1, 4, &[], async |ring| {
         let mut listener = ring.listen(1, "SUBSCRIBE news").await;

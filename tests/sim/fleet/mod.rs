@@ -77,7 +77,7 @@ impl Listener {
     }
 
     /// Sends a command, unless the connection has ended.
-    async fn begin(&mut self, command: &str) {
+    pub(crate) async fn begin(&mut self, command: &str) {
         drop(
             self.stream
                 .write_all(format!("{command}\r\n").as_bytes())

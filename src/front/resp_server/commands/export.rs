@@ -65,9 +65,9 @@ pub(super) async fn send_page(
         }
         entries.push((found, is_read));
     }
-    let mut values = coordinator
-        .stream(requests.into_iter(), HELD_BYTES)
-        .without_events();
+    let mut requests = requests.into_iter();
+    let mut values = coordinator.stream(&mut requests, HELD_BYTES);
+    values.omit_events();
     let mut head = out.encoder();
     head.array(2);
     head.bulk(next.to_string().as_bytes());

@@ -7,7 +7,7 @@ use crate::resp_server::commands::remote_clients;
 use crate::resp_server::executor::Executor;
 use crate::resp_server::replies::replier::Replier;
 use crate::resp_server::state::session::{LoginError, Next, Session};
-use quorate_command::{ClientCommand, CommandError, KillFilter, REDIS_VERSION, Replies, Rights};
+use quorate_command::{ClientCommand, CommandError, KillFilter, REDIS_VERSION, Rights};
 use quorate_core::resp::Protocol;
 
 /// Answers `HELLO`. `login` is the result of its `AUTH` option. Returns whether it succeeded.
@@ -123,13 +123,8 @@ pub(super) async fn run(command: ClientCommand<'_>, executor: &mut Executor<'_>)
                 .find(id)
                 .is_some_and(|other| other.unblock(is_error)),
         ),
-        ClientCommand::Reply(replies) => {
-            session.set_replies(replies);
-            if replies == Replies::On {
-                out.encoder().simple("OK");
-            }
-            true
-        }
+        // It keeps its place in the plan: see `muting`.
+        ClientCommand::Reply(_) => true,
     };
     (is_ok, Next::Go)
 }

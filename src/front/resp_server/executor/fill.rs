@@ -7,6 +7,7 @@ use crate::resp_server::replies::count_read;
 use quorate_command::{CommandKind, FillCommand, Reply};
 use quorate_node::coordinator::RequestError;
 use quorate_node::fill::{Fetching, FillProgress};
+use quorate_protocol::Route;
 
 impl Executor<'_> {
     /// Answers a `FETCH` if it is a hit that needs no other node. Returns whether it did.
@@ -34,6 +35,11 @@ impl Executor<'_> {
         if is_hit {
             count_read(&self.shared.stats, true);
             self.count(CommandKind::Quorate, true);
+            self.metering.on_direct(if self.local.is_some() {
+                Route::SingleNode
+            } else {
+                Route::Lease
+            });
         }
         is_hit
     }

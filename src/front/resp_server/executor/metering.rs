@@ -14,6 +14,8 @@ use crate::resp_server::stats::sketch::KeyAccess;
 use crate::resp_server::stats::slowlog::SlowEntry;
 use quorate_command::{CallName, Command, CommandError, CommandKind, DataCommand, FillCommand};
 use quorate_core::resp::{KeptRequest, Received};
+use quorate_node::trace;
+use quorate_protocol::Route;
 
 /// A connection's state for that.
 #[derive(Debug)]
@@ -28,6 +30,8 @@ pub(crate) struct Metering {
     blocked: Duration,
     /// How many queued `EVAL` and `EVAL_RO` the client has sent as `EVALSHA` and `EVALSHA_RO`.
     named_scripts: [u32; 2],
+    /// How many commands of the current input have taken the routes `SingleNode` and `Lease` without a plan.
+    direct: [usize; 2],
 }
 
 impl Metering {
@@ -39,7 +43,14 @@ impl Metering {
             published: Duration::ZERO,
             blocked: Duration::ZERO,
             named_scripts: [0; 2],
+            direct: [0; 2],
         }
+    }
+
+    /// A command has taken a route without a plan. These are counted once for each input, because all connections share the counters.
+    #[inline]
+    pub(super) fn on_direct(&mut self, route: Route) {
+        self.direct[usize::from(route == Route::Lease)] += 1;
     }
 
     pub(super) fn on_blocked(&mut self, time: Duration) {
@@ -170,9 +181,15 @@ impl Executor<'_> {
         self.output
             .calls
             .publish(&stats.calls, took.saturating_sub(published));
+        let [single_node, lease] = std::mem::take(&mut self.metering.direct);
+        self.shared
+            .coordinator
+            .count_route(Route::SingleNode, single_node);
+        self.shared.coordinator.count_route(Route::Lease, lease);
         if took > self.config.slow.threshold && !self.tally.counts().is_empty() {
             self.note_slow(took);
         }
+        trace::clear();
         self.tally.clear();
         self.metering.slow_key.clear();
         self.metering.started = None;
@@ -223,9 +240,8 @@ impl Executor<'_> {
             count => format!("{} x {count}", kind.name()),
         });
         let level = counts.iter().find_map(|(_, level, _)| *level);
-        self.shared.slow.push(SlowEntry {
+        let entry = SlowEntry {
             at_ms: self.shared.env.clock.wall().0,
-            took_us: u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
             commands: commands.collect::<Vec<_>>().join(", "),
             level: level.map(|level| level.name().to_owned()),
             client: self.session.client().address().to_owned(),
@@ -233,7 +249,8 @@ impl Executor<'_> {
                 .metering
                 .slow_key
                 .entry(&self.shared.coordinator, self.config.slow)
-        });
+        };
+        self.shared.slow.push(entry.timed(took));
     }
 }
 

@@ -3,9 +3,11 @@
 pub(crate) mod barriers;
 mod blocking;
 pub(crate) mod client;
+mod direct;
 mod fill;
 pub(crate) mod local;
 mod metering;
+mod muting;
 pub(crate) mod prefetched;
 pub(crate) mod session;
 mod tracking;
@@ -20,7 +22,7 @@ use std::sync::atomic::Ordering;
 use tokio::sync::watch;
 use tracing::warn;
 
-use self::local::{RequestFacts, run_local};
+use self::local::RequestFacts;
 use self::metering::Metering;
 use self::prefetched::Prefetched;
 use super::buffers::output::{BYTES_PER_COMMAND, Closed, Output, Signals};
@@ -32,7 +34,7 @@ use super::plan::{Plan, RunContext};
 use super::replies;
 use super::replies::replier::Replier;
 use super::replies::retry::Retry;
-use super::state::levels::{Door, level_of};
+use super::state::levels::Door;
 use super::state::listening::{self, Listening};
 use super::state::scripts::NotRun;
 use super::state::session::{Dispatch, Next, Session};
@@ -44,9 +46,8 @@ use super::{Config, Shared};
 use quorate_command::{
     ClientCommand, Command, CommandError, CommandKind, DataCommand, FillCommand, Joint, KeyUpdate,
     Needs, ObjectQuery, Replies, Reply, RingCommand, Script, SessionCommand, SetUpdate, Update,
-    WRONG_TYPE,
 };
-use quorate_core::model::{Kind, Millis};
+use quorate_core::model::Millis;
 use quorate_core::resp::{Args, Encoder, KeptRequest, Limits, ProtocolError, Received};
 use quorate_env::Now;
 use quorate_node::coordinator::Local;
@@ -275,49 +276,10 @@ impl Executor<'_> {
         if self.is_tracking() {
             return Box::pin(self.take_tracked(command, request)).await;
         }
-        self.take_as_requested(command, request).await
-    }
-
-    /// Takes one command, and replies as `CLIENT REPLY` has requested.
-    pub(super) async fn take_as_requested(
-        &mut self,
-        command: Result<Command<'_>, CommandError>,
-        request: Received<'_>,
-    ) -> Next {
-        if self.session.replies() == Replies::On {
-            return self.take_answered(command, request).await;
+        if self.session.replies() != Replies::On {
+            return Box::pin(self.take_muted(command, request)).await;
         }
-        // Earlier commands get their replies. The reply to this one is dropped, unless it turns replies on:
-        // `CLIENT REPLY ON`, or `RESET`.
-        self.flush().await;
-        let is_skipped = self.session.replies() == Replies::Skip;
-        if is_skipped {
-            self.session.set_replies(Replies::On);
-        }
-        let turns_on = matches!(
-            command,
-            Ok(Command::Session(
-                _,
-                SessionCommand::Client(ClientCommand::Reply(Replies::On))
-            ))
-        );
-        // Changes of subscriptions are confirmed by messages, which are always sent.
-        let is_confirmed = matches!(
-            command,
-            Ok(Command::Session(
-                _,
-                SessionCommand::Subscribe(..) | SessionCommand::Unsubscribe(..)
-            ))
-        );
-        if is_confirmed && self.session.is_logged_in() && !self.session.is_queueing() {
-            return self.take_answered(command, request).await;
-        }
-        self.output.mute();
-        let next = self.take_answered(command, request).await;
-        self.flush().await;
-        let is_on = self.session.replies() == Replies::On;
-        self.output.unmute(!is_on || (is_skipped && !turns_on));
-        next
+        self.take_answered(command, request).await
     }
 
     async fn take_answered(
@@ -356,12 +318,7 @@ impl Executor<'_> {
                 if let Some(kind) = kind {
                     self.session.note(kind, self.now);
                 }
-                if self.plan.is_empty() {
-                    self.reply().simple(text);
-                } else {
-                    self.plan.push_simple(text);
-                    self.flush_if_full().await;
-                }
+                self.reply_in_order(text).await;
                 Next::Go
             }
             Dispatch::Refuse(text) => {
@@ -387,6 +344,9 @@ impl Executor<'_> {
                 return Box::pin(self.run_blocking(kind, pop)).await;
             }
             Command::Data(kind, command) => self.run_on_keys(kind, command, bytes).await,
+            Command::Session(kind, SessionCommand::Client(ClientCommand::Reply(replies))) => {
+                self.set_replies(kind, replies).await;
+            }
             _ if self.plan_keyless(&command) => self.flush_if_full().await,
             Command::Fill(kind, command) => {
                 if !self.begin_alone(kind, WORK_OF_UPDATES).await {
@@ -569,68 +529,6 @@ impl Executor<'_> {
             .is_mergeable(&self.session.database().key(key))
     }
 
-    /// Runs a short command directly if it needs no other node. Returns whether it did.
-    #[inline(always)]
-    fn run_here(
-        &mut self,
-        kind: CommandKind,
-        command: &DataCommand<'_>,
-        request: RequestFacts,
-    ) -> bool {
-        let is_first = self.plan.is_empty() && !self.has_unfollowed();
-        // Only the coordinator notes keyspace events.
-        let has_readers = self.shared.channels.key_events().follows_commands();
-        if !is_first || has_readers {
-            return false;
-        }
-        let Some(local) = &self.local else {
-            return matches!(*command, DataCommand::Get { key } if self.get_leased(kind, key));
-        };
-        let stats = &self.shared.stats;
-        let mut reply = self.output.encoder(self.session.protocol());
-        let ran = run_local(local, command, request, local.now(), stats, &mut reply);
-        let Some(is_ok) = ran else {
-            return false;
-        };
-        stats.count(kind, is_ok);
-        let levels = self.session.levels().shown();
-        self.tally.add(kind, Some(level_of(command, levels)));
-        true
-    }
-
-    /// The next request is at the beginning of `rest`. A batch prefetches for itself.
-    #[inline]
-    pub(super) fn prefetch(&mut self, rest: &[u8]) {
-        let replica = self.shared.coordinator.node().replica();
-        self.prefetched.advance(
-            replica.filter(|_| self.local.is_some() || self.plan.is_empty()),
-            rest,
-        );
-    }
-
-    /// Answers a `GET` if this node has a lease on the key. Returns whether it did.
-    fn get_leased(&mut self, kind: CommandKind, key: &[u8]) -> bool {
-        let Shared {
-            coordinator, stats, ..
-        } = self.shared;
-        let level = self.session.levels().of(key, &self.config.levels).read;
-        let key = self.session.database().key(key);
-        let mut reply = self.output.encoder(self.session.protocol());
-        let answered = coordinator.read_local(&key, level, self.now, |value| {
-            replies::count_read(stats, value.is_some());
-            match value {
-                Some((value, Kind::String)) => reply.bulk(value),
-                Some(_) => reply.error(WRONG_TYPE),
-                None => reply.null(),
-            }
-        });
-        if answered.is_some() {
-            stats.count(kind, true);
-            self.tally.add(kind, Some(level));
-        }
-        answered.is_some()
-    }
-
     /// Runs a script: as an update of its key, or on this node if it has no key.
     async fn run_script(
         &mut self,
@@ -793,6 +691,16 @@ impl Executor<'_> {
             Replies::Off => {}
         }
         self.session.abort_queue();
+    }
+
+    /// Adds a simple reply, in the order of the commands.
+    async fn reply_in_order(&mut self, text: &'static str) {
+        if self.plan.is_empty() {
+            self.reply().simple(text);
+        } else {
+            self.plan.push_simple(text);
+            self.flush_if_full().await;
+        }
     }
 
     /// Adds an error to the replies, in the order of the commands.

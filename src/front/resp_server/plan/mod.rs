@@ -84,6 +84,9 @@ enum Planned {
     Simple(&'static str),
     /// No reply, for a step that only keeps an order.
     Fence,
+    /// The replies between these two are dropped: see `CLIENT REPLY`.
+    Mute,
+    Unmute,
     /// The start of the reply to an `EXEC` whose commands are planned singly, and the end of these.
     BeginArray(usize),
     EndArray,
@@ -228,6 +231,21 @@ impl Plan {
     /// Adds an error in its place among the replies.
     pub(super) fn push_error(&mut self, text: String) {
         self.replies.push(Planned::Error(text));
+    }
+
+    /// Drops the replies to the next commands, until [`Self::unmute`].
+    pub(super) fn mute(&mut self) {
+        if self
+            .replies
+            .pop_if(|last| matches!(last, Planned::Unmute))
+            .is_none()
+        {
+            self.replies.push(Planned::Mute);
+        }
+    }
+
+    pub(super) fn unmute(&mut self) {
+        self.replies.push(Planned::Unmute);
     }
 
     /// Adds a command.
@@ -412,9 +430,12 @@ impl Plan {
         // Released when the whole plan has run.
         let (room, window, _shares) = self.room_to_run(steps.len());
         let mut updating = updates.drain(..);
-        let requests = steps
+        let mut requests = steps
             .iter()
             .map(|step| step.request(&buffer, &shared, levels, &queries, &mut updating));
+        let mut stream = coordinator.stream(&mut requests, room);
+        stream.set_window(window);
+        stream.allow_combining();
         let mut run = Run {
             coordinator,
             levels,
@@ -430,10 +451,7 @@ impl Plan {
             last_read: None,
             retry,
             window,
-            stream: coordinator
-                .stream(requests, room)
-                .with_window(window)
-                .combining(),
+            stream,
         };
         let must_finish = must_finish
             || replies.iter().any(|planned| {

@@ -8,7 +8,7 @@ use crate::resp_server::buffers::output::{BYTES_PER_COMMAND, Closed};
 use crate::resp_server::clients::calls::CallStage;
 use crate::resp_server::replies::retry::Retry;
 use crate::resp_server::replies::{
-    self, Outcomes, Shape, count_read, counts, encode, encode_value, value_bytes,
+    self, Outcomes, Shape, count_read, counts, encode, encode_value,
 };
 use crate::resp_server::stats::counters::{FEW_BYTES, Failed};
 use quorate_command::{CommandKind, MetadataQuery, Reply, State};
@@ -36,6 +36,8 @@ impl Run<'_, '_> {
                 Planned::Error(text) => self.reply().error(&text),
                 Planned::Simple(text) => self.reply().simple(text),
                 Planned::Fence => drop(Box::pin(self.stream.next()).await),
+                Planned::Mute => self.output.mute(),
+                Planned::Unmute => self.output.unmute(true),
                 Planned::BeginArray(length) => {
                     self.reply().array(length);
                     self.retry = Retry::NEVER;
@@ -133,7 +135,7 @@ impl Run<'_, '_> {
             return None;
         }
         let outcome = self.stream.next().await;
-        self.read_bytes += outcome.as_ref().map_or(0, value_bytes);
+        self.read_bytes += outcome.as_ref().map_or(0, Outcome::value_bytes);
         outcome
     }
 
@@ -213,7 +215,7 @@ impl Run<'_, '_> {
         let stats = self.counters.stats;
         let outcome = match self.stream.take_done() {
             Some(outcome) => {
-                self.read_bytes += value_bytes(&outcome);
+                self.read_bytes += outcome.value_bytes();
                 Some(outcome)
             }
             None => self.next().await,
@@ -255,7 +257,7 @@ impl Run<'_, '_> {
                     return Some((read.len(), error));
                 }
                 Some(outcome) => {
-                    bytes += value_bytes(&outcome);
+                    bytes += outcome.value_bytes();
                     read.push(outcome);
                 }
                 None => break,
@@ -309,9 +311,10 @@ impl Run<'_, '_> {
     async fn read_summaries(&mut self, steps: Range<usize>) -> Option<(usize, RequestError)> {
         let (buffer, levels) = (self.buffer, self.levels);
         let summaries = self.steps[steps].iter();
-        let summaries = summaries.map(|step| step.with(Action::Summary, buffer, levels));
-        let summaries = self.coordinator.stream(summaries, VALUES_BYTES_MAX);
-        let mut summaries = summaries.with_window(self.window).without_events();
+        let mut requests = summaries.map(|step| step.with(Action::Summary, buffer, levels));
+        let mut summaries = self.coordinator.stream(&mut requests, VALUES_BYTES_MAX);
+        summaries.set_window(self.window);
+        summaries.omit_events();
         let mut place = 0;
         while let Some(outcome) = summaries.next().await {
             if let Outcome::Failed(error) = outcome {

@@ -298,14 +298,6 @@ const fn looked(outcomes: &[Outcome]) -> Option<Summary> {
     }
 }
 
-pub(crate) fn value_bytes(outcome: &Outcome) -> usize {
-    match outcome {
-        Outcome::Answered(replies) => replies.iter().map(Reply::bytes).sum(),
-        Outcome::Value(Some(value)) | Outcome::Collection(_, value) => value.len(),
-        _ => 0,
-    }
-}
-
 /// Most commands have one key.
 pub(crate) type Outcomes = SmallVec<[Outcome; 1]>;
 

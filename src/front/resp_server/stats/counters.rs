@@ -40,15 +40,15 @@ impl Counters<'_> {
             .clock
             .monotonic()
             .saturating_duration_since(self.started);
-        self.slow.push(SlowEntry {
+        let entry = SlowEntry {
             at_ms: now.0,
-            took_us: u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
             commands: failed.kind.name().to_owned(),
             level: Some(failed.level.name().to_owned()),
             client: self.client.address().to_owned(),
             error: Some(error_text(failed.error)),
             ..entry_of_key(failed.key, coordinator, self.rules)
-        });
+        };
+        self.slow.push(entry.timed(took));
     }
 }
 

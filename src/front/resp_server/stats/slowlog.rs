@@ -1,6 +1,7 @@
 //! The slow log: requests that were slow or failed.
 
-use std::collections::VecDeque;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use quorate_command::{Reply, SlowLogQuery};
 use quorate_core::model::{Millis, lock};
+use quorate_node::trace;
 
 /// One entry. Field names are part of the JSON output of `quorate slowlog`: do not change them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +34,56 @@ pub struct SlowEntry {
     pub homes: Vec<String>,
     /// The error that the client received, if it failed.
     pub error: Option<String>,
+    /// The routes that the commands took, each once, in the order in which they were first taken.
+    #[serde(default)]
+    pub routes: Vec<String>,
+    /// Microseconds that the commands waited: for `admission`, a `home`, a `recall` or a `lock`.
+    #[serde(default)]
+    pub waits_us: BTreeMap<String, u64>,
+}
+
+impl SlowEntry {
+    /// Adds how long the commands of the running task took, their routes and their waits.
+    pub(crate) fn timed(self, took: Duration) -> Self {
+        let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+        let trace = trace::current();
+        Self {
+            took_us: micros(took),
+            routes: trace
+                .routes()
+                .map(|route| route.name().to_owned())
+                .collect(),
+            waits_us: trace
+                .waits(took)
+                .map(|(wait, time)| (wait.to_owned(), micros(time)))
+                .collect(),
+            ..self
+        }
+    }
+
+    /// The waits for people to read, the longest first: `lock 80.2 ms, home 1.3 ms`.
+    #[must_use]
+    pub fn waits_text(&self) -> String {
+        let mut waits = Vec::from_iter(&self.waits_us);
+        waits.sort_by_key(|(_, micros)| Reverse(**micros));
+        let texts = waits.into_iter().map(|(wait, micros)| {
+            format!(
+                "{wait} {:.1} ms",
+                Duration::from_micros(*micros).as_secs_f64() * 1e3
+            )
+        });
+        Vec::from_iter(texts).join(", ")
+    }
+
+    /// The routes and the waits in one line, for `SLOWLOG`.
+    fn path_text(&self) -> String {
+        let parts = [
+            ("routes", self.routes.join(", ")),
+            ("waited", self.waits_text()),
+        ];
+        let parts = parts.into_iter().filter(|(_, text)| !text.is_empty());
+        Vec::from_iter(parts.map(|(name, text)| format!("{name}: {text}"))).join("; ")
+    }
 }
 
 /// The last entries.
@@ -47,13 +99,15 @@ struct Kept {
 }
 
 impl SlowLog {
-    /// The reply to `SLOWLOG`. An entry has: id, time, microseconds, the words of the command, the client and its name.
+    /// The reply to `SLOWLOG`. An entry has: id, time, microseconds, the words of the command, the client, and in place
+    /// of the client's name the routes and the waits: libraries accept no further field.
     pub(crate) fn answer(&self, query: SlowLogQuery) -> Reply {
         let bulk = |text: String| Reply::Bulk(text.into());
         match query {
             SlowLogQuery::Get(count) => {
                 let entries = self.newest(count.unwrap_or(usize::MAX));
                 let entries = entries.into_iter().map(|entry| {
+                    let path = entry.path_text();
                     let words = [Some(entry.commands), entry.key, entry.error];
                     Reply::Array(vec![
                         Reply::integer(entry.id),
@@ -61,7 +115,7 @@ impl SlowLog {
                         Reply::integer(entry.took_us),
                         Reply::Array(words.into_iter().flatten().map(bulk).collect()),
                         bulk(entry.client),
-                        bulk(String::new()),
+                        bulk(path),
                     ])
                 });
                 Reply::Array(entries.collect())

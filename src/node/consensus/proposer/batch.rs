@@ -20,10 +20,10 @@ use tokio::time::Instant;
 use super::Proposer;
 use super::answer::HomeReply;
 use super::homes::Homes;
-use super::large::LargePromises;
 use super::reply_queue::ReplyQueue;
 use super::round::Round;
 use crate::consensus::budget::Budget;
+use crate::consensus::driver::{Proposal, UpdateDriver};
 use quorate_core::model::Version;
 use quorate_core::model::cache_line::PREFETCH_KEYS;
 use quorate_core::ring::View;
@@ -44,43 +44,21 @@ pub(crate) enum Tried {
     },
 }
 
-/// Updates of one key in progress.
-struct Item<'a> {
-    /// Its place in the batch.
+/// The updates of one key, which get one round. It is driven with many others, so it never waits for anything but replies.
+struct BriefProposal<'a> {
+    proposer: &'a Proposer,
+    view: &'a View,
+    /// The place of the key in its batch.
     place: usize,
     op: UpdateOp,
     round: Round<'a>,
+    has_begun: bool,
     /// The homes that were asked for their promises.
     asked: Voters,
-    /// How many of those that were asked first have not replied.
+    /// How many of the homes that were asked first have not replied.
     awaited: u8,
-}
-
-/// The keys that are decided together, and what is the same for all of them.
-struct Batch<'a, R> {
-    /// Boxed: an item takes most of a kilobyte. `None`: it has ended.
-    items: Vec<Option<Box<Item<'a>>>>,
-    /// In rising order, each with the number of its item.
-    ballots: Vec<(Version, usize)>,
-    /// How many items have not ended.
-    left: usize,
-    replies: ReplyQueue,
-    view: Arc<View>,
-    /// When it began, or was last woken.
-    now: Now,
     /// When the homes that were asked first count as slow; `None`: all were asked.
     slow_at: Option<Instant>,
-    report: R,
-}
-
-/// What an item does next.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
-    /// It waits for replies of homes.
-    Waits,
-    /// Its offer has failed without a rival, so it tries a round with a prepare.
-    Prepares,
-    Ended,
 }
 
 impl Proposer {
@@ -89,168 +67,56 @@ impl Proposer {
     pub(crate) async fn try_together(
         &self,
         batch: Vec<(Bytes, Updates)>,
-        report: impl FnMut(usize, Tried) + Send,
+        mut report: impl FnMut(usize, Tried) + Send,
     ) {
-        let (node, count) = (self.parts().0, batch.len());
+        let (node, senders) = self.parts();
+        let view = Arc::clone(&node.view.borrow());
+        let now = node.env.clock.now();
+        let replies = ReplyQueue::with_capacity(batch.len());
         let (keys, all_updates): (Vec<Bytes>, Vec<Updates>) = batch.into_iter().unzip();
-        let mut batch = Batch {
-            items: Vec::with_capacity(count),
-            ballots: Vec::with_capacity(count),
-            left: 0,
-            replies: ReplyQueue::with_capacity(count),
-            view: Arc::clone(&node.view.borrow()),
-            now: node.env.clock.now(),
-            slow_at: None,
-            report,
-        };
+        let on_end = |ended: Box<BriefProposal<'_>>| report(ended.place, ended.end());
+        let mut driver = UpdateDriver::new(keys.len(), on_end);
         for (place, (key, updates)) in keys.iter().zip(all_updates).enumerate() {
             if place % PREFETCH_KEYS == 0
                 && let Some(replica) = node.replica()
             {
                 replica.prefetch_for_votes(keys[place..].iter());
             }
-            if let Err(updates) = self.begin_together(place, key, updates, &mut batch) {
-                let left = Tried::Left {
-                    updates,
-                    is_preempted: false,
-                };
-                (batch.report)(place, left);
-            }
+            let hashed = self.hashed(key, &view);
+            let reach = node.liveness(&view, now.monotonic).reach(hashed.partition);
+            let homes = Homes::new(node, senders, &view, hashed, now);
+            let past = Version {
+                hlc: updates.begun,
+                ..Version::default()
+            };
+            let budget = Budget::new(now.monotonic, node.timeout.min(TIMEOUT_MAX));
+            let proposal = Box::new(BriefProposal {
+                proposer: self,
+                view: &view,
+                place,
+                op: UpdateOp::new(self.plan(&homes, reach.need), vec![updates]),
+                round: Round::new(key, homes, reach.need, budget, replies.clone()),
+                // Without a majority there is no first round.
+                has_begun: reach.got < reach.need,
+                asked: Voters::EVERYONE,
+                awaited: reach.need,
+                slow_at: None,
+            });
+            driver.add(proposal, past).await;
         }
+        driver.run(&*node.env.clock).await;
         self.flush();
-        let mut arrived = VecDeque::with_capacity(count);
-        while batch.left > 0 {
-            let ends = batch.items.iter().flatten().map(|item| item.round.end);
-            let Some(end) = ends.chain(batch.slow_at).min() else {
-                return;
-            };
-            batch.replies.take_all(&mut arrived, end).await;
-            batch.now = node.env.clock.now();
-            match arrived.is_empty() {
-                true => self.on_slow_together(end, &mut batch),
-                false => self.on_replies_together(&mut arrived, &mut batch),
-            }
-            self.flush();
-        }
     }
+}
 
-    fn on_replies_together(
-        &self,
-        arrived: &mut VecDeque<HomeReply>,
-        batch: &mut Batch<'_, impl FnMut(usize, Tried)>,
-    ) {
-        for number in 0.. {
-            if number % PREFETCH_KEYS == 0 {
-                // After a promise, or a yes to an offer, this node's own copy accepts the result.
-                let items = arrived.iter().take(PREFETCH_KEYS).filter_map(|reply| {
-                    let item = batch.items[batch.number_of(reply)?].as_ref()?;
-                    (item.round.own_waits.is_some() || matches!(reply, HomeReply::Promised { .. }))
-                        .then_some(item)
-                });
-                let keys = items.map(|item| item.round.key);
-                if let Some(replica) = self.parts().0.replica() {
-                    replica.prefetch_for_votes(keys);
-                }
-            }
-            let Some(reply) = arrived.pop_front() else {
-                return;
-            };
-            if let Some(number) = batch.number_of(&reply)
-                && let Some(item) = batch.resume(number)
-                && item.op.ballot() == reply.ballot()
-            {
-                let step = self.on_reply_together(item, reply);
-                self.take_step(number, step, batch);
-            }
-        }
-    }
-
-    /// No reply has come until this time.
-    fn on_slow_together(&self, now: Instant, batch: &mut Batch<'_, impl FnMut(usize, Tried)>) {
-        let are_first_slow = batch.slow_at.take_if(|at| *at <= now).is_some();
-        for number in 0..batch.items.len() {
-            let Some(item) = batch.resume(number) else {
-                continue;
-            };
-            if item.round.end <= now {
-                let action = item.op.on_slow();
-                let step = action.map_or(Step::Ended, |next| self.advance(item, next));
-                self.take_step(number, step, batch);
-            } else if are_first_slow {
-                self.ask_rest(item);
-            }
-        }
-    }
-
-    fn take_step(
-        &self,
-        number: usize,
-        mut step: Step,
-        batch: &mut Batch<'_, impl FnMut(usize, Tried)>,
-    ) {
-        if step == Step::Prepares
-            && let Some(item) = &mut batch.items[number]
-            && let Ok(ballot) = self.stamp_past(item.op.ballot(), batch.now)
-        {
-            batch.ballots.push((ballot, number));
-            item.asked = Voters::EVERYONE;
-            let action = item.op.begin(ballot, batch.now.wall);
-            step = self.advance(item, action);
-        }
-        if step != Step::Waits {
-            self.end_item(number, batch);
-        }
-    }
-
-    fn end_item(&self, number: usize, batch: &mut Batch<'_, impl FnMut(usize, Tried)>) {
-        if let Some(item) = batch.items[number].take() {
-            batch.left -= 1;
-            (batch.report)(item.place, self.end_together(*item));
-        }
-    }
-
-    /// Requests the promises of a key's homes. `Err`: this cannot be done now.
-    fn begin_together<'a>(
-        &'a self,
-        place: usize,
-        key: &'a Bytes,
-        updates: Updates,
-        batch: &mut Batch<'a, impl FnMut(usize, Tried)>,
-    ) -> Result<(), Updates> {
-        let (node, senders) = self.parts();
-        let (view, now, replies) = (&batch.view, batch.now, &batch.replies);
-        let begun = now.monotonic;
-        let hashed = self.hashed(key, view);
-        let reach = node.liveness(view, begun).reach(hashed.partition);
-        if reach.got < reach.need {
-            return Err(updates);
-        }
-        let past = Version {
-            hlc: updates.begun,
-            ..Version::default()
-        };
-        let Ok(ballot) = self.stamp_past(past, now) else {
-            return Err(updates);
-        };
-        let homes = Homes::new(node, senders, view, hashed, now);
-        let fastest = homes.fastest(view, reach.need);
-        let mut op = UpdateOp::new(self.plan(&homes, reach.need), vec![updates]);
-        let mut round = Round {
-            key,
-            homes,
-            need: reach.need,
-            budget: Budget::new(begun, node.timeout.min(TIMEOUT_MAX)),
-            is_own: true,
-            replies: replies.clone(),
-            end: begun,
-            earliest_end: begun,
-            unasked: Voters::NOBODY,
-            large: LargePromises::default(),
-            acknowledged: 0,
-            first_acknowledged: None,
-            own_waits: None,
-            lost_replies: Vec::new(),
-        };
+impl BriefProposal<'_> {
+    /// Begins the first round, which asks only the fastest majority.
+    fn begin(&mut self, ballot: Version) -> UpdateAction {
+        let Self {
+            op, round, view, ..
+        } = self;
+        let now = round.homes.now;
+        let fastest = round.homes.fastest(view, round.need);
         let action = op.begin(ballot, now.wall);
         if let Some(own) = round.homes.own()
             && (fastest.is_some() || round.homes.may_offer(view))
@@ -258,107 +124,41 @@ impl Proposer {
             op.try_one_round(own);
         }
         round.begin_request(0);
-        let asked = fastest.map_or(Voters::EVERYONE, |(homes, _)| homes);
-        // The others get at least half of the round.
-        let wait_max = round.end.saturating_duration_since(begun) / 2;
-        let wait = fastest.map(|(_, slow_after)| wait_max.min(SLOW_FACTOR * slow_after));
-        batch.slow_at = batch.slow_at.max(wait.map(|wait| begun + wait));
-        let mut item = Box::new(Item {
-            place,
-            op,
-            round,
-            asked,
-            awaited: reach.need,
-        });
-        let step = self.advance(&mut item, action);
-        batch.ballots.push((ballot, batch.items.len()));
-        batch.items.push(Some(item));
-        batch.left += 1;
-        self.take_step(batch.items.len() - 1, step, batch);
-        Ok(())
-    }
-
-    fn on_reply_together(&self, item: &mut Item<'_>, reply: HomeReply) -> Step {
-        item.awaited = match reply {
-            // Only a home knows how long the value is, and how much time it takes.
-            HomeReply::PromisedLarge { promise, .. } => {
-                self.note_large(item.round.key, promise.bytes);
-                return Step::Ended;
-            }
-            HomeReply::Promised { .. } => item.awaited.saturating_sub(1),
-            HomeReply::Failed { home, .. } => {
-                item.round.homes.on_no_vote(home);
-                0
-            }
-            HomeReply::Preempted { .. }
-            | HomeReply::Accepted { .. }
-            | HomeReply::Fetched { .. } => 0,
-        };
-        let action = self.on_reply(&mut item.op, reply, &mut item.round);
-        if action.is_none() && item.awaited == 0 {
-            self.ask_rest(item);
+        if let Some((homes, slow_after)) = fastest {
+            // The others get at least half of the round.
+            let wait_max = round.end.saturating_duration_since(now.monotonic) / 2;
+            self.asked = homes;
+            self.slow_at = Some(now.monotonic + wait_max.min(SLOW_FACTOR * slow_after));
         }
-        action.map_or(Step::Waits, |action| self.advance(item, action))
+        action
     }
 
     /// Requests the promises of the homes that were not asked yet, if they are still needed.
-    fn ask_rest(&self, item: &mut Item<'_>) {
-        let Item {
-            op, round, asked, ..
-        } = item;
-        if op.is_preparing() && *asked != Voters::EVERYONE {
-            let rest = std::mem::replace(asked, Voters::EVERYONE).others();
-            self.stats().prepares.fetch_add(1, Ordering::Relaxed);
-            let own = round.send_prepare(rest, op.ballot());
+    fn ask_rest(&mut self) {
+        if self.op.is_preparing() && self.asked != Voters::EVERYONE {
+            let rest = std::mem::replace(&mut self.asked, Voters::EVERYONE).others();
+            self.proposer
+                .stats()
+                .prepares
+                .fetch_add(1, Ordering::Relaxed);
+            let own = self.round.send_prepare(rest, self.op.ballot());
             debug_assert!(own.is_none(), "this node is among the first");
         }
     }
 
-    /// Performs actions until the item has to wait.
-    fn advance(&self, item: &mut Item<'_>, mut action: UpdateAction) -> Step {
-        let Item { op, round, .. } = item;
-        loop {
-            let next = match action {
-                UpdateAction::Evaluate => self.evaluate_at_once(op, round),
-                UpdateAction::Accept => match self.send_accept(op, round) {
-                    Some(own) => self.on_reply(op, own, round),
-                    None => None,
-                },
-                UpdateAction::Promise => {
-                    if op.is_refused() {
-                        item.asked = Voters::EVERYONE;
-                    }
-                    let own = self.send_prepare(op, item.asked, round);
-                    return own.map_or(Step::Waits, |own| self.on_reply_together(item, own));
-                }
-                UpdateAction::Retry { .. }
-                    if op.offered().is_some() && !op.may_pass_next_round() =>
-                {
-                    return Step::Prepares;
-                }
-                UpdateAction::Finished | UpdateAction::Retry { .. } => {
-                    return Step::Ended;
-                }
-            };
-            match next {
-                Some(next) => action = next,
-                None => return Step::Waits,
-            }
-        }
-    }
-
-    fn end_together(&self, item: Item<'_>) -> Tried {
-        let Item {
+    fn end(self) -> Tried {
+        let Self {
+            proposer,
             mut op,
             round,
             asked,
             ..
-        } = item;
+        } = self;
         // This has no effect if it has finished.
         op.on_deadline();
         let is_preempted = op.is_preempted();
         if op.has_met_rival() {
-            self.hand_over(round.key);
+            proposer.hand_over(round.key);
         }
         for ballot in op.unused() {
             round.homes.release(asked, ballot);
@@ -368,7 +168,7 @@ impl Proposer {
         };
         match updated {
             Updated::Applied(_) | Updated::Lost(_) => {
-                self.stats().count(&updates, &updated);
+                proposer.stats().count(&updates, &updated);
                 Tried::Applied(updates, updated)
             }
             Updated::Unknown | Updated::NotApplied(_) | Updated::TooOld => {
@@ -383,21 +183,107 @@ impl Proposer {
     }
 }
 
-impl<'a, R> Batch<'a, R> {
-    /// An item that has not ended, for its next step.
-    fn resume(&mut self, number: usize) -> Option<&mut Item<'a>> {
-        let item = self.items[number].as_deref_mut()?;
-        item.round.homes.now = self.now;
-        Some(item)
+impl Proposal for BriefProposal<'_> {
+    fn ballot(&self) -> Version {
+        self.op.ballot()
     }
 
-    /// The item that a reply is for.
-    fn number_of(&self, reply: &HomeReply) -> Option<usize> {
-        let place = self
-            .ballots
-            .binary_search_by_key(&reply.ballot(), |(ballot, _)| *ballot)
-            .ok()?;
-        Some(self.ballots[place].1)
+    fn wakes_at(&self) -> Instant {
+        self.slow_at
+            .map_or(self.round.end, |at| at.min(self.round.end))
+    }
+
+    /// There is a second round only after an offer that has failed without a rival. It has a prepare.
+    async fn begin_round(&mut self, past: Version, _pause: Duration) -> UpdateAction {
+        let now = self.round.homes.now;
+        if !std::mem::replace(&mut self.has_begun, true) {
+            let ballot = self.proposer.stamp_past(past, now);
+            return ballot.map_or(UpdateAction::Finished, |ballot| self.begin(ballot));
+        }
+        if self.op.offered().is_some()
+            && !self.op.may_pass_next_round()
+            && let Ok(ballot) = self.proposer.stamp_past(self.op.ballot(), now)
+        {
+            self.asked = Voters::EVERYONE;
+            return self.op.begin(ballot, now.wall);
+        }
+        UpdateAction::Finished
+    }
+
+    async fn evaluate(&mut self) -> Option<UpdateAction> {
+        self.proposer.evaluate_at_once(&mut self.op, &self.round)
+    }
+
+    fn send_prepare(&mut self) -> Option<HomeReply> {
+        if self.op.is_refused() {
+            self.asked = Voters::EVERYONE;
+        }
+        self.proposer
+            .send_prepare(&self.op, self.asked, &mut self.round)
+    }
+
+    fn send_accept(&mut self) -> Option<HomeReply> {
+        self.proposer.send_accept(&self.op, &mut self.round)
+    }
+
+    async fn receive(&mut self, arrived: &mut VecDeque<HomeReply>, until: Instant) {
+        self.proposer.flush();
+        self.round.replies.take_all(arrived, until).await;
+    }
+
+    fn resume(&mut self, now: Now) {
+        self.round.homes.now = now;
+    }
+
+    fn on_reply(&mut self, reply: HomeReply) -> Option<UpdateAction> {
+        if reply.ballot() != self.op.ballot() {
+            return None;
+        }
+        self.awaited = match reply {
+            // Only a home knows how long the value is, and how much time it takes.
+            HomeReply::PromisedLarge { promise, .. } => {
+                self.proposer.note_large(self.round.key, promise.bytes);
+                return Some(UpdateAction::Finished);
+            }
+            HomeReply::Promised { .. } => self.awaited.saturating_sub(1),
+            HomeReply::Failed { home, .. } => {
+                self.round.homes.on_no_vote(home);
+                0
+            }
+            HomeReply::Preempted { .. }
+            | HomeReply::Accepted { .. }
+            | HomeReply::Fetched { .. } => 0,
+        };
+        let action = self.proposer.on_reply(&mut self.op, reply, &mut self.round);
+        if action.is_none() && self.awaited == 0 {
+            self.ask_rest();
+        }
+        action
+    }
+
+    fn on_wake(&mut self, wakes_at: Instant) -> Option<UpdateAction> {
+        self.slow_at = None;
+        if self.round.end <= wakes_at {
+            return Some(self.op.on_slow().unwrap_or(UpdateAction::Finished));
+        }
+        self.ask_rest();
+        None
+    }
+
+    /// After a promise, or a yes to an offer, this node's own replica accepts the result.
+    fn prefetch<'a>(next: impl Iterator<Item = (&'a Self, &'a HomeReply)>)
+    where
+        Self: 'a,
+    {
+        let mut accepting = next
+            .filter(|(of, reply)| {
+                of.round.own_waits.is_some() || matches!(reply, HomeReply::Promised { .. })
+            })
+            .map(|(of, _)| of)
+            .peekable();
+        if let Some(replica) = accepting.peek().and_then(|of| of.proposer.node().replica()) {
+            replica.prefetch_for_votes(accepting.map(|of| of.round.key));
+        }
     }
 }
 

@@ -11,8 +11,8 @@ use tokio::time::Instant;
 use super::answer::{HomeReply, home_reply};
 use super::laggards::{Laggards, Outgoing, frame};
 use super::offers::Offer;
-use super::outbox::{Call, Outbox};
 use super::reply_queue::{ReplyQueue, Waiting};
+use super::sender::{Call, RequestSender};
 use crate::context::NodeContext;
 use crate::peers::joint::voters;
 use crate::service::own::{NO_VALUE, OwnReply, OwnRequest, SlowOperation};
@@ -28,7 +28,7 @@ use quorate_protocol::{JointVoters, Lineage, Proposed, Voters};
 
 /// The ways by which a proposer's requests leave.
 pub(crate) struct Senders {
-    pub(super) outbox: Arc<Outbox>,
+    pub(super) requests: Arc<RequestSender>,
     pub(super) laggards: Arc<Laggards>,
 }
 
@@ -131,7 +131,9 @@ impl<'a> Homes<'a> {
         let key = ByteSlice::new(self.key.bytes);
         let request = Operation::Prepare(key, to_wire(ballot), self.ring);
         let to = self.waiting_for(asked, ballot, queue);
-        self.senders.outbox.send(to, &request, &NO_VALUE, deadline);
+        self.senders
+            .requests
+            .send(to, &request, &NO_VALUE, deadline);
         self.own().filter(|home| asked.contains(*home))?;
         self.serve(&request, &NO_VALUE, ballot, queue)
     }
@@ -141,7 +143,7 @@ impl<'a> Homes<'a> {
         let to = self
             .peers(Voters::EVERYONE)
             .map(|(_, tag)| (tag, Waiting::default()));
-        self.senders.outbox.send(
+        self.senders.requests.send(
             to,
             &Operation::RecallCopies(ByteSlice::new(self.key.bytes)),
             &NO_VALUE,
@@ -215,7 +217,7 @@ impl<'a> Homes<'a> {
         let read = Operation::ReadLarge(ByteSlice::new(self.key.bytes));
         if !self.is_own(home) {
             let waiting = self.waiting(home, ballot, queue);
-            Outbox::send_alone(
+            RequestSender::send_alone(
                 self.node,
                 Call {
                     to: tag,
@@ -245,7 +247,7 @@ impl<'a> Homes<'a> {
                 .send(to, deadline);
         }
         let (accept, value) = self.accept(proposed, lineage);
-        self.senders.outbox.send(to, &accept, value, deadline);
+        self.senders.requests.send(to, &accept, value, deadline);
     }
 
     /// Offers a result to the other homes.
@@ -260,7 +262,7 @@ impl<'a> Homes<'a> {
         let to = self.waiting_for(Voters::EVERYONE, proposed.record.version, queue);
         Offer::new(
             self.outgoing(proposed, lineage),
-            Arc::clone(&self.senders.outbox),
+            Arc::clone(&self.senders.requests),
         )
         .send(own, to, deadline);
     }
@@ -331,11 +333,11 @@ impl<'a> Homes<'a> {
         let key = ByteSlice::new(self.key.bytes);
         let release = Operation::Release(key, to_wire(ballot));
         let to = self.peers(asked).map(|(_, tag)| tag);
-        self.senders.outbox.send_along(to, &release, self.node);
+        self.senders.requests.send_along(to, &release, self.node);
         // For the others too the key was used. They would evict a lock that clients keep trying to get.
         let others = self.peers(asked.others()).map(|(_, tag)| tag);
         self.senders
-            .outbox
+            .requests
             .send_along(others, &Operation::Summary(key), self.node);
         if let Some(replica) = self.node.replica() {
             replica.release(self.key, ballot);

@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep};
 
 use super::answer::{HomeReply, failed};
 use super::large::LargeTurns;
-use super::outbox::{Call, Outbox};
 use super::reply_queue::{ReplyHook, ReplyQueue, Waiting};
+use super::sender::{Call, RequestSender};
 use crate::context::NodeContext;
 use crate::service::is_short_change;
 use quorate_core::model::{Body, NodeTag, RecordRef, Stamp, lock};
@@ -109,7 +109,7 @@ impl Outgoing {
                 hook: Some(Arc::new(delivery)),
                 ..waiting
             };
-            Outbox::send_alone(
+            RequestSender::send_alone(
                 &result.node,
                 Call { to, lane, deadline },
                 frame(&accept, change),
@@ -303,7 +303,7 @@ impl Delivery {
                     hook: Some(Arc::new(self.clone())),
                     ..waiting.clone()
                 };
-                Outbox::send_alone(
+                RequestSender::send_alone(
                     node,
                     Call {
                         to: self.to,
@@ -328,7 +328,7 @@ impl Delivery {
             )
         };
         let (queue, deadline) = (ReplyQueue::default(), result.deadline(operations.bytes()));
-        Outbox::send_alone(
+        RequestSender::send_alone(
             node,
             Call {
                 to: self.to,

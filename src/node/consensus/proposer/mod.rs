@@ -10,12 +10,12 @@ pub(crate) mod laggards;
 pub mod large;
 mod long_replies;
 mod offers;
-pub(crate) mod outbox;
+mod patient;
 pub mod reply_queue;
 mod rivals;
 pub(crate) mod round;
 pub(crate) mod routes;
-mod waiting;
+mod sender;
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
@@ -30,14 +30,15 @@ use tokio::time::{Instant, timeout, timeout_at};
 use self::answer::HomeReply;
 use self::homes::{Homes, Senders, held_bytes, is_large};
 use self::laggards::Laggards;
-use self::large::{LargePromise, LargePromises, LargeTurns};
-use self::outbox::Outbox;
+use self::large::{LargePromise, LargeTurns};
+use self::patient::PatientProposal;
 use self::reply_queue::ReplyQueue;
-use self::rivals::Rival;
 use self::round::Round;
 use self::routes::Routes;
+use self::sender::RequestSender;
 use super::KeptReplies;
 use super::budget::Budget;
+use super::driver::drive_alone;
 use crate::context::NodeContext;
 use quorate_command::Limit;
 use quorate_core::model::{HashedKey, HlcTime, Record, Version, counters, lock};
@@ -80,13 +81,13 @@ struct Waiting {
 
 impl Proposer {
     pub(crate) fn new(node: Arc<NodeContext>) -> Self {
-        let outbox = Arc::new(Outbox::default());
-        let sending = Arc::clone(&outbox).run(Arc::clone(&node));
+        let requests = Arc::new(RequestSender::default());
+        let sending = Arc::clone(&requests).run(Arc::clone(&node));
         node.env.tasks.spawn(sending);
         let large = LargeTurns::new(&node.memory);
         Self(Arc::new(Inner {
             senders: Senders {
-                outbox,
+                requests,
                 laggards: Arc::new(Laggards::new(&node)),
             },
             kept_replies: KeptReplies::new(&node),
@@ -213,12 +214,12 @@ impl Proposer {
 
     /// Sends all requests to peers that wait to be sent.
     pub(super) fn flush(&self) {
-        self.0.senders.outbox.flush(&self.0.node);
+        self.0.senders.requests.flush(&self.0.node);
     }
 
     /// Sends the releases of unused promises now, so that they reach the homes before the plain writes that follow.
     pub(crate) fn flush_notices(&self) {
-        self.0.senders.outbox.flush_notices(&self.0.node);
+        self.0.senders.requests.flush_notices(&self.0.node);
     }
 
     pub(super) fn hashed<'a>(&self, key: &'a Bytes, view: &View) -> HashedKey<'a> {
@@ -306,24 +307,14 @@ impl Proposer {
         let is_own = updates
             .iter()
             .all(|of| of.id.coordinator.of_plain_writes() == own);
-        let mut round = Round {
-            key,
-            homes,
-            need: reach.need,
-            budget: Budget::new(begun, node.timeout),
-            is_own,
-            replies: ReplyQueue::default(),
-            end: begun,
-            earliest_end: begun,
-            unasked: Voters::NOBODY,
-            large: LargePromises::default(),
-            acknowledged: 0,
-            first_acknowledged: None,
-            own_waits: None,
-            lost_replies: Vec::new(),
+        let budget = Budget::new(begun, node.timeout);
+        let mut round = Round::new(key, homes, reach.need, budget, ReplyQueue::default());
+        round.is_own = is_own;
+        let proposal = PatientProposal::new(self, UpdateOp::new(plan, updates), round);
+        let Some(ended) = drive_alone(proposal, &*node.env.clock).await else {
+            return;
         };
-        let mut op = UpdateOp::new(plan, updates);
-        self.drive(&mut op, &mut round).await;
+        let PatientProposal { op, round, .. } = *ended;
         if op.has_met_rival() {
             self.hand_over(key);
         }
@@ -360,67 +351,6 @@ impl Proposer {
                 .need;
             round.homes = Homes::new(node, &self.0.senders, &view, key, round.homes.now);
             op.on_other_homes(self.plan(&round.homes, round.need));
-        }
-    }
-
-    /// Performs the actions of the state machine until it has finished.
-    async fn drive<'a>(&'a self, op: &mut UpdateOp, round: &mut Round<'a>) {
-        let clock = &self.0.node.env.clock;
-        let mut action = UpdateAction::Retry {
-            past: Version::default(),
-            pause: Duration::ZERO,
-        };
-        let (mut is_first, mut rival) = (true, Rival::default());
-        loop {
-            round.homes.now = clock.now();
-            let own = match action {
-                UpdateAction::Finished => return,
-                UpdateAction::Retry { past, pause } => {
-                    if round.is_own && op.is_preempted() {
-                        self.on_preempted(round.key);
-                    }
-                    let leaves = self.leaves_to_others(op, round);
-                    if !is_first && !leaves {
-                        self.0.stats.retries.fetch_add(1, Ordering::Relaxed);
-                        self.back_off(op, round, pause, &mut rival).await;
-                    }
-                    if leaves || clock.monotonic() >= round.budget.deadline() {
-                        op.on_deadline();
-                        return;
-                    }
-                    self.follow_ring(op, round);
-                    let ballot = match self.stamp_past(past, clock.now()) {
-                        Ok(ballot) => ballot,
-                        Err(refusal) => {
-                            op.on_refused(refusal);
-                            return;
-                        }
-                    };
-                    action = op.begin(ballot, self.now());
-                    let view = Arc::clone(&self.0.node.view.borrow());
-                    if let Some(own) = round.homes.own()
-                        && round.homes.may_offer(&view)
-                    {
-                        op.try_one_round(own);
-                    }
-                    is_first = false;
-                    continue;
-                }
-                UpdateAction::Evaluate => {
-                    round.budget.on_evaluation(op.changes_bytes());
-                    action = self.evaluate(op, round).await;
-                    continue;
-                }
-                UpdateAction::Promise => self.send_prepare(op, Voters::EVERYONE, round),
-                UpdateAction::Accept => self.send_accept(op, round),
-            };
-            is_first = false;
-            // This node's own copy replies at once.
-            let outcome = own.and_then(|own| self.on_reply(op, own, round));
-            action = match outcome {
-                Some(action) => action,
-                None => self.wait_for_reply(op, round).await,
-            };
         }
     }
 

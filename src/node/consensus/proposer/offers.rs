@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 use super::answer::HomeReply;
 use super::laggards::Outgoing;
-use super::outbox::Outbox;
 use super::reply_queue::{ReplyHook, Waiting};
+use super::sender::RequestSender;
 use crate::service::own::NO_VALUE;
 use quorate_core::model::{NodeTag, OwnPromise, RecordRef, Version, lock};
 use quorate_core::wire::{Operation, WireProposal, encode};
@@ -18,7 +18,7 @@ use quorate_core::wire::{Operation, WireProposal, encode};
 #[derive(Debug)]
 pub(crate) struct Offer {
     result: Outgoing,
-    outbox: Arc<Outbox>,
+    requests: Arc<RequestSender>,
     /// The homes that get the result as soon as one has accepted it. `None`: one has.
     declined: Mutex<Option<SmallVec<[NodeTag; 2]>>>,
 }
@@ -46,10 +46,10 @@ impl ReplyHook for OfferTo {
 }
 
 impl Offer {
-    pub(super) fn new(result: Outgoing, outbox: Arc<Outbox>) -> Arc<Self> {
+    pub(super) fn new(result: Outgoing, requests: Arc<RequestSender>) -> Arc<Self> {
         Arc::new(Self {
             result,
-            outbox,
+            requests,
             declined: Mutex::new(Some(SmallVec::new())),
         })
     }
@@ -116,7 +116,7 @@ impl Offer {
         let (result, record) = (&self.result, &self.result.proposed.record);
         let mut proposal = WireProposal::new(RecordRef::from(record), &result.lineage);
         proposal.own = own;
-        self.outbox.send(
+        self.requests.send(
             to,
             &Operation::Accept(result.key(), proposal, result.ring),
             record.whole().unwrap_or(&NO_VALUE),

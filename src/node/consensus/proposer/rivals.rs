@@ -10,7 +10,7 @@ use super::Proposer;
 use super::homes::{Homes, is_large};
 use super::large::LargePromise;
 use super::round::Round;
-use super::routes::Route;
+use super::routes::ProposerChoice;
 use crate::consensus::budget::ROUNDS;
 use crate::context::NodeContext;
 use crate::peers::ring_wait::wait_for_ring;
@@ -36,7 +36,7 @@ impl Proposer {
     }
 
     /// Which node is to propose the updates of a key that begin now.
-    pub(in crate::consensus) fn route(&self, key: &[u8], now: Instant) -> Route {
+    pub(in crate::consensus) fn route(&self, key: &[u8], now: Instant) -> ProposerChoice {
         let key_hash = self.0.node.hasher.hash(key);
         // std Mutex: never held across an await.
         lock(&self.0.routes).on_update(key_hash, now)

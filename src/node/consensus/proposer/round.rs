@@ -43,7 +43,34 @@ pub(crate) struct Round<'a> {
     pub(super) lost_replies: Vec<RepliesId>,
 }
 
-impl Round<'_> {
+impl<'a> Round<'a> {
+    /// Begins with updates of this node's clients. `need`: how many homes are a majority.
+    pub(super) fn new(
+        key: &'a Bytes,
+        homes: Homes<'a>,
+        need: u8,
+        budget: Budget,
+        replies: ReplyQueue,
+    ) -> Self {
+        let begun = homes.now.monotonic;
+        Self {
+            key,
+            homes,
+            need,
+            budget,
+            is_own: true,
+            replies,
+            end: begun,
+            earliest_end: begun,
+            unasked: Voters::NOBODY,
+            large: LargePromises::default(),
+            acknowledged: 0,
+            first_acknowledged: None,
+            own_waits: None,
+            lost_replies: Vec::new(),
+        }
+    }
+
     pub(super) fn other_homes(&self) -> OtherHomes {
         let peers = self.homes.peers(Voters::EVERYONE);
         OtherHomes {

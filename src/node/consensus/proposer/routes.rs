@@ -11,7 +11,7 @@ use quorate_core::model::Stamp;
 
 /// How the next updates of a key are decided.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Route {
+pub(crate) enum ProposerChoice {
     /// By this node, with those of other keys.
     Together,
     /// By the first reachable home, which puts the updates of all nodes in one order.
@@ -35,16 +35,16 @@ impl Routes {
     ///
     /// It stays with its first home while updates follow each other closely: to try whether the others have stopped would
     /// interrupt them, and the first home needs only one round for such a key.
-    pub(super) fn on_update(&mut self, key_hash: u64, now: Instant) -> Route {
+    pub(super) fn on_update(&mut self, key_hash: u64, now: Instant) -> ProposerChoice {
         match self.contended.get_mut(&key_hash) {
             Some(until) if *until > now => {
                 *until = (*until).max(now + CONTENDED_PAUSE_MAX);
-                return Route::FirstHome;
+                return ProposerChoice::FirstHome;
             }
             Some(_) => _ = self.contended.remove(&key_hash),
             None => {}
         }
-        Route::Together
+        ProposerChoice::Together
     }
 
     pub(super) fn on_large(&mut self, key_hash: u64, bytes: usize, now: Instant) {
@@ -126,14 +126,14 @@ mod tests {
         let (mut routes, now) = (Routes::default(), SystemClock.monotonic());
         assert!(routes.on_preempted(1, now));
         assert!(!routes.on_preempted(1, now));
-        assert_eq!(routes.on_update(2, now), Route::Together);
+        assert_eq!(routes.on_update(2, now), ProposerChoice::Together);
         for step in 0..100 {
             let route = routes.on_update(1, now + CONTENDED_PAUSE_MAX / 2 * step);
-            assert_eq!(route, Route::FirstHome);
+            assert_eq!(route, ProposerChoice::FirstHome);
         }
         assert_eq!(
             routes.on_update(1, now + CONTENDED_PAUSE_MAX * 51),
-            Route::Together
+            ProposerChoice::Together
         );
         assert!(routes.contended.is_empty());
     }

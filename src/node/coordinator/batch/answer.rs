@@ -1,6 +1,6 @@
 //! Passes the answers of replicas to the state machines.
 
-use super::{Batch, Expected, Op, Purpose, ReplicaReply, State, has_later_write};
+use super::{Batch, Expected, Op, Purpose, ReplicaReply, State};
 use crate::replica::Written;
 use quorate_core::model::{Body, NodeTag, Prior, Stamp, Summary, Version};
 use quorate_core::wire::Refusal;
@@ -13,6 +13,12 @@ impl Batch {
         let reply = match reply {
             ReplicaReply::Evaluated(read, replies) => {
                 state.on_evaluated(expected.item, read, replies)
+            }
+            reply if state.items[expected.item].states.is_some() => {
+                let Some(reply) = self.on_state(state, expected, reply) else {
+                    return;
+                };
+                reply
             }
             reply => reply,
         };
@@ -46,11 +52,11 @@ impl Batch {
                 Body::Large(_) => 0,
                 Body::Value(_) | Body::Tombstone => record.value_bytes(),
             };
-            if state.items[item].may_be_deferred() && !state.room.fits(bytes) {
+            if state.items[item].may_be_deferred() && !state.room(item).fits(bytes) {
                 // Do not hold it while waiting for other values: it is read again in its turn.
                 read_reply.record = None;
             } else {
-                state.room.keep(bytes);
+                state.room(item).keep(bytes);
             }
         }
         let flushed = self.shared.node.flushes.of(&state.items[item].key);
@@ -61,7 +67,7 @@ impl Batch {
             op.on_flush(up_to);
         }
         let mut is_contended = false;
-        let mut actions = Vec::new();
+        let mut actions = std::mem::take(&mut state.spare_reads);
         let reply = match flushed {
             Some(up_to) => without_flushed(reply, up_to),
             None => reply,
@@ -181,7 +187,7 @@ impl Batch {
         let is_superseded = matches!(&reply, ReplicaReply::Written(Written::Superseded(_)));
         let may_restamp =
             matches!(&state.items[item].operation, Op::Write { op, .. } if op.may_restamp());
-        let is_overtaken = is_superseded && may_restamp && has_later_write(&state.items, item);
+        let is_overtaken = is_superseded && may_restamp && state.has_later_write(item);
         let flushed = self.shared.node.flushes.of(&state.items[item].key);
         let Op::Write { op, payload } = &mut state.items[item].operation else {
             return;
@@ -198,7 +204,7 @@ impl Batch {
         {
             sample.on_arrival(replica, self.shared.node.env.clock.monotonic());
         }
-        let mut actions = Vec::new();
+        let mut actions = std::mem::take(&mut state.spare_writes);
         let reply = match flushed {
             Some(up_to) => without_flushed(reply, up_to),
             None => reply,
@@ -271,6 +277,8 @@ fn without_flushed(reply: ReplicaReply, up_to: Version) -> ReplicaReply {
         ReplicaReply::Stored
         | ReplicaReply::Written(_)
         | ReplicaReply::Evaluated(..)
+        | ReplicaReply::State(..)
+        | ReplicaReply::Larger(_)
         | ReplicaReply::Expiry { .. }
         | ReplicaReply::Failed(_) => reply,
     }

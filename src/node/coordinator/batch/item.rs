@@ -4,7 +4,9 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
+use super::states::StateRead;
 use crate::clock::trust::JUMP_MS;
+use crate::coordinator::slot::{Deferred, Slot};
 use crate::coordinator::{Action, Inner, Outcome, Request, RequestError};
 use crate::handoff::Owed;
 use crate::peers::joint::{other_homes, voters};
@@ -20,21 +22,24 @@ use quorate_protocol::{
 };
 
 /// One request in progress.
-pub(crate) struct Item {
-    pub(crate) key: Bytes,
+pub(super) struct Item {
+    pub(super) key: Bytes,
     pub(super) hash: u64,
-    pub(crate) partition: PartitionId,
+    pub(super) partition: PartitionId,
+    /// The part of the batch that the request belongs to.
+    pub(super) part: usize,
     /// Only replicas in the coordinator's own zone count.
     pub(super) is_local_only: bool,
     /// A replica refused the state that the others hold, because of an update in progress.
     pub(super) is_contended: bool,
     /// The read was stopped, to be repeated later.
-    pub(crate) deferred: Option<Deferred>,
+    pub(super) deferred: Option<Deferred>,
     /// A home was not connected, or has another ring: a retry in a moment may succeed.
-    pub(crate) is_to_retry: bool,
+    pub(super) is_to_retry: bool,
     pub(super) partial: Option<Box<PartialRead>>,
+    pub(super) states: Option<Box<StateRead>>,
     wanted: Wanted,
-    pub(crate) operation: Op,
+    pub(super) operation: Op,
 }
 
 /// What a read of a part of a value asks, and what homes have answered.
@@ -51,88 +56,79 @@ pub(super) struct PartialRead {
 
 /// How the requests of a batch are run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mode {
+pub(in crate::coordinator) enum Mode {
     /// In one order with the updates of their keys, if their levels ask for a majority.
     Ordered,
     /// The newest version wins. This needs no majority of the homes.
     Unordered,
-    /// Like `Ordered`, and each record that is read is to be copied.
-    Copying,
-}
-
-/// What is left to do for a request after its batch.
-#[derive(Debug)]
-pub(crate) enum FollowUp {
-    /// It is not decided: see [`PlainOp`](quorate_protocol::PlainOp).
-    Undecided(Request, FirstTry),
-    /// It is a write that has the outcome of the one that replaces it, so many places later.
-    Replaced(usize),
-    /// Write the record that was read.
-    Copy(Request),
-}
-
-/// Why a read is repeated later.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Deferred {
-    /// Its value did not fit.
-    NoRoom,
-    /// Its value is large: the read must be admitted first, and gets more time.
-    Large { bytes: usize },
+    /// Like `Ordered`, and each record that is read is to be written back.
+    WritingBack,
 }
 
 /// What a request asks for, besides its operation.
 #[derive(Debug, Clone, Copy)]
 struct Wanted {
     level: Level,
-    is_sloppy: bool,
     is_dump: bool,
 }
 
-/// A request to retry, and what its earlier attempts have left behind.
-pub(crate) struct RetriedRequest {
-    pub(crate) request: Request,
+/// A request that is about to become an item.
+pub(super) struct Entry {
+    pub(super) request: Request,
+    hash: u64,
+    part: usize,
     /// `None` for a first attempt.
     earlier: Option<Box<Earlier>>,
+    states: Option<Box<StateRead>>,
 }
 
-struct Earlier {
-    write: Option<WriteOp>,
-    before: Option<(Stamp, Option<Millis>)>,
+/// What an attempt has left behind for the next one.
+pub(in crate::coordinator) enum Earlier {
+    /// A read begins anew.
+    Nothing,
+    /// A write that some homes may have taken.
+    Write(Box<WriteOp>),
+    /// A write that is decided, and keeps its version.
+    Decided(Box<Record>),
+    /// The expiry that a change of expiry has found.
+    Expiry(Option<(Stamp, Option<Millis>)>),
 }
 
-impl From<Request> for RetriedRequest {
-    fn from(request: Request) -> Self {
+impl Entry {
+    pub(super) fn of(slot: &mut Slot, part: usize) -> Self {
         Self {
-            request,
-            earlier: None,
+            request: slot.request.clone(),
+            hash: slot.hash,
+            part,
+            earlier: slot.earlier.take(),
+            states: slot.states.clone(),
         }
     }
 }
 
-pub(crate) enum Op {
+pub(super) enum Op {
     Read(ReadOp),
     Write { op: WriteOp, payload: Payload },
     Expire(ExpireOp),
 }
 
 /// What a write stores.
-pub(crate) struct Payload {
+pub(super) struct Payload {
     /// `None`: a tombstone.
-    pub(crate) value: Option<Bytes>,
-    pub(crate) expires_at: Option<Millis>,
+    pub(super) value: Option<Bytes>,
+    pub(super) expires_at: Option<Millis>,
     /// What the expiry was computed from, if that is relative.
     pub(super) ttl: Option<Ttl>,
     /// Of a record that is copied.
     pub(super) expiry_version: Option<Version>,
     pub(super) origin_age: u64,
     /// The version of a delta of a mergeable value never changes.
-    pub(crate) kind: Kind,
+    pub(super) kind: Kind,
 }
 
 /// The TTL of a write.
 #[derive(Clone, Copy)]
 pub(super) struct Ttl {
-    ms: i64,
     /// When it was turned into an expiry.
     computed: Instant,
     /// The time of a home, if it has shown that this node's clock was behind then.
@@ -151,49 +147,50 @@ impl Ttl {
 
 /// A change of expiry: each replica applies it to its own record and replies with the result. From
 /// then on it is like a read with a quorum of w: replicas that hold an older state are repaired.
-pub(crate) struct ExpireOp {
-    pub(crate) read: ReadOp,
-    pub(crate) plan: ReadPlan,
-    pub(crate) expiry: Expiry,
-    /// The expiry as it was requested.
-    asked: Option<ExpiryArg>,
+pub(super) struct ExpireOp {
+    pub(super) read: ReadOp,
+    pub(super) plan: ReadPlan,
+    pub(super) expiry: Expiry,
     /// The newest value's expiry before the change.
-    pub(crate) before: Option<(Stamp, Option<Millis>)>,
+    pub(super) before: Option<(Stamp, Option<Millis>)>,
     pub(super) restamps_left: u8,
 }
 
 /// What a batch was started with.
-pub(crate) struct Start<'a> {
-    pub(crate) mode: Mode,
-    pub(crate) takes_large: bool,
-    pub(crate) shared: &'a Inner,
-    pub(crate) view: &'a View,
+pub(super) struct Start<'a> {
+    pub(super) mode: Mode,
+    pub(super) takes_large: bool,
+    pub(super) shared: &'a Inner,
+    pub(super) view: &'a View,
     /// The wall clock, and the monotonic one.
-    pub(crate) wall: Millis,
-    pub(crate) moment: Instant,
+    pub(super) wall: Millis,
+    pub(super) moment: Instant,
     /// The cluster's clock.
-    pub(crate) now: Millis,
+    pub(super) now: Millis,
     /// Which nodes hold hints, and for which homes.
-    pub(crate) owed: &'a Owed,
+    pub(super) owed: &'a Owed,
 }
 
 impl Item {
-    pub(crate) fn new(start: &Start<'_>, again: RetriedRequest) -> Self {
-        let RetriedRequest { request, earlier } = again;
-        let Some(Earlier { write, before }) = earlier.as_deref() else {
-            return Self::of(start, request);
+    pub(super) fn new(start: &Start<'_>, mut entry: Entry) -> Self {
+        let Some(earlier) = entry.earlier.take() else {
+            return Self::of(start, entry);
         };
-        let mut item = Self::of(start, request);
-        match (&mut item.operation, write) {
-            (Op::Write { op, .. }, Some(write)) => op.follow(write),
-            (Op::Expire(op), _) => op.before = *before,
+        if let Earlier::Decided(record) = *earlier {
+            entry.request.action = Action::Merge(record);
+            return Self::of(start, entry);
+        }
+        let mut item = Self::of(start, entry);
+        match (&mut item.operation, *earlier) {
+            (Op::Write { op, .. }, Earlier::Write(write)) => op.follow(&write),
+            (Op::Expire(op), Earlier::Expiry(before)) => op.before = before,
             _ => {}
         }
         item
     }
 
     #[expect(clippy::too_many_lines, reason = "one arm for each action")]
-    fn of(start: &Start<'_>, request: Request) -> Self {
+    fn of(start: &Start<'_>, entry: Entry) -> Self {
         let Start {
             shared,
             view,
@@ -202,6 +199,13 @@ impl Item {
             owed,
             ..
         } = *start;
+        let Entry {
+            request,
+            hash,
+            part,
+            mut states,
+            ..
+        } = entry;
         let Request {
             key,
             mut action,
@@ -216,9 +220,12 @@ impl Item {
         } else {
             view.write_level(level)
         };
-        let hashed @ HashedKey {
-            hash, partition, ..
-        } = shared.node.hashed(view, &key);
+        let partition = view.params().partitions.of(hash);
+        let hashed = HashedKey {
+            bytes: &key,
+            hash,
+            partition,
+        };
         let homes = Homes {
             is_sloppy: is_sloppy && level != Level::Linearizable,
             is_ordered: start.mode != Mode::Unordered,
@@ -246,6 +253,15 @@ impl Item {
             Op::Write { op, payload }
         };
         let operation = match action {
+            _ if let Some(states) = &mut states => {
+                states.need = reads;
+                Op::Read(read(
+                    reads,
+                    Want::States {
+                        needs_home: states.needs_home,
+                    },
+                ))
+            }
             Action::Get | Action::Dump | Action::Query(_) => Op::Read(read(reads, Want::Record)),
             Action::Set { value, expiry } => write(Some(value), expiry),
             Action::Delete => write(None, None),
@@ -269,30 +285,24 @@ impl Item {
             key,
             hash,
             partition,
+            part,
+            states,
             is_local_only: level == Level::LocalQuorum && homes.in_zone() > 0,
             // While the homes change, only an update reaches all of them.
             is_contended: homes.others.is_some() && matches!(operation, Op::Expire(_)),
             deferred: None,
             is_to_retry,
             partial,
-            wanted: Wanted {
-                level,
-                is_sloppy,
-                is_dump,
-            },
+            wanted: Wanted { level, is_dump },
             operation,
         }
     }
 
-    /// The read, as it was requested.
-    pub(super) fn read_request(&self) -> Request {
-        let is_summary = matches!(&self.operation, Op::Read(op) if !op.wants_record());
-        self.request(match &self.partial {
-            _ if is_summary => Action::Summary,
-            _ if self.wanted.is_dump => Action::Dump,
-            Some(partial) if !partial.needs_whole => Action::Query(partial.queries.reads.clone()),
-            Some(_) | None => Action::Get,
-        })
+    /// Whether a read of a part of a value has to fetch all of it.
+    pub(super) fn reads_whole(&self) -> bool {
+        self.partial
+            .as_ref()
+            .is_none_or(|partial| partial.needs_whole)
     }
 
     /// Whether it reads a value and has no outcome yet.
@@ -321,7 +331,7 @@ impl Item {
     }
 
     /// Whether its quorum included stand-ins.
-    pub(crate) const fn was_sloppy(&self) -> bool {
+    pub(super) const fn was_sloppy(&self) -> bool {
         match &self.operation {
             Op::Read(op) | Op::Expire(ExpireOp { read: op, .. }) => op.was_sloppy(),
             Op::Write { op, .. } => op.was_sloppy(),
@@ -329,7 +339,7 @@ impl Item {
     }
 
     /// The read in it, also that of a change of expiry.
-    pub(crate) const fn read(&self) -> Option<&ReadOp> {
+    pub(super) const fn read(&self) -> Option<&ReadOp> {
         match &self.operation {
             Op::Read(op) | Op::Expire(ExpireOp { read: op, .. }) => Some(op),
             Op::Write { .. } => None,
@@ -368,39 +378,22 @@ impl Item {
         }
     }
 
-    /// The request, to be retried; `None` if that is of no use.
-    pub(crate) fn again(&self) -> Option<RetriedRequest> {
+    /// What a retry needs of this attempt; `None` if a retry is of no use.
+    pub(super) fn again(&self) -> Option<Earlier> {
         if !self.has_failed() || !(self.is_to_retry || self.has_backed_off()) {
             return None;
         }
-        let (action, earlier) = match &self.operation {
+        match &self.operation {
             // The homes that have replied can decide by an update, without the missing one.
-            Op::Read(_) if self.is_prevented() && self.wanted.level != Level::One => return None,
-            Op::Read(_) => (self.read_request().action, None),
-            Op::Write { op, .. } if op.is_undecided() => return None,
+            Op::Read(_) if self.is_prevented() && self.wanted.level != Level::One => None,
+            Op::Read(_) => Some(Earlier::Nothing),
+            Op::Write { op, .. } if op.is_undecided() => None,
             Op::Write { op, payload } if op.is_decided() => {
-                (Action::Merge(Box::new(payload.record(op.version()))), None)
+                Some(Earlier::Decided(Box::new(payload.record(op.version()))))
             }
-            Op::Write { op, payload } => {
-                let action = if payload.kind.is_mergeable() {
-                    Action::Merge(Box::new(payload.record(op.version())))
-                } else {
-                    payload.action()
-                };
-                let write = Some(op.clone());
-                let before = None;
-                (action, Some(Earlier { write, before }))
-            }
-            Op::Expire(op) => {
-                let (write, before) = (None, op.before);
-                let action = Action::Expire { expiry: op.asked };
-                (action, Some(Earlier { write, before }))
-            }
-        };
-        Some(RetriedRequest {
-            request: self.request(action),
-            earlier: earlier.map(Box::new),
-        })
+            Op::Write { op, .. } => Some(Earlier::Write(Box::new(op.clone()))),
+            Op::Expire(op) => Some(Earlier::Expiry(op.before)),
+        }
     }
 
     /// Whether it is an update that must not be sent to the homes one by one.
@@ -408,36 +401,20 @@ impl Item {
         self.is_contended && matches!(self.operation, Op::Expire(_))
     }
 
-    /// What is left to do after this outcome. An update follows a write that the homes have not decided, a read that a write in
-    /// progress has prevented, and a change of expiry while the homes change. Not a read at level `one`, where nothing is
-    /// repaired before the reply.
-    pub(super) fn follow_up(&self, outcome: &Outcome) -> Option<FollowUp> {
+    /// What an update needs to know, if one must follow this failure. It follows a write that the homes have not decided, a read
+    /// that a write in progress has prevented, and a change of expiry while the homes change. It does not follow a read at level
+    /// `one`, where nothing is repaired before the reply.
+    pub(super) fn first_try(&self, outcome: &Outcome) -> Option<FirstTry> {
         let is_prevented = *outcome == Outcome::Failed(RequestError::Contended);
         match &self.operation {
-            Op::Read(_) if is_prevented => (self.wanted.level != Level::One || self.is_unclear())
-                .then(|| FollowUp::Undecided(self.read_request(), FirstTry::Prevented)),
-            Op::Read(op) => {
-                let record = op
-                    .answered()
-                    .filter(|_| !self.has_failed() && self.partial.is_none())?;
-                Some(FollowUp::Copy(
-                    self.request(Action::Merge(Box::new(record.clone()))),
-                ))
-            }
-            Op::Expire(op) => is_prevented.then(|| {
-                FollowUp::Undecided(
-                    self.request(Action::Expire { expiry: op.asked }),
-                    FirstTry::Skipped,
-                )
+            Op::Read(_) => (is_prevented && (self.wanted.level != Level::One || self.is_unclear()))
+                .then_some(FirstTry::Prevented),
+            Op::Expire(_) => is_prevented.then_some(FirstTry::Skipped),
+            Op::Write { op, .. } => Some(match op.first_try(self.is_to_retry)? {
+                // The update must replace the expiry that this node's own replica has taken.
+                FirstTry::Undecided(_) if self.outdated_by().is_some() => FirstTry::Skipped,
+                first => first,
             }),
-            Op::Write { op, payload } => {
-                let first = match op.first_try(self.is_to_retry)? {
-                    // The update must replace the expiry that this node's own copy has taken.
-                    FirstTry::Undecided(_) if self.outdated_by().is_some() => FirstTry::Skipped,
-                    first => first,
-                };
-                Some(FollowUp::Undecided(self.request(payload.action()), first))
-            }
         }
     }
 
@@ -453,20 +430,12 @@ impl Item {
     /// the key, and finds out when a hash expires whose fields expire, too.
     fn is_unclear(&self) -> bool {
         let (held, has_value) = match &self.operation {
+            Op::Read(_) if self.states.is_some() => return false,
             Op::Read(op) => (op.outcome(), op.wants_record()),
             Op::Expire(ExpireOp { read: op, .. }) => (op.outcome(), false),
             Op::Write { .. } => (None, false),
         };
         matches!(held, Some(Ok(Some(held))) if !held.kind.is_clear(has_value))
-    }
-
-    fn request(&self, action: Action) -> Request {
-        Request {
-            key: self.key.clone(),
-            action,
-            level: self.wanted.level,
-            is_sloppy: self.wanted.is_sloppy,
-        }
     }
 
     /// Whether an update has prevented the read, so that it is retried as one.
@@ -480,7 +449,7 @@ impl Item {
 
     /// The result for the client. Every item has an outcome once the batch has finished waiting.
     /// `now` decides what has expired.
-    pub(crate) fn outcome(&self, now: Millis) -> Outcome {
+    pub(super) fn outcome(&self, now: Millis) -> Outcome {
         if self.is_unclear() {
             return Outcome::Failed(RequestError::Contended);
         }
@@ -546,8 +515,7 @@ impl Payload {
         now: Instant,
     ) -> Self {
         let ttl = match expiry {
-            Some(ExpiryArg::After(ms)) => Some(Ttl {
-                ms,
+            Some(ExpiryArg::After(_)) => Some(Ttl {
                 computed: now,
                 outdated_by: None,
             }),
@@ -561,14 +529,6 @@ impl Payload {
             expiry_version: None,
             origin_age: 0,
         }
-    }
-
-    fn action(&self) -> Action {
-        let ttl = self.ttl.map(|ttl| ExpiryArg::After(ttl.ms));
-        let expiry = ttl.or_else(|| self.expires_at.map(ExpiryArg::from));
-        self.value
-            .clone()
-            .map_or(Action::Delete, |value| Action::Set { value, expiry })
     }
 
     fn record(&self, version: Version) -> Record {
@@ -616,7 +576,6 @@ impl ExpireOp {
             read: ReadOp::new(homes.count(), plan),
             plan,
             expiry: Expiry { version, at },
-            asked,
             before: None,
             restamps_left: RESTAMPS_MAX,
         }
@@ -712,12 +671,15 @@ impl<'a> Homes<'a> {
     }
 
     fn read(&self, start: &Start<'_>, level: Level, need: u8, want: Want) -> ReadOp {
-        let others = match (level, &self.others) {
+        // States are merged, and not repaired before the reply.
+        let is_merging = matches!(want, Want::States { .. });
+        let others = match (level, self.others.as_ref().filter(|_| !is_merging)) {
             (Level::One | Level::LocalQuorum, _) | (_, None) => OtherHomes::NONE,
             (Level::Quorum | Level::All | Level::Linearizable, Some(others)) => others.of_reads,
         };
         let plan = ReadPlan {
             others,
+            strict: level == Level::Linearizable && !is_merging,
             ..self.read_plan(level, need, want, start.now)
         };
         let op = match (level == Level::Quorum)
@@ -841,7 +803,11 @@ impl BothSides {
 }
 
 /// How many acknowledgements a write needs beyond a majority of the homes. `None`: it needs no majority, so it is not ordered.
-pub(crate) fn beyond_majority(shared: &Inner, view: &View, request: &Request) -> Option<usize> {
+pub(in crate::coordinator) fn beyond_majority(
+    shared: &Inner,
+    view: &View,
+    request: &Request,
+) -> Option<usize> {
     let partition = shared.node.hashed(view, &request.key).partition;
     let homes = Homes {
         is_ordered: true,
@@ -861,16 +827,26 @@ fn owed_homes(owed: &Owed, homes: &[NodeTag]) -> Voters {
     Voters::those(homes.len(), |home| !owed.holders(homes[home]).is_empty())
 }
 
+/// The error of a request that no replica has answered.
+pub(super) const fn no_reply(request: &Request) -> RequestError {
+    if request.is_read() {
+        RequestError::Read(NO_REPLIES)
+    } else {
+        RequestError::Write(NO_REPLIES)
+    }
+}
+
 /// Never reached: the deadline gives an outcome to every item that has none.
 fn unanswered() -> Outcome {
     debug_assert!(false, "an item without an outcome");
-    let none = QuorumNotMet {
-        need: 0,
-        got: 0,
-        refusal: None,
-    };
-    Outcome::Failed(RequestError::Write(none))
+    Outcome::Failed(RequestError::Write(NO_REPLIES))
 }
+
+const NO_REPLIES: QuorumNotMet = QuorumNotMet {
+    need: 0,
+    got: 0,
+    refusal: None,
+};
 
 /// See `VERSIONS_MAX` of [`WriteOp`].
 const RESTAMPS_MAX: u8 = 32;

@@ -7,6 +7,7 @@ use super::item::{Item, Op};
 use super::{Batch, State};
 use crate::leases::TIMEOUT_MIN;
 use crate::local_reads::requests::StartedRead;
+use crate::trace::{self, Wait, Waits};
 use quorate_core::model::{Body, Kind, Level};
 use quorate_net::LARGE_BYTES;
 use quorate_protocol::{SESSION_AT_HOME, Voters, grants_needed};
@@ -29,14 +30,14 @@ impl Batch {
             })
         });
         reads.ask_with(&SmallVec::<[_; 4]>::from_iter(started), |call, keys| {
-            state.outbox.attach(call, keys)
+            state.unsent.attach(call, keys)
         });
     }
 
     /// Gives copies their values, and reports reads to the homes that were spared. That concerns the reads at
     /// `quorum`, and those of `QUORATE FETCH`.
-    pub(super) fn note_reads(&self, state: &State) {
-        let found = state.items.iter().filter_map(|item| match &item.operation {
+    pub(super) fn note_reads(&self, items: &[Item]) {
+        let found = items.iter().filter_map(|item| match &item.operation {
             Op::Read(op) => {
                 let held = *op.outcome()?.as_ref().ok()?;
                 let is_fetched =
@@ -77,18 +78,18 @@ impl Batch {
     }
 
     /// When the outcomes may be returned, if leases that no home has recalled must run out first.
-    pub(super) fn leases_run_out(&self, state: &State) -> Option<Instant> {
-        let (node, now) = (&self.shared.node, state.now.monotonic);
+    pub(super) fn leases_run_out(&self, items: &[Item], now: Instant) -> Option<Instant> {
+        let node = &self.shared.node;
         let may_be_leased = |item: &&Item| {
             (item.was_sloppy() || node.recalls.has_restarted())
                 && !item.has_failed()
+                && item.states.is_none()
                 && !matches!(item.level(), Level::One | Level::LocalQuorum)
                 && node.timeout >= TIMEOUT_MIN
                 && node.alone_in(&self.view).is_none()
                 && node.leases().is_none_or(|leases| leases.allows(&item.key))
         };
-        let ends = state
-            .items
+        let ends = items
             .iter()
             .filter(may_be_leased)
             .filter_map(|item| self.unrecalled_until(item, now));
@@ -96,13 +97,23 @@ impl Batch {
     }
 
     /// Waits until such leases have run out, or late replies have made up for a home that has restarted.
-    pub(super) async fn wait_out_leases(&self, end: Instant) {
+    pub(super) async fn wait_out_leases(&self, part: usize, end: Instant) {
         let node = &self.shared.node;
         let begun = node.env.clock.monotonic();
-        while timeout_at(end, self.answered.notified()).await.is_ok()
-            && self.leases_run_out(&self.lock()).is_some()
-        {}
-        node.recalls.count(node.env.clock.monotonic() - begun);
+        let must_wait = || {
+            let state = self.lock();
+            let items = &state.items[state.parts[part].items.clone()];
+            self.leases_run_out(items, state.now.monotonic).is_some()
+        };
+        loop {
+            let late_reply = self.late_reply.notified();
+            if !must_wait() || timeout_at(end, late_reply).await.is_err() {
+                break;
+            }
+        }
+        let waited = node.env.clock.monotonic() - begun;
+        node.recalls.count(waited);
+        trace::note_admitted_waits(Waits::of(Wait::Recall, waited));
     }
 
     /// Until when a copy may rest on homes that the request has not reached, or that have forgotten their grants. A home that

@@ -5,11 +5,12 @@
 
 use bytes::Bytes;
 
-use super::item::{Deferred, Item, Mode, PartialRead, Start};
-use super::outbox::{Expected, Purpose};
+use super::frames::{Expected, Purpose};
+use super::item::{Item, Mode, PartialRead, Start};
 use super::reply::ReplicaReply;
 use super::{Batch, State};
 use crate::coordinator::request::Action;
+use crate::coordinator::slot::Deferred;
 use crate::replica::Written;
 use quorate_command::{Queries, Reply, Update};
 use quorate_core::model::{Body, LARGE_COLLECTION_BYTES, Level, Record};
@@ -77,13 +78,15 @@ impl State {
         replies: Option<Vec<Reply>>,
     ) -> ReplicaReply {
         let may_be_deferred = self.items[item].may_be_deferred();
-        let (Some(partial), Some(held)) = (&mut self.items[item].partial, read.held) else {
+        let item = &mut self.items[item];
+        let room = &mut self.parts[item.part].room;
+        let (Some(partial), Some(held)) = (&mut item.partial, read.held) else {
             return ReplicaReply::Failed(None);
         };
         partial.is_put_off |= replies.is_none();
         let bytes = replies.iter().flatten().map(Reply::bytes).sum();
-        if let Some(replies) = replies.filter(|_| !may_be_deferred || self.room.fits(bytes)) {
-            self.room.keep(bytes);
+        if let Some(replies) = replies.filter(|_| !may_be_deferred || room.fits(bytes)) {
+            room.keep(bytes);
             partial.replies.push((held.stamp, replies));
             read.record = Some(Record::without_value(held));
         }

@@ -1,27 +1,20 @@
 //! Carries out the actions of the state machines.
 
-use super::{Batch, Deferred, Expected, Op, State, count};
+use super::{Batch, Expected, Op, State, count};
+use crate::coordinator::slot::Deferred;
 use quorate_core::model::{Stamp, Version};
 use quorate_core::wire::Refusal;
 use quorate_net::LARGE_BYTES;
 use quorate_protocol::{ReadAction, ReadOp, WriteAction};
 
 impl State {
-    /// The outcomes were taken. The batch stays until the last home has replied, and meanwhile only the memory of large
-    /// values is counted.
-    pub(super) fn release_records(&mut self) {
-        for op in self.items.iter_mut().filter_map(|item| item.read_mut()) {
-            op.release_record();
-        }
-    }
-
     /// Defers a read whose value does not fit, or is large and must be admitted first.
     pub(super) fn defer(&mut self, number: usize, deferred: Deferred) {
         let item = &mut self.items[number];
         if let Op::Read(op) = &mut item.operation {
             op.refuse(Refusal::Busy);
             item.deferred = Some(deferred);
-            self.unanswered -= 1;
+            self.on_answered(number);
         }
     }
 
@@ -29,7 +22,7 @@ impl State {
     pub(super) fn leave_to_update(&mut self, number: usize) {
         if let Some(op) = self.items[number].read_mut() {
             op.refuse(Refusal::Busy);
-            self.unanswered -= 1;
+            self.on_answered(number);
         }
     }
 }
@@ -48,7 +41,7 @@ impl Batch {
             // Even if only a repair needs it.
             Some(Deferred::Large { bytes })
         } else {
-            (op.wants_record() && state.room.is_full).then_some(Deferred::NoRoom)
+            (op.wants_record() && state.parts[item.part].room.is_full).then_some(Deferred::NoRoom)
         }
     }
 
@@ -61,8 +54,13 @@ impl Batch {
             && matches!(&item.operation, Op::Read(op) if op.outcome().is_some())
     }
 
-    pub(super) fn perform_read(&self, state: &mut State, item: usize, actions: Vec<ReadAction>) {
-        for action in actions {
+    pub(super) fn perform_read(
+        &self,
+        state: &mut State,
+        item: usize,
+        mut actions: Vec<ReadAction>,
+    ) {
+        for action in actions.drain(..) {
             match action {
                 ReadAction::Contact { replica } => {
                     self.send_first(state, item, replica);
@@ -86,10 +84,18 @@ impl Batch {
                 }
             }
         }
+        if actions.capacity() > 0 {
+            state.spare_reads = actions;
+        }
     }
 
-    pub(super) fn perform_write(&self, state: &mut State, item: usize, actions: Vec<WriteAction>) {
-        for action in actions {
+    pub(super) fn perform_write(
+        &self,
+        state: &mut State,
+        item: usize,
+        mut actions: Vec<WriteAction>,
+    ) {
+        for action in actions.drain(..) {
             match action {
                 WriteAction::Restamp { past, .. } if self.may_be_later(state, item, past) => {}
                 WriteAction::Restamp { replica, past } => self.restamp(state, item, replica, past),
@@ -97,6 +103,9 @@ impl Batch {
                 WriteAction::Copy { home } => self.send_write(state, item, home),
                 WriteAction::Finished => self.on_finished(state, item),
             }
+        }
+        if actions.capacity() > 0 {
+            state.spare_writes = actions;
         }
     }
 
@@ -125,7 +134,7 @@ impl Batch {
             Ok(version) => {
                 count(&self.shared.stats.superseded_writes, 1);
                 op.on_restamped(version);
-                self.start(state, item);
+                self.start_item(state, item);
             }
             Err(refusal) => {
                 let version = op.version();
@@ -154,7 +163,7 @@ impl Batch {
                 op.expiry.version = version;
                 op.before = None;
                 op.read = ReadOp::new(homes, op.plan);
-                self.start(state, item);
+                self.start_item(state, item);
             }
             stamped => {
                 let mut actions = Vec::new();

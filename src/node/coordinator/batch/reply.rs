@@ -1,5 +1,7 @@
 //! One replica's answer to one operation.
 
+use bytes::Bytes;
+
 use crate::replica::Written;
 use quorate_command::Reply;
 use quorate_core::model::{Record, RecordRef, Summary, Version};
@@ -9,10 +11,14 @@ use quorate_protocol::ReadReply;
 use quorate_store::ExpiryChange;
 
 /// An answer that no longer borrows from its frame.
-pub(crate) enum ReplicaReply {
+pub(super) enum ReplicaReply {
     Read(ReadReply),
     /// See [`Answer::Replies`].
     Evaluated(ReadReply, Option<Vec<Reply>>),
+    /// The requested part of the state of a mergeable value.
+    State(ReadReply, Bytes),
+    /// That part has so many bytes, and is sent only for a large request.
+    Larger(usize),
     Written(Written),
     /// See [`Answer::Stored`].
     Stored,
@@ -26,11 +32,18 @@ pub(crate) enum ReplicaReply {
 impl ReplicaReply {
     /// Reads the next answer of a response. A value that is not large is copied, if `has_room` for its length: as a slice,
     /// it would keep a buffer with many others in memory, for as long as its client does not read it.
-    pub(crate) fn read(
+    pub(super) fn read(
         response: &mut Response<'_>,
         has_room: impl FnOnce(usize) -> bool,
     ) -> Result<Self, FrameError> {
         let answer = response.answers.read()?;
+        if let Answer::State(state, held) = answer {
+            return Ok(Self::state(
+                response.frame.slice_ref(state),
+                held,
+                response.is_complete,
+            ));
+        }
         let keep = |record: RecordRef<'_>| match record.value_bytes() {
             LARGE_BYTES.. => Some(response.keep(record)),
             bytes => has_room(bytes).then(|| record.to_record()),
@@ -38,9 +51,21 @@ impl ReplicaReply {
         Ok(Self::of(answer, response.is_complete, keep))
     }
 
+    fn state(state: Bytes, held: Summary, is_complete: bool) -> Self {
+        Self::State(
+            ReadReply {
+                held: Some(held),
+                record: None,
+                is_complete,
+                floor: Version::default(),
+            },
+            state,
+        )
+    }
+
     /// Converts an answer for the coordinator. `keep` makes a record owned, if there is room for it.
     #[expect(clippy::too_many_lines, reason = "one line per answer")]
-    pub(crate) fn of(
+    pub(super) fn of(
         answer: Answer<'_>,
         is_complete: bool,
         keep: impl FnOnce(RecordRef<'_>) -> Option<Record>,
@@ -90,13 +115,16 @@ impl ReplicaReply {
             Answer::ExpirySuperseded(by) => expiry(ExpiryChange::Superseded { by }),
             Answer::Refused(refusal) => Self::Failed(Some(refusal)),
             Answer::Stored => Self::Stored,
+            Answer::State(state, held) => {
+                Self::state(Bytes::copy_from_slice(state), held, is_complete)
+            }
+            Answer::Larger(bytes) => Self::Larger(usize::try_from(bytes).unwrap_or(usize::MAX)),
             Answer::Ring(..)
             | Answer::Prepared(..)
             | Answer::PreparedLarge(..)
             | Answer::Members(_)
             | Answer::Promise(..)
             | Answer::PromiseLarge(..)
-            | Answer::Larger(_)
             | Answer::Accepted(_)
             | Answer::Preempted(_)
             | Answer::Updated(_)
@@ -123,7 +151,6 @@ impl ReplicaReply {
             | Answer::Described(..)
             | Answer::Changes(..)
             | Answer::Relayed(_)
-            | Answer::State(..)
             | Answer::Issued(_)
             | Answer::Usage(_)
             | Answer::Renewed(_)

@@ -6,13 +6,13 @@ use futures_util::future::join_all;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::time::Instant;
 
-use super::outbox::{Outbox, Own, ReplicaRequest};
+use super::frames::{Own, ReplicaRequest, Unsent};
 use super::{Batch, Expected, Op, Purpose, ReplicaReply, State, count};
 use crate::service::CallerRing;
 use crate::service::own::{NO_VALUE, OwnReply, OwnRequest};
 use quorate_core::model::cache_line::PREFETCH_KEYS;
 use quorate_core::model::{Expiry, RecordRef, Version};
-use quorate_core::wire::{Operation, to_wire};
+use quorate_core::wire::{Operation, StateWanted, to_wire};
 use quorate_env::Now;
 use quorate_net::LARGE_BYTES;
 use quorate_protocol::{ReadOp, ReadReply, Voters};
@@ -32,12 +32,12 @@ impl Batch {
                     replica.prefetch(own.map(|item| &item.key));
                 }
             }
-            self.start(state, number);
+            self.start_item(state, number);
         }
         self.ask_for_leases(state);
     }
 
-    pub(super) fn start(&self, state: &mut State, number: usize) {
+    pub(super) fn start_item(&self, state: &mut State, number: usize) {
         if state.items[number].is_left_to_update() {
             return state.leave_to_update(number);
         }
@@ -101,7 +101,7 @@ impl Batch {
     fn send_to(
         &self,
         request: &ReplicaRequest<'_>,
-        outbox: &mut Outbox,
+        unsent: &mut Unsent,
         room: &mut super::Room,
         now: Now,
     ) -> Option<ReplicaReply> {
@@ -111,7 +111,7 @@ impl Batch {
             .as_ref()
             .filter(|_| request.to == node.self_tag)
         else {
-            outbox.push(request);
+            unsent.push(request);
             return None;
         };
         let own = OwnRequest {
@@ -138,7 +138,7 @@ impl Batch {
                 floor: Version::default(),
             })),
             OwnReply::Later(operation) => {
-                outbox.own.push((operation, request.expected));
+                unsent.own.push((operation, request.expected));
                 None
             }
         }
@@ -182,6 +182,14 @@ impl Batch {
         let partial = state.items[item].partial.as_ref().filter(|_| whole);
         let queries = partial.map(|partial| partial.encode());
         let operation = match (stands_in, whole) {
+            _ if let Some(states) = &state.items[item].states => Operation::State(
+                key,
+                StateWanted {
+                    part: states.part(),
+                    is_hinted: stands_in,
+                    takes_large: self.takes_large,
+                },
+            ),
             (false, true) if let Some(queries) = &queries => {
                 if self.takes_large {
                     Operation::QueryLarge(key, ByteSlice::new(queries))
@@ -203,7 +211,8 @@ impl Batch {
             value: &NO_VALUE,
             expected,
         };
-        let reply = self.send_to(&request, &mut state.outbox, &mut state.room, state.now);
+        let room = &mut state.parts[state.items[item].part].room;
+        let reply = self.send_to(&request, &mut state.unsent, room, state.now);
         if let Some(reply) = reply {
             self.on_reply(state, expected, reply);
         }
@@ -253,7 +262,8 @@ impl Batch {
             value: payload.value.as_ref().unwrap_or(&NO_VALUE),
             expected,
         };
-        let reply = self.send_to(&request, &mut state.outbox, &mut state.room, state.now);
+        let room = &mut state.parts[state.items[item].part].room;
+        let reply = self.send_to(&request, &mut state.unsent, room, state.now);
         if let Some(reply) = reply {
             self.on_reply(state, expected, reply);
         }
@@ -290,7 +300,8 @@ impl Batch {
             value: &NO_VALUE,
             expected,
         };
-        let reply = self.send_to(&request, &mut state.outbox, &mut state.room, state.now);
+        let room = &mut state.parts[state.items[item].part].room;
+        let reply = self.send_to(&request, &mut state.unsent, room, state.now);
         if let Some(reply) = reply {
             self.on_reply(state, expected, reply);
         }
@@ -310,12 +321,13 @@ impl Batch {
         let key = ByteSlice::new(&state.items[item].key);
         let request = ReplicaRequest {
             to: home,
-            is_urgent: state.unanswered > 0,
+            is_urgent: state.parts[state.items[item].part].unanswered > 0,
             operation: Operation::Write(key, RecordRef::from(record).into()),
             value: record.whole().unwrap_or(&NO_VALUE),
             expected,
         };
-        let reply = self.send_to(&request, &mut state.outbox, &mut state.room, state.now);
+        let room = &mut state.parts[state.items[item].part].room;
+        let reply = self.send_to(&request, &mut state.unsent, room, state.now);
         if let Some(reply) = reply {
             self.on_reply(state, expected, reply);
         }

@@ -71,7 +71,8 @@ impl Batch {
         let Op::Read(op) = &item.operation else {
             return;
         };
-        if !op.was_sloppy() || item.level() == Level::One {
+        let is_for_edit = item.states.as_ref().is_some_and(|states| !states.is_read);
+        if !op.was_sloppy() || item.level() == Level::One || is_for_edit {
             return;
         }
         let replied = (0..op.replicas())

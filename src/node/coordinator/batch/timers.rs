@@ -9,7 +9,9 @@ use super::{Batch, Op, State, count};
 use quorate_protocol::times::{absent_after, late_after};
 
 impl Batch {
-    pub(super) async fn wait(self: &Arc<Self>, deadline: Instant) {
+    /// Runs the timer of the batch until every item has an outcome.
+    pub(super) async fn wait(self: &Arc<Self>) {
+        let deadline = self.deadline;
         let begun = {
             let state = self.lock();
             if state.unanswered == 0 {

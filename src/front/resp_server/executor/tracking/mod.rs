@@ -13,8 +13,8 @@ use super::Executor;
 use crate::resp_server::state::session::Next;
 use crate::resp_server::tracking::state::Tracking;
 use quorate_command::{
-    ClientCommand, Command, CommandError, CommandKind, DataCommand, RingCommand, SessionCommand,
-    TrackingCommand, TrackingMode,
+    ClientCommand, Command, CommandError, CommandKind, DataCommand, Replies, RingCommand,
+    SessionCommand, TrackingCommand, TrackingMode,
 };
 use quorate_core::model::Database;
 use quorate_core::resp::{Protocol, Received};
@@ -64,7 +64,11 @@ impl Executor<'_> {
             self.push_invalidations().await;
         }
         self.begin_again();
-        let next = self.take_as_requested(command, request).await;
+        let next = if self.session.replies() == Replies::On {
+            self.take_answered(command, request).await
+        } else {
+            Box::pin(self.take_muted(command, request)).await
+        };
         if let Some(tracking) = &mut self.tracking {
             tracking.has_opted &= keeps_opted || self.session.is_queueing();
         }

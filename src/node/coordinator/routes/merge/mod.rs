@@ -1,7 +1,6 @@
-//! Requests for mergeable values. `protocol::merge` explains their steps.
+//! The route `Merge`: requests for mergeable values. `protocol::merge` explains their steps.
 
 mod intent;
-mod read;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,21 +8,22 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use serde_bytes::Bytes as ByteSlice;
+use smallvec::smallvec;
 use tokio::time::timeout_at;
 
 use self::intent::Intent;
 use super::as_update::AsUpdate;
-use super::batch::Batch;
-use super::batch::item::{Deferred, Mode};
-use super::{Action, Coordinator, Inner, Outcome, Ran, Request, RequestError};
 use crate::admission::of_plain;
 use crate::consensus::UpdateError;
-use crate::replica::Merging;
-use quorate_core::model::{DotRange, HlcTime, Kind, Level, NodeTag, Record};
+use crate::coordinator::Inner;
+use crate::coordinator::batch::{self, Mode, StateRead, StateReply, Turn};
+use crate::coordinator::request::{Action, Outcome, Request, RequestError};
+use crate::coordinator::slot::{Deferred, Next, Slot};
+use quorate_core::model::{DotRange, HlcTime, Kind, Level, Mergeable, NodeTag, Record};
 use quorate_core::wire::{Answer, DotsWanted, Operation, Refusal};
 use quorate_net::{LARGE_BYTES, Lane};
 use quorate_protocol::times::late_after;
-use quorate_protocol::{EditLimits, MergeError};
+use quorate_protocol::{EditLimits, MergeError, MergeRead, MergeReply, QuorumNotMet, Source};
 
 /// One request in progress.
 struct Merger<'a> {
@@ -58,86 +58,57 @@ struct Prepared {
     repair: Option<Record>,
 }
 
-impl Coordinator {
-    /// Whether the value of a key is mergeable: see `keyspace_conflict`.
-    #[inline]
-    #[must_use]
-    pub fn is_mergeable(&self, key: &[u8]) -> bool {
-        self.0.node.merging.conflicts.kind_of(key).is_some()
-    }
+/// Runs requests for different mergeable values. Those that turn out to be large are deferred.
+pub(in crate::coordinator) async fn run(inner: &Arc<Inner>, slots: &mut [&mut Slot]) {
+    join_all(slots.iter_mut().map(|slot| run_one(inner, slot))).await;
+}
 
-    /// The rules and the state for mergeable values.
-    #[must_use]
-    pub fn merging(&self) -> &Merging {
-        &self.0.node.merging
-    }
-
-    /// Runs a request as nodes without a rule for its key do. As an update, it is in one order with their writes.
-    async fn run_ordinary(&self, request: &Request) -> Outcome {
-        let update = AsUpdate {
-            shared: &self.0,
-            request,
-        };
-        let pending = self
-            .0
-            .updater
-            .submit_unchecked(&request.key, update.change());
-        match self.0.wait_for_update(pending).await {
-            Ok(reply) => update.outcome(reply).await,
-            Err(error) => Outcome::Failed(error.into()),
+async fn run_one(inner: &Arc<Inner>, slot: &mut Slot) {
+    let request = &slot.request;
+    let merger = Merger {
+        inner,
+        key: &request.key,
+        kind: inner
+            .node
+            .merging
+            .conflicts
+            .kind_of(&request.key)
+            .unwrap_or(Kind::Siblings),
+        level: request.level,
+        is_sloppy: request.is_sloppy && request.level != Level::Linearizable,
+        large: slot.large_bytes,
+    };
+    match merger.run(request.action.clone()).await {
+        Ok((outcome, was_sloppy)) => {
+            slot.was_sloppy = was_sloppy;
+            slot.fill(outcome);
         }
-    }
-
-    /// Runs requests for different mergeable values. Large ones are deferred, unless `large` is their length.
-    pub(super) async fn run_merging(
-        &self,
-        requests: Vec<Request>,
-        large: Option<usize>,
-        ran: &mut Ran,
-    ) {
-        let conflicts = &self.0.node.merging.conflicts;
-        let runs = requests.iter().map(|request| {
-            let is_strict = request.level == Level::Linearizable;
-            let merger = Merger {
-                inner: &self.0,
-                key: &request.key,
-                kind: conflicts.kind_of(&request.key).unwrap_or(Kind::Siblings),
-                level: request.level,
-                is_sloppy: request.is_sloppy && !is_strict,
-                large,
-            };
-            merger.run(request.action.clone())
-        });
-        let results = join_all(runs).await;
-        for (result, request) in results.into_iter().zip(requests) {
-            let outcome = match result {
-                Ok((outcome, sloppy_writes)) => {
-                    ran.sloppy_writes += sloppy_writes;
-                    outcome
-                }
-                Err(Stopped::Failed(error)) => Outcome::Failed(error),
-                Err(Stopped::Ordinary) => Box::pin(self.run_ordinary(&request)).await,
-                Err(Stopped::Large(bytes)) => {
-                    let place = ran.outcomes.len();
-                    ran.deferred
-                        .push((place, request, Deferred::Large { bytes }));
-                    Outcome::Value(None)
-                }
-            };
-            if let Outcome::Failed(RequestError::Merge(MergeError::Siblings(_))) = outcome {
-                self.0
-                    .stats
-                    .siblings_refused
-                    .fetch_add(1, Ordering::Relaxed);
+        Err(Stopped::Failed(error)) => {
+            if matches!(error, RequestError::Merge(MergeError::Siblings(_))) {
+                inner.stats.siblings_refused.fetch_add(1, Ordering::Relaxed);
             }
-            ran.outcomes.push(outcome);
+            slot.fail(error);
         }
+        Err(Stopped::Ordinary) => slot.fill(Box::pin(run_ordinary(inner, request)).await),
+        Err(Stopped::Large(bytes)) => slot.defer(Deferred::Large { bytes }, None),
+    }
+}
+
+/// Runs a request as nodes without a rule for its key do. As an update, it is in one order with their writes.
+async fn run_ordinary(shared: &Inner, request: &Request) -> Outcome {
+    let update = AsUpdate { shared, request };
+    let pending = shared
+        .updater
+        .submit_unchecked(&request.key, update.change());
+    match shared.wait_for_update(pending).await {
+        Ok(reply) => update.outcome(reply).await,
+        Err(error) => Outcome::Failed(error.into()),
     }
 }
 
 impl Merger<'_> {
-    /// Returns the outcome, and how many writes needed stand-ins.
-    async fn run(self, action: Action) -> Result<(Outcome, u64), Stopped> {
+    /// Returns the outcome, and whether its write has needed stand-ins.
+    async fn run(self, action: Action) -> Result<(Outcome, bool), Stopped> {
         let prepared = self.prepare(action).await?;
         if let Some(state) = prepared.repair {
             self.inner
@@ -152,11 +123,11 @@ impl Merger<'_> {
             .write(state)
             .await;
         }
-        let sloppy_writes = match prepared.delta {
+        let was_sloppy = match prepared.delta {
             Some(delta) => self.write(delta).await?,
-            None => 0,
+            None => false,
         };
-        Ok((prepared.outcome, sloppy_writes))
+        Ok((prepared.outcome, was_sloppy))
     }
 
     /// Does everything but the write, which has an admission of its own.
@@ -181,12 +152,15 @@ impl Merger<'_> {
         let intent = self
             .work(move || Intent::of(shared, key, kind, action))
             .await??;
-        let (read, issuer) = self.read(&intent).await.map_err(|stopped| match stopped {
-            Stopped::Failed(RequestError::Read(why)) if !intent.is_read() => {
-                UpdateError::NotApplied(why).into()
-            }
-            stopped => stopped,
-        })?;
+        let (read, issuer) =
+            self.read(intent.state_read())
+                .await
+                .map_err(|stopped| match stopped {
+                    Stopped::Failed(RequestError::Read(why)) if !intent.is_read() => {
+                        UpdateError::NotApplied(why).into()
+                    }
+                    stopped => stopped,
+                })?;
         let flushed = inner.node.flushes.of(self.key).unwrap_or_default().hlc;
         let now = inner.node.clock.tick(inner.node.env.clock.wall());
         if read.has_other_type(flushed, now.millis())
@@ -250,20 +224,60 @@ impl Merger<'_> {
         self.observe(range.last.time).ok().map(|()| range)
     }
 
-    /// Sends a delta or a state to the homes. Returns 1 if its quorum needed stand-ins.
-    async fn write(&self, record: Record) -> Result<u64, RequestError> {
-        let request = Request {
-            key: self.key.clone(),
-            action: Action::Merge(Box::new(record)),
-            level: self.level,
-            is_sloppy: self.is_sloppy,
+    /// Reads a part of the state from the homes, or from stand-ins if these are not enough. Also returns the home that is to
+    /// issue dots: this node or else the first one, of those that have replied.
+    async fn read(&self, wanted: StateRead) -> Result<(MergeRead, Option<NodeTag>), Stopped> {
+        let mut slot = self.slot(Action::Summary);
+        slot.states = Some(Box::new(wanted));
+        let turn = Turn {
+            mode: Mode::Unordered,
+            bytes: self.large.unwrap_or(0),
+            lane: self.large.map_or(Lane::Foreground, |_| Lane::Large),
+            takes_large: self.large.is_some(),
         };
-        let mut ran = Ran::new(1);
-        Batch::run(self.inner, vec![request], Mode::Unordered, 0, &mut ran).await;
-        match ran.outcomes.pop() {
-            Some(Outcome::Failed(error)) => Err(error),
-            _ => Ok(ran.sloppy_writes),
+        batch::run_admitted(self.inner, smallvec![&mut slot], turn, usize::MAX, None).await;
+        if let Next::Deferred(Deferred::Large { bytes }, _) = slot.next {
+            return Err(Stopped::Large(bytes));
         }
+        slot.error().map_or(Ok(()), Err)?;
+        let StateRead { need, replies, .. } = *slot.states.unwrap_or_default();
+        let homes = replies
+            .iter()
+            .filter(|reply| reply.source != Source::StandIn);
+        let issuer = homes
+            .min_by_key(|home| (home.from != self.inner.node.self_tag, home.number))
+            .map(|home| home.from);
+        let kind = self.kind;
+        let read = self.work(move || merged(kind, need, replies)).await?;
+        let got = u8::try_from(read.replies()).unwrap_or(u8::MAX);
+        if got < need {
+            return Err(RequestError::Read(QuorumNotMet {
+                need,
+                got,
+                refusal: None,
+            })
+            .into());
+        }
+        Ok((read, issuer))
+    }
+
+    /// Sends a delta or a state to the homes. Returns whether its quorum needed stand-ins.
+    async fn write(&self, record: Record) -> Result<bool, RequestError> {
+        let mut slot = self.slot(Action::Merge(Box::new(record)));
+        batch::run(self.inner, &mut [&mut slot], Mode::Unordered, 0).await;
+        slot.error().map_or(Ok(slot.was_sloppy), Err)
+    }
+
+    fn slot(&self, action: Action) -> Slot {
+        Slot::new(
+            &self.inner.node,
+            Request {
+                key: self.key.clone(),
+                action,
+                level: self.level,
+                is_sloppy: self.is_sloppy,
+            },
+        )
     }
 
     /// Runs a computation, for a large request on a background thread.
@@ -289,12 +303,34 @@ impl Merger<'_> {
     }
 }
 
+/// Merges the states that replicas have sent. One that cannot be decoded counts as no reply.
+fn merged(kind: Kind, need: u8, replies: Vec<StateReply>) -> MergeRead {
+    let mut read = MergeRead::new(kind, need);
+    for StateReply {
+        source,
+        held,
+        evicted,
+        ..
+    } in replies
+    {
+        let reply = match held {
+            None => Some(MergeReply::Absent(evicted)),
+            Some((_, summary)) if summary.kind != kind => Some(MergeReply::Other(summary)),
+            Some((state, summary)) => Mergeable::decode(kind, state)
+                .filter(|state| state.written() <= summary.stamp.value.hlc)
+                .map(|state| MergeReply::Held(Box::new(state), summary)),
+        };
+        if let Some(reply) = reply {
+            read.on_reply(source, reply);
+        }
+    }
+    read
+}
+
 fn refused(refusal: Refusal) -> Stopped {
     UpdateError::Refused(refusal).into()
 }
 
-/// Requests that run together. Each may hold a state of almost [`LARGE_BYTES`].
-pub(super) const TOGETHER_MAX: usize = 8;
 /// Clients can fill only this part of a record, because concurrent writes of others are added to theirs.
 const MERGED_GROWTH_MAX: usize = 4;
 /// To sort the members of a longer command may take a millisecond.

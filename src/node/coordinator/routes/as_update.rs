@@ -1,18 +1,77 @@
-//! Runs a read or a plain write as an update, for as long as its [`PlainOp`] wants that.
+//! The route `AsUpdate`: a read or a plain write runs as an update, for as long as its [`PlainOp`] wants that.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::request::OutcomeShape;
-use super::{Action, Inner, Outcome, Request, RequestError, change};
+use super::write_back::WriteBack;
+use crate::admission::{Admitted, of_plain};
 use crate::consensus::{PendingUpdate, UpdateError};
+use crate::coordinator::Inner;
+use crate::coordinator::batch::beyond_majority;
+use crate::coordinator::changes::{change_of, outcome_of};
+use crate::coordinator::request::{Action, Outcome, Request, RequestError};
+use crate::coordinator::slot::{Next, Slot, refuse_all};
 use quorate_command::{Change, PlainWrite, Reply};
 use quorate_core::model::{Body, HlcTime, Kind, LARGE_COLLECTION_BYTES, Level, Record, Version};
 use quorate_net::time_budget;
 use quorate_protocol::times::absent_after;
-use quorate_protocol::{FirstTry, PlainOp, PlainStep, Presence, QuorumNotMet, UpdateEnd};
+use quorate_protocol::{FirstTry, PlainOp, PlainStep, Presence, QuorumNotMet, Route, UpdateEnd};
+
+/// Runs requests as updates. `admitted` is the turn of the batch that has not finished them, if there was one.
+pub(in crate::coordinator) async fn run(
+    shared: &Arc<Inner>,
+    slots: &mut [&mut Slot],
+    admitted: Option<Admitted>,
+) {
+    let node = &shared.node;
+    let admitted = if let Some(admitted) = admitted {
+        admitted
+    } else {
+        let writes = Vec::from_iter(slots.iter().map(|slot| &slot.request));
+        let bytes = writes.iter().map(|write| write.action.bytes()).sum();
+        WriteBack(shared).collect_hints(&writes).await;
+        let Ok(admitted) = node.admission.admit(of_plain(slots.len(), bytes)).await else {
+            return refuse_all(slots, RequestError::Overloaded);
+        };
+        admitted
+    };
+    let view = Arc::clone(&node.view.borrow());
+    let is_all_well = node.liveness(&view, admitted.at).missing().is_empty();
+    // All at the same time: one after the other, they could take a timeout each.
+    let all_submitted = Vec::from_iter(slots.iter().map(|slot| {
+        AsUpdate {
+            shared,
+            request: &slot.request,
+        }
+        .start(slot.first_try, admitted.at, is_all_well)
+    }));
+    for (slot, submitted) in slots.iter_mut().zip(all_submitted) {
+        let update = AsUpdate {
+            shared,
+            request: &slot.request,
+        };
+        let Some(replied) = async { update.reply(submitted?).await }.await else {
+            slot.next = Next::Take(Route::StandIns);
+            continue;
+        };
+        update.count(replied.is_ok());
+        let outcome = match replied {
+            Ok(reply) => update.outcome(reply).await,
+            Err(error) => Outcome::Failed(update.failure(slot.error(), error)),
+        };
+        let needs_more_homes = !slot.request.is_read()
+            && !matches!(outcome, Outcome::Failed(_))
+            && (beyond_majority(shared, &view, &slot.request) > Some(0)
+                || (!is_all_well && update.presence().takes_hints()));
+        slot.fill(outcome);
+        if needs_more_homes {
+            slot.next = Next::Take(Route::WriteBack);
+        }
+    }
+}
 
 /// A request that is run as an update.
 #[derive(Clone, Copy)]
@@ -22,7 +81,7 @@ pub(super) struct AsUpdate<'a> {
 }
 
 /// An update in progress.
-pub(super) struct Submitted {
+struct Submitted {
     op: PlainOp<Instant>,
     reply: Result<PendingUpdate, UpdateError>,
     /// Its time limit, by the hybrid clock.
@@ -31,12 +90,7 @@ pub(super) struct Submitted {
 
 impl AsUpdate<'_> {
     /// Submits the update. `None`: the request goes through stand-ins instead.
-    pub(super) fn start(
-        self,
-        first: FirstTry,
-        begun: Instant,
-        is_all_well: bool,
-    ) -> Option<Submitted> {
+    fn start(self, first: FirstTry, begun: Instant, is_all_well: bool) -> Option<Submitted> {
         let timeout = self.shared.node.timeout;
         let bytes = self.request.action.bytes();
         let patience = (self.request.level != Level::Linearizable)
@@ -65,10 +119,7 @@ impl AsUpdate<'_> {
     }
 
     /// Waits for the reply. `None`: the update was given up, and cannot replace anything that is written from now on.
-    pub(super) async fn reply(
-        self,
-        mut submitted: Submitted,
-    ) -> Option<Result<Reply, UpdateError>> {
+    async fn reply(self, mut submitted: Submitted) -> Option<Result<Reply, UpdateError>> {
         let node = &self.shared.node;
         loop {
             let replied = submitted.wait().await;
@@ -101,24 +152,24 @@ impl AsUpdate<'_> {
         }
     }
 
-    pub(super) fn presence(self) -> Presence {
+    fn presence(self) -> Presence {
         self.shared
             .node
             .presence(&self.request.key, self.request.is_sloppy)
     }
 
-    /// The error of a request whose update has failed. `before`: what its batch has returned.
-    pub(super) fn failure(self, before: &Outcome, error: UpdateError) -> RequestError {
+    /// The error of a request whose update has failed. `before`: the error of its batch, if that has failed.
+    pub(super) fn failure(self, before: Option<RequestError>, error: UpdateError) -> RequestError {
         let is_unknown = matches!(error, UpdateError::Uncertain | UpdateError::AnswerLost);
         match (before, error) {
             // Some homes may have accepted the write before.
-            (Outcome::Failed(RequestError::Write(first)), UpdateError::NotApplied(why)) => {
+            (Some(RequestError::Write(first)), UpdateError::NotApplied(why)) => {
                 RequestError::Write(QuorumNotMet {
                     refusal: why.refusal.filter(|_| first.got > 0),
-                    ..*first
+                    ..first
                 })
             }
-            (Outcome::Failed(first @ RequestError::Write(_)), _) if is_unknown => *first,
+            (Some(first @ RequestError::Write(_)), _) if is_unknown => first,
             _ if is_unknown && self.request.is_read() => RequestError::Contended,
             _ if is_unknown => RequestError::Write(self.presence().shortfall()),
             _ => RequestError::Update(error),
@@ -151,7 +202,7 @@ impl AsUpdate<'_> {
         } else if matches!(self.request.action, Action::Summary) {
             Change::ReadUpTo(0, None)
         } else {
-            change(self.request.action.clone()).0
+            change_of(&self.request.action)
         }
     }
 
@@ -171,12 +222,16 @@ impl AsUpdate<'_> {
             // The replies are longer than the value may be.
             (Action::Query(_), Reply::Error(_)) => {
                 let whole = self.shared.updater.submit(&self.request.key, Change::Read);
-                return OutcomeShape::Get.outcome(self.shared.wait_for_update(whole).await);
+                let replied = self.shared.wait_for_update(whole).await;
+                return replied.map_or_else(
+                    |error| Outcome::Failed(error.into()),
+                    |reply| outcome_of(&Action::Get, reply),
+                );
             }
             (_, reply) => reply,
         };
         match reply.omitted() {
-            None => change(self.request.action.clone()).1.outcome(Ok(reply)),
+            None => outcome_of(&self.request.action, reply),
             summary if matches!(self.request.action, Action::Summary) => Outcome::Summary(summary),
             // Boxed: its state is large.
             Some(_) => Box::pin(self.omitted_value(&self.request.key, reply)).await,

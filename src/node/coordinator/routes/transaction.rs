@@ -1,4 +1,4 @@
-//! Commands on several keys together, and scripts that turn out to use several.
+//! The routes `Transaction` and `Publish`: commands on several keys, scripts that turn out to use several, and messages.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -6,16 +6,59 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
-use super::{Action, Coordinator, Inner, Request, RequestError};
-use crate::admission::of_updates;
-use crate::consensus::{PendingUpdate, UpdateError};
+use crate::admission::{Admitted, of_updates};
+use crate::consensus::UpdateError;
+use crate::coordinator::Coordinator;
+use crate::coordinator::request::{Action, Barrier, Outcome, Request, RequestError};
+use crate::coordinator::slot::Slot;
 use crate::pubsub::StreamId;
 use crate::transactions::{Messenger, Notes, SLICE_COMMANDS, Transactions, WatchedKey, Work};
 use quorate_command::{
     Change, Commands, Host, Joint, Pattern, Reply, RingQuery, Script, ScriptReads, Sighting,
-    StepReply,
 };
 use quorate_core::model::{Database, Level, Published, lock};
+use quorate_protocol::Route;
+
+/// Runs one transaction after the other. `_admitted` is the turn of scripts that have begun as updates.
+pub(in crate::coordinator) async fn run(
+    coordinator: &Coordinator,
+    slots: &mut [&mut Slot],
+    _admitted: Option<Admitted>,
+) {
+    for slot in slots {
+        let replied = if let Action::Barrier(barrier) = &mut slot.request.action
+            && let Barrier::Commands(commands) = &mut **barrier
+        {
+            coordinator.execute(std::mem::take(commands)).await
+        } else if let Some(script) = slot.request.action.script().cloned() {
+            coordinator
+                .run_script(&slot.request.key, script)
+                .await
+                .map_err(RequestError::Update)
+        } else {
+            // A fence only keeps an order.
+            slot.fill(Outcome::Written);
+            continue;
+        };
+        slot.fill(replied.map_or_else(Outcome::Failed, Outcome::Updated));
+    }
+}
+
+/// Sends messages to the subscribers of all nodes. The outcome of each is the number of its receivers.
+pub(in crate::coordinator) async fn publish(coordinator: &Coordinator, slots: &mut [&mut Slot]) {
+    let messages = Vec::from_iter(
+        slots
+            .iter()
+            .filter_map(|slot| match slot.request.barrier()? {
+                Barrier::Publish(message) => Some(message.clone()),
+                Barrier::Fence | Barrier::Commands(_) => None,
+            }),
+    );
+    let received = coordinator.broadcast().deliver(&messages).await;
+    for (slot, clients) in slots.iter_mut().zip(received) {
+        slot.fill(Outcome::Updated(Reply::integer(clients)));
+    }
+}
 
 /// Commands that are executed together.
 #[derive(Debug)]
@@ -193,20 +236,37 @@ impl Coordinator {
         &self.0.transactions
     }
 
-    /// Waits for a script, and runs it as a transaction if it needs more than the key that it has named.
-    pub(super) async fn finish_script(
-        &self,
-        KeyScript { key, script, tried }: KeyScript,
-    ) -> Result<Reply, UpdateError> {
-        let reply = self.0.wait_for_update(tried).await?;
-        if reply != Reply::Step(StepReply::Aborted) {
-            return Ok(reply);
+    /// Executes commands together: as one update if that is possible.
+    pub fn execute(&self, commands: Commands) -> BoxFuture<'_, Result<Reply, RequestError>> {
+        let together = Together {
+            commands,
+            watched: Vec::new(),
+        };
+        match together.into_update() {
+            Ok(request) => self.run_update(request),
+            Err(together) => self.run_commands(together),
         }
+    }
+
+    /// Runs the update that a transaction on one key has become.
+    pub fn run_update(&self, request: Request) -> BoxFuture<'_, Result<Reply, RequestError>> {
+        Box::pin(async move {
+            let mut requests = std::iter::once(request);
+            match self.stream(&mut requests, usize::MAX).next().await {
+                Some(Outcome::Updated(reply)) => Ok(reply),
+                Some(Outcome::Failed(error)) => Err(error),
+                // One request has one outcome, and this one is an update.
+                _ => Err(UpdateError::AnswerLost.into()),
+            }
+        })
+    }
+
+    /// Runs a script that needs more than the key that it has named. It was admitted as an update, and must not wait for that again.
+    async fn run_script(&self, key: &[u8], script: Script) -> Result<Reply, UpdateError> {
         let (work, _) = self.work(Together {
-            commands: vec![(Database::split(&key).0, Joint::of_script(script))],
+            commands: vec![(Database::split(key).0, Joint::of_script(script))],
             watched: Vec::new(),
         });
-        // It was admitted as an update, and must not wait for that again.
         Ok(match self.transact(work).await? {
             Reply::Array(replies) => replies.into_iter().next().unwrap_or(Reply::Nil),
             reply => reply,
@@ -232,6 +292,7 @@ impl Coordinator {
 
     /// Runs a transaction until its scripts have all that they need from the ring.
     async fn transact(&self, mut work: Work) -> Result<Reply, UpdateError> {
+        self.count_route(Route::Transaction, 1);
         loop {
             let mut reply = self.0.transactions.run(work.clone()).await?;
             let unlisted = std::mem::take(&mut lock(&work.notes).unlisted);
@@ -307,30 +368,6 @@ fn of_query(error: RequestError) -> UpdateError {
 /// turn for each key, a large one would shut out all other updates.
 fn turns(keys: usize) -> usize {
     (keys / 16).clamp(1, 16)
-}
-
-/// A script, and the key that it has named.
-pub(super) struct KeyScript {
-    key: Bytes,
-    script: Script,
-    /// Its run on that key alone.
-    tried: Result<PendingUpdate, UpdateError>,
-}
-
-impl KeyScript {
-    /// Submits the script that a request runs, if it runs one.
-    pub(super) fn submit(shared: &Inner, request: &Request) -> Option<Self> {
-        let Action::Update(Change::Update(update)) = &request.action else {
-            return None;
-        };
-        let script = update.script()?.clone();
-        let change = Change::TryScript(update.clone());
-        Some(Self {
-            key: request.key.clone(),
-            script,
-            tried: shared.updater.submit(&request.key, change),
-        })
-    }
 }
 
 /// So many keys are sorted or listed in less than a millisecond.

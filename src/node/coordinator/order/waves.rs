@@ -9,72 +9,80 @@
 //!   `HSET job` and `RPUSH queue` take two waves.
 //! - A transaction, or a script that may become one, runs alone, and so do consecutive messages.
 //!
-//! Where that takes many waves, requests are [combined](super::combined).
+//! Where that takes many waves, requests are [combined](super::PipelineOrder).
 
 use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
-use super::merge::TOGETHER_MAX;
-use super::request::Barrier;
-use super::{Action, Coordinator, Request, is_update};
+use crate::coordinator::request::{Action, Barrier, Request};
+use crate::coordinator::slot::Slot;
 use quorate_command::{Change, KeyUpdate, ListUpdate, SortedSetUpdate, StringUpdate, Update};
 use quorate_core::model::Level;
+use quorate_protocol::Combination;
 
 /// How the first requests of a pipeline are run.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Schedule {
+pub(in crate::coordinator) struct Schedule {
     /// How many requests it covers.
-    pub(super) count: usize,
-    /// The wave of each, counted from 0. Empty if there is only one wave.
-    pub(super) waves: Vec<usize>,
+    pub(in crate::coordinator) count: usize,
+    /// The wave of each request, counted from 0. Empty if all are in one wave.
+    pub(in crate::coordinator) waves: Vec<Option<usize>>,
     /// In the order of their places.
-    pub(super) rereads: Vec<Reread>,
-    /// Which of them are fused with the others on their key in the same wave. Empty if none is.
-    pub(super) fused: Vec<bool>,
+    pub(in crate::coordinator) rereads: Vec<Reread>,
+    /// How each request is combined with others of its wave. Empty if none is.
+    pub(in crate::coordinator) combinations: Vec<Combination>,
 }
 
 /// A read that follows another read of its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Reread {
-    pub(super) place: usize,
+pub(in crate::coordinator) struct Reread {
+    pub(in crate::coordinator) place: usize,
     /// The place of the read before it.
-    pub(super) follows: usize,
+    pub(in crate::coordinator) follows: usize,
     /// Whether it takes the outcome of that read instead of being sent.
-    pub(super) is_shared: bool,
+    pub(in crate::coordinator) is_shared: bool,
 }
 
-impl Coordinator {
-    /// Schedules as many of the first requests as possible, and at least one. Mergeable values are not mixed with others.
-    pub(super) fn schedule(&self, requests: &[Request], may_fuse: bool) -> Schedule {
-        let [first, _, ..] = requests else {
-            return Schedule {
-                count: requests.len(),
-                ..Schedule::default()
+/// Whether all earlier requests precede a request, and all later ones follow it.
+pub(super) fn is_full_barrier(request: &Request) -> bool {
+    Class::of(request) == Class::Transaction
+}
+
+impl Schedule {
+    /// Puts as many of the first requests as possible into waves, and at least one. Mergeable values are not mixed with others.
+    /// `fused` says which requests are fused, and may be empty.
+    pub(super) fn of_slots(
+        slots: &[&mut Slot],
+        fused: &[bool],
+        is_mergeable: impl Fn(&[u8]) -> bool,
+    ) -> Self {
+        let [first, _, ..] = slots else {
+            return Self {
+                count: slots.len(),
+                ..Self::default()
             };
         };
-        if is_full_barrier(first) {
-            let messages = requests
-                .iter()
-                .take_while(|request| matches!(request.barrier(), Some(Barrier::Publish(_))));
-            return Schedule {
-                count: messages.count().max(1),
-                ..Schedule::default()
+        if is_full_barrier(&first.request) {
+            let is_message =
+                |slot: &&&mut Slot| matches!(slot.request.barrier(), Some(Barrier::Publish(_)));
+            return Self {
+                count: slots.iter().take_while(is_message).count().max(1),
+                ..Self::default()
             };
         }
-        let fused = if may_fuse {
-            self.fused(requests)
+        let is_merging = is_mergeable(&first.request.key);
+        let count_max = if is_merging {
+            MERGED_AT_ONCE
         } else {
-            Vec::new()
+            usize::MAX
         };
-        let is_merging = self.is_mergeable(&first.key);
-        let count_max = if is_merging { TOGETHER_MAX } else { usize::MAX };
-        let alike = requests
+        let alike = slots
             .iter()
             .take(count_max)
-            .take_while(|request| self.is_mergeable(&request.key) == is_merging);
-        let mut schedule = Schedule::of(alike.enumerate().map(|(place, request)| {
-            let class = match Class::of(request) {
+            .take_while(|slot| is_mergeable(&slot.request.key) == is_merging);
+        let mut schedule = Self::of(alike.enumerate().map(|(place, slot)| {
+            let class = match Class::of(&slot.request) {
                 _ if fused.get(place) == Some(&true) => Class::Fused,
                 Class::Query(_)
                 | Class::Get(_)
@@ -88,29 +96,55 @@ impl Coordinator {
                 class => class,
             };
             Access {
-                key_hash: self.0.node.hasher.hash(&request.key),
+                key_hash: slot.hash,
                 class,
-                kind: WriteKind::of(&request.action),
+                kind: WriteKind::of(&slot.request.action),
             }
         }));
-        schedule.fused = fused;
+        let combination = |is_fused: &bool| {
+            if *is_fused {
+                Combination::WithItsKey
+            } else {
+                Combination::Single
+            }
+        };
+        schedule.combinations = fused.iter().map(combination).collect();
         for reread in &mut schedule.rereads {
             // Different keys may have the same hash.
-            let (read, before) = (&requests[reread.place], &requests[reread.follows]);
+            let read = &slots[reread.place].request;
+            let before = &slots[reread.follows].request;
             reread.is_shared &= read.key == before.key && read.is_sloppy == before.is_sloppy;
         }
         schedule
     }
-}
 
-/// Whether all earlier requests precede it, and all later ones follow.
-pub(super) fn is_full_barrier(request: &Request) -> bool {
-    Class::of(request) == Class::Transaction
-}
+    /// One wave, in which the `members` are a group. The other requests get no place.
+    pub(super) fn of_group(members: &[bool]) -> Self {
+        let combination = |is_member: &bool| {
+            if *is_member {
+                Combination::WithOtherKeys
+            } else {
+                Combination::Single
+            }
+        };
+        Self {
+            count: members.len(),
+            waves: members
+                .iter()
+                .map(|is_member| is_member.then_some(0))
+                .collect(),
+            rereads: Vec::new(),
+            combinations: members.iter().map(combination).collect(),
+        }
+    }
 
-impl Schedule {
-    pub(super) fn wave_count(&self) -> usize {
-        self.waves.iter().max().map_or(1, |last| last + 1)
+    /// The wave of the request at this place. `None`: it is left for a later schedule.
+    pub(in crate::coordinator) fn wave_of(&self, place: usize) -> Option<usize> {
+        self.waves.get(place).copied().unwrap_or(Some(0))
+    }
+
+    pub(in crate::coordinator) fn wave_count(&self) -> usize {
+        self.waves.iter().flatten().max().map_or(1, |last| last + 1)
     }
 
     /// Takes O(n log n) time for the n requests that it covers.
@@ -123,7 +157,7 @@ impl Schedule {
                 break;
             }
             let last = keys.entry(access.key_hash);
-            let wave_of = |place: usize| schedule.waves.get(place).copied().unwrap_or(0);
+            let wave_of = |place: usize| schedule.wave_of(place).unwrap_or(0);
             let earliest = match last.map(|(before, place)| (before, wave_of(place))) {
                 None => 0,
                 Some((before, wave)) if before.class.travels_with(access.class) => wave,
@@ -144,8 +178,8 @@ impl Schedule {
                 });
             }
             if wave > 0 || !schedule.waves.is_empty() {
-                schedule.waves.resize(schedule.count, 0);
-                schedule.waves.push(wave);
+                schedule.waves.resize(schedule.count, Some(0));
+                schedule.waves.push(Some(wave));
             }
             schedule.count += 1;
         }
@@ -190,7 +224,7 @@ impl Class {
             Action::Update(Change::Update(Update::Script(script))) if !script.is_confined() => {
                 Self::Transaction
             }
-            _ if is_update(request) => Self::Update,
+            _ if request.is_update() => Self::Update,
             Action::Set { .. } => Self::Write,
             Action::Delete | Action::Expire { .. } | Action::Update(_) | Action::Merge(_) => {
                 Self::Alone
@@ -314,6 +348,8 @@ impl LastAccesses {
     }
 }
 
+/// Requests for mergeable values that run together. Each may hold a state that is almost large.
+const MERGED_AT_ONCE: usize = 8;
 /// Up to this many keys, a linear search is faster than a map.
 const SCANNED_MAX: usize = 32;
 
@@ -350,9 +386,10 @@ mod tests {
                 kind: WriteKind::of(&request.action),
             }
         });
-        let mut schedule = Schedule::of(accesses);
-        schedule.waves.resize(schedule.count, 0);
-        schedule.waves
+        let schedule = Schedule::of(accesses);
+        (0..schedule.count)
+            .filter_map(|place| schedule.wave_of(place))
+            .collect()
     }
 
     #[test]

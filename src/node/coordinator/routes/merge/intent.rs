@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use serde_bytes::Bytes as ByteSlice;
 
+use crate::coordinator::batch::StateRead;
 use crate::coordinator::{Action, Inner, Outcome};
 use quorate_command::{
     Change, ExpiryArg, ExpiryUpdate, Held, Reply, SetUpdate, SiblingsUpdate, StringUpdate, Update,
@@ -14,7 +14,6 @@ use quorate_core::model::{
     Dots, Form, HlcTime, Kind, Mergeable, Millis, Packed, Stamp, Summary, Version,
 };
 use quorate_core::resp::integer;
-use quorate_core::wire::StatePart;
 use quorate_protocol::{Edit, EditLimits, MergeError, Observed, Planned};
 
 /// A request that fits the type of its key.
@@ -104,7 +103,7 @@ impl Intent {
     }
 
     /// Whether it has its effect whatever the homes hold.
-    pub(super) const fn only_adds(&self) -> bool {
+    const fn only_adds(&self) -> bool {
         matches!(
             self.goal,
             Goal::Edit(
@@ -114,18 +113,19 @@ impl Intent {
         )
     }
 
-    /// The part of the state that it needs.
-    pub(super) fn part(&self) -> StatePart<'_> {
-        match &self.members {
-            Some(members) => StatePart::Members(ByteSlice::new(members)),
-            None if self.is_read() => StatePart::Whole,
-            None => StatePart::Lengths,
+    /// What the request needs of the state.
+    pub(super) fn state_read(&self) -> StateRead {
+        StateRead {
+            members: self.members.clone(),
+            is_read: self.is_read(),
+            needs_home: !self.only_adds(),
+            ..StateRead::default()
         }
     }
 
-    /// Whether what it reads can be written back.
-    pub(super) fn repairs(&self) -> bool {
-        self.part() == StatePart::Whole
+    /// Whether the request reads the whole state, which can then be written back.
+    pub(super) const fn repairs(&self) -> bool {
+        self.is_read() && self.members.is_none()
     }
 
     /// The outcome, and what has to be written before that is true.

@@ -1,0 +1,295 @@
+//! The operations that a batch sends to its peers, and the frames with their answers.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::reply::ReplicaReply;
+use super::{Batch, State, Turn};
+use crate::calls::outbox::{FrameKind, OpenFrame, Outbox};
+use crate::service::own::{SlowOperation, transfers_large};
+use quorate_core::model::{NodeTag, Version};
+use quorate_core::wire::{
+    FrameError, LeaseRequest, Operation, RESPONSE_VALUES_BYTES_MAX, WantedGrant, encode,
+};
+use quorate_net::{CallError, FrameContext, LARGE_BYTES, Lane, Response};
+use quorate_protocol::LeaseCall;
+
+/// What the answer to one operation is for.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Expected {
+    /// Which item of the batch.
+    pub(super) item: usize,
+    /// Which replica of that item.
+    pub(super) replica: usize,
+    pub(super) purpose: Purpose,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Purpose {
+    /// What a replica holds, for a read.
+    Held,
+    /// A read repair.
+    Repaired,
+    /// A write of this version.
+    Written(Version),
+    /// A change of expiry of this version.
+    Expiry(Version),
+    /// A request for leases. Its `item` is its place in [`Unsent::lease_calls`].
+    Leases,
+}
+
+/// An operation for one replica.
+#[derive(Debug)]
+pub(super) struct ReplicaRequest<'a> {
+    pub(super) to: NodeTag,
+    /// A client waits for it.
+    pub(super) is_urgent: bool,
+    pub(super) operation: Operation<'a>,
+    /// The value in it; empty if there is none.
+    pub(super) value: &'a Bytes,
+    pub(super) expected: Expected,
+}
+
+/// Operations on this node itself that take a while.
+pub(super) type Own = Vec<(SlowOperation, Expected)>;
+
+/// The operations that a step of a batch has caused.
+pub(super) struct Unsent {
+    outbox: Outbox<Expected>,
+    pub(super) own: Own,
+    /// The lane for operations that a client waits for, unless they move a large value.
+    lane: Lane,
+    /// The requests for leases that were added to frames.
+    lease_calls: Vec<LeaseCall>,
+}
+
+impl Unsent {
+    /// Reserves space for the first operations of so many requests.
+    pub(super) fn new(requests: usize, turn: Turn) -> Self {
+        let written_bytes = if turn.takes_large { 0 } else { turn.bytes };
+        // A frame then fits its limit even with one more value of the maximum length.
+        let mut outbox = Outbox::new(RESPONSE_VALUES_BYTES_MAX - 1);
+        outbox.usual_count = requests;
+        outbox.usual_bytes = written_bytes.saturating_add(requests * OPERATION_BYTES);
+        let is_medium =
+            turn.lane != Lane::Foreground && turn.bytes < LARGE_BYTES && !turn.takes_large;
+        Self {
+            outbox,
+            own: Own::new(),
+            lane: if is_medium {
+                Lane::Medium
+            } else {
+                Lane::Foreground
+            },
+            lease_calls: Vec::new(),
+        }
+    }
+
+    /// Adds an operation to the frame for its peer. A large value is not copied.
+    pub(super) fn push(&mut self, request: &ReplicaRequest<'_>) {
+        let is_alone = transfers_large(&request.operation, request.value)
+            || matches!(request.operation, Operation::State(_, wanted) if wanted.takes_large);
+        // The reply to a hint waits for a disk, and other replies must not wait with it.
+        let is_hint = matches!(
+            request.operation,
+            Operation::Hint(..) | Operation::HintExpiry(..)
+        );
+        let lane = if !request.is_urgent {
+            Lane::Bulk
+        } else if is_alone {
+            Lane::Large
+        } else {
+            self.lane
+        };
+        let kind = FrameKind {
+            lane,
+            is_alone,
+            is_timed: !is_hint,
+            is_measured: !is_hint,
+        };
+        let frame = self.outbox.frame(request.to, kind, 0);
+        frame
+            .operations
+            .push_sharing(&request.operation, request.value);
+        frame.expected.push(request.expected);
+    }
+
+    /// Ends the frame for a home with a request for leases. Returns the request if there is no such frame.
+    pub(super) fn attach(
+        &mut self,
+        call: LeaseCall,
+        keys: Vec<WantedGrant>,
+    ) -> Option<(LeaseCall, Vec<WantedGrant>)> {
+        let kind = FrameKind {
+            lane: Lane::Foreground,
+            is_alone: false,
+            is_timed: true,
+            is_measured: true,
+        };
+        let has_room = |frame: &&mut OpenFrame<Expected>| {
+            let last = frame.expected.last().map(|last| last.purpose);
+            frame.operations.bytes() < LARGE_BYTES && !matches!(last, Some(Purpose::Leases))
+        };
+        let Some(frame) = self.outbox.last_frame(call.home, kind, 0).filter(has_room) else {
+            return Some((call, keys));
+        };
+        let mut encoded = Vec::with_capacity((keys.len() + 1) * OPERATION_BYTES);
+        encode(&LeaseRequest::Renew(call.renewal, keys), &mut encoded);
+        frame
+            .operations
+            .push(&Operation::Lease(serde_bytes::Bytes::new(&encoded)));
+        frame.expected.push(Expected {
+            item: self.lease_calls.len(),
+            replica: 0,
+            purpose: Purpose::Leases,
+        });
+        self.lease_calls.push(call);
+        None
+    }
+}
+
+impl Batch {
+    /// Sends what is unsent. A failure to send is handled like a reply, and may cause further operations. Each replica of each
+    /// item fails once, so this ends.
+    pub(super) fn send_frames(self: &Arc<Self>, state: &mut State, deadline: Instant) {
+        loop {
+            // From now on there are only follow-ups to replies, which are few in most cases.
+            state.unsent.outbox.usual_count = 0;
+            state.unsent.outbox.usual_bytes = 0;
+            let frames = state.unsent.outbox.take();
+            if !state.unsent.own.is_empty() {
+                self.finish_own(std::mem::take(&mut state.unsent.own), deadline);
+            }
+            if frames.is_empty() {
+                return;
+            }
+            // Operations on this node and encoding took some time, which must not be attributed to the peers.
+            state.now = self.shared.node.env.clock.now();
+            for frame in frames {
+                self.send_frame(state, frame, deadline);
+            }
+        }
+    }
+
+    fn send_frame(
+        self: &Arc<Self>,
+        state: &mut State,
+        frame: OpenFrame<Expected>,
+        deadline: Instant,
+    ) {
+        let node = &self.shared.node;
+        let context = FrameContext {
+            ring: Some(self.view.version()),
+            ..node.flushes.frame_context(state.now.wall)
+        };
+        // Work after the replies to the clients has a timeout of its own.
+        let deadline = if state.unanswered == 0 {
+            state.now.monotonic + self.timeout
+        } else {
+            deadline
+        };
+        let batch = Arc::clone(self);
+        let to = frame.to;
+        let is_timed = frame.kind.is_timed && frame.kind.lane.shows_latency();
+        let sent = frame.send(node, context, deadline, move |expected, reply| {
+            batch.on_frame(to, is_timed, expected, reply)
+        });
+        if let Err(unsent) = sent {
+            let is_to_retry =
+                unsent.error == CallError::Unreachable && self.is_missed_for_a_moment(to);
+            // Without a response, none can be malformed.
+            let _no_response = self.on_answers(state, &unsent.expected, None, is_to_retry);
+        }
+    }
+
+    /// A call has ended.
+    fn on_frame(
+        self: &Arc<Self>,
+        from: NodeTag,
+        is_timed: bool,
+        expected: &[Expected],
+        reply: Result<Response<'_>, CallError>,
+    ) -> Result<(), FrameError> {
+        let node = &self.shared.node;
+        let now = node.env.clock.now();
+        if is_timed && reply.as_ref().is_ok_and(|response| !response.is_complete) {
+            node.contacts.on_no_vote(from, now.monotonic);
+        }
+        let is_to_retry =
+            matches!(reply, Err(CallError::ConnectionLost)) && self.is_missed_for_a_moment(from);
+        let mut malformed = Ok(());
+        self.with_state(now, now.monotonic + self.timeout, |batch, state| {
+            malformed = batch.on_answers(state, expected, reply.ok(), is_to_retry);
+        });
+        malformed
+    }
+
+    /// Passes the answers of a response to their items. Without a response, each operation has failed.
+    fn on_answers(
+        &self,
+        state: &mut State,
+        all: &[Expected],
+        mut response: Option<Response<'_>>,
+        is_to_retry: bool,
+    ) -> Result<(), FrameError> {
+        let mut malformed = Ok(());
+        for &expected in all {
+            let read = if matches!(expected.purpose, Purpose::Leases) {
+                self.on_leases(&state.unsent.lease_calls[expected.item], response.as_mut())
+            } else {
+                state.items[expected.item].is_to_retry |= is_to_retry;
+                self.on_answer(state, expected, response.as_mut())
+            };
+            if read.is_err() {
+                // After a malformed answer it is unknown where the next one begins.
+                response = None;
+                malformed = read;
+            }
+        }
+        malformed
+    }
+
+    fn on_answer(
+        &self,
+        state: &mut State,
+        expected: Expected,
+        response: Option<&mut Response<'_>>,
+    ) -> Result<(), FrameError> {
+        let item = &state.items[expected.item];
+        let room = &mut state.parts[item.part].room;
+        let has_room = |bytes| match item.read() {
+            Some(op) if op.is_unneeded(bytes) => false,
+            _ => !item.may_be_deferred() || room.fits(bytes),
+        };
+        let (reply, malformed) = match response.map(|of| ReplicaReply::read(of, has_room)) {
+            Some(Ok(reply)) => (reply, Ok(())),
+            Some(Err(error)) => (ReplicaReply::Failed(None), Err(error)),
+            None => (ReplicaReply::Failed(None), Ok(())),
+        };
+        self.on_reply(state, expected, reply);
+        malformed
+    }
+
+    fn on_leases(
+        &self,
+        call: &LeaseCall,
+        response: Option<&mut Response<'_>>,
+    ) -> Result<(), FrameError> {
+        let answer = response.map(|of| of.answers.read()).transpose()?;
+        self.shared
+            .node
+            .leases()
+            .map_or(Ok(()), |leases| leases.on_answer(call, answer))
+    }
+
+    /// Whether a peer without a connection is likely to have one within the timeout of a request.
+    fn is_missed_for_a_moment(&self, peer: NodeTag) -> bool {
+        let now = self.shared.node.env.clock.monotonic();
+        self.shared.node.contacts.on_unreachable(peer, now)
+    }
+}
+
+/// The size of an operation without its value, with a key of the usual length.
+const OPERATION_BYTES: usize = 64;

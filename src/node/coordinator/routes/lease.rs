@@ -1,0 +1,196 @@
+//! The route `Lease`: this node answers a read by itself, under a lease or a standing grant.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::admission::of_plain;
+use crate::coordinator::Coordinator;
+use crate::coordinator::request::{Action, Outcome, Request, RequestError};
+use crate::coordinator::slot::{Deferred, Next, Slot};
+use crate::local_reads::requests::CopyReason;
+use crate::local_reads::{LocalReads, LocalValue, NoCopy};
+use quorate_core::model::{Body, Kind, Level, Millis};
+use quorate_protocol::Route;
+
+/// Answers those of these requests that take this route, or sends them on to their homes. Their values count against `room`.
+pub(in crate::coordinator) async fn run(
+    coordinator: &Coordinator,
+    slots: &mut [&mut Slot],
+    room: &mut usize,
+) {
+    if let [slot] = slots
+        && slot.large_bytes.is_some()
+        && slot.route() == Some(Route::Lease)
+    {
+        slot.next = Next::Take(Route::Quorum);
+        if let Some(outcome) = Box::pin(read_long(coordinator, slot)).await {
+            coordinator.count_route(Route::Lease, 1);
+            slot.fill(outcome);
+        }
+    }
+    answer(coordinator, slots, room);
+}
+
+/// Answers the reads whose values can be had at once, and reserves leases for those that have none.
+fn answer(coordinator: &Coordinator, slots: &mut [&mut Slot], room: &mut usize) {
+    let Some(reads) = coordinator.local_reads() else {
+        return;
+    };
+    let mut wanted = Vec::new();
+    let mut wall = None;
+    let mut hits = 0;
+    for slot in slots
+        .iter_mut()
+        .filter(|slot| slot.route() == Some(Route::Lease))
+    {
+        let request = &slot.request;
+        let wall = *wall.get_or_insert_with(|| coordinator.node().env.clock.wall());
+        let mut want = |reason| wanted.push((request.key.clone(), slot.hash, reason));
+        let mut next = Next::Take(Route::Quorum);
+        match look_up(reads, &request.key, slot.hash, request.level, wall) {
+            Ok(cached) if let Some(outcome) = outcome_of(&cached, &request.action, room) => {
+                cached.count();
+                hits += 1;
+                slot.outcome = Some(outcome);
+                next = Next::Done;
+            }
+            // It has to wait for its turn among the large values.
+            Ok(cached)
+                if matches!(request.action, Action::Get)
+                    && let Some(held) = cached.long_string() =>
+            {
+                let bytes = held.value_bytes.and_then(|bytes| bytes.try_into().ok());
+                next = Next::Deferred(
+                    Deferred::Large {
+                        bytes: bytes.unwrap_or(usize::MAX),
+                    },
+                    None,
+                );
+            }
+            Err(NoCopy::Wanted) if request.level == Level::Quorum => want(CopyReason::Read),
+            Ok(cached) if matches!(request.action, Action::Query(_)) && cached.lacks_value() => {
+                want(CopyReason::LacksValue)
+            }
+            Ok(_) | Err(_) => {}
+        }
+        slot.next = next;
+    }
+    coordinator.count_route(Route::Lease, hits);
+    if !wanted.is_empty() {
+        reads.reserve(&wanted);
+    }
+}
+
+/// Copies a long string out of this node's store, if a lease allows it.
+async fn read_long(coordinator: &Coordinator, slot: &Slot) -> Option<Outcome> {
+    let request = &slot.request;
+    let reads = coordinator
+        .local_reads()
+        .filter(|_| matches!(request.action, Action::Get))?;
+    let node = Arc::clone(&coordinator.0.node);
+    let key = request.key.clone();
+    let env = &coordinator.node().env;
+    let cached = look_up(
+        reads,
+        &request.key,
+        slot.hash,
+        request.level,
+        env.clock.wall(),
+    )
+    .ok()?;
+    let held = cached.long_string()?;
+    let demand = of_plain(1, usize::try_from(held.value_bytes?).ok()?);
+    let Ok(_admitted) = node.admission.admit(demand).await else {
+        return Some(Outcome::Failed(RequestError::Overloaded));
+    };
+    let read = move || {
+        let key = node.hashed(&node.view.borrow(), &key);
+        node.replica()?.read(key, |record| {
+            let value = record
+                .filter(|record| record.stamp() == held.stamp)?
+                .value?;
+            Some(node.env.tasks.free_aside(value.to_vec()))
+        })
+    };
+    let value = env.tasks.offload(read).await.ok()??;
+    cached.count();
+    Some(Outcome::Value(Some(value)))
+}
+
+impl Coordinator {
+    /// Takes the route `Lease` without waiting: shows the value of a key, if a lease allows it and the value is not large. `show`
+    /// may run under a lock.
+    pub fn read_local<T>(
+        &self,
+        key: &[u8],
+        level: Level,
+        wall: Millis,
+        show: impl FnOnce(Option<(&[u8], Kind)>) -> T,
+    ) -> Option<T> {
+        let reads = self.local_reads()?;
+        let hash = self.0.node.hasher.hash(key);
+        if level == Level::Quorum {
+            let mut show = Some(show);
+            return reads.show_settled(key, hash, wall, |value| Some(show.take()?(value)))?;
+        }
+        let cached = reads.look_up(key, hash, wall).ok()?;
+        cached.show(show).inspect(|_| cached.count())
+    }
+
+    /// The values of these keys, as far as leases show them at once. Reserves leases for the others.
+    pub(crate) fn read_leased(&self, keys: &[Bytes]) -> Vec<Option<Outcome>> {
+        let mut slots = Vec::from_iter(keys.iter().map(|key| {
+            let request = Request {
+                key: key.clone(),
+                action: Action::Get,
+                level: Level::Quorum,
+                is_sloppy: false,
+            };
+            Slot {
+                next: Next::Take(Route::Lease),
+                ..Slot::new(self.node(), request)
+            }
+        }));
+        let mut room = usize::MAX;
+        answer(self, &mut Vec::from_iter(&mut slots), &mut room);
+        slots.into_iter().map(|slot| slot.outcome).collect()
+    }
+}
+
+/// A read at level `one` is local on a home anyway, and must not make writes wait for standing grants.
+fn look_up<'a>(
+    reads: &'a LocalReads,
+    key: &'a [u8],
+    hash: u64,
+    level: Level,
+    wall: Millis,
+) -> Result<LocalValue<'a>, NoCopy> {
+    if level == Level::Quorum {
+        reads.look_up_settled(key, hash, wall)
+    } else {
+        reads.look_up(key, hash, wall)
+    }
+}
+
+fn outcome_of(cached: &LocalValue<'_>, action: &Action, room: &mut usize) -> Option<Outcome> {
+    let held = cached.summary();
+    if matches!(action, Action::Summary) {
+        return Some(Outcome::Summary(held));
+    }
+    if matches!(action, Action::Query(_))
+        && let Some(Body::Large(large)) = cached.shared()
+    {
+        return Some(Outcome::Large(large));
+    }
+    let left = room
+        .checked_sub(usize::try_from(held.and_then(|held| held.value_bytes).unwrap_or(0)).ok()?)?;
+    let outcome = match (cached.body()?, held.map(|held| held.kind)) {
+        (Body::Tombstone, _) => Outcome::Value(None),
+        (Body::Value(value), None | Some(Kind::String)) => Outcome::Value(Some(value)),
+        (Body::Value(value), Some(kind)) => Outcome::Collection(kind, value),
+        (Body::Large(large), _) => Outcome::Large(large),
+    };
+    *room = left;
+    Some(outcome)
+}

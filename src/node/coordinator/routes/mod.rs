@@ -1,0 +1,12 @@
+//! The routes that need more than a [batch](super::batch). [`Route`](quorate_protocol::Route) has the table of all of them.
+//!
+//! A route gets the slots of its requests. It fills each, defers it, or names its next route.
+
+pub(super) mod as_update;
+pub(super) mod combined;
+pub(super) mod lease;
+pub(super) mod merge;
+pub(super) mod shared;
+pub(super) mod transaction;
+pub(super) mod update;
+pub(super) mod write_back;

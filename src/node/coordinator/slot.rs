@@ -1,0 +1,131 @@
+//! A request in progress, with the place for its outcome.
+
+use smallvec::SmallVec;
+
+use super::batch::{Earlier, StateRead};
+use super::request::{Outcome, Request, RequestError};
+use crate::context::NodeContext;
+use quorate_protocol::{Combination, FirstTry, Route};
+
+/// One request, from the moment at which it is taken until its outcome is. Routes change it in place.
+pub(super) struct Slot {
+    pub(super) request: Request,
+    /// The hash of the request's key.
+    pub(super) hash: u64,
+    pub(super) next: Next,
+    /// The outcome. Until the request is [done](Next::Done), it is the failure of the previous route, if there was one.
+    pub(super) outcome: Option<Outcome>,
+    /// How the order of its pipeline has joined the request with others.
+    pub(super) combination: Combination,
+    /// `false`: the request was left out of a combination, or that has failed.
+    pub(super) may_combine: bool,
+    /// The length of the value, if that is known to be large. Then the request runs alone, and gets more time.
+    pub(super) large_bytes: Option<usize>,
+    /// What has come of sending the request to its homes once.
+    pub(super) first_try: FirstTry,
+    /// Whether the request is a write whose quorum has needed stand-ins.
+    pub(super) was_sloppy: bool,
+    /// Whether homes have seen the request, so that recalls of leases on its key may be open.
+    pub(super) has_reached_homes: bool,
+    /// What the last attempt of a batch has left for the next one, if there is to be one.
+    pub(super) earlier: Option<Box<Earlier>>,
+    /// The states of a mergeable value, if the request reads those.
+    pub(super) states: Option<Box<StateRead>>,
+}
+
+/// Requests that take a step together, in the order of their pipeline.
+pub(super) type Slots<'a> = SmallVec<[&'a mut Slot; 4]>;
+
+/// What is to become of a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Next {
+    /// The request waits for its place in the order of its pipeline.
+    Unplaced,
+    /// The request takes this route.
+    Take(Route),
+    /// The request is repeated when its outcome is asked for: on this route, or else on one that is chosen then.
+    Deferred(Deferred, Option<Route>),
+    /// The request has its outcome.
+    Done,
+}
+
+/// Why a request is repeated later.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Deferred {
+    /// There was no room for the value.
+    NoRoom,
+    /// The value is large: the request must be admitted for it first, and gets more time.
+    Large { bytes: usize },
+}
+
+impl Slot {
+    pub(super) fn new(node: &NodeContext, request: Request) -> Self {
+        Self {
+            hash: node.hasher.hash(&request.key),
+            request,
+            next: Next::Unplaced,
+            outcome: None,
+            combination: Combination::Single,
+            may_combine: true,
+            large_bytes: None,
+            first_try: FirstTry::Skipped,
+            was_sloppy: false,
+            has_reached_homes: false,
+            earlier: None,
+            states: None,
+        }
+    }
+
+    /// Gives the request its outcome.
+    pub(super) fn fill(&mut self, outcome: Outcome) {
+        self.outcome = Some(outcome);
+        self.next = Next::Done;
+    }
+
+    pub(super) fn fail(&mut self, error: impl Into<RequestError>) {
+        self.fill(Outcome::Failed(error.into()));
+    }
+
+    pub(super) fn defer(&mut self, why: Deferred, route: Option<Route>) {
+        self.outcome = None;
+        self.combination = Combination::Single;
+        self.next = Next::Deferred(why, route);
+    }
+
+    /// Makes a request that has had no effect wait for a new place in its pipeline, where it runs by itself.
+    pub(super) fn leave_out(&mut self) {
+        self.outcome = None;
+        self.combination = Combination::Single;
+        self.may_combine = false;
+        self.next = Next::Unplaced;
+    }
+
+    /// The route that the request takes next.
+    pub(super) const fn route(&self) -> Option<Route> {
+        match self.next {
+            Next::Take(route) => Some(route),
+            Next::Unplaced | Next::Deferred(..) | Next::Done => None,
+        }
+    }
+
+    /// The error of the request's last route, if that has failed.
+    pub(super) const fn error(&self) -> Option<RequestError> {
+        if let Some(Outcome::Failed(error)) = self.outcome {
+            Some(error)
+        } else {
+            None
+        }
+    }
+}
+
+/// Borrows slots for a shorter time, so that the list can be narrowed.
+pub(super) fn reborrow<'a>(slots: &'a mut [&mut Slot]) -> Slots<'a> {
+    slots.iter_mut().map(|slot| &mut **slot).collect()
+}
+
+/// Fails requests for which nothing was done.
+pub(super) fn refuse_all(slots: &mut [&mut Slot], error: RequestError) {
+    for slot in slots {
+        slot.fail(error);
+    }
+}

@@ -1,0 +1,295 @@
+//! Returns outcomes in the order of their requests, and reads values only as fast as they are taken.
+//!
+//! The caller decides how much memory is used. At most one window of requests is in progress, and
+//! only as many of its values are held as fit into `room`. A read whose value does not fit is
+//! repeated when its turn comes. Requests on one key keep their order: none is started before those
+//! that it depends on have their outcomes, values included. To make room for a value that does not
+//! fit, the caller can ask for its length first: [`Stream::next_beyond_room`].
+
+use std::collections::BTreeSet;
+
+use futures_util::future::BoxFuture;
+use smallvec::SmallVec;
+
+use super::Coordinator;
+use super::order::{PipelineOrder, Schedule};
+use super::request::{Outcome, Request};
+use super::router::Router;
+use super::routes::shared::SharedReads;
+use super::slot::{Deferred, Next, Slot, Slots};
+use quorate_net::LARGE_BYTES;
+
+/// Requests in progress.
+pub struct Stream<'a> {
+    requests: Requests<'a>,
+    /// The requests that were taken from `requests`, in their order.
+    slots: SmallVec<[Slot; 1]>,
+    /// How many of `slots` have given their outcomes to the caller.
+    taken: usize,
+    order: PipelineOrder,
+    runner: WaveRunner<'a>,
+    /// Whether the requests cause keyspace events.
+    has_events: bool,
+    combines: bool,
+}
+
+/// The type of a stream's requests is erased, so that the path of a request is compiled once.
+pub(super) type Requests<'a> = &'a mut (dyn Iterator<Item = Request> + Send + Sync + 'a);
+
+/// Runs waves, and learns from them how many requests to start together.
+struct WaveRunner<'a> {
+    /// From a room of [`LARGE_BYTES`] on, one value may always be held, however long.
+    router: Router<'a>,
+    /// How many requests may be started together.
+    window: usize,
+    window_max: usize,
+    sloppy_writes: u64,
+}
+
+impl std::fmt::Debug for Stream<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Stream").finish_non_exhaustive()
+    }
+}
+
+impl<'a> Stream<'a> {
+    pub(super) fn new(coordinator: &'a Coordinator, requests: Requests<'a>, room: usize) -> Self {
+        Self {
+            requests,
+            slots: SmallVec::new(),
+            taken: 0,
+            order: PipelineOrder::default(),
+            runner: WaveRunner {
+                router: Router {
+                    coordinator,
+                    room,
+                    uses_leases: true,
+                },
+                window: WINDOW_MAX,
+                window_max: WINDOW_MAX,
+                sloppy_writes: 0,
+            },
+            has_events: true,
+            combines: false,
+        }
+    }
+
+    /// Limits how many requests are in progress at once, to at most [`WINDOW_MAX`].
+    pub fn set_window(&mut self, window_max: usize) {
+        self.runner.window_max = window_max.clamp(1, WINDOW_MAX);
+        self.runner.window = self.runner.window_max;
+    }
+
+    /// Marks the requests as reads that no client has sent: their misses are not keyspace events.
+    pub const fn omit_events(&mut self) {
+        self.has_events = false;
+    }
+
+    /// Makes all reads reach the homes.
+    pub(super) const fn ignore_leases(&mut self) {
+        self.runner.router.uses_leases = false;
+    }
+
+    /// Lets requests be combined. Then `Get` returns no value other than a string, and `Summary` no stamp.
+    pub const fn allow_combining(&mut self) {
+        self.combines = true;
+    }
+
+    /// The outcome of the next request, if it is there already.
+    pub fn take_done(&mut self) -> Option<Outcome> {
+        let slot = self
+            .slots
+            .get_mut(self.taken)
+            .filter(|slot| slot.next == Next::Done)?;
+        self.taken += 1;
+        slot.outcome.take()
+    }
+
+    /// The maximum length of the value that the next request reads, if there is no room for it.
+    /// [`Stream::next`] reads it nevertheless.
+    pub async fn next_beyond_room(&mut self) -> Option<usize> {
+        loop {
+            match self.slots.get(self.taken).map(|slot| slot.next) {
+                Some(Next::Done) => return None,
+                Some(Next::Deferred(Deferred::Large { bytes }, _)) => return Some(bytes),
+                Some(Next::Deferred(Deferred::NoRoom, _)) => {
+                    return (self.runner.router.room < LARGE_BYTES).then_some(LARGE_BYTES);
+                }
+                Some(Next::Unplaced | Next::Take(_)) | None => self.advance()?.await,
+            }
+        }
+    }
+
+    /// The outcome of the next request; `None`: there are no more.
+    pub async fn next(&mut self) -> Option<Outcome> {
+        loop {
+            if let Some(outcome) = self.take_done() {
+                return Some(outcome);
+            }
+            self.advance()?.await;
+        }
+    }
+
+    /// Skips the next requests. Those that have not been started are never run.
+    pub fn skip(&mut self, count: usize) {
+        let begun = count.min(self.slots.len() - self.taken);
+        self.taken += begun;
+        self.requests.take(count - begun).for_each(drop);
+    }
+
+    /// How many writes so far needed stand-ins for their quorum.
+    #[must_use]
+    pub const fn sloppy_writes(&self) -> u64 {
+        self.runner.sloppy_writes
+    }
+
+    /// Runs the next request, together with as many later ones as possible. `None`: there is none.
+    fn advance(&mut self) -> Option<BoxFuture<'_, ()>> {
+        if matches!(
+            self.slots.get(self.taken).map(|slot| slot.next),
+            Some(Next::Deferred(..))
+        ) {
+            return Some(Box::pin(self.repeat_deferred()));
+        }
+        self.slots.drain(..std::mem::take(&mut self.taken));
+        let node = self.runner.router.coordinator.node();
+        let wanted = self.runner.window.saturating_sub(self.slots.len());
+        self.slots.extend(
+            self.requests
+                .take(wanted)
+                .map(|request| Slot::new(node, request)),
+        );
+        if self.slots.is_empty() {
+            return None;
+        }
+        Some(Box::pin(self.run_schedule()))
+    }
+
+    /// Orders the first requests that have not run, and runs them.
+    async fn run_schedule(&mut self) {
+        let coordinator = self.runner.router.coordinator;
+        // Requests that were left out of a combination run before any later one begins.
+        let is_left_out = !self.slots[0].may_combine;
+        let unplaced = self
+            .slots
+            .iter_mut()
+            .filter(|slot| matches!(slot.next, Next::Unplaced | Next::Take(_)));
+        let mut slots: Slots<'_> = unplaced
+            .take_while(|slot| slot.may_combine != is_left_out)
+            .take(self.runner.window)
+            .collect();
+        let schedule = self
+            .order
+            .schedule(&slots, self.combines && !is_left_out, coordinator);
+        slots.truncate(schedule.count);
+        for (slot, combination) in slots.iter_mut().zip(&schedule.combinations) {
+            slot.combination = *combination;
+        }
+        let has_events = self.has_events
+            && schedule.combinations.is_empty()
+            && slots[0].request.barrier().is_none()
+            && coordinator.is_notifying();
+        // Boxed: one wave of plain requests needs none of their state.
+        if has_events {
+            Box::pin(self.runner.run_notifying(&mut slots, &schedule)).await;
+        } else if schedule.waves.is_empty() && schedule.rereads.is_empty() {
+            self.runner.run_wave(&mut slots).await;
+        } else {
+            Box::pin(self.runner.run_waves(&mut slots, &schedule)).await;
+        }
+    }
+
+    /// Repeats deferred requests, as many as may fit now. A large one runs alone: a request that was admitted must not wait for
+    /// another admission.
+    async fn repeat_deferred(&mut self) {
+        let mut again = Slots::new();
+        let mut keys = BTreeSet::new();
+        let placed = self.slots[self.taken..]
+            .iter_mut()
+            .take_while(|slot| slot.next != Next::Unplaced);
+        for slot in placed {
+            let Next::Deferred(why, route) = slot.next else {
+                continue;
+            };
+            let large_bytes = match why {
+                Deferred::Large { bytes } => Some(bytes),
+                Deferred::NoRoom => None,
+            };
+            if again.len() >= self.runner.window
+                || (large_bytes.is_some() && !again.is_empty())
+                || !keys.insert(slot.hash)
+            {
+                break;
+            }
+            slot.next = route.map_or(Next::Unplaced, Next::Take);
+            slot.large_bytes = large_bytes;
+            again.push(slot);
+            if large_bytes.is_some() {
+                break;
+            }
+        }
+        // At least one value must be read.
+        let room = self.runner.router.room;
+        self.runner.router.room = room.max(LARGE_BYTES);
+        self.runner.run_wave(&mut again).await;
+        self.runner.router.room = room;
+    }
+}
+
+impl WaveRunner<'_> {
+    /// Runs requests in their waves, and notes their keyspace events in the order of the requests.
+    async fn run_notifying(&mut self, slots: &mut [&mut Slot], schedule: &Schedule) {
+        let coordinator = self.router.coordinator;
+        let sent = Vec::from_iter(
+            slots
+                .iter_mut()
+                .map(|slot| coordinator.ask_for_events(&mut slot.request)),
+        );
+        self.run_waves(slots, schedule).await;
+        for (action, slot) in sent.into_iter().zip(slots) {
+            if let Some(outcome) = &mut slot.outcome {
+                coordinator.note_events(&slot.request.key, action, outcome);
+            }
+        }
+    }
+
+    /// Runs one wave after the other. Once a combination has failed, no further wave begins.
+    async fn run_waves(&mut self, slots: &mut [&mut Slot], schedule: &Schedule) {
+        let shared = SharedReads::join(slots, &schedule.rereads);
+        for wave in 0..schedule.wave_count() {
+            let numbered = slots.iter_mut().enumerate();
+            let mut members: Slots<'_> = numbered
+                .filter(|(place, _)| schedule.wave_of(*place) == Some(wave))
+                .map(|(_, slot)| &mut **slot)
+                .collect();
+            self.run_wave(&mut members).await;
+            if members.iter().any(|slot| slot.next == Next::Unplaced) {
+                break;
+            }
+        }
+        for slot in slots.iter_mut().filter(|slot| slot.next == Next::Unplaced) {
+            slot.leave_out();
+        }
+        shared.fill(self.router.coordinator, slots);
+    }
+
+    async fn run_wave(&mut self, slots: &mut [&mut Slot]) {
+        self.router.run(slots).await;
+        let mut unfit = 0;
+        for slot in slots.iter_mut() {
+            self.sloppy_writes += u64::from(std::mem::take(&mut slot.was_sloppy));
+            slot.has_reached_homes = false;
+            unfit += usize::from(matches!(slot.next, Next::Deferred(Deferred::NoRoom, _)));
+        }
+        // Each read whose value did not fit has cost a summary for nothing: next time start about as many as did fit.
+        let window = if unfit == 0 {
+            self.window
+        } else {
+            slots.len() - unfit
+        };
+        self.window = (2 * window).clamp(1, self.window_max);
+    }
+}
+
+/// How many requests of one [`Stream`] are in progress at most. Each takes about a kilobyte of memory.
+pub const WINDOW_MAX: usize = 1_024;
