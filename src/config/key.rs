@@ -14,7 +14,7 @@ pub(super) struct Section {
 /// One row of the table.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Key {
-    /// Its name in a configuration file.
+    /// The name of the key in a configuration file.
     pub(super) name: &'static str,
     /// The form of its value, for messages.
     pub(super) form: &'static str,
@@ -24,7 +24,7 @@ pub(super) struct Key {
     pub(super) example: &'static str,
     /// The minimum and the maximum, both as TOML.
     pub(super) limits: Option<(&'static str, &'static str)>,
-    /// What it does, line by line.
+    /// The description of the key, line by line.
     pub(super) doc: &'static [&'static str],
 }
 

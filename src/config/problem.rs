@@ -15,7 +15,7 @@ use quorate_core::text::escaped;
 pub struct ConfigErrors(pub Vec<Problem>);
 
 impl ConfigErrors {
-    /// Whether it may pass by itself: the only fault is that DNS has failed.
+    /// Whether the errors may go away by themselves: the only fault is that DNS has failed.
     #[must_use]
     pub fn may_pass(&self) -> bool {
         self.0
@@ -28,7 +28,7 @@ impl ConfigErrors {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{place}: {fault}")]
 pub struct Problem {
-    /// Where it was written.
+    /// Where the faulty setting was written.
     pub place: Place,
     /// What is wrong, and what to write instead.
     pub fault: Fault,
@@ -37,9 +37,9 @@ pub struct Problem {
 /// Something that is allowed but probably a mistake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Warning {
-    /// Where it was written.
+    /// Where the doubtful setting was written.
     pub place: Place,
-    /// What its effect is, and what to write instead.
+    /// What effect the setting has, and what to write instead.
     pub text: String,
 }
 
@@ -103,7 +103,7 @@ pub enum Fault {
     /// A TOML table; configuration keys are never in tables.
     #[error("`{name}` is a section; write every key on a line of its own, outside any section")]
     Section {
-        /// Its name.
+        /// The name of the TOML table.
         name: String,
     },
     /// A `--set` without `=`.
@@ -123,7 +123,7 @@ pub enum Fault {
     /// A key that must be given.
     #[error("{key} is not set; write {form}, for example {write}")]
     Missing {
-        /// Its name.
+        /// The name of the missing key.
         key: &'static str,
         /// What to write.
         form: &'static str,
@@ -157,7 +157,7 @@ pub enum Fault {
     BadValue {
         /// As given.
         given: String,
-        /// Why it is invalid.
+        /// Why the value is invalid.
         reason: String,
         /// What to write instead.
         write: String,

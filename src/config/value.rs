@@ -31,15 +31,15 @@ pub(super) enum Raw {
 /// Why a value was refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ValueRefusal {
-    /// It is empty, but the key is required.
+    /// The value is empty, but the key is required.
     Missing,
-    /// It is of another type.
+    /// The value is of another type than the key takes.
     WrongType,
-    /// It is a number that the type cannot hold.
+    /// The value is a number that the type cannot hold.
     OutOfRange,
-    /// It has the right type, but is invalid for this reason.
+    /// The value has the right type, but is invalid for this reason.
     Bad(String),
-    /// It is a host name that cannot be looked up now, for this reason.
+    /// The value is a host name that cannot be looked up now, for this reason.
     Unresolved(String),
 }
 
@@ -51,12 +51,12 @@ pub(super) trait Value: Sized + PartialOrd {
     /// Reads what was given.
     fn parse(raw: &Raw) -> Result<Self, ValueRefusal>;
 
-    /// Reads it for a key whose addresses have this port by default.
+    /// Reads a value for a key whose addresses have this port by default.
     fn parse_with_port(raw: &Raw, _port: u16) -> Result<Self, ValueRefusal> {
         Self::parse(raw)
     }
 
-    /// What it means, in lines for `config check`, if its spelling leaves room for doubt.
+    /// What the value means, in lines for `config check`, if its spelling leaves room for doubt.
     fn explain(&self) -> Vec<String> {
         Vec::new()
     }
@@ -70,12 +70,12 @@ pub(super) trait Value: Sized + PartialOrd {
 pub enum Replies {
     /// More than half of n.
     Majority,
-    /// This many.
+    /// A fixed number of replies or acknowledgements.
     Exactly(u8),
 }
 
 impl Replies {
-    /// The number if there are n copies.
+    /// The number of replies to wait for if there are n replicas.
     #[must_use]
     pub(crate) const fn of(self, n: u8) -> u8 {
         match self {
@@ -106,9 +106,9 @@ pub enum LogFormat {
 /// How much memory a node may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MemorySize {
-    /// This much; 0: no limit.
+    /// A fixed size; 0: no limit.
     Bytes(ByteSize),
-    /// This part of what is available, in hundredths of a percent.
+    /// A share of the available memory, in hundredths of a percent.
     Percent(u16),
 }
 
@@ -139,9 +139,9 @@ pub enum HintSync {
 /// What a node does when it is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OnShutdown {
-    /// It stays in the ring.
+    /// The node stays in the ring.
     Stay,
-    /// It leaves the ring.
+    /// The node leaves the ring.
     Leave,
 }
 
@@ -157,18 +157,18 @@ pub enum Persist {
 /// What a node says to the commands of Redis Cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ClusterMode {
-    /// It refuses them.
+    /// The node refuses the commands of Redis Cluster.
     Off,
-    /// It is a cluster of one.
+    /// The node presents itself as a Redis Cluster of one node.
     Emulated,
 }
 
 /// What a ring does when it has lost a majority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OnLoss {
-    /// It waits for the nodes, or for an administrator.
+    /// The ring waits for the lost nodes, or for an administrator.
     Wait,
-    /// It gives up what is lost.
+    /// The ring gives up what is lost, and continues.
     Continue,
 }
 

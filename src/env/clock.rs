@@ -52,7 +52,7 @@ pub trait Clock: Debug + Send + Sync + 'static {
         None
     }
 
-    /// Both clocks, for implementations where reading them together is cheaper.
+    /// Reads the wall clock and the monotonic clock. Implementations override this where reading them together is cheaper.
     fn now(&self) -> Now {
         Now {
             wall: self.wall(),

@@ -16,7 +16,7 @@ use quorate_core::text::{HostPort, QUIC_PORT, read_text};
 /// A list of all running nodes with data, kept by something outside the ring.
 #[async_trait]
 pub trait Discovery: Debug + Send + Sync {
-    /// Their addresses for peers: all of them, or an error.
+    /// The peer addresses of the running nodes with data: all of them, or an error.
     async fn list(&self, tasks: &Tasks) -> io::Result<BTreeSet<SocketAddr>>;
 }
 
@@ -25,7 +25,7 @@ pub trait Discovery: Debug + Send + Sync {
 pub struct SystemDiscovery {
     /// As `host:port`.
     pub names: Vec<String>,
-    /// It has one name or address per line, and perhaps comments.
+    /// A file with one name or address per line, and perhaps comments.
     pub file: Option<PathBuf>,
 }
 

@@ -77,13 +77,13 @@ pub trait Disk: Debug + Send + Sync + 'static {
 
 /// A file that is read in parts.
 pub trait LongFile: Debug + Send + Sync {
-    /// Its length.
+    /// The length of the file in bytes.
     fn bytes(&self) -> io::Result<u64>;
 
     /// Fills `part` from this offset on.
     fn read_part(&self, offset: u64, part: &mut [u8]) -> io::Result<()>;
 
-    /// This part is not needed again. A file in memory frees it.
+    /// Declares that a range of the file is not needed again. A file in memory frees the range.
     fn release(&self, _offset: u64, _bytes: u64) {}
 }
 

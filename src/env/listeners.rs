@@ -26,7 +26,7 @@ pub struct Listeners(Mutex<Held>);
 struct Held {
     /// From another process, and not used yet.
     inherited: Vec<Socket>,
-    /// Copies of those in use.
+    /// Copies of the sockets in use.
     open: Vec<OwnedFd>,
     /// Connections of clients.
     moved: Vec<MovedConnection>,
@@ -35,9 +35,9 @@ struct Held {
 /// The connection of a client that another process has served.
 #[derive(Debug)]
 pub struct MovedConnection {
-    /// Its socket.
+    /// The socket of the connection.
     pub socket: OwnedFd,
-    /// Its state, as the server has encoded it.
+    /// The state of the connection, as the server has encoded it.
     pub state: Vec<u8>,
 }
 

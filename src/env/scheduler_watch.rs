@@ -43,9 +43,9 @@ pub(crate) struct Delays {
 pub struct LongDelay {
     /// Whether the whole process got no processor time; otherwise a single worker was blocked.
     pub is_of_process: bool,
-    /// When it ended.
+    /// When the delay ended.
     pub at: Instant,
-    /// How long it took.
+    /// How long the delay lasted.
     pub length: Duration,
 }
 
@@ -92,7 +92,7 @@ impl SchedulerWatch {
         Duration::from_micros(self.stalled_us.load(Ordering::Relaxed))
     }
 
-    /// Its metrics, without the delays.
+    /// The metric for how long a worker thread has been blocked right now. Past delays are not included.
     #[must_use]
     pub fn metrics(&self) -> Vec<Metric> {
         vec![Metric::fraction(

@@ -126,7 +126,8 @@ impl Tasks {
         Some(runtimes.background.enter())
     }
 
-    /// The same for the threads for requests.
+    /// While the calling thread has the guard, the tasks that it starts and the sockets that it opens belong to the threads
+    /// that serve requests.
     pub(crate) fn in_foreground(&self) -> Option<EnterGuard<'_>> {
         let runtimes = self.pool.runtimes.get()?;
         Some(runtimes.requests.enter())
@@ -172,7 +173,7 @@ impl Tasks {
         self.run_on(&Handle::current(), work).await
     }
 
-    /// The same on a thread for background work, which gives way to requests whenever the work calls
+    /// Runs work like `offload`, but on a thread for background work, which gives way to requests whenever the work calls
     /// [`give_way`](super::give_way).
     pub async fn offload_background<T: Send + 'static>(
         &self,

@@ -213,7 +213,7 @@ impl Transport for ClientEndpoint {
 }
 
 const DIAL_MAX: Duration = Duration::from_millis(1_500);
-/// Of the addresses of one name.
+/// How many of the addresses that one name resolves to are dialled, at most.
 const ADDRESSES_MAX: usize = 4;
 const EXPIRE_INTERVAL: Duration = Duration::from_millis(20);
 /// The greatest `max_value_bytes`: the setting is not known yet when the first connection is opened.

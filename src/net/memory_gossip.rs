@@ -229,5 +229,5 @@ fn pair(one: &NodeId, other: &NodeId) -> (NodeId, NodeId) {
     (lesser.clone(), greater.clone())
 }
 
-/// The same as the size of the endpoint's queue of gossip; further messages are lost.
+/// How many gossip messages may be queued, as in a real endpoint; further messages are lost.
 const QUEUE_MESSAGES_MAX: usize = 1_024;

@@ -81,7 +81,7 @@ pub fn time_budget(timeout: Duration, bytes: usize) -> Duration {
 /// What every frame contains about its sender.
 #[derive(Debug, Clone, Default)]
 pub struct FrameContext {
-    /// Its clock.
+    /// The sender's hybrid clock.
     pub clock: HlcTime,
     /// The flushes that it knows; see [`quorate_core::model::Flushes::encode`].
     pub flushes: Option<Bytes>,
@@ -144,7 +144,7 @@ impl Operations {
         self.count += 1;
     }
 
-    /// The same for an operation that may contain this record.
+    /// Adds one operation that may contain `record`. A large value of the record is shared, not copied.
     pub fn push_with_record(&mut self, operation: &impl Serialize, record: Option<&Record>) {
         match record.and_then(Record::whole) {
             Some(value) => self.push_sharing(operation, value),
@@ -158,7 +158,7 @@ impl Operations {
         self.count
     }
 
-    /// What their frame contains about its sender.
+    /// What the frame of these operations contains about its sender.
     #[must_use]
     pub const fn context(&self) -> &FrameContext {
         &self.context
@@ -188,7 +188,7 @@ impl Operations {
         self.encoded.len() + self.shared_bytes
     }
 
-    /// Their encoding in one piece. This is a copy if values are shared.
+    /// The encoded operations in one piece. The bytes are copied if values are shared.
     #[must_use]
     pub fn encoded(&self) -> Cow<'_, [u8]> {
         if self.shared.is_empty() {
@@ -205,7 +205,7 @@ impl Operations {
         Cow::Owned(whole)
     }
 
-    /// Their encoding in pieces that must be sent in this order. The first one begins with `head`.
+    /// The encoded operations in pieces that must be sent in this order. The first piece begins with `head`.
     pub(super) fn pieces(&self, mut head: Vec<u8>) -> Vec<Bytes> {
         let mut pieces = Vec::with_capacity(2 * self.shared.len() + 1);
         let mut at = 0;
@@ -365,7 +365,7 @@ pub trait PeerService: Debug + Send + Sync + 'static {
         out: &mut Vec<u8>,
     ) -> Result<Option<LateResponse>, FrameError>;
 
-    /// These frames are served next. A service can load what they need together.
+    /// Announces the frames that are served next, so that a service can load what they need together.
     fn prefetch(&self, _frames: &[Bytes]) {}
 
     /// Whether the response to a frame is much larger than the frame. Few of these are made at the same time: a peer that
@@ -378,8 +378,8 @@ pub trait PeerService: Debug + Send + Sync + 'static {
     /// not wait.
     fn on_oldest_connection(&self, _wire_version: u32) {}
 
-    /// These connected native clients have an older wire version than this node, the oldest first. It is called before a new
-    /// one is served, and must not wait.
+    /// Reports the connected native clients with an older wire version than this node, the oldest first. It is called before
+    /// a new such client is served, and must not wait.
     fn on_older_clients(&self, _clients: Vec<wire::OlderClient>) {}
 }
 

@@ -39,7 +39,7 @@ impl Store {
             .sum()
     }
 
-    /// What it has evicted so far.
+    /// What the store has evicted so far.
     #[must_use]
     pub fn evictions(&self) -> EvictionReport {
         self.evictions.report()

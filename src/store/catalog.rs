@@ -14,7 +14,7 @@ use quorate_core::model::{Database, KeyCounts, KeyHasher, Kind, Millis, Version}
 pub(super) struct Catalog {
     hasher: KeyHasher,
     partitions: u32,
-    /// Only those that have records.
+    /// The databases that have records in the group.
     databases: Vec<Shelf>,
     records: usize,
     /// How many live keys end at each time before `horizon`.
@@ -22,7 +22,7 @@ pub(super) struct Catalog {
     horizon: Millis,
     /// Keys that end until then are not counted as live.
     passed: Millis,
-    /// How many of those count as expired values.
+    /// How many of the keys that ended by `passed` count as expired values.
     expired: u64,
 }
 
@@ -56,7 +56,7 @@ struct Life {
     until: Millis,
     database: Database,
     place: u8,
-    /// Its end is the expiry of a client's value.
+    /// Whether `until` is the expiry of a client's value.
     expires: bool,
 }
 
@@ -270,6 +270,7 @@ impl Shelf {
 }
 
 const NEVER: Millis = Millis(u64::MAX);
-/// So many expiries, and hashes of a database, are always kept; and in addition one for so many records of the group.
+/// How many expiry times, and how many key hashes of a database, a catalog always keeps. It keeps one more for every `SHARE`
+/// records of the group.
 const FEW: usize = 16;
 const SHARE: usize = 32;

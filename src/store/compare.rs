@@ -167,8 +167,8 @@ impl Store {
         of_group.remove(&partition).unwrap_or_default()
     }
 
-    /// The same for all partitions of a group that are not empty. It needs a single pass through the
-    /// group, as many as for one partition.
+    /// The key states, as `states` returns them, of all non-empty partitions of a group. Takes a single pass through the
+    /// group, just as one partition does.
     #[must_use]
     pub fn group_states(&self, group: u16, epoch: Epoch) -> BTreeMap<PartitionId, States> {
         let mut states: BTreeMap<PartitionId, States> = BTreeMap::new();
@@ -206,7 +206,7 @@ impl Store {
         }
     }
 
-    /// The same for their keys alone.
+    /// Passes the keys that have this hash to `show`, without their records: usually one.
     pub fn find_keys(&self, partition: PartitionId, hash: u64, show: impl FnMut(&[u8])) {
         let Some(group) = self.groups.get(&group_of(partition)) else {
             return;
@@ -355,8 +355,8 @@ impl Store {
         purged
     }
 
-    /// The same as [`Store::scrub`], but it locks the group for a short time only, unless it finds damage: values are read
-    /// a few at a time.
+    /// Searches a group for damage like [`Store::scrub`], but locks it for a short time only, unless damage is found: values
+    /// are read a few at a time.
     pub fn scrub_in_parts(&self, number: u16) -> Scrubbed {
         let check = |part| {
             let group = self.groups.get(&number)?;
@@ -467,5 +467,6 @@ impl Store {
 
 /// Expired records are freed after at most this many epochs, twelve seconds. They are never returned.
 const FREE_EPOCHS: u64 = 3;
-/// That time begins so long after the expiry: keyspace notifications are sent only for records that are still there.
+/// How long an expired record is kept before the `FREE_EPOCHS` begin to count: keyspace notifications are sent only for
+/// records that are still there.
 pub(super) const EXPIRED_KEPT_MS: u64 = 1_500;

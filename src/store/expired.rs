@@ -20,7 +20,7 @@ pub trait ExpiryObserver: Debug + Send + Sync {
 /// A key whose value has expired.
 #[derive(Debug, Clone)]
 pub struct ExpiredKey {
-    /// Its partition.
+    /// The partition of the key.
     pub partition: PartitionId,
     /// The key.
     pub key: Bytes,

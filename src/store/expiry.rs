@@ -7,7 +7,7 @@ use quorate_core::model::{Expiry, HashedKey, Millis, RecordRef, Stamp, Summary, 
 /// The result of a change of expiry alone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExpiryChange {
-    /// It took effect, or there was no live value to take effect on.
+    /// The change took effect, or there was no live value to take effect on.
     Done {
         /// What the store holds now.
         now_held: Option<Summary>,
@@ -16,7 +16,7 @@ pub enum ExpiryChange {
     },
     /// The store holds a newer write or change of expiry.
     Superseded {
-        /// Its stamp.
+        /// The stamp of the newer record.
         by: Stamp,
     },
 }
@@ -34,7 +34,8 @@ impl Store {
         self.change_expiry_of(key, expiry, None, now)
     }
 
-    /// The same for the value with a given version, if that is known: a newer value is left unchanged.
+    /// Changes the expiry of a live value and nothing else. If `of` gives the version of the value that is meant, a newer
+    /// value is left unchanged.
     pub fn change_expiry_of(
         &self,
         key: HashedKey<'_>,

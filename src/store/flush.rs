@@ -31,7 +31,7 @@ pub struct HeldFlushes {
 #[derive(Debug, Default)]
 struct State {
     of: Flushes,
-    /// Of these flushes, or the ones before them, those that other nodes have applied too.
+    /// The last flush of each database that another node has applied too: the one in `of`, or an earlier one.
     shared: Flushes,
     /// The encoded flushes, which are sent with every frame.
     encoded: Option<Bytes>,
@@ -118,7 +118,7 @@ impl HeldFlushes {
         self.state().of
     }
 
-    /// The same, encoded; `None`: there was none.
+    /// The versions of the last flush of each database, encoded; `None`: there was no flush.
     #[must_use]
     #[inline]
     pub fn encoded(&self) -> Option<Bytes> {

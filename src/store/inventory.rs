@@ -24,7 +24,7 @@ impl Store {
         self.add_counts(number, now, inventory.records < READ_MAX, inventory);
     }
 
-    /// The same without any expired key.
+    /// Adds the counts of a group to an inventory, and never counts an expired key.
     pub fn take_exact_inventory(&self, number: u16, now: Millis, inventory: &mut Inventory) {
         self.add_counts(number, now, true, inventory);
     }

@@ -101,7 +101,7 @@ pub struct Store {
     longest: AtomicU64,
     /// Whether a transaction may have locked some key.
     has_locked: AtomicBool,
-    /// Whether it has ever held anything but strings.
+    /// Whether the store has ever held anything but strings.
     has_collections: AtomicBool,
     evictions: EvictionStats,
     exempt: Exempt,
@@ -126,14 +126,14 @@ pub struct Limits {
 /// The result of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Applied {
-    /// It was applied, and is what the store holds now.
+    /// The write was applied, and is what the store holds now.
     Applied {
-        /// What it replaced.
+        /// The state that the write replaced.
         prior: Prior,
     },
     /// The store holds a newer record, and keeps it.
     Superseded {
-        /// What it holds.
+        /// The newer state that the store holds.
         by: Prior,
     },
     /// The store holds nothing newer, but has promised to accept nothing older than this.
@@ -184,7 +184,8 @@ impl Store {
         self.read_with_floor(key, now, |record, _floor| read(record))
     }
 
-    /// The same. `read` also gets the eviction floor of the partition: see [`Store::eviction_floor`].
+    /// Reads a record in place like `Store::read`, and also passes the eviction floor of the partition to `read`: see
+    /// [`Store::eviction_floor`].
     pub fn read_with_floor<T>(
         &self,
         key: HashedKey<'_>,
@@ -226,7 +227,8 @@ impl Store {
         (!self.flushes.covers(key.bytes, found.stamp())).then_some(found)
     }
 
-    /// The same, and eviction counts it as a use. A read does this once, and so does each round of an update.
+    /// The record of a key, unless it was flushed. Eviction counts the call as a use: a read makes one such call, and so
+    /// does each round of an update.
     #[inline(always)]
     fn use_in<'a>(&self, group: &'a Group, key: HashedKey<'_>) -> Option<Packed<'a>> {
         let (slot, found) = group.find(key)?;
@@ -285,7 +287,7 @@ impl Store {
         self.summary_with_floor(key, now).0
     }
 
-    /// The same, and the eviction floor of the partition: see [`Store::eviction_floor`].
+    /// The state of a key without its value, and the eviction floor of its partition: see [`Store::eviction_floor`].
     #[must_use]
     pub fn summary_with_floor(
         &self,
@@ -301,7 +303,7 @@ impl Store {
         self.apply_arriving(key, Arriving::new(record), now)
     }
 
-    /// The same for a large record that is packed already: it is not copied.
+    /// Applies a large record like `apply`. It is already packed in `ready`, so it is not copied.
     pub fn apply_ready(
         &self,
         key: HashedKey<'_>,
@@ -707,11 +709,11 @@ impl Store {
 /// A record that is to be applied.
 struct Arriving<'a> {
     record: RecordRef<'a>,
-    /// The same record, packed already.
+    /// The packed form of `record`, if it was packed in advance.
     ready: Option<ReadyRecord>,
     /// A majority of the homes held it when this was the eviction floor: see `CopySource::confirmed_at`.
     confirmed_at: Option<Version>,
-    /// It includes the record that is held, whatever their stamps are.
+    /// Whether the arriving record includes the one that is held, whatever their stamps are.
     is_merged: bool,
     origin: Origin,
 }

@@ -18,20 +18,20 @@ impl<'a> ListedKey<'a> {
         self.0.key()
     }
 
-    /// Its hash, and its partition.
+    /// The hash of the key, and its partition.
     #[must_use]
     pub fn position(self) -> (u64, PartitionId) {
         let hash = self.1.hasher.hash(self.key());
         (hash, self.1.partition_of(hash))
     }
 
-    /// Whether it is no tombstone.
+    /// Whether the key's record is a value, as opposed to a tombstone.
     #[must_use]
     pub fn is_value(self) -> bool {
         self.0.is_value()
     }
 
-    /// Its state. Of a locked key, that behind the lock. `None`: it was flushed.
+    /// The state of the key; for a locked key, the state behind the lock. `None`: the key was flushed.
     #[must_use]
     pub fn summary(self) -> Option<Summary> {
         Some(self.0.unlocked_summary())
@@ -197,7 +197,7 @@ impl Store {
     }
 }
 
-/// So many changes of an order take about as long as to make a new one.
+/// The number of changes to a sorted order of keys that take about as long as building a new order.
 const CHANGES_PER_SCAN: u32 = 256;
-/// So many scans can be in different groups without slowing each other.
+/// How many scans can be in different groups without slowing each other.
 const ORDERED_MAX: usize = 32;

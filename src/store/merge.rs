@@ -99,7 +99,7 @@ impl Store {
         Some(self.apply_in(&mut group, key, arriving, now))
     }
 
-    /// Whether it holds a key with this hash. This does not count as a use of the key.
+    /// Whether the store holds a key with this hash. This does not count as a use of the key.
     #[must_use]
     pub fn has_hash(&self, partition: PartitionId, hash: u64) -> bool {
         self.groups.get(&group_of(partition)).is_some_and(|group| {

@@ -14,7 +14,7 @@ pub trait ChangeObserver: Debug + Send + Sync {
     /// Other homes must stop serving records below `outdates`.
     fn on_change(&self, key: HashedKey<'_>, outdates: Option<Stamp>);
 
-    /// Whether it wants [`Self::on_record`].
+    /// Whether the observer wants calls to [`Self::on_record`].
     fn compares(&self) -> bool;
 
     /// Called after [`Self::on_change`], with the records before and after it.

@@ -46,7 +46,7 @@ impl<'a> Packed<'a> {
         Self::read(bytes).unwrap_or(DAMAGED)
     }
 
-    /// The same; `None`: its flags or lengths are damaged, so that its end is unknown.
+    /// The record at the beginning of `bytes`; `None`: its flags or lengths are damaged, so that its end is unknown.
     #[inline(always)]
     pub(super) fn read(bytes: &'a [u8]) -> Option<Self> {
         let head = Head::of(bytes)?;
@@ -57,7 +57,7 @@ impl<'a> Packed<'a> {
         })
     }
 
-    /// The same record, whose value is this collection.
+    /// Attaches the collection that is this record's value, which is stored apart from its header.
     #[inline]
     pub(super) const fn with(self, entries: Option<&'a StoredCollection>) -> Self {
         Self { entries, ..self }
@@ -150,18 +150,18 @@ impl<'a> Packed<'a> {
         Stamp { value, expiry }
     }
 
-    /// Its expiry.
+    /// When the record expires; `None`: never.
     pub(super) fn expires_at(self) -> Option<Millis> {
         self.has(HAS_EXPIRY)
             .then(|| Millis(self.u64_at(self.head.version_at + VERSION_BYTES)))
     }
 
-    /// Whether it has expired at `now`.
+    /// Whether the record has expired at `now`.
     pub(super) fn is_expired(self, now: Millis) -> bool {
         self.expires_at().is_some_and(|at| at <= now)
     }
 
-    /// Whether it holds a value, as opposed to a tombstone.
+    /// Whether the record holds a value, as opposed to a tombstone.
     pub(super) fn is_value(self) -> bool {
         !self.has(IS_TOMBSTONE)
     }
@@ -216,13 +216,13 @@ impl<'a> Packed<'a> {
         LockedValue::decode(&Bytes::copy_from_slice(header))
     }
 
-    /// The memory that it takes, without its share of the table.
+    /// The memory that the record takes, without its share of the table.
     #[inline]
     pub(super) fn bytes(self) -> u64 {
         (self.bytes.len() + self.entries.map_or(0, StoredCollection::memory)) as u64
     }
 
-    /// The same as a length in bytes.
+    /// The length of the packed record in bytes, without a collection that is stored apart.
     pub(super) const fn len(self) -> usize {
         self.bytes.len()
     }
@@ -232,13 +232,13 @@ impl<'a> Packed<'a> {
         self.has(IS_DEAD)
     }
 
-    /// Whether it is a value without an expiry, with a single version.
+    /// Whether the record is a value without an expiry, with a single version.
     #[inline]
     pub(super) fn is_plain(self) -> bool {
         !self.has(IS_TOMBSTONE | HAS_EXPIRY | HAS_EXPIRY_VERSION)
     }
 
-    /// Whether its flags or lengths are damaged: then none of its content can be trusted.
+    /// Whether the record's flags or lengths are damaged: then none of its content can be trusted.
     pub(super) const fn is_unreadable(self) -> bool {
         self.head.key_at == self.head.value_at
     }
@@ -248,7 +248,7 @@ impl<'a> Packed<'a> {
         self.bytes
     }
 
-    /// Whether it is unaltered. The check of the header was verified when it was read.
+    /// Whether the record still matches its checksum. The check of the header was verified when the record was read.
     pub(super) fn is_intact(self) -> bool {
         let (checks, body) = self.bytes[self.head.check_at()..].split_at(CHECKSUM_BYTES);
         let value = self.entries.map(|stored| &stored.collection);
@@ -298,7 +298,7 @@ impl ReadyRecord {
         Self::in_parts(key, record, || {})
     }
 
-    /// The same. It calls `pause` after each part of a long value.
+    /// Packs a record like `new`, and calls `pause` after each part of a long value.
     #[must_use]
     pub fn in_parts(key: &[u8], record: RecordRef<'_>, pause: impl Fn()) -> Self {
         let value = record.value.unwrap_or_default();
@@ -335,7 +335,7 @@ impl ReadyRecord {
         })
     }
 
-    /// The same for a record whose value is this collection. It must have its own memory.
+    /// Packs a record whose value is the collection `entries`. The collection must have its own memory.
     #[must_use]
     pub fn of_collection(key: &[u8], record: RecordRef<'_>, entries: StoredCollection) -> Self {
         let record = RecordRef {
@@ -525,7 +525,7 @@ impl Layout {
         self.total
     }
 
-    /// Whether it contains its length, so that other records can follow it in a segment.
+    /// Whether the packed record contains its own length, so that other records can follow it in a segment.
     pub(super) const fn tells_its_length(self) -> bool {
         self.flags & (HAS_SHORT_VALUE | IS_TOMBSTONE) != 0
     }
@@ -614,7 +614,7 @@ fn set_checks(record: &mut [u8], check_at: usize) {
     );
 }
 
-/// The same, if the hash of all that follows the checksum is known.
+/// Writes the checksum of a record, given the hash of all that follows the checksum.
 fn put_checks(record: &mut [u8], check_at: usize, body_hash: u64) {
     let (head, checks) = record.split_at_mut(check_at);
     checks[0] = head_check(head);

@@ -33,7 +33,7 @@ impl Store {
         hashes
     }
 
-    /// The same for keys whose updates this node votes on next.
+    /// Prefetches the records and lineages of keys whose updates this node votes on next.
     pub fn prefetch_for_votes<K: AsRef<[u8]>>(&self, keys: impl Iterator<Item = K>) {
         for hash in self.prefetch(keys) {
             let group = self.groups.try_get(&group_of(self.partition_of(hash)));
@@ -43,7 +43,7 @@ impl Store {
         }
     }
 
-    /// The same by the hashes of the keys.
+    /// Prefetches records like `prefetch`, given the hashes of their keys.
     pub fn prefetch_by_hash(&self, hashes: impl Iterator<Item = u64>) {
         let hashes = Step::from_iter(hashes.take(PREFETCH_KEYS));
         if hashes.len() > 1 && self.bytes() >= CACHED_BYTES {

@@ -1,7 +1,7 @@
 //! Tombstones that are purged early, and the *purge floor* that takes their place.
 //!
 //! A record up to the floor is refused if its key is not held: it may be what a purged tombstone had deleted. Unlike an
-//! eviction floor, it casts no doubt on what other homes hold. So it is not reported to reads, and a copy from another home
+//! eviction floor, it casts no doubt on what other homes hold. So it is not reported to reads, and a fetch from another home
 //! passes it. `cluster::workers::purger` has the protocol and the argument.
 
 use std::collections::BTreeSet;
@@ -38,7 +38,7 @@ pub enum PurgeVote {
 /// Where a record comes from, as far as the purge floor is concerned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
-    /// It may have been under way for any time.
+    /// An unknown source: the record may have been in transit for any length of time.
     Unknown,
     /// Another home, while this one is syncing and so prevents all purges.
     Sync,
@@ -55,7 +55,8 @@ pub(super) struct Purges {
 }
 
 impl Purges {
-    /// It is never a plain version, so a read does not take it for a write that has overtaken its repair.
+    /// The purge floor of a partition. It is never a plain version, so a read does not mistake it for a write that has
+    /// overtaken its repair.
     pub(super) fn floor(&self, partition: PartitionId) -> Version {
         match self.floors[place_in_group(partition)] {
             HlcTime(0) => Version::default(),
@@ -257,7 +258,7 @@ impl Store {
     }
 }
 
-/// What lets a copy pass the floors.
+/// What lets a record that is copied from another home pass the floors.
 #[derive(Debug, Clone, Copy)]
 pub struct CopySource {
     /// For the purge floor.

@@ -22,15 +22,15 @@ pub struct ScanSlice {
 /// The keys that a partition held at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KeyList {
-    /// Their hashes, in ascending order.
+    /// The hashes of the keys, in ascending order.
     pub hashes: Vec<u64>,
-    /// Their records do not add up to the digest of the partition: damage has altered or hidden some.
+    /// Whether the records do not add up to the digest of the partition: damage has altered or hidden some.
     pub has_gaps: bool,
-    /// Their records that are not flushed, in any order.
+    /// The states of the records that are not flushed, in any order.
     pub states: Vec<KeyState>,
 }
 
-/// What two copies compare of a record.
+/// What two replicas compare of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeyState {
     /// The hash of its key.
@@ -70,7 +70,7 @@ pub struct ListedRecord<'a> {
     pub key: &'a [u8],
     /// The record.
     pub record: RecordRef<'a>,
-    /// Its share in the digest of its partition.
+    /// The record's share in the digest of its partition.
     pub digest: Digest,
 }
 
@@ -85,7 +85,7 @@ pub struct SizedRecord<'a> {
     pub record: RecordRef<'a>,
     /// The length of its value if that is a large collection, otherwise 0.
     pub collection_bytes: u64,
-    /// Its share of [`Store::bytes`].
+    /// The record's share of [`Store::bytes`].
     pub stored_bytes: u64,
 }
 
@@ -111,9 +111,11 @@ impl Store {
         next
     }
 
-    /// The same without values, for several partitions of one group, under one lock and in one pass through the group.
-    /// `show` gets the number of the slice with each record. `end` is called at the end of each slice,
-    /// with the hash to continue after. Returns how many bytes of keys and headers were read.
+    /// Scans several partitions of one group like `scan`, but without values, under one lock and in one pass through the
+    /// group.
+    ///
+    /// `show` gets the number of the slice with each record. `end` is called at the end of each slice, with the hash to
+    /// continue after. Returns how many bytes of keys and headers were read.
     pub fn scan_group(
         &self,
         slices: &[ScanSlice],

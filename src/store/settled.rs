@@ -7,22 +7,22 @@ use quorate_core::model::{HashedKey, Stamp, Summary};
 /// A record, as standing grants see it.
 #[derive(Debug)]
 pub struct SettledState<'a> {
-    /// Its summary.
+    /// The summary of the record.
     pub held: Summary,
-    /// The era in which it was settled, if it has not changed since.
+    /// The era in which the record was settled, if it has not changed since.
     pub era: Option<u64>,
     slot: &'a Slot,
     value: Option<&'a [u8]>,
 }
 
 impl SettledState<'_> {
-    /// How many requests count for it.
+    /// How many requests eviction counts for the record.
     #[must_use]
     pub fn uses(&self) -> u32 {
         self.slot.uses()
     }
 
-    /// Its value, which counts as a use. `None`: it takes [`Store::read`] to get that.
+    /// The value of the record; reading it counts as a use. `None`: only [`Store::read`] can return the value.
     #[must_use]
     pub fn read(&self) -> Option<&[u8]> {
         self.value.inspect(|_| self.slot.add_use())

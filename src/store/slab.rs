@@ -20,7 +20,7 @@ use quorate_core::model::{Millis, RecordRef, StoredCollection, Version};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SlabPlace(u32);
 
-/// The same, decoded.
+/// A decoded `SlabPlace`.
 enum Kind {
     Short { segment: usize, offset: usize },
     Long(usize),
@@ -80,7 +80,7 @@ impl Slot {
         SlabPlace(self.0.load(Ordering::Relaxed) & PLACE_MASK)
     }
 
-    /// The same entry, for another table.
+    /// A duplicate of this entry, for another table.
     pub(super) fn copy(&self) -> Self {
         Self(AtomicU32::new(self.0.load(Ordering::Relaxed)))
     }
@@ -225,14 +225,14 @@ impl Slab {
         fetch_bytes(from, bytes);
     }
 
-    /// The same for what [`Slab::fetch_end`] reads.
+    /// Begins to load what [`Slab::fetch_end`] reads into the processor's cache.
     #[inline]
     pub(super) fn fetch_open(&self) {
         self.segments.get(self.open).map(fetch);
         self.rest.as_deref().map(fetch);
     }
 
-    /// The same for the place of the next short record.
+    /// Begins to load the place of the next short record into the processor's cache.
     #[inline]
     pub(super) fn fetch_end(&self, bytes: usize) {
         if let Some(open) = self.segments.get(self.open) {
@@ -249,8 +249,8 @@ impl Slab {
         short.chain(long.map(Long::packed))
     }
 
-    /// Those of them that are not newer than a version. Segments that begin with such a record come first: they usually
-    /// contain all of them, so a caller that knows their number reads little else.
+    /// The records that are not newer than `up_to`. Segments that begin with such a record come first: they usually contain
+    /// all of them, so a caller that knows their number reads little else.
     pub(super) fn not_newer(
         &self,
         up_to: Version,
@@ -560,7 +560,7 @@ impl Segment {
         }
     }
 
-    /// Its records, each with its offset.
+    /// The records of the segment that are not dead, each with its offset.
     fn iter(&self) -> impl Iterator<Item = (usize, Packed<'_>)> {
         let mut next = 0;
         let all = std::iter::from_fn(move || {

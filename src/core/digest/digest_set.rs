@@ -27,7 +27,8 @@ pub struct DigestSet {
 /// A digest set, encoded as texts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PackedDigests {
-    /// It must be published after the pages: a reader of the head can then rely on having the pages.
+    /// The head of the digest set. It must be published after the pages, so that a reader of the head can rely on having
+    /// them.
     pub head: String,
     /// The pages that have changed, by number.
     pub pages: Vec<(usize, String)>,

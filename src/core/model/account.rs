@@ -36,7 +36,7 @@ pub enum MemoryUse {
 }
 
 impl MemoryUse {
-    /// Its name in metrics and in JSON.
+    /// The name of this use of memory in metrics and in JSON.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -55,7 +55,7 @@ impl MemoryUse {
         }
     }
 
-    /// What it is, for people.
+    /// A human-readable description of this use of memory.
     #[must_use]
     pub const fn meaning(self) -> &'static str {
         match self {

@@ -12,7 +12,7 @@ pub fn fetch<T: ?Sized>(value: &T) {
     fetch_at(ptr::from_ref(value).cast());
 }
 
-/// The same for so many bytes from the beginning of `bytes`. They may reach beyond its end.
+/// Begins to load the cache lines of the first `length` bytes of `bytes`, without waiting. `length` may exceed the slice.
 #[inline]
 pub fn fetch_bytes(bytes: &[u8], length: usize) {
     for line in 0..length.div_ceil(LINE_BYTES) {

@@ -17,35 +17,36 @@ pub struct Database(u8);
 pub struct NoDatabase;
 
 impl Database {
-    /// Not one of them: it has the records that the nodes themselves need. No client can see, flush or evict them.
+    /// The hidden database for records that the nodes themselves need. No client can see, flush or evict them.
     pub const SYSTEM: Self = Self(COUNT);
-    /// How many there are.
+    /// The number of databases that clients can select.
     pub const COUNT: usize = 16;
 
-    /// All of them.
+    /// All databases that clients can select.
     pub fn all() -> impl Iterator<Item = Self> {
         (0..COUNT).map(Self)
     }
 
-    /// Where the tags of its entries are. No client sees them as keys, but they are evicted and flushed like keys.
+    /// The hidden database for the tags of this database's entries. No client sees tags as keys, but they are evicted and
+    /// flushed like keys.
     #[must_use]
     pub const fn tags(self) -> Self {
         Self(self.0 | TAGS)
     }
 
-    /// The database whose flush removes its records.
+    /// The database whose flush removes the records of this one.
     #[must_use]
     pub(crate) const fn owner(self) -> Self {
         Self(self.0 & !TAGS)
     }
 
-    /// Whether it is none of those that clients can select.
+    /// Whether clients cannot select this database: it is the system database, or holds tags.
     #[must_use]
     pub const fn is_hidden(self) -> bool {
         self.0 >= COUNT
     }
 
-    /// Its number.
+    /// The number of the database.
     #[must_use]
     pub const fn number(self) -> usize {
         self.0 as usize
@@ -96,7 +97,7 @@ impl TryFrom<i64> for Database {
 const COUNT: u8 = 16;
 /// The bit that marks the database of tags.
 const TAGS: u8 = 32;
-/// This byte never occurs in valid UTF-8.
+/// The first byte of a key that is prefixed with its database. It never occurs in valid UTF-8.
 const MARKER: u8 = 0xfe;
 const PREFIX_BYTES: usize = 2;
 

@@ -155,7 +155,7 @@ impl DatabaseSet {
         self.0
     }
 
-    /// Whether it contains a database.
+    /// Whether the set contains `database`. A database of tags counts as the database that owns it.
     #[must_use]
     pub const fn contains(self, database: Database) -> bool {
         let number = database.owner().number();

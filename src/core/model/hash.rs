@@ -28,7 +28,7 @@ impl fmt::Display for PartitionId {
 pub struct HashedKey<'a> {
     /// The key.
     pub bytes: &'a [u8],
-    /// Its hash by the cluster's [`KeyHasher`].
+    /// The hash of the key by the cluster's [`KeyHasher`].
     pub hash: u64,
     /// The partition that holds it.
     pub partition: PartitionId,
@@ -102,7 +102,7 @@ impl KeyHasher {
         self.digest_of_write(digest.0 ^ MIX, stamp.expiry)
     }
 
-    /// The same for a record whose value and expiry have the same version.
+    /// The share in its partition's digest of a record whose value and expiry have the same version.
     ///
     /// Every write needs this, so it has only two multiplications. That is enough because the hash of
     /// the key and the seeds are random already.

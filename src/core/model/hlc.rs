@@ -19,7 +19,7 @@ use thiserror::Error;
 pub struct Millis(pub u64);
 
 impl Millis {
-    /// This time plus `duration`, or the latest possible time.
+    /// Adds `duration` to this time, saturating at the latest possible time.
     #[must_use]
     pub fn saturating_add(self, duration: Duration) -> Self {
         let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
@@ -52,7 +52,7 @@ impl Epoch {
         Self(moment.0 >> EPOCH_BITS)
     }
 
-    /// Its start.
+    /// The time at which the epoch begins.
     #[must_use]
     pub const fn begin(self) -> Millis {
         Millis(self.0 << EPOCH_BITS)

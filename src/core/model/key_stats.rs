@@ -75,9 +75,9 @@ pub struct LargeKey {
 pub struct KeyCounts {
     /// All keys.
     pub keys: u64,
-    /// Those that have a TTL.
+    /// The number of keys that have a TTL.
     pub expires: u64,
-    /// The sum of their TTLs in milliseconds.
+    /// The sum of the keys' TTLs in milliseconds.
     pub ttl_ms: u64,
 }
 

@@ -97,7 +97,7 @@ impl Kind {
         }
     }
 
-    /// How long it takes to read a value of so many bytes: as long as one of this length that has another type.
+    /// The cost of reading a value of this type and length, as the length of a plain string that takes as long to read.
     #[must_use]
     pub const fn work_bytes(self, bytes: usize) -> usize {
         match self {
@@ -109,7 +109,7 @@ impl Kind {
         }
     }
 
-    /// Its name in Redis.
+    /// The name of the type in Redis, as `TYPE` reports it.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

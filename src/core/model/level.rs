@@ -53,7 +53,7 @@ impl Level {
         Self::Linearizable,
     ];
 
-    /// Its name.
+    /// The name of the consistency level, such as `quorum`.
     #[must_use]
     #[doc(hidden)]
     pub const fn name(self) -> &'static str {

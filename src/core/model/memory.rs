@@ -12,7 +12,7 @@ pub enum EvictionPolicy {
     /// None: writes are refused instead.
     #[default]
     None,
-    /// Those that expire at some time.
+    /// Only records that have an expiry.
     Volatile,
     /// All.
     All,
@@ -23,7 +23,7 @@ pub enum EvictionPolicy {
 pub enum EvictionTurn {
     /// Never.
     Never,
-    /// When they have not been requested for a while.
+    /// Records are evicted when they have not been requested for a while.
     Usual,
     /// Before all others, even if they are in use.
     First,
@@ -44,9 +44,9 @@ pub struct MemoryLimit {
     bytes: AtomicU64,
     /// What the process used besides records when it was last measured.
     others: AtomicU64,
-    /// All that it used then.
+    /// The total memory that the process used when it was last measured.
     resident: AtomicU64,
-    /// Of large values that are about to arrive: see [`Announced`].
+    /// The total bytes of large values that are about to arrive: see [`Announced`].
     announced: AtomicU64,
     /// The position of the policy in `EvictionPolicy::EVERY`.
     policy: AtomicU8,
@@ -192,7 +192,8 @@ impl MemoryLimit {
         (may_evict && copies > limit / SPARE_PART).then_some(copies.min(limit / COPIES_PART))
     }
 
-    /// So many bytes are about to arrive. `None`: nothing is evicted for them, as in [`Self::room_for_copies`].
+    /// Announces that a value of `bytes` bytes is about to arrive, so that eviction makes room for it. `None`: nothing is
+    /// evicted for it, as in [`Self::room_for_copies`].
     #[must_use]
     pub fn announce(self: &Arc<Self>, bytes: usize) -> Option<Announced> {
         self.room_for_copies(bytes)?;
@@ -201,7 +202,7 @@ impl MemoryLimit {
         Some(Announced { memory, bytes })
     }
 
-    /// It is limited, because senders may announce more than they send.
+    /// The bytes of announced values that eviction keeps room for. Capped, because senders may announce more than they send.
     fn announced_bytes(&self) -> u64 {
         let most = self.bytes.load(Ordering::Relaxed) / COPIES_PART;
         self.announced.load(Ordering::Relaxed).min(most)
@@ -214,7 +215,8 @@ impl MemoryLimit {
         self.used(records) <= limit.saturating_add(limit / REPAIRS_PART)
     }
 
-    /// The same for the tombstone of a missing key, which leaves half of that to repairs.
+    /// Whether records may take this many bytes for the sake of the tombstone of a missing key. It may exceed the limit by
+    /// half as much as a repair may, which leaves the other half to repairs.
     #[must_use]
     pub fn has_room_for_deletions(&self, records: u64) -> bool {
         let limit = self.bytes.load(Ordering::Relaxed);
@@ -230,7 +232,7 @@ pub struct Announced {
 }
 
 impl Announced {
-    /// Its length.
+    /// The length of the announced value in bytes.
     #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.bytes
@@ -282,7 +284,7 @@ pub enum MemoryShare {
     KeptReplies,
     /// Hints for other nodes.
     Hints,
-    /// Copies of keys for local reads, and the list of the nodes that have them.
+    /// Values cached under read leases, and the list of the nodes that hold them.
     Leases,
 }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// A metric, with its name without the program's prefix.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Metric {
-    /// Its name. Several metrics of the same name differ in their labels.
+    /// The name of the metric. Metrics that share a name differ in their labels.
     pub name: &'static str,
     /// The help text.
     pub help: &'static str,
@@ -59,7 +59,7 @@ impl Metric {
         Self::new(name, help, MetricValue::Total(value))
     }
 
-    /// The same metric with one more label.
+    /// Adds a label to the metric.
     #[must_use]
     pub fn of(mut self, label: &'static str, value: impl Into<String>) -> Self {
         self.labels.push((label, value.into()));
@@ -79,7 +79,7 @@ impl Metric {
 /// A metric that is a histogram of durations for each set of labels.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HistogramFamily {
-    /// Its name, without the program's prefix.
+    /// The name of the histogram, without the program's prefix.
     pub name: &'static str,
     /// The help text.
     pub help: &'static str,
@@ -124,7 +124,7 @@ macro_rules! counters {
         }
 
         impl $stats {
-            /// Its lines in `/metrics`.
+            /// The current values of these counters, as metrics for `/metrics`.
             #[must_use]
             $vis fn metrics(&self) -> Vec<$crate::model::Metric> {
                 vec![ $(

@@ -21,7 +21,7 @@ pub struct LineageScope {
 pub struct OwnPromise {
     /// The state that the updates were applied to.
     pub held: Option<Stamp>,
-    /// When that expires, if it was taken as live.
+    /// When the state in `held` expires, if the updates treated it as live.
     pub expires_at: Option<Millis>,
     /// Up to this version, the key was taken as evicted or flushed.
     pub floor: Version,
@@ -51,14 +51,16 @@ impl NodeTag {
 }
 
 impl Version {
-    /// Whether it comes from a plain write that is sent once: see [`NodeTag::of_writes_sent_once`].
+    /// Whether this version comes from a plain write that is sent once: see [`NodeTag::of_writes_sent_once`].
     #[must_use]
     pub const fn is_sent_once(self) -> bool {
         self.node.0 == self.node.of_writes_sent_once().0
     }
 
-    /// Whether its writer may still be counting the homes that have accepted it. Until a majority holds such a record, it
-    /// must not be copied: it could become visible although its writer sees it refused, and writes it again.
+    /// Whether the writer of this version may still be counting the homes that have accepted it.
+    ///
+    /// Until a majority holds such a record, it must not be copied: it could become visible although its writer sees it
+    /// refused, and writes it again.
     #[must_use]
     pub const fn may_be_in_progress(self, now: Millis, age_ms_max: u64) -> bool {
         (self.is_sent_once() || !self.is_plain())

@@ -106,7 +106,7 @@ pub(super) fn put_change(removed: &[u8], offset: usize, added: &[u8], out: &mut 
     }
 }
 
-/// So many bytes are compared at a time.
+/// The size of the blocks in which two values are compared to find their common prefix and suffix.
 const BLOCK_BYTES: usize = 32;
 
 /// Adds one change as it is.

@@ -1,12 +1,12 @@
-//! The number of copies, of replies for a read and of acknowledgements for a write.
+//! The number of replicas, of replies for a read and of acknowledgements for a write.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// The maximum number of copies of a record: with more, every write would wait for too many nodes.
+/// The maximum number of replicas of a record: with more, every write would wait for too many nodes.
 pub(crate) const REPLICAS_MAX: u8 = 16;
 
-/// n copies of each record, r replies for a read, w acknowledgements for a write.
+/// n replicas of each record, r replies for a read, w acknowledgements for a write.
 ///
 /// Only [`Quorum::new`] creates one, so 1 <= r <= n and 1 <= w <= n always hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,12 +59,12 @@ impl Quorum {
         Ok(Self { n, r, w })
     }
 
-    /// n copies; a majority for reads and for writes.
+    /// n replicas; a majority for reads and for writes.
     pub const fn majority(n: u8) -> Result<Self, QuorumError> {
         Self::new(n, majority_u8(n), majority_u8(n))
     }
 
-    /// The number of copies of each record.
+    /// The number of replicas of each record.
     #[must_use]
     pub const fn n(self) -> u8 {
         self.n
@@ -101,7 +101,7 @@ pub const fn majority(count: usize) -> usize {
     count / 2 + 1
 }
 
-/// [`majority`] of a number of copies.
+/// [`majority`] of a number of replicas.
 #[must_use]
 #[expect(clippy::cast_possible_truncation, reason = "it is at most 128")]
 pub const fn majority_u8(count: u8) -> u8 {

@@ -26,7 +26,7 @@ impl Version {
         node: NodeTag(u64::MAX),
     };
 
-    /// Whether it comes from a plain write: one that does not depend on the previous value.
+    /// Whether this version comes from a plain write: one that does not depend on the previous value.
     #[must_use]
     pub const fn is_plain(self) -> bool {
         self.node.0 & 1 == 0
@@ -177,7 +177,7 @@ impl Record {
         }
     }
 
-    /// Whether it is a value, as opposed to a tombstone.
+    /// Whether the record is a value, as opposed to a tombstone.
     #[must_use]
     pub const fn is_value(&self) -> bool {
         !matches!(self.body, Body::Tombstone)
@@ -206,7 +206,7 @@ impl Record {
         }
     }
 
-    /// Its value; `None`: a tombstone.
+    /// The whole value of the record; `None`: the record is a tombstone.
     #[must_use]
     pub fn whole(&self) -> Option<&Bytes> {
         match &self.body {
@@ -225,7 +225,7 @@ impl Record {
         }
     }
 
-    /// Whether it has expired at `now`.
+    /// Whether the record has expired at `now`.
     #[must_use]
     pub fn is_expired(&self, now: Millis) -> bool {
         self.expiry.at.is_some_and(|at| at <= now)
@@ -252,7 +252,7 @@ impl Record {
 pub struct RecordRef<'a> {
     /// The version of the value or tombstone.
     pub version: Version,
-    /// When it expires.
+    /// When the record expires, and the version of that expiry.
     pub expiry: Expiry,
     /// The value; `None`: a tombstone.
     pub value: Option<&'a [u8]>,
@@ -291,21 +291,21 @@ impl RecordRef<'_> {
         }
     }
 
-    /// Whether it has expired at `now`.
+    /// Whether the record has expired at `now`.
     #[must_use]
     pub fn is_expired(&self, now: Millis) -> bool {
         self.expiry.at.is_some_and(|at| at <= now)
     }
 
-    /// Whether it is a value without an expiry, with a single version.
+    /// Whether the record is a value without an expiry, with a single version.
     #[inline]
     #[must_use]
     pub fn is_plain(&self) -> bool {
         self.value.is_some() && self.expiry.at.is_none() && self.expiry.version == self.version
     }
 
-    /// From when on it only hides older states, as a tombstone or an empty mergeable value does. Such a record is purged
-    /// when all homes agree.
+    /// The time from which the record only hides older states, as a tombstone or an empty mergeable value does. Such a
+    /// record is purged when all homes agree.
     #[inline]
     #[must_use]
     pub fn hides_from(&self) -> Option<Millis> {
@@ -338,7 +338,7 @@ impl RecordRef<'_> {
         self.to_record_with(Bytes::copy_from_slice)
     }
 
-    /// The same, but `keep` copies or shares the value.
+    /// An owned record whose value comes from `keep`, which may copy or share the bytes.
     #[must_use]
     pub fn to_record_with(&self, keep: impl FnOnce(&[u8]) -> Bytes) -> Record {
         let keep = |value| Body::Value(keep(value));
@@ -371,9 +371,9 @@ impl<'a> From<&'a Record> for RecordRef<'a> {
 /// The state of a key on a replica, without the value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
-    /// Its stamp.
+    /// The stamp of the record.
     pub stamp: Stamp,
-    /// When it expires.
+    /// When the record expires; `None`: never.
     pub expires_at: Option<Millis>,
     /// The length of its value in bytes; `None`: a tombstone.
     pub value_bytes: Option<u64>,
@@ -393,7 +393,7 @@ impl Summary {
         }
     }
 
-    /// Whether it has expired at `now`.
+    /// Whether the record has expired at `now`.
     #[must_use]
     pub fn is_over(&self, now: Millis) -> bool {
         self.expires_at.is_some_and(|at| at <= now)
@@ -411,7 +411,7 @@ impl Summary {
 pub struct Prior {
     /// The stamp of the previous record, even if it had expired; `None`: there was none.
     pub stamp: Option<Stamp>,
-    /// Whether it was a value that had not expired.
+    /// Whether the previous record was a value that had not expired.
     pub live: bool,
 }
 

@@ -38,9 +38,9 @@ impl TransactionId {
 /// The lock of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyLock {
-    /// The transaction that holds it.
+    /// The transaction that holds the lock.
     pub id: TransactionId,
-    /// When that began.
+    /// When the transaction began.
     pub begun: HlcTime,
 }
 

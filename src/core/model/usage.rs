@@ -9,7 +9,7 @@ use super::{Millis, Summary};
 pub struct KeyUsage {
     /// The record.
     pub summary: Summary,
-    /// It was requested lately: each time that eviction looks at it, one request is forgotten.
+    /// Whether the key was requested recently. Each time eviction examines the record, one request is forgotten.
     pub is_used: bool,
     /// Eviction has found it used, and has kept it.
     pub is_main: bool,

@@ -47,7 +47,7 @@ impl KeptRequest {
         Self::new(input.into(), ranges)
     }
 
-    /// Its arguments.
+    /// The arguments of the request.
     #[must_use]
     pub fn args(&self) -> Args<'_> {
         Args {
@@ -56,8 +56,8 @@ impl KeptRequest {
         }
     }
 
-    /// The same, with the arguments after the key packed. Packing many arguments takes some
-    /// time, but then [`Args::pack`] is fast.
+    /// Packs the request's arguments after the key in advance. That takes some time if there are many, but then
+    /// [`Args::pack`] is fast.
     #[must_use]
     pub fn packed(self) -> Self {
         let packed = self.args().pack(PACKED_FROM);
@@ -90,7 +90,7 @@ impl<'a> Args<'a> {
         self.ranges.is_empty()
     }
 
-    /// One of them; number 0 is the command's name.
+    /// The argument with this number; number 0 is the command's name.
     #[must_use]
     pub fn get(&self, number: usize) -> Option<&'a [u8]> {
         self.ranges
@@ -98,7 +98,7 @@ impl<'a> Args<'a> {
             .map(|range| &self.input[range.clone()])
     }
 
-    /// The same, empty if there is none.
+    /// The argument with this number, or an empty slice if there is none.
     #[must_use]
     pub fn word(&self, number: usize) -> &'a [u8] {
         self.get(number).unwrap_or_default()

@@ -7,9 +7,9 @@ use super::Args;
 /// A request as it was received.
 #[derive(Debug, Clone, Copy)]
 pub struct Received<'a> {
-    /// Its arguments.
+    /// The arguments of the request.
     pub args: Args<'a>,
-    /// Its length as the client sent it.
+    /// The length of the request in bytes, as the client sent it.
     pub bytes: usize,
 }
 

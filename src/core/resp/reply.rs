@@ -106,7 +106,7 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// The same for any text. `format` should have three letters.
+    /// Encodes `text` as a verbatim string, or as a bulk string in RESP2. `format` should have three letters.
     pub fn verbatim_of(&mut self, format: &str, text: &[u8]) {
         match self.protocol {
             Protocol::Resp2 => self.bulk(text),

@@ -15,7 +15,7 @@ pub struct Losses {
     pub closed_in: u64,
     /// The last epoch that followed a closed one; 0 if there was none.
     pub reopened_in: u64,
-    /// Each partition is in at most one of them.
+    /// The partitions that were given up, by epoch. Each partition is in at most one entry.
     pub emptied: Vec<Emptied>,
 }
 
@@ -24,28 +24,28 @@ pub struct Losses {
 pub struct Emptied {
     /// The epoch in which they were emptied.
     pub epoch: u64,
-    /// Their records up to this time are void.
+    /// Records of these partitions up to this time are void.
     pub up_to: HlcTime,
-    /// Their numbers.
+    /// The partitions that were emptied.
     pub partitions: BTreeSet<PartitionId>,
 }
 
 /// How an epoch deals with losses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LossState {
-    /// It waits for lost members.
+    /// The ring waits for lost members.
     #[default]
     Waits,
-    /// It gives them up.
+    /// The ring gives up lost members and continues without them.
     Continues,
-    /// The same, and it is about to: nobody serves.
+    /// The ring is about to give up lost members: no node serves in this epoch.
     Closed,
-    /// The same, and it just has: homes have changed before their data was copied.
+    /// The ring has just given up lost members: homes have changed before their data was copied.
     Reopened,
 }
 
 impl Losses {
-    /// The same after this closed epoch.
+    /// Records that the ring has reopened after the closed epoch `closed_in`, and which partitions it has emptied.
     pub(super) fn reopened(mut self, closed_in: u64, emptied: Emptied) -> Self {
         for earlier in &mut self.emptied {
             earlier.partitions = &earlier.partitions - &emptied.partitions;

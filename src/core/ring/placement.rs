@@ -28,11 +28,11 @@ use super::Partitions;
 /// A member that can hold data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Candidate<'a> {
-    /// Its tag.
+    /// The tag of the member.
     pub tag: NodeTag,
     /// What the order of partitions depends on: its own tag, or that of the member whose place it has taken.
     pub place: NodeTag,
-    /// Its share of the data, relative to the others; at least 1.
+    /// The member's share of the data, relative to the other members; at least 1.
     pub weight: u32,
     /// Members in one zone can fail together.
     pub zone: &'a str,
@@ -83,7 +83,7 @@ impl Placement {
         }
     }
 
-    /// Whether it was made for these members, in any order.
+    /// Whether this placement was computed for exactly these candidates, in any order.
     pub(super) fn is_of(&self, candidates: &[Candidate<'_>]) -> bool {
         let mut candidates = candidates.to_vec();
         candidates.sort_by_key(|member| member.tag);

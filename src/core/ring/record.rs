@@ -17,22 +17,22 @@ use crate::msgpack;
 /// A member, and what decides its share of the data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RingMember {
-    /// Its name.
+    /// The name of the member.
     pub id: NodeId,
     /// The number of its data directory. With an empty one it has forgotten its votes.
     pub disk: u64,
-    /// Its role.
+    /// The role of the member, which decides whether it holds data.
     pub role: Role,
     /// Members in one zone can fail together.
     pub zone: String,
-    /// Its share of the data, relative to the others.
+    /// The member's share of the data, relative to the other members.
     pub weight: u32,
     /// `Joining` and `Leaving` while the ring changes, otherwise `Up`.
     pub state: MemberState,
     /// The member whose place it has taken: it holds the partitions that this one would hold.
     #[serde(default)]
     pub place: Option<NodeTag>,
-    /// What its zone and weight will be after the present change, if they change.
+    /// The member's zone and weight after the ring change in progress, if they change.
     #[serde(default)]
     pub next: Option<Share>,
 }
@@ -42,9 +42,9 @@ pub struct RingMember {
 pub struct Difference {
     /// The new members. One with the place of a member that leaves replaces it: it gets the same partitions.
     pub joining: Vec<RingMember>,
-    /// Those that leave.
+    /// The members that leave.
     pub leaving: Vec<NodeId>,
-    /// Those whose zone or weight changes.
+    /// The members whose zone or weight changes, with the new values.
     pub shares: BTreeMap<NodeId, Share>,
 }
 
@@ -53,7 +53,7 @@ pub struct Difference {
 pub struct RingRecord {
     /// Identifies the ring: drawn when it was created.
     pub ring: u64,
-    /// Its number, from 1.
+    /// The number of the epoch, starting at 1.
     pub epoch: u64,
     /// How far the present change is.
     pub phase: Phase,
@@ -161,7 +161,7 @@ impl RingRecord {
         }
     }
 
-    /// The same epoch, with these nodes as further members if it has none with data.
+    /// Adds the `spare` nodes to the members of this epoch, but only if no member holds data.
     #[must_use]
     pub fn or_with(mut self, spare: impl Iterator<Item = RingMember>) -> Self {
         if !self.members.iter().any(RingMember::holds_data) {
@@ -206,8 +206,8 @@ impl RingRecord {
         }
     }
 
-    /// The same epoch as the first of a ring that goes on without most voters. If those run somewhere after all, the two sides
-    /// are then different rings, which do not mix.
+    /// Gives this epoch a new ring ID, as the first of a ring that goes on without most voters. If those voters still run
+    /// somewhere, the two sides are then different rings, which do not mix.
     #[must_use]
     pub const fn renamed(mut self, random: u64) -> Self {
         self.ring = self.ring.wrapping_add(1 + random % RENAMED_MAX);
@@ -299,7 +299,7 @@ impl RingRecord {
         }
     }
 
-    /// Whether this is the first epoch of a change.
+    /// Whether this epoch is the first of a ring change.
     #[must_use]
     pub fn has_just_begun(&self) -> bool {
         let last_stable = self.past.first().map(|(epoch, _)| *epoch);
@@ -368,7 +368,7 @@ impl RingRecord {
 }
 
 impl RingMember {
-    /// Whether it is a home of partitions.
+    /// Whether the member holds data, as a home of partitions.
     #[must_use]
     pub fn holds_data(&self) -> bool {
         self.role == Role::Member
@@ -380,7 +380,7 @@ impl RingMember {
         self.place.unwrap_or_else(|| self.id.tag())
     }
 
-    /// Whether this is its zone and weight already.
+    /// Whether the member already has the zone and weight in `share`.
     #[must_use]
     pub fn has_share(&self, share: &Share) -> bool {
         (&self.zone, self.weight) == (&share.zone, share.weight)
@@ -475,7 +475,7 @@ mod tests {
         name.parse::<NodeId>().unwrap().tag()
     }
 
-    /// These join, and those leave.
+    /// A ring change in which the nodes named in `joining` join and those in `leaving` leave.
     fn difference(joining: &[&str], leaving: &[&str]) -> Difference {
         Difference {
             joining: joining.iter().map(|name| member(name)).collect(),

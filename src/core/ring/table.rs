@@ -24,27 +24,27 @@ use crate::msgpack;
 /// the node. The other fields only break ties, so that two different entries are never equal in order.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct MemberEntry {
-    /// Its name: the key of the register.
+    /// The name of the node: the key of its entry in the table.
     pub id: NodeId,
     /// Identifies the start of the node: grows at each start.
     pub incarnation: u64,
     /// Counts the changes since that start.
     pub revision: u64,
-    /// The state of its membership.
+    /// The state of the node's membership.
     pub state: MemberState,
-    /// Its role.
+    /// The role of the node.
     pub role: Role,
     /// Members in one zone can fail together.
     pub zone: String,
-    /// Its share of the data, relative to the others.
+    /// The node's share of the data, relative to the other members.
     pub weight: u32,
-    /// Its address for peers.
+    /// The address at which peers reach the node.
     pub quic: SocketAddr,
-    /// Its address for clients.
+    /// The address at which clients reach the node.
     pub resp: String,
-    /// Its address for metrics.
+    /// The address at which the node serves metrics.
     pub http: String,
-    /// If it has left: the node that takes its place. Until that one is up, this one stays in the ring.
+    /// The node that takes this node's place, if this node has left. This node stays in the ring until its successor is up.
     #[serde(default)]
     pub successor: Option<NodeId>,
 }
@@ -58,16 +58,16 @@ pub struct MemberTable {
 /// Why bytes are not a valid member table of this cluster.
 #[derive(Debug, Error)]
 pub enum TableError {
-    /// It is damaged or truncated.
+    /// The table is damaged or truncated.
     #[error("the member table is damaged ({0}); delete the file to join again")]
     Damaged(&'static str),
-    /// It was written by a later version of this program.
+    /// The table was written by a later version of this program.
     #[error("the member table has format {found}, this version knows {FORMAT}; do not downgrade")]
     Format {
         /// The format found.
         found: u32,
     },
-    /// It belongs to another cluster.
+    /// The table belongs to another cluster.
     #[error(
         "the member table is of cluster `{found}`, this node is configured for `{expected}`: \
          use another data_dir, or set cluster = \"{found}\""
@@ -78,7 +78,7 @@ pub enum TableError {
         /// The cluster configured.
         expected: String,
     },
-    /// It belongs to a cluster with another number of partitions.
+    /// The table belongs to a cluster with another number of partitions.
     #[error(
         "the cluster was created with partitions = {found}, this node is configured for {expected}: \
          the number cannot change"
@@ -98,7 +98,7 @@ impl MemberEntry {
         self.successor.as_ref().filter(|id| **id != self.id)
     }
 
-    /// Whether it was removed only because it was lost. It is then its own successor, and joins again when it is back.
+    /// Whether the node was removed only because it was lost. It is then its own successor, and joins again when it is back.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.successor.as_ref() == Some(&self.id)

@@ -28,7 +28,7 @@ pub enum AddressError {
     /// The port is malformed.
     #[error("the port must be a number up to 65535")]
     Port,
-    /// It has a scheme.
+    /// The text has a scheme, like a URL.
     #[error("it is a URL, but only the host and the port are needed")]
     Url,
     /// The last group of an IPv6 address looks like a port.

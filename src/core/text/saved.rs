@@ -10,13 +10,13 @@ pub enum FileError {
     /// An error of the operating system.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// It is longer than this limit.
+    /// The file is longer than this limit.
     #[error("it is longer than the limit of {0} bytes")]
     TooLong(u64),
     /// See [`other_format`].
     #[error("it is {0}")]
     Format(&'static str),
-    /// This line has another encoding.
+    /// The line with this number has another text encoding.
     #[error("line {0} is not UTF-8: save the file as UTF-8")]
     Encoding(usize),
 }

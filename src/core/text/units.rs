@@ -38,7 +38,7 @@ pub enum UnitError {
         "a comma or space in a number is ambiguous: use a point for fractions, and no separator for thousands"
     )]
     Separator,
-    /// It cannot be represented.
+    /// The duration or size is too large to be represented.
     #[error("the number is too large, or has too many digits")]
     TooLarge,
 }

@@ -11,22 +11,22 @@ pub struct NodeCensus {
     pub epoch: u64,
     /// The number of its data directory.
     pub disk: u64,
-    /// One bit for each partition, from the lowest on: it has a complete copy.
+    /// One bit for each partition, from the lowest on: set if the node has a complete replica.
     #[serde(with = "serde_bytes")]
     pub sources: Vec<u8>,
     /// The nodes whose permits it has confirmed lately. `None`: it has not been a voter among the same ones for that long.
     pub permits: Option<Vec<NodeTag>>,
-    /// Read leases that it has granted in an earlier epoch may be in use.
+    /// Read leases that the node has granted in an earlier epoch may be in use.
     pub has_leases: bool,
-    /// It has not restarted since the ring reopened, so it can copy from former homes.
+    /// The node has not restarted since the ring reopened, so it can copy from former homes.
     pub saw_reopening: bool,
-    /// Its complete copies need no others to hold all acknowledged writes.
+    /// The node's complete replicas hold all acknowledged writes by themselves, without the replicas of other nodes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_proven: bool,
 }
 
 impl NodeCensus {
-    /// Whether the node has a complete copy of a partition.
+    /// Whether the node has a complete replica of a partition.
     #[must_use]
     pub fn has(&self, partition: PartitionId) -> bool {
         self.sources

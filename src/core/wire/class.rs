@@ -5,9 +5,9 @@ use super::Operation;
 /// The row of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OperationClass<'a> {
-    /// The key that it is about.
+    /// The key that the operation is about.
     pub key: Option<&'a [u8]>,
-    /// What its answer counts for.
+    /// Which quorum, if any, the answer to the operation counts towards.
     pub role: OperationRole,
     traits: u8,
 }
@@ -30,20 +30,22 @@ pub enum OperationRole {
 }
 
 impl OperationClass<'_> {
-    /// A replica carries it out for a native client.
+    /// A replica carries the operation out for a native client.
     pub(crate) const FOR_CLIENTS: u8 = 1;
-    /// It is an error if its frame has others: each may take a millisecond.
+    /// The operation must be the only one in its frame, because each may take a millisecond. Anything else is an error.
     pub const ALONE: u8 = 2;
-    /// Its answer may have a large value.
+    /// The answer to the operation may contain a large value.
     pub const LARGE_ANSWER: u8 = 4;
-    /// It goes through whole partitions.
+    /// The operation scans whole partitions.
     pub const SCANS: u8 = 8;
-    /// Its answer may be as long as the longest record, so a full response refuses it.
+    /// The answer may be as long as the longest record, so the operation is refused if the response is full.
     pub const NEEDS_ROOM: u8 = 16;
-    /// It waits until a sealed partition is restored.
+    /// The operation waits until a sealed partition is restored from the image.
     pub const NEEDS_IMAGE: u8 = 32;
-    /// It does so if there is no other home. Without votes, a `DEL` goes on as a plain write, which finds no value. That is
-    /// better than waiting for other homes, but the only copy is restored without any.
+    /// The operation waits until a sealed partition is restored from the image, but only if there is no other home.
+    ///
+    /// Without votes, a `DEL` goes on as a plain write, which finds no value. That is better than waiting for other homes,
+    /// but a sole replica is restored without any.
     pub const NEEDS_ONLY_IMAGE: u8 = 64;
 
     /// Whether the operation has one of these traits.
@@ -123,7 +125,7 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// Whether it asks a home to store a new state.
+    /// Whether the operation asks a home to store a new state.
     #[must_use]
     pub fn changes_record(&self) -> bool {
         self.class().role == OperationRole::Write
@@ -133,7 +135,7 @@ impl<'a> Operation<'a> {
             )
     }
 
-    /// Whether it delivers a published message.
+    /// Whether the operation delivers a published message.
     #[must_use]
     pub const fn is_message(&self) -> bool {
         matches!(

@@ -8,13 +8,13 @@ use crate::model::NodeTag;
 /// Operations for a node that the client cannot reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireRelay<'a> {
-    /// That node.
+    /// The node to which the operations are relayed.
     pub to: NodeTag,
-    /// They or their answers may be large.
+    /// Whether the operations or their answers may be large.
     pub is_large: bool,
-    /// How many there are.
+    /// The number of operations.
     pub count: u32,
-    /// Their encoding.
+    /// The encoded operations.
     #[serde(borrow)]
     pub operations: &'a Bytes,
 }
@@ -24,6 +24,6 @@ pub struct WireRelay<'a> {
 pub struct LogPosition {
     /// Differs between two starts of the node.
     pub log: u64,
-    /// How many changes come before it.
+    /// How many changes come before this position.
     pub changes: u64,
 }

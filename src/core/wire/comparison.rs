@@ -1,4 +1,4 @@
-//! A request for the records in which two copies of a partition differ.
+//! A request for the records in which two replicas of a partition differ.
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes;
@@ -12,9 +12,9 @@ pub struct WireComparison<'a> {
     pub partition: PartitionId,
     /// Only keys with a greater hash.
     pub after: Option<u64>,
-    /// It is refused unless both see the ring of this version.
+    /// The version of the caller's ring. The request is refused unless the receiver sees the same version.
     pub ring: u64,
-    /// The caller's copy is sealed. It wants records only from a complete or a sealed one.
+    /// The caller's replica is sealed. The caller wants records only from a complete or a sealed replica.
     pub is_sealed: bool,
     /// Records that have ended by then are in no sum.
     pub horizon: Millis,

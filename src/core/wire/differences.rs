@@ -15,7 +15,7 @@ pub struct Differences {
 }
 
 impl Differences {
-    /// Those in an `AcceptChange` or an `AcceptChanges`.
+    /// The differences that an `AcceptChange` or an `AcceptChanges` operation carries.
     pub fn of(operation: &Operation<'_>, base: Stamp) -> Result<Self, Refusal> {
         let steps = match operation {
             Operation::AcceptChange(_, proposal, ..) => {

@@ -22,7 +22,7 @@ pub enum FrameError {
         /// The limit.
         limit: usize,
     },
-    /// It is not the expected `MessagePack`.
+    /// The content of the frame is not the expected `MessagePack`.
     #[error("malformed frame: {0}")]
     Malformed(#[from] DecodeError),
     /// A frame announces more operations than a request thread may carry out at once.

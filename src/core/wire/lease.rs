@@ -13,10 +13,10 @@ pub enum LeaseRequest {
     /// To a home: renew the session, and grant these keys.
     #[serde(rename = "n")]
     Renew(Renewal, Vec<WantedGrant>),
-    /// To the process with this writer ID: drop the copies of the keys with these hashes. `None`: end the session.
+    /// To the process with this writer ID: drop the cached values with these key hashes. `None`: end the session.
     #[serde(rename = "c")]
     Recall(NodeTag, Option<Vec<u64>>),
-    /// To a home: the process with this writer ID has dropped all copies of this session.
+    /// To a home: the process with this writer ID has dropped all cached values of this session.
     #[serde(rename = "e")]
     End(NodeTag, u64),
     /// To another home: renew the standing grant. Since wire version 14, like the next three.
@@ -40,7 +40,7 @@ pub struct WantedGrant {
     pub key: Bytes,
     /// The value is wanted too.
     pub with_value: bool,
-    /// It is not wanted if it has no value. Since wire version 14.
+    /// The grant is wanted only if the key has a value. Since wire version 14.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_live: bool,
 }
@@ -50,11 +50,11 @@ pub struct WantedGrant {
 pub struct Renewal {
     /// The writer ID of the holder, which differs between two starts of a node.
     pub holder: NodeTag,
-    /// The version of its ring.
+    /// The version of the holder's ring.
     pub ring: u64,
-    /// The session that it knows, if any.
+    /// The session that the holder knows, if any.
     pub session: Option<u64>,
-    /// It has applied the recalls of that session up to this number.
+    /// The holder has applied the recalls of `session` up to this number.
     pub applied: u64,
 }
 
@@ -96,25 +96,25 @@ pub struct LeaseMarks {
 /// The open recalls of a response's sender, with what a coordinator needs to close most of them without asking.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnMarks {
-    /// Those of copies.
+    /// The open recalls of cached values.
     pub copies: Vec<CopyMark>,
-    /// Those of standing grants.
+    /// The open recalls of standing grants.
     pub reports: HomeReports,
 }
 
-/// The open recalls of a key's copies.
+/// The open recalls of a key's cached values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyMark {
     /// The hash of the key.
     pub hash: u64,
-    /// The number of the latest one.
+    /// The number of the latest recall.
     pub number: u64,
-    /// The writer ID of their holder, if there is only one.
+    /// The writer ID of the holder of the cached value, if there is only one holder.
     pub holder: Option<NodeTag>,
 }
 
 impl LeaseMarks {
-    /// The same marks as wire version 13 has them.
+    /// Converts the marks to the form that wire version 13 has.
     #[must_use]
     pub fn for_earlier_version(mut self) -> Self {
         if let Some(OwnMarks { copies, reports }) = self.own.take() {

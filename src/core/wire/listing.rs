@@ -8,9 +8,9 @@ use crate::model::{PartitionId, Summary};
 /// Which keys a client wants.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyQuery {
-    /// The number of their database.
+    /// The number of the database to list.
     pub database: usize,
-    /// What their names must match.
+    /// The pattern that the keys must match.
     pub pattern: Option<Bytes>,
     /// The name of their type.
     pub kind: Option<Bytes>,
@@ -25,7 +25,7 @@ pub struct KeysRequest {
     pub partitions: Vec<PartitionId>,
     /// The least hash.
     pub from: u64,
-    /// So many keys of the database are examined.
+    /// How many keys of the database to examine.
     pub count: usize,
 }
 

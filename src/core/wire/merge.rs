@@ -34,12 +34,12 @@ pub enum StatePart<'a> {
 /// The dots that a write needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DotsWanted {
-    /// How many siblings or members it adds.
+    /// How many siblings or members the write adds.
     pub count: u16,
-    /// What it adds to a counter.
+    /// The amount that the write adds to a counter.
     pub amount: Option<i64>,
     /// The floor of the value.
     pub floor: HlcTime,
-    /// They must be later than this.
+    /// The issued dots must be later than this time.
     pub after: HlcTime,
 }

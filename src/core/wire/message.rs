@@ -23,7 +23,7 @@ pub struct WireMessage<'a> {
     pub text: &'a Bytes,
     /// Who gets it besides the proxies for which the receiver is a relay.
     pub onward: Onward,
-    /// Its receivers are only counted.
+    /// The message is not delivered: its receivers are only counted.
     pub is_probe: bool,
 }
 

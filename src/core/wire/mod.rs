@@ -85,7 +85,7 @@ pub const UPGRADE_PATH: &str = "upgrade all nodes to release 0.2.0 (protocol 14)
 
 /// The first version whose native clients put all writes of a key in one order.
 pub const ORDER_SINCE: u32 = 13;
-/// The first version whose native clients know fill leases and tags.
+/// The first version whose native clients know fill tokens and tags.
 pub const FILL_SINCE: u32 = 13;
 /// The first version whose native clients can read the marks of read leases.
 pub const LEASES_SINCE: u32 = 13;
@@ -205,10 +205,10 @@ pub enum Operation<'a> {
     /// The replica is not a home of the key, so its answer never counts as complete.
     #[serde(rename = "i", borrow)]
     HintedRead(&'a Bytes),
-    /// The same, even if it is large. This is the only operation in its frame.
+    /// Like `HintedRead`, but return the hint's value even if it is large. This is the only operation in its frame.
     #[serde(rename = "d", borrow)]
     HintedReadLarge(&'a Bytes),
-    /// The same, without its value.
+    /// Like `HintedRead`, but return the newest hint for a key without its value.
     #[serde(rename = "j", borrow)]
     HintedSummary(&'a Bytes),
     /// Start a comparison of a partition for a digest epoch, with this session key, and return this
@@ -231,8 +231,8 @@ pub enum Operation<'a> {
     /// Accept the state that results from updates. Refused unless both see the ring of this version.
     #[serde(rename = "a")]
     Accept(#[serde(borrow)] &'a Bytes, WireProposal<'a>, u64),
-    /// The same, but the value is replaced by how it differs from that of the state with this stamp. This is the only
-    /// operation in its frame. Refused with [`Refusal::OtherBase`] if another state is held.
+    /// Like `Accept`, but the value is sent as its difference from the state with this stamp. This is the only operation in
+    /// its frame. Refused with [`Refusal::OtherBase`] if another state is held.
     #[serde(rename = "C")]
     AcceptChange(
         #[serde(borrow)] &'a Bytes,
@@ -257,7 +257,7 @@ pub enum Operation<'a> {
     /// Deliver a message to the subscribers of this channel.
     #[serde(rename = "q")]
     Publish(#[serde(borrow)] &'a Bytes, #[serde(borrow)] &'a Bytes),
-    /// The same for a sharded channel.
+    /// Deliver a message to the subscribers of this sharded channel.
     #[serde(rename = "Q")]
     PublishSharded(#[serde(borrow)] &'a Bytes, #[serde(borrow)] &'a Bytes),
     /// Return the names of channels of this kind that match a pattern and have subscribers, after this name.
@@ -309,13 +309,13 @@ pub enum Operation<'a> {
     /// Issue dots for a write of a mergeable value.
     #[serde(rename = "I")]
     Issue(#[serde(borrow)] &'a Bytes, DotsWanted),
-    /// Of a native client: describe the cluster. If the description has this hash, wait a moment for it to change.
+    /// From a native client: describe the cluster. If the description has this hash, wait a moment for it to change.
     #[serde(rename = "D")]
     Describe(u64),
-    /// Of a native client: return the keys that have changed since this position, in the partitions whose bits are set.
+    /// From a native client: return the keys that have changed since this position, in the partitions whose bits are set.
     #[serde(rename = "W")]
     Changes(Option<LogPosition>, #[serde(borrow)] &'a Bytes),
-    /// Of a native client: pass operations on to another node.
+    /// From a native client: pass operations on to another node.
     #[serde(rename = "Y", borrow)]
     Relay(WireRelay<'a>),
     /// What eviction knows of a key.
@@ -339,10 +339,11 @@ pub enum Operation<'a> {
     /// [`LEASES_SINCE`].
     #[serde(rename = "H", borrow)]
     AwaitRecalls(&'a Bytes),
-    /// The same without the recalls of standing grants, which the caller follows by [`HomeReports`]. Since [`STANDING_SINCE`].
+    /// Like `AwaitRecalls`, but wait only for recalls of cached values. The caller follows the recalls of standing grants by
+    /// [`HomeReports`]. Since [`STANDING_SINCE`].
     #[serde(rename = "Hc", borrow)]
     AwaitCopies(&'a Bytes),
-    /// Recall the copies of this key's value, which is about to be deleted. Since [`STANDING_SINCE`].
+    /// Recall the cached values of this key, which is about to be deleted. Since [`STANDING_SINCE`].
     #[serde(rename = "Hr", borrow)]
     RecallCopies(&'a Bytes),
     /// The keys with these hashes were read without asking this home. This is the only operation in its frame. Since
@@ -413,7 +414,7 @@ pub enum Operation<'a> {
 pub struct WireEviction<'a> {
     /// The number of the group.
     pub group: u16,
-    /// When it was decided: from this digest epoch on, digests leave the records out.
+    /// When the eviction was decided: from this digest epoch on, digests leave the records out.
     pub epoch: Epoch,
     /// Newer records of the same keys stay.
     pub up_to: WireVersion,
@@ -478,13 +479,13 @@ impl<'a> WireProposal<'a> {
 pub struct WireUpdates<'a> {
     /// The coordinator's tag, which differs between two starts of the same node.
     pub coordinator: NodeTag,
-    /// The coordinator's number for them; later ones are greater.
+    /// The coordinator's sequence number for these updates; later ones have greater numbers.
     pub sequence: u64,
-    /// When they began: no node had them before.
+    /// When the updates began: no node had them before.
     pub begun: HlcTime,
-    /// They must not be started after this.
+    /// The updates must not be started after this time.
     pub until: HlcTime,
-    /// A home that received them before may have applied them, or may still do so.
+    /// A home that received the updates before may have applied them, or may still do so.
     pub is_open: bool,
     /// The length of the value, as far as the coordinator knows: its timeout depends on it.
     pub value_bytes: u64,
@@ -725,27 +726,27 @@ pub enum Refusal {
     #[error("the key or value exceeds a limit of the replica")]
     #[serde(rename = "b")]
     TooBig,
-    /// It sees another ring: what it holds may differ from what a home in the sender's ring holds.
+    /// The replica sees another ring: what it holds may differ from what a home in the sender's ring holds.
     #[error("the replica sees another ring or is not ready")]
     #[serde(rename = "r")]
     OtherRing,
-    /// It stores as many hints as it may, or none at all.
+    /// The node stores as many hints as it may, or stores none at all.
     #[error("the stand-in has no room for hints")]
     #[serde(rename = "f")]
     HintsFull,
-    /// It cannot write hints to its disk.
+    /// The node cannot write hints to its disk.
     #[error("the stand-in cannot write hints to its disk")]
     #[serde(rename = "d")]
     HintsFailed,
-    /// It has no such comparison in progress: it has restarted, or has dropped it.
+    /// The replica has no such comparison in progress: it has restarted, or has dropped the comparison.
     #[error("the replica knows of no such comparison")]
     #[serde(rename = "g")]
     NoSession,
-    /// It has reached a limit for its work. To `Fetch`: the response is full; ask for the rest.
+    /// The replica has reached a limit for its work. To `Fetch`: the response is full; ask for the rest.
     #[error("the replica is overloaded")]
     #[serde(rename = "o")]
     Busy,
-    /// It started a moment ago, or has not synced yet: it is not a voter for updates yet.
+    /// The replica started a moment ago, or is still syncing: it is not a voter for updates yet.
     #[error("the replica has not synced yet")]
     #[serde(rename = "v")]
     NoVote,
@@ -770,7 +771,7 @@ pub enum Refusal {
     )]
     #[serde(rename = "V")]
     EarlierVersion,
-    /// It does not hold the state to which a change was made: it needs the whole value.
+    /// The replica does not hold the state to which a change was made: it needs the whole value.
     #[error("the replica holds another state")]
     #[serde(rename = "B")]
     OtherBase,
@@ -796,7 +797,7 @@ impl Refusal {
 pub struct Seal {
     /// XXH3 of the records before compression, seeded with their number.
     pub digest: u64,
-    /// Their length in bytes, if they are compressed with Zstandard.
+    /// The length of the records in bytes before compression, if they are compressed with Zstandard.
     pub unpacked_bytes: Option<u32>,
 }
 

@@ -10,7 +10,7 @@ use crate::model::{Epoch, HlcTime};
 pub struct WirePurge<'a> {
     /// What is requested.
     pub step: PurgeStep,
-    /// It is refused unless both see the stable ring of this version.
+    /// The version of the caller's ring. The step is refused unless both nodes see the stable ring of this version.
     pub ring: u64,
     /// No tombstone is newer than this.
     pub up_to: HlcTime,

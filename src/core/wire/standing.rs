@@ -9,17 +9,17 @@ use crate::model::{HlcTime, Keyspaces, Millis, NodeTag, Stamp};
 pub struct StandingRenewal {
     /// The writer ID of the holder.
     pub holder: NodeTag,
-    /// The version of its ring.
+    /// The version of the holder's ring.
     pub ring: u64,
-    /// It has given up all sessions that it asked for under lower numbers.
+    /// The number of this attempt. The holder has given up all sessions that it requested under lower numbers.
     pub attempt: u64,
-    /// How far it has applied the recalls.
+    /// How far the holder has applied the recalls.
     pub applied: Option<RecallPosition>,
-    /// The time by which its values expire.
+    /// The clock reading by which the holder expires values.
     pub clock: Millis,
-    /// The round trip of its last renewal, in milliseconds.
+    /// The round trip of the holder's last renewal, in milliseconds.
     pub round_trip_ms: Option<u16>,
-    /// Its `keyspace_local`.
+    /// The holder's `keyspace_local` setting.
     pub keyspaces: Keyspaces<bool>,
 }
 
@@ -68,11 +68,11 @@ pub struct HomeReports {
 /// One key of [`HomeReports`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyReport {
-    /// Its hash.
+    /// The hash of the key.
     pub hash: u64,
-    /// The stamp of its record.
+    /// The stamp of the key's record.
     pub held: Option<Stamp>,
-    /// That record counts towards a majority.
+    /// Whether the record in `held` counts towards a majority.
     pub counts: bool,
     /// The operation is one that goes to all homes.
     pub is_written: bool,

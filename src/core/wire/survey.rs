@@ -31,7 +31,7 @@ pub enum SurveyTopic {
 }
 
 impl SurveyTopic {
-    /// Whether it concerns clients, so that nodes without data are asked too.
+    /// Whether the topic concerns clients, so that nodes without data are asked too.
     #[must_use]
     pub const fn is_about_clients(self) -> bool {
         match self {
@@ -58,22 +58,22 @@ pub struct ClientAddresses {
     pub resp: (String, u16),
     /// The host and the port of the node's Sentinel.
     pub sentinel: Option<(String, u16)>,
-    /// It answers the commands of Redis Cluster.
+    /// Whether the node answers the commands of Redis Cluster.
     pub is_cluster: bool,
     /// Clients need TLS.
     pub has_tls: bool,
-    /// It is neither starting, stopping nor cut off.
+    /// Whether the node serves clients: it is neither starting, stopping nor cut off.
     pub serves: bool,
 }
 
 /// A connection that has a name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamedClient {
-    /// Its number on its node.
+    /// The ID of the connection on its node.
     pub id: u64,
-    /// It has subscriptions.
+    /// Whether the connection has subscriptions.
     pub is_subscriber: bool,
-    /// Its line of `CLIENT LIST`, without the ID and the line end.
+    /// The connection's line of `CLIENT LIST`, without the ID and the line end.
     pub fields: String,
 }
 

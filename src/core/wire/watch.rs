@@ -39,9 +39,9 @@ pub enum WatchReply {
 /// A process that watches keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watcher {
-    /// Its writer ID.
+    /// The writer ID of the watcher.
     pub writer: NodeTag,
-    /// It grows when the watcher gives up a session.
+    /// A counter that grows when the watcher gives up a session.
     pub round: u64,
 }
 
@@ -50,7 +50,7 @@ pub struct Watcher {
 pub struct WatchEdits {
     /// The new watches.
     pub wanted: Vec<WantedWatch>,
-    /// Those that have ended, with their tickets.
+    /// The watches that have ended, with their tickets.
     pub dropped: Vec<(WatchId, u64)>,
     /// The time by which values expire for the watcher.
     pub clock: Millis,
@@ -61,7 +61,7 @@ pub struct WatchEdits {
 pub struct WantedWatch {
     /// The key.
     pub key: Bytes,
-    /// It grows with each request, and notices repeat it.
+    /// A number that grows with each request for a watch. Notices about the watch repeat it.
     pub ticket: u64,
     /// For a queue: since which microsecond a client waits for an element.
     pub waits_since: Option<u64>,
@@ -70,7 +70,7 @@ pub struct WantedWatch {
 /// One of the two watches that a node can have on a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct WatchId {
-    /// Whether it is for clients that wait for an element. The other one is for caches.
+    /// Whether the watch is for clients that wait for an element. Otherwise it is for caches.
     pub is_queue: bool,
     /// The hash of the key.
     pub hash: u64,
@@ -95,11 +95,11 @@ pub type ChangedKey = (Bytes, Option<WatchedState>);
 /// A place in a home's log of changed keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrefixPosition {
-    /// It differs between two starts of the home.
+    /// The ID of the log, which differs between two starts of the home.
     pub log: u64,
     /// The number of the next change.
     pub next: u64,
-    /// When it was issued, by the home's own clock.
+    /// When the position was issued, by the home's own clock.
     pub issued: std::time::Duration,
 }
 

@@ -87,7 +87,7 @@ impl Changes {
 pub enum Durability {
     /// After they are synced to disk: they survive a power failure.
     Synced,
-    /// The same, but the sync may be put off for 15 ms, so that later changes share it.
+    /// After they are synced to disk, but the sync may be put off for 15 ms, so that later changes share it.
     SyncedSoon,
     /// After they are written to the operating system: they survive a crash of this process. They
     /// are synced to disk within 200 ms.
@@ -107,7 +107,7 @@ pub struct JournalFailed;
 /// The state of a journal.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct JournalHealth {
-    /// Why it currently cannot be written.
+    /// Why the journal currently cannot be written.
     pub error: Option<String>,
     /// The number of commits that failed.
     pub failures: u64,

@@ -24,8 +24,10 @@ impl Endpoint {
         })
     }
 
-    /// The same for a process that another one waits for. It waits only until the last packet to each peer was sent, and not
-    /// for the three round-trip timeouts in which QUIC would repeat it.
+    /// Closes all connections, for a process that another one waits for.
+    ///
+    /// It waits only until the last packet to each peer was sent, and not for the three round-trip timeouts in which QUIC
+    /// would repeat it.
     pub fn close_soon(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let sent = |link: &Link| link.connection.stats().udp_tx.datagrams;
@@ -46,7 +48,7 @@ impl Endpoint {
         })
     }
 
-    /// The same without waiting.
+    /// Closes all connections without waiting for the peers to be informed.
     pub fn close_now(&self) {
         let code = CloseCode::Shutdown;
         self.0.peers.all().iter().for_each(|link| link.close(code));

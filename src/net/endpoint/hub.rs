@@ -39,7 +39,7 @@ pub(crate) struct Hub {
     pub(crate) quic: quinn::Endpoint,
     /// The endpoint of second connections.
     pub(crate) background: quinn::Endpoint,
-    /// Its port. To ask the endpoint would wait for a thread with a low priority.
+    /// The port of the `background` endpoint. Asking the endpoint for it would wait for a thread with a low priority.
     pub(crate) background_port: Option<u16>,
     /// Second connections that peers have dialled, and connections of native clients.
     pub(crate) served: Mutex<Vec<Arc<Link>>>,
@@ -78,7 +78,7 @@ pub(crate) struct Hub {
     pub(crate) refusals: Refusals,
     pub(crate) frame_bytes_max: usize,
     pub(crate) frames: Arc<Frames>,
-    /// The same for native clients.
+    /// The memory that the frames of native clients use, accounted separately from `frames`.
     pub(super) client_frames: Arc<Frames>,
 }
 
@@ -95,7 +95,7 @@ pub(crate) struct Services {
 pub(crate) struct Trust {
     pub(crate) credentials: Credentials,
     pub(crate) dialling: quinn::ClientConfig,
-    /// The same for second connections.
+    /// The QUIC configuration for dialling second connections.
     pub(super) dialling_second: quinn::ClientConfig,
     /// Incremented with each new certificate of this node.
     pub(crate) generation: u64,

@@ -51,10 +51,11 @@ pub(crate) struct Link {
     has_ended: AtomicBool,
     /// Unique in this process.
     pub(super) number: u64,
-    /// It is on the list of connections on which calls may be waiting.
+    /// Whether the connection is on the list of those on which calls may be waiting.
     pub(super) is_busy: AtomicBool,
     pub(super) probed: Notify,
-    /// It is or was the connection to its peer. Until then its requests are served, but its gossip is ignored.
+    /// Whether this connection is or was the one chosen for its peer. Until then its requests are served, but its gossip is
+    /// ignored.
     pub(super) is_adopted: AtomicBool,
     /// The peer belongs to another ring, so it gets no requests: its replies must count in no quorum.
     pub(super) is_of_other_ring: AtomicBool,
@@ -73,7 +74,7 @@ pub(crate) struct Link {
 pub(crate) enum Second {
     /// There is none.
     Closed {
-        /// It is not dialled before this time.
+        /// The second connection is not dialled before this time.
         dial_after: Instant,
     },
     Open {
@@ -172,7 +173,8 @@ impl Link {
         )
     }
 
-    /// It notices the end a moment later than [`Link::is_open`], but does not wait for the thread that runs the connection.
+    /// Whether the connection has ended. This notices the end a moment later than [`Link::is_open`], but does not wait for
+    /// the thread that runs the connection.
     pub(super) fn has_ended(&self) -> bool {
         self.has_ended.load(Ordering::Relaxed)
     }

@@ -17,17 +17,17 @@ use quorate_core::model::{Millis, lock};
 pub struct RefusedConnection {
     /// The other end.
     pub with: SocketAddr,
-    /// Its identity, if it showed the certificate of a member of any cluster.
+    /// The identity of the other end, if it showed the certificate of a member of any cluster.
     pub who: Option<Identity>,
     /// The reason, as text.
     pub reason: String,
     /// Whether the reason is a certificate from an authority that the refusing side does not trust.
     pub is_of_other_authority: bool,
-    /// Its wire version, if the reason is that this is too old.
+    /// The wire version of the other end, if the reason is that this version is too old.
     pub outdated: Option<u32>,
     /// Whether the other side has refused this node.
     pub is_by_peer: bool,
-    /// When it last happened for this reason.
+    /// When a connection was last refused for this reason.
     pub at: Millis,
 }
 

@@ -17,7 +17,7 @@ pub(crate) struct ConnectedVersions(Mutex<State>);
 struct State {
     /// One for each connection with an earlier version than this node's.
     older: Vec<Older>,
-    /// These get no requests, so their versions do not matter.
+    /// Peers that belong to other rings. They get no requests, so their versions do not matter.
     of_other_rings: Vec<NodeTag>,
     service: Option<Arc<dyn PeerService>>,
 }
@@ -47,7 +47,7 @@ impl ConnectedVersions {
         self.count_any(wire_version, Older::Peer(peer, wire_version))
     }
 
-    /// The same for the connection of a native client.
+    /// Counts the connection of a native client before it is used. When this returns, the service knows its version.
     #[must_use]
     pub(crate) fn count_client(&self, client: OlderClient) -> Option<Counted<'_>> {
         self.count_any(client.wire_version, Older::Client(client))

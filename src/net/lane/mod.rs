@@ -55,7 +55,7 @@ pub(super) struct Frames {
     received: ByteSemaphore,
     /// Limits the large responses that are being made or sent.
     answering: Arc<Semaphore>,
-    /// How many of them one lane may have.
+    /// How many large responses one lane may be making or sending at a time.
     answers_of_lane: usize,
     /// How long a caller may take to send a large frame or to read a response; `None`: as long as it is connected.
     transfer_max: Option<Duration>,
@@ -77,7 +77,7 @@ struct State {
     queue: VecDeque<Queued>,
     /// The size of these frames and of a large frame that is being passed to QUIC.
     queued_bytes: usize,
-    /// How much of that is in small frames.
+    /// How many of the `queued_bytes` are in small frames.
     small_bytes: usize,
     /// What is included in [`Frames::queued`].
     counted_bytes: [usize; 2],
@@ -708,11 +708,11 @@ fn fail_all(sinks: impl IntoIterator<Item = Box<dyn ReplySink>>, error: CallErro
     }
 }
 
-/// How much one lane may have in flight or unread at the peer. This limits how long a small request
-/// waits behind large ones: they share a socket, whose datagrams the peer processes in order, at
-/// about half a gigabyte per second. It also limits the throughput to this much per round trip: 256
-/// MB/s at 2 ms. That is more than a large value needs (see `time_budget`) for round trips up to
-/// 100 ms.
+/// How many bytes one lane may have in flight or unread at the peer.
+///
+/// The window limits how long a small request waits behind large ones: they share a socket, whose datagrams the peer
+/// processes in order, at about half a gigabyte per second. It also limits the throughput to this much per round trip: 256
+/// MB/s at 2 ms. That is more than a large value needs (see `time_budget`) for round trips up to 100 ms.
 ///
 /// The window of a connection is the sum of the windows of its lanes, so that no lane blocks
 /// another.
@@ -723,7 +723,8 @@ const SPARE_BYTES_MAX: usize = wire::RESPONSE_VALUES_BYTES_MAX + 2 * LARGE_BYTES
 const HEADER_BYTES_MAX: usize = 64 + quorate_core::model::Flushes::BYTES_MAX;
 /// How much may be queued for one peer before calls are refused as `Busy`.
 const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The same for all peers together, not counting one frame each: four peers that do not read do not block the others.
+/// How many bytes may be queued for all peers together, not counting one frame each: four peers that do not read do not
+/// block the others.
 pub const QUEUES_BYTES_MAX: usize = 4 * QUEUE_BYTES_MAX;
 /// The values of admitted requests may have one part in so many of that. Then their copies for three homes fit even while
 /// a slow home takes half, with copies that nobody waits for any more.

@@ -26,7 +26,7 @@ pub(crate) struct Negotiated {
 }
 
 impl Protocol {
-    /// Its names, the newest version first.
+    /// The ALPN names of the protocol, the newest version first.
     pub(crate) fn alpns(self) -> Vec<Vec<u8>> {
         let versions = self.wire_versions();
         versions.map(|version| self.alpn(version)).collect()

@@ -110,9 +110,10 @@ pub(super) fn socket_buffers(socket: &UdpSocket) -> (usize, usize) {
 /// packets, which loopback and most clouds support, halve the processor time for large values. Ten packets are given
 /// to the kernel at once, which accepts 65,507 bytes.
 const PACKET_BYTES_MAX: u16 = 6_500;
-/// So many packets may wait for their acknowledgement, which then travels with the next request or response. By default
-/// every second packet gets one of its own, and wakes up its sender. With more, a sender whose congestion window
-/// has shrunk after losses would wait for delayed acknowledgements.
+/// How many packets may wait for their acknowledgement, which then travels with the next request or response.
+///
+/// By default every second packet gets an acknowledgement of its own, which wakes up its sender. With a higher limit, a
+/// sender whose congestion window has shrunk after losses would wait for delayed acknowledgements.
 const UNACKNOWLEDGED_MAX: u32 = 3;
 pub(super) const SOCKET_BUFFER_BYTES: usize = 4 * 1024 * 1024;
 /// Five keep-alives: without any packet for that long, a connection is considered lost.

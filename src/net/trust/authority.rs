@@ -64,7 +64,7 @@ pub enum AuthorityError {
     /// The authority has expired.
     #[error("the authority expired on {}: create a new one", utc_text(*not_after))]
     Expired {
-        /// When it expires.
+        /// When the authority expired.
         not_after: Millis,
     },
     /// A certificate to revoke that was issued by another authority.
@@ -102,7 +102,7 @@ pub struct CertificateAuthority {
 pub struct IssuedCertificate {
     /// The identity that it certifies.
     pub identity: Identity,
-    /// When it expires.
+    /// When the certificate expires.
     pub not_after: Millis,
     /// The certificate as PEM.
     pub cert_pem: String,
@@ -237,7 +237,7 @@ impl CertificateAuthority {
         &self.cluster
     }
 
-    /// When it expires.
+    /// When the authority's certificate expires.
     #[must_use]
     pub const fn not_after(&self) -> Millis {
         self.not_after
@@ -247,7 +247,7 @@ impl CertificateAuthority {
         &self.issuer
     }
 
-    /// Its certificate as PEM, which nodes and clients use to verify each other.
+    /// The authority's certificate as PEM, which nodes and clients use to verify each other.
     #[must_use]
     pub fn cert_pem(&self) -> &str {
         &self.cert_pem

@@ -33,9 +33,9 @@ pub struct CertificateFacts {
     pub holder: Holder,
     /// The distinguished name of its issuer.
     pub issuer: String,
-    /// The start of its validity.
+    /// When the certificate becomes valid.
     pub not_before: Millis,
-    /// When it expires.
+    /// When the certificate expires.
     pub not_after: Millis,
     /// SHA-256 of the DER, in the format of `openssl x509 -fingerprint -sha256`: `AB:CD:...`.
     pub fingerprint: String,
@@ -84,10 +84,10 @@ pub fn days_left(not_after: Millis, now: Millis) -> i64 {
 /// When a chain of certificates expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CertificateEnd {
-    /// When the first of them expires.
+    /// When the first certificate of the chain expires.
     pub until: Millis,
-    /// From when on its renewal is overdue: for the last fifth of a lifetime, but at most 30 days. Tools that renew
-    /// certificates do so earlier, after two thirds.
+    /// When the renewal of the certificate becomes overdue: for the last fifth of its lifetime, but at most 30 days. Tools
+    /// that renew certificates do so earlier, after two thirds.
     pub due: Millis,
 }
 

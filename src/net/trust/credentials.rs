@@ -100,7 +100,7 @@ pub enum TlsError {
     Expired {
         /// Which file.
         path: PathBuf,
-        /// When it expired.
+        /// When the certificate expired.
         not_after: Millis,
     },
     /// The certificate of an authority in place of a member's.
@@ -233,7 +233,7 @@ impl Credentials {
         Self::check(&material, &names, now)
     }
 
-    /// These credentials for the node with this name. Peers refuse a shared certificate without one.
+    /// Binds the credentials to the node with this name. Peers refuse a shared certificate that comes without a name.
     pub fn named(mut self, name: &NodeId) -> Result<Self, TlsError> {
         let node = self.identity.narrowed(name)?;
         if self.identity.is_prefix() {
@@ -242,7 +242,7 @@ impl Credentials {
         Ok(self)
     }
 
-    /// These credentials with the revocation list in the files, if that revokes their own shared certificate.
+    /// A clone of these credentials with the revocation list in `files`, if that list revokes their own shared certificate.
     #[must_use]
     pub fn revoked_by(&self, files: &CredentialFiles) -> Option<Self> {
         let roots = pem_files::load_chain(&files.ca).ok()?;
@@ -321,7 +321,7 @@ impl Credentials {
         Arc::clone(&self.authorities)
     }
 
-    /// Whether one of these certificates was revoked.
+    /// Whether any certificate of `chain` was revoked.
     pub(crate) fn has_revoked(&self, chain: &[CertificateDer<'_>]) -> bool {
         let revocations = &self.authorities.revocations;
         chain

@@ -23,7 +23,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// Its name in a certificate.
+    /// The name of the role in a certificate.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -183,25 +183,25 @@ impl Identity {
         &self.cluster
     }
 
-    /// Its role in the cluster.
+    /// The holder's role in the cluster.
     #[must_use]
     pub const fn role(&self) -> Role {
         self.role
     }
 
-    /// Its name, unique among the holders of its role in its cluster, or the prefix of a shared identity.
+    /// The holder's name, unique among the holders of its role in its cluster, or the prefix of a shared identity.
     #[must_use]
     pub const fn name(&self) -> &NodeId {
         &self.name
     }
 
-    /// Whether it is shared by all nodes whose names begin with [`Self::name`].
+    /// Whether the identity is shared by all nodes whose names begin with [`Self::name`].
     #[must_use]
     pub const fn is_prefix(&self) -> bool {
         self.is_prefix
     }
 
-    /// Whether its holder may use this name.
+    /// Whether the holder of this identity may use `name`.
     #[must_use]
     pub fn covers(&self, name: &NodeId) -> bool {
         if self.is_prefix {

@@ -43,7 +43,7 @@ pub enum PemFileError {
     Exposed {
         /// Which file.
         path: PathBuf,
-        /// Its permission bits.
+        /// The permission bits of the file.
         mode: u32,
     },
     /// A file that would have been overwritten.
@@ -57,7 +57,7 @@ pub enum PemFileError {
     NotPem {
         /// Which file.
         path: PathBuf,
-        /// What it is instead. The errors of the parser may quote a key.
+        /// What the file contains instead of PEM. The parser's own errors are not used, because they may quote a key.
         reason: &'static str,
     },
     /// A private key that needs a passphrase.

@@ -18,9 +18,9 @@ pub const REPLACED_DIR: &str = "replaced";
 /// The copy of a certificate that was replaced.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplacedCertificate {
-    /// Its file.
+    /// The file that holds the replaced certificate.
     pub path: PathBuf,
-    /// Its content.
+    /// The main fields of the replaced certificate.
     pub facts: CertificateFacts,
 }
 

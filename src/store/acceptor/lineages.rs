@@ -33,11 +33,11 @@ pub(crate) struct Lineages {
 #[derive(Debug)]
 struct Stored {
     key_hash: u64,
-    /// Of the record that it belongs to.
+    /// The version of the record that the lineage belongs to.
     version: Version,
-    /// By the hybrid clock; `None`: a longer one has replaced it.
+    /// Until when the lineage is kept, by the hybrid clock; `None`: a longer lineage has replaced it.
     until: Option<Millis>,
-    /// Where it is in the buffer. What follows, up to the next one, is free for it to grow.
+    /// Where the lineage is in the buffer. It may grow into the bytes that follow, up to the next lineage.
     bytes: Range<u32>,
 }
 

@@ -29,9 +29,9 @@ pub enum Promised<T> {
 /// The record that a home holds when it promises a ballot.
 #[derive(Debug, Clone, Copy)]
 pub enum PromisedRecord<'a> {
-    /// With its value.
+    /// The whole record, with its value.
     Whole(RecordRef<'a>),
-    /// Its value is a large collection.
+    /// The summary of a record whose value is a large collection.
     Large(Summary),
 }
 
@@ -49,7 +49,7 @@ pub struct Floors {
 /// The result of a request to accept a state under a ballot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Accepted {
-    /// It is what the store holds now.
+    /// The proposed state was accepted, and is what the store holds now.
     Accepted,
     /// Something newer is held, was promised, or may have been forgotten.
     Refused {
@@ -63,11 +63,11 @@ pub enum Accepted {
 pub struct Proposal<'a> {
     /// The record; its version is the ballot.
     pub record: RecordRef<'a>,
-    /// The updates in it.
+    /// The updates that the record contains.
     pub lineage: &'a [u8],
-    /// The state that must be held for it to be accepted.
+    /// The state that the store must hold for the proposal to be accepted.
     pub base: Option<Stamp>,
-    /// Its proposer has found this, and no other home has promised the ballot yet.
+    /// What the proposer found when it promised the ballot to itself, if no other home has promised the ballot yet.
     pub own: Option<OwnPromise>,
 }
 
@@ -493,7 +493,8 @@ mod tests {
 
     const ACCEPTED: Accepted = Accepted::Accepted;
 
-    /// Otherwise a proposer that becomes a home again takes its own undecided update for applied.
+    /// If the lineage stayed, a proposer that becomes a home again would mistake its own undecided update for an applied
+    /// one.
     #[test]
     fn a_cleared_partition_keeps_no_lineage() {
         let store = store();

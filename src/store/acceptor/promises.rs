@@ -26,10 +26,11 @@ use quorate_core::model::{HlcTime, Millis, NodeTag, RecordRef, Stamp, Version};
 /// The promises of a group of partitions.
 #[derive(Debug, Default)]
 pub(crate) struct Promises {
-    /// Only of updates in progress, so it is mostly empty: every write looks into it.
+    /// The promises for keys with an update in progress. The map is mostly empty, which matters because every write looks
+    /// into it.
     of_keys: HashMap<u64, Promise, BuildHasherDefault<Spread>>,
     floor: Version,
-    /// Of the results that were accepted lately.
+    /// The lineages of the results that were accepted recently.
     pub(crate) lineages: Lineages,
 }
 

@@ -238,7 +238,7 @@ impl Cache {
         self.held.capacity() * size_of::<(u64, Entry)>() + queued * size_of::<u64>()
     }
 
-    /// Whether it holds the key.
+    /// Simulates a read, and returns whether it is a hit. A hit marks the key as used.
     fn read(&mut self, key_hash: u64, now: Millis) -> bool {
         let Some(entry) = self.held.get_mut(&key_hash) else {
             return false;
@@ -275,7 +275,7 @@ impl Cache {
         self.evict();
     }
 
-    /// It stays in its queue, without bytes, until the next sweep.
+    /// Simulates a deletion. The key stays in its queue, without bytes, until the next sweep.
     fn delete(&mut self, key_hash: u64) {
         if let Some(entry) = self.held.get_mut(&key_hash) {
             let before = std::mem::take(&mut entry.value.bytes);

@@ -36,7 +36,7 @@ impl Exempt {
         self.with(|is_exempt| is_exempt(key))
     }
 
-    /// The same for many keys: the lock is taken once.
+    /// Calls `look` with a predicate for whether a key is never evicted, so that the lock is taken once for many keys.
     pub(super) fn with<T>(&self, look: impl FnOnce(&dyn Fn(&[u8]) -> bool) -> T) -> T {
         let exemption = read_lock(&self.0);
         let evicted = exemption.as_ref();

@@ -56,14 +56,14 @@ impl Scope {
         }
     }
 
-    /// Whether it contains a record that was written at this time.
+    /// Whether the scope contains the record of `key` that was written at this time.
     pub(super) fn contains(self, written: HlcTime, key: u32) -> bool {
         written >= self.young_from
             || bucket_of(key).wrapping_sub(self.first) & self.mask < self.buckets
     }
 
-    /// Its buckets in a table with so many, from the hand of that table on if it stands among them. None if the sender's table
-    /// has another size.
+    /// The buckets of the scope in a table with `buckets` buckets, starting at that table's `hand` if it is among them.
+    /// Empty if the sender's table has another size.
     pub(super) fn passed(self, hand: u16, buckets: usize) -> impl Iterator<Item = u16> {
         let count = if usize::from(self.mask) + 1 == buckets {
             self.buckets

@@ -14,7 +14,7 @@ use quorate_core::model::{Epoch, PartitionId, Version};
 pub struct Eviction<'a> {
     /// The group of the partitions.
     pub group: u16,
-    /// When it was decided: from this digest epoch on, digests leave the records out.
+    /// When the eviction was decided: from this digest epoch on, digests leave the records out.
     pub epoch: Epoch,
     /// Newer records of the same keys stay.
     pub up_to: Version,
@@ -231,5 +231,5 @@ fn leaving_at(group: &Group, places: Vec<(u64, SlabPlace)>) -> Vec<Leaving> {
 
 /// Keys or buckets that are looked at for one eviction of another home. Its table may be half as large as this one.
 pub(super) const FOLLOWED_MAX: usize = 2 * WINDOW;
-/// So many of the newest records may be evicted keys that were written again.
+/// How many of a group's newest records are considered as evicted keys that may have been written again.
 const NEWEST_MAX: usize = 256;

@@ -11,7 +11,7 @@ pub(super) struct Evictable {
     pub(super) written: u64,
     pub(super) bucket: usize,
     pub(super) bytes: u64,
-    /// It is a value that results from an update.
+    /// Whether the record is a value that results from an update.
     pub(super) is_updated: bool,
     pub(super) has_expiry: bool,
     pub(super) is_used: bool,

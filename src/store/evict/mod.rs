@@ -29,8 +29,8 @@
 //! # Young records
 //!
 //! A record that was written within the last 50 ms (a main record: 250 ms) is evicted only if there is no other: its
-//! copies may still be on their way. That saves work, but nothing below depends on it. A write that arrives below a floor
-//! is retried with a newer version, and so is a ballot. To spare all that could still be in progress, twice
+//! writes to other homes may be under way. That saves work, but nothing below depends on it. A write that arrives below a
+//! floor is retried with a newer version, and so is a ballot. To spare all that could still be in progress, twice
 //! `request_timeout`, a node would have to refuse writes as soon as two seconds of them fill its memory. No floor is ahead
 //! of the node's hybrid clock, which has passed each version that the node holds.
 //!
@@ -123,11 +123,11 @@ pub use staying::Staying;
 /// The records that were evicted from a group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EvictedRecords {
-    /// Their keys: each by its partition, and by 32 bits of its hash, which identify it within its group.
+    /// The evicted keys: each by its partition, and by 32 bits of its hash, which identify it within its group.
     pub keys: Vec<(PartitionId, u32)>,
-    /// The newest version among them.
+    /// The newest version among the evicted records.
     pub up_to: Version,
-    /// How many bytes they had.
+    /// How many bytes the evicted records had.
     pub bytes: u64,
     /// How many records were examined to choose them: the cost of the turn.
     pub examined: usize,
@@ -141,7 +141,7 @@ pub struct EvictedRecords {
 #[derive(Debug, Clone, Copy)]
 struct Leaving {
     bucket: usize,
-    /// Of its key.
+    /// The hash of the record's key.
     hash: u64,
     is_small: bool,
     is_expired: bool,
@@ -290,7 +290,7 @@ impl Evictions {
         fetch(&self.ghosts);
     }
 
-    /// The same for the ghost of a key.
+    /// Begins to load the ghost of a key into the processor's cache.
     pub(super) fn fetch_ghost(&self, key_hash: u64) {
         self.ghosts.fetch(key_hash);
     }
@@ -307,8 +307,8 @@ fn raise_floors(group: &mut Group, evicted: &EvictedRecords, up_to: Version) {
 
 impl Store {
     /// Evicts about a third of a window of this group: at most a few thousand records, in about a millisecond.
-    /// Records that were written within the last fifty milliseconds stay if possible, as their other copies may still be on
-    /// their way. `turn_of` gets a key, and whether it has an expiry or is deleted.
+    /// Records that were written within the last fifty milliseconds stay if possible, as their other replicas may still be
+    /// on their way. `turn_of` gets a key, and whether it has an expiry or is deleted.
     pub fn evict(
         &self,
         number: u16,
@@ -594,7 +594,7 @@ impl Store {
 
 /// The table tags entries with the seven bits above this one.
 const KEY_SHIFT: u32 = 25;
-/// A record that arrives so long after it was written is a copy.
+/// A record that arrives this long after it was written is taken to be copied from another node, not newly written.
 const LATE: Duration = Duration::from_secs(10);
 
 #[cfg(test)]

@@ -12,10 +12,10 @@ use quorate_core::model::Version;
 #[derive(Debug, Default)]
 pub(super) struct Overtaken(Vec<Missing>);
 
-/// Those of one turn.
+/// The keys that one turn of another home has evicted, and that this store did not hold.
 #[derive(Debug)]
 struct Missing {
-    /// Newer records of them were not evicted.
+    /// Records of these keys that are newer than this version were not evicted.
     up_to: Version,
     keys: Vec<u32>,
 }

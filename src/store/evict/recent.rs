@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 /// A summary of the last turns of a store.
 #[derive(Debug, Default)]
 pub(super) struct RecentTurns {
-    /// So many more turns evict no live record.
+    /// How many more turns evict no live record.
     passes: AtomicUsize,
     /// A moving average of the bytes in a window that may be evicted.
     usual_bytes: AtomicU64,

@@ -10,9 +10,9 @@ use quorate_core::model::{EvictionTurn, HlcTime, PartitionId};
 /// The records of a group that a turn has not evicted. Each is named by its partition and 32 bits of the hash of its key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Staying {
-    /// Those that are not newer than all victims.
+    /// The remaining records that are not newer than the newest victim.
     pub rest: Vec<(PartitionId, u32)>,
-    /// If these are many: the scope of the victims, and the keys that a filter must tell from them.
+    /// Set if `rest` is long: the scope of the victims, and the keys that a filter must distinguish from the victims.
     pub filtered: Option<(Scope, Vec<(PartitionId, u32)>)>,
 }
 
@@ -122,7 +122,7 @@ impl Store {
 
 /// A filter takes a bit for each victim, and a list of what stays 32 for each key.
 const FEW_PART: usize = 32;
-/// This part of a group counts as written last.
+/// One in this many records of a group counts as recently written.
 const NEWEST_PART: usize = 64;
 /// More twins of one key do not occur by chance.
 const TWINS_MAX: usize = 4;

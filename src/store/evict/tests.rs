@@ -68,7 +68,7 @@ fn holds(store: &Store, number: u64) -> bool {
         .is_some()
 }
 
-/// The same, but it does not count as a request.
+/// Whether the store holds the key with this number. Unlike `holds`, this does not count as a request.
 fn holds_unused(store: &Store, number: u64) -> bool {
     store.usage(key(store, &name(number))).is_some()
 }
@@ -172,7 +172,7 @@ fn an_older_version_is_never_applied_after_an_eviction() {
     assert!(matches!(put(&store, 1, 6_999), Applied::Superseded { .. }));
 }
 
-/// Otherwise the value that it has replaced could come back from a home that has missed it.
+/// If the floor stayed, the value that the expired record replaced could come back from a home that missed the write.
 #[test]
 fn an_expired_record_that_is_freed_raises_the_floor() {
     let (store, bytes) = (store(), name(1));

@@ -52,7 +52,7 @@ struct Window {
     main: Vec<Evictable>,
     /// The oldest of the main records that are too young for the hand.
     young_main: Option<Evictable>,
-    /// They are among the small or main records too.
+    /// The tombstones in the window. Each is in `small` or `main` too.
     tombstones: Vec<Evictable>,
     bytes: u64,
 }
@@ -318,8 +318,8 @@ fn turn_hand(
 pub(super) const WINDOW: usize = 16_384;
 /// A turn evicts this part of a window.
 const PART: u64 = 3;
-/// The same if no other home must learn of it. The hit ratio is up to 0.2 points higher; messages would be a tenth longer
-/// per record.
+/// A turn evicts one in this many parts of a window if no other home must learn of it. The hit ratio is up to 0.2 points
+/// higher than with `PART`; messages would be a tenth longer per record.
 const PART_ALONE: u64 = 4;
 /// A turn leaves this part of a window to small records. Until the next turn, they also get all that it has freed.
 const SMALL_PART: u64 = 50;
@@ -327,7 +327,7 @@ const SMALL_PART: u64 = 50;
 const DEAD_PART: u64 = 16;
 /// Main records count as idle if less than this part of them was requested since the hand has passed.
 const USED_PART: usize = 8;
-/// So many requests make a small record a main one.
+/// The number of requests that promote a small record to a main one.
 const USES_OF_MAIN: u32 = 2;
 /// Nearly always, a write has reached all reachable homes within this time.
 const SPARED_MS: u64 = 50;

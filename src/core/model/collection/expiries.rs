@@ -6,14 +6,15 @@ use super::runs::{Entries, EntryPlace, Form, Parts, Runs};
 use crate::model::Millis;
 use crate::model::patch::Splice;
 
-/// When the fields of a hash expire. Those that are not here do not. Each search and each change takes O(log n) time.
+/// When the fields of a hash expire. Fields that are not listed never expire. Each search and each change takes O(log n)
+/// time.
 ///
 /// The value of such a hash begins with [`FieldExpiries::head`]. The names and times follow, and then the fields.
 #[derive(Debug, Clone)]
 pub struct FieldExpiries {
     /// Sorted by name, as in the value.
     by_name: Runs,
-    /// The same entries, sorted by time and then by name.
+    /// The entries of `by_name`, sorted by expiry time and then by name.
     by_time: Runs,
 }
 

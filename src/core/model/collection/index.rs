@@ -75,7 +75,7 @@ impl NameIndex {
         Some(index)
     }
 
-    /// Whether it takes less time to make a new index than to change so many names.
+    /// Whether rebuilding the index is faster than changing `changed` names in it.
     pub(super) fn are_many(&self, changed: usize) -> bool {
         changed > (self.runs.len() / 8).max(FEW_CHANGES)
     }

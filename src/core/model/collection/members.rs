@@ -47,7 +47,7 @@ impl Members {
         Self { runs, index: None }
     }
 
-    /// Whether it is a member.
+    /// Whether the set contains `member`.
     #[must_use]
     pub fn contains(&self, member: &[u8]) -> bool {
         self.place(member).is_ok()

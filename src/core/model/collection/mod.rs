@@ -63,7 +63,8 @@ pub trait Collected: Default + Clone + Into<Collection> {
     /// The entry with this number.
     fn entry(&self, number: usize) -> Option<Parts<'_>>;
 
-    /// So many entries from this number on, encoded. They are not copied if there are few, or if nothing was changed.
+    /// Up to `count` entries from number `from` on, encoded. They are not copied if there are few, or if nothing was
+    /// changed.
     fn slice(&self, from: usize, count: usize) -> Bytes;
 
     /// The encoded size.
@@ -96,7 +97,7 @@ macro_rules! collections {
                 }
             }
 
-            /// The same collection with other runs, and without an index.
+            /// A collection of the same type that holds `runs` and has no index. A string is cloned unchanged.
             fn with(&self, runs: Runs) -> Self {
                 match self {
                     $(Self::$kind(of) => Self::$kind(of.with(runs)),)+
@@ -104,7 +105,7 @@ macro_rules! collections {
                 }
             }
 
-            /// Its type.
+            /// The type of the collection.
             #[must_use]
             pub const fn kind(&self) -> Kind {
                 match self {
@@ -201,7 +202,8 @@ impl Collection {
             .unwrap_or_default()
     }
 
-    /// The collection after the changes of a [`difference`](crate::model::difference); `None`: that is from another value.
+    /// The collection after the changes of a [`difference`](crate::model::difference); `None`: the difference is for another
+    /// value.
     #[must_use]
     pub(crate) fn patched(&self, changes: &[Splice<'_>]) -> Option<Self> {
         if let Self::String(string) = self {
@@ -216,7 +218,7 @@ impl Collection {
         Some(self.with(runs).with_index(index).indexed())
     }
 
-    /// The same collection, prepared for many changes, searches and scans: each takes O(log n) time from now on.
+    /// Prepares the collection for many changes, searches and scans: each takes O(log n) time from now on.
     #[must_use]
     pub(crate) fn indexed(self) -> Self {
         let needs_index = match &self {
@@ -316,13 +318,13 @@ pub struct LargeCollection {
 }
 
 impl LargeCollection {
-    /// Its entries, with what is stored beside them.
+    /// The entries of the collection, with its lock and the expiries of its fields.
     #[must_use]
     pub const fn entries(&self) -> &StoredCollection {
         &self.entries
     }
 
-    /// The same, owned.
+    /// Consumes the collection and returns its entries, with its lock and the expiries of its fields.
     #[must_use]
     pub fn into_entries(self) -> StoredCollection {
         self.entries

@@ -52,13 +52,13 @@ impl PagedString {
         }
     }
 
-    /// Its length.
+    /// The length of the string in bytes.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether it has no bytes.
+    /// Whether the string has no bytes.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len == 0

@@ -376,7 +376,7 @@ impl Runs {
         first.chain(runs.flat_map(move |run| Entries::of(form, &run.entries)))
     }
 
-    /// So many entries from a place on, encoded. They are not copied if they are in one run.
+    /// Up to `count` entries from the place `from` on, encoded. They are not copied if they are in one run.
     pub(super) fn slice(&self, from: EntryPlace, count: usize) -> Bytes {
         let end = self.advance(from, count);
         let runs = (from.run..=end.run).zip(self.tree.iter_from(from.run));
@@ -545,7 +545,7 @@ impl Runs {
     }
 }
 
-/// The same as `a < b`, but several times faster for short names, because it is inlined.
+/// Compares two byte strings like `a < b`, but several times faster for short names, because the comparison is inlined.
 #[inline]
 pub(super) fn is_less(mut a: &[u8], mut b: &[u8]) -> bool {
     while let Some(((first_a, rest_a), (first_b, rest_b))) =

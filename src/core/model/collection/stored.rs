@@ -231,7 +231,7 @@ impl Layout {
     }
 }
 
-/// The same changes with offsets from `begin`; `None`: one of them is before it.
+/// Rebases `changes` so that their offsets count from `begin`; `None`: a change starts before `begin`.
 fn counted_from<'a>(begin: usize, changes: &[Splice<'a>]) -> Option<Vec<Splice<'a>>> {
     let moved = |&(at, removed, added): &Splice<'a>| Some((at.checked_sub(begin)?, removed, added));
     changes.iter().map(moved).collect()

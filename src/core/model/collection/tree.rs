@@ -30,7 +30,7 @@ pub(super) struct Tree(Option<Node>);
 #[derive(Debug, Clone)]
 enum Node {
     Leaf(Run),
-    /// It has at least one child, and all have the same height.
+    /// An inner node. It has at least one child, and all its children have the same height.
     Branch(Arc<Vec<Self>>, Extent),
 }
 

@@ -11,11 +11,11 @@ use crate::model::{Millis, put_part, split_part};
 pub struct CacheEntry<'a> {
     /// The computation in progress.
     pub lease: Option<FillLease<'a>>,
-    /// The result of the last one.
+    /// The result of the last computation.
     pub filled: Option<Filled<'a>>,
 }
 
-/// The right to fill a key.
+/// A fill token, the right to compute the value of a key, with its owner and time limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FillLease<'a> {
     /// What a fill must present.
@@ -37,11 +37,11 @@ pub struct FillLease<'a> {
 pub struct Filled<'a> {
     /// The request that stored it, so that its retry succeeds.
     pub caller: FillId,
-    /// From then on it is stale.
+    /// When the value becomes stale.
     pub fresh_until: Millis,
-    /// From then on it is not returned.
+    /// When the value expires and is no longer returned.
     pub expires_at: Millis,
-    /// It is valid only while all of them have the same IDs.
+    /// The tags of the value. The value is valid only while every tag still has the ID that is listed here.
     pub tags: TagList<'a>,
     /// The client's bytes.
     pub value: &'a [u8],
@@ -68,20 +68,20 @@ impl<'a> CacheEntry<'a> {
         self.filled.filter(|filled| filled.fresh_until > now)
     }
 
-    /// Whether a caller should get a token: there is neither a fresh value nor a running lease.
+    /// Whether a caller should get a fill token: there is no fresh value, and no caller holds a token exclusively.
     #[must_use]
     pub fn is_due(&self, now: Millis) -> bool {
         self.fresh(now).is_none() && self.lease.is_none_or(|lease| lease.exclusive_until <= now)
     }
 
-    /// The tags of both parts.
+    /// The tags of the value and of the fill token.
     pub fn tags(&self) -> impl Iterator<Item = (&'a [u8], FillId)> + use<'a> {
         let of_value = self.filled.map(|filled| filled.tags).unwrap_or_default();
         let of_lease = self.lease.map(|lease| lease.tags).unwrap_or_default();
         of_value.iter().chain(of_lease.iter())
     }
 
-    /// When its last part expires. `None`: it is empty.
+    /// When the value or the fill token expires, whichever is later. `None`: the entry has neither.
     #[must_use]
     pub fn expires_at(&self) -> Option<Millis> {
         self.lease
@@ -89,7 +89,7 @@ impl<'a> CacheEntry<'a> {
             .max(self.filled.map(|filled| filled.expires_at))
     }
 
-    /// A byte that says whether there is a lease, then the fields of each part in their order.
+    /// A byte that says whether there is a fill token, then the fields of each part in their order.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = vec![u8::from(self.lease.is_some())];

@@ -23,13 +23,13 @@ impl FillId {
         Self(self.0, self.1 ^ seed)
     }
 
-    /// The same for a token without tags. No clock reaches the bit that says so.
+    /// Marks the ID as that of a fill token without tags. The mark is the top bit of the time, which no clock reaches.
     #[must_use]
     pub const fn untagged(self) -> Self {
         Self(self.0 | 1 << 63, self.1)
     }
 
-    /// Whether it is certain that this token has no tags.
+    /// Whether this fill token is marked as having no tags. An unmarked token may or may not have some.
     #[must_use]
     pub const fn is_untagged(self) -> bool {
         self.0 == self.untagged().0

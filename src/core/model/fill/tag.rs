@@ -65,7 +65,7 @@ impl Tag {
         }
     }
 
-    /// Whether it stays until then without any pin.
+    /// Whether the tag is kept until `moment` even without a pin.
     #[must_use]
     pub fn outlives(&self, moment: Millis) -> bool {
         self.kept_until >= moment
@@ -77,7 +77,7 @@ impl Tag {
         self.pins.contains(&key_hash)
     }
 
-    /// When its record expires.
+    /// When the record of the tag expires.
     #[must_use]
     pub fn expires_at(&self) -> Millis {
         self.kept_until.max(self.pinned_until)
@@ -128,7 +128,8 @@ impl Tag {
         id(one).is_some_and(|own| id(other) == Some(own))
     }
 
-    /// Each write of a tag ends its local copies on all nodes. So the older it is, the further it is extended in advance.
+    /// Each write of a tag invalidates its cached values on all nodes. So the older it is, the further it is extended in
+    /// advance.
     fn slack(&self, now: Millis) -> Duration {
         Duration::from_millis(now.0.saturating_sub(self.created.0) / 4).min(SLACK_MAX)
     }
@@ -160,7 +161,7 @@ impl<'a> TagList<'a> {
         std::iter::from_fn(next).take(Self::TAGS_MAX)
     }
 
-    /// Whether it has one of these IDs.
+    /// Whether any tag in the list has one of `ids`.
     #[must_use]
     pub fn has_any(self, ids: &[FillId]) -> bool {
         self.iter().any(|(_, id)| ids.contains(&id))

@@ -10,7 +10,7 @@ use crate::model::{HlcTime, NodeTag};
 /// repeats a reading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Dot {
-    /// When it was issued.
+    /// When the dot was issued.
     pub time: HlcTime,
     /// The writer ID of the node that issued it.
     pub actor: NodeTag,
@@ -86,12 +86,12 @@ impl FromIterator<DotRange> for Dots {
 }
 
 impl Dots {
-    /// Its ranges, in order. No two of them touch.
+    /// The ranges of dots in the set, in order. No two ranges touch.
     pub fn ranges(&self) -> impl ExactSizeIterator<Item = DotRange> {
         self.0.iter().copied()
     }
 
-    /// Whether it contains the dot of a sibling or a member, in logarithmic time.
+    /// Whether the set contains the dot of a sibling or a member. Takes logarithmic time.
     #[must_use]
     pub fn contains(&self, dot: Dot) -> bool {
         self.position(dot).is_some()

@@ -39,7 +39,7 @@ pub struct Mergeable {
     /// When the expiry was last set, and to what: the newest wins.
     expiry: (HlcTime, Option<Millis>),
     seen: Dots,
-    /// Of a counter: the increments that were deleted.
+    /// The increments that were deleted, if the value is a counter.
     deleted: Dots,
     /// In the order of their dots.
     entries: Vec<(Dot, Bytes)>,
@@ -156,7 +156,7 @@ impl Mergeable {
         self.entries.retain_mut(|(_, value)| keep(value));
     }
 
-    /// Its type.
+    /// The type of the mergeable value.
     #[must_use]
     pub const fn kind(&self) -> Kind {
         self.kind
@@ -193,7 +193,7 @@ impl Mergeable {
         self.since
     }
 
-    /// When it expires.
+    /// When the value expires; `None`: never.
     #[must_use]
     pub const fn expires_at(&self) -> Option<Millis> {
         self.expiry.1

@@ -32,7 +32,7 @@ pub enum Parsed {
     },
     /// A request: [`Parser::args`] returns its arguments. It can be empty, like a single newline.
     Request {
-        /// Its length.
+        /// The length of the request in bytes.
         consumed: usize,
     },
     /// The end of a request that exceeds a limit. Its bytes were dropped as they arrived. The next

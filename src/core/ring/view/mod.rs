@@ -19,7 +19,7 @@ pub struct RingParams {
     pub cluster: String,
     /// How many partitions it has.
     pub partitions: Partitions,
-    /// How many copies of each record are stored.
+    /// How many replicas of each record are stored.
     pub n: u8,
 }
 
@@ -40,13 +40,13 @@ pub enum Role {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MemberState {
-    /// It receives its share of the data.
+    /// The node is receiving its share of the data.
     Joining,
-    /// It holds its share.
+    /// The node holds its share of the data.
     Up,
-    /// It hands its share over.
+    /// The node is handing its share of the data over.
     Leaving,
-    /// It has left. The entry stays, so that an older one cannot restore the node.
+    /// The node has left. Its entry stays, so that an older entry cannot restore the node.
     Left,
 }
 
@@ -55,7 +55,7 @@ pub enum MemberState {
 pub struct Share {
     /// Members in one zone can fail together.
     pub zone: String,
-    /// Its share of the data, relative to the others.
+    /// The member's share of the data, relative to the other members.
     pub weight: u32,
 }
 
@@ -73,7 +73,7 @@ impl Share {
 /// A node of the ring.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Its name.
+    /// The name of the node.
     pub id: NodeId,
     /// The number that represents its name.
     pub tag: NodeTag,
@@ -81,23 +81,23 @@ pub struct Member {
     pub incarnation: u64,
     /// Members in one zone can fail together.
     pub zone: String,
-    /// Its share of the data, relative to the others.
+    /// The node's share of the data, relative to the other members.
     pub weight: u32,
-    /// Its role.
+    /// The role of the node.
     pub role: Role,
-    /// The state of its membership.
+    /// The state of the node's membership.
     pub state: MemberState,
-    /// Its address for peers.
+    /// The address at which peers reach the node.
     pub quic: SocketAddr,
-    /// Its address for clients.
+    /// The address at which clients reach the node.
     pub resp: String,
-    /// Its address for metrics.
+    /// The address at which the node serves metrics.
     pub http: String,
     /// Whether this node can reach it at the moment.
     pub reachable: bool,
     /// The member whose place it has taken: it holds the partitions that this one would hold.
     pub place: Option<NodeTag>,
-    /// What its zone and weight will be after the present change, if they change.
+    /// The node's zone and weight after the ring change in progress, if they change.
     pub next: Option<Share>,
 }
 
@@ -173,7 +173,7 @@ pub struct View {
 #[derive(Debug, Clone)]
 struct Homes {
     phase: Phase,
-    /// Those that reads ask.
+    /// The homes that reads are sent to.
     placement: Arc<Placement>,
     /// `Some` while the ring changes.
     others: Option<Arc<Others>>,
@@ -290,7 +290,7 @@ pub fn replaced_home(before: &[NodeTag], after: &[NodeTag], next: NodeTag) -> Op
     leaving.nth(place).copied()
 }
 
-/// Whether these are the same nodes, in any order.
+/// Whether two lists contain the same nodes, in any order.
 fn is_same(some: &[NodeTag], others: &[NodeTag]) -> bool {
     some.len() == others.len() && some.iter().all(|tag| others.contains(tag))
 }
@@ -356,7 +356,7 @@ impl View {
         }
     }
 
-    /// The same ring with other reachable members. The homes stay the same.
+    /// A clone of this view in which `is_reachable` decides which members are reachable. The homes stay the same.
     #[must_use]
     pub fn with_reachability(&self, is_reachable: impl Fn(&NodeId) -> bool) -> Self {
         let mut view = self.clone();
@@ -367,14 +367,14 @@ impl View {
         view
     }
 
-    /// The same ring, with the policy of its epoch.
+    /// Sets how the epoch of this view deals with lost members.
     #[must_use]
     pub const fn with_loss_state(mut self, state: LossState) -> Self {
         self.loss_state = state;
         self
     }
 
-    /// The same ring, with its ID.
+    /// Sets the ID of the ring that this view shows.
     #[must_use]
     pub const fn with_ring_id(mut self, ring_id: u64) -> Self {
         self.ring_id = ring_id;
@@ -387,13 +387,13 @@ impl View {
         self.ring_id
     }
 
-    /// How it deals with losses.
+    /// How the epoch of this view deals with lost members.
     #[must_use]
     pub const fn loss_state(&self) -> LossState {
         self.loss_state
     }
 
-    /// Whether it gives up what is lost.
+    /// Whether the ring gives up lost members and their data instead of waiting for them.
     #[must_use]
     pub fn continues(&self) -> bool {
         self.loss_state != LossState::Waits
@@ -414,7 +414,7 @@ impl View {
         if self.continues() { 1 } else { wanted.into() }
     }
 
-    /// In a ring that continues: so many complete copies of a partition hold all its acknowledged writes between them.
+    /// In a ring that continues: how many complete replicas of a partition hold all its acknowledged writes between them.
     #[must_use]
     pub fn sources_min(&self) -> usize {
         let n = usize::from(self.params.n);
@@ -422,13 +422,14 @@ impl View {
     }
 
     /// Whether a node is one of so few homes, present or next, that each write needs all of them. It then copies from the
-    /// others even if it is complete. After that its copy alone is proven, and outlives their restart.
+    /// others even if it is complete. After that its replica alone is proven, and outlives their restart.
     #[must_use]
     pub fn collects(&self, tag: NodeTag) -> bool {
         self.is_one_of_few(tag, self.homes(PartitionId(0))) || self.takes_over(tag)
     }
 
-    /// The same for the next homes only. The change waits until they have collected.
+    /// Whether a node is one of so few next homes that each write needs all of them. The ring change waits until such homes
+    /// have copied from the others.
     #[must_use]
     pub fn takes_over(&self, tag: NodeTag) -> bool {
         self.phase() == Phase::Copying
@@ -444,7 +445,8 @@ impl View {
             .is_some_and(|home| self.is_one_of_few(*home, homes))
     }
 
-    /// The level at which a write runs. While homes [collect](Self::collects), a weaker one would leave a proven copy stale.
+    /// The level at which a write runs. While homes [collect](Self::collects), a weaker one would leave a proven replica
+    /// stale.
     #[must_use]
     pub fn write_level(&self, wanted: Level) -> Level {
         let is_weak = matches!(wanted, Level::One | Level::LocalQuorum);
@@ -511,13 +513,13 @@ impl View {
         self.is_whole
     }
 
-    /// Whether its nodes are in more than one zone.
+    /// Whether the nodes of the ring are in more than one zone.
     #[must_use]
     pub const fn has_zones(&self) -> bool {
         self.has_zones
     }
 
-    /// The same ring, as a proxy in this zone sees it.
+    /// Turns this view into that of `proxy`, which is in `zone`.
     #[must_use]
     pub fn seen_by(mut self, proxy: NodeTag, zone: String) -> Self {
         self.has_zones |= self
@@ -545,7 +547,7 @@ impl View {
         self.members.get(*index)
     }
 
-    /// Whether this is a member that gossip reports as up.
+    /// Whether `tag` names a member that gossip reports as up.
     pub fn is_reachable(&self, tag: NodeTag) -> bool {
         self.member(tag).is_some_and(|member| member.reachable)
     }
@@ -593,7 +595,7 @@ impl View {
         others.map_or(0, |others| others.new_copies.values().sum())
     }
 
-    /// How many of them this node makes.
+    /// While the ring changes: how many partitions the node `tag` becomes a home of, and so has to copy.
     #[must_use]
     pub fn new_copies_by(&self, tag: NodeTag) -> u64 {
         let others = self.homes.others.as_ref();
@@ -630,7 +632,7 @@ impl View {
 
     /// Whether this node, as a home, may answer a read of a node that sees the ring of this version. If that node asks
     /// other homes than present readers do, it could miss a write. The same holds if that node is far ahead: this one may
-    /// have lost the partition and got it back meanwhile, and would reply that its old copy is complete.
+    /// have lost the partition and got it back meanwhile, and would reply that its old replica is complete.
     #[must_use]
     pub fn answers_reads_of(&self, version: u64, partition: PartitionId) -> bool {
         let epochs = self.epoch().zip(epoch_of(version));

@@ -37,7 +37,7 @@ use quorate_core::model::{Backoff, MemoryLimit, MemoryPart, MemoryShare, lock};
 pub(crate) struct LsmJournal {
     queue: Sender<Job>,
     shared: Arc<Shared>,
-    /// It is parked while it gathers jobs.
+    /// The journal's thread, which is parked while it gathers jobs.
     worker: thread::Thread,
     /// The thread waits for this when it has read the entries: see [`Self::open_later`].
     restore: Option<Sender<Restore>>,
@@ -114,8 +114,10 @@ impl LsmJournal {
         Ok((Self::spawn(worker, |_| {})?, found))
     }
 
-    /// The same, but it returns at once. The journal's thread calls `until_closed`, which waits for another process to close
-    /// the database, and then reads it: see [`Journal::restore_later`].
+    /// Opens the journal like `open`, but returns at once.
+    ///
+    /// The journal's thread calls `until_closed`, which waits for another process to close the database, and then reads it:
+    /// see [`Journal::restore_later`].
     ///
     /// # Errors
     /// If there is no thread for it.
