@@ -195,9 +195,11 @@ impl Node {
         renewed.map_err(|error| StartError::Unusable(format!("{error:#}")))
     }
 
-    /// Waits for homes that need its copies, informs the other nodes, writes its hints to the disk, and stops. Each of these steps takes `wait_max` at most. Its
-    /// port and directory are free once all clones of its client are dropped too. With `on_shutdown = "leave"` it leaves the
-    /// ring first.
+    /// Waits for homes that need this node's replicas, informs the other nodes, writes the node's hints to the disk, and
+    /// stops the node.
+    ///
+    /// Each of these steps takes `wait_max` at most. The node's port and directory are free once all clones of its client
+    /// are dropped too. With `on_shutdown = "leave"` the node leaves the ring first.
     ///
     /// ```no_run
     /// # async fn example(node: quorate::Node) {
@@ -236,5 +238,6 @@ impl Drop for Node {
 }
 
 const READY_INTERVAL: Duration = Duration::from_millis(20);
-/// These settings are required, but no such file is read.
+/// A placeholder for `ca_file`, `cert_file` and `key_file`: these settings are required, but an embedded node reads no such
+/// file.
 const IN_MEMORY: &str = "in memory";

@@ -22,8 +22,8 @@ use quorate_net::TlsError;
 pub struct Unusable(Vec<String>, bool);
 
 impl Unusable {
-    /// Whether it may pass by itself: the only fault is that a certificate is not valid yet. The clock of the machine may be
-    /// behind.
+    /// Whether the failure may pass by itself: the only fault is that a certificate is not valid yet. The clock of the
+    /// machine may be behind.
     #[must_use]
     pub const fn may_pass(&self) -> bool {
         self.1

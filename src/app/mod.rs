@@ -85,10 +85,10 @@ pub enum Memory {
     /// Possibly nothing: the node is not counted in quorums until it has copied the data of the
     /// other home nodes.
     Lost,
-    /// Nothing: the node is new and alone in its ring, with one copy of each key. It has made no promises, so it votes at
-    /// once.
+    /// The node has lost nothing: it is new and alone in its ring, with one replica of each key. It has made no promises, so
+    /// it votes at once.
     Alone,
-    /// All of it.
+    /// The node has everything that it has acknowledged.
     Complete,
 }
 
@@ -99,7 +99,7 @@ pub enum Work {
     Sync,
     /// Replays hints to their home nodes.
     Replay,
-    /// Compares its partitions with those of other home nodes, and repairs differences.
+    /// Compares this node's partitions with those of other home nodes, and repairs differences.
     AntiEntropy,
     /// Frees tombstones, expired and flushed records, and closes digest epochs.
     Sweep,
@@ -107,7 +107,7 @@ pub enum Work {
     Ring,
     /// Evicts records when memory runs out.
     Evict,
-    /// Compares its clock with those of its peers.
+    /// Compares this node's clock with those of its peers.
     Clock,
     /// Publishes information about this node, and applies what others publish.
     Publish,
@@ -156,7 +156,7 @@ pub struct Node {
     pub peer_server: Arc<PeerServer>,
     /// Serves the requests of native clients.
     pub client_server: Arc<ClientServer>,
-    /// The settings that they get.
+    /// The settings that native clients get.
     pub client_settings: watch::Sender<ClientSettings>,
     #[cfg(feature = "testing")]
     service: Arc<ReplicaService>,

@@ -79,7 +79,7 @@ impl Preloaded {
 /// A node that has stopped. Its records are freed when this is dropped, which takes long if there are many.
 #[derive(Debug)]
 pub struct Stopped {
-    /// Its records, which are not saved yet.
+    /// The stopped node's records, which are not saved yet.
     pub records: Saving,
     /// The connections of clients. `None`: no other process takes over.
     connections: Option<Vec<MovedConnection>>,
@@ -710,9 +710,10 @@ async fn measure_memory(status: NodeStatus) {
 
 /// Within this time, clients can fill some megabytes with anything but records.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
-/// The same close to the limit.
+/// The time between measurements of memory while the process is close to its memory limit.
 const CLOSE_INTERVAL: Duration = Duration::from_millis(20);
-/// Without input, and while the memory changes by less than [`STEADY_BYTES_MAX`].
+/// The time between measurements of memory while there is no input, and the memory changes by less than
+/// [`STEADY_BYTES_MAX`].
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const STEADY_BYTES_MAX: u64 = 64 * 1024;
 /// Returning less is not worth the time that it takes. Twice as much can take 4 ms, during which allocations may wait.

@@ -1,4 +1,4 @@
-//! The settings of the single node: one copy of each key, on loopback, with certificates that it makes itself.
+//! The settings of the single node: one replica of each key, on loopback, with certificates that it makes itself.
 
 use std::path::{Path, PathBuf};
 
@@ -63,11 +63,11 @@ pub fn keeps_data_dir(sources: &Sources, settings: &Settings) -> bool {
     settings.persist == Persist::Shutdown || sources.given("data_dir").is_some()
 }
 
-/// The name of its cluster.
+/// The name of the single node's cluster.
 pub const SINGLE_CLUSTER: &str = "standalone";
-/// Its name if it keeps its data directory, which must not depend on its port.
+/// The name of a single node that keeps its data directory. This name must not depend on the node's port.
 pub const SINGLE_NAME: &str = "local";
-/// With `persist`, in the working directory.
+/// The data directory of a single node with `persist`, in the working directory.
 const DATA_DIR: &str = "quorate-data";
 const DEFAULTS: [(&str, &str); 9] = [
     ("cluster", SINGLE_CLUSTER),

@@ -20,7 +20,7 @@ use quorate_net::{CertificateEnd, Credentials, Endpoint};
 pub(super) struct TrustFiles {
     paths: Vec<PathBuf>,
     seen: Vec<Option<Trace>>,
-    /// They were changed recently: the change may not be complete yet.
+    /// Whether the files were changed recently: the change may not be complete yet.
     changing: bool,
     /// The last warning about each certificate.
     warned: BTreeMap<String, String>,

@@ -25,7 +25,7 @@ use quorate_env::{Disk, Env};
 pub(super) struct PeerVersions {
     own: NodeTag,
     published: BTreeMap<NodeTag, u32>,
-    /// Of members that have published none.
+    /// The wire version that is assumed for members that have published none.
     assumed: u32,
     /// What is to be on disk.
     oldest: watch::Sender<Option<u32>>,

@@ -194,7 +194,8 @@ fn bytes(bytes: usize) -> u64 {
     u64::try_from(bytes).unwrap_or(u64::MAX)
 }
 
-/// The hash contains its memory cost. A file that cannot be read is reported elsewhere.
+/// The most memory that password checks can use. The password's hash states its memory cost. A file that cannot be read is
+/// reported elsewhere.
 fn password_bytes(settings: &Settings) -> u64 {
     let file = settings.resp_password_file.as_deref();
     let password = file.and_then(|file| Password::read(file).ok());

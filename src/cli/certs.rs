@@ -412,7 +412,7 @@ struct Line {
     not_before: String,
     not_after: String,
     days_left: i64,
-    /// Whether its authority has revoked it; `null`: there is no revocation list.
+    /// Whether the authority has revoked the certificate; `null`: there is no revocation list.
     revoked: Option<bool>,
     issuer: String,
     fingerprint: String,

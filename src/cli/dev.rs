@@ -115,19 +115,19 @@ pub struct ClusterFile {
 /// One node of a [`ClusterFile`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ClusterNode {
-    /// Its name.
+    /// The node's name.
     pub id: String,
-    /// Its process ID.
+    /// The node's process ID.
     pub pid: u32,
-    /// Its address for Redis clients.
+    /// The node's address for Redis clients.
     pub resp: String,
-    /// Its address for other nodes.
+    /// The node's address for other nodes.
     pub quic: String,
-    /// Its address for health checks and metrics.
+    /// The node's address for health checks and metrics.
     pub http: String,
-    /// Its admin socket.
+    /// The node's admin socket.
     pub socket: PathBuf,
-    /// Its configuration file.
+    /// The node's configuration file.
     pub config: PathBuf,
 }
 
@@ -770,7 +770,7 @@ const CLUSTER_FILE: &str = "cluster.json";
 /// The names of nodes to start, one in each line.
 const ADDED_FILE: &str = "added";
 const CERTS_DIR: &str = "certs";
-/// This and the next two are in the directory of a node.
+/// The configuration file in the directory of a node. `DATA_DIR` and `LOG_FILE` are in that directory too.
 const CONFIG_FILE: &str = "quorate.toml";
 const DATA_DIR: &str = "data";
 const LOG_FILE: &str = "log";

@@ -15,7 +15,8 @@ use quorate_net::{CertificateAuthority, IssuedCertificate};
 pub(super) struct PrivateDir(PathBuf);
 
 impl PrivateDir {
-    /// Its name is `prefix` and a random number, so that other users cannot take it in advance.
+    /// Creates a private directory in `parent`. Its name is `prefix` and a random number, so that other users cannot take
+    /// the name in advance.
     pub(super) fn create(parent: &Path, prefix: &str) -> anyhow::Result<Self> {
         let number = SeededRng::from_system()?.next_u64() >> 32;
         let path = parent.join(format!("{prefix}{number:08x}"));

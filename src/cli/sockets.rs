@@ -40,7 +40,7 @@ pub(super) enum NoReply {
     /// A process listens on this socket, but sends nothing.
     #[error("the node at {0} does not reply: its process may be suspended (SIGSTOP) or overloaded")]
     Silent(PathBuf),
-    /// This configuration file cannot be loaded.
+    /// The node's socket is not known, because the named configuration file cannot be loaded.
     #[error("the socket of the node is not known, because {0} cannot be used")]
     UnknownSocket(PathBuf),
 }
@@ -210,7 +210,7 @@ fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> {
         .map(|entry| entry.path())
 }
 
-/// In a shared directory, another user could pose as a node.
+/// Whether `dir` is a directory that this user owns. In a shared directory, another user could pose as a node.
 fn is_own(dir: &Path) -> bool {
     dir.symlink_metadata()
         .is_ok_and(|found| found.is_dir() && found.uid() == rustix::process::geteuid().as_raw())

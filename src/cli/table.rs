@@ -92,7 +92,7 @@ impl Table {
         }
     }
 
-    /// This column holds text of any length, which is truncated if it does not fit.
+    /// Marks the column named `header` as text of any length, which is truncated if it does not fit.
     pub(super) fn with_text(mut self, header: &str) -> Self {
         self.text = self.rows[0].iter().position(|cell| cell == header);
         self

@@ -49,7 +49,7 @@ impl Certificates {
             .map_err(unusable)
     }
 
-    /// Takes them from texts in PEM format.
+    /// Takes the certificates and the key from texts in PEM format.
     ///
     /// ```no_run
     /// use std::env::var;

@@ -23,7 +23,7 @@ impl Client {
     /// The value is not stored if the key is [invalidated](Self::invalidate), deleted or written during the computation, if
     /// that takes more than an hour, or if no majority of the key's home nodes replies. It is returned all the same.
     ///
-    /// Mergeable keys have no fill leases. There, only the clones of this client
+    /// Mergeable keys have no fill tokens. There, only the clones of this client
     /// share a computation, and its value is always stored.
     ///
     /// ```no_run
@@ -104,11 +104,11 @@ impl Client {
     }
 }
 
-/// A caller's attempt to fill a key. Dropping it abandons its lease.
+/// A caller's attempt to fill a key. Dropping it abandons its fill token.
 struct Computation<'a> {
     client: &'a Client,
     key: &'a [u8],
-    /// Set while it may have the lease.
+    /// Set while the caller may hold the fill token.
     caller: Option<FillId>,
     token: Option<FillId>,
 }
@@ -190,7 +190,7 @@ impl Computation<'_> {
 
 impl Drop for Computation<'_> {
     fn drop(&mut self) {
-        // If this is not possible or fails, the lease runs out.
+        // If this is not possible or fails, the fill token expires.
         if let Some(caller) = self.caller
             && tokio::runtime::Handle::try_current().is_ok()
         {

@@ -64,8 +64,9 @@ pub struct Client {
 }
 
 impl Client {
-    /// The same client with another consistency level. By default each key has that of the cluster's settings
-    /// `resp_level` and `keyspace_levels`. Its reads do not use the near cache.
+    /// Returns a clone of this client that uses another consistency level, and whose reads do not use the near cache.
+    ///
+    /// By default each key has the level that the cluster's settings `resp_level` and `keyspace_levels` give it.
     ///
     /// ```no_run
     /// # async fn example(cache: quorate::Client) -> Result<(), quorate::Error> {
@@ -80,8 +81,8 @@ impl Client {
         }
     }
 
-    /// The same client with a deadline for each request, including its retries. Without one, each of up to three attempts
-    /// has the cluster's `request_timeout`.
+    /// Returns a clone of this client with a deadline for each request, including its retries. Without a deadline, each of
+    /// up to three attempts has the cluster's `request_timeout`.
     ///
     /// ```no_run
     /// # async fn example(cache: quorate::Client) -> Result<(), quorate::Error> {
@@ -96,7 +97,7 @@ impl Client {
         }
     }
 
-    /// The same client for another database, from 0 to 15.
+    /// Returns a clone of this client that uses another database, from 0 to 15.
     ///
     /// ```no_run
     /// # async fn example(cache: quorate::Client) -> Result<(), quorate::Error> {
@@ -227,7 +228,7 @@ impl Client {
         homes.into_iter().map(|(name, _)| name).collect()
     }
 
-    /// The ring as it knows it.
+    /// The ring as this client knows it.
     #[cfg(feature = "server")]
     pub(crate) fn view(&self) -> Arc<quorate_core::ring::View> {
         self.shared.gateway.coordinator.view()

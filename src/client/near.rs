@@ -1,8 +1,8 @@
 //! The near cache: values that are kept in the client's process.
 //!
 //! Every [`POLL_INTERVAL`] the client sends each node the partitions that it has values of, and gets the keys that have
-//! changed in them. Each reply renews a lease. A value is served while all its homes have a lease, or else for as long as
-//! a lease lasts from its read. So it is never staler than [`LEASE`], whatever is cut off.
+//! changed in them. Each reply renews that node's time limit. A value is served while the time limits of all its homes
+//! last, or else for one time limit from its read. So it is never staler than [`LEASE`], whatever is cut off.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -25,14 +25,14 @@ pub(super) struct NearCache {
 
 #[derive(Debug, Default)]
 struct State {
-    /// By the hash of their key, the least recently used first.
+    /// The slots by the hash of their key, the least recently used first.
     slots: LinkedHashMap<u64, Slot>,
     bytes: usize,
     /// Counts the slots that were ever made.
     made: u64,
     /// One bit for each partition that was ever read.
     interest: Vec<u8>,
-    /// For each of them: slots up to this number may have missed a change.
+    /// For each partition that was ever read: slots up to this number may have missed a change.
     valid_after: BTreeMap<PartitionId, u64>,
     /// For each node: all its changes before this time are known.
     leases: BTreeMap<NodeTag, Instant>,
@@ -63,14 +63,15 @@ pub(super) struct Ticket {
     key_hash: u64,
     number: u64,
     read_at: Instant,
-    /// The read may have missed a write that no home will report again, so leases do not prolong its result.
+    /// Whether the read may have missed a write that no home will report again. If so, replies of the homes do not renew the
+    /// time limit of its result.
     pub(super) may_be_stale: bool,
 }
 
 /// What a node has replied.
 #[derive(Debug)]
 pub(super) struct Invalidation {
-    /// When it was asked, and for which partitions.
+    /// When the node was asked for its changes. `interest` says for which partitions.
     pub(super) requested_at: Instant,
     pub(super) interest: Vec<u8>,
     /// The hashes of the changed keys. `None`: any key may have changed.

@@ -22,9 +22,9 @@ pub(super) struct Routes {
 /// Which nodes a client reaches, and how.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Reach {
-    /// Those that reply to the client itself.
+    /// The nodes that reply to the client directly.
     pub(super) direct: BTreeSet<NodeTag>,
-    /// Others, each with a node that can reach it.
+    /// The other nodes, each with a node that can reach it.
     pub(super) relays: BTreeMap<NodeTag, NodeTag>,
 }
 

@@ -63,7 +63,7 @@ impl Client {
         }
         if !is_filled {
             let abandon: [&[u8]; 4] = [b"QUORATE", b"ABANDON", key, &token];
-            // If this fails too, the lease runs out.
+            // If this fails too, the fill token expires.
             drop(Box::pin(self.command(&abandon)).await);
         }
         computed

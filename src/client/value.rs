@@ -74,7 +74,7 @@ impl Value {
         values.map(Self::List)
     }
 
-    /// Its bytes, if it is [`Value::Bytes`].
+    /// The bytes of the value, if it is [`Value::Bytes`].
     ///
     /// ```no_run
     /// # async fn example(cache: quorate::Client) -> Result<(), quorate::Error> {

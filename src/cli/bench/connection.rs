@@ -47,13 +47,13 @@ impl RequestSource {
 /// One connection, before it runs.
 #[derive(Debug)]
 pub(super) struct Connection {
-    /// Its number, from 0.
+    /// The connection's number, from 0.
     pub(super) number: u64,
     pub(super) target: Target,
     pub(super) source: RequestSource,
-    /// How many measured requests it may send; `None`: any number.
+    /// How many measured requests the connection may send; `None`: any number.
     pub(super) budget: Option<u64>,
-    /// Notified when its next request is due.
+    /// Notified when the connection's next request is due.
     pub(super) alarm: Arc<Notify>,
     pub(super) socket: Option<Channel>,
     /// How long to wait before connecting; grows with each loss, and is reset by a success.
@@ -81,9 +81,9 @@ pub(super) struct Times {
 /// The state of a connection at its end.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct ConnectionReport {
-    /// Requests of the load that it sent, including the warm-up.
+    /// Requests of the load that the connection sent, including the warm-up.
     pub(super) sent: u64,
-    /// What is left of its budget.
+    /// What is left of the connection's budget of requests.
     pub(super) budget_left: u64,
 }
 

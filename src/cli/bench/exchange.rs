@@ -26,7 +26,7 @@ pub(super) struct Recorder {
     tally: Mutex<Tally>,
     /// Requests that have ended so far, including the warm-up; the progress line reads it.
     pub(super) ended: AtomicU64,
-    /// Those of them that failed.
+    /// Requests that have failed so far, out of `ended`.
     pub(super) failed: AtomicU64,
 }
 
@@ -84,7 +84,7 @@ pub(super) struct Exchange {
     filled: usize,
     /// How many bytes of the batch are written.
     written: usize,
-    /// How many of its requests are answered.
+    /// How many requests of the batch are answered.
     answered: usize,
     /// Set after the reply to a write, until the reply to its `WAIT`. Holds the error text if the write
     /// failed.
@@ -102,7 +102,7 @@ pub(super) struct Exchange {
 pub(super) struct Sending<'a> {
     pub(super) batch: &'a Batch,
     pub(super) since: Since,
-    /// Whether it is measured: not during the warm-up.
+    /// Whether the batch is measured: false during the warm-up.
     pub(super) counts: bool,
     pub(super) recorder: &'a Recorder,
 }

@@ -120,7 +120,7 @@ pub(super) struct Replay {
     chunk: Chunk,
     /// The requests of the chunk that were in the last batch.
     batch: Range<usize>,
-    /// Those of them that missed and must be written.
+    /// The requests of the last batch that missed, and whose keys must be written.
     missed: Vec<usize>,
     /// Hashes of the keys in the batch.
     in_batch: Vec<u64>,

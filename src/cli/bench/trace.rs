@@ -56,9 +56,9 @@ pub(super) enum LineError {
 pub(super) struct Entry<'a> {
     pub(super) key: &'a [u8],
     pub(super) op: Op,
-    /// The size of its value, if recorded.
+    /// The size of the key's value, if recorded.
     pub(super) value_size: Option<u32>,
-    /// Seconds until its value expires, if recorded.
+    /// Seconds until the key's value expires, if recorded.
     pub(super) ttl: Option<u32>,
 }
 
@@ -185,7 +185,7 @@ impl Trace {
 #[derive(Debug, Clone, Copy)]
 enum Format {
     Keys,
-    /// With this separator.
+    /// CSV with the given separator.
     Csv(u8),
 }
 

@@ -25,9 +25,9 @@ pub(super) struct ClusterDir {
 
 /// The result of [`ClusterDir::write`].
 pub(super) struct WrittenBundles {
-    /// When their certificates expire.
+    /// When the certificates in the bundles expire.
     pub(super) until: Millis,
-    /// Where those of the replaced machines are now.
+    /// The new paths of the certificates of the replaced machines.
     pub(super) old_certificates: Vec<PathBuf>,
 }
 
@@ -172,14 +172,14 @@ impl ClusterDir {
     }
 }
 
-/// From where to where.
+/// A rename of a file: the old path and the new one.
 type Move = (PathBuf, PathBuf);
 
 fn exists(path: &Path) -> bool {
     path.symlink_metadata().is_ok()
 }
 
-/// Renames all, or takes back those that it has renamed.
+/// Renames all files, or undoes the renames so far if one fails.
 fn move_all(moves: &[Move]) -> anyhow::Result<()> {
     for (done, (from, to)) in moves.iter().enumerate() {
         if let Err(error) = fs::rename(from, to) {

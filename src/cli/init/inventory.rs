@@ -14,7 +14,7 @@ use quorate_core::model::NodeId;
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Inventory {
     machines: Vec<Machine>,
-    /// The names of those that were given with `--proxy`.
+    /// The names of the machines that were given with `--proxy`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     proxies: BTreeSet<NodeId>,
     /// The `--set` of the first call, and the ring-wide ones of later calls.
@@ -25,9 +25,9 @@ pub(super) struct Inventory {
 #[derive(Debug)]
 pub(super) struct BundlePlan {
     pub(super) machine: Machine,
-    /// The text of its configuration file.
+    /// The text of the bundle's configuration file.
     pub(super) config: String,
-    /// What that file means, apart from names, paths and `quic_listen`.
+    /// What the bundle's configuration file means, apart from names, paths and `quic_listen`.
     pub(super) checked: Checked,
 }
 
@@ -293,7 +293,7 @@ const SUGGESTED: [(&str, &str); 2] = [
 const EXAMPLE_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 /// As between the default ports: 7379, 7479 and 7579.
 const PORT_DISTANCE: u16 = 100;
-/// As many as a ring has voters.
+/// The most machines that begin a ring: as many as a ring has voters.
 const FOUNDERS_MAX: usize = 7;
 const MACHINES_MAX: usize = 1_000;
 

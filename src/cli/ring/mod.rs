@@ -182,9 +182,9 @@ pub fn run(command: &RingCommand, out: &mut dyn Write) -> anyhow::Result<()> {
 /// The end of a change that was requested.
 #[derive(Debug, Default)]
 struct Awaited {
-    /// These nodes are members then.
+    /// The nodes that are members once the change has ended.
     joining: Vec<String>,
-    /// These are not.
+    /// The nodes that are no longer members once the change has ended.
     leaving: Vec<String>,
     /// Further fields of the JSON output.
     fields: Map<String, Value>,

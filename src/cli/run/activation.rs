@@ -7,6 +7,8 @@ use socket2::Socket;
 
 use quorate_env::Listeners;
 
+/// The sockets that systemd holds for a node that is starting.
+///
 /// If this is dropped before [`Self::on_started`], the clients that wait at the sockets get an error. Otherwise they would
 /// hang, and systemd would keep starting the node for them.
 pub(super) struct Activation {

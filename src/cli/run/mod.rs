@@ -139,7 +139,7 @@ struct Launch<'a> {
 
 enum NodeKind {
     Single(Standalone),
-    /// With the setting or argument that shows it.
+    /// A node of a cluster, with the setting or argument that shows it to be one.
     OfCluster(String),
 }
 
@@ -164,7 +164,7 @@ impl<'a> Launch<'a> {
         }
     }
 
-    /// Whether clients need not wait for its start: it takes over, or has nothing on disk.
+    /// Whether clients need not wait for the node's start: the node takes over, or has nothing on disk.
     fn skips_start(&self) -> bool {
         self.args.take_over || self.standalone().is_some_and(|single| !single.keeps_data)
     }

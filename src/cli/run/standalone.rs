@@ -16,12 +16,12 @@ use quorate_core::text::RESP_PORT;
 use quorate_env::{Clock, Listeners, SystemClock};
 use quorate_net::{CertificateAuthority, Identity, Role};
 
-/// Its ports and files. The files are removed when this is dropped.
+/// The ports and files of the single node. The files are removed when this is dropped.
 #[derive(Debug)]
 pub(super) struct Standalone {
-    /// The settings that follow from its ports and files.
+    /// The settings that follow from the node's ports and files.
     defaults: Vec<(&'static str, String)>,
-    /// Whether `data_dir` outlasts it.
+    /// Whether `data_dir` outlasts the node.
     pub(super) keeps_data: bool,
     sockets: Vec<TcpListener>,
     _dir: PrivateDir,

@@ -65,7 +65,8 @@ fn remove(path: &Path) -> anyhow::Result<()> {
     fs::remove_file(path).with_context(|| format!("cannot remove {}", path.display()))
 }
 
-/// In the text format of Prometheus, which its node exporter passes on.
+/// Writes the time of the last complete export into `dir`, in the text format of Prometheus, which its node exporter passes
+/// on.
 fn note_time(dir: &Path, now: Millis) -> anyhow::Result<()> {
     const NAME: &str = "quorate_export_last_success_timestamp_seconds";
     let mut file = tempfile::NamedTempFile::new_in(dir)?;

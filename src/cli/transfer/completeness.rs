@@ -49,7 +49,7 @@ impl Incomplete {
         }
     }
 
-    /// How long it is worth waiting for this to end.
+    /// How long to wait for a server that is incomplete for this reason to become complete.
     const fn wait_max(self) -> Duration {
         match self {
             Self::Sentinel | Self::Unproven => Duration::ZERO,

@@ -37,7 +37,7 @@ pub(super) struct KeyCopy {
     pub(super) key: Vec<u8>,
     /// Unix time in milliseconds.
     pub(super) expires_at: Option<u64>,
-    /// When the first of its fields expires.
+    /// When the first of the key's hash fields expires.
     pub(super) field_expires_at: Option<u64>,
     pub(super) commands: Vec<(Verb, Arguments)>,
 }
@@ -45,7 +45,7 @@ pub(super) struct KeyCopy {
 /// The words of a command after its key. A long key is not held once for each of many commands.
 pub(super) struct Arguments {
     count: usize,
-    /// As RESP.
+    /// The arguments, encoded as RESP.
     encoded: Vec<u8>,
 }
 
@@ -76,7 +76,7 @@ impl KeyCopy {
         self.commands.push((verb, arguments));
     }
 
-    /// One of its commands, as RESP.
+    /// Encodes one of the key's commands as RESP.
     pub(super) fn encode(&self, command: &(Verb, Arguments)) -> Vec<u8> {
         let (verb, arguments) = command;
         let header = format!("*{}\r\n", arguments.count + 2).into_bytes();
@@ -184,7 +184,7 @@ impl Verb {
         all.into_iter().find(|verb| verb.name().as_bytes() == name)
     }
 
-    /// How many words one element of its collection has.
+    /// How many words one element of the verb's collection has.
     pub(super) const fn width(self) -> usize {
         if matches!(self, Self::SetFields | Self::AddScores) {
             2

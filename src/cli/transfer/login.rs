@@ -98,7 +98,7 @@ impl ServerLogin {
         })
     }
 
-    /// The same server without credentials, if there are any.
+    /// A login to the same server without credentials; `None` if this login has no password.
     pub(super) fn anonymous(&self) -> Option<Self> {
         self.info.redis_settings().password()?;
         let settings = RedisConnectionInfo::default().set_protocol(ProtocolVersion::RESP2);

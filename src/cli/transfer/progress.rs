@@ -14,7 +14,7 @@ pub(super) struct TransferProgress<'a> {
     pub(super) skipped: u64,
     pub(super) expired: u64,
     pub(super) computed: u64,
-    /// If this is set, skipped keys are collected here instead of being listed: the database, the key and the reason.
+    /// The skipped keys, each with its database and the reason. If `Some`, they are collected here instead of being listed.
     pub(super) refused: Option<Vec<(u32, Vec<u8>, String)>>,
     out: &'a mut dyn Write,
     bar: ProgressBar,

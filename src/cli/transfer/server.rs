@@ -22,9 +22,9 @@ pub(super) struct RespClient {
     used_at: Instant,
     pub(super) name: String,
     info: String,
-    /// Whether it is a node with `QUORATE INFO` and `EXPORT`, which have the same rights.
+    /// Whether the server is a Quorate node that allows `QUORATE INFO` and `EXPORT`, which need the same rights.
     pub(super) has_export: bool,
-    /// Whether this user may run them; `None` until one is needed.
+    /// Whether this user may run transactions; `None` until one is needed.
     has_transactions: Option<bool>,
     database: u32,
 }
@@ -57,7 +57,8 @@ impl RespClient {
         Ok(())
     }
 
-    /// Only between pipelines: part of one must not be sent twice.
+    /// Reopens the connection if the server has closed it while it was idle. Call this only between pipelines: part of one
+    /// must not be sent twice.
     fn reopen_if_closed(&mut self) -> anyhow::Result<()> {
         let now = SystemClock.monotonic();
         let idle = now - std::mem::replace(&mut self.used_at, now);
@@ -201,7 +202,8 @@ impl RespClient {
         Ok(refusal.is_none_or(|refusal| !refusal.text.contains("unknown command")))
     }
 
-    /// Whether its `INFO` names all databases that have keys. That of earlier releases does not tell them apart.
+    /// Whether the server's `INFO` names all databases that have keys. The `INFO` of earlier Quorate releases does not tell
+    /// them apart.
     pub(super) fn lists_databases(&self) -> bool {
         self.info.contains("# Keyspace") && !self.is_quorate()
     }

@@ -50,7 +50,7 @@ impl LiveSource {
         })
     }
 
-    /// The logins of its primaries.
+    /// The logins of the source's primaries.
     pub(super) fn logins(&self) -> Vec<ServerLogin> {
         self.servers
             .iter()

@@ -28,7 +28,7 @@ pub(super) struct ValueReader<'a> {
 struct Shape {
     name: &'static str,
     length: &'static [u8],
-    /// The command that reads all of it, without the key.
+    /// The command that reads the whole value, without the key.
     whole: &'static [&'static [u8]],
     scan: Option<&'static [u8]>,
     verb: Verb,

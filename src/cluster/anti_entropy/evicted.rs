@@ -35,7 +35,7 @@ pub(super) struct Frames(BTreeMap<NodeTag, (Operations, Vec<usize>)>);
 /// A home's answer to one operation.
 pub(super) enum EvictionReply {
     State(Option<HomeState>),
-    /// So many replicas were changed.
+    /// The number of replicas that the operation changed.
     Changed(u64),
     /// Encoded records.
     Records(u32, Vec<u8>),
@@ -101,7 +101,7 @@ impl AntiEntropy {
         changed
     }
 
-    /// Requests from all homes what they hold.
+    /// Asks all homes of `keys` what they hold for each key.
     pub(super) async fn query<'a>(&self, keys: &'a [Vec<u8>], view: &'a View) -> Vec<Doubtful<'a>> {
         let mut doubtful = Vec::new();
         let mut frames = Frames::default();
@@ -372,5 +372,5 @@ fn read_all(response: &mut Response<'_>) -> Result<(Vec<EvictionReply>, usize), 
 }
 
 const LATE_WRITES_PAUSE: Duration = Duration::from_millis(200);
-/// Their summaries and records fit into a few frames.
+/// The most keys in one call to a home: few enough that their summaries and records fit into a few frames.
 pub(super) const KEYS_A_CALL: usize = 256;

@@ -8,7 +8,7 @@
 //!
 //! # What gossip carries
 //!
-//! A partition takes 9 bytes, 12 characters in base64 (see [`DigestSet`]). With Q partitions, n copies and N
+//! A partition takes 9 bytes, 12 characters in base64 (see [`DigestSet`]). With Q partitions, n replicas and N
 //! nodes, a node is a home of Q n / N partitions. With Q = 4096 and n = 3, if every partition was written to
 //! since the last epoch, a node publishes per epoch (4.096 s):
 //!
@@ -67,7 +67,7 @@ use quorate_store::Store;
 #[derive(Debug, Clone, Copy)]
 struct Left {
     since: Instant,
-    /// What it held of the partition was deleted.
+    /// Whether the records that this node held of the partition were deleted.
     is_deleted: bool,
 }
 
@@ -111,7 +111,7 @@ pub struct Parts {
     pub config: Config,
     /// The local replica, which is repaired.
     pub replica: Arc<Replica>,
-    /// Its records, for access by group and hash.
+    /// The local replica's store, for access to records by group and hash.
     pub store: Arc<Store>,
     /// Exchanges digests with peers.
     pub gossip: Arc<dyn DigestGossip>,
@@ -205,7 +205,7 @@ impl AntiEntropy {
         self.pace.set(bytes_per_s);
     }
 
-    /// Starts its tasks; they end with those of the environment.
+    /// Starts the anti-entropy tasks; they end with the other tasks of the environment.
     pub fn start(self: &Arc<Self>) {
         let tasks = &self.parts.node.env.tasks;
         tasks.spawn(Arc::clone(self).watch());
@@ -249,13 +249,13 @@ impl AntiEntropy {
         cancelled
     }
 
-    /// Its counters.
+    /// The counters of anti-entropy on this node.
     #[must_use]
     pub const fn stats(&self) -> &Stats {
         &self.stats
     }
 
-    /// Its rows in `/metrics`.
+    /// The anti-entropy rows in `/metrics`.
     #[must_use]
     pub(crate) fn metrics(&self) -> Vec<Metric> {
         let (rounds, agreements, agreement_rounds) = self.rounds();
@@ -466,7 +466,7 @@ impl AntiEntropy {
         let after = (self.parts.config.tombstone_age / 4).min(LEFT_MAX);
         let is_decided = view.epoch().is_some();
         let is_up = |home: &NodeTag| view.member(*home).is_some_and(|member| member.reachable);
-        // A forced removal names new homes before they have copied anything, so this may be the only copy for a while.
+        // A forced removal names new homes before they have copied anything, so this may be the only replica for a while.
         let was_forced = view.epoch().is_some_and(|epoch| epoch >= FORCED_AHEAD);
         let complete = was_forced.then(|| self.parts.gossip.complete_in(view.version()));
         let mut due = Vec::new();

@@ -15,7 +15,7 @@ use quorate_store::{States, Store};
 #[derive(Debug)]
 pub struct Responder {
     store: Arc<Store>,
-    /// In order of age, the newest at the end.
+    /// The open repair sessions in order of age, the newest at the end.
     sessions: Mutex<VecDeque<Session>>,
     /// The group of the last requested partition: its neighbours are usually requested next.
     neighbours: Mutex<Neighbours>,
@@ -175,7 +175,7 @@ impl Session {
     }
 }
 
-/// Enough for a batch of several peers.
+/// The most repair sessions that the responder keeps: enough for one batch from each of several peers.
 const SESSIONS_MAX: usize = 128;
 /// States in all sessions: a few hundred megabytes at most.
 const STATES_MAX: u64 = 2_000_000;

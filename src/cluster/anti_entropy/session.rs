@@ -50,11 +50,11 @@ struct Move {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Way {
-    /// Request it from the peer.
+    /// Request the record from the peer.
     Fetch,
-    /// Request it if the peer's record is newer; otherwise send this node's record.
+    /// Request the peer's record if it is newer; otherwise send this node's record.
     Compare,
-    /// Send it to the peer.
+    /// Send this node's record to the peer.
     Push,
 }
 

@@ -14,19 +14,19 @@ pub struct RepairReport {
     /// The node that reports this.
     #[serde(rename = "self")]
     pub self_id: String,
-    /// Those of `total` in which this node and the other home agreed when they were last compared.
+    /// The partitions, out of `total`, in which this node and the other home agreed when they were last compared.
     pub in_agreement: usize,
     /// Partitions that this node is a home node of, counted once for each other home.
     pub total: usize,
     /// Keys that were found in different states by sessions of this node, since it started.
     pub differences: u64,
-    /// Records that these sessions brought up to date, on either side.
+    /// Records that this node's repair sessions brought up to date, on either side.
     pub fixed: u64,
     /// Sessions that this node has completed.
     pub sessions: u64,
-    /// Bytes that they sent and received to find differences.
+    /// Bytes that this node's repair sessions sent and received to find differences.
     pub compare_bytes: u64,
-    /// Bytes that they sent and received to move records.
+    /// Bytes that this node's repair sessions sent and received to move records.
     pub record_bytes: u64,
     /// Tombstones that were purged.
     pub tombstones_purged: u64,
@@ -54,17 +54,17 @@ pub struct RepairReport {
 /// How far a node agrees with one peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerRepair {
-    /// Its name.
+    /// The peer's name.
     pub node: String,
-    /// Whether it can be reached.
+    /// Whether the reporting node can reach the peer.
     pub reachable: bool,
-    /// Partitions that both are home nodes of.
+    /// Partitions that both the reporting node and the peer are home nodes of.
     pub partitions: usize,
-    /// Those in which they agreed in the last epoch for which both published digests.
+    /// Shared partitions in which the two nodes agreed in the last epoch for which both published digests.
     pub in_agreement: usize,
     /// How long ago that epoch ended, in seconds; `null` if there was none yet.
     pub compared_s_ago: Option<u64>,
-    /// Sessions that this node began with it.
+    /// Repair sessions that this node began with the peer.
     pub sessions: u64,
     /// Sessions that have not begun yet.
     pub queued: usize,
@@ -72,7 +72,7 @@ pub struct PeerRepair {
     pub differences: u64,
     /// Records that were brought up to date, on either side.
     pub fixed: u64,
-    /// Bytes sent to it and received from it.
+    /// Bytes sent to the peer and received from it.
     pub bytes: u64,
     /// The estimated time until the waiting sessions have ended, in seconds.
     pub eta_s: Option<u64>,

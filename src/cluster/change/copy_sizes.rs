@@ -19,9 +19,9 @@ use quorate_store::Store;
 /// The sizes of some partitions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct CopySizes {
-    /// The bytes of their [pages](crate::sync::record_pages), before compression.
+    /// The bytes of each partition's [pages](crate::sync::record_pages), before compression.
     pub(crate) sent: BTreeMap<PartitionId, u64>,
-    /// The bytes of all their records in the store.
+    /// The bytes that all records of the measured partitions take in the store.
     pub(crate) stored: u64,
     /// As `sent`, for partitions whose keys other nodes have listed.
     listed: BTreeMap<PartitionId, u64>,

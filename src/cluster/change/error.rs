@@ -37,7 +37,7 @@ pub enum RingRequestError {
         /// How many are a majority.
         need: usize,
     },
-    /// These voters have lost their votes, and the rest are too few.
+    /// The listed voters have lost their votes, and the remaining voters are too few for a majority.
     #[error(
         "the ring cannot change: {} came back with an empty data_dir, and the other nodes that are up are no \
          majority. Run `quorate ring remove --force`, with the names of lost nodes if there are any",
@@ -125,7 +125,7 @@ pub enum RingRequestError {
     InvalidName {
         /// The name.
         name: String,
-        /// What is wrong with it.
+        /// What is wrong with the name.
         why: String,
     },
     /// No member has this name.

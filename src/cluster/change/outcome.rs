@@ -18,14 +18,14 @@ use quorate_core::ring::{FORCED_AHEAD, MemberState, RingMember, RingRecord, Shar
 pub struct EndedChange {
     /// `join`, `leave`, `replace` for both, or `share` for another weight or zone.
     pub kind: String,
-    /// The nodes that it was about.
+    /// The nodes that the change was about.
     pub nodes: Vec<String>,
     /// What changes, in words; empty from earlier versions.
     #[serde(default)]
     pub title: String,
-    /// How it has ended.
+    /// How the change has ended.
     pub outcome: ChangeOutcome,
-    /// Whether it was a removal by force. Its `kind` is `leave`.
+    /// Whether the change was a forced removal. The `kind` of such a change is `leave`.
     #[serde(default)]
     pub forced: bool,
 }
@@ -49,7 +49,7 @@ struct Followed {
     epoch: u64,
     /// The members if the change in this epoch is aborted.
     before: Shares,
-    /// The members if it is done; the same if there is no change.
+    /// The members if the change in this epoch is completed; equal to `before` if there is no change.
     after: Shares,
     last: Option<EndedChange>,
 }

@@ -49,15 +49,15 @@ pub struct RingPlan {
     pub members: usize,
     /// How much more than its share the fullest member holds now.
     pub balance_before: f64,
-    /// The same after the change.
+    /// How much more than its share the fullest member would hold after the change.
     pub balance_after: f64,
-    /// The copies of partitions that are made.
+    /// The number of partition copies that the change makes.
     pub partitions: u64,
-    /// Their bytes, about.
+    /// The approximate total size of the copied partitions, in bytes.
     pub bytes: u64,
     /// Which node copies from which.
     pub moves: Vec<PlannedMove>,
-    /// About how many seconds it takes; `null` if that is not known.
+    /// About how many seconds the change takes; `null` if that is not known.
     #[serde(default)]
     pub eta_s: Option<u64>,
     /// The new nodes, as they were planned; empty from earlier versions.
@@ -69,7 +69,7 @@ pub struct RingPlan {
     /// What `eta_s` is based on; `null` from earlier versions.
     #[serde(default)]
     pub rate: Option<PlannedRate>,
-    /// How many of its n copies each key would lack, because too few nodes would hold data.
+    /// How many replicas each key would lack, out of n, because too few nodes would hold data.
     #[serde(default)]
     pub missing_copies: usize,
 }
@@ -77,9 +77,9 @@ pub struct RingPlan {
 /// The speed that a plan expects of each node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedRate {
-    /// How fast it sends and receives without a limit.
+    /// How fast a node sends and receives without a rate limit, in bytes per second.
     pub bytes_per_s: u64,
-    /// Whether that is the rate of the last transfer of the node that replies. Otherwise it is assumed.
+    /// Whether `bytes_per_s` is the rate of the last transfer of the node that replies. Otherwise the rate is assumed.
     pub is_observed: bool,
     /// The setting `transfer_bytes_per_s` of the node that replies.
     pub limit_bytes_per_s: u64,
@@ -88,29 +88,30 @@ pub struct PlannedRate {
 /// A new node in a plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedNode {
-    /// Its name.
+    /// The new node's name.
     pub id: String,
-    /// Its zone.
+    /// The new node's zone.
     pub zone: String,
-    /// Its weight.
+    /// The new node's weight.
     pub weight: u32,
 }
 
-/// What one node copies from another.
+/// The data that one node copies from another in a planned change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedMove {
     /// The node that has the data.
     pub from: String,
-    /// The node that copies it.
+    /// The node that copies the data.
     pub to: String,
     /// The number of partitions.
     pub partitions: u64,
-    /// Their bytes, about.
+    /// The approximate size of the copied partitions, in bytes.
     pub bytes: u64,
 }
 
 impl RingPlan {
-    /// Adds the time that it takes if all nodes have this speed: that of the busiest one, and that of any change.
+    /// Adds the plan's duration if all nodes copy at `speed`: the time of the busiest node, plus the time that any change
+    /// takes.
     #[must_use]
     pub fn at_speed(self, speed: CopySpeed) -> Self {
         let mut nodes = BTreeMap::<&str, (u64, u64)>::new();

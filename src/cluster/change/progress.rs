@@ -31,7 +31,7 @@ pub struct RingChange {
     /// The bytes copied in a second, on average; `null` if it is not known yet, or all are copied.
     #[serde(default)]
     pub bytes_per_s: Option<u64>,
-    /// About how many hints must be delivered before it can end.
+    /// About how many hints must be delivered before the change can end.
     #[serde(default)]
     pub hints: u64,
     /// For a minute, no partition was copied and the hints have not become fewer.
@@ -42,9 +42,9 @@ pub struct RingChange {
 /// The data of the ring, as its nodes have published it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Stored {
-    /// The bytes of the records in some complete copies of partitions.
+    /// The bytes of the records in some complete replicas of partitions.
     pub bytes: u64,
-    /// How many copies these are.
+    /// How many partition replicas those bytes belong to.
     pub copies: u64,
     /// Copies of partitions that a change of the ring needs, and that are not complete yet.
     pub missing: u64,
@@ -86,7 +86,7 @@ impl Stored {
         stored
     }
 
-    /// The bytes of one copy of one partition, on average.
+    /// The bytes of one replica of one partition, on average.
     #[expect(clippy::cast_precision_loss, reason = "an estimate")]
     pub(super) fn bytes_per_copy(&self) -> f64 {
         self.bytes as f64 / self.copies.max(1) as f64
@@ -106,7 +106,7 @@ struct Begun {
     missing_now: u64,
     /// The fewest hints since the last copy. Clients may cause new ones all the time.
     hints: u64,
-    /// When one of the two has last changed.
+    /// When the change last made progress: `missing_now` changed, or `hints` fell.
     advanced: Instant,
 }
 
@@ -197,7 +197,7 @@ impl RingChange {
         })
     }
 
-    /// Sets whether it has stalled. Then it has no rate and no estimated end.
+    /// Sets whether the change has stalled. A stalled change has no rate and no estimated end.
     #[must_use]
     pub fn with_stalled(self, stalled: bool) -> Self {
         Self {
@@ -214,7 +214,7 @@ impl RingChange {
 pub(crate) struct ChangeNodes {
     pub(crate) joining: Vec<String>,
     pub(crate) leaving: Vec<String>,
-    /// Those that get another weight or zone.
+    /// The nodes that get another weight or zone.
     pub(crate) changed: Vec<String>,
 }
 

@@ -35,9 +35,9 @@ pub enum RingRequest {
 pub struct RingLoss {
     /// How many partitions there are.
     pub partitions: u32,
-    /// The partitions of which these nodes are a write quorum: acknowledged writes may be on no other node.
+    /// The partitions of which the removed nodes are a write quorum: acknowledged writes may be on no other node.
     pub without_quorum: Vec<PartitionId>,
-    /// How many of those have no other home at all.
+    /// How many of the partitions in `without_quorum` have no other home at all.
     pub without_copy: usize,
 }
 
@@ -70,9 +70,9 @@ impl RingLoss {
 /// A ring that does not change although it should.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StuckRing {
-    /// What holds it up.
+    /// What holds up the ring.
     pub why: String,
-    /// What to do about it.
+    /// What the operator can do to get the ring moving again.
     pub advice: String,
 }
 
@@ -93,7 +93,7 @@ impl StuckRing {
         }
     }
 
-    /// These members have another value of the present epoch.
+    /// The report for a forked ring: the members in `others` have a different value of the present epoch than this node.
     fn forked(others: &[NodeId]) -> Self {
         Self {
             why: format!(
@@ -141,7 +141,7 @@ pub struct RingDesk<'a> {
     pub quorum: Quorum,
     /// The ring.
     pub view: &'a View,
-    /// What is known of its nodes.
+    /// What is known of the ring's nodes.
     pub directory: &'a dyn Directory,
 }
 
@@ -232,7 +232,7 @@ impl RingDesk<'_> {
         })
     }
 
-    /// The same, while no change is in progress.
+    /// Why the ring is stuck although no change is in progress; `None` if it is not stuck.
     fn why_nothing_begins(&self) -> Option<StuckRing> {
         if let Some(why) = self.why_votes_are_lost() {
             let advice = "if the other nodes are only down, start them instead".to_owned();

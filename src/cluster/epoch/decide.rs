@@ -437,7 +437,7 @@ mod tests {
     }
 
     impl Cluster {
-        /// So many running nodes without a ring, and their names.
+        /// A test cluster of `nodes` running nodes that have no ring yet, and their names.
         fn of(seed: u64, nodes: u64, forgets_promises: bool) -> (Arc<Self>, Vec<NodeId>) {
             let tasks = Tasks::inline();
             let cluster = Arc::new(Self {

@@ -169,7 +169,7 @@ impl RingKeeper {
         self.disk_id
     }
 
-    /// The same, if the ring knows this node with another one.
+    /// The number of this node's data directory, if the ring knows the node by a different number.
     #[must_use]
     pub fn new_disk(&self) -> Option<u64> {
         (self.record()?.member(&self.own)?.disk != self.disk_id).then_some(self.disk_id)

@@ -22,7 +22,7 @@ use quorate_core::msgpack;
 use quorate_core::wire::encode;
 use quorate_env::LongFile;
 
-/// Whose image it is, and what holds for all its partitions.
+/// The header of an image: which node it belongs to, and what holds for all its partitions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Label {
     pub(super) owner: Owner,
@@ -30,7 +30,7 @@ pub(super) struct Label {
     pub(super) incarnation: u64,
     /// No record and no promise is newer.
     pub(super) clock: HlcTime,
-    /// By the number of the database.
+    /// The version up to which each database was flushed, by the number of the database.
     pub(super) flushes: Vec<(u8, Version)>,
     /// See `Replica::exemptions`.
     pub(super) exemptions: Vec<(Vec<u8>, bool)>,
@@ -65,13 +65,13 @@ pub enum Flaw {
     /// A checksum is wrong at this offset.
     #[error("is damaged at byte {0}")]
     Damaged(u64),
-    /// Its end is missing.
+    /// The end of the image is missing.
     #[error("is truncated")]
     Truncated,
-    /// It has this format.
+    /// The image has a format number that this release cannot read.
     #[error("is damaged, or of a later version (format {0})")]
     Format(u32),
-    /// It was copied from somewhere else.
+    /// The image was copied from another node, ring or data directory.
     #[error("belongs to another node, ring or data directory")]
     Foreign,
     /// The node may have acknowledged something since.
@@ -80,7 +80,7 @@ pub enum Flaw {
     /// The ring has changed meanwhile.
     #[error("is outdated: partitions have got other homes")]
     Moved,
-    /// It is so many seconds old.
+    /// The image is older than `restore_max_age`. Holds its age in seconds.
     #[error("is too old: {0} s (restore_max_age)")]
     Old(u64),
     /// The clock was set back.
@@ -210,7 +210,7 @@ impl Reader<'_> {
         Ok(part)
     }
 
-    /// Returns where it was.
+    /// Skips `bytes` bytes of the image. Returns the offset at which they begin.
     fn skip(&mut self, bytes: u64) -> Result<u64, Flaw> {
         let next = self
             .at
@@ -258,7 +258,7 @@ impl<W: Write> ImageWriter<W> {
 }
 
 const MAGIC: &[u8] = b"QUORATE\0";
-/// Format 1 is the same without the origins of records.
+/// The number of the current image format. Format 1 differs only in that it lacks the origins of records.
 const FORMAT: u32 = 2;
 const BLOCK_BYTES_MAX: u32 = 4 * 1024 * 1024;
 

@@ -30,7 +30,7 @@ use quorate_node::replica::Replica;
 pub struct Restart {
     /// [`Config::persists`], as it is now.
     persists: AtomicBool,
-    /// The ring in which it has started.
+    /// The ring in which this node has started.
     pub(crate) view: Arc<View>,
     replica: Arc<Replica>,
     hasher: KeyHasher,
@@ -59,7 +59,7 @@ struct Found {
     image: Option<Arc<Image>>,
     /// The partitions that may still be read from it.
     left: BTreeSet<PartitionId>,
-    /// The name under which it was found; `None`: it was handed over.
+    /// The file name under which the image was found; `None`: the image was handed over.
     name: Option<&'static str>,
     problem: Option<String>,
 }

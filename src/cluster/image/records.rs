@@ -16,7 +16,7 @@ use quorate_store::KeyState;
 #[derive(Debug, Default)]
 pub struct RecordSet {
     bytes: Vec<u8>,
-    /// In the order of the keys' hashes, each with its offset.
+    /// The state and the offset of each record, in the order of the keys' hashes.
     index: Vec<(KeyState, usize)>,
     /// Versions up to this one may have been evicted.
     pub floor: Version,
@@ -25,7 +25,7 @@ pub struct RecordSet {
 /// One record of a [`RecordSet`].
 #[derive(Debug, Clone, Copy)]
 pub struct SavedRecord<'a> {
-    /// Its key.
+    /// The record's key.
     pub key: &'a [u8],
     /// The record.
     pub record: RecordRef<'a>,

@@ -28,7 +28,7 @@ pub enum Birth {
     Unlisted(Seeds),
     /// Nodes of the list.
     Listed {
-        /// Those that can be reached, and have the same list.
+        /// The listed nodes that can be reached and have the same list.
         voters: Vec<NodeId>,
         /// A majority of the whole list.
         need: usize,
@@ -40,10 +40,10 @@ pub enum Birth {
 /// Which nodes the seeds of this one are.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Seeds {
-    /// It has no seeds.
+    /// This node has no seeds.
     #[default]
     None,
-    /// Only this node itself.
+    /// This node is its own only seed.
     Own,
     /// Other nodes, or names that are not resolved yet.
     Others,
@@ -64,12 +64,12 @@ pub enum BirthWait {
         reached: usize,
         /// How many are a majority.
         need: usize,
-        /// The others.
+        /// The nodes in `birth` that are not among the reached voters.
         missing: Vec<NodeId>,
         /// The seeds that have not answered.
         silent_seeds: Vec<String>,
     },
-    /// These nodes have another list.
+    /// The named nodes have a different `birth` list than this node.
     #[error(
         "no ring is begun, because `birth` is different on {}: set the same names on all nodes, and restart them",
         listed(.0)
@@ -139,7 +139,7 @@ impl Birth {
         match self {
             Self::Waits(why) => Some(why),
             Self::Unlisted(Seeds::Others) => is_alone.then_some(BirthWait::NoSeedReached),
-            // With one copy of each key it begins a ring alone.
+            // With one replica of each key it begins a ring alone.
             Self::Unlisted(Seeds::Own) => {
                 (is_alone && view.params().n > 1).then_some(BirthWait::OwnSeeds)
             }
@@ -154,7 +154,7 @@ pub(super) struct Founding {
     /// The setting `birth`.
     pub(super) list: BTreeSet<NodeId>,
     pub(super) seeds: Seeds,
-    /// Without a list: so many nodes with data begin the ring, unanimously. 0: any.
+    /// How many nodes with data begin the ring, unanimously, if there is no `birth` list. 0: any number.
     pub(super) count: usize,
     /// The first node that has published the ID of a ring. It is remembered after that node has become unreachable.
     pub(super) ring_seen_at: Option<NodeId>,
@@ -236,7 +236,7 @@ fn silence(seeds: &[String]) -> String {
     }
 }
 
-/// As many as one decision can have.
+/// The most nodes that can begin a ring: as many voters as one decision can have.
 const FOUNDERS_MAX: usize = 30;
 
 #[cfg(test)]

@@ -40,17 +40,17 @@ pub(crate) struct CheckIn {
     pub(crate) proxy: AttachedProxy,
     /// Orders the check-ins of one process.
     pub(crate) number: u64,
-    /// The ID of its ring, if it knows one.
+    /// The ID of the proxy's ring, if the proxy knows one.
     pub(crate) ring_id: Option<u64>,
     /// The hash of the member's last outline.
     pub(crate) known: u64,
     /// The filter of the messages that the member is to pass on; empty for none.
     pub(crate) filter: ByteBuf,
-    /// The nodes whose loads it cannot get from themselves.
+    /// The nodes whose loads the proxy cannot get from them directly.
     pub(crate) unreached: BTreeSet<NodeTag>,
     /// A node that has this proxy as its seed, and is looking for members.
     pub(crate) stranger: Option<SocketAddr>,
-    /// The clock of its machine. A proxy of 0.2.0 sends none.
+    /// The clock of the proxy's machine. A proxy of 0.2.0 sends none.
     #[serde(default)]
     pub(crate) clock: Option<Millis>,
 }
@@ -58,11 +58,11 @@ pub(crate) struct CheckIn {
 /// What a proxy says about itself.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct AttachedProxy {
-    /// Its name and addresses. The state is `Left` after `ring leave`.
+    /// The proxy's name and addresses. The state is `Left` after `ring leave`.
     pub node: Member,
-    /// Its state.
+    /// The proxy's load and state.
     pub load: WholeLoad,
-    /// How far its machine's clock was ahead of that of the member which lists it, in milliseconds.
+    /// How far the clock of the proxy's machine was ahead of the clock of the member that lists it, in milliseconds.
     #[serde(skip)]
     pub clock_ahead_ms: Option<i64>,
 }
@@ -123,7 +123,7 @@ pub(crate) struct Company {
 }
 
 impl ProxyRequest {
-    /// Sends it at once. A refusal is reported as `Busy`.
+    /// Sends the request at once. A refusal is reported as `Busy`.
     pub(crate) fn send<T: DeserializeOwned + Send + 'static>(
         &self,
         node: &NodeContext,
@@ -134,7 +134,7 @@ impl ProxyRequest {
         async { asked.await?.ok_or(CallError::Busy) }
     }
 
-    /// Sends it at once. `None`: it was refused.
+    /// Sends the request at once. The reply is `None` if the request was refused.
     pub(crate) fn ask<T: DeserializeOwned + Send + 'static>(
         &self,
         node: &NodeContext,
@@ -163,7 +163,7 @@ impl Outline {
         epoch_of(self.version).map(|_| self.ring_id)
     }
 
-    /// Whether its node is connected to this one.
+    /// Whether the node that made this outline is connected to `node`.
     pub(super) fn vouches_for(&self, node: NodeTag) -> bool {
         self.members
             .iter()

@@ -15,23 +15,23 @@ pub struct Config {
     pub params: RingParams,
     /// This node.
     pub id: NodeId,
-    /// Its role.
+    /// This node's role.
     pub role: Role,
-    /// Its zone: the members of one zone may fail together.
+    /// This node's zone: the members of one zone may fail together.
     pub zone: String,
-    /// Its share of the data, relative to the others.
+    /// This node's share of the data, relative to the other members.
     pub weight: u32,
-    /// The address for its peers.
+    /// The address at which peers reach this node.
     pub quic: SocketAddr,
-    /// The address for its clients.
+    /// The address at which Redis clients reach this node.
     pub resp: String,
-    /// The address of its metrics.
+    /// The address of this node's metrics.
     pub http: String,
     /// The nodes to contact first, as `host:port`. Names are resolved.
     pub seeds: Vec<String>,
     /// The nodes that decide the first epoch of a new ring. If there are none, all nodes do that see each other.
     pub birth: Vec<NodeId>,
-    /// Without these: so many nodes with data must have met.
+    /// How many nodes with data must have met to begin a ring, if `birth` is empty.
     pub birth_count: usize,
     /// This node never begins a ring.
     pub joins_only: bool,

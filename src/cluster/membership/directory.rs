@@ -82,7 +82,7 @@ pub trait Directory: DigestGossip {
         false
     }
 
-    /// Of the other rings that discovery lists, the one that has [served](super::Details::serving) longest.
+    /// The ring that has [served](super::Details::serving) longest among the other rings that discovery lists.
     fn oldest_rival(&self) -> Option<(Millis, u64)> {
         None
     }

@@ -79,7 +79,7 @@ impl Inner {
             .collect()
     }
 
-    /// Those of members, of the nodes that may join, and of proxies.
+    /// The addresses of members, of the nodes that may join, and of proxies.
     fn known_addresses(&self) -> BTreeSet<SocketAddr> {
         let view = Arc::clone(&self.view.borrow());
         let nodes = self.roster().candidates().into_iter();
@@ -102,14 +102,15 @@ impl Inner {
             .collect()
     }
 
-    /// The list, if it is recent.
+    /// The addresses that discovery listed last, if that list is recent.
     pub(super) fn listed(&self) -> Option<BTreeSet<SocketAddr>> {
         self.discovery_wanted.notify_one();
         let (asked, listed) = lock(&self.discovered).clone()?;
         (self.env.clock.monotonic() < asked + 3 * PAUSE).then_some(listed)
     }
 
-    /// The same for a node with data. A list without that node is outdated, or is of something else.
+    /// The recent list of discovery, as a node with data uses it: `None` if the list lacks this node, because it is then
+    /// outdated or lists something else.
     pub(super) fn discovered(&self) -> Option<BTreeSet<SocketAddr>> {
         self.listed()
             .filter(|listed| listed.contains(&self.config.quic))

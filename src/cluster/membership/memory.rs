@@ -70,7 +70,7 @@ impl MemoryDirectory {
         }
     }
 
-    /// Limits it to news from connected nodes. `filter` gets all digests, including this node's own, and returns
+    /// Limits the directory to news from connected nodes. `filter` gets all digests, including this node's own, and returns
     /// those that this node receives.
     #[must_use]
     pub fn connected(

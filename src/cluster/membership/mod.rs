@@ -121,7 +121,7 @@ pub enum MembershipError {
     /// The file with the ring cannot be read.
     #[error(transparent)]
     Ring(#[from] RingKeeperError),
-    /// It would place keys differently than the other members.
+    /// This node's n has changed, so it would place keys differently than the other members.
     #[error(transparent)]
     Copies(#[from] OtherCopies),
     /// chitchat did not start.
@@ -159,7 +159,7 @@ struct Inner {
     /// The last list of discovery, and when it was requested.
     discovered: Mutex<Option<(Instant, BTreeSet<SocketAddr>)>>,
     discovery_wanted: Notify,
-    /// Since when it has listed each address at which no node of this ring is known.
+    /// Since when discovery has listed each address at which no node of this ring is known.
     unknown_since: Mutex<BTreeMap<SocketAddr, Instant>>,
     /// See [`Directory::set_proxies`].
     proxies: watch::Sender<BTreeSet<NodeTag>>,
@@ -950,7 +950,8 @@ const CLEANUP_ROUNDS: u32 = 7;
 /// restarted node counts twice in the digest. A forgotten node comes back only with a greater heartbeat.
 /// The member table keeps the node.
 const FORGET_AFTER: Duration = Duration::from_secs(10);
-/// The same with a longer `gossip_interval`.
+/// The gossip rounds after which chitchat forgets a dead node, if a long `gossip_interval` makes that later than
+/// `FORGET_AFTER`.
 const FORGET_AFTER_ROUNDS: u32 = 34;
 /// How long chitchat keeps deleted keys, so that no node brings them back.
 const KEEP_DELETED: Duration = Duration::from_secs(600);

@@ -13,21 +13,21 @@ use quorate_core::ring::MemberEntry;
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Peer {
-    /// The incarnation and the version of its keys that were read last.
+    /// The peer's incarnation and the version of its gossip keys, as they were read last.
     pub(super) seen: (u64, u64),
     pub(super) entry: Option<MemberEntry>,
     pub(super) load: Option<Load>,
     pub(super) digest_set: Option<Arc<DigestSet>>,
     pub(super) table_digest: Option<String>,
-    /// Its parameters, if they are not ours.
+    /// The peer's parameters, if they differ from this node's.
     pub(super) differs: Option<String>,
-    /// The ID of its ring, if it has published one.
+    /// The ID of the peer's ring, if the peer has published one.
     pub(super) ring_id: Option<u64>,
     /// The ID of another ring, once it was reported that the node belongs to that.
     pub(super) reported_ring_id: Option<u64>,
-    /// Its ring is being renamed together with this node's, so the IDs may differ for a moment.
+    /// Whether the peer's ring is being renamed together with this node's, so that the IDs may differ for a moment.
     pub(super) is_renaming: bool,
-    /// The hash of its setting `birth`, if it has one.
+    /// The hash of the peer's setting `birth`, if it has one.
     pub(super) birth: Option<u64>,
     pub(super) joins_only: bool,
     pub(super) live: bool,
@@ -35,7 +35,7 @@ pub(super) struct Peer {
     pub(super) reachable: bool,
     pub(super) fetch_after: Option<Instant>,
     pub(super) greet_after: Option<Instant>,
-    /// When gossip knew it last.
+    /// When gossip last knew the peer.
     pub(super) gossiped_at: Option<Instant>,
 }
 
@@ -64,14 +64,14 @@ impl Peer {
         }
     }
 
-    /// The ID of its ring, if both nodes have a ring and it is not the same. Epochs of different rings have nothing to do
-    /// with each other, so neither node may count the other for anything.
+    /// The ID of the peer's ring, if both nodes have a ring and it is not the same. Epochs of different rings have nothing
+    /// to do with each other, so neither node may count the other for anything.
     pub(super) fn other_ring(&self, own_ring_id: Option<u64>) -> Option<u64> {
         self.ring_id
             .filter(|theirs| own_ring_id.is_some_and(|ours| ours != *theirs) && !self.is_renaming)
     }
 
-    /// Whether it has announced that it is about to stop. Its next start resets this.
+    /// Whether the peer has announced that it is about to stop. The peer's next start resets this.
     pub(super) fn is_stopping(&self) -> bool {
         self.load.as_ref().is_some_and(|load| load.is_stopping)
     }
@@ -80,7 +80,7 @@ impl Peer {
         self.connection == ConnectionState::Open
     }
 
-    /// Whether its connection was lost a moment ago. It stays reachable while it reconnects.
+    /// Whether the connection to the peer was lost a moment ago. The peer stays reachable while it reconnects.
     pub(super) fn was_lost_lately(&self, now: Instant) -> bool {
         let ConnectionState::LostAt(lost) = self.connection else {
             return false;

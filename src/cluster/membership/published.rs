@@ -18,7 +18,7 @@ pub(super) const RING_KEY: &str = "ring";
 pub(super) const RING_ID_KEY: &str = "ring-id";
 /// The hash of the node's setting `birth`, if it has one. Nodes that were released without this key ignore it.
 pub(super) const BIRTH_KEY: &str = "birth";
-/// Its value on a node that never begins a ring.
+/// The value under `BIRTH_KEY` on a node that never begins a ring.
 pub(super) const NEVER: &str = "never";
 /// The parameters that all members must share.
 pub(super) const PARAMS_KEY: &str = "params";
@@ -51,7 +51,7 @@ pub struct Load {
     pub keys: u64,
     /// Bytes of records.
     pub bytes: u64,
-    /// How many complete partitions these records belong to, also those that it is about to delete.
+    /// How many complete partitions the node's records belong to, including partitions that it is about to delete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partitions: Option<u32>,
     /// Bytes of memory that the process uses.
@@ -62,50 +62,53 @@ pub struct Load {
     pub max_memory: Option<u64>,
     /// Hints held for other nodes.
     pub hints_held: u64,
-    /// The home nodes that these hints are for.
+    /// The home nodes that the node holds hints for.
     #[serde(default)]
     pub hints_for: Vec<NodeTag>,
-    /// Some of them are of writes that no majority of the homes has decided.
+    /// Whether some of the node's hints are for writes that no majority of the homes has decided.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_sloppy: bool,
     /// When the node started.
     pub started_at: Millis,
-    /// The version of its software.
+    /// The version of the node's software.
     pub version: String,
-    /// The version of its messages. Version 9 did not publish it.
+    /// The version of the node's messages. Version 9 did not publish it.
     #[serde(default = "unpublished")]
     pub wire_version: u32,
-    /// The version of its ring: equal on all nodes that agree on the placement of keys.
+    /// The version of the node's ring: equal on all nodes that agree on the placement of keys.
     #[serde(default)]
     pub ring: u64,
     /// The [fingerprint](quorate_core::ring::RingRecord::fingerprint) of that epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ring_hash: Option<u32>,
-    /// When its certificate expires.
+    /// When the node's certificate expires.
     #[serde(default)]
     pub certificate_until: Option<Millis>,
-    /// Its settings that should be the same on all nodes.
+    /// The node's values of the settings that should be the same on all nodes.
     #[serde(default)]
     pub settings: Shared,
-    /// Partitions that it gets by the present change of the ring, and has not copied yet.
+    /// Partitions that the node gets by the present change of the ring, and has not copied yet.
     #[serde(default)]
     pub missing: u64,
-    /// The flushes that it knows of: database, and clock and node of the version up to which it was flushed.
+    /// The flushes that the node knows of: database, and clock and node of the version up to which that database was
+    /// flushed.
     #[serde(default)]
     pub flushes: Vec<(u8, u64, u64)>,
-    /// It is about to stop: peers should send it no more requests.
+    /// Whether the node is about to stop: peers should send it no more requests.
     #[serde(default)]
     pub is_stopping: bool,
-    /// Some of its partitions are not complete yet.
+    /// Whether some of the node's partitions are not complete yet.
     #[serde(default)]
     pub is_syncing: bool,
-    /// The keyspace notifications that its clients want, one bit for each class.
+    /// The keyspace notifications that the node's clients want, one bit for each class.
     #[serde(default, skip_serializing_if = "is_none")]
     pub key_events: u16,
-    /// The number of its data directory, if the ring names another one. Until the ring names this one, it cannot vote.
+    /// The number of the node's data directory, if the ring names another one. Until the ring names this one, the node
+    /// cannot vote.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new_disk: Option<u64>,
-    /// Published under a key of its own: it seldom changes, and released nodes read no longer load.
+    /// The part of the load that is published under a key of its own: it seldom changes, and released nodes cannot read a
+    /// load that is any longer.
     #[serde(skip)]
     pub details: Details,
 }
@@ -116,18 +119,18 @@ pub struct Load {
 pub struct Details {
     /// See [`CertificateEnd::due`].
     pub certificate_due: Option<Millis>,
-    /// It has just started, and does not vote on updates yet.
+    /// Whether the node has just started, and does not vote on updates yet.
     pub abstains: bool,
-    /// How many of its partitions are still in a sealed image.
+    /// How many of the node's partitions are still in a sealed image.
     pub restoring: usize,
     /// Further settings that must be the same on all nodes. A long value ends in its hash.
     pub settings: BTreeMap<String, String>,
-    /// The hashes of its rules in `keyspace_conflict`; `None`: they are not known, or too many.
+    /// The hashes of the node's rules in `keyspace_conflict`; `None`: the rules are not known, or too many.
     pub conflict_rules: Option<Vec<u32>>,
-    /// Its native clients with an older protocol, the oldest first.
+    /// The node's native clients that speak an older protocol, the oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub older_clients: Vec<OlderClient>,
-    /// If it has a permit: since when its ring has served without a break, and the ID of that ring.
+    /// Since when the node's ring has served without a break, and the ID of that ring. `None` unless the node has a permit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub serving: Option<(Millis, u64)>,
     /// What clients have changed for the whole ring.
@@ -264,7 +267,7 @@ pub(super) fn parse_details(text: &str) -> Option<Details> {
 }
 
 impl Load {
-    /// When its certificate expires, if it has one.
+    /// When the node's certificate expires, if the node has one.
     #[must_use]
     pub fn certificate_end(&self) -> Option<CertificateEnd> {
         Some(CertificateEnd::published(
@@ -309,10 +312,10 @@ pub(super) fn parse_load(text: &str) -> Option<Load> {
         .flatten()
 }
 
-/// This many tags of up to twenty digits fit into the gossip entry of a node. If more homes than this are down
-/// at once, reads may miss the hints of some.
+/// The most homes that a node lists in `hints_for`: so many tags of up to twenty digits fit into its gossip entry. If more
+/// homes are down at once, reads may miss the hints of some.
 pub(crate) const HINTS_FOR_MAX: usize = 37;
-/// Enough for a name, a zone and three addresses of reasonable length.
+/// The size limit of a value that a node publishes: enough for a name, a zone and three addresses of reasonable length.
 const ENTRY_BYTES_MAX: usize = 2_048;
 
 #[cfg(test)]

@@ -121,7 +121,7 @@ impl Inner {
 
 /// Whether a node must not place keys before it knows a ring. It would miss existing keys, and lose its writes when it
 /// joins: whatever r and w are, it is a quorum by itself at level `one`. Only a node that is meant to be alone need not wait,
-/// which has one copy of each key and names no nodes at all.
+/// which has one replica of each key and names no nodes at all.
 pub(super) const fn waits_for_ring(config: &Config) -> bool {
     config.params.n > 1
         || !config.seeds.is_empty()

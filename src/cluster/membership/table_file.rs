@@ -1,4 +1,4 @@
-//! The member table in the data directory, and the number of copies with which the node is in its ring.
+//! The member table in the data directory, and the number of replicas with which the node is in its ring.
 
 use std::sync::{Arc, Mutex};
 

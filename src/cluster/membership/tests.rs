@@ -118,7 +118,7 @@ impl Disk for FullDisk {
     }
 }
 
-/// Both clocks on virtual time.
+/// A clock whose wall time and monotonic time both follow virtual time.
 #[derive(Debug)]
 struct VirtualClock(Instant);
 
@@ -578,8 +578,8 @@ fn the_files_and_the_gossip_of_version_11_are_read() {
     assert!(works_with("wire=14 partitions=4096 n=3 wire-oldest=13"));
 }
 
-/// What one node sends per second, on average over nodes and time: with digests that change in every
-/// epoch, with digests that never change, or without digests.
+/// The bytes that one node sends per second, on average over nodes and time: with digests that change in every epoch, with
+/// digests that never change, or without digests.
 async fn bytes_a_second(nodes: u16, partitions: u16, is_published: bool, changes: bool) -> f64 {
     // Simulating fifty nodes takes long.
     let (settled, epochs) = if nodes < 50 { (4, 8) } else { (2, 3) };

@@ -48,6 +48,6 @@ async fn meet_all(node: &NodeContext) {
     }
 }
 
-/// Some of those that it waits for may have died.
+/// The longest wait for all nodes to connect: some of them may have died.
 const ARRIVAL_MAX: Duration = Duration::from_secs(5);
 const ARRIVAL_POLL: Duration = Duration::from_millis(100);

@@ -31,7 +31,7 @@ pub struct ProxyHost {
     status: NodeStatus,
     /// Locked while a proxy is added or forgotten.
     visits: Mutex<BTreeMap<NodeTag, LastVisit>>,
-    /// `None` while no proxy needs it.
+    /// The bulletin for attached proxies; `None` while no proxy needs one.
     bulletin: Mutex<Option<Arc<Bulletin>>>,
     wake: Notify,
 }
@@ -58,7 +58,7 @@ impl ProxyHost {
         })
     }
 
-    /// The coordinator of its node.
+    /// The coordinator of the node that hosts the proxies.
     #[must_use]
     pub const fn coordinator(&self) -> &Coordinator {
         &self.status.coordinator

@@ -16,13 +16,13 @@ use quorate_core::ring::{MemberState, Phase, Role};
 /// How far a node has left.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Departure {
-    /// The ring needs nothing more from it.
+    /// The ring needs nothing more from the node.
     Left,
-    /// It is one of the last members, so nobody could take its data.
+    /// The node is one of the last members, so no other could take its data.
     Stays,
-    /// The others are taking over.
+    /// The other members are taking over the node's data.
     Leaving,
-    /// It cannot leave for this reason, which may pass.
+    /// The node cannot leave for the given reason, which may pass.
     Waits(String),
 }
 

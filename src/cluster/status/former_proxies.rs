@@ -21,7 +21,7 @@ pub struct FormerProxies {
 #[derive(Debug)]
 struct Former {
     tag: NodeTag,
-    /// What it has said last, and when it went, while that may be shown.
+    /// The last report of a proxy that went without a goodbye, and when it went. Kept while the proxy may be shown as down.
     vanished: Option<(Arc<AttachedProxy>, Instant)>,
 }
 
@@ -78,5 +78,5 @@ impl FormerProxies {
 }
 
 const SHOWN_MAX: Duration = Duration::from_mins(10);
-/// As many as can be attached.
+/// The most former proxies that are remembered: as many as can be attached.
 const FORMER_MAX: usize = 1_500;

@@ -12,11 +12,11 @@ use quorate_core::ring::View;
 pub struct KeyOwners {
     /// The key, as text.
     pub key: String,
-    /// Its partition.
+    /// The key's partition.
     pub partition: u16,
-    /// Its home nodes, in order of preference.
+    /// The key's home nodes, in order of preference.
     pub homes: Vec<String>,
-    /// The nodes that stand in for them, in order of preference.
+    /// The nodes that stand in for the key's home nodes, in order of preference.
     pub stand_ins: Vec<String>,
     /// The addresses that a native client sends its writes to.
     #[serde(default)]

@@ -15,9 +15,9 @@ use quorate_protocol::{OtherCopies, StopRisk};
 /// How long a stop waits for the other homes.
 #[derive(Debug, Clone, Copy)]
 pub struct CopyPatience {
-    /// For homes that are syncing.
+    /// How long a stop waits for homes that are syncing.
     pub sync: Duration,
-    /// In addition, for the ring to remove a home that is down.
+    /// How much longer a stop waits for the ring to remove a home that is down.
     pub removal: Duration,
 }
 

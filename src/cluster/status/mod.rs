@@ -58,7 +58,7 @@ use quorate_store::Store;
 pub struct NodeStatus {
     /// This node.
     pub self_id: NodeId,
-    /// When it started.
+    /// When this node started.
     pub started_at: Millis,
     /// The environment, for its clock.
     pub env: Env,
@@ -68,15 +68,15 @@ pub struct NodeStatus {
     pub coordinator: Coordinator,
     /// The coordinator, with everything that is built on it.
     pub gateway: Gateway,
-    /// The records that it holds.
+    /// The records that this node holds.
     pub store: Arc<Store>,
-    /// The hints that it holds for other nodes.
+    /// The hints that this node holds for other nodes.
     pub handoff: Arc<Handoff>,
-    /// The repairs of its replicas.
+    /// The repairs of this node's replicas.
     pub anti_entropy: Arc<AntiEntropy>,
     /// The hash function of the cluster.
     pub hasher: KeyHasher,
-    /// This node's own copy.
+    /// This node's own replica.
     pub replica: Arc<Replica>,
     /// The clock offsets of the peers.
     pub clocks: Arc<ClockProbe>,
@@ -84,7 +84,7 @@ pub struct NodeStatus {
     pub settings: Shared,
     /// See [`Self::set_compared`].
     pub compared: Arc<Mutex<BTreeMap<String, String>>>,
-    /// When its certificate expires, if it has one.
+    /// When this node's certificate expires, if the node has one.
     pub certificate_until: watch::Receiver<Option<CertificateEnd>>,
     /// Whether the node is being stopped.
     pub is_stopping: Arc<AtomicBool>,
@@ -94,21 +94,21 @@ pub struct NodeStatus {
     pub has_started: watch::Sender<bool>,
     /// See [`Self::has_joined`].
     pub joined: Arc<AtomicBool>,
-    /// What it has brought along from its last run.
+    /// The image that this node has brought along from its last run.
     pub restart: Arc<Restart>,
     /// How long the present change of the ring takes.
     pub change_timer: Arc<ChangeTimer>,
     /// How the last change of the ring has ended.
     pub change_watch: Arc<ChangeWatch>,
-    /// When it has last copied a partition that it lacked.
+    /// When this node last copied a partition that it lacked.
     pub sync_progress: Arc<SyncProgress>,
-    /// What it copies when it becomes a home of partitions.
+    /// The transfers by which this node copies partitions when it becomes their home.
     pub transfers: Arc<Transfers>,
-    /// How many of its partitions are complete.
+    /// How many of this node's partitions are complete.
     pub census: Arc<PartitionCensus>,
-    /// The proxies that are attached to it.
+    /// The proxies that are attached to this node.
     pub proxies: Arc<ProxyList>,
-    /// The proxies that were attached to it.
+    /// The proxies that were attached to this node.
     pub former_proxies: Arc<Mutex<FormerProxies>>,
     /// The settings that clients can change for the whole ring.
     pub policy: Arc<RingPolicy>,
@@ -232,7 +232,7 @@ impl NodeStatus {
     }
 
     /// Keys in the whole ring. Exact if this node is a home of all partitions; otherwise the sum of what all
-    /// nodes hold, as last gossiped, divided by the number of copies.
+    /// nodes hold, as last gossiped, divided by the number of replicas.
     #[must_use]
     pub fn ring_keys(&self) -> u64 {
         let view = self.coordinator.view();

@@ -14,11 +14,11 @@ pub struct PartitionCensus(Mutex<Option<PartitionCounts>>);
 pub(super) struct PartitionCounts {
     ring: u64,
     sync_changes: u64,
-    /// Those that the node holds a complete copy of, as their home or as a former one.
+    /// Partitions that the node holds a complete replica of, as their home or as a former home.
     pub(super) stored: u32,
-    /// Those that it is a home of, and that are not complete.
+    /// Partitions that the node is a home of and is still syncing.
     pub(super) syncing: usize,
-    /// Those that it gets by a change of the ring, and has not copied yet.
+    /// Partitions that the node gets by a change of the ring, and has not copied yet.
     pub(super) missing: u64,
 }
 

@@ -12,18 +12,19 @@ use quorate_core::wire::{
 };
 use quorate_net::RefusedConnection;
 
-/// One of them. This is JSON of `quorate ring status`: its names must stay stable.
+/// A node or native client that speaks an older protocol than this node. This is JSON of `quorate ring status`: its names
+/// must stay stable.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct OlderProtocol {
-    /// What it is.
+    /// Whether the speaker is a node, a native client, or further clients of a node.
     pub kind: Speaker,
-    /// The name in its certificate.
+    /// The name in the speaker's certificate.
     pub id: String,
     /// The IP address of a client.
     pub address: Option<String>,
-    /// The version that it speaks.
+    /// The protocol version that the node or client speaks.
     pub protocol: u32,
-    /// What does not work until it is upgraded.
+    /// The features that do not work until the node or client is upgraded.
     pub off: Vec<String>,
 }
 
@@ -81,13 +82,13 @@ impl OlderProtocol {
         found.into_iter().collect()
     }
 
-    /// Whether it is too old to be in this ring.
+    /// Whether the speaker is a node whose protocol is too old for this ring.
     #[must_use]
     pub fn is_refused(&self) -> bool {
         self.kind == Speaker::Node && self.protocol < WIRE_VERSION_OLDEST
     }
 
-    /// What to do about it.
+    /// What the operator should do about the older protocol.
     #[must_use]
     pub fn advice(&self) -> &'static str {
         match self.kind {

@@ -18,19 +18,19 @@ use quorate_protocol::{Presence, Standing};
 /// Why a node cannot serve requests for all keys.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum NotReady {
-    /// It is about to stop.
+    /// The node is about to stop.
     #[error("the node is being stopped")]
     Stopping,
-    /// Most nodes refuse what it writes.
+    /// Most nodes refuse this node's writes, because its clock is ahead.
     #[error("most nodes refuse this node's clock, which is {ahead_ms} ms ahead")]
     ClockRefused {
-        /// How far it is ahead, in milliseconds.
+        /// How far this node's clock is ahead, in milliseconds.
         ahead_ms: u64,
     },
-    /// Its hybrid clock is too far ahead of the wall clock.
+    /// The node's hybrid clock is too far ahead of the wall clock.
     #[error("the hybrid clock is wrong: {0}")]
     ClockWrong(ClockDrift),
-    /// It is a proxy, and the members refuse it for this reason.
+    /// The node is a proxy, and the members refuse it for the given reason.
     #[error("the members refuse this node: {0}")]
     Refused(String),
     /// Too few nodes that hold data can be reached.
@@ -67,19 +67,19 @@ pub enum NotReady {
     /// The first epoch cannot be decided now.
     #[error(transparent)]
     Unborn(BirthWait),
-    /// It has no permit.
+    /// The node has no permit: most voters do not confirm that it may serve.
     #[error("most voters of the ring do not confirm this node, so it serves no keys (on_loss)")]
     CutOff,
-    /// It started a moment ago.
+    /// The node started a moment ago, and is not a voter on updates yet.
     #[error("the node is not a voter on atomic updates yet")]
     NoVoter,
     /// The ring cannot spare a member until this node is one.
     #[error("the node is still joining, and r and w need all present members")]
     Joining,
-    /// It copies what it may have lost.
+    /// The node is still copying data that it may have lost.
     #[error("{partitions} {} still syncing", if *partitions == 1 { "partition is" } else { "partitions are" })]
     Syncing {
-        /// How many.
+        /// How many partitions are still syncing.
         partitions: usize,
     },
 }

@@ -172,7 +172,7 @@ impl RingAdmin<'_> {
             let own = self.0.self_id.tag();
             // These go through the records, and place a large ring several times.
             let measure = move || {
-                // The copy of a former home is out of date.
+                // The replica of a former home is out of date.
                 let is_held = |of| view.homes(of).contains(&own) && replica.is_complete(of);
                 let sizes = CopySizes::measure(&store, is_held);
                 let unknown = request.unknown_by_source(&view, &known, &sizes);

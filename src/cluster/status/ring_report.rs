@@ -24,7 +24,7 @@ pub struct RingStatus {
     pub self_id: String,
     /// How many partitions the cluster has.
     pub partitions: u32,
-    /// The number of copies of each key.
+    /// The number of replicas of each key.
     pub n: u8,
     /// Replies a read needs.
     pub r: u8,
@@ -65,69 +65,69 @@ pub struct RingStatus {
 /// One node of a [`RingStatus`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct NodeRow {
-    /// Its name.
+    /// The node's name.
     pub id: String,
-    /// Its zone.
+    /// The node's zone.
     pub zone: String,
-    /// Its role.
+    /// The node's role.
     pub role: String,
-    /// Whether it serves, and if not, why.
+    /// Whether the node serves requests, and if not, why.
     pub state: NodeState,
-    /// How long it has been unreachable, in seconds; `null` unless it is down.
+    /// How long the node has been unreachable, in seconds; `null` unless it is down.
     #[serde(default)]
     pub down_s: Option<u64>,
-    /// Whether the reporting node can reach it.
+    /// Whether the reporting node can reach the node of this row.
     pub reachable: bool,
-    /// The address for its peers.
+    /// The address at which peers reach the node.
     pub quic: String,
-    /// The address for its clients.
+    /// The address at which Redis clients reach the node.
     pub resp: String,
-    /// Values it holds: exact for the reporting node, as last gossiped for the others.
+    /// Values that the node holds: exact for the reporting node, as last gossiped for the others.
     pub keys: u64,
-    /// Bytes of records it holds.
+    /// Bytes of records that the node holds.
     pub bytes: u64,
-    /// Bytes of memory that its process uses.
+    /// Bytes of memory that the node's process uses.
     #[serde(default)]
     pub memory: u64,
     /// The limit for that; `null` if there is none.
     #[serde(default)]
     pub max_memory: Option<u64>,
-    /// Partitions that it is yet to copy in the present change of the ring.
+    /// Partitions that the node has yet to copy in the present change of the ring.
     #[serde(default)]
     pub moving: u64,
-    /// Partitions that it is yet to restore from its image.
+    /// Partitions that the node has yet to restore from its image.
     #[serde(default)]
     pub restoring: usize,
-    /// How many partitions it is a home node of.
+    /// How many partitions the node is a home of.
     pub partitions: usize,
-    /// Hints it holds for others.
+    /// Hints that the node holds for other nodes.
     pub hints_held: u64,
-    /// How long it has been up, in seconds; `null` if it is down or has never published it.
+    /// How long the node has been up, in seconds; `null` if it is down or has never published its uptime.
     pub uptime_s: Option<u64>,
-    /// The version of its software.
+    /// The version of the node's software.
     pub version: String,
-    /// The part of all copies of all keys that belongs on this node: 0 to 1.
+    /// The part of all replicas of all keys that belongs on this node: 0 to 1.
     #[serde(default)]
     pub share: f64,
-    /// When its certificate expires, as `2026-11-20T22:26:00Z`; `null` if it has never published it.
+    /// When the node's certificate expires, as `2026-11-20T22:26:00Z`; `null` if the node has never published that.
     #[serde(default)]
     pub certificate_until: Option<String>,
-    /// Whole days until then; negative once it has expired.
+    /// Whole days until the node's certificate expires; negative once it has expired.
     #[serde(default)]
     pub certificate_days: Option<i64>,
-    /// The node that will take its place; `null` if there is none, or it has done so.
+    /// The successor that will take the node's place; `null` if there is none, or it has already done so.
     #[serde(default)]
     pub replaced_by: Option<String>,
-    /// Whether it was requested to leave, also if that has not begun yet; `null` from earlier versions.
+    /// Whether the node was requested to leave, even if that has not begun yet; `null` from earlier versions.
     #[serde(default)]
     pub leaves: Option<bool>,
-    /// Whether its certificate is overdue for renewal.
+    /// Whether the node's certificate is overdue for renewal.
     #[serde(default)]
     pub certificate_due: bool,
-    /// The newest protocol version that it speaks; `null` if that is not known.
+    /// The newest protocol version that the node speaks; `null` if that is not known.
     #[serde(default)]
     pub protocol: Option<u32>,
-    /// Whether it is a proxy that is attached to the members, and no part of the epoch.
+    /// Whether the node is a proxy that is attached to the members, and no part of the epoch.
     #[serde(default)]
     pub attached: bool,
 }
@@ -136,15 +136,15 @@ pub struct NodeRow {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeState {
-    /// It serves requests.
+    /// The node serves requests.
     Up,
-    /// It serves requests, but has not yet copied all data that it may lack.
+    /// The node serves requests, but has not yet copied all data that it may lack.
     Syncing,
-    /// It has announced that it is about to stop: peers send it no more requests.
+    /// The node has announced that it is about to stop: peers send it no more requests.
     Draining,
-    /// It has stopped after such an announcement.
+    /// The node has stopped, after announcing that it would.
     Stopped,
-    /// It is unreachable.
+    /// The node is unreachable.
     Down,
 }
 
@@ -163,13 +163,13 @@ impl fmt::Display for NodeState {
 /// A node that is kept out of the ring because of its parameters, or because it belongs to another ring.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RefusedRow {
-    /// Its name.
+    /// The refused node's name.
     pub id: String,
-    /// Its parameters.
+    /// The refused node's parameters.
     pub theirs: String,
     /// The parameters of the reporting node.
     pub ours: String,
-    /// Whether it belongs to another ring: then `theirs` and `ours` are the IDs of the rings.
+    /// Whether the refused node belongs to another ring. If so, `theirs` and `ours` are the IDs of the two rings.
     #[serde(default)]
     pub other_ring: bool,
 }

@@ -28,7 +28,7 @@ impl Mismatch {
     /// The key that says whether clients must log in.
     pub const LOGIN: &str = "login";
 
-    /// Whether the ring works with it, so that an operator may have meant it.
+    /// Whether the ring works despite the mismatch, so that an operator may have meant it.
     #[must_use]
     pub fn may_be_meant(&self) -> bool {
         self.key == Self::LOGIN
@@ -36,7 +36,7 @@ impl Mismatch {
             || OF_STORES.contains(&self.key.as_str())
     }
 
-    /// How to end it.
+    /// How the operator can end the mismatch.
     #[must_use]
     pub fn advice(&self) -> String {
         match self.key.as_str() {

@@ -15,7 +15,7 @@
 //!
 //! When nodes join, the homes of partitions change. A former home that was complete still has its data, so it
 //! is as good a source as a present home. This ends when the homes change again: the homes in between may have
-//! acknowledged writes that it never received, and after a while it deletes its copy.
+//! acknowledged writes that it never received, and after a while it deletes its replica.
 //!
 //! If a source has evicted records, what it lacks may be something that this node acknowledged before its restart
 //! and that was evicted since. So this node takes over the eviction floor of each source, and drops the older records that
@@ -70,15 +70,15 @@ use quorate_store::{ScanSlice, Store};
 pub struct SyncTask {
     /// The node.
     pub node: NodeContext,
-    /// The number of copies of each key.
+    /// The number of replicas of each key.
     pub n: u8,
-    /// How many of them acknowledge a write.
+    /// How many replicas must acknowledge a write.
     pub w: u8,
     /// The replica to complete.
     pub replica: Arc<Replica>,
-    /// How fast it copies.
+    /// The transfers of this node, which set how fast it copies.
     pub transfers: Arc<Transfers>,
-    /// What it has brought along from its last run.
+    /// The image that this node has brought along from its last run.
     pub restart: Option<Arc<Restart>>,
     /// Returns how many frames of peers this node has answered. If that grows fast, copying gives way to them.
     pub frames_served: Box<dyn Fn() -> u64 + Send + Sync>,
@@ -199,7 +199,7 @@ impl Progress {
 struct Copying {
     /// The other homes, except for those that are lost.
     others: BTreeSet<NodeTag>,
-    /// How many of them are being removed and cannot be reached. There is nothing to copy from them any more.
+    /// How many other homes are being removed and cannot be reached. There is nothing to copy from them any more.
     lost: usize,
     /// While the ring changes: the home that this node replaces. To copy from it is enough.
     replaced: Option<NodeTag>,
@@ -227,7 +227,7 @@ impl Copying {
     /// and all other nodes.
     fn is_done(&self, n: u8, w: u8, holders: &BTreeSet<NodeTag>) -> bool {
         let has_all = self.has_all_homes() && holders.is_subset(&self.copied);
-        // The home that is replaced will delete its copy. So a new one needs a source among any w of the present ones.
+        // The home that is replaced will delete its replica. So a new one needs a source among any w of the present ones.
         let of_change = usize::from(n.saturating_sub(w) + 1) * usize::from(self.is_next);
         let needed = sources_needed(n).max(of_change);
         let is_known = self.is_agreed || self.others.len() + self.lost >= needed;
@@ -245,7 +245,7 @@ impl Copying {
         has_replaced || has_every_home || (is_known && (has_all || self.complete.len() >= needed))
     }
 
-    /// Whether it is done only because there is nothing else to copy.
+    /// Whether copying the partition is done only because there is nothing else to copy, so that writes may be missing.
     fn may_lack_writes(&self, n: u8) -> bool {
         !self.is_next
             && self.sources_min.is_none()
@@ -438,7 +438,7 @@ impl SyncTask {
     /// This node is no home of a partition.
     fn give_up(&self, partition: PartitionId, view: &View, followed: Option<&View>) {
         let stays = followed.is_some_and(|of| of.writers(partition) == view.writers(partition));
-        // After an ordinary change the new homes are complete, and this copy only gets outdated.
+        // After an ordinary change the new homes are complete, and this replica only gets outdated.
         let is_replaced =
             view.loss_state() == LossState::Continues && self.replica.is_complete(partition);
         self.replica.set_former(partition, view.version(), stays);
@@ -772,7 +772,7 @@ mod tests {
         assert!(kinds.contains(&false));
     }
 
-    /// Regression test: the empty partition counted as complete, and acknowledged writes lost a copy.
+    /// Regression test: the empty partition counted as complete, and acknowledged writes lost a replica.
     #[tokio::test]
     async fn a_copy_does_not_count_if_the_partition_was_cleared_since() {
         let members = ["a", "b", "c"].map(member);

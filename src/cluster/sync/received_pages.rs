@@ -49,28 +49,29 @@ pub(crate) struct Copied {
 pub(super) struct Known {
     pub(super) buckets: Buckets,
     pub(super) states: Vec<KeyState>,
-    /// They are in this image, not in the store. Only those that the source has too are used.
+    /// The image that holds the known records, if they are not in the store. Only records that the source has too are then
+    /// used.
     pub(super) image: Option<Arc<Restart>>,
 }
 
 /// The verified content of a page.
 pub(super) struct PageContent<'a> {
-    /// With the hashes of their keys.
+    /// The page's records, with the hashes of their keys.
     pub(super) records: Vec<(u64, SavedRecord<'a>)>,
-    /// After a comparison: the equal buckets, and whether the sender's copy is complete or sealed.
+    /// After a comparison: the equal buckets, and whether the sender's replica is complete or sealed.
     pub(super) compared: Option<(&'a [u8], bool)>,
-    /// The uses of the records in those buckets.
+    /// The uses of the records in the equal buckets.
     common_uses: Vec<u8>,
 }
 
 /// What has become of a page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PageOutcome {
-    /// It must be requested again.
+    /// The page was rejected, and must be requested again.
     Rejected,
-    /// It is stored, and more follow.
+    /// The page is stored, and more pages follow.
     Stored,
-    /// It is stored, and was the last one of its partition.
+    /// The page is stored, and was the last one of its partition.
     Last,
 }
 
@@ -264,7 +265,8 @@ impl<'a> PageContent<'a> {
     }
 }
 
-/// A home sees only some of the reads of a key, and one lease stands for many. So any use makes a copied record a useful one.
+/// Weights the uses of a copied record: any use makes it a useful one, because a home sees only some of the reads of a key,
+/// and one read lease stands for many reads.
 fn weighted(uses: u8) -> u8 {
     uses.saturating_add((uses > 0).into())
 }

@@ -37,14 +37,14 @@ pub struct RecordPage {
     /// How many records there are.
     pub count: u32,
     /// The encoded records. A string follows, with a byte for each if any is in use (see [`Store::uses`]), and then the
-    /// [`range_digest`]. After a comparison there are also the equal buckets, whether the copy is complete or sealed,
+    /// [`range_digest`]. After a comparison there are also the equal buckets, whether the replica is complete or sealed,
     /// and the uses of the records in those buckets.
     pub records: Vec<u8>,
     /// The hash to continue after; `None` at the end of the partition.
     pub next: Option<u64>,
     /// Versions up to this one may have been evicted.
     pub floor: Version,
-    /// `Some` on its way: `records` may be compressed, and must be verified.
+    /// `Some` while the page is in transit: `records` may be compressed, and must be verified.
     pub seal: Option<Seal>,
 }
 
@@ -76,7 +76,7 @@ impl RecordPage {
         })
     }
 
-    /// The answer that contains it.
+    /// The answer that contains this page.
     #[must_use]
     pub fn answer(&self) -> Answer<'_> {
         let (records, floor) = (ByteSlice::new(&self.records), to_wire(self.floor));
@@ -89,7 +89,7 @@ impl RecordPage {
         }
     }
 
-    /// Unpacks and verifies its records. This takes up to a millisecond for each megabyte.
+    /// Unpacks and verifies the page's records. This takes up to a millisecond for each megabyte.
     ///
     /// # Errors
     /// When they were altered.
@@ -107,7 +107,7 @@ impl RecordPage {
             .ok_or(BrokenSeal)
     }
 
-    /// The length of its records when they are unpacked.
+    /// The length of the page's records when they are unpacked.
     #[must_use]
     pub(crate) fn bytes(&self) -> usize {
         let unpacked = self.seal.and_then(|seal| seal.unpacked_bytes);
@@ -155,10 +155,10 @@ pub(crate) fn range_digest(from: ScanSlice, next: Option<u64>, records: Digest) 
 /// The pages of one response.
 #[derive(Debug, Default)]
 pub struct RecordPages {
-    /// In the order of the request.
+    /// The pages, in the order of the request.
     pub pages: Vec<RecordPage>,
-    /// Whether they have all writes that this node has acknowledged in their ranges. A page that lacks damaged records is
-    /// sent alone.
+    /// Whether the pages have all writes that this node has acknowledged in their ranges. A page that lacks damaged records
+    /// is sent alone.
     pub is_complete: bool,
 }
 
@@ -197,8 +197,10 @@ impl PageReader {
         self.read_differing(replica, wanted, &Comparisons::new(), ring)
     }
 
-    /// The same, without the records that the receiver has. A sealed partition ends the response, unless the receiver's is
-    /// sealed too: an empty node would copy nothing, become complete, and then vouch for the seal.
+    /// Reads a page of each wanted partition as `read` does, but leaves out the records that the receiver has.
+    ///
+    /// A sealed partition ends the response, unless the receiver's replica is sealed too: an empty node would copy nothing,
+    /// become complete, and then vouch for the seal.
     #[must_use]
     pub fn read_differing(
         &self,
@@ -212,7 +214,7 @@ impl PageReader {
         read
     }
 
-    /// Like [`read_page`], from a sealed copy.
+    /// Like [`read_page`], from a sealed replica.
     fn sealed_page(
         &self,
         slice: ScanSlice,
@@ -374,7 +376,7 @@ fn listings(
     all.collect()
 }
 
-/// Keeps a list for the next page, if there is room. Those of copies that were given up go when there is none.
+/// Keeps a listing for the next page, if there is room. If there is none, the listings of abandoned copies are dropped.
 fn keep(unfinished: &mut Listings, partition: PartitionId, listing: Listing) {
     let length = |listing: &Listing| listing.keys.hashes.len();
     let Some(room) = LISTED_MAX.checked_sub(length(&listing)) else {
@@ -527,7 +529,8 @@ mod tests {
         }
     }
 
-    /// Otherwise the receiver could take an older version of the second key from another home.
+    /// The last page must carry the eviction floor, or the receiver could take an older version of the second key from
+    /// another home.
     #[test]
     fn the_last_page_has_the_floor_of_what_was_evicted_during_the_copy() {
         let partitions = Partitions::new(1).unwrap();

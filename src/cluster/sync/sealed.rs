@@ -17,11 +17,11 @@ pub(super) struct SealedCopy {
     states: Vec<KeyState>,
     /// The homes that are still to be asked; the last one is being asked.
     homes: Vec<NodeTag>,
-    /// How many of them must be *intact*: complete or sealed.
+    /// How many of the other homes must be *intact*: complete or sealed.
     need: usize,
     has_silent: bool,
     receiving: Receiving,
-    /// Of each intact home: the records that differ, and the ascending hashes of the others.
+    /// For each intact home: its records that differ from this node's, and the ascending hashes of its other records.
     intact: BTreeMap<NodeTag, (RecordSet, Vec<u64>)>,
 }
 

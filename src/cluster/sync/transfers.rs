@@ -24,7 +24,8 @@ pub struct Transfers {
 pub struct CopySpeed {
     /// The setting `transfer_bytes_per_s`.
     pub limit: u64,
-    /// The rate of its last large transfer, without the pauses for the limit; `None`: it has had none since its start.
+    /// The rate of the node's last large transfer, without the pauses for the limit; `None`: it has had none since its
+    /// start.
     pub observed: Option<u64>,
 }
 
@@ -189,7 +190,7 @@ pub(super) const LONG_BYTES: u64 = 64 * 1024;
 const BUSY_FRAMES_PER_S: u128 = 300;
 /// The partitions in a request, unless the last response was short, or had no room for half of them.
 const PARTITIONS_USUAL: usize = 32;
-/// With so many, 4,096 empty partitions are copied in nine rounds.
+/// The most partitions in one round of copying. With so many, 4,096 empty partitions are copied in nine rounds.
 const PARTITIONS_MAX: usize = 512;
 /// With a million records of 1 KiB on two cores, three nodes became five in 19 s, and three again in 17 s. Each time the
 /// busiest nodes had three fifths of the records to move.

@@ -48,13 +48,13 @@ struct Reading {
     machine: Millis,
     agreed: Millis,
     hybrid: Millis,
-    /// The uptime of this machine then.
+    /// The uptime of this machine at the moment of the reading.
     at: Duration,
     error_ms: i64,
 }
 
 impl Reading {
-    /// How far these clocks are ahead of this machine's.
+    /// How far the peer's clocks in this reading are ahead of this machine's clock.
     fn offset(&self, now: MachineTime) -> ClockOffset {
         let since = now.uptime.saturating_sub(self.at);
         let ahead_ms = |theirs: Millis| theirs.saturating_add(since).ahead_of(now.wall());

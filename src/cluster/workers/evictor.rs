@@ -151,7 +151,7 @@ impl Evictor {
 /// Limits for the messages on their way, each of which has a task.
 struct Permits {
     sending: Arc<Semaphore>,
-    /// For those of them that are being sent again.
+    /// The limit for eviction messages that are being sent again.
     retrying: Arc<Semaphore>,
 }
 
@@ -164,7 +164,7 @@ struct Keys {
     check: EvictionCheck,
 }
 
-/// What only a home that holds the same records understands.
+/// A short form of an eviction's keys, which only a home that holds the same records understands.
 #[derive(Debug, Clone)]
 enum Short {
     /// The older keys that stay.
@@ -225,7 +225,7 @@ enum Sent {
     Done,
     /// The home holds other records, and needs the keys that were evicted.
     Differs,
-    /// It was lost or refused, or its reply was lost.
+    /// The eviction message was lost or refused, or its reply was lost.
     Failed,
 }
 
@@ -314,14 +314,15 @@ impl Message {
 
 /// About one turn.
 const WORK_MAX: Duration = Duration::from_millis(1);
-/// Timers round it up to their next millisecond.
+/// The evictor's pause between stretches of work. Timers round it up to their next millisecond.
 const REST: Duration = Duration::from_micros(100);
 /// Between two searches of all groups that find nothing. One takes about a tenth of a second of processor time.
 const BACKOFF: Backoff = Backoff::millis(100, 5_000);
 /// Writes that reach the limit meanwhile evict for themselves.
 const PURGE_WAIT: Duration = Duration::from_millis(10);
 const CALL_MAX: Duration = Duration::from_secs(1);
-/// With their timeouts they take four seconds, a digest epoch. Repair begins after digests have differed in two.
+/// How often an eviction message is sent again. With their timeouts the attempts take four seconds, a digest epoch. Repair
+/// begins after digests have differed in two epochs.
 const RETRIES_MAX: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 /// A message has at most 64 KiB, and usually about one.

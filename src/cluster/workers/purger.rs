@@ -41,11 +41,11 @@ use quorate_store::{PurgeVote, Store, TombstoneId};
 pub struct Purger {
     /// The node.
     pub node: NodeContext,
-    /// Its records.
+    /// The node's store, which holds the tombstones.
     pub store: Arc<Store>,
-    /// Runs its own part of each step.
+    /// Runs this node's own part of each step.
     pub service: Arc<ReplicaService>,
-    /// For so long a write may be sent again.
+    /// For how long a write may be sent again.
     pub request_timeout: Duration,
 }
 
@@ -273,7 +273,7 @@ fn needed(list: &[TombstoneId], first: &[u8], second: &[u8]) -> impl Iterator<It
 const AGE: Duration = Duration::from_secs(60);
 const INTERVAL: Duration = Duration::from_secs(15);
 const PAUSE_MIN: Duration = Duration::from_millis(200);
-/// Far longer than it takes to read one.
+/// The purger's pause for each record that it has read in vain: far longer than it takes to read one.
 const PAUSE_PER_RECORD: Duration = Duration::from_micros(2);
 /// Each is sent a seal in every pass.
 const PAUSE_PER_MEMBER: Duration = Duration::from_millis(10);

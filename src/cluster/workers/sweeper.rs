@@ -109,5 +109,5 @@ const TICK: Duration = Duration::from_millis(10);
 const WORK_MAX: Duration = Duration::from_micros(200);
 /// A smaller amount is soon in use again.
 const TRIM_BYTES_MIN: u64 = 4 * 1024 * 1024;
-/// So much is returned however much is held.
+/// Once this many bytes are freed, they are returned to the operating system, however much the store still holds.
 const TRIM_BYTES_MAX: u64 = 32 * 1024 * 1024;

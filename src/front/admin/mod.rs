@@ -51,13 +51,13 @@ use quorate_node::handoff::{Handoff, HintsReport};
 pub struct AdminDesk {
     /// The node.
     pub status: NodeStatus,
-    /// Its Redis clients.
+    /// The node's server for Redis clients.
     pub resp: RespServer,
     /// The checks of `quorate doctor`.
     pub doctor: Doctor,
-    /// Its replacement by another process.
+    /// The replacement of this node's process by another one.
     pub takeover: Arc<Takeover>,
-    /// The addresses on which it listens.
+    /// The addresses on which the node listens.
     pub addresses: Vec<ListenAddress>,
 }
 
@@ -74,7 +74,7 @@ pub enum AdminRequest {
     Ready,
     /// Announce to the other nodes that this one is about to stop, or that it is not.
     Drain {
-        /// Whether it is about to stop.
+        /// Whether this node is about to stop.
         is_stopping: bool,
         /// Whether to refuse if requests would lose their quorum. Earlier versions neither send nor read it.
         #[serde(default)]
@@ -84,7 +84,7 @@ pub enum AdminRequest {
     Memory,
     /// The newest requests that were slow or failed.
     Slow {
-        /// How many.
+        /// How many requests to return.
         count: usize,
     },
     /// Clear the slow log.
@@ -93,26 +93,26 @@ pub enum AdminRequest {
     Hints,
     /// How many hints the node stores for another one.
     HintsFor {
-        /// Its name, or its number if it is no longer in the ring.
+        /// The name of the node that the hints are for, or its number if it is no longer in the ring.
         node: String,
     },
     /// Replay the hints for a node now.
     HintsReplay {
-        /// Its name, or its number if it is no longer in the ring.
+        /// The name of the node whose hints are replayed, or its number if it is no longer in the ring.
         node: String,
     },
     /// Drop the hints for a node.
     HintsDrop {
-        /// Its name, or its number if it is no longer in the ring.
+        /// The name of the node whose hints are dropped, or its number if it is no longer in the ring.
         node: String,
     },
     /// How far the node's partitions agree with those of other home nodes.
     Repairs,
     /// Compare partitions with other home nodes now.
     RepairRun {
-        /// This partition; `None`: all.
+        /// The partition to compare; `None`: all partitions.
         partition: Option<u16>,
-        /// With this node; `None`: with all.
+        /// The peer to compare with; `None`: all other home nodes.
         peer: Option<String>,
     },
     /// Cancel the requested comparisons that have not begun.
@@ -142,7 +142,7 @@ pub enum AdminRequest {
         /// The value.
         #[serde(with = "serde_bytes")]
         value: Vec<u8>,
-        /// Its time to live, in milliseconds.
+        /// The key's time to live, in milliseconds.
         ttl_ms: Option<u64>,
     },
     /// Delete a key.

@@ -12,15 +12,15 @@ use quorate_core::model::{HotKey, KeyLabel, LargeKey, NodeId, TOP_KEYS};
 use quorate_core::wire::{NodeTraffic, SurveyTopic};
 use quorate_node::ring_wide::RingSurvey;
 
-/// This is the JSON of `quorate top`: its names must stay stable.
+/// One sample of the traffic and the keys of all nodes. This is the JSON of `quorate top`: its names must stay stable.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TopSample {
     /// The cluster's name.
     pub cluster: String,
-    /// The node that has collected it.
+    /// The node that has collected the sample.
     #[serde(rename = "self")]
     pub self_id: String,
-    /// When, in milliseconds since 1970.
+    /// When the sample was taken, in milliseconds since 1970.
     pub at_ms: u64,
     /// All nodes, by name.
     pub nodes: Vec<TopNode>,
@@ -33,25 +33,25 @@ pub struct TopSample {
 /// One node of a [`TopSample`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TopNode {
-    /// Its name.
+    /// The node's name.
     pub id: String,
-    /// Its zone.
+    /// The node's zone.
     pub zone: String,
-    /// Its role.
+    /// The node's role.
     pub role: String,
-    /// Whether it serves, and if not, why.
+    /// Whether the node serves requests, and if not, why.
     pub state: NodeState,
-    /// Whether the sample includes its traffic.
+    /// Whether the sample includes the node's traffic.
     pub report: TopReport,
     /// Commands per second; `null` without a report.
     pub ops_per_s: Option<f64>,
-    /// The part of its recent reads that found a value; `null` without a report or without reads.
+    /// The part of the node's recent reads that found a value; `null` without a report or without reads.
     pub hit_ratio: Option<f64>,
-    /// Its Redis connections; `null` without a report.
+    /// The number of the node's Redis connections; `null` without a report.
     pub clients: Option<u64>,
-    /// The values that it holds, as in `quorate ring status`.
+    /// The values that the node holds, as in `quorate ring status`.
     pub keys: u64,
-    /// Bytes of memory that its process uses.
+    /// Bytes of memory that the node's process uses.
     pub memory: u64,
     /// The limit for that; `null` if there is none.
     pub max_memory: Option<u64>,
@@ -61,24 +61,24 @@ pub struct TopNode {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TopReport {
-    /// It has.
+    /// The node has reported.
     Ok,
-    /// It was not asked, because it cannot be reached.
+    /// The node was not asked, because it cannot be reached.
     Unreachable,
-    /// Its program cannot report.
+    /// The node runs an older version, which cannot report.
     OlderVersion,
-    /// It has not replied in time.
+    /// The node has not replied in time.
     NoReply,
 }
 
 /// A key in a [`TopSample`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopKey {
-    /// Its name. Bytes that are not UTF-8 are written as `\xff`.
+    /// The key's name. Bytes that are not UTF-8 are written as `\xff`.
     pub key: String,
-    /// Whether that is only the start of a long name.
+    /// Whether `key` is only the start of a long name.
     pub truncated: bool,
-    /// Its database.
+    /// The key's database.
     pub db: usize,
 }
 
@@ -100,10 +100,10 @@ pub struct TopLargeKey {
     /// The key.
     #[serde(flatten)]
     pub name: TopKey,
-    /// The type of its value, as in `TYPE`.
+    /// The type of the key's value, as in `TYPE`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The length of its value.
+    /// The length of the key's value.
     pub bytes: u64,
 }
 
@@ -173,7 +173,7 @@ fn hottest(keys: impl Iterator<Item = HotKey>) -> Vec<TopHotKey> {
     rows.collect()
 }
 
-/// Each home of a key reports it.
+/// The largest of the reported keys, each listed once although each of its homes reports it.
 fn largest(mut keys: Vec<LargeKey>) -> Vec<TopLargeKey> {
     keys.sort_by(|a, b| (Reverse(a.bytes), &a.label).cmp(&(Reverse(b.bytes), &b.label)));
     let mut seen = BTreeSet::new();

@@ -42,7 +42,7 @@ impl ListenAddress {
         }
     }
 
-    /// What to do if it cannot be used because of `cause`.
+    /// What to do if the address cannot be used because of `cause`.
     #[must_use]
     pub fn advice(&self, cause: &io::Error) -> String {
         match self {

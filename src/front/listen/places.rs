@@ -31,7 +31,7 @@ impl Source {
         }
     }
 
-    /// Whether it is on this machine.
+    /// Whether the source of the connection is on this machine.
     pub(crate) fn is_local(self) -> bool {
         match self {
             Self::Local => true,
@@ -54,7 +54,7 @@ pub(crate) struct Places {
 #[derive(Debug, Default)]
 struct Taken {
     last: u64,
-    /// In the order of their last use.
+    /// All taken places, in the order of their last use.
     all: BTreeMap<u64, (Source, watch::Sender<bool>)>,
     of_source: BTreeMap<Source, BTreeSet<u64>>,
 }

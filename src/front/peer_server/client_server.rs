@@ -269,6 +269,6 @@ const DESCRIBE_WAIT: Duration = Duration::from_millis(400);
 /// Two for each client that can be connected.
 const WAITING_MAX: usize = 2 * CLIENTS_MAX;
 const RELAYED_MAX: usize = 1_024;
-/// So eight large values are relayed at a time.
+/// How many relayed requests a large value counts as, so that eight large values are relayed at a time.
 const LARGE_WEIGHT: u32 = 128;
 const RELAY_WAIT_MAX: Duration = Duration::from_secs(60);

@@ -46,7 +46,7 @@ impl PeerServer {
         })))
     }
 
-    /// Answers a request about leases. A far member gets none: the writes of the near ones would wait for it.
+    /// Answers a request about read leases. A far member gets none: the writes of the near ones would wait for it.
     pub(super) fn serve_lease(&self, from: NodeTag, request: LeaseRequest, out: &mut Vec<u8>) {
         let is_renewal = matches!(
             request,

@@ -18,10 +18,10 @@ pub(super) struct FrameLoad {
 /// The last work for a copy.
 #[derive(Debug, Clone, Copy)]
 struct Paused {
-    /// How many frames were answered when it ended, and when that was.
+    /// How many frames were answered when the work ended. `at` is when that was.
     frames: u64,
     at: Instant,
-    /// The end of its pause.
+    /// The end of the pause that follows the work.
     until: Instant,
 }
 

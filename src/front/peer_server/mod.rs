@@ -92,7 +92,7 @@ impl PeerServer {
         }
     }
 
-    /// Lets it answer from a sealed image. Only the first call has an effect.
+    /// Lets the server answer from a sealed image. Only the first call has an effect.
     pub fn set_restart(&self, restart: Arc<Restart>) {
         self.page_reader.restart.get_or_init(|| restart);
     }
@@ -734,7 +734,7 @@ enum Late {
     Response(LateResponse),
     /// The only operation of the frame is refused.
     Refused(Refusal),
-    /// It is answered at once.
+    /// The frame is answered at once.
     No,
 }
 

@@ -12,7 +12,8 @@ use quorate_net::LateResponse;
 use quorate_node::service::ReplicaService;
 
 impl PeerServer {
-    /// This may need a scan of the store: responses to later frames can be sent before it.
+    /// Answers another node's survey about `topic`. This may need a scan of the store, so responses to later frames can be
+    /// sent before this one.
     pub(super) fn survey(
         &self,
         topic: SurveyTopic,

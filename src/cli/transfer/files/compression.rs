@@ -17,7 +17,7 @@ pub(in crate::cli::transfer) enum Compression {
 }
 
 impl Compression {
-    /// That of a file with this beginning.
+    /// The compression of a file that begins with `head`; `None` if it is neither gzip nor zstd.
     pub(super) const fn of(head: &[u8]) -> Option<Self> {
         match head {
             [0x1f, 0x8b, ..] => Some(Self::Gzip),

@@ -99,7 +99,7 @@ pub(super) fn read(
 /// A key whose commands are being read.
 struct PartialKey {
     copy: KeyCopy,
-    /// How much more its value may have. `None`: it is too large.
+    /// How many more bytes the key's value may have. `None`: the value is too large.
     room: Option<usize>,
 }
 

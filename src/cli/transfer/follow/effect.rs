@@ -8,15 +8,15 @@ use quorate_core::resp::{KeptRequest, integer};
 /// What has to be done for a command.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Effect {
-    /// The cluster runs it too.
+    /// The cluster runs the command too.
     Replay(Vec<Key>, ExpiryChange),
-    /// These keys are copied instead.
+    /// The listed keys are copied from the source, instead of replaying the command.
     Copy(Vec<Key>),
     /// One database is emptied, or all.
     Flush(Option<u32>),
-    /// Only the source knows its keys.
+    /// Only the source knows the command's keys.
     Unknown,
-    /// Only a new snapshot shows what it has done.
+    /// Only a new snapshot shows what the command has done.
     Resync,
 }
 
@@ -24,7 +24,7 @@ pub(super) enum Effect {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ExpiryChange {
     Kept,
-    /// It replaces its keys whatever they held, with this expiry.
+    /// The command replaces its keys whatever they held, and gives them this expiry.
     Replaced(Option<u64>),
     OfKey(Option<u64>),
     OfFields(u64),

@@ -86,7 +86,7 @@ fn entries(key: &Key) -> [u64; 2] {
     [hash & !1, hash | 1]
 }
 
-/// About 30 MB.
+/// The most expiries that are tracked: about 30 MB of memory.
 const ENTRIES_MAX: usize = 1 << 20;
 
 #[cfg(test)]

@@ -111,6 +111,6 @@ fn number(input: &mut impl Read) -> io::Result<u32> {
     Ok(u32::from_le_bytes(bytes))
 }
 
-/// About 70 MB.
+/// The most keys from before the import that are tracked: about 70 MB of memory.
 const OTHER_KEYS_MAX: usize = 5_000_000;
 const RECENT_MAX: usize = 1 << 20;

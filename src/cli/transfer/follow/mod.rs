@@ -85,7 +85,7 @@ struct Job {
     scope: Scope,
     node: ServerLogin,
     other_keys: OtherKeys,
-    /// The user has asked it to catch up and end.
+    /// Whether the user has asked the import to catch up and end.
     is_ending: AtomicBool,
     /// Keys of snapshots, and commands of streams.
     keys: AtomicU64,
@@ -288,7 +288,7 @@ const SHOWN_EVERY: Duration = Duration::from_secs(1);
 const LOGGED_EVERY: Duration = Duration::from_secs(2);
 /// For how long the source or the cluster may be out of reach.
 const OUTAGE_MAX: Duration = Duration::from_mins(5);
-/// For how long either may be out of reach while the user waits for the import to end.
+/// For how long the source or the cluster may be out of reach while the user waits for the import to end.
 const LAST_OUTAGE_MAX: Duration = Duration::from_secs(15);
 /// Twice the default `request_timeout`: an update whose outcome was unknown has taken effect by then, or never will.
 const LATE_MAX: Duration = Duration::from_secs(2);

@@ -17,11 +17,11 @@ pub(super) struct Repairs {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RepairState {
-    /// It is to be copied.
+    /// The key has yet to be copied.
     Wanted,
-    /// It was read between these offsets.
+    /// The key was read from the source between these two offsets of the stream.
     Copied { before: u64, after: u64 },
-    /// The cluster cannot hold it.
+    /// The cluster cannot hold the key.
     Refused,
 }
 
@@ -96,7 +96,7 @@ impl Repairs {
             .collect()
     }
 
-    /// About how much memory it uses.
+    /// About how much memory the tracked keys use, in bytes.
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
     }

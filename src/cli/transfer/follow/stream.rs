@@ -7,9 +7,9 @@ use std::io::{self, BufRead, BufReader, Read};
 pub(super) struct StreamWrite {
     pub(super) database: u32,
     pub(super) words: Vec<Vec<u8>>,
-    /// It was too long to be held, and has only its first words.
+    /// Whether the command was too long to be held, so that `words` has only its first words.
     pub(super) is_cut: bool,
-    /// The offset after it.
+    /// The offset in the stream after the command.
     pub(super) end: u64,
 }
 

@@ -78,7 +78,8 @@ impl RingChanges {
         voters.iter().filter(votes).count() >= majority(voters.len())
     }
 
-    /// Its records and hints go first: in the new ring they would be stale.
+    /// Forgets a ring that has ended, so that this node can join another one. The node's records and hints go first: in the
+    /// new ring they would be stale.
     async fn forget(&self, record: &RingRecord) {
         let (service, keeper) = (
             Arc::clone(&self.service),

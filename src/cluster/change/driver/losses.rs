@@ -18,7 +18,8 @@ use quorate_core::wire::NodeCensus;
 use quorate_protocol::Survey;
 
 impl RingChanges {
-    /// Whether these members want to continue, if all with data agree and all nodes could read such an epoch.
+    /// Whether `members` want `on_loss = "continue"`. `None` unless all members with data agree and all nodes could read
+    /// such an epoch.
     pub(super) fn wanted_policy(&self, members: &[RingMember]) -> Option<bool> {
         let loads = self.directory.loads();
         let mut wishes = members

@@ -51,7 +51,7 @@ pub struct Parts {
     pub self_id: NodeId,
     /// A member that cannot be reached for this long is removed; `None`: it never is.
     pub remove_after: Option<Duration>,
-    /// Whether it has `on_loss = "continue"`.
+    /// Whether this node has `on_loss = "continue"`.
     pub continues: bool,
     /// How often nodes gossip.
     pub gossip_interval: Duration,
@@ -81,17 +81,17 @@ type Lagging = BTreeMap<NodeId, Lag>;
 
 #[derive(Debug, Clone, Copy)]
 struct Lag {
-    /// The epoch that it has published.
+    /// The epoch that the lagging node has published.
     epoch: u64,
     since: Instant,
 }
 
 /// The nodes that decide an epoch.
 struct Electorate {
-    /// What they vote on.
+    /// The number of the epoch that the voters vote on.
     epoch: u64,
     voters: Vec<NodeTag>,
-    /// How many of them must agree.
+    /// How many of the voters must agree.
     need: usize,
 }
 
@@ -182,7 +182,8 @@ impl RingChanges {
             || (!may_remove && seen.is_carried_out(record, nodes))
     }
 
-    /// Whether these are still the epoch and the nodes, and all that are reachable have published that epoch.
+    /// Whether `record` is still the current epoch, `nodes` are still the candidates, and all reachable nodes have published
+    /// that epoch.
     fn is_unchanged(&self, record: &RingRecord, nodes: &[Candidate]) -> bool {
         let loads = self.directory.loads();
         let reachable = nodes.iter().filter(|node| node.is_reachable);

@@ -35,16 +35,17 @@ pub(super) struct Seen {
     complete_since: Option<Instant>,
     /// The nodes that are joining, and those that must wait because their join was aborted after many restarts.
     joiners: BTreeMap<NodeId, Joiner>,
-    /// In this epoch, nothing of this could begin while these members are down. To find that out takes several placements.
+    /// An epoch, a requested change of which nothing could begin in that epoch, and the members that were down. Remembered
+    /// because finding that out takes several placements.
     blocked: Option<(u64, Difference, BTreeSet<NodeTag>)>,
 }
 
 #[derive(Debug)]
 struct Joiner {
     incarnation: u64,
-    /// How often it has restarted since its join began.
+    /// How often the joining node has restarted since its join began.
     restarts: u32,
-    /// When it was last seen to be joining, or to have restarted.
+    /// When the node was last seen to be joining, or to have restarted.
     active_at: Instant,
 }
 
@@ -413,8 +414,9 @@ impl Seen {
     }
 }
 
-/// The same change without new shares, in which members with data leave only if `may_leave`. The successors of the others
-/// wait too, or they would not get their places.
+/// Reduces `difference` to a change without new shares, in which members with data leave only if `may_leave`.
+///
+/// The successors of the members that must wait also wait, or they would not get their places.
 fn leaving_only(
     record: &RingRecord,
     mut difference: Difference,
@@ -456,7 +458,8 @@ const CALM: Duration = Duration::from_secs(1);
 pub(super) const ABANDON_AFTER: Duration = Duration::from_secs(30);
 /// A node stores an epoch within this time. One that leaves because its disk has failed never does.
 const LEAVER_LAG_MAX: Duration = Duration::from_secs(2);
-/// With one more restart of a node that joins, the change is aborted: all other changes wait for it.
+/// How often a joining node may restart. One more restart aborts the change, because all other changes wait for it.
 const RESTARTS_MAX: u32 = 3;
-/// That node must then run for so long before it may join again. Changes that have waited begin meanwhile.
+/// How long a node whose join was aborted for too many restarts must run before it may join again. Changes that have waited
+/// begin meanwhile.
 const REJOIN_AFTER: Duration = Duration::from_secs(30);

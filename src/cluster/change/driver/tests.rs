@@ -24,7 +24,7 @@ struct Leader {
 }
 
 impl Leader {
-    /// Of a stable ring with these members.
+    /// The leader of a stable ring whose members have these names.
     fn of(names: &[&str]) -> Self {
         let nodes: Vec<_> = names.iter().copied().map(candidate).collect();
         let seen = Seen::default();

@@ -203,7 +203,8 @@ impl Attending {
         }
     }
 
-    /// Returns whether the member has taken it. `known`: the hash of the member's last outline.
+    /// Checks in with a member, and returns whether the member accepted that. `known`: the hash of the member's last
+    /// outline.
     async fn check_in(
         self: &Arc<Self>,
         member: NodeTag,
@@ -317,6 +318,6 @@ impl Attending {
     }
 }
 
-/// As often as a quiet ring gossips.
+/// The time between a proxy's check-ins: as often as a quiet ring gossips.
 const CHECK_IN_MS: u64 = 1_500;
 const RETRIES: Backoff = Backoff::millis(20, 1_000);

@@ -41,7 +41,7 @@ struct AttachmentState {
     config: Config,
     dialler: Arc<dyn Dialler>,
     own: Mutex<(MemberEntry, Load)>,
-    /// The table of its last run.
+    /// The member table from this proxy's last run.
     remembered: MemberTable,
     table_file: TableFile,
     sightings: Mutex<Sightings>,
@@ -151,7 +151,7 @@ impl Directory for Attachment {
         lock(&self.0.own).0.incarnation
     }
 
-    /// It has acknowledged nothing in an earlier run.
+    /// Always true: a proxy holds no data, so it has acknowledged nothing in an earlier run.
     fn is_first_start(&self) -> bool {
         true
     }
@@ -253,5 +253,5 @@ impl DigestGossip for Attachment {
     }
 }
 
-/// Time for the last check-in to leave, and for the ends of its leases.
+/// Time for the last check-in to leave, and for the messages that end the proxy's read leases.
 const FAREWELL: Duration = Duration::from_millis(100);

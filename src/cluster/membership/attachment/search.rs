@@ -231,5 +231,5 @@ impl Attending {
 
 const SEARCHES: Backoff = Backoff::millis(100, 1_000);
 const SEARCH_PAUSE: Duration = Duration::from_secs(10);
-/// Of one lead, in one round.
+/// The most addresses of one lead that a proxy asks in one round of its search.
 const ASKED_MAX: usize = 8;

@@ -24,7 +24,7 @@ pub(super) struct Sightings {
     pub(super) nodes: BTreeMap<NodeTag, Sighting>,
     /// The loads of the nodes that this proxy does not reach, as a member knows them.
     pub(super) hearsay: BTreeMap<NodeId, Load>,
-    /// Why it has no ring yet.
+    /// Why this proxy has no ring yet.
     pub(super) wait: BirthWait,
     /// The last seed whose outline was of no use.
     unfit: Option<IncompatiblePeer>,
@@ -38,7 +38,7 @@ pub(super) struct Sighting {
     pub(super) outline: Option<Arc<Outline>>,
     pub(super) load: Option<Load>,
     pub(super) replied_at: Instant,
-    /// Its last reply to a check-in was a refusal.
+    /// Whether the node's last reply to a check-in was a refusal.
     pub(super) is_refusing: bool,
 }
 
@@ -46,7 +46,7 @@ pub(super) struct Sighting {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Touch {
     Replies,
-    /// It is connected. It may only be busy, or this proxy is.
+    /// The node is connected, but has not replied. It may only be busy, or this proxy may be.
     Silent,
     Untried,
     Lost,

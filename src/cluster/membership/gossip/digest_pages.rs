@@ -48,7 +48,7 @@ impl DigestPages {
         }
     }
 
-    /// These digests are published after those that are in progress.
+    /// Sets the newest digests, which are published after the digests that are in progress.
     pub(crate) fn set(&mut self, digest_set: Arc<DigestSet>) {
         self.newest = Some(digest_set);
     }

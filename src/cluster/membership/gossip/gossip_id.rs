@@ -18,7 +18,7 @@ use quorate_core::model::{NodeId, NodeTag};
 /// One start of a node, as gossip identifies it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct GossipId {
-    /// The hash of its name.
+    /// The hash of the node's name.
     pub(crate) tag: NodeTag,
     pub(crate) incarnation: u64,
     pub(crate) addr: SocketAddr,

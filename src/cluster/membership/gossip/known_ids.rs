@@ -30,7 +30,7 @@ pub(crate) struct KnownIds {
 #[derive(Debug)]
 struct State {
     ids: BTreeSet<GossipId>,
-    /// Those that were admitted last. chitchat may not have processed the message yet.
+    /// The IDs that were admitted last. chitchat may not have processed their message yet.
     admitted: Vec<GossipId>,
     members: Members,
 }
@@ -54,8 +54,10 @@ impl KnownIds {
         }
     }
 
-    /// Whether this is the present start of this node. If others send data in its name, other nodes may have accepted
-    /// that data, and would ignore what this node publishes under the same id: see [`Self::is_impersonated`].
+    /// Whether `id` is the gossip ID of this node's present start.
+    ///
+    /// If others send data in this node's name, other nodes may have accepted that data, and would ignore what this node
+    /// publishes under the same ID: see [`Self::is_impersonated`].
     pub(crate) fn is_own(&self, id: GossipId) -> bool {
         id == self.own
     }

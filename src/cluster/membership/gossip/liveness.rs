@@ -237,9 +237,10 @@ impl Pulse {
 
 /// A node is down after this many times the wait for one reply. It has been asked again meanwhile.
 const SILENT_REPLIES: u32 = 4;
-/// The same for a node that no other one suspects, because none that is connected to it is left.
+/// A node is down after its heartbeat has stood still for this many times the wait for one reply. This covers a node that no
+/// other suspects, because none that is connected to it is left.
 const UNHEARD_REPLIES: u32 = 40;
-/// About a kilobyte of text.
+/// The most suspects that a node names: about a kilobyte of text.
 const SUSPECTS_MAX: usize = 32;
 const SMALL_RING_MAX: usize = 32;
 

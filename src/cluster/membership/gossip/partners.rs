@@ -11,7 +11,7 @@ use quorate_env::SeededRng;
 /// The nodes that this one may begin an exchange with.
 #[derive(Debug, Default)]
 pub(crate) struct Partners {
-    /// Those that are alive and connected.
+    /// The nodes that are alive and connected.
     pub(crate) live: BTreeMap<NodeTag, SocketAddr>,
     /// Seeds and nodes that are not known to be alive.
     pub(crate) unproven: Vec<SocketAddr>,

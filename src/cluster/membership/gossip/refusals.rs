@@ -85,7 +85,7 @@ impl Refusals {
         }
     }
 
-    /// Logs it if the message says that a member has refused this node. Returns whether it does.
+    /// Logs the refusal if the message says that a member has refused this node. Returns whether the message says so.
     pub(super) fn read_reply(&self, from: &NodeId, body: &[u8]) -> bool {
         let Some(reason) = body.strip_prefix(&REPLY) else {
             return false;

@@ -35,7 +35,7 @@ pub(crate) enum Urgency {
     Routine,
     /// Gossip wakes up.
     Normal,
-    /// Requests depend on it, so even a large ring gossips at its full rate.
+    /// Requests depend on the news, so even a large ring gossips at its full rate.
     Urgent,
 }
 

@@ -40,7 +40,7 @@ use quorate_core::ring::{
 #[derive(Debug)]
 pub(super) struct Roster {
     self_id: NodeId,
-    /// That of this node's gossip.
+    /// The incarnation under which this node gossips.
     incarnation: u64,
     /// See [`Self::is_superseded`].
     outbid_since: Option<Instant>,
@@ -76,31 +76,32 @@ pub(super) struct Roster {
 /// A member of the ring that is not reachable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Absence {
-    /// Since when.
+    /// Since when the member has been unreachable.
     pub since: Instant,
-    /// It had announced that it was about to stop.
+    /// Whether the member had announced that it was about to stop.
     pub is_stopping: bool,
-    /// There still is a connection to it.
+    /// Whether there still is a connection to the member.
     pub is_connected: bool,
 }
 
 /// A node that could be in the ring.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Candidate {
-    /// What is known of it. The state is `Left` if it shall not be in the ring.
+    /// What is known of the candidate. The state is `Left` if the candidate shall not be in the ring.
     pub entry: MemberEntry,
-    /// Whether this node can reach it. True for this node itself.
+    /// Whether this node can reach the candidate. True for this node itself.
     pub is_reachable: bool,
-    /// Whether gossip brings its heartbeats, maybe only through other nodes, and it is neither about to stop nor kept out.
+    /// Whether gossip brings the candidate's heartbeats, maybe only through other nodes, and the candidate is neither about
+    /// to stop nor kept out.
     pub is_alive: bool,
 }
 
 /// A node that is kept out of the ring because its parameters differ, or because it belongs to another ring.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IncompatiblePeer {
-    /// Its name.
+    /// The peer's name.
     pub id: NodeId,
-    /// Its parameters, as text.
+    /// The peer's parameters, as text.
     pub theirs: String,
     /// This node's parameters.
     pub ours: String,
@@ -122,13 +123,13 @@ impl IncompatiblePeer {
 /// A node that is kept out of the ring, to be reported in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Refused {
-    /// Its parameters differ.
+    /// The node's parameters differ from this node's.
     Params(IncompatiblePeer),
-    /// It belongs to another ring of the same cluster.
+    /// The node belongs to another ring of the same cluster.
     OtherRing(IncompatiblePeer),
-    /// It publishes the entry of another node, or an unreadable one.
+    /// The node publishes the entry of another node, or an unreadable one.
     Entry {
-        /// Its address.
+        /// The refused node's address.
         addr: SocketAddr,
     },
 }
@@ -136,9 +137,9 @@ pub(super) enum Refused {
 /// The name of a node that gossip identifies by the hash of its name.
 #[derive(Debug)]
 struct Named {
-    /// `None` if it has published an entry in another name.
+    /// The node's name; `None` if the node has published an entry in another name.
     id: Option<NodeId>,
-    /// The version of its keys when its entry was read.
+    /// The version of the node's gossip keys when its entry was read.
     version: u64,
     /// When gossip knew the node last.
     seen_at: Instant,
@@ -170,13 +171,13 @@ pub(super) struct Todo {
 /// Whether a node shall be in the ring.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Wanted {
-    /// It stays.
+    /// The node stays in the ring.
     Stays,
-    /// It leaves.
+    /// The node leaves the ring.
     Leaves,
-    /// It leaves, and joins again if it turns out to be running.
+    /// The node leaves the ring, and joins again if it turns out to be running.
     Lost,
-    /// It leaves when this node can take its place.
+    /// The node leaves the ring when the named successor can take its place.
     ReplacedBy(NodeId),
 }
 

@@ -447,7 +447,7 @@ fn announced_stop(member: &Member, absence: &Absence, effect: &str) -> Finding {
     Finding::problem("nodes", format!("{} {found}", member.id), advice)
 }
 
-/// Whether every key has enough home nodes that can be reached: for requests, and for all of its copies.
+/// Whether every key has enough home nodes that can be reached: for requests, and for all of its replicas.
 fn copies(view: &View, quorum: Quorum) -> Finding {
     const CHECK: &str = "quorums";
     let need = usize::from(view.needed(quorum.r().max(quorum.w())));

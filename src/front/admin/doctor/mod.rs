@@ -31,9 +31,9 @@ use quorate_net::{Endpoint, Identity};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// As it should be.
+    /// What was checked is as it should be.
     Ok,
-    /// It works, but should be improved or may fail soon.
+    /// What was checked works, but should be improved or may fail soon.
     Warning,
     /// Something is wrong.
     Problem,
@@ -44,11 +44,11 @@ pub enum Severity {
 pub struct Finding {
     /// What was checked.
     pub check: String,
-    /// How bad it is.
+    /// How severe the finding is.
     pub severity: Severity,
     /// What was found.
     pub found: String,
-    /// What to do about it.
+    /// What the operator should do about the finding.
     pub advice: Option<String>,
 }
 
@@ -67,9 +67,9 @@ pub struct DoctorReport {
 pub struct Config {
     /// The data directory of the node.
     pub data_dir: PathBuf,
-    /// How much disk space its hints may take.
+    /// How much disk space the node's hints may take.
     pub hint_bytes_max: u64,
-    /// TCP addresses that it listens on, with their configuration keys.
+    /// TCP addresses that the node listens on, with their configuration keys.
     pub listens: Vec<(&'static str, SocketAddr)>,
 }
 
@@ -78,17 +78,17 @@ pub struct Config {
 pub struct Doctor {
     /// The node.
     pub status: NodeStatus,
-    /// Its connections to peers.
+    /// The node's connections to peers.
     pub endpoint: Endpoint,
-    /// Its certificates.
+    /// The node's certificates.
     pub certificates: Arc<CertificateWatch>,
-    /// Its Redis clients.
+    /// The node's server for Redis clients.
     pub resp: RespServer,
-    /// Its settings.
+    /// The node's settings.
     pub config: Arc<Config>,
-    /// What reloads of its configuration have not applied.
+    /// What reloads of the node's configuration have not applied.
     pub reloads: Arc<ReloadWatch>,
-    /// Scheduling delays of its threads.
+    /// Scheduling delays of the node's threads.
     pub scheduler: Arc<SchedulerWatch>,
 }
 

@@ -6,7 +6,7 @@ use super::super::doctor::open_files;
 use quorate_core::model::{Metric, Millis};
 use quorate_env::{CpuTime, control_group_bytes, resident_bytes};
 
-/// Those with the prefix `quorate_`.
+/// The process metrics whose names get the prefix `quorate_`.
 pub(super) fn metrics() -> Vec<Metric> {
     let help = "Memory limit of the control group of the process";
     let limit = control_group_bytes();

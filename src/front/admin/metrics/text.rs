@@ -21,7 +21,7 @@ impl TextFormat {
         }
     }
 
-    /// Its `Content-Type`.
+    /// The `Content-Type` of a response in this format.
     #[must_use]
     pub(crate) const fn content_type(self) -> &'static str {
         match self {

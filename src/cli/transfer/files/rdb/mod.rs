@@ -53,7 +53,7 @@ pub(super) fn stream_database(input: &mut dyn BufRead) -> anyhow::Result<u32> {
     Ok(0)
 }
 
-/// Returns what it has read of the next file.
+/// Reads one RDB file. Returns the bytes that were already read of the next file.
 fn read_one(
     input: &mut dyn BufRead,
     value_bytes_max: usize,

@@ -7,10 +7,10 @@ use crc::{CRC_64_REDIS, Crc, Digest, Table};
 use super::codes::encoding;
 use crate::cli::transfer::files::input::{CheckedInput, Checksum, damaged};
 
-/// The two projects have given the same numbers to different things.
+/// Whose RDB format a file has. Redis and Valkey have given the same numbers to different things.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Dialect {
-    /// Also Valkey up to 8.
+    /// The format of Redis, and of Valkey up to version 8.
     Redis,
     Valkey,
 }
@@ -19,7 +19,7 @@ pub(super) enum Dialect {
 pub(super) struct RdbInput<'a> {
     input: CheckedInput<'a, Crc64>,
     pub(super) dialect: Dialect,
-    /// Whether its version may have records that are not known here.
+    /// Whether the file's RDB version may have records that this reader does not know.
     pub(super) is_newer: bool,
     has_checksum: bool,
 }
@@ -162,7 +162,7 @@ impl Checksum for Crc64 {
     }
 }
 
-/// Of Redis 8.8 and of Valkey 9.1.
+/// The newest known RDB version of Redis, that of Redis 8.8. `VALKEY_VERSION` is that of Valkey 9.1.
 const REDIS_VERSION: u32 = 14;
 const VALKEY_VERSION: u32 = 80;
 const CHECKSUM_SINCE: u32 = 5;

@@ -106,7 +106,7 @@ struct PartialValue {
     /// The words of the elements that are in no command yet, and their size.
     page: Vec<Vec<u8>>,
     page_bytes: usize,
-    /// How much more it may have. `None`: it is too large, and the rest is skipped.
+    /// How many more bytes the value may have. `None`: the value is too large, and the rest is skipped.
     room: Option<usize>,
 }
 
@@ -223,7 +223,7 @@ impl PartialValue {
         Ok(())
     }
 
-    /// It is empty if there is no room for it.
+    /// Reads a string of the value. The result is empty if the value has no room left for the string.
     fn string(&mut self, input: &mut RdbInput<'_>) -> anyhow::Result<Vec<u8>> {
         let string = input.string(self.room.unwrap_or(0))?;
         self.room = self.room.filter(|_| string.is_some());
