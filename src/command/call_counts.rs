@@ -11,7 +11,7 @@ pub struct CallName(pub(super) usize);
 pub struct CallCounts {
     /// Calls that have run, including those that failed.
     pub calls: u64,
-    /// How long they took.
+    /// The total time that the calls took.
     pub time: Duration,
     /// Requests that were refused before they could run.
     pub rejected: u64,

@@ -31,7 +31,7 @@ impl CallName {
         (0..CommandKind::COUNT + SUBCOMMANDS.len()).map(Self)
     }
 
-    /// Its position in [`Self::all`].
+    /// The position of this name in [`Self::all`].
     #[must_use]
     pub const fn index(self) -> usize {
         self.0

@@ -16,8 +16,10 @@ pub enum Change {
     /// No change: returns the current value.
     #[serde(rename = "l")]
     Read,
-    /// The same, after an earlier try has found the key locked by this transaction. If another one has locked it since,
-    /// the value that it has found is newer than the try, so it is returned: the reader does not wait again.
+    /// A `Read` that is retried after it found the key locked by this transaction.
+    ///
+    /// If another transaction has locked the key since, the value under that lock is newer than the first try, so it is
+    /// returned: the reader does not wait again.
     #[serde(rename = "a")]
     ReadAfter(TransactionId),
     /// `Read`, or `ReadAfter` this transaction, without a value that has more bytes than this: see [`StepReply::Omitted`].
@@ -69,9 +71,9 @@ pub enum Change {
 pub struct Copied {
     /// The value.
     pub value: Bytes,
-    /// Its type.
+    /// The type of the value.
     pub kind: Kind,
-    /// When it expires.
+    /// When the value expires.
     pub expires_at: Option<Millis>,
     /// Write it only if the key has no value.
     pub if_absent: bool,
@@ -82,12 +84,12 @@ pub struct Copied {
 /// A write that is decided by consensus, but goes to stand-ins if no majority of the homes answers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlainWrite<C> {
-    /// What it does.
+    /// The change that the write makes.
     pub change: C,
-    /// It was sent to the homes with this version before, and may have taken effect.
+    /// The version with which the write was already sent to the homes, if it was. That attempt may have taken effect.
     pub tried: Option<Version>,
-    /// It is not applied under a later ballot than this. So if its coordinator gives up and writes with a later version,
-    /// it cannot undo that write or any that follows.
+    /// The latest ballot under which the write may be applied. So if its coordinator gives up and writes with a later
+    /// version, this attempt cannot undo that write or any that follows.
     pub until: Option<HlcTime>,
 }
 
@@ -201,7 +203,7 @@ impl Change {
         self.make(state, context)
     }
 
-    /// Its reply; `None`: it is a plain write whose time was over.
+    /// Passes on the reply to this change; `None`: the change is a plain write whose time limit had passed.
     #[must_use]
     pub fn in_time(&self, reply: Reply) -> Option<Reply> {
         (!matches!(self, Self::Plain(_)) || reply != TOO_LATE).then_some(reply)
@@ -231,14 +233,14 @@ impl Change {
         versions.fold(own, u32::max)
     }
 
-    /// Whether it runs a script.
+    /// Whether the change runs a script.
     #[must_use]
     pub fn is_script(&self) -> bool {
         let mut updates = self.updates().iter();
         updates.any(|update| update.script().is_some())
     }
 
-    /// Whether it may take longer than a millisecond on a value of this size; see [`Update::is_slow`].
+    /// Whether the change may take longer than a millisecond on a value of this size; see [`Update::is_slow`].
     #[must_use]
     pub fn is_slow(&self, held_bytes: usize) -> bool {
         if self.is_read() {
@@ -258,7 +260,7 @@ impl Change {
         updates.any(|update| update.is_slow(held_bytes))
     }
 
-    /// Whether it ends a transaction on several keys, or unlocks a key of one.
+    /// Whether the change ends a transaction on several keys, or unlocks a key of such a transaction.
     #[must_use]
     pub const fn ends_transaction(&self) -> bool {
         matches!(
@@ -269,13 +271,13 @@ impl Change {
         )
     }
 
-    /// Whether it is a step of a transaction on several keys.
+    /// Whether the change is a step of a transaction on several keys.
     #[must_use]
     pub const fn is_step(&self) -> bool {
         matches!(self, Self::Step(_))
     }
 
-    /// Whether it leaves nearly all entries of this large collection alone.
+    /// Whether the change leaves nearly all entries of this large collection untouched.
     #[must_use]
     pub fn is_local_on(&self, stored: &StoredCollection) -> bool {
         if let Self::Step(step) = self {
@@ -287,13 +289,13 @@ impl Change {
         }
     }
 
-    /// Whether it only returns the state of the key.
+    /// Whether the change only returns the state of the key.
     #[must_use]
     pub const fn is_read(&self) -> bool {
         matches!(self, Self::Read | Self::ReadAfter(_) | Self::ReadUpTo(..))
     }
 
-    /// Whether it can never change anything, so that it may be repeated.
+    /// Whether the change can never modify the key, so that it is safe to repeat.
     #[must_use]
     pub fn only_reads(&self) -> bool {
         self.is_read()
@@ -301,7 +303,7 @@ impl Change {
             || (!self.updates().is_empty() && self.updates().iter().all(Update::is_read))
     }
 
-    /// Whether its reply is short, however large the value is.
+    /// Whether the reply to the change is short, however large the value is.
     #[must_use]
     pub fn has_short_reply(&self) -> bool {
         if let Self::Step(Step::Evaluate(calls)) = self {
@@ -327,7 +329,7 @@ impl Change {
         }
     }
 
-    /// The number of its commands, at least one.
+    /// The number of commands in the change, at least one.
     #[must_use]
     pub const fn count(&self) -> usize {
         match self.updates().len() {
@@ -336,7 +338,7 @@ impl Change {
         }
     }
 
-    /// The commands that it executes.
+    /// The commands that the change executes.
     const fn updates(&self) -> &[Update] {
         match self {
             Self::Read | Self::ReadAfter(_) | Self::Set(..) | Self::Delete | Self::Put(..) => &[],
@@ -347,7 +349,7 @@ impl Change {
         }
     }
 
-    /// Its approximate size in bytes.
+    /// The approximate size of the change in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let varied = match self {
@@ -410,5 +412,5 @@ fn transaction_within(
 /// How a proposer encodes that the time of a [`PlainWrite`] was over. No plain write has this reply otherwise.
 pub const TOO_LATE: Reply = Reply::NoArray;
 const OVERHEAD_BYTES: usize = 32;
-/// So many short commands take less than a millisecond.
+/// The number of short commands that can be evaluated in less than a millisecond.
 const CALLS_AT_ONCE: usize = 128;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-/// So many different numbers below `total`, or all of them, in order. (Floyd's algorithm: Bentley, *Programming pearls: a
-/// sample of brilliance*, 1987.)
+/// Draws `count` distinct numbers below `total`, or all of them if there are fewer, in ascending order. (Floyd's algorithm:
+/// Bentley, *Programming pearls: a sample of brilliance*, 1987.)
 pub(super) fn distinct(count: u64, total: usize, draw: &mut Draw) -> Vec<usize> {
     let count = usize::try_from(count).unwrap_or(usize::MAX).min(total);
     let mut choose = |insert: &mut dyn FnMut(usize) -> bool| {

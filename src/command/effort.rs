@@ -12,13 +12,13 @@ use super::update::Update;
 use quorate_core::model::{Collection, SCANNED_AT_ONCE, StoredCollection};
 
 impl Update {
-    /// Whether it takes less than a millisecond on this large value.
+    /// Whether the update takes less than a millisecond on this large value.
     #[must_use]
     pub fn is_quick_on(&self, stored: &StoredCollection) -> bool {
         !self.is_slow(0) && self.effort_on(stored) <= QUICK_BYTES
     }
 
-    /// Its work on this large value, as the number of bytes that can be passed in that time.
+    /// The work of the update on this large value, as the number of bytes that could be scanned in the same time.
     pub(super) fn effort_on(&self, stored: &StoredCollection) -> usize {
         let value = &stored.collection;
         let touched = match self {
@@ -154,5 +154,5 @@ const NAMED: Touched = Touched::Adjacent(0);
 pub(super) const QUICK_BYTES: usize = 128 * 1024;
 /// The effort of finding one entry.
 pub(super) const SEARCH_BYTES: usize = 256;
-/// So many pages of a string are copied in a fraction of a millisecond.
+/// The number of pages of a string that can be copied in a fraction of a millisecond.
 const PAGES_AT_ONCE: usize = 128;

@@ -29,7 +29,7 @@ pub enum CommandError {
     /// Too few or too many arguments.
     #[error("ERR wrong number of arguments for '{0}' command")]
     Arity(String),
-    /// The user has no right to it.
+    /// The user has no right to the command, or to one of its keys or channels.
     #[error("NOPERM {0}")]
     Denied(Box<super::Denial>),
     /// A client in cluster mode is sent to another node: a slot, and an address.
@@ -228,10 +228,10 @@ pub enum CommandError {
     /// `HEXPIRE` and similar commands without FIELDS.
     #[error("ERR Mandatory argument FIELDS is missing or not at the right position")]
     NoFields,
-    /// The same without a field.
+    /// `HEXPIRE` and similar commands with a number of fields that is not positive.
     #[error("ERR Parameter `numFields` should be greater than 0")]
     FieldCount,
-    /// The same with another number of fields than it says.
+    /// `HEXPIRE` and similar commands with more or fewer fields than their `FIELDS` count states.
     #[error("ERR The `numfields` parameter must match the number of arguments")]
     FieldsMismatch,
     /// A database that does not exist.
@@ -360,7 +360,7 @@ pub(super) fn lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(shown).into_owned()
 }
 
-/// The same limit as in Redis.
+/// How many bytes of the arguments an error message shows at most, as in Redis.
 const ARGS_SHOWN_BYTES_MAX: usize = 128;
 
 /// The maximum length of a channel's name. It is limited because it is matched with all subscribed
@@ -371,5 +371,5 @@ pub const CHANNEL_BYTES_MAX: usize = 1_024;
 pub(crate) const SCRIPT_SOURCE_BYTES_MAX: usize = 64 * 1024;
 /// More than the number of settings.
 pub(super) const CONFIG_PATTERNS_MAX: usize = 128;
-/// This many can be checked in a few microseconds.
+/// The maximum number of options of a command. This many can be checked in a few microseconds.
 pub(super) const OPTIONS_MAX: usize = 1_024;

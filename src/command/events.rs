@@ -19,7 +19,7 @@ struct Effect {
 }
 
 impl Update {
-    /// Executes it. If it causes events, the reply is [`Reply::Reported`].
+    /// Executes the update. If it causes events, the reply is [`Reply::Reported`].
     pub(super) fn apply_reporting(&self, state: &mut State, context: Context<'_>) -> Reply {
         let (reply, events) = if let Self::Script(script) = self {
             let mut host = Host::new(true);
@@ -56,8 +56,8 @@ impl Update {
         (reply, events)
     }
 
-    /// The events that its reply alone shows, for when no home reports them. These never include that a key is new,
-    /// or that a collection was emptied.
+    /// The events that follow from the update's reply alone, for when no home reports them. These never include that a key
+    /// is new, or that a collection was emptied.
     #[must_use]
     pub fn events_of_reply(&self, reply: &Reply, now: Millis) -> Vec<KeyEvent> {
         let is_empty = matches!(reply, Reply::Nil | Reply::NoArray | Reply::Integer(..=0))
@@ -82,7 +82,7 @@ impl Update {
         self.events(reply, effect, now)
     }
 
-    /// Its events, in the order of Redis.
+    /// The keyspace events that the update has caused, in the order of Redis.
     fn events(&self, reply: &Reply, effect: Effect, now: Millis) -> Vec<KeyEvent> {
         if matches!(reply, Reply::Error(_)) {
             return Vec::new();
@@ -104,7 +104,7 @@ impl Update {
         events
     }
 
-    /// Whether it asks how a key is stored. Redis reports no miss for that.
+    /// Whether the update asks how a key is stored. Redis reports no key miss for such commands.
     #[must_use]
     pub const fn is_introspection(&self) -> bool {
         matches!(
@@ -171,7 +171,7 @@ impl Update {
 }
 
 impl Change {
-    /// The commands that it executes, so that they can be made to report their events.
+    /// The commands that the change executes, so that they can be made to report their events.
     pub fn updates_mut(&mut self) -> &mut [Update] {
         if let Self::Update(update) = self {
             std::slice::from_mut(update)

@@ -136,7 +136,7 @@ impl Pattern {
         STEPS_MIN + self.least + text_bytes * a_byte.unwrap_or(0)
     }
 
-    /// Its size in memory, in bytes.
+    /// The size of the compiled pattern in memory, in bytes.
     #[must_use]
     pub fn memory(&self) -> usize {
         let parts = self.parts.iter().map(Part::memory).sum::<usize>();
@@ -275,7 +275,7 @@ impl Part {
         }
     }
 
-    /// Whether it matches a text of the same length.
+    /// Whether this part matches a text of the same length.
     fn is(&self, text: &[u8], steps: &mut usize) -> bool {
         match self {
             Self::Literal(literal) => {
@@ -400,8 +400,8 @@ fn all_match(elements: &[Element], text: &[u8], steps: &mut usize) -> bool {
     })
 }
 
-/// Limited because matching takes a few steps per byte of the text, and the masks need 32 times the
-/// length of the pattern.
+/// The maximum length of a pattern. It is limited because matching takes a few steps per byte of the text, and the masks
+/// need 32 times the length of the pattern.
 pub const PATTERN_BYTES_MAX: usize = 1_024;
 /// Parts with up to this many elements are compared at each position. For longer ones the bit masks
 /// are faster.
@@ -617,7 +617,8 @@ mod tests {
         }
     }
 
-    /// The same for a class after its opening bracket. An unclosed class ends with the pattern.
+    /// Matches a byte against a class, given after its opening bracket, and also returns the rest of the pattern. An
+    /// unclosed class ends with the pattern.
     fn one_of(class: &[u8], byte: u8) -> (bool, &[u8]) {
         let (is_negated, mut rest) = match class {
             [b'^', rest @ ..] => (true, rest),

@@ -47,7 +47,7 @@ pub struct Host {
     expect(dead_code, reason = "most of it is for scripts")
 )]
 struct Run {
-    /// With their keys as the ring uses them.
+    /// The keyspace events of the run, with their keys as the ring uses them.
     events: Vec<(KeyEvent, Bytes)>,
     event_bytes: usize,
     reads: ScriptReads,
@@ -103,7 +103,7 @@ impl Host {
         self.must_stop() || !self.run.uncounted.is_empty()
     }
 
-    /// Whether that cannot even be guessed.
+    /// Whether a script needs an answer from the ring that cannot even be guessed, so that the run has to stop.
     #[must_use]
     pub(crate) const fn must_stop(&self) -> bool {
         self.run.query.is_some()
@@ -229,6 +229,6 @@ const BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Each query costs a run.
 #[cfg(feature = "scripts")]
 const QUERIES_MAX: usize = 256;
-/// So many readings of the clock are replayed.
+/// The maximum number of clock readings that are replayed in later runs.
 #[cfg(feature = "scripts")]
 const TIMES_MAX: usize = 32_768;

@@ -40,7 +40,7 @@ impl KeyEvent {
         EVENTS.get(usize::from(number)).map(|row| row.0)
     }
 
-    /// Its name in messages.
+    /// The name of the event in keyspace notifications.
     #[must_use]
     pub const fn name(self) -> &'static str {
         EVENTS[self as usize].1

@@ -143,7 +143,7 @@ pub enum DataCommand<'a> {
         key: &'a [u8],
         /// The value.
         value: &'a [u8],
-        /// When it expires.
+        /// When the value expires.
         expiry: Option<ExpiryArg>,
     },
     /// `MGET`
@@ -377,7 +377,7 @@ impl<'a> Command<'a> {
         table::parse(call).or_else(|error| call.help().ok_or(error))
     }
 
-    /// Which command it is.
+    /// Which command this is.
     #[must_use]
     pub const fn kind(&self) -> CommandKind {
         match self {
@@ -389,7 +389,7 @@ impl<'a> Command<'a> {
         }
     }
 
-    /// Whether it may change data.
+    /// Whether the command may change data.
     #[must_use]
     pub const fn may_write(&self) -> bool {
         match self {
@@ -402,7 +402,7 @@ impl<'a> Command<'a> {
 }
 
 impl<'a> DataCommand<'a> {
-    /// The keys in its arguments.
+    /// The keys in the command's arguments.
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
         let joint = match self {
             Self::Joint(joint) => joint.keys.as_slice(),
@@ -413,7 +413,7 @@ impl<'a> DataCommand<'a> {
         self.words().chain(joint.iter().map(|key| &key[..]))
     }
 
-    /// The same, but none of a command on several keys together.
+    /// The keys that are borrowed from the command's arguments. Empty for a `Joint` command, which owns its keys.
     fn words(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         let (one, words, step) = match *self {
             Self::Get { key } | Self::Set { key, .. } | Self::Update { key, .. } => {
@@ -442,7 +442,7 @@ impl<'a> DataCommand<'a> {
         }
     }
 
-    /// Whether it changes nothing. Several such commands can run at the same time, because their order makes no
+    /// Whether the command changes nothing. Several such commands can run at the same time, because their order makes no
     /// difference.
     #[must_use]
     pub const fn is_read(&self) -> bool {
@@ -455,7 +455,7 @@ impl<'a> DataCommand<'a> {
         }
     }
 
-    /// Converts it to an operation on one key, which may occur several times in the arguments. `None` if it has
+    /// Converts the command to an operation on one key, which may occur several times in the arguments. `None` if it has
     /// several keys or none, or is a script whose source is unknown.
     #[must_use]
     pub fn update(self) -> Option<(&'a [u8], Update)> {
@@ -481,7 +481,7 @@ impl<'a> DataCommand<'a> {
         Some((key, update))
     }
 
-    /// Converts it to a command that owns its keys. `None`: it is a script whose source is unknown.
+    /// Converts the command to one that owns its keys. `None`: it is a script whose source is unknown.
     #[must_use]
     pub fn joint(self) -> Option<Joint> {
         let own = |keys: Keys<'_>| keys.iter().map(Bytes::copy_from_slice).collect();
@@ -524,7 +524,7 @@ impl<'a> DataCommand<'a> {
 }
 
 impl RingCommand<'_> {
-    /// Whether it may change data.
+    /// Whether the command may change data.
     const fn may_write(&self) -> bool {
         match self {
             Self::Flush { .. } | Self::Publish { .. } => true,
@@ -538,24 +538,24 @@ impl RingCommand<'_> {
 }
 
 impl<'a> Keys<'a> {
-    /// How many there are.
+    /// The number of keys.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are none.
+    /// Whether there are no keys.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// All of them, in order.
+    /// The keys, in the order of the arguments.
     pub fn iter(self) -> impl ExactSizeIterator<Item = &'a [u8]> {
         self.0.iter()
     }
 
-    /// The first mention of each.
+    /// The keys without repeats, each at its first mention.
     pub fn distinct(self) -> impl Iterator<Item = &'a [u8]> {
         let mut named = BTreeSet::new();
         self.iter()
@@ -564,19 +564,19 @@ impl<'a> Keys<'a> {
 }
 
 impl<'a> Pairs<'a> {
-    /// How many there are.
+    /// The number of key-value pairs.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.0.len() / 2
     }
 
-    /// Whether there are none.
+    /// Whether there are no pairs.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// All of them, in order.
+    /// The key-value pairs, in the order of the arguments.
     pub fn iter(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
         (0..self.len()).map(move |pair| (self.0.word(2 * pair), self.0.word(2 * pair + 1)))
     }

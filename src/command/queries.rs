@@ -15,7 +15,7 @@ use quorate_core::model::{Kind, LargeCollection, Millis};
 pub struct Queries {
     /// The commands.
     pub reads: Vec<Update>,
-    /// For random entries.
+    /// The seed for reads that return random entries.
     pub seed: u64,
 }
 
@@ -61,7 +61,7 @@ impl Queries {
 }
 
 impl Update {
-    /// Whether it returns all entries, however many there are.
+    /// Whether the update returns all entries of a collection, however many there are.
     #[must_use]
     pub const fn reads_all(&self) -> bool {
         matches!(

@@ -94,7 +94,7 @@ impl Typed {
 }
 
 impl Reply {
-    /// Its approximate size in bytes.
+    /// The approximate size of the reply in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let varied = match self {
@@ -115,7 +115,7 @@ impl Reply {
         varied + OVERHEAD_BYTES
     }
 
-    /// About how much memory it takes. Many short replies take several times their size.
+    /// About how much memory the reply takes. Many short replies take several times their size.
     #[must_use]
     pub fn memory(&self) -> usize {
         let pair =

@@ -12,7 +12,7 @@ pub struct Shown {
     form: Form,
     entries: Bytes,
     count: u32,
-    /// Which parts of them are shown, and how.
+    /// Which parts of the entries are shown, and how.
     pub show: Show,
 }
 
@@ -53,7 +53,7 @@ pub enum Part<'a> {
 }
 
 impl Shown {
-    /// So many encoded entries.
+    /// A reply of `count` entries that are already encoded.
     pub(super) fn new(form: Form, entries: Bytes, count: usize, show: Show) -> Self {
         Self {
             form,
@@ -63,7 +63,7 @@ impl Shown {
         }
     }
 
-    /// These entries, which are copied.
+    /// A reply with a copy of these entries.
     pub(super) fn of<'a, P: Iterator<Item = Parts<'a>> + Clone>(
         form: Form,
         entries: P,
@@ -93,7 +93,7 @@ impl Shown {
         Self::new(form, value.clone(), count, show)
     }
 
-    /// The same entries, the last one first.
+    /// A reply with these entries in reverse order.
     pub(super) fn reversed(&self) -> Self {
         let mut entries: Vec<Parts<'_>> = Entries::of(self.form, &self.entries).collect();
         entries.reverse();
@@ -105,7 +105,7 @@ impl Shown {
         Entries::of(self.form, &self.entries)
     }
 
-    /// How many there are.
+    /// The number of entries.
     #[must_use]
     pub const fn len(&self) -> usize {
         // Each has at least one byte. Another node may have sent a greater number.
@@ -113,7 +113,7 @@ impl Shown {
         if count < most { count } else { most }
     }
 
-    /// Whether there are none.
+    /// Whether there are no entries.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len() == 0
@@ -161,7 +161,7 @@ impl Shown {
         self.entries.slice_ref(part)
     }
 
-    /// Their size in bytes.
+    /// The size of the encoded entries in bytes.
     #[must_use]
     pub(crate) const fn bytes(&self) -> usize {
         self.entries.len()

@@ -100,7 +100,7 @@ from_groups!(
 );
 
 impl Update {
-    /// Executes it.
+    /// Executes the update on the state of its key, and returns the reply.
     pub fn apply(&self, state: &mut State, context: Context<'_>) -> Reply {
         if let Some(reply) = state.call_remote(self, context) {
             return reply;
@@ -176,7 +176,7 @@ impl Update {
         self.apply(&mut State::default(), context)
     }
 
-    /// What is needed to execute it.
+    /// What is needed to execute the update.
     #[must_use]
     pub fn needs(&self) -> Needs {
         match self {
@@ -202,7 +202,7 @@ impl Update {
         }
     }
 
-    /// Whether it never changes anything.
+    /// Whether the update never changes anything.
     #[must_use]
     pub const fn is_read(&self) -> bool {
         match self {
@@ -222,7 +222,7 @@ impl Update {
         }
     }
 
-    /// The oldest supported wire version that has it. Nodes of earlier versions cannot read it.
+    /// The oldest supported wire version that has this operation. Nodes of earlier versions cannot read it.
     #[must_use]
     pub(crate) const fn wire_version(&self) -> u32 {
         match self {
@@ -242,7 +242,7 @@ impl Update {
         }
     }
 
-    /// The script that it runs.
+    /// The script that the update runs.
     #[must_use]
     pub const fn script(&self) -> Option<&Script> {
         if let Self::Reporting(update) = self {
@@ -254,7 +254,7 @@ impl Update {
         }
     }
 
-    /// Whether it returns random entries.
+    /// Whether the update returns random entries.
     #[must_use]
     pub const fn is_random(&self) -> bool {
         matches!(
@@ -265,7 +265,7 @@ impl Update {
         )
     }
 
-    /// Whether its reply may be as large as the value.
+    /// Whether the reply to the update may be as large as the value.
     #[must_use]
     pub const fn replies_value(&self) -> bool {
         match self {
@@ -294,7 +294,7 @@ impl Update {
         }
     }
 
-    /// The approximate size of its variable parts in bytes.
+    /// The approximate size of the update's variable parts in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
@@ -315,7 +315,7 @@ impl Update {
         }
     }
 
-    /// Whether it may take longer than a millisecond on a value of this size. If so, it is executed on another
+    /// Whether the update may take longer than a millisecond on a value of this size. If so, it is executed on another
     /// thread, where it does not delay other requests. This check is cheap.
     #[must_use]
     pub fn is_slow(&self, held_bytes: usize) -> bool {
@@ -368,7 +368,7 @@ pub(super) const TOO_LONG: &str =
 pub(super) const SLOW_BYTES: usize = 2 * 1024 * 1024;
 /// The size of a collection whose entries can be found in a millisecond.
 const SLOW_ENTRIES_BYTES: usize = 512 * 1024;
-/// To change one entry takes as long as to find so many.
+/// Changing one entry takes as long as finding this many entries.
 const CHANGED_BYTES: usize = 32;
 /// The most that a random selection of entries may have.
 const ANSWER_BYTES_MAX: usize = 32 * 1024 * 1024;

@@ -16,7 +16,7 @@ use quorate_core::digest::DigestSet;
 use quorate_core::model::{Digest, Epoch, NodeTag, PartitionId};
 use quorate_core::ring::View;
 
-/// What one node knows about agreement with its peers.
+/// One node's knowledge of which partitions agree with those of its peers.
 #[derive(Debug, Default)]
 pub struct Agreement {
     own: History,
@@ -41,7 +41,7 @@ struct Peer {
     compared: Option<Epoch>,
     /// The first epoch of an unbroken series of comparisons.
     since: Epoch,
-    /// The same, without epochs in which one of the two published no digests.
+    /// The first epoch of an unbroken series of comparisons in which both this node and the peer published digests.
     with_digests_since: Epoch,
     partitions: usize,
     differing: BTreeMap<PartitionId, Differing>,
@@ -51,9 +51,9 @@ struct Peer {
 /// A partition whose digest differs from a peer's.
 #[derive(Debug, Clone, Copy, Default)]
 struct Differing {
-    /// Epochs in succession in which it did, since the last session, without those that are excused.
+    /// Epochs in succession in which the digests differed, since the last session, without those that are excused.
     rounds: u32,
-    /// The same, since the digests last agreed.
+    /// Epochs in which the digests have differed since they last agreed.
     rounds_in_all: u32,
     /// Digests of epochs before this one do not show the effect of the last session.
     not_before: Epoch,
@@ -83,9 +83,9 @@ pub struct PeerAgreement {
     pub epoch: Option<Epoch>,
     /// The number of partitions of both that were compared.
     pub partitions: usize,
-    /// Those of them that differ.
+    /// The number of compared partitions that differ.
     pub differing: usize,
-    /// It leaves tombstones out at another age (`hint_window`): its digests cannot be compared.
+    /// The peer leaves tombstones out of its digests at another age (`hint_window`), so its digests cannot be compared.
     pub has_other_age: bool,
 }
 

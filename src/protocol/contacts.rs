@@ -86,7 +86,7 @@ impl<T: TimePoint> Contacts<T> {
         }
     }
 
-    /// Whether that was so recent that more nodes may be reachable in a moment.
+    /// Whether the ring or the reachability of its members changed so recently that more nodes may be reachable in a moment.
     pub fn is_settling(&self, now: T) -> bool {
         lock(&self.view_changed).is_some_and(|at| now < at + NEWS_FOR)
     }
@@ -233,7 +233,8 @@ impl<T: TimePoint> Contacts<T> {
         self.known_slow_after(asked).unwrap_or(SLOW_MAX)
     }
 
-    /// The same, if any of them has ever replied. One that has not does not prolong the wait for the others.
+    /// How long to wait for any of these peers before it counts as slow; `None` if none has ever replied. A peer that has
+    /// never replied does not prolong the wait for the others.
     pub fn known_slow_after(&self, asked: impl Iterator<Item = NodeTag>) -> Option<Duration> {
         // A batch has many requests for the same few peers.
         let mut distinct = SmallVec::<[NodeTag; 8]>::new();
@@ -250,8 +251,8 @@ impl<T: TimePoint> Contacts<T> {
         Some(p95.max()?.clamp(SLOW_MIN, SLOW_MAX))
     }
 
-    /// So many of these peers with the lowest latency, and how long to wait for them before they count as slow. `None`:
-    /// too few of them are known to vote.
+    /// The `count` peers with the lowest latency among these, and how long to wait for them before they count as slow.
+    /// `None`: too few of them are known to vote.
     pub(super) fn fastest(
         &self,
         of: impl Iterator<Item = NodeTag>,
@@ -279,12 +280,12 @@ struct Peer<T> {
     last_sent: Option<T>,
     /// Like `silent_since`, but it begins again after a time without requests.
     watched_since: Option<T>,
-    /// When it last replied, and how long that took.
+    /// When the peer last replied, and how long that took.
     last_answer: Option<(T, Duration)>,
-    /// When it last replied after a pause.
+    /// When the peer last replied after a pause.
     resumed_at: Option<T>,
     unreachable: Option<Unreachable<T>>,
-    /// Until then it is not expected to vote.
+    /// The time until which the peer is not expected to vote.
     votes_from: Option<T>,
     syncs_until: Option<T>,
     just_back_until: Option<T>,
@@ -335,7 +336,7 @@ struct Unreachable<T> {
 #[derive(Debug, Clone, Copy)]
 struct Percentile {
     micros: f64,
-    /// How many there were, up to [`FIRST_SAMPLES`].
+    /// The number of samples so far, up to [`FIRST_SAMPLES`].
     samples: u8,
 }
 

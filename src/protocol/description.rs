@@ -26,7 +26,7 @@ pub struct Description {
     pub members: Vec<Member>,
     /// Nodes that hold hints, each with the home that they are for.
     pub hints: Vec<(NodeTag, NodeTag)>,
-    /// Those that hold writes which updates may miss.
+    /// Nodes that hold hints of sloppy writes, which updates may miss.
     #[serde(default)]
     pub sloppy: Vec<NodeTag>,
     /// The earliest version of the wire format that a member uses.
@@ -73,13 +73,13 @@ impl ClientSettings {
 }
 
 impl Description {
-    /// Encodes it with the names of its fields, so that later versions can add some.
+    /// Encodes the description with the names of its fields, so that later versions can add some.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         encode_named(self)
     }
 
-    /// Decodes it; `None`: it is malformed, or no node can have such settings.
+    /// Decodes a description; `None`: it is malformed, or no node can have such settings.
     #[must_use]
     pub fn decode(encoded: &[u8]) -> Option<Self> {
         let description: Self = msgpack::decode(encoded).ok()?;

@@ -11,18 +11,19 @@ use quorate_core::model::{Quorum, Stamp, Version, majority};
 /// What a home holds of a key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct HomeState {
-    /// Its stamp.
+    /// The stamp of the home's record, if it has one.
     pub held: Option<Stamp>,
-    /// It holds a mergeable value. A home that lacks one may have evicted an earlier part of it, whatever its version is.
+    /// The home holds a mergeable value. A home that lacks one may have evicted an earlier part of it, whatever its version
+    /// is.
     pub is_mergeable: bool,
-    /// If it holds nothing: it has evicted versions up to this one.
+    /// If the home holds no record: the version up to which it has evicted records.
     pub floor: Version,
 }
 
 /// What becomes of the key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fate {
-    /// The homes with these numbers get it back. They hold nothing.
+    /// The homes with these numbers hold nothing, and get the record back.
     Restore(Vec<usize>),
     /// All homes drop what is not newer than this.
     Drop(Version),

@@ -11,7 +11,7 @@ use super::read::rank;
 use quorate_core::model::{Kind, Millis, PartitionId, Stamp, Summary, Version};
 use quorate_core::wire::ListedKeys;
 
-/// What one home holds of a partition, starting from some key hash.
+/// A page of the keys that a home holds in a partition, starting from some key hash.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KeysPage {
     /// Keys, tombstones too.
@@ -23,7 +23,7 @@ pub struct KeysPage {
 /// The reply of one home for some partitions, in the order of the request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HomeKeys {
-    /// Whether it holds everything that it ever acknowledged in them.
+    /// Whether the home holds everything that it ever acknowledged in these partitions.
     pub is_complete: bool,
     /// One page for each partition; fewer if the reply covers only the first ones.
     pub pages: Vec<KeysPage>,
@@ -67,7 +67,7 @@ pub struct FoundKey {
     pub kind: Kind,
     /// The version of its value. A flush that arrives before the reply is sent may be newer.
     pub version: Version,
-    /// When it expires.
+    /// When the key expires.
     pub expires_at: Option<Millis>,
     /// The length of its value.
     pub value_bytes: u64,
@@ -76,9 +76,9 @@ pub struct FoundKey {
 /// The live keys of a partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MergedKeys {
-    /// In the order of their hashes.
+    /// The keys, in the order of their hashes.
     pub keys: Vec<FoundKey>,
-    /// The hash up to which they are known; `None`: to the end.
+    /// The hash up to which the keys are known; `None`: to the end.
     pub until: Option<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! Whether a member may stop without taking the last good copy of a partition with it.
+//! Whether a member may stop without taking the last good replica of a partition with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,12 +6,12 @@ use quorate_core::model::{NodeTag, PartitionId};
 use quorate_core::ring::View;
 use quorate_core::wire::NodeCensus;
 
-/// What a member that is about to stop knows of the other copies.
+/// What a member that is about to stop knows of the other replicas.
 #[derive(Debug)]
 pub struct OtherCopies<'a> {
     /// The member.
     pub own: NodeTag,
-    /// Its ring.
+    /// The member's view of the ring.
     pub view: &'a View,
     /// The replies of the other members.
     pub present: &'a BTreeMap<NodeTag, NodeCensus>,
@@ -22,13 +22,13 @@ pub struct OtherCopies<'a> {
 /// What a stop would do to a partition, the most harmless first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StopRisk {
-    /// Enough other homes hold it.
+    /// Enough other homes hold the partition.
     None,
-    /// Too few do, and to wait does not help.
+    /// Too few other homes hold the partition, and waiting does not help.
     Lasting,
-    /// Too few do until the ring has removed a home that is down.
+    /// Too few other homes hold the partition until the ring has removed a home that is down.
     UntilRemoved,
-    /// Too few do until a home has synced.
+    /// Too few other homes hold the partition until a home has synced.
     UntilSynced,
 }
 

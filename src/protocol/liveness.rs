@@ -14,13 +14,13 @@ use quorate_core::ring::View;
 /// How well a node answers. [`times`](super::times) says when it goes from one to the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Contact {
-    /// It is unreachable.
+    /// The node is unreachable.
     Down,
-    /// It has been silent for a whole timeout.
+    /// The node has been silent for a whole timeout.
     TimedOut,
-    /// It answers, but not in its usual time.
+    /// The node answers, but not in its usual time.
     Late,
-    /// It answers in its usual time.
+    /// The node answers in its usual time.
     Prompt,
 }
 
@@ -29,7 +29,7 @@ pub enum Contact {
 pub struct Liveness<'a, T> {
     /// The node that judges.
     pub own: NodeTag,
-    /// Its view of the ring.
+    /// The judging node's view of the ring.
     pub view: &'a View,
     /// How its peers have answered lately.
     pub contacts: &'a Contacts<T>,
@@ -147,7 +147,7 @@ impl<T: TimePoint> Liveness<'_, T> {
             < members.count()
     }
 
-    /// So many of the peers among these homes that are likely to vote first, and after how long they count as slow. `None`: too
+    /// The `count` peers among these homes that are likely to vote first, and after how long they count as slow. `None`: too
     /// few are known to vote.
     pub fn fastest(
         &self,

@@ -7,10 +7,10 @@ use quorate_core::model::{HlcTime, NodeTag, PartitionId, majority};
 use quorate_core::ring::{Emptied, FORCED_AHEAD, RingMember, RingRecord, View};
 use quorate_core::wire::NodeCensus;
 
-/// How long a permit lasts, from asking for it.
+/// How long a permit lasts, from the request for it.
 pub const PERMIT_AT_HOLDER: Duration = Duration::from_secs(5);
 
-/// How long others honour it. The difference allows for clock rates that are 20 % apart, and for read leases.
+/// How long others honour a permit. The difference allows for clock rates that are 20 % apart, and for read leases.
 pub const PERMIT_AT_VOTER: Duration = Duration::from_millis(6_500);
 
 /// What the leading node knows of a ring that continues.
@@ -18,9 +18,9 @@ pub const PERMIT_AT_VOTER: Duration = Duration::from_millis(6_500);
 pub struct Survey<'a> {
     /// The present epoch.
     pub record: &'a RingRecord,
-    /// Its homes.
+    /// The ring of the present epoch, with the homes of each partition.
     pub view: &'a View,
-    /// The replies of the nodes that act by it.
+    /// Replies from the nodes that use the present epoch.
     pub present: BTreeMap<NodeTag, NodeCensus>,
     /// The other members that have been down for `auto_remove_after`.
     pub lost: BTreeSet<NodeTag>,
@@ -107,7 +107,7 @@ impl Survey<'_> {
         next
     }
 
-    /// Whether an acknowledged write may be on none of the copies that are left, even if all absent members are complete.
+    /// Whether an acknowledged write may be on none of the replicas that are left, even if all absent members are complete.
     fn lacks_copies(&self, partition: PartitionId) -> bool {
         let (homes, least) = (self.view.homes(partition), self.view.sources_min());
         let is_proven = |home| {

@@ -22,7 +22,7 @@ pub struct Overrides {
 /// The last change of one setting.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Override {
-    /// When a client made it.
+    /// When a client made the change.
     pub at: Millis,
     /// `None`: the configuration applies. An override that has ended stays, so that no node brings it back.
     pub value: Option<u16>,
@@ -57,7 +57,7 @@ impl Override {
         self.over = self.over.iter().copied().take(CONFIGURED_MAX).collect();
     }
 
-    /// Compares it with a member's configuration. If that has started since with a value that no member had, the
+    /// Compares the override with a member's configuration. If that has started since with a value that no member had, the
     /// configuration was changed. A new pod has no other way to tell.
     pub fn check(&mut self, configured: u16, started_at: Millis) {
         if self.value.is_none()

@@ -19,13 +19,13 @@ use quorate_core::wire::Refusal;
 /// What came of sending a request once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FirstTry {
-    /// It is a read, and a write in progress has prevented it.
+    /// The request is a read, and a write in progress has prevented it.
     Prevented,
-    /// It is a write that was not sent.
+    /// The request is a write that was not sent.
     Skipped,
-    /// It is a write that some homes may hold with this version.
+    /// The request is a write that some homes may hold with this version.
     Undecided(Version),
-    /// So many homes have failed that an update would find no majority either.
+    /// Too many homes have failed for even an update to find a majority.
     NoMajority,
 }
 
@@ -34,9 +34,9 @@ pub enum FirstTry {
 pub enum UpdateEnd {
     /// With a reply, or an error that nothing here can mend.
     Final,
-    /// The homes answer, but its time was over. Their clocks may be ahead, or the key was busy.
+    /// The homes answer, but the update's time was over. Their clocks may be ahead, or the key was busy.
     TooLate,
-    /// It may have been applied.
+    /// The update may have been applied.
     Unknown,
     /// Too few homes have voted.
     NotApplied(Option<Refusal>),
@@ -111,7 +111,7 @@ impl<T: TimePoint> PlainOp<T> {
         self.patience
     }
 
-    /// When the driver must call it even without a reply.
+    /// When the driver must wake this request even without a reply.
     pub const fn wakes_at(&self) -> Option<T> {
         self.wakes_at
     }

@@ -6,11 +6,11 @@ use quorate_core::model::{Level, majority};
 /// What can be expected of a home.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Standing {
-    /// It does not answer.
+    /// The home does not answer.
     Away,
-    /// It takes writes, but may have forgotten what it has promised or stored.
+    /// The home takes writes, but may have forgotten what it has promised or stored.
     Abstains,
-    /// It takes part in updates.
+    /// The home votes on updates.
     Votes,
 }
 

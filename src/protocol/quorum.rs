@@ -23,32 +23,32 @@ pub struct QuorumNotMet {
 pub struct Voters(u32);
 
 impl Voters {
-    /// All of them.
+    /// All replicas.
     pub const EVERYONE: Self = Self(u32::MAX);
 
-    /// None of them.
+    /// No replica.
     pub const NOBODY: Self = Self(0);
 
-    /// Those of the first `replicas` for which `is_voter` is true.
+    /// The replicas among the first `replicas` for which `is_voter` is true.
     #[must_use]
     pub fn those(replicas: usize, is_voter: impl Fn(usize) -> bool) -> Self {
         let numbers = (0..replicas).filter(|&number| is_voter(number));
         Self(numbers.fold(0, |voters, number| voters | Self::bit(number)))
     }
 
-    /// Whether this one counts.
+    /// Whether this replica's reply counts.
     #[must_use]
     pub const fn contains(self, replica: usize) -> bool {
         self.0 & Self::bit(replica) != 0
     }
 
-    /// These and one more.
+    /// Returns the set with this replica added.
     #[must_use]
     pub(crate) const fn with(self, replica: usize) -> Self {
         Self(self.0 | Self::bit(replica))
     }
 
-    /// All that are not among these.
+    /// All replicas that are not in this set.
     #[must_use]
     pub const fn others(self) -> Self {
         Self(!self.0)
@@ -71,7 +71,7 @@ pub(super) const fn replica_bit(replica: usize) -> u32 {
 /// consensus of Ongaro and Ousterhout, *Raft*, 2014).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct JointVoters {
-    /// Those that reads ask as well.
+    /// The homes on the side of a change that reads ask as well; all voters if the homes do not change.
     pub homes: Voters,
     /// The homes on the other side of a change.
     pub others: Option<Voters>,
@@ -84,7 +84,7 @@ impl JointVoters {
         others: None,
     };
 
-    /// How many replicas of each group are so, at least.
+    /// The number of replicas for which `is_so` is true, in the group that has fewer of them.
     #[must_use]
     pub(crate) fn count(self, replicas: usize, is_so: impl Fn(usize) -> bool) -> u8 {
         let of = |voters: Voters| {
@@ -142,11 +142,11 @@ impl From<Voters> for JointVoters {
 /// A node that replaces a home. It is a replica of the operation like the homes, numbered after them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StandIn {
-    /// The home that it replaces.
+    /// The home that the stand-in replaces.
     pub home: usize,
-    /// Its position among the stand-ins of the preference list.
+    /// The node's position among the stand-ins of the preference list.
     pub place: usize,
-    /// Whether it counts for the home. It does not if only replicas of the local zone count.
+    /// Whether the stand-in's reply counts for the home. It does not if only replicas of the local zone count.
     pub counts: bool,
 }
 

@@ -72,11 +72,11 @@ use quorate_core::ring::{MemberState, Phase, View};
 /// What a node has replied about its part in a change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RingProgress {
-    /// The epoch that it has stored and acts by.
+    /// The epoch that the node has stored and uses.
     pub epoch: u64,
-    /// The number of its data directory.
+    /// The number of the node's data directory.
     pub disk: u64,
-    /// Partitions that it has not copied completely.
+    /// The number of partitions that the node has not copied completely.
     pub missing: u32,
     /// How many nodes it holds hints for that it stored before this epoch. Those for homes that are down and stay count only
     /// if this node leaves.

@@ -20,7 +20,7 @@ use smallvec::SmallVec;
 pub struct WriteSample(pub SmallVec<[Option<Duration>; 3]>);
 
 impl WriteSample {
-    /// When it reached `w` acknowledgements; `None`: never.
+    /// When the write reached `w` acknowledgements; `None`: never.
     fn done(&self, w: usize) -> Option<Duration> {
         let mut arrivals: SmallVec<[Duration; 3]> = self.0.iter().copied().flatten().collect();
         arrivals.sort_unstable();
@@ -39,7 +39,7 @@ impl WriteSample {
 pub struct Samples(VecDeque<WriteSample>);
 
 impl Samples {
-    /// Adds one, and drops the oldest if there are too many.
+    /// Adds a sample, and drops the oldest if there are too many.
     pub fn push(&mut self, sample: WriteSample) {
         if self.0.len() >= SAMPLES_MAX {
             self.0.pop_front();
@@ -47,7 +47,7 @@ impl Samples {
         self.0.push_back(sample);
     }
 
-    /// How many there are.
+    /// The number of samples.
     #[must_use]
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {

@@ -45,9 +45,9 @@ pub fn is_far(round_trip: Duration, others: impl FnOnce() -> Vec<Duration>) -> b
 pub const ROUND_TRIP_MAX: Duration = Duration::from_millis(45);
 /// More than between the zones of a region.
 const NEAR_MAX: Duration = Duration::from_millis(5);
-/// The timers are no more precise than this.
+/// The shortest wait before a peer counts as slow. The timers are no more precise than this.
 pub(crate) const SLOW_MIN: Duration = Duration::from_millis(1);
-/// Also the value before there are samples.
+/// The longest wait before a peer counts as slow, and the wait for a peer without latency samples.
 pub(crate) const SLOW_MAX: Duration = Duration::from_millis(50);
 pub(crate) const LATE_FACTOR: u32 = 4;
 pub(crate) const LATE_MIN: Duration = Duration::from_millis(25);
@@ -64,7 +64,7 @@ pub(crate) const PROBED_EVERY: Duration = Duration::from_millis(100);
 pub(crate) const MAJORITY_CHECK: Duration = Duration::from_millis(10);
 /// A proposer that has failed is passed over for a few rounds.
 pub const AVOIDED_MIN: Duration = Duration::from_millis(20);
-/// Or for this long, if another try would be costly.
+/// A proposer that has failed is passed over for this long if another try would be costly.
 pub const AVOIDED_MAX: Duration = Duration::from_secs(1);
 /// For this long, gossip may be wrong that a majority is down.
 pub const CUT_OFF_FOR: Duration = Duration::from_millis(100);

@@ -174,7 +174,7 @@ impl<W, L> WaitingLines<W, L> {
         self.lines.keys()
     }
 
-    /// How many wait.
+    /// The number of waiters.
     #[must_use]
     pub fn count(&self) -> usize {
         self.waiters.len()
@@ -186,5 +186,5 @@ fn bytes_of(keys: &[Bytes]) -> usize {
     keys.iter().map(|key| 3 * key.len() + 160).sum()
 }
 
-/// With its task and its watch.
+/// The memory of a line, with its task and its watch.
 const LINE_BYTES: usize = 2 * 1024;

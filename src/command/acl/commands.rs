@@ -11,9 +11,9 @@ use quorate_core::text::excerpt;
 /// A set of commands, and the rules that have made it.
 #[derive(Debug, Clone)]
 pub(super) struct CommandSet {
-    /// By the number of each command.
+    /// Whether each command is allowed, indexed by its number.
     commands: [bool; CommandKind::COUNT],
-    /// By the position in [`SUBCOMMANDS`].
+    /// Whether each subcommand is allowed, indexed by its position in [`SUBCOMMANDS`].
     subcommands: Vec<bool>,
     /// Commands that are allowed only with this first argument, as by `+select|0`.
     first_arguments: Vec<(CommandKind, String)>,

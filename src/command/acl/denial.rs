@@ -9,9 +9,9 @@ use bytes::Bytes;
 pub enum Denied {
     /// The command.
     Command,
-    /// One of its keys.
+    /// One of the request's keys.
     Key,
-    /// One of its channels.
+    /// One of the request's channels.
     Channel,
 }
 
@@ -24,12 +24,12 @@ pub struct Denial {
     pub command: &'static str,
     /// What is denied.
     pub what: Denied,
-    /// Its name, or the beginning of a long one.
+    /// The name of the denied command, key or channel; only its beginning if it is long.
     pub name: Bytes,
 }
 
 impl Denied {
-    /// The word for it in `ACL LOG`.
+    /// The word for this kind of denial in `ACL LOG`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

@@ -10,7 +10,7 @@ use quorate_core::resp::Args;
 /// What may be done with a key, or is done with it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct KeyAccess {
-    /// Its content is returned or copied. Its length and type do not count.
+    /// The key's content is returned or copied. Reading only its length or type does not count.
     pub(super) reads: bool,
     pub(super) writes: bool,
 }

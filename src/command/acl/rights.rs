@@ -22,7 +22,7 @@ pub struct Rights(Arc<Granted>);
 #[derive(Debug)]
 struct Granted {
     user: String,
-    /// There is at least one.
+    /// The user's selectors. There is at least one.
     selectors: Vec<Selector>,
     /// See [`Rights::encoded`].
     encoded: Bytes,
@@ -137,13 +137,13 @@ impl Rights {
         self.0.selectors.iter().map(Selector::parts)
     }
 
-    /// The form in which a script carries them: a line with the name, and one for each selector.
+    /// The rights as a script carries them: a line with the user's name, and one line for each selector.
     #[must_use]
     pub fn encoded(&self) -> &Bytes {
         &self.0.encoded
     }
 
-    /// `None`: they are malformed, or have rules of a later version.
+    /// Decodes the rights that a script carries. `None`: they are malformed, or have rules of a later version.
     #[must_use]
     pub fn decode(encoded: &[u8]) -> Option<Self> {
         let (user, text) = str::from_utf8(encoded).ok()?.split_once('\n')?;

@@ -33,7 +33,7 @@ struct NameRule {
 }
 
 impl Selector {
-    /// One that allows everything, or nothing.
+    /// A selector that allows everything if `has_all` is true, and otherwise nothing.
     pub(super) fn new(has_all: bool) -> Self {
         let names = || if has_all { Names::All } else { Names::NONE };
         Self {
@@ -78,7 +78,7 @@ impl Selector {
         matches!((&self.keys, &self.channels), (Names::All, Names::All)) && self.commands.has_all()
     }
 
-    /// What it denies first, and the position of that word.
+    /// The first part of a request that this selector denies, and the position of that word in the request.
     pub(super) fn denies(&self, kind: CommandKind, args: Args<'_>) -> Option<(Denied, usize)> {
         // An export lists the names of all keys, as `SCAN` does.
         let lists_keys = kind == CommandKind::Quorate
@@ -103,7 +103,7 @@ impl Selector {
         ))
     }
 
-    /// Whether it allows a command without subcommands on one key. `true` is certain.
+    /// Whether this selector allows a command without subcommands on one key. Only `true` is certain.
     #[inline]
     pub(super) fn allows_plain(&self, kind: CommandKind, key: &[u8], access: KeyAccess) -> bool {
         self.commands.has(kind) && self.keys.has(key, access)
@@ -119,7 +119,7 @@ impl Selector {
         }
     }
 
-    /// Its rules for commands, keys and channels.
+    /// The selector's rules for commands, keys and channels, as text.
     pub(super) fn parts(&self) -> [String; 3] {
         [
             self.commands.to_string(),

@@ -17,11 +17,11 @@ pub struct Users(BTreeMap<String, User>);
 /// One user.
 #[derive(Clone, PartialEq, Eq)]
 pub struct User {
-    /// Whether it may log in.
+    /// Whether the user may log in.
     pub is_on: bool,
-    /// The SHA-256 of each of its passwords, in hexadecimal. `None`: any password will do.
+    /// The SHA-256 of each of the user's passwords, in hexadecimal. `None`: any password will do.
     pub hashes: Option<Vec<String>>,
-    /// Its name, and what it may do.
+    /// The user's name and permissions.
     pub rights: Rights,
 }
 
@@ -85,7 +85,7 @@ impl Users {
         self.0.get(str::from_utf8(name).ok()?)
     }
 
-    /// The same, unless it is off.
+    /// The user of this name, unless that user is switched `off`.
     #[must_use]
     pub fn enabled(&self, name: &[u8]) -> Option<&User> {
         self.get(name).filter(|user| user.is_on)
@@ -98,7 +98,7 @@ impl Users {
             .filter(|user| user.is_open())
     }
 
-    /// All of them, by name.
+    /// All users, ordered by name.
     pub fn iter(&self) -> impl Iterator<Item = &User> {
         self.0.values()
     }
@@ -121,7 +121,8 @@ impl User {
         self.is_on && self.hashes.is_none()
     }
 
-    /// Whether this is one of its passwords. Only hashes are compared, so the time says nothing about them.
+    /// Whether `given` is one of the user's passwords. Only hashes are compared, so the timing reveals nothing about the
+    /// passwords.
     #[must_use]
     pub fn has_password(&self, given: &[u8]) -> bool {
         self.hashes
@@ -135,7 +136,7 @@ impl User {
             .chain(self.hashes.is_none().then_some("nopass"))
     }
 
-    /// Its line in a file.
+    /// The user's line in an ACL file.
     #[must_use]
     pub fn line(&self) -> String {
         let hashes = self.hashes.iter().flatten().map(|hash| format!("#{hash}"));
@@ -144,7 +145,7 @@ impl User {
     }
 }
 
-/// Without the passwords.
+/// Shows the user without the passwords.
 impl fmt::Debug for User {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("User").field(&self.rights.user()).finish()
@@ -155,13 +156,13 @@ impl fmt::Debug for User {
 struct Draft {
     is_on: bool,
     hashes: Option<Vec<String>>,
-    /// First the one for the rules outside of parentheses.
+    /// The user's selectors. The first one holds the rules outside of parentheses.
     selectors: Vec<Selector>,
-    /// The one whose parenthesis is open.
+    /// The selector whose parenthesis is still open.
     open: Option<Selector>,
 }
 
-/// An error has the number of its word.
+/// Parses the line of one user. An error includes the number of the offending word.
 fn parse_line(line: &str) -> Result<User, (usize, AclFault)> {
     if line.len() > LINE_BYTES_MAX {
         return Err((1, AclFault::Limit(LINE_BYTES_MAX, "bytes for a line")));

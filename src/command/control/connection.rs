@@ -20,7 +20,7 @@ pub enum ClientCommand<'a> {
     SetInfo {
         /// `LIB-NAME` or `LIB-VER`.
         attribute: &'a [u8],
-        /// Its value.
+        /// The value of the attribute.
         value: &'a [u8],
     },
     /// `CLIENT INFO`
@@ -44,7 +44,7 @@ pub enum ClientCommand<'a> {
     Unblock {
         /// The ID of the connection.
         id: i64,
-        /// Whether it gets an error in place of the reply of a timeout.
+        /// Whether the unblocked client gets an error instead of the reply for a timeout.
         is_error: bool,
     },
     /// `CLIENT REPLY`
@@ -56,11 +56,11 @@ pub enum ClientCommand<'a> {
 /// Which connections `CLIENT LIST` shows.
 #[derive(Debug, Clone, Copy)]
 pub enum ClientFilter<'a> {
-    /// All.
+    /// All connections.
     All,
-    /// Those of this type.
+    /// Connections of this type.
     Type(ClientType),
-    /// Those with these ids.
+    /// Connections with these IDs.
     Ids(Args<'a>),
 }
 
@@ -110,12 +110,12 @@ pub struct KillFilter<'a> {
 /// Whether the client gets replies to its commands.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Replies {
-    /// To all commands.
+    /// All commands get replies.
     #[default]
     On,
-    /// To none.
+    /// No command gets a reply.
     Off,
-    /// Not to the next command.
+    /// The next command gets no reply.
     Skip,
 }
 

@@ -38,13 +38,13 @@ pub enum CommandQuery<'a> {
 /// Which commands `COMMAND LIST` returns.
 #[derive(Debug, Clone, Copy)]
 pub enum CommandFilter<'a> {
-    /// All.
+    /// All commands.
     All,
-    /// Those in this category.
+    /// Commands in this ACL category.
     Category(&'a [u8]),
-    /// Those whose names match this pattern.
+    /// Commands whose names match this pattern.
     Pattern(&'a [u8]),
-    /// Those of a module, of which there are none.
+    /// The commands of a module: none, because Quorate has no modules.
     Module,
 }
 
@@ -175,5 +175,5 @@ pub(crate) fn flush<'a>(call: Call<'a>, is_all: bool) -> Result<RingCommand<'a>,
 }
 
 const NO_REWRITE: &str = "the configuration is a file of yours";
-/// The default of Redis.
+/// How many entries `SLOWLOG GET` returns by default, as in Redis.
 const SLOW_ENTRIES: usize = 10;

@@ -33,7 +33,7 @@ pub enum ClusterQuery<'a> {
     Replicas(&'a [u8]),
     /// `ASKING`, `READONLY` and `READWRITE`
     Routing,
-    /// One that changes a cluster or lists the keys of a slot.
+    /// A subcommand that changes the cluster or lists the keys of a slot.
     Other,
 }
 
@@ -50,7 +50,7 @@ pub enum SentinelQuery {
     /// `REPLICAS` and `SLAVES`
     Replicas,
     Sentinels,
-    /// One that changes what is monitored.
+    /// A subcommand that changes what a Sentinel monitors.
     Other,
 }
 

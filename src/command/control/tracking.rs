@@ -34,14 +34,14 @@ pub struct TrackingOptions {
 /// Which reads of a connection are tracked.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TrackingMode {
-    /// All.
+    /// All reads are tracked.
     #[default]
     All,
-    /// Those after `CLIENT CACHING YES`.
+    /// Only reads after `CLIENT CACHING YES` are tracked.
     OptIn,
-    /// All except those after `CLIENT CACHING NO`.
+    /// All reads are tracked except those after `CLIENT CACHING NO`.
     OptOut,
-    /// None: it learns of all changes of keys with certain prefixes.
+    /// No reads are tracked: the client learns of all changes of keys with certain prefixes.
     Broadcast,
 }
 
@@ -50,7 +50,7 @@ pub enum TrackingMode {
 pub struct TrackingPrefixes<'a>(Args<'a>);
 
 impl<'a> TrackingPrefixes<'a> {
-    /// All of them, in order.
+    /// The prefixes, in the order of the arguments.
     pub fn iter(self) -> impl Iterator<Item = &'a [u8]> {
         let mut words = self.0.iter();
         std::iter::from_fn(move || {

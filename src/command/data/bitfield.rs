@@ -14,13 +14,13 @@ pub struct FieldOperation {
     /// What to do.
     #[serde(rename = "a")]
     pub action: FieldAction,
-    /// The position of its first bit, which is the highest one.
+    /// The position of the number's first bit, which is its highest one.
     #[serde(rename = "o")]
     pub offset: u64,
-    /// Its width: up to 64 bits, or 63 without a sign.
+    /// The width of the number: up to 64 bits, or 63 if it is unsigned.
     #[serde(rename = "b")]
     pub bits: u8,
-    /// Whether it may be negative.
+    /// Whether the number may be negative.
     #[serde(rename = "s")]
     pub is_signed: bool,
 }
@@ -42,19 +42,19 @@ pub enum FieldAction {
 /// What happens if a number does not fit into its bits.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Overflow {
-    /// Its highest bits are left out.
+    /// `WRAP`: the number's highest bits are dropped.
     #[default]
     #[serde(rename = "w")]
     Wrap,
-    /// It becomes the greatest or the least that fits.
+    /// `SAT`: the number becomes the greatest or the least value that fits.
     #[serde(rename = "s")]
     Saturate,
-    /// It is not written, and the reply is nil.
+    /// `FAIL`: the number is not written, and the reply is nil.
     #[serde(rename = "f")]
     Fail,
 }
 
-/// Carries them out, one after the other.
+/// Executes the operations of a `BITFIELD` command, one after the other.
 pub(crate) fn apply(
     operations: &[FieldOperation],
     state: &mut State,

@@ -41,7 +41,7 @@ pub enum BitsUpdate {
 pub struct PositionRange {
     /// The first position. A negative one counts from the end of the string.
     pub start: i64,
-    /// The last one. Without it, the string is followed by zeros without end.
+    /// The last position. Without it, the string counts as followed by endless zeros.
     pub end: Option<i64>,
     /// Whether the positions are in bits, not in bytes.
     pub is_of_bits: bool,
@@ -50,9 +50,9 @@ pub struct PositionRange {
 /// A range of a string. Both ends are included. Negative ones count from the end of the string.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BitRange {
-    /// The first.
+    /// The first position.
     pub start: i64,
-    /// The last.
+    /// The last position.
     pub end: i64,
     /// Whether the positions are in bits, not in bytes.
     pub is_of_bits: bool,
@@ -68,7 +68,7 @@ impl BitsUpdate {
         }
     }
 
-    /// The size of its variable parts in bytes.
+    /// The size of the operation's variable parts in bytes.
     pub(crate) const fn bytes(&self) -> usize {
         match self {
             Self::ReadFields(operations) | Self::Fields(operations) => {
@@ -108,7 +108,7 @@ impl BitsUpdate {
         }
     }
 
-    /// The oldest supported wire version that has it.
+    /// The oldest supported wire version that has this operation.
     pub(crate) const fn wire_version(&self) -> u32 {
         match self {
             Self::Get(..)

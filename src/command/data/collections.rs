@@ -87,13 +87,13 @@ pub(crate) fn scan<C: Collected>(
 /// How many random entries a command wants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Picked {
-    /// One, not in an array.
+    /// One entry, not in an array.
     #[serde(rename = "o")]
     One,
-    /// So many different ones, or all.
+    /// This many distinct entries, or all of them if the collection has fewer.
     #[serde(rename = "d")]
     Distinct(u64),
-    /// So many, some of which may be the same.
+    /// This many entries, which may include repeats.
     #[serde(rename = "a")]
     Any(u32),
 }
@@ -196,7 +196,7 @@ pub(crate) fn span(start: i64, end: i64, total: usize) -> (usize, usize) {
     }
 }
 
-/// So many entries are passed in the time in which one is found by its number.
+/// The number of entries that can be iterated over in the time it takes to look one up by its index.
 const PASSED_FOR_ONE: usize = 64;
 /// About what each requested entry costs.
 const PICKED_BYTES: usize = 16;

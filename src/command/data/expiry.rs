@@ -72,7 +72,7 @@ impl Unit {
         is_moment: false,
     };
 
-    /// The same unit, counted since 1970.
+    /// This unit, for a point in time counted since 1970 instead of from now.
     pub(crate) const fn since_1970(self) -> Self {
         Self {
             is_moment: true,
@@ -165,7 +165,7 @@ impl From<Duration> for ExpiryArg {
 }
 
 impl ExpiryArg {
-    /// The point in time that it refers to.
+    /// The point in time that this expiry refers to.
     #[must_use]
     pub fn moment(self, now: Millis) -> Millis {
         let ms = match self {
@@ -201,7 +201,7 @@ impl ExpiryUpdate {
         }
     }
 
-    /// The oldest supported wire version that has it.
+    /// The oldest supported wire version that has this operation.
     pub(crate) const fn wire_version(&self) -> u32 {
         match self {
             Self::Expire(..) | Self::Persist => 14,
@@ -210,7 +210,7 @@ impl ExpiryUpdate {
 }
 
 impl ExpireCondition {
-    /// Whether it is always met.
+    /// Whether no condition is set, so that the expiry is always changed.
     pub(crate) fn is_none(self) -> bool {
         self == Self::default()
     }

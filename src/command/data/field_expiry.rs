@@ -154,7 +154,7 @@ impl FieldsUpdate {
         }
     }
 
-    /// The oldest supported wire version that has it.
+    /// The oldest supported wire version that has this operation.
     pub(crate) const fn wire_version(&self) -> u32 {
         match self {
             Self::Expire(..)
@@ -341,7 +341,7 @@ fn expiry_at(call: Call<'_>, place: usize) -> Result<ExpiryArg, CommandError> {
 const HEADER_BYTES_MAX: usize = 16;
 /// More than the longest result of `HINCRBYFLOAT`.
 const SUM_BYTES_MAX: usize = 8 * 1024;
-/// So many fields are removed in a small part of a round trip.
+/// The number of expired fields that can be removed in a small part of a round trip, which a write does in passing.
 const DROPPED_PER_WRITE: usize = 8;
 
 #[cfg(test)]

@@ -220,7 +220,7 @@ impl HashUpdate {
         }
     }
 
-    /// The oldest supported wire version that has it.
+    /// The oldest supported wire version that has this operation.
     pub(crate) const fn wire_version(&self) -> u32 {
         match self {
             Self::Get(..)

@@ -91,7 +91,7 @@ impl ObjectQuery {
 }
 
 impl Condition {
-    /// Whether it compares the value, which must then be a string.
+    /// Whether the condition compares the value, which must then be a string.
     pub(crate) const fn compares(&self) -> bool {
         match self {
             Self::Equal(_) | Self::NotEqual(_) => true,
@@ -168,7 +168,7 @@ impl KeyUpdate {
         }
     }
 
-    /// The oldest supported wire version that has it.
+    /// The oldest supported wire version that has this operation.
     pub(crate) const fn wire_version(&self) -> u32 {
         match self {
             Self::Delete(..) | Self::Object(..) => 14,

@@ -63,7 +63,7 @@ pub enum Beside {
     /// Before the element that is searched for.
     #[serde(rename = "b")]
     Before,
-    /// Behind it.
+    /// After the element that is searched for.
     #[serde(rename = "a")]
     Behind,
 }
@@ -73,7 +73,7 @@ pub enum Beside {
 pub struct Wanted {
     /// The first match to return, from 1 on; negative numbers count from the end.
     rank: i64,
-    /// How many; 0: all. `None`: one, not in an array.
+    /// How many matches to return; 0: all. `None`: one, not in an array.
     count: Option<u64>,
     /// How many elements are compared; 0: all.
     compared_max: u64,
@@ -181,7 +181,7 @@ impl ListUpdate {
         }
     }
 
-    /// The oldest supported wire version that has it.
+    /// The oldest supported wire version that has this operation.
     pub(crate) const fn wire_version(&self) -> u32 {
         match self {
             Self::Push(..)

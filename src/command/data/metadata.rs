@@ -9,7 +9,7 @@ use quorate_core::model::{Kind, Millis, Stamp, Summary};
 /// A query that needs only the metadata of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MetadataQuery {
-    /// When it expires.
+    /// When the value expires.
     #[serde(rename = "t")]
     Ttl(TtlFormat),
     /// The type of the value.
@@ -52,9 +52,9 @@ pub enum TtlFormat {
 pub struct Known {
     /// The type of the value.
     pub kind: Kind,
-    /// Its length.
+    /// The length of the value in bytes.
     pub bytes: usize,
-    /// When it expires.
+    /// When the value expires.
     pub expires_at: Option<Millis>,
 }
 
@@ -126,7 +126,7 @@ impl MetadataQuery {
         }
     }
 
-    /// The oldest supported wire version that has it.
+    /// The oldest supported wire version that has this operation.
     pub(crate) const fn wire_version(&self) -> u32 {
         match self {
             Self::Ttl(..)

@@ -89,7 +89,7 @@ impl SetUpdate {
         }
     }
 
-    /// The oldest supported wire version that has it.
+    /// The oldest supported wire version that has this operation.
     pub(crate) const fn wire_version(&self) -> u32 {
         match self {
             Self::Add(..)

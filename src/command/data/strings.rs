@@ -58,7 +58,7 @@ pub enum StringUpdate {
 pub struct SetIf {
     /// The value.
     pub value: Bytes,
-    /// When it expires.
+    /// When the value expires.
     pub expiry: NewExpiry,
     /// The condition for the write.
     pub condition: Condition,
@@ -72,7 +72,7 @@ pub enum NewExpiry {
     /// Never.
     #[serde(rename = "n")]
     Never,
-    /// The same as for the previous value.
+    /// The value keeps the expiry of the previous value.
     #[serde(rename = "k")]
     Keep,
     /// At this time.
@@ -230,7 +230,7 @@ impl StringUpdate {
         }
     }
 
-    /// The oldest supported wire version that has it.
+    /// The oldest supported wire version that has this operation.
     pub(crate) const fn wire_version(&self) -> u32 {
         match self {
             Self::Get

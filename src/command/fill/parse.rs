@@ -25,7 +25,7 @@ pub enum FillCommand<'a> {
 pub struct FetchArgs<'a> {
     /// The key.
     pub key: &'a [u8],
-    /// How long no other caller gets the token.
+    /// How long no other caller gets the fill token.
     pub lease: Duration,
     /// How long to wait for another caller's value.
     pub wait: Duration,
@@ -38,13 +38,13 @@ pub struct FetchArgs<'a> {
 pub struct FillArgs<'a> {
     /// The key.
     pub key: &'a [u8],
-    /// The token.
+    /// The fill token.
     pub token: Option<FillId>,
     /// The value.
     pub value: &'a [u8],
-    /// For how many milliseconds it is fresh.
+    /// For how many milliseconds the value is fresh.
     pub fresh_ms: u64,
-    /// For how many more it is returned as stale.
+    /// For how many more milliseconds the value is returned as stale.
     pub stale_ms: u64,
 }
 
@@ -60,18 +60,20 @@ pub enum Invalidated {
 }
 
 impl FillCommand<'_> {
-    /// Each takes several requests, and may wait for another client, so it cannot be part of an atomic step.
+    /// The error in `MULTI` or a script. Each of these commands takes several requests, and may wait for another client, so
+    /// it cannot be part of an atomic step.
     pub const NOT_ATOMIC: &'static str = "ERR QUORATE FETCH, FILL, ABANDON and INVALIDATE cannot be used in MULTI or a script: \
         use a pipeline without a transaction";
 }
 
 impl FetchArgs<'_> {
-    /// The default lease.
+    /// The default of the `LEASE` option: how long no other caller gets the fill token.
     pub const LEASE: Duration = Duration::from_secs(10);
-    /// The default wait outlasts a holder that dies, and the one that takes over.
+    /// The default wait, in multiples of the `LEASE` time. It outlasts a holder of the fill token that dies, and the one
+    /// that takes over.
     pub const LEASES_WAITED: u32 = 2;
 
-    /// How long a token is accepted.
+    /// How long a fill token is accepted.
     #[must_use]
     pub fn token_life(&self) -> Duration {
         10 * self.lease
@@ -237,7 +239,7 @@ fn within(
     }
 }
 
-/// The longest lease or wait: an hour.
+/// The maximum of the `LEASE` and `WAIT` options: an hour.
 const TIME_MS_MAX: u64 = 3_600_000;
 /// A hundred years, so that sums of times cannot overflow.
 const LIFE_MS_MAX: u64 = 100 * 365 * 24 * 3_600_000;

@@ -11,19 +11,19 @@ use quorate_core::model::{CacheEntry, FillId, FillLease, Filled, Kind, Millis, T
 /// An update of an entry or a tag. Unless stated otherwise, the reply says whether it found what it was meant for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FillUpdate {
-    /// Takes the lease if the entry [is due](CacheEntry::is_due). Replies with the token, or nil.
+    /// Takes the fill token if the entry [is due](CacheEntry::is_due). Replies with the token, or nil.
     #[serde(rename = "c")]
     Claim(FillClaim),
-    /// Exchanges the token for a value.
+    /// Exchanges the fill token for a value.
     #[serde(rename = "s")]
     Store(FillValue),
-    /// Removes the lease that has this token, or this caller.
+    /// Removes the fill token, if this ID is that of the token or of its caller.
     #[serde(rename = "a")]
     Abandon(FillId),
     /// Deletes a key or a tag.
     #[serde(rename = "i")]
     Invalidate,
-    /// Removes the lease, and ends the freshness of the value. A value of another type cannot be stale, and is deleted.
+    /// Removes the fill token, and ends the freshness of the value. A value of another type cannot be stale, and is deleted.
     #[serde(rename = "o")]
     Outdate,
     /// [Pins](Tag::pin) a tag for a key hash until a time. A new tag derives its ID from this one. Replies with the ID.
@@ -34,14 +34,14 @@ pub enum FillUpdate {
     KeepTag(FillId, u64, Millis),
 }
 
-/// A request for the token of a key.
+/// A request for the fill token of a key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FillClaim {
-    /// It stays the same in retries.
+    /// The ID of the caller, which stays the same across retries.
     pub caller: FillId,
-    /// How long no other caller gets the token.
+    /// How long no other caller gets the fill token.
     pub lease: Duration,
-    /// How long the token is accepted, from its creation.
+    /// How long the fill token is accepted, from its creation.
     pub token_life: Duration,
     /// A [`TagList`] for the value.
     pub tags: Bytes,
@@ -54,15 +54,15 @@ pub struct FillClaim {
 /// A computed value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FillValue {
-    /// It stays the same in retries.
+    /// The ID of the caller, which stays the same across retries.
     pub caller: FillId,
-    /// The token that was given out before the computation.
+    /// The fill token that was given out before the computation.
     pub token: FillId,
     /// The client's bytes.
     pub value: Bytes,
-    /// From then on it is stale.
+    /// When the value becomes stale.
     pub fresh_until: Millis,
-    /// From then on it is not returned.
+    /// When the value stops being returned, even as stale.
     pub expires_at: Millis,
 }
 
@@ -172,8 +172,8 @@ impl FillClaim {
             let own = entry.lease.filter(|lease| lease.caller == self.caller);
             return Ok(own.map_or(Reply::Nil, |lease| lease.token.into()));
         }
-        // The token stays, or a computation that takes longer than a lease could never be stored. It cannot get other
-        // tags, because its first holder has read the source before they were captured.
+        // The token stays, or a computation that takes longer than the `LEASE` time could never be stored. It cannot get
+        // other tags, because its first holder has read the source before they were captured.
         let earlier = entry
             .lease
             .filter(|lease| tags.iter().all(|(_, id)| lease.tags.has_any(&[id])));
@@ -190,7 +190,7 @@ impl FillClaim {
             .expires_at
             .max(lease.issued.saturating_add(self.token_life));
         entry.lease = Some(lease);
-        // A stale value that leaves no room for the lease must not prevent its own replacement.
+        // A stale value that leaves no room for the fill token must not prevent its own replacement.
         write(entry, self.kind(), state, context).or_else(|_| {
             write(
                 CacheEntry {
@@ -250,7 +250,7 @@ impl From<FillId> for Reply {
 }
 
 impl Reply {
-    /// The token or tag ID that it is.
+    /// The fill token or tag ID in this reply.
     #[must_use]
     pub fn fill_id(&self) -> Option<FillId> {
         if let Self::Bulk(text) = self {
@@ -261,7 +261,7 @@ impl Reply {
     }
 }
 
-/// `EXPIRE` may have shortened the life of the record, and a new lease must not undo that.
+/// `EXPIRE` may have shortened the life of the record, and a new fill token must not undo that.
 fn decode(record: &Held) -> CacheEntry<'_> {
     let mut entry = CacheEntry::decode(&record.value);
     if let Some((filled, at)) = entry.filled.as_mut().zip(record.expires_at) {

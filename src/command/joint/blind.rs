@@ -6,7 +6,7 @@ use crate::{
 };
 
 impl Joint {
-    /// Whether it only replaces or deletes its keys, or asks whether they exist.
+    /// Whether the command only replaces or deletes its keys, or asks whether they exist.
     #[must_use]
     pub const fn is_blind(&self) -> bool {
         matches!(

@@ -12,9 +12,9 @@ use quorate_core::model::Kind;
 /// A pop that may wait.
 #[derive(Debug, Clone)]
 pub struct BlockingPop {
-    /// `None`: it waits for ever.
+    /// How long the pop waits; `None`: for ever.
     pub timeout: Option<Duration>,
-    /// The type of value that it waits for.
+    /// The type of value that the pop waits for.
     pub kind: Kind,
     keys: Vec<Bytes>,
     take: Take,
@@ -28,7 +28,7 @@ enum Take {
 }
 
 impl BlockingPop {
-    /// The keys that it takes from, the preferred one first.
+    /// The keys that the pop takes from, the preferred one first.
     #[must_use]
     pub fn sources(&self) -> &[Bytes] {
         match self.take {
@@ -51,7 +51,8 @@ impl BlockingPop {
         }
     }
 
-    /// Its reply, from that to an [attempt](Self::attempt). It is null if there was nothing to take.
+    /// Converts the reply to an [attempt](Self::attempt) into the reply of the blocking pop. It is null if there was nothing
+    /// to take.
     #[must_use]
     pub fn reply(&self, attempted: Reply) -> Reply {
         let mut reply = pop::with_key(&self.keys[0], attempted);
@@ -74,7 +75,7 @@ impl BlockingPop {
 }
 
 impl Joint {
-    /// What it waits for, if it is a blocking pop.
+    /// The blocking pop that this command is, with what it waits for; `None` for any other command.
     #[must_use]
     pub fn blocking(&self) -> Option<&BlockingPop> {
         if let JointOperation::Blocking(pop) = &self.operation {

@@ -13,7 +13,7 @@ use super::{Joint, JointOperation, States};
 
 /// The keys of a command as they were before it.
 pub(super) struct Before {
-    /// As the ring uses them, in the order of the arguments.
+    /// The keys as the ring uses them, in the order of the arguments.
     keys: Vec<Bytes>,
     values: BTreeMap<Bytes, Known>,
 }

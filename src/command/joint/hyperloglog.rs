@@ -52,5 +52,5 @@ pub(crate) fn merge(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     Ok(JointOperation::HllMerge.on(keys_from(call, 1, call.len() - 1)?))
 }
 
-/// So many are merged in less than a millisecond.
+/// The number of keys whose sketches can be merged in less than a millisecond.
 pub(super) const KEYS_AT_ONCE: usize = 16;

@@ -37,7 +37,7 @@ use quorate_core::model::{Database, Kind, Packed, Published};
 /// A command with all its keys. It owns them, so that it can run in a task of its own, and more than once.
 #[derive(Debug, Clone)]
 pub struct Joint {
-    /// Its keys, in the order of its arguments.
+    /// The command's keys, in the order of its arguments.
     pub keys: Vec<Bytes>,
     pub(super) operation: JointOperation,
 }
@@ -107,7 +107,7 @@ impl Joint {
         }
     }
 
-    /// Its message, if it is a `PUBLISH`.
+    /// The message to publish, if the command is a `PUBLISH`.
     #[must_use]
     pub fn message(&self) -> Option<&Published> {
         if let JointOperation::Publish(message) = &self.operation {
@@ -186,7 +186,7 @@ impl Joint {
         is_one && self.keys.len() == 1
     }
 
-    /// The same as an operation on its only key; `None`: it has several keys or none.
+    /// Converts the command to an operation on its only key; `None`: it has several keys or none.
     #[must_use]
     pub fn into_update(self) -> Option<(Bytes, Update)> {
         let update = match self.operation {
@@ -217,7 +217,7 @@ impl Joint {
             .filter(|_| keys.len() == 0)
     }
 
-    /// The script that it runs.
+    /// The script that the command runs.
     #[must_use]
     pub const fn script(&self) -> Option<&Script> {
         match &self.operation {
@@ -243,7 +243,7 @@ impl Joint {
         }
     }
 
-    /// The same with this source of its script.
+    /// Returns the command with this source for its script, in place of the script's SHA-1 name.
     #[must_use]
     pub fn with_source(mut self, source: Bytes) -> Self {
         if let JointOperation::Script(script) = &mut self.operation {
@@ -253,7 +253,7 @@ impl Joint {
         self
     }
 
-    /// Whether it never changes anything.
+    /// Whether the command never changes anything.
     #[must_use]
     pub const fn is_read(&self) -> bool {
         match &self.operation {
@@ -279,13 +279,13 @@ impl Joint {
         }
     }
 
-    /// How often it names a key.
+    /// The number of key arguments of the command, including repeats.
     #[must_use]
     pub const fn uses(&self) -> usize {
         self.keys.len()
     }
 
-    /// Whether it may take longer than a millisecond on short values.
+    /// Whether the command may take longer than a millisecond even on short values.
     #[must_use]
     pub const fn is_slow(&self) -> bool {
         matches!(self.operation, JointOperation::Subsequence(_))
@@ -295,7 +295,7 @@ impl Joint {
             ) && self.keys.len() > hyperloglog::KEYS_AT_ONCE)
     }
 
-    /// The approximate size of its arguments in bytes.
+    /// The approximate size of the command's arguments in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let keys: usize = self.keys.iter().map(Bytes::len).sum();
@@ -323,7 +323,7 @@ impl Joint {
         }
     }
 
-    /// Executes it, without events.
+    /// Executes the command, without keyspace events.
     #[cfg(test)]
     pub(crate) fn apply(&self, states: &mut States, context: Context<'_>) -> Reply {
         self.apply_in(states, &mut Host::default(), context)
@@ -445,7 +445,7 @@ fn in_time(context: Context<'_>) -> Result<(), Reply> {
     }
 }
 
-/// So many keys from this argument on.
+/// Parses `count` keys, starting at the argument `first`.
 pub(super) fn keys_from(
     call: Call<'_>,
     first: usize,
@@ -469,7 +469,8 @@ pub(super) fn rotate(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     move_element(call, End::Right, End::Left)
 }
 
-/// The same key or two.
+/// Builds the move of a list element: an update of one key if source and destination are equal, otherwise a command on two
+/// keys.
 fn move_element<'a>(call: Call<'a>, from: End, to: End) -> Result<DataCommand<'a>, CommandError> {
     match call.word(1) == call.word(2) {
         true => call.update(ListUpdate::Move(from, to)),

@@ -81,7 +81,7 @@ impl Candidates {
         Ok(Members::of_sorted(found.into_iter()))
     }
 
-    /// The same for a sorted set.
+    /// Reads a sorted set, or only the part of it that can be in the result.
     pub(super) fn sorted_set(
         &self,
         key: &[u8],

@@ -62,7 +62,7 @@ enum Source {
 }
 
 impl Source {
-    /// Its members with their scores.
+    /// The members of the source with their scores. Members of a plain set have score 1.
     fn members(&self) -> impl Iterator<Item = (&[u8], f64)> {
         let (set, ranked) = match self {
             Self::Set(set) => (Some(set), None),

@@ -34,7 +34,7 @@ impl std::fmt::Debug for Guesser {
 pub struct States {
     /// The database of the keys in commands.
     database: Database,
-    /// By the key that the ring uses.
+    /// The states, by the key that the ring uses.
     of: BTreeMap<Bytes, State>,
     /// The states at the beginning, of keys that can be written as a difference.
     before: BTreeMap<Bytes, State>,
@@ -88,7 +88,7 @@ impl States {
         self.of.iter().filter(|(_, state)| state.is_remote())
     }
 
-    /// Replaces the state of such a key. `first` is the one in which it was read or locked.
+    /// Replaces the state of a key whose value was on other nodes. `first` is the one in which it was read or locked.
     pub fn bring(&mut self, key: Bytes, first: State, present: State) {
         self.insert(key.clone(), first, Millis(0));
         self.of.insert(key, present);
@@ -178,7 +178,7 @@ impl States {
         Reply::integer(messages.len() - 1)
     }
 
-    /// These keys, as the ring uses them.
+    /// Takes the keys that commands have used although their states were not known, as the ring uses them.
     pub fn missing(&mut self) -> BTreeSet<Bytes> {
         std::mem::take(&mut self.missing)
     }
@@ -205,7 +205,7 @@ impl States {
         self.get_in(self.database, key)
     }
 
-    /// The same in another database.
+    /// The state of a key in the given database, which need not be the selected one. Otherwise like `get`.
     pub(super) fn get_in(&mut self, database: Database, key: &[u8]) -> Result<&mut State, Reply> {
         let key = database.key(key);
         if !self.of.contains_key(&key[..]) {
@@ -226,7 +226,7 @@ impl States {
         Ok(state)
     }
 
-    /// The same as [`Self::get`], for a command that works on the whole value.
+    /// The state of a key, like [`Self::get`], for a command that needs the whole value. Fails if the value is remote.
     pub(super) fn with_value(&mut self, key: &[u8]) -> Result<&mut State, Reply> {
         if self.get(key)?.misses_value() {
             self.lacks_state = true;

@@ -142,5 +142,5 @@ pub(crate) fn longest(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
 }
 
 const NO_STRINGS: &str = "ERR The specified keys must contain string values";
-/// They take 32 MB and about 20 ms.
+/// The maximum number of cells in the table of `LCS`: the product of the two lengths. This many take 32 MB and about 20 ms.
 const CELLS_MAX: usize = 16_000_000;

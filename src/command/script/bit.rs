@@ -21,7 +21,7 @@ const SHIFTS: [Of2; 5] = [
     ("ror", |bits, by| bits.rotate_right(by & 31)),
 ];
 
-/// They take any number of arguments.
+/// The bitwise operations that take any number of arguments.
 const JOINS: [Of2; 3] = [
     ("band", |a, b| a & b),
     ("bor", |a, b| a | b),

@@ -4,7 +4,8 @@ use super::Script;
 use crate::CommandKind;
 
 impl Script {
-    /// Whether it uses only its own key and publishes nothing. `true` is certain. Takes time linear in the source.
+    /// Whether the script uses only its own key and publishes nothing. Only `true` is certain. Takes time linear in the
+    /// source.
     ///
     /// Each call must look like `redis.call('name', KEYS[1], ...)` with a command of one key, and `KEYS` must appear nowhere
     /// else, except in one `local key = KEYS[1]`; the same rule then applies to that name. Comments and strings are

@@ -16,12 +16,13 @@ pub trait Watch: Debug + Send + Sync {
     /// How long the work has been running, by a monotonic clock.
     fn elapsed(&self) -> Duration;
 
-    /// How much of that time it has had a processor. Only this counts for the limits, but it takes longer to read.
+    /// How much of the elapsed time the work has had a processor. Only this counts for the limits, but it takes longer to
+    /// read.
     fn worked(&self) -> Duration {
         self.elapsed()
     }
 
-    /// Whether it must stop because of `SCRIPT KILL`.
+    /// Whether the work must stop because of `SCRIPT KILL`.
     fn is_killed(&self) -> bool;
 
     /// The microseconds since 1970, for a script whose previous reading was `last`. A first reading is later than all
@@ -79,35 +80,35 @@ pub struct Limit {
 /// Why a script was stopped or not run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Ended {
-    /// It took too many steps.
+    /// The script took too many steps.
     #[error("the script took more than {STEPS_MAX} steps")]
     Steps,
-    /// It took too long.
+    /// The script ran for too long.
     #[error("the script took longer than {} ms (script_timeout)", .0.as_millis())]
     Time(Duration),
     /// Earlier scripts in the same batch have used up the batch's time.
     #[error("the scripts before it took too long, it did not run: send it again")]
     Batch,
-    /// There is no watch that could stop it.
+    /// There is no watch that could stop the script.
     #[error("scripts run where their time is bounded; it did not run")]
     Unwatched,
-    /// It used more than so many bytes of memory.
+    /// The script used more than this many bytes of memory.
     #[error("the script took more than {} MiB of memory{}", .0 / MIB, setting(*.0))]
     Memory(usize),
-    /// Its reply or the replies of its batch have more than so many bytes.
+    /// The script's reply, or the replies of its batch together, exceed this many bytes.
     #[error("the reply of the script is larger than {} MiB{}", .0 / MIB, setting(*.0))]
     Reply(usize),
-    /// It used a key whose value was not given. It runs again with it, if that is possible.
-    /// Coordinators of wire versions 12 and 13 know it by this text.
+    /// The script used a key whose value was not provided. It runs again with that value, if possible. Coordinators of wire
+    /// versions 12 and 13 recognize this case by the error text.
     #[error("the script uses keys that are not in KEYS")]
     OtherKey,
-    /// It was stopped by `SCRIPT KILL`.
+    /// The script was stopped by `SCRIPT KILL`.
     #[error("Script killed by user with SCRIPT KILL.")]
     Killed,
 }
 
 impl Limit {
-    /// For short work that others wait for. Scripts are not run.
+    /// Limits for short work that others wait for. Scripts are not run.
     #[must_use]
     pub const fn at_once() -> Self {
         Self {
@@ -121,7 +122,7 @@ impl Limit {
         }
     }
 
-    /// With a time limit of `script_max` for each script.
+    /// Limits that allow each script to run for `script_max`.
     #[must_use]
     pub fn watched(watch: Arc<dyn Watch>, script_max: Duration) -> Self {
         Self {
@@ -131,7 +132,7 @@ impl Limit {
         }
     }
 
-    /// The same on a node with this memory limit: see [`script_bytes_max`].
+    /// Adapts the limits on memory and replies to a node with this memory limit: see [`script_bytes_max`].
     #[must_use]
     pub fn within(self, max_memory: Option<u64>) -> Self {
         let bytes_max = script_bytes_max(max_memory);
@@ -142,15 +143,15 @@ impl Limit {
         }
     }
 
-    /// Without a time limit, so that the same work always has the same result. For tests.
+    /// Limits on steps but not on time, so that the same work always has the same result. For tests.
     #[doc(hidden)]
     #[must_use]
     pub fn of_steps() -> Self {
         Self::watched(Arc::new(StandsStill), Duration::MAX)
     }
 
-    /// The same with fewer steps, for fuzzing, where each step takes longer. This also reveals work that is not
-    /// counted.
+    /// Limits without a time limit and with only this many steps, for fuzzing, where each step takes longer. This also
+    /// reveals work that is not counted.
     #[doc(hidden)]
     #[must_use]
     pub fn of_few_steps(steps: u64) -> Self {
@@ -267,7 +268,7 @@ impl Limit {
         self.is_incomplete.store(true, Ordering::Relaxed);
     }
 
-    /// Whether that has happened since the last call.
+    /// Whether a script has needed more than it was given since the last call of this function.
     pub(crate) fn take_incomplete(&self) -> bool {
         self.is_incomplete.swap(false, Ordering::Relaxed)
     }
@@ -352,7 +353,7 @@ impl Meter {
         self.is_resp3.get()
     }
 
-    /// Sets that, for `redis.setresp`.
+    /// Sets whether the script wants replies with the types of RESP3, for `redis.setresp`.
     pub(super) fn set_resp3(&self, is_resp3: bool) {
         self.is_resp3.set(is_resp3);
     }
@@ -425,7 +426,7 @@ impl Meter {
         self.end(Ended::Memory(self.memory_max()))
     }
 
-    /// Why it was stopped, if it was.
+    /// Why the script was stopped, if it was.
     pub(super) const fn ended(&self) -> Option<Ended> {
         self.ended.get()
     }
@@ -478,9 +479,10 @@ const fn setting(bytes_max: usize) -> &'static str {
 const MIB: usize = 1024 * 1024;
 /// The memory limit of a script on a node with much memory.
 pub(super) const MEMORY_MAX: usize = 32 * MIB;
-/// The same on the smallest node. A batch ends after 4 MiB of replies, so as much is left for the last script's reply.
+/// The memory limit of a script on the smallest node. A batch ends after 4 MiB of replies, so as much again is left for the
+/// last script's reply.
 const MEMORY_MIN: usize = 8 * MIB;
-/// In between, a script may use the part of the memory that eviction keeps free.
+/// Between `MEMORY_MIN` and `MEMORY_MAX`, a script may use the part of the memory that eviction keeps free.
 const MEMORY_ONE_IN: u64 = 16;
 /// The step limit of a script, which is reached after some hundredths of a second.
 pub(super) const STEPS_MAX: u64 = 5_000_000;

@@ -75,7 +75,7 @@ pub(super) fn run_on_one(
     super::Reply::error(NO_SCRIPTS)
 }
 
-/// The same for a script on several keys.
+/// Refuses a script on several keys, because this build has no scripts.
 #[cfg(not(feature = "scripts"))]
 pub(super) fn run(
     _: &Script,

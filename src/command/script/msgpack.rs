@@ -43,9 +43,9 @@ pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Count {
     All,
-    /// One, behind an offset.
+    /// `unpack_one`: one value, preceded by an offset.
     One,
-    /// So many as asked for, behind an offset.
+    /// `unpack_limit`: as many values as requested, preceded by an offset.
     Some,
 }
 
@@ -265,7 +265,7 @@ const MISSING: &str = "Missing bytes in input.";
 const DEPTH_MAX: usize = 16;
 /// Each level uses the stack of the thread.
 const READ_DEPTH_MAX: usize = 100;
-/// Lua's stack has room for so many.
+/// The maximum number of values that a function returns: Lua's stack has room for this many.
 const VALUES_MAX: usize = 7_900;
 /// Creating an item costs more than a step of a script.
 const STEPS_AN_ITEM: u64 = 4;

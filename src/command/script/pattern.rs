@@ -392,8 +392,8 @@ pub(super) fn is_plain(pattern: &[u8]) -> bool {
     !bytes.any(|byte| b"^$*+?.([%-".contains(byte))
 }
 
-/// The same as in Lua.
+/// The maximum number of captures in a pattern, as in Lua.
 const CAPTURES_MAX: usize = 32;
-/// The same as in Lua 5.2 and later. Lua 5.1 has no limit and can overflow its stack.
+/// The maximum recursion depth of the matcher, as in Lua 5.2 and later. Lua 5.1 has no limit and can overflow its stack.
 const DEPTH_MAX: usize = 200;
 const STEPS_AT_ONCE: u64 = 256;

@@ -148,7 +148,7 @@ thread_local! {
 }
 
 impl Machine {
-    /// The one that this thread has kept, or a new one. `meter` counts the steps of the script.
+    /// The virtual machine that this thread has kept, or a new one. `meter` counts the steps of the script.
     fn take(meter: &Meter) -> mlua::Result<Self> {
         if let Some(kept) = KEPT.take() {
             kept.meter.renew(meter);
@@ -168,7 +168,7 @@ impl Machine {
         })
     }
 
-    /// Keeps it for the next script, unless this one was stopped or has used much memory.
+    /// Keeps the virtual machine for the next script, unless the last script was stopped or has used much memory.
     fn recycle(self) {
         self.lua.remove_global_hook();
         if self.meter.ended().is_none() && self.lua.used_memory() <= KEPT_BYTES_MAX {

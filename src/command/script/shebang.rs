@@ -14,9 +14,9 @@ use crate::SCRIPT_SOURCE_BYTES_MAX;
 pub(super) struct Program<'a> {
     /// The source to compile. Line numbers stay the same.
     pub(super) source: &'a [u8],
-    /// It has a shebang line with the flag `no-writes`.
+    /// The script has a shebang line with the flag `no-writes`.
     pub(super) is_read_only: bool,
-    /// It has a shebang line without this flag.
+    /// The script has a shebang line without the flag `no-writes`.
     pub(super) may_write: bool,
 }
 

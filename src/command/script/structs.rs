@@ -55,7 +55,7 @@ struct Item {
 
 /// Reads a format such as `>I2c0`.
 struct Format<'a> {
-    /// The function that it was given to.
+    /// The name of the function that the format was passed to.
     function: &'static str,
     rest: &'a [u8],
     align: usize,
@@ -301,7 +301,7 @@ fn read_number(bytes: &[u8], item: &Item) -> f64 {
 
 const INTEGER_BYTES_MAX: usize = 8;
 const ALIGN_MAX: usize = 8;
-/// Lua's stack has room for so many.
+/// The maximum number of values that a function returns: Lua's stack has room for this many.
 const VALUES_MAX: usize = 7_900;
 /// Creating an item costs more than a step of a script.
 const STEPS_AN_ITEM: u64 = 4;

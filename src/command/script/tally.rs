@@ -9,7 +9,7 @@ use quorate_core::resp::Args;
 #[derive(Debug, Default)]
 pub(super) struct ScriptTally {
     tally: CallTally,
-    /// Not counted yet: if the script passes it on, it is counted when the client gets it.
+    /// The latest error, which is not counted yet: if the script passes it on, it is counted when the client gets it.
     last_error: Option<String>,
 }
 

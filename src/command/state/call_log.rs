@@ -20,13 +20,13 @@ pub(crate) struct RemoteValue {
 /// The commands of a transaction on one remote value. All runs share it.
 #[derive(Debug, Default)]
 pub(super) struct CallLog {
-    /// Encoded, so that states do not depend on commands.
+    /// The calls, encoded so that states do not depend on commands.
     pub(super) calls: Vec<Bytes>,
-    /// For the first calls.
+    /// The answers that are known so far, which belong to the first calls.
     pub(super) answers: Vec<CallAnswer>,
     /// What the transaction writes after so many calls.
     pub(super) write: Option<(usize, Write)>,
-    /// How many bytes and round trips were spent on it, both counted in bytes.
+    /// How many bytes and round trips were spent on the remote value, both counted in bytes.
     pub(super) spent: usize,
     pub(super) needs_value: bool,
 }

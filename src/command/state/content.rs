@@ -193,7 +193,7 @@ impl Content {
         }
     }
 
-    /// The same for a stored value that is decoded.
+    /// How the value with this lock differs from a stored collection that is already decoded; `None` if the value is short.
     pub(super) fn difference_from(
         &self,
         lock: Option<&KeyLock>,

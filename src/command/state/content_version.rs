@@ -40,7 +40,7 @@ impl Reply {
         Some(Sighting { version, is_live })
     }
 
-    /// The summary that it has in place of a long value.
+    /// The summary that the reply carries in place of a long value.
     #[must_use]
     pub fn omitted(&self) -> Option<quorate_core::model::Summary> {
         if let Self::Step(StepReply::Omitted(summary)) = self {
@@ -54,7 +54,7 @@ impl Reply {
 /// The content version of a key while a batch of changes is applied to it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ContentVersion {
-    /// That of the record at the beginning.
+    /// The content version of the record before the batch.
     pub(crate) first: Option<Version>,
     /// The version of the resulting record.
     pub(super) ballot: Option<Version>,

@@ -13,7 +13,7 @@ pub struct Held {
     pub value: Bytes,
     /// The type of the value.
     pub kind: Kind,
-    /// When it expires.
+    /// When the value expires.
     pub expires_at: Option<Millis>,
 }
 
@@ -23,7 +23,7 @@ pub enum Write {
     /// Nothing: the value stays.
     #[serde(rename = "k")]
     Nothing,
-    /// It deletes the key.
+    /// The transaction deletes the key.
     #[serde(rename = "d")]
     Delete,
     /// A value.
@@ -40,7 +40,7 @@ pub struct WrittenValue {
     pub(super) value: Bytes,
     kind: Kind,
     expires_at: Option<Millis>,
-    /// It was made from the value that is locked, and keeps its origin.
+    /// The written value was derived from the locked one, and keeps its origin.
     #[serde(default)]
     is_edit: bool,
 }
@@ -99,13 +99,13 @@ pub enum StepReply {
     /// Nothing is decided.
     #[serde(rename = "o")]
     Open,
-    /// It is aborted.
+    /// The transaction is aborted.
     #[serde(rename = "a")]
     Aborted,
-    /// It is committed, and has written this to the key.
+    /// The transaction is committed, and has written this to the key.
     #[serde(rename = "c")]
     Committed(Write),
-    /// The coordinator has finished it, and begun others since.
+    /// The coordinator has finished the transaction, and begun others since.
     #[serde(rename = "f")]
     Finished,
     /// To a lock or a read with a limit: the value is longer. This is its summary without any lock, with the content version
@@ -115,7 +115,7 @@ pub enum StepReply {
 }
 
 impl Held {
-    /// Returns it unless it has expired.
+    /// Returns the value unless it has expired.
     pub(crate) fn unless_expired(self, now: Millis) -> Option<Self> {
         let is_over = self.expires_at.is_some_and(|at| at <= now);
         (!is_over).then_some(self)

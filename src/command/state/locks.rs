@@ -24,19 +24,20 @@ pub enum Step {
     /// Remove the lock of this transaction, if the key has it, and write the value.
     #[serde(rename = "u")]
     Unlock(TransactionId, Write),
-    /// The same. If that changes the content, the reply is that of a read without the value.
+    /// Unlock the key and write the value, like `Unlock`. If that changes the content, the reply is that of a read without
+    /// the value.
     #[serde(rename = "U")]
     UnlockAndShow(TransactionId, Write),
-    /// On its decision record: commit the transaction with this number and these writes, unless it was aborted.
+    /// On a decision record: commit the transaction with this number and these writes, unless it was aborted.
     #[serde(rename = "c")]
     Commit(u64, Vec<(Bytes, Write)>),
-    /// On its decision record: abort it, unless it was committed. Replies like `Inspect`.
+    /// On a decision record: abort the transaction, unless it was committed. Replies like `Inspect`.
     #[serde(rename = "a")]
     Abort(u64, Bytes),
-    /// On its decision record: forget what it has written, because all keys are unlocked.
+    /// On a decision record: forget what the transaction has written, because all keys are unlocked.
     #[serde(rename = "f")]
     Finish(u64),
-    /// On its decision record: return what is decided, and what it has written to this key.
+    /// On a decision record: return what is decided, and what the transaction has written to this key.
     #[serde(rename = "d")]
     Inspect(u64, Bytes),
     /// Outside any transaction: apply a write from a hint, unless the content goes back to it or to a later one.
@@ -52,7 +53,7 @@ pub enum Step {
 struct Decision {
     /// The last transaction that was decided.
     number: u64,
-    /// What it has written; `None`: it is aborted.
+    /// What the transaction has written; `None`: it is aborted.
     writes: Option<Vec<(Bytes, Write)>>,
 }
 
@@ -96,7 +97,7 @@ impl Step {
         Reply::Step(reply)
     }
 
-    /// Whether it leaves nearly all entries of a large collection alone.
+    /// Whether the step leaves nearly all entries of a large collection untouched.
     pub(crate) fn is_local_on(&self, stored: &StoredCollection) -> bool {
         match self {
             Self::Evaluate(calls) => calls.updates().all(|update| update.is_quick_on(stored)),
@@ -113,7 +114,7 @@ impl Step {
         }
     }
 
-    /// The oldest supported wire version that has it.
+    /// The oldest supported wire version that has this step.
     pub(crate) const fn wire_version(&self) -> u32 {
         match self {
             Self::LockUpTo(..)
@@ -145,7 +146,7 @@ impl Step {
 }
 
 impl Decision {
-    /// Whether it is that of this transaction, which was committed.
+    /// Whether this decision is the commit of the transaction with this number.
     const fn is_of(&self, number: u64) -> bool {
         self.number == number && self.writes.is_some()
     }

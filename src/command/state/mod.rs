@@ -203,14 +203,14 @@ impl State {
         Self::seen(held, summary.stamp.content(), Millis(0))
     }
 
-    /// The same state, for changes whose result gets this ballot. For `is_kept`, see [`Self::keeping_content`].
+    /// Prepares the state for changes whose result gets this ballot. For `is_kept`, see [`Self::keeping_content`].
     #[must_use]
     pub const fn under(mut self, ballot: Version, is_kept: bool) -> Self {
         self.version.ballot = Some(ballot);
         self.keeping_content(is_kept)
     }
 
-    /// The same state, which keeps the version of its content until it is written. The epochs of a ring do without that.
+    /// Sets whether the state keeps its content version until it is written. The epochs of a ring do without that.
     #[must_use]
     pub const fn keeping_content(mut self, is_kept: bool) -> Self {
         self.version.is_kept = is_kept;
@@ -338,13 +338,13 @@ impl State {
         kind.work_bytes(self.held_bytes())
     }
 
-    /// Whether it is a collection that is newer than its value.
+    /// Whether the state holds a decoded collection that is newer than its encoded value.
     #[cfg(test)]
     pub(super) const fn is_apart(&self) -> bool {
         self.content.is_apart
     }
 
-    /// Whether it must be written.
+    /// Whether the state has changed and must be written.
     #[must_use]
     pub const fn is_changed(&self) -> bool {
         self.is_changed

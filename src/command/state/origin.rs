@@ -33,9 +33,9 @@ impl ContentOrigin {
 /// A `SET` or `DEL` that no majority of the homes has decided.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SloppyWrite {
-    /// Its version, and that of a later change of its expiry.
+    /// The version of the write, and that of a later change of its expiry.
     pub stamp: Stamp,
-    /// `None`: it deletes the key.
+    /// The value to write; `None`: the write deletes the key.
     pub value: Option<Bytes>,
     /// When the value expires.
     pub expires_at: Option<Millis>,
@@ -62,7 +62,7 @@ impl State {
         self.origin == ContentOrigin::New && self.is_missing()
     }
 
-    /// Whether its content goes back to this write.
+    /// Whether the key's content originates from this write.
     pub fn stems_from(&self, write: &SloppyWrite) -> bool {
         self.origin == ContentOrigin::At(write.stamp.value.hlc)
     }

@@ -34,7 +34,7 @@ pub struct RemoteCalls {
     /// The content version that the transaction has found.
     version: Option<Version>,
     calls: Vec<RemoteCall>,
-    /// So many of them need no answer again.
+    /// How many of the first `calls` were answered before, and need no answer again.
     answered: usize,
 }
 
@@ -70,13 +70,13 @@ impl State {
         state
     }
 
-    /// Whether its value is on other nodes.
+    /// Whether the key's value is on other nodes.
     #[must_use]
     pub const fn is_remote(&self) -> bool {
         self.content.remote.is_some()
     }
 
-    /// Whether commands have used its remote value.
+    /// Whether commands have used the key's remote value.
     #[must_use]
     pub fn has_calls(&self) -> bool {
         self.content
@@ -110,7 +110,7 @@ impl State {
         })
     }
 
-    /// Whether it is not known yet what a transaction writes to leave this state.
+    /// What is still needed to know the write with which a transaction leaves the key in this state; `None`: nothing.
     #[must_use]
     pub fn lack_of_write(&self) -> Option<Lack> {
         let remote = self
@@ -145,7 +145,7 @@ impl State {
         true
     }
 
-    /// The same state with its value. `first` is the one that the transaction has found.
+    /// Rebuilds this state with its value, by replaying the logged calls on `first`, the state that the transaction found.
     #[must_use]
     pub fn with_value(&self, mut first: Self, context: Context<'_>) -> Self {
         if let Some(remote) = &self.content.remote {

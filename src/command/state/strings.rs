@@ -22,12 +22,12 @@ impl State {
         }
     }
 
-    /// The same in one piece.
+    /// The key's string in one piece, if there is a value.
     pub(crate) fn string(&self) -> Result<Option<Bytes>, Reply> {
         self.string_up_to(usize::MAX)
     }
 
-    /// The same, cut off after so many bytes.
+    /// The key's string in one piece, cut off after this many bytes.
     pub(crate) fn string_up_to(&self, bytes: usize) -> Result<Option<Bytes>, Reply> {
         if let (Some(held), None) = (&self.content.held, &self.content.collection)
             && held.kind == Kind::String

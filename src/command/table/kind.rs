@@ -17,20 +17,20 @@ impl CommandKind {
         Self::of_lower(lower)
     }
 
-    /// Its properties.
+    /// The properties of the command.
     #[must_use]
     pub const fn facts(self) -> &'static CommandFacts {
         const ALL: &[CommandFacts] = &FACTS;
         &ALL[self as usize]
     }
 
-    /// Its name, in lower case.
+    /// The name of the command, in lower case.
     #[must_use]
     pub const fn name(self) -> &'static str {
         self.facts().name
     }
 
-    /// Whether it may change the value of a key.
+    /// Whether the command may change the value of a key.
     #[must_use]
     pub fn is_write(self) -> bool {
         self.facts().flags.contains(&"write")
@@ -49,14 +49,14 @@ impl CommandKind {
         is_read && !is_script
     }
 
-    /// Whether it accepts this number of arguments, including its name.
+    /// Whether the command accepts this number of arguments, including its name.
     pub fn takes(self, args: usize) -> bool {
         let arity = self.facts().arity;
         let count = usize::from(arity.unsigned_abs());
         args == count || (arity < 0 && args > count)
     }
 
-    /// The positions of the keys among its arguments.
+    /// The positions of the keys among the command's arguments.
     pub(crate) fn key_places(self, args: Args<'_>) -> impl Iterator<Item = usize> + use<> {
         let facts = self.facts();
         let last = match facts.last_key {
@@ -80,7 +80,7 @@ impl CommandKind {
         target.into_iter().chain(places.step_by(step))
     }
 
-    /// The most arguments that it accepts.
+    /// The maximum number of arguments that the command accepts.
     pub(crate) const fn args_max(self) -> usize {
         match self.facts().length {
             Length::Few => OPTIONS_MAX,
@@ -89,8 +89,7 @@ impl CommandKind {
         }
     }
 
-    /// Whether its arguments are stored with it. If there are many, they are packed before it is
-    /// parsed.
+    /// Whether the command's arguments are stored with it. If there are many, they are packed before the command is parsed.
     #[must_use]
     pub fn has_list(self) -> bool {
         self.facts().length == Length::List

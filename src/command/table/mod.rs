@@ -21,11 +21,11 @@ use quorate_core::model::{ChannelKind, Kind};
 /// The properties of a command that clients can query.
 #[derive(Debug, Clone, Copy)]
 pub struct CommandFacts {
-    /// Its name, in lower case.
+    /// The name of the command, in lower case.
     pub name: &'static str,
-    /// The number of arguments, including its name. Negative: the minimum number.
+    /// The number of arguments, including the command's name. Negative: the minimum number.
     pub arity: i8,
-    /// Its flags, as in Redis.
+    /// The command's flags, as in Redis.
     pub flags: &'static [&'static str],
     /// The position of the first key; 0 if it has none.
     pub first_key: i8,
@@ -35,15 +35,15 @@ pub struct CommandFacts {
     pub key_step: i8,
     /// The position of an argument that says how many keys follow it.
     pub(super) numkeys: Option<usize>,
-    /// Its ACL categories, as in Redis.
+    /// The command's ACL categories, as in Redis.
     pub categories: &'static [&'static str],
     /// A description.
     pub summary: &'static str,
-    /// The first version of Redis that had it.
+    /// The first version of Redis that had the command.
     pub since: &'static str,
-    /// Its group in the documentation of Redis.
+    /// The command's group in the documentation of Redis.
     pub group: &'static str,
-    /// Its time complexity.
+    /// The time complexity of the command.
     pub complexity: &'static str,
     /// The maximum number of arguments.
     pub(super) length: Length,

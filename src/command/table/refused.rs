@@ -1,6 +1,6 @@
 //! Commands of Redis that are not supported on purpose.
 
-/// The name of such a command, and the reason.
+/// The name of a Redis command that Quorate does not support, and the reason.
 pub(crate) fn refused(name: &[u8]) -> Option<(&'static str, &'static str)> {
     let mut all = REFUSED
         .iter()

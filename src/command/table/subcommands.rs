@@ -11,9 +11,9 @@ use quorate_core::resp::Args;
 #[derive(Debug)]
 pub(crate) struct Subcommand {
     pub(crate) parent: CommandKind,
-    /// In lower case.
+    /// The name of the subcommand, in lower case.
     pub(crate) name: &'static str,
-    /// Separated by spaces.
+    /// The subcommand's ACL categories, separated by spaces.
     pub(crate) categories: &'static str,
 }
 
@@ -32,7 +32,7 @@ pub(crate) static SUBCOMMANDS: LazyLock<Vec<Subcommand>> = LazyLock::new(|| {
 });
 
 impl CommandKind {
-    /// Where its subcommands are in [`SUBCOMMANDS`].
+    /// The positions of this command's subcommands in [`SUBCOMMANDS`].
     pub(crate) fn subcommands(self) -> Range<usize> {
         let before = |number| SUBCOMMANDS.partition_point(|of| (of.parent as usize) < number);
         before(self as usize)..before(self as usize + 1)

@@ -16,11 +16,11 @@ use quorate_core::model::NodeTag;
 pub struct TimedCall<T> {
     /// The home.
     pub peer: NodeTag,
-    /// When it was sent.
+    /// When the call was sent.
     pub sent: T,
-    /// The lane in which it has travelled.
+    /// The lane in which the call has travelled.
     pub size: CallSize,
-    /// The time that its timeout allows for its bytes.
+    /// The time that the call's timeout allows for its bytes.
     pub transfer: Duration,
 }
 
@@ -38,9 +38,9 @@ pub enum CallSize {
 /// The least delay of some calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Delay {
-    /// Beyond the round trip, and a usual time for the bytes.
+    /// The delay beyond the round trip and the usual time for the bytes.
     pub(super) queued: Duration,
-    /// Beyond the round trip, and all the time that is allowed for the bytes.
+    /// The delay beyond the round trip and all the time that is allowed for the bytes.
     pub(super) late: Duration,
 }
 

@@ -32,13 +32,13 @@ pub struct Gate<T, W> {
 /// What a batch of requests needs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Demand {
-    /// How many requests it has.
+    /// The number of requests in the batch.
     pub requests: usize,
-    /// The length of the values that they send, and of the replies that they are expected to get.
+    /// The length of the values that the requests send, and of the replies that they are expected to get.
     pub bytes: usize,
-    /// It travels in large frames.
+    /// The batch travels in large frames.
     pub is_large: bool,
-    /// Its requests are atomic updates.
+    /// The batch's requests are atomic updates.
     pub is_update: bool,
 }
 
@@ -58,9 +58,9 @@ pub struct TooMuchWaits;
 pub struct Woken<W> {
     /// Wakes the batch.
     pub waker: W,
-    /// `None`: it has waited for too long, and is refused.
+    /// The batch's admission; `None`: it has waited for too long, and is refused.
     pub ticket: Option<GateTicket>,
-    /// For how long it has waited.
+    /// How long the batch has waited.
     pub waited: Duration,
 }
 
@@ -71,7 +71,7 @@ pub struct GateLoad {
     pub admitted_bytes: usize,
     /// Batches that wait.
     pub waiting: usize,
-    /// How long the first of them has waited.
+    /// How long the oldest waiting batch has waited.
     pub longest_wait: Duration,
 }
 
@@ -106,7 +106,7 @@ impl Demand {
 }
 
 impl GateTicket {
-    /// The bytes that it stands for.
+    /// The bytes in flight that the ticket stands for.
     #[must_use]
     pub const fn cost(self) -> usize {
         self.cost

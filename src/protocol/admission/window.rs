@@ -20,12 +20,12 @@ use quorate_core::model::NodeTag;
 pub(super) struct Window<T> {
     bytes: usize,
     bytes_max: usize,
-    /// It doubles only up to here, because twice as much has been too much.
+    /// The size up to which the window may double: twice this size has proved too large.
     doubles_to: usize,
     timeout: Duration,
-    /// Of small calls, and of the others.
+    /// The homes' delays for small calls, and for all other calls.
     delays: [PeerDelays<T>; 2],
-    /// When it was last adjusted, and what has happened since.
+    /// When the window was last adjusted. `since` holds what has happened since then.
     adjusted: T,
     since: Usage,
     /// What happened in the period before.

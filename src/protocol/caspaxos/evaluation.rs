@@ -32,11 +32,11 @@ pub struct Evaluated {
     pub(super) ballot: Version,
     pub(super) proposed: Proposed,
     pub(super) outcomes: Vec<Updated>,
-    /// A majority has to accept it: the state has changed, or the replies must be recorded.
+    /// A majority has to accept the result: the state has changed, or the replies must be recorded.
     pub(super) is_news: bool,
     /// A reply was taken from the lineage, so a majority must hold that.
     pub(super) uses_lineage: bool,
-    /// It only deletes a key that has no record, so no client can tell whether it is accepted.
+    /// The result only deletes a key that has no record, so no client can tell whether it is accepted.
     pub(super) is_void: bool,
     /// See [`Evaluated::growth`].
     pub(super) growth: usize,
@@ -69,7 +69,7 @@ impl Evaluated {
 }
 
 impl Evaluation {
-    /// Whether it may take longer than a millisecond: then it must not run where it delays requests.
+    /// Whether the evaluation may take longer than a millisecond: then it must not run where it delays requests.
     #[must_use]
     pub fn is_slow(&self) -> bool {
         if self.known.is_some() {

@@ -13,7 +13,7 @@ use quorate_core::wire::{FrameReader, RepliesId, encode};
 pub struct UpdateId {
     /// The coordinator's tag, which differs between two starts of the same node.
     pub coordinator: NodeTag,
-    /// The coordinator's number for them. It sends the next updates of a key when these are finished.
+    /// The coordinator's number for the updates. It sends the next updates of a key when these are finished.
     pub sequence: u64,
 }
 
@@ -31,24 +31,24 @@ impl UpdateId {
 /// Replies for which a lineage has no room, although their coordinator may still wait for them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnrecordedReplies {
-    /// Whose they are.
+    /// Identifies the updates and the ballot that the replies belong to.
     pub id: RepliesId,
-    /// One for each update that was applied.
+    /// One reply for each update that was applied.
     pub replies: Vec<Reply>,
 }
 
 /// The last updates of each coordinator that a state contains.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Lineage {
-    /// In order of age, the newest last.
+    /// The applied updates in order of age, the newest last.
     applied: Vec<Applied>,
     /// Nothing is known about updates that began before this moment, unless they are in `applied`.
     known_from: HlcTime,
     /// The plain writes that updates have built on: the newest of each writer, the last one last.
     plain: Vec<Version>,
-    /// What the home has reported with it. `None`: it belongs to the record that the home holds.
+    /// What the home has reported with the lineage. `None`: the lineage belongs to the record that the home holds.
     scope: Option<LineageScope>,
-    /// Its result was flushed.
+    /// The result that this lineage belongs to was flushed.
     is_flushed: bool,
 }
 
@@ -56,24 +56,24 @@ pub struct Lineage {
 struct Applied {
     coordinator: NodeTag,
     sequence: u64,
-    /// When they were applied.
+    /// When the updates were applied.
     at: HlcTime,
-    /// How many of them were applied: the replies to the others did not fit.
+    /// How many of the updates were applied: the replies to the others did not fit.
     count: u32,
-    /// Their replies, if they are short.
+    /// The replies to the updates, if they are short.
     replies: Option<Vec<Reply>>,
 }
 
 /// What a lineage knows about updates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// They are not in the state, and were not in an earlier one.
+    /// The updates are not in the state, and were not in an earlier one.
     NotApplied,
-    /// They are in it, as many as there are replies.
+    /// The updates are in the state, as many of them as there are replies.
     Applied(Vec<Reply>),
-    /// This many of them are in it, but their replies are no longer known.
+    /// This many of the updates are in the state, but their replies are no longer known.
     Lost(u32),
-    /// They may have been in an earlier state.
+    /// The updates may have been in an earlier state.
     Unknown,
 }
 
@@ -108,7 +108,7 @@ impl Lineage {
         )
     }
 
-    /// Encodes it.
+    /// Encodes the lineage.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(USUAL_BYTES);
@@ -143,7 +143,7 @@ impl Lineage {
         self.is_flushed
     }
 
-    /// This lineage as the next result inherits it: no longer marked as flushed.
+    /// Returns the lineage as the next result inherits it: no longer marked as flushed.
     pub(super) fn carried_on(self) -> Self {
         Self {
             is_flushed: false,
@@ -196,7 +196,7 @@ impl Lineage {
         self.known_from
     }
 
-    /// Whether it knows more than another lineage of the same state.
+    /// Whether this lineage knows more than another lineage of the same state.
     pub(super) fn knows_more_than(&self, other: &Self) -> bool {
         (other.known_from, self.applied.len()) > (self.known_from, other.applied.len())
     }
@@ -307,7 +307,7 @@ fn bytes(replies: &[Reply]) -> usize {
 const USUAL_BYTES: usize = 112;
 /// The last updates of this many coordinators are stored for a key.
 const COORDINATORS_MAX: usize = 16;
-/// Or of this many, while they may still be retried.
+/// The last updates of up to this many coordinators are stored for a key while those updates may still be retried.
 const YOUNG_COORDINATORS_MAX: usize = 64;
 /// After this time no coordinator retries a short update.
 const AWAITED_MS_MAX: u64 = 5_000;

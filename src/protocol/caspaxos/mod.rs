@@ -88,7 +88,7 @@ pub enum UpdateAction {
 pub struct Proposed {
     /// The state; its version is the ballot.
     pub record: Record,
-    /// The updates in it.
+    /// The updates that the state contains.
     pub lineage: Lineage,
     /// How its value differs from that of another state, if it is long and the difference is short. See
     /// [`difference`](quorate_core::model::difference).
@@ -160,12 +160,12 @@ enum Phase {
 /// Where the state that updates are applied to comes from.
 #[derive(Debug, Clone, Copy)]
 enum Basis {
-    /// Homes returned it with their promise of this ballot; whether a majority holds it, and its lineage.
+    /// Homes returned the state with their promise of this ballot; whether a majority holds it, and its lineage.
     Promised {
         is_decided: bool,
         is_lineage_decided: bool,
     },
-    /// Only the proposer's own copy has returned it.
+    /// Only the proposer's own replica has returned the state.
     Own,
 }
 
@@ -208,13 +208,13 @@ impl UpdateOp {
         self.ballot
     }
 
-    /// Whether it waits for promises. Those that arrive later make no difference.
+    /// Whether the proposer is waiting for promises. Promises that arrive after this phase make no difference.
     #[must_use]
     pub const fn is_preparing(&self) -> bool {
         matches!(self.phase, Phase::Preparing(_))
     }
 
-    /// Whether it is certain to end any value that the key has.
+    /// Whether the updates are certain to delete any value that the key has.
     #[must_use]
     pub fn deletes(&self) -> bool {
         self.of
@@ -614,7 +614,7 @@ impl UpdateOp {
         self.unused.clone().into_iter()
     }
 
-    /// Whether it has preempted another proposer, or its offer has met one. A quick proposer is hardly ever preempted
+    /// Whether this proposer has preempted another one, or its offer has met one. A quick proposer is hardly ever preempted
     /// itself, and could keep a slow one from ever getting through.
     #[must_use]
     pub const fn has_met_rival(&self) -> bool {

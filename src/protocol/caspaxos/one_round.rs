@@ -5,13 +5,13 @@
 //! have changed nothing completes the prepare and accepts in one step. This is ordinary `CASPaxos` if three rules are kept:
 //!
 //! - The proposer's promise stays for as long as a home may accept the offer. Otherwise two results build on one state.
-//! - Its own copy, and homes that have declined, get the result only after a home has accepted it. Until then no majority
+//! - Its own replica, and homes that have declined, get the result only after a home has accepted it. Until then no majority
 //!   has promised the ballot, and a result of an outdated state would outrank a decided one.
 //! - After a failure the next round has a new ballot. Otherwise one version would have two values.
 //!
 //! Updates that change nothing go on as a prepare under the same ballot, because nothing was offered. So do those whose result
-//! travels as a difference. A rival's promise can keep an accepted offer out of the proposer's own copy, and then it would
-//! take a whole copy of the value to bring the homes together again.
+//! travels as a difference. A rival's promise can keep an accepted offer out of the proposer's own replica, and then it
+//! would take a whole copy of the value to bring the homes together again.
 
 use super::evaluation::are_reads;
 use super::newest::lacks_lineage;
@@ -25,14 +25,14 @@ use quorate_core::model::{Body, HlcTime, Kind, Millis, OwnPromise, Version};
 /// How far the attempt has come.
 #[derive(Debug, Default)]
 pub(super) enum OneRound {
-    /// There is none.
+    /// No attempt is made to decide in one round.
     #[default]
     Off,
-    /// The proposer, which is the home with this number, asks its own copy.
+    /// The proposer, which is the home with this number, asks its own replica.
     Asking(usize),
-    /// The updates are applied to what that has returned.
+    /// The updates are being applied to the state that the proposer's own replica has returned.
     Evaluating(usize, Box<Promise>, OwnPromise),
-    /// They have changed nothing. If a majority holds the same state, a script need not run again.
+    /// The updates have changed nothing. If a majority holds the same state, a script need not run again.
     Unchanged(OwnPromise, Box<Evaluated>),
     /// The result is offered, and these homes will never accept the offer.
     Offered(OwnPromise, Voters),
@@ -80,7 +80,7 @@ impl UpdateOp {
         }
     }
 
-    /// The proposer's own copy has promised.
+    /// The proposer's own replica has promised.
     pub(super) fn on_own_promise(&mut self, home: usize, promise: Promise) -> UpdateAction {
         let mut on = promise.clone();
         let held = on.stamp();
@@ -152,7 +152,7 @@ impl UpdateOp {
 }
 
 impl OneRound {
-    /// The proposer's own copy has replied. Returns whether it was the only one that was asked.
+    /// The proposer's own replica has replied. Returns whether it was the only one that was asked.
     pub(super) fn on_own_reply(&mut self) -> bool {
         let was_asking = matches!(self, Self::Asking(_));
         if was_asking {

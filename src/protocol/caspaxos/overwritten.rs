@@ -108,7 +108,7 @@ pub(super) fn skip_writes_past_lock(votes: &mut Votes, plan: &UpdatePlan) -> boo
     true
 }
 
-/// Whether it depends on the other homes if a lock or a newer write counts.
+/// Whether the homes that have not promised yet decide which counts: a lock, or a newer write that has missed it.
 pub(super) fn may_be_locked(votes: &Votes, plan: &UpdatePlan) -> bool {
     passed_lock(votes, plan).is_some_and(|(_, locked)| locked < plan.need)
 }

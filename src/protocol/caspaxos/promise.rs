@@ -6,11 +6,11 @@ use quorate_core::model::{Record, Stamp, Version};
 /// What a home returns for a key with its promise.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Promise {
-    /// The record that it holds.
+    /// The record that the home holds.
     pub record: Option<Record>,
     /// The updates in that record.
     pub lineage: Lineage,
-    /// If it holds nothing: it has evicted versions up to this one.
+    /// If the home holds no record: the version up to which it has evicted records.
     pub floor: Version,
 }
 

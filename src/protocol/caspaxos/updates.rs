@@ -11,39 +11,39 @@ use quorate_core::wire::Refusal;
 /// Updates that one coordinator sent together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Updates {
-    /// Their identity.
+    /// Identifies the updates, so that none is applied twice.
     pub id: UpdateId,
-    /// When they began: no node had them before.
+    /// When the updates began: no node had them before.
     pub begun: HlcTime,
-    /// A home that received them before may have applied them, or may still do so.
+    /// A home that received the updates before may have applied them, or may still do so.
     pub is_open: bool,
     /// The changes, in order.
     pub changes: Vec<Change>,
-    /// Their replies in the results that this node has proposed without success, by the time of the ballot. A lineage has
-    /// no room for long ones.
+    /// The replies to the updates in the results that this node has proposed without success, by the time of the ballot. A
+    /// lineage has no room for long replies.
     pub proposed: Vec<(HlcTime, Vec<Reply>)>,
 }
 
 /// The outcome of [`Updates`]. The names of its variants are a part of the wire format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Updated {
-    /// The first of them were applied, as many as there are replies: at least one. The others were not started,
+    /// The first updates were applied, as many as there are replies: at least one. The others were not started,
     /// because the replies to these are long.
     #[serde(rename = "Made")]
     Applied(Vec<Reply>),
-    /// This many of them were applied, but their replies are no longer known. The others were not started.
+    /// This many of the updates were applied, but their replies are no longer known. The others were not started.
     Lost(u32),
-    /// They were not applied and will not be.
+    /// The updates were not applied and will not be.
     #[serde(rename = "NotMade")]
     NotApplied(QuorumNotMet),
-    /// They may have been applied, or may still be.
+    /// The updates may have been applied, or may still be.
     Unknown,
-    /// They were not applied in this attempt. It is no longer known whether an earlier one applied them.
+    /// The updates were not applied in this attempt. It is no longer known whether an earlier attempt applied them.
     TooOld,
 }
 
 impl Updated {
-    /// They were not even started.
+    /// The outcome of updates that were refused before they were even started.
     #[must_use]
     pub const fn refused(refusal: Refusal) -> Self {
         Self::NotApplied(QuorumNotMet {
@@ -63,7 +63,7 @@ impl Updates {
             .any(|(_, replies)| !are_always_recorded(replies))
     }
 
-    /// Whether they are plain writes, which have another way to succeed if too few homes vote.
+    /// Whether all of the updates are plain writes, which have another way to succeed if too few homes vote.
     #[must_use]
     pub fn are_plain_writes(&self) -> bool {
         self.changes
@@ -71,7 +71,7 @@ impl Updates {
             .all(|change| matches!(change, Change::Plain(_)))
     }
 
-    /// Whether a ballot is new enough for them.
+    /// Whether a ballot is new enough for these updates.
     pub(super) fn are_before(&self, ballot: Version) -> bool {
         let is_after =
             |change: &Change| matches!(change, Change::Plain(write) if write.tried > Some(ballot));

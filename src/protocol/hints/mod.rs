@@ -58,7 +58,7 @@ pub enum Missed {
 }
 
 impl Missed {
-    /// Orders it, and distinguishes it from others of the key.
+    /// The stamp that orders this missed change, and distinguishes it from others of the key.
     #[must_use]
     pub fn stamp(&self) -> Stamp {
         match self {
@@ -90,19 +90,19 @@ impl Missed {
         }
     }
 
-    /// Whether it is obsolete: the value has expired, and it need not hide an older one.
+    /// Whether the missed write is obsolete: its value has expired, and it need not hide an older one.
     #[must_use]
     pub fn is_over(&self, now: Millis) -> bool {
         let hides = |record: &Record| record.covers || record.kind.is_mergeable();
         matches!(self, Self::Write(record) if record.is_expired(now) && !hides(record))
     }
 
-    /// Whether it is what [`Missed::ended`] has left.
+    /// Whether this is a tombstone such as [`Missed::ended`] leaves in place of an expired value.
     fn has_ended(&self) -> bool {
         matches!(self, Self::Write(record) if !record.is_value() && record.covers)
     }
 
-    /// What is left of it, if the value has expired but must still hide an older one: a tombstone.
+    /// What is left of the missed write, if the value has expired but must still hide an older one: a tombstone.
     #[must_use]
     pub(crate) fn ended(&self, now: Millis) -> Option<Self> {
         match self {
@@ -118,7 +118,7 @@ impl Missed {
         }
     }
 
-    /// Whether it is from before a flush up to this version, and so obsolete.
+    /// Whether all that was missed is from before a flush up to this version, and so obsolete.
     #[must_use]
     pub fn is_flushed(&self, up_to: Version) -> bool {
         let expiry = self.expiry().is_none_or(|missed| missed.is_flushed(up_to));
@@ -194,16 +194,16 @@ impl Missed {
 pub struct Hint {
     /// What was missed.
     pub missed: Missed,
-    /// When it was stored.
+    /// When the hint was stored.
     pub since: Millis,
 }
 
 /// The result of storing a hint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kept {
-    /// It is stored, and replaces this.
+    /// The hint is stored, and replaces this earlier state.
     Kept(Prior),
-    /// A newer one is stored already.
+    /// A newer hint is stored already.
     Superseded(Prior),
     /// The limit for all hints is reached.
     Full,
@@ -212,22 +212,22 @@ pub enum Kept {
 /// Hints that were dropped because they are obsolete.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Ended {
-    /// Their homes and keys.
+    /// The home and the key of each dropped hint.
     pub hints: Vec<(NodeTag, Box<[u8]>)>,
-    /// How many of them were too old; the values of the others have expired.
+    /// How many of the hints were too old; the values of the others have expired.
     pub too_old: u64,
 }
 
 /// The hints stored for one home.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct HintSummary {
-    /// How many.
+    /// The number of hints.
     pub count: u64,
-    /// How many of them are [sloppy](Record::is_sloppy).
+    /// How many of the hints are [sloppy](Record::is_sloppy).
     pub sloppy: u64,
-    /// How many bytes.
+    /// The size of the hints in bytes.
     pub bytes: u64,
-    /// When the oldest was stored.
+    /// When the oldest hint was stored.
     pub oldest: Option<Millis>,
 }
 
@@ -663,7 +663,7 @@ fn first(hints: &LinkedHashMap<Box<[u8]>, Hint>, bytes_max: u64) -> Vec<(Bytes, 
         .collect()
 }
 
-/// `None`: they are not mergeable values of one type.
+/// Merges two records. `None`: they are not mergeable values of one type.
 fn merged(one: RecordRef<'_>, other: RecordRef<'_>) -> Option<Record> {
     let mut state = Mergeable::of(one).filter(|_| one.kind == other.kind)?;
     state.merge(Mergeable::of(other)?);

@@ -231,7 +231,7 @@ fn after_replay(held: &Record, missed: &Missed) -> Record {
 enum Step {
     Set,
     Expire(u64),
-    /// Of the value before the current one.
+    /// A late change of expiry, which belongs to the value before the current one.
     LateExpire(u64),
 }
 

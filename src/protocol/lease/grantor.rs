@@ -35,7 +35,7 @@ struct Session {
     holder: NodeTag,
     ring: u64,
     until: Uptime,
-    /// It is not renewed any more, and ends when the holder has acknowledged that.
+    /// The session is not renewed any more, and ends when the holder has acknowledged that.
     is_revoked: bool,
     /// The unacknowledged recalls by their numbers: the hash of the key, and since when requests wait for it, if they do.
     recalls: BTreeMap<u64, (u64, Option<Uptime>)>,
@@ -124,7 +124,7 @@ impl Grantor {
         if let Some(&id) = self.of_holders.get(&holder) {
             let session = self.sessions.get_mut(&id)?;
             if !session.is_revoked || now < session.until {
-                // A holder drops the copies of keys that move before it names another ring.
+                // A holder drops the cached values of keys that move before it names another ring.
                 session.ring = ring;
                 return Some(id);
             }
@@ -294,7 +294,7 @@ impl Grantor {
         until.filter(|until| now < *until)
     }
 
-    /// Whether it is certain that no recall is open or due.
+    /// Whether no recall is open or due. Only `true` is certain.
     #[must_use]
     pub fn is_calm(&self, clock: Millis, now: Uptime) -> bool {
         self.open_until <= now && self.first_expiry.is_none_or(|at| clock < at)
@@ -401,13 +401,13 @@ impl Grantor {
         self.keys.shrink_to(2 * self.keys.len());
     }
 
-    /// Whether it has no sessions and no grants.
+    /// Whether the grantor has no sessions and no grants.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.sessions.is_empty() && self.keys.is_empty()
     }
 
-    /// About how much memory it takes.
+    /// About how much memory the grantor takes.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.entries * ENTRY_BYTES

@@ -1,4 +1,4 @@
-//! A holder's side of read leases: its copies, and the sessions that make them valid.
+//! A holder's side of read leases: its cached values, and the sessions that make them valid.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -15,7 +15,7 @@ use super::{
 use quorate_core::model::{Millis, NodeTag, Stamp};
 use quorate_core::wire::{Granted, Renewal, Renewed};
 
-/// The copies of one node.
+/// The values that one node caches under read leases, and its sessions with their homes.
 #[derive(Debug)]
 pub struct Holder {
     payoff: Payoff,
@@ -37,11 +37,11 @@ struct Session {
     /// Replies to calls up to this ticket are void: the home has since learned that the session is over.
     void_up_to: u64,
     renewed_at: Uptime,
-    /// Until then it is renewed even without hits, if it is one of those that were used last.
+    /// Until then the session is renewed even without hits, if it is one of those that were used last.
     warm_until: Uptime,
 }
 
-/// A copy, or the place for one that has been requested.
+/// A cached value, or the place for one that has been requested.
 #[derive(Debug)]
 struct Slot {
     key: Bytes,
@@ -62,7 +62,7 @@ struct Slot {
 pub struct LeaseCall {
     /// The home.
     pub home: NodeTag,
-    /// What it is sent.
+    /// The renewal that is sent to the home.
     pub renewal: Renewal,
     ticket: u64,
     sent: Uptime,
@@ -73,15 +73,15 @@ pub struct LeaseCall {
 /// What a holder has of a key.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Lookup {
-    /// A valid copy.
+    /// A valid cached value.
     Hit(LeaseHit),
     /// Grants are on their way.
     Requested,
-    /// Neither.
+    /// There is no valid cached value, and no grant is on its way.
     Missing,
 }
 
-/// A read that a copy answers.
+/// A read that a cached value answers.
 #[derive(Debug, PartialEq, Eq)]
 pub struct LeaseHit {
     /// The state of the key.
@@ -93,7 +93,7 @@ pub struct LeaseHit {
 }
 
 impl Holder {
-    /// The holder of the process with this writer ID. A copy needs so many grants.
+    /// The holder of the process with this writer ID. A cached value needs `need` grants.
     #[must_use]
     pub fn new(writer: NodeTag, need: usize) -> Self {
         Self {
@@ -108,7 +108,8 @@ impl Holder {
         }
     }
 
-    /// Looks for a copy. `now` must be read after the request has arrived. `clock` is the time by which values expire.
+    /// Looks for a cached value. `now` must be read after the request has arrived. `clock` is the time by which values
+    /// expire.
     pub fn look_up(&mut self, key: &[u8], key_hash: u64, clock: Millis, now: Uptime) -> Lookup {
         let Some(slot) = self
             .slots
@@ -148,7 +149,7 @@ impl Holder {
         })
     }
 
-    /// Whether it has a valid copy of a key, or one is on its way. This does not count as a read.
+    /// Whether the holder has a valid cached value for a key, or one is on its way. This does not count as a read.
     #[must_use]
     pub fn has(&self, key: &[u8], key_hash: u64, clock: Millis, now: Uptime) -> bool {
         let slot = self
@@ -160,8 +161,8 @@ impl Holder {
         })
     }
 
-    /// Sets the version of the ring. A copy is kept only if `stays` is true for the hash of its key and each home that has
-    /// granted it.
+    /// Sets the version of the ring. A cached value is kept only if `stays` is true for the hash of its key and each home
+    /// that has granted it.
     pub fn on_ring(&mut self, ring: u64, stays: impl Fn(u64, NodeTag) -> bool) {
         let before = std::mem::replace(&mut self.ring, ring);
         if before == ring {
@@ -211,7 +212,7 @@ impl Holder {
         true
     }
 
-    /// What the next read without a copy asks for.
+    /// What the next read without a cached value asks for.
     pub fn wish(&mut self) -> Option<Wish> {
         self.payoff.wish()
     }
@@ -225,7 +226,8 @@ impl Holder {
             .take()
     }
 
-    /// A read has fetched a value. It completes a copy of the same state, unless that rests on this node's `own` store.
+    /// A read has fetched a value. It completes a cached value of the same state, unless that rests on this node's `own`
+    /// store.
     pub fn on_value(
         &mut self,
         key_hash: u64,
@@ -368,7 +370,7 @@ impl Holder {
         }
     }
 
-    /// Drops the copy of a key, or its slot.
+    /// Drops the cached value of a key, or its slot.
     pub fn remove(&mut self, key_hash: u64) {
         if let Some(slot) = self.slots.remove(&key_hash) {
             self.bytes -= slot.bytes();
@@ -402,13 +404,13 @@ impl Holder {
         self.slots.shrink_to(2 * self.slots.len());
     }
 
-    /// Whether it has no sessions and no copies.
+    /// Whether the holder has no sessions and no cached values.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.sessions.is_empty() && self.slots.is_empty()
     }
 
-    /// About how much memory the copies take.
+    /// About how much memory the cached values take.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
@@ -432,7 +434,7 @@ impl Session {
 }
 
 impl Slot {
-    /// With its entry in the table and the headers of its allocations.
+    /// The size of a slot, with its entry in the table and the headers of its allocations.
     const BYTES: usize = size_of::<Self>() + 64;
 
     fn bytes(&self) -> usize {

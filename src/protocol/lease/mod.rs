@@ -1,8 +1,8 @@
 //! Read leases: a node answers repeated reads of a key from its own memory, and keeps the promise of `quorum`.
 //!
-//! A *holder* has a copy of a key when a majority of the homes, and at least r, have *granted* it the same state. A hit is
-//! therefore a quorum read whose replies are still true. Grants last long, but count only within a short *session* between
-//! the holder and the home, which one message renews for all of them (Yin, Alvisi, Dahlin, Lin, *Volume Leases for
+//! A *holder* caches the value of a key when a majority of the homes, and at least r, have *granted* it the same state. A
+//! hit is therefore a quorum read whose replies are still true. Grants last long, but count only within a short *session*
+//! between the holder and the home, which one message renews for all of them (Yin, Alvisi, Dahlin, Lin, *Volume Leases for
 //! Consistency in Large-Scale Systems*, 1999).
 //!
 //! Between homes, a session grants all keys at once: see `standing`.
@@ -16,11 +16,12 @@
 //! The home does not hold the write back. It votes and replies at once, so the order of writes and its timeouts are the
 //! same as without leases, and a slow holder never makes a home look dead. But while a recall is open, the home grants
 //! nothing for the key, and marks *every* reply about it. A coordinator that has seen a mark tells its client nothing
-//! about the key until the recall has closed. If it is the only holder itself, it drops its copy instead.
+//! about the key until the recall has closed. If it is the only holder itself, it drops its cached value instead.
 //!
 //! That is enough because a client learns of a new state only through a quorum that holds it, whether by a write, a read,
-//! an update that changes nothing, or another lease. That quorum shares a home with the grants of any older copy, and this
-//! home has recalled it. A transaction waits in the same way after it has locked its keys, and so before it commits.
+//! an update that changes nothing, or another lease. That quorum shares a home with the grants of any older cached value,
+//! and this home has recalled it. A transaction waits in the same way after it has locked its keys, and so before it
+//! commits.
 //!
 //! # Where quorums need not meet
 //!
@@ -28,9 +29,11 @@
 //!   sessions of those that it has missed must have ended.
 //! - *A flush* shows as soon as one node knows it. So homes end all sessions in its first round, and the second round
 //!   waits for that.
-//! - *A change of the ring.* Partitions that move are not granted, and a holder drops their copies before it renews a session
-//!   in the new epoch. Reads move to the new homes only when no session is left in an earlier one. Other copies stay.
-//! - *Expiry.* A copy ends shortly before its value does. If a clock that is further ahead reaches a home, it recalls the key.
+//! - *A change of the ring.* Partitions that move are not granted, and a holder drops their cached values before it renews a
+//!   session in the new epoch. Reads move to the new homes only when no session is left in an earlier one. Other cached
+//!   values stay.
+//! - *Expiry.* A cached value is no longer served shortly before it expires. If a clock that is further ahead reaches a
+//!   home, it recalls the key.
 
 pub(super) mod delays;
 mod grantor;
@@ -60,7 +63,7 @@ pub const SESSION_AT_HOME: Duration = Duration::from_millis(300);
 /// How long a holder uses a session, from sending a renewal. The difference allows for clock rates that are 20 % apart.
 pub const SESSION_AT_HOLDER: Duration = Duration::from_millis(250);
 
-/// No value is served from a copy when it expires within this time.
+/// A cached value is not served if it expires within this time.
 pub(crate) const EXPIRY_MARGIN: Duration = Duration::from_millis(500);
 
 /// In place of a key hash: the recalls of whole sessions.
@@ -71,13 +74,13 @@ const GRANT_AT_HOLDER: Duration = Duration::from_secs(50);
 /// While less than half of the memory for leases is used, grants last so many times as long.
 const LONG_GRANT_FACTOR: u32 = 10;
 
-/// At most 16 calls a second for copies and as many for standing grants, whatever the size of the ring.
+/// At most 16 calls a second for cached values and as many for standing grants, whatever the size of the ring.
 const WARM_SESSIONS: usize = 2;
 const WARM_FOR: Duration = Duration::from_secs(2);
 /// A renewal without a reply is repeated after this time.
 const RENEWAL_GAP: Duration = Duration::from_millis(50);
 
-/// Eviction counts no more requests than this. After these, a copy in use is reported once in a while.
+/// Eviction counts no more requests than this. After these, a cached value in use is reported once in a while.
 pub const HITS_REPORTED: u8 = 3;
 const REPORT_EVERY: Duration = Duration::from_millis(500);
 

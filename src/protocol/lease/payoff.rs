@@ -11,7 +11,7 @@ pub enum Wish {
     Live,
     /// A lease in any case.
     Any,
-    /// The same with the value, which the read itself does not fetch.
+    /// A lease in any case, together with the value, which the read itself does not fetch.
     Value,
 }
 
@@ -31,7 +31,7 @@ impl Payoff {
         self.balance = (-BALANCE_MAX).max(self.balance - 1);
     }
 
-    /// What the next read without a copy asks for.
+    /// What the next read without a cached value asks for.
     pub(super) fn wish(&mut self) -> Option<Wish> {
         // Steps of the golden ratio fall into no rhythm with a client's loop.
         self.draw = self.draw.wrapping_add(0x9e37_79b9);
@@ -75,5 +75,6 @@ const CHANGES_PER_MS_FREE: u128 = 20;
 const CHANGES_PER_READ: u64 = 2;
 
 const BALANCE_MAX: i16 = 256;
-/// These reads find out whether leases pay again, and which missing keys are read all the time.
+/// One read in this many is a sample. Samples find out whether leases pay again, and which missing keys are read all the
+/// time.
 const SAMPLED_ONE_IN: u32 = 16;

@@ -34,9 +34,9 @@ pub enum Edit {
 /// How far a value may grow.
 #[derive(Debug, Clone, Copy)]
 pub struct EditLimits {
-    /// In siblings.
+    /// The maximum number of siblings.
     pub siblings_max: u32,
-    /// In bytes.
+    /// The maximum size in bytes.
     pub bytes_max: usize,
 }
 
@@ -103,7 +103,7 @@ pub struct Planned {
 }
 
 impl Edit {
-    /// The hashes of the members that it changes, for [`StatePart::Members`]. `None`: it needs [`StatePart::Lengths`].
+    /// The hashes of the members that the edit changes, for [`StatePart::Members`]. `None`: it needs [`StatePart::Lengths`].
     pub fn members(&self) -> Result<Option<Vec<u8>>, MergeError> {
         let (Self::Insert(members) | Self::Discard(members)) = self else {
             return Ok(None);
@@ -212,7 +212,7 @@ impl Planned {
         present.map(|(_, member)| &member[..]).collect()
     }
 
-    /// The dots that it needs, if it adds something.
+    /// The dots that the delta needs, if it adds something.
     #[must_use]
     pub fn wanted(&self) -> Option<DotsWanted> {
         // A sum that began long before this value belongs to an earlier one, which some replicas have purged.

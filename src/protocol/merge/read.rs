@@ -13,7 +13,7 @@ pub enum Source {
     StandIn,
 }
 
-/// What one replica holds.
+/// A replica's reply to a merging read: what it holds of the key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MergeReply {
     /// The requested part of its state, and the summary of the whole.
@@ -106,7 +106,7 @@ impl MergeRead {
         self.replies.len()
     }
 
-    /// Whether it has seen every acknowledged write, so that it needs no further reply.
+    /// Whether the read has seen every acknowledged write, so that it needs no further reply.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         let vouches = |reply: &&Replied| {

@@ -1,8 +1,8 @@
 //! Reads of a key that is being written.
 //!
 //! If only some replicas hold the result of an update, its proposer is probably still sending it to the others. A read
-//! that copied it there would not copy the [lineage](crate::Lineage). If the proposer was interrupted, it could
-//! then not find out whether the update was applied. A plain write that is sent once must not be copied either: its
+//! that wrote it back there would not include the [lineage](crate::Lineage). If the proposer was interrupted, it could
+//! then not find out whether the update was applied. A plain write that is sent once must not be written back either: its
 //! coordinator could see a majority refuse it, and write it again after the read has returned it.
 //!
 //! So the read writes nothing. It asks the homes again, a few times, and
@@ -27,7 +27,7 @@ impl ReadOp {
         self.is_contended
     }
 
-    /// Whether the newest state must not be returned or copied yet.
+    /// Whether the newest state must not be returned or written back yet.
     pub(super) fn is_in_progress(&self, newest: Option<Stamp>) -> bool {
         let Some(newest) = newest else { return false };
         let version = newest.value;
@@ -203,7 +203,7 @@ impl ReadOp {
     }
 }
 
-/// The timeout of most requests is shorter.
+/// How long an update may be in progress. The timeout of most requests is shorter.
 const UPDATE_MS_MAX: u64 = 2_000;
-/// Also by a clock that is as far behind as is allowed by default.
+/// How long a plain write may be in progress, even by a clock that is as far behind as is allowed by default.
 const WRITE_MS_MAX: u64 = 15_000;

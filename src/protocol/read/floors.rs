@@ -18,11 +18,12 @@ use quorate_core::model::{Stamp, Version};
 pub(super) enum FloorVerdict {
     /// Nothing: the read goes on as usual.
     Met,
-    /// It depends on replicas that have not replied yet.
+    /// The verdict depends on replicas that have not replied yet.
     Open,
     /// The record is not held by enough replicas: it counts as evicted.
     Missing,
-    /// The same, but for a linearizable read an update must decide it.
+    /// The record is not held by enough replicas, but the read is linearizable, so an update must decide whether it was
+    /// evicted.
     Ambiguous,
 }
 
@@ -121,7 +122,7 @@ impl ReadOp {
 }
 
 impl Replica {
-    /// Whether it holds nothing and would not take this state, because it has evicted something as new.
+    /// Whether the replica holds nothing and would not take this state, because it has evicted something as new.
     pub(super) fn is_barred(&self, newest: Option<Stamp>) -> bool {
         let is_below = |stamp: Stamp| stamp.value <= self.floor;
         // Most replicas have evicted nothing, which is checked first.

@@ -4,7 +4,7 @@
 //! state seen, once r replicas are known to hold it or something newer. A replica that returned an
 //! older state is repaired first, so that no later read with r > n / 2 returns older data (the
 //! write-back of Attiya, Bar-Noy, Dolev, *Sharing Memory Robustly*, 1995, done only if replies differ).
-//! Replicas that reply later are repaired after the reply. A write in progress is not copied, and the read
+//! Replicas that reply later are repaired after the reply. A write in progress is not written back, and the read
 //! may return the state before it: see `contended.rs`.
 //!
 //! If stand-ins may take writes for homes, a home for which other nodes hold hints may have missed an
@@ -64,16 +64,16 @@ pub struct ReadOp {
     /// What evictions mean for the reply.
     verdict: FloorVerdict,
     fetches_left: u8,
-    /// So many of the replies must not come from homes that are syncing.
+    /// How many of the replies must come from homes that are not syncing.
     synced_min: u8,
 }
 
 /// Which record belongs to the reply.
 #[derive(Debug)]
 enum Answered {
-    /// The newest one seen.
+    /// The newest record seen.
     Newest,
-    /// This one: a newer one was seen later.
+    /// This earlier record: a newer one was seen later.
     Earlier(Box<Record>),
     /// None: the reply has no value.
     Nothing,
@@ -86,9 +86,9 @@ enum Answered {
 enum Basis {
     /// r complete homes.
     Complete,
-    /// Homes, of which some have lost data.
+    /// Homes, some of which have lost data.
     Incomplete,
-    /// Also stand-ins.
+    /// Stand-ins as well as homes.
     StandIns,
 }
 
@@ -147,7 +147,7 @@ impl ReadOp {
         op
     }
 
-    /// The same read, but it fails rather than rest on homes that are syncing.
+    /// Makes the read fail rather than rely on homes that are syncing.
     #[must_use]
     pub fn synced_only(mut self) -> Self {
         self.synced_min = self.plan.need.min(self.count(|_| true) / 2 + 1);
@@ -172,7 +172,7 @@ impl ReadOp {
         self.plan.want == Want::Record
     }
 
-    /// Whether it must be linearizable.
+    /// Whether the read must be linearizable.
     #[must_use]
     pub const fn is_strict(&self) -> bool {
         self.plan.strict
@@ -383,7 +383,7 @@ impl ReadOp {
         }
     }
 
-    /// These are the stand-ins of a home, and are asked. They get the next numbers, in this order.
+    /// Adds the stand-ins of a home, which are asked now. They get the next replica numbers, in this order.
     pub fn on_stand_ins(
         &mut self,
         stand_ins: impl IntoIterator<Item = StandIn>,

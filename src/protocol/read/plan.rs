@@ -27,7 +27,7 @@ pub struct ReadPlan {
     /// A replica that may have lost data never counts. Otherwise it counts if there are not enough
     /// others.
     pub strict: bool,
-    /// Writes in progress are neither returned nor copied until a majority has reported them.
+    /// Writes in progress are neither returned nor written back until a majority has reported them.
     pub is_ordered: bool,
     /// At first, only as many replicas are asked as are needed.
     pub frugal: bool,
@@ -51,9 +51,9 @@ pub struct ReadPlan {
 /// replies. Most of them are usually homes on both sides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OtherHomes {
-    /// Which replicas they are.
+    /// Which replicas are homes on the other side.
     pub voters: Voters,
-    /// How many of them are on that side only. Their numbers follow those of the homes that are asked.
+    /// How many homes are on the other side only. Their numbers follow those of the homes that are asked.
     pub more: usize,
 }
 
@@ -81,17 +81,17 @@ pub enum StandIns {
 pub enum ReadAction {
     /// Ask this replica for its state, for the first time.
     Contact {
-        /// Its number.
+        /// The number of the replica.
         replica: usize,
     },
     /// Ask this replica for the whole record.
     Fetch {
-        /// Its number.
+        /// The number of the replica.
         replica: usize,
     },
     /// Write [`super::ReadOp::record`] to this replica, to repair it.
     Repair {
-        /// Its number.
+        /// The number of the replica.
         replica: usize,
     },
     /// Find the stand-ins of this home, and call [`super::ReadOp::on_stand_ins`] at once.
@@ -106,14 +106,13 @@ pub enum ReadAction {
 /// The reply of one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadReply {
-    /// Its state, without the value.
+    /// The replica's state of the key, without the value.
     pub held: Option<Summary>,
     /// The record itself, if it was requested.
     pub record: Option<Record>,
-    /// It has held everything since it was last empty: if it does not hold a key, that key was not
-    /// written to it.
+    /// The replica has held everything since it was last empty: if it does not hold a key, that key was not written to it.
     pub is_complete: bool,
-    /// If it holds nothing: it has evicted versions up to this one, and takes no older ones. The zero version if it has
-    /// evicted nothing.
+    /// If the replica holds no record: the version up to which it has evicted records. It takes no older ones. The zero
+    /// version if it has evicted nothing.
     pub floor: Version,
 }

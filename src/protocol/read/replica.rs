@@ -8,23 +8,23 @@ use quorate_core::model::{Record, Stamp, Summary, Version};
 pub(super) struct Replica {
     pub(super) state: State,
     pub(super) stand_in: Option<StandIn>,
-    /// It has not replied for so long that others are asked instead.
+    /// The replica has not replied for so long that others are asked instead.
     pub(super) is_late: bool,
-    /// It has replied that it has lost no data. It may be owed hints.
+    /// The replica has replied that it has lost no data. It may be owed hints.
     pub(super) is_synced: bool,
-    /// It was complete and held nothing at some time during the read.
+    /// The replica was complete and held nothing at some time during the read.
     pub(super) was_empty: bool,
-    /// Known to be down.
+    /// The replica is known to be down.
     pub(super) is_down: bool,
-    /// It was asked for the whole record, and has not replied to that yet.
+    /// The replica was asked for the whole record, and has not replied to that yet.
     pub(super) fetching: bool,
-    /// It has not sent the record for so long that another replica is asked for it.
+    /// The replica has not sent the record for so long that another one is asked for it.
     pub(super) is_fetch_late: bool,
-    /// Being repaired to this stamp.
+    /// The stamp to which the replica is being repaired.
     pub(super) repairing: Option<Stamp>,
-    /// It has not acknowledged the repair for so long that others are asked.
+    /// The replica has not acknowledged the repair for so long that others are asked.
     pub(super) is_repair_late: bool,
-    /// It has evicted versions up to this one.
+    /// The version up to which the replica has evicted records.
     pub(super) floor: Version,
 }
 
@@ -33,7 +33,7 @@ pub(super) enum State {
     /// Not asked yet.
     #[default]
     Idle,
-    /// It is not counted and not asked.
+    /// The replica is neither counted nor asked.
     Out,
     Waiting,
     Failed,
@@ -44,7 +44,8 @@ pub(super) enum State {
 }
 
 impl Replica {
-    /// Its reply no longer counts, and another one is awaited. If that is late, it is news, however late the first one was.
+    /// Discards the replica's reply and waits for another. If the new reply is late, that is handled afresh, however late
+    /// the first one was.
     pub(super) const fn ask_again(&mut self) {
         (self.state, self.is_late) = (State::Waiting, false);
     }
@@ -112,7 +113,8 @@ pub(crate) fn rank(summary: &Summary) -> (Stamp, bool) {
     (summary.stamp, summary.value_bytes.is_some())
 }
 
-/// The same order, but faster if the stamps differ, as they usually do.
+/// Whether `held` is newer than `known` in the order of `rank`. Faster than comparing ranks if the stamps differ, as they
+/// usually do.
 pub(super) fn is_newer(held: &Summary, known: &Summary) -> bool {
     held.stamp > known.stamp || (held.stamp == known.stamp && rank(held) > rank(known))
 }

@@ -20,11 +20,11 @@ pub(super) struct Reports {
 #[derive(Debug)]
 pub(super) struct Reported {
     pub(super) held: Summary,
-    /// The homes that have reported it.
+    /// The homes that have reported the state.
     pub(super) holders: Voters,
-    /// Those of them that were complete.
+    /// The homes among `holders` that were complete.
     pub(super) complete: Voters,
-    /// Its record, if a home has sent it and it is short.
+    /// The record of this state, if a home has sent it and it is short.
     pub(super) record: Option<Record>,
 }
 

@@ -25,13 +25,13 @@ impl ReadOp {
         op
     }
 
-    /// The homes that it has not asked.
+    /// The homes that the read has not asked.
     pub fn spared(&self) -> impl Iterator<Item = usize> + use<> {
         let spared = self.spared;
         (0..self.homes).filter(move |home| spared.contains(*home))
     }
 
-    /// Asks these homes too, unless it has finished.
+    /// Asks the spared homes too, unless the read has finished.
     pub fn ask_spared(&mut self, actions: &mut Vec<ReadAction>) {
         if self.outcome.is_none() {
             self.spared().for_each(|home| self.contact(home, actions));

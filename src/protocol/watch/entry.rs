@@ -12,7 +12,7 @@ use quorate_core::wire::{WatchNotice, WatchedState};
 pub struct WatchRing<'a> {
     /// The ring.
     pub view: &'a View,
-    /// Its quorums.
+    /// The ring's quorum sizes: n, r and w.
     pub quorum: Quorum,
     /// This node.
     pub own: NodeTag,

@@ -318,7 +318,7 @@ impl<W> WatchHost<W> {
         Some(ends.min()?.saturating_sub(now))
     }
 
-    /// About how much memory it takes; 0 if nothing is watched.
+    /// About how much memory the watches take; 0 if nothing is watched.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.watches.len() * WATCH_BYTES + self.unacknowledged * NOTICE_BYTES
@@ -331,7 +331,7 @@ impl<W> WatchHost<W> {
             .map(|(writer, of)| (*writer, of.poll_due + POLL_GRACE))
     }
 
-    /// Each with the time since which it waits.
+    /// The watchers of a watch, each with the time since which it waits.
     fn watchers(&self, id: WatchId) -> impl Iterator<Item = (u64, NodeTag)> {
         self.watches
             .range((id, NodeTag(0))..=(id, NodeTag(u64::MAX)))

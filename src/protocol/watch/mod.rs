@@ -13,7 +13,7 @@
 //! Until a notice is acknowledged, it counts as an open recall of `protocol::lease`, so it arrives before the writer gets its
 //! reply. A watcher that is slow or gone is not waited for again. A transaction may reply before it unlocks its keys, so locks
 //! are reported too, and the watcher holds back its own replies until the unlock. Like a read, a registration waits for open
-//! recalls: otherwise a client could still read a copy that is older than the base.
+//! recalls: otherwise a client could still read a cached value that is older than the base.
 //!
 //! # Queues
 //!

@@ -16,10 +16,10 @@ use quorate_core::wire::{ChangedKey, PrefixPosition, WatchedState};
 #[derive(Debug, Default)]
 pub struct PrefixLog {
     id: u64,
-    /// Until when each is wanted.
+    /// The wanted prefixes, and until when each is wanted.
     prefixes: BTreeMap<Bytes, Uptime>,
     changes: VecDeque<ChangedKey>,
-    /// The number of the first of them.
+    /// The number of the first entry in `changes`.
     first: u64,
     bytes: usize,
 }
@@ -128,9 +128,9 @@ impl PrefixLog {
 /// Turns the reports of a key's homes into one. After the first alone, a client could still read the old value.
 #[derive(Debug, Default)]
 pub struct PrefixTally {
-    /// By the hash of the key and its content version.
+    /// The changes that are being tallied, by the hash of the key and its content version.
     open: BTreeMap<ChangeId, Reported>,
-    /// The same by their age.
+    /// The changes in `open`, ordered by age.
     order: BTreeMap<(Uptime, ChangeId), ChangedKey>,
     bytes: usize,
 }
@@ -209,6 +209,6 @@ impl PrefixTally {
 }
 
 const CHANGE_BYTES: usize = size_of::<ChangedKey>() + 32;
-/// Each write is compared with all.
+/// The maximum number of prefixes. Each write is compared with all of them.
 const PREFIXES_MAX: usize = 1_024;
 const WAIT_MAX: Duration = Duration::from_secs(1);

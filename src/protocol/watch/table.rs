@@ -425,7 +425,7 @@ impl<F: PartialEq> WatchTable<F> {
         Some(entry)
     }
 
-    /// Puts it back, unless it has ended.
+    /// Puts an entry back into the lists and counts, unless its watch has ended.
     fn put(&mut self, id: WatchId, mut entry: Box<Entry<F>>, ring: &WatchRing<'_>) {
         if let Err(why) = entry.reports.judge(ring.need()) {
             return self.finish(id, *entry, why);
@@ -461,13 +461,13 @@ impl<F: PartialEq> WatchTable<F> {
 }
 
 impl<F> Entry<F> {
-    /// With its places in the lists.
+    /// The memory of the entry, with its places in the lists.
     fn bytes(&self) -> usize {
         size_of::<Self>() + 80 + self.key.len() + self.followers.len() * size_of::<F>()
     }
 }
 
-/// To one home at a time.
+/// The maximum number of calls to one home at a time.
 const CALLS_MAX: usize = 16;
 const REVIEW_AFTER: Duration = Duration::from_secs(5);
 /// The coordinator of such a transaction may have died after its commit. The client's next read finds out.

@@ -39,7 +39,7 @@ pub enum WriteAction {
         /// The home.
         home: usize,
     },
-    /// Send the record to this home again, now that it is decided.
+    /// A write-back: send the record to this home again, now that it is decided.
     Copy {
         /// The home.
         home: usize,
@@ -84,7 +84,7 @@ pub struct WriteOp {
     refused_by: u32,
     outcome: Option<Result<Prior, QuorumNotMet>>,
     was_sloppy: bool,
-    /// It backs off when it has been superseded so many more times.
+    /// How many more times the write may be superseded before it backs off.
     patience: u8,
 }
 
@@ -92,9 +92,9 @@ pub struct WriteOp {
 struct Replica {
     state: State,
     stand_in: Option<StandIn>,
-    /// It has not replied for so long that others are asked as well.
+    /// The replica has not replied for so long that others are asked as well.
     is_late: bool,
-    /// It was sent the decided record, after it had refused the write.
+    /// The decided record was written back to the replica, after it had refused the write.
     is_copied_to: bool,
 }
 
@@ -103,13 +103,13 @@ enum State {
     #[default]
     Waiting,
     Applied,
-    /// It has applied the record, but may have lost a newer one.
+    /// The replica has applied the record, but may have lost a newer one.
     Stored,
-    /// It holds a later write of the same writer.
+    /// The replica holds a later write of the same writer.
     Overtaken,
-    /// It holds another newer record.
+    /// The replica holds another newer record.
     Superseded,
-    /// An update or a transaction is in progress there.
+    /// An update or a transaction is in progress on the replica.
     Promised,
     Failed,
 }
@@ -143,7 +143,7 @@ impl WriteOp {
         }
     }
 
-    /// This write is a retry of one that too few homes accepted: what that one left is not counted as
+    /// Makes this write the retry of an `earlier` one that too few homes accepted: what that one left is not counted as
     /// replaced by this one.
     pub fn follow(&mut self, earlier: &Self) {
         let known = earlier.versions.len().min(FOLLOWED_MAX);
@@ -154,8 +154,8 @@ impl WriteOp {
         self.patience = 2 * SUPERSEDED_MAX;
     }
 
-    /// These homes are down and about to be removed. They get no stand-ins if the others are enough: their hints would
-    /// only be passed on to homes that this write goes to anyway.
+    /// Gives up on homes that are down and about to be removed. They get no stand-ins if the others are enough: their hints
+    /// would only be passed on to homes that this write goes to anyway.
     pub fn give_up_on(&mut self, removed: Voters) {
         let stays = |home| !removed.contains(home);
         if self.plan.voters.count(self.homes, stays) >= self.plan.need {
@@ -555,7 +555,8 @@ impl WriteOp {
 
 /// Each new version costs a round trip. After so many, the pause before a retry is the shorter wait.
 const SUPERSEDED_MAX: u8 = 8;
-/// The same for all reasons together. A promise is no rival that a pause would let finish.
+/// The maximum number of versions of a write, for all reasons together. A promise is not a rival that a pause would let
+/// finish.
 const VERSIONS_MAX: usize = 32;
 
 /// How many versions of earlier attempts are remembered: a write may have many more of its own.

@@ -1,8 +1,8 @@
 //! A plain write that takes effect once, in one order with the updates of its key.
 //!
-//! It is sent with one version, and the homes vote on it. If a majority accepts, it is decided, and only has to be copied
-//! until it has w acknowledgements. If that is no longer possible, the caller repeats it as an update, which finds out from
-//! the lineage whether another update has built on it. No read can have returned it: that needs a majority too.
+//! It is sent with one version, and the homes vote on it. If a majority accepts, it is decided, and only has to be written
+//! back until it has w acknowledgements. If that is no longer possible, the caller repeats it as an update, which finds out
+//! from the lineage whether another update has built on it. No read can have returned it: that needs a majority too.
 //!
 //! If the homes disagree, the last one is waited for until it is down or has timed out. Giving up earlier could repeat a
 //! write that was seen, and calling it a success could lose it to an earlier write from a faster clock. For the same reason
@@ -18,27 +18,27 @@ use quorate_core::wire::Refusal;
 /// What a write does with the replies of replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// It gets a newer version whenever a replica refuses it.
+    /// The write gets a newer version whenever a replica refuses it.
     Restamping,
-    /// It waits for a majority of the homes.
+    /// The write waits for a majority of the homes.
     Voting,
     /// No majority can vote, but none has refused. Stand-ins and syncing homes count.
     Sloppy,
-    /// It is decided. A replica that holds something newer counts as one that has applied it.
+    /// The write is decided and is being written back. A replica that holds something newer counts as having applied it.
     Copying,
-    /// It has to be repeated as an update.
+    /// The write has to be repeated as an update.
     Refused,
 }
 
 impl WriteOp {
-    /// The same write, but it is sent once.
+    /// Makes this a write that is sent once, with a single version on which the homes vote.
     #[must_use]
     pub const fn sent_once(mut self) -> Self {
         self.stage = Stage::Voting;
         self
     }
 
-    /// The same write, but of a record that is decided already.
+    /// Makes this the write-back of a record that is already decided.
     #[must_use]
     pub fn decided(mut self) -> Self {
         self.stage = Stage::Copying;
@@ -61,31 +61,32 @@ impl WriteOp {
         }
     }
 
-    /// Whether it is sent once, and no majority is known to have accepted it.
+    /// Whether the write is sent once, and no majority is known to have accepted it.
     #[must_use]
     pub const fn is_undecided(&self) -> bool {
         matches!(self.stage, Stage::Voting | Stage::Sloppy | Stage::Refused)
     }
 
-    /// Whether it is decided, and must keep its version if it is retried.
+    /// Whether the write is decided, and must keep its version if it is retried.
     #[must_use]
     pub fn is_decided(&self) -> bool {
         self.stage == Stage::Copying
     }
 
-    /// Whether it may be sent again with a newer version.
+    /// Whether the write may be sent again with a newer version.
     #[must_use]
     pub fn may_restamp(&self) -> bool {
         self.stage == Stage::Restamping
     }
 
-    /// Whether it has to be repeated as an update.
+    /// Whether the write has to be repeated as an update.
     #[must_use]
     pub fn is_refused(&self) -> bool {
         self.stage == Stage::Refused
     }
 
-    /// How it goes on after its failure; `None`: it does not. `may_reconnect`: a home that has failed may answer in a moment.
+    /// How the write goes on after it has failed; `None`: it does not. `may_reconnect`: a home that has failed may answer in
+    /// a moment.
     pub fn first_try(&self, may_reconnect: bool) -> Option<FirstTry> {
         if self.is_refused() && self.lacks_majority() && !may_reconnect {
             return Some(FirstTry::NoMajority);
@@ -101,8 +102,8 @@ impl WriteOp {
             && self.deciding(|home| self.replicas[home].state != State::Failed) < self.majority()
     }
 
-    /// Whether it was refused although a majority may have accepted it, counting the homes that did not reply. It may then
-    /// take effect twice.
+    /// Whether the write was refused although a majority may have accepted it, counting the homes that did not reply. It may
+    /// then take effect twice.
     #[must_use]
     pub fn is_split(&self) -> bool {
         let may_hold = |home: usize| {

@@ -49,5 +49,5 @@ fn tau(share: f64) -> f64 {
         / 3.0
 }
 
-/// Further ones are below the precision of a float.
+/// The number of terms of a series that are summed. Further terms are below the precision of a float.
 const TERMS: i32 = 64;

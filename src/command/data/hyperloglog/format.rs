@@ -60,7 +60,7 @@ impl Sketch {
         Ok(Registers { ranks, is_dense })
     }
 
-    /// The bytes that these elements change in a dense one, by their positions.
+    /// The bytes that these elements change in a dense sketch, by their positions.
     pub(super) fn raised(&self, elements: impl Iterator<Item: AsRef<[u8]>>) -> BTreeMap<usize, u8> {
         let (mut bytes, mut edits) = (self.0.to_vec(), BTreeMap::new());
         bytes[HEADER_BYTES - 1] |= OUTDATED;
@@ -88,7 +88,7 @@ impl Default for Registers {
 }
 
 impl Registers {
-    /// Returns whether that has changed anything.
+    /// Adds an element. Returns whether a register has changed.
     pub(super) fn add(&mut self, element: &[u8]) -> bool {
         let (register, rank) = place_of(element);
         let before = self.ranks[register];
@@ -182,7 +182,7 @@ fn set_dense_rank(bytes: &mut [u8], register: usize, rank: u8) {
 }
 
 const REGISTERS: usize = 1 << 14;
-/// That of a hash whose other 50 bits are all zero.
+/// The highest rank: that of a hash whose 50 bits besides the register number are all zero.
 pub(super) const RANK_MAX: u8 = 51;
 const HASH_SEED: u64 = 0xadc8_3b19;
 const MAGIC: &[u8] = b"HYLL";
@@ -191,5 +191,5 @@ const SPARSE: u8 = 1;
 const OUTDATED: u8 = 0x80;
 const HEADER_BYTES: usize = 16;
 const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS * 6 / 8;
-/// The default of Redis.
+/// The size limit of the sparse encoding: the default of Redis.
 const SPARSE_BYTES_MAX: usize = 3_000;

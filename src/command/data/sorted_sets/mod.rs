@@ -45,9 +45,9 @@ pub enum SortedSetUpdate {
     Rank {
         /// The member.
         member: Bytes,
-        /// Whether it is counted from the greatest score.
+        /// Whether the rank is counted from the greatest score.
         is_reversed: bool,
-        /// Whether the reply has its score, too.
+        /// Whether the reply includes the member's score.
         with_score: bool,
     },
     /// `ZRANGE` and similar commands
@@ -162,7 +162,7 @@ impl SortedSetUpdate {
         }
     }
 
-    /// The oldest supported wire version that has it.
+    /// The oldest supported wire version that has this operation.
     pub(crate) const fn wire_version(&self) -> u32 {
         match self {
             Self::Add(..)

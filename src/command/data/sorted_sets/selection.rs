@@ -15,13 +15,13 @@ pub enum Selection {
     /// From one rank to another, both included; negative ones count from the end.
     #[serde(rename = "r")]
     Ranks(i64, i64),
-    /// The same, but rank 0 has the greatest score.
+    /// From one rank to another, like `Ranks`, but rank 0 has the greatest score.
     #[serde(rename = "v")]
     RanksFromEnd(i64, i64),
-    /// By their scores.
+    /// Members whose scores are between two bounds.
     #[serde(rename = "s")]
     Scores(ScoreBound, ScoreBound),
-    /// By their names: for sets whose members all have the same score.
+    /// Members whose names are between two bounds: for sets whose members all have the same score.
     #[serde(rename = "n")]
     Names(NameBound, NameBound),
 }
@@ -158,7 +158,7 @@ pub struct Page {
 }
 
 impl Page {
-    /// How many members it shows at most.
+    /// How many members the page shows at most.
     pub(crate) fn count_max(self) -> usize {
         self.limit
             .and_then(|(_, count)| count.try_into().ok())

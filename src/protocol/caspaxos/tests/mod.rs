@@ -447,7 +447,7 @@ fn an_expired_undecided_state_is_decided_before_a_reply_depends_on_it() {
     assert_eq!(op.unused().next(), Some(version(20)));
 }
 
-/// Otherwise the last scripts would find the limit for the replies of their batch used up.
+/// Replies count by their memory. Otherwise the last scripts would find the limit for the replies of their batch used up.
 #[test]
 fn replies_with_many_elements_count_with_their_memory() {
     let script = "EVAL return{('x'):rep(7000):byte(1,-1)} 1 k";

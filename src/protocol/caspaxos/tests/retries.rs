@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Regression test: a new home had copied the result, the proposer's own copy refused the ballot, and the update failed
+/// Regression test: a new home had copied the result, the proposer's own replica refused the ballot, and the update failed
 /// as uncertain.
 #[test]
 fn a_home_that_has_refused_is_asked_again_for_the_lineage() {

@@ -17,7 +17,7 @@ use quorate_core::wire::{
 /// The standing grants that one home has given.
 #[derive(Debug)]
 pub struct StandingGrantor {
-    /// One for each process.
+    /// One session for each process of a holder.
     sessions: Vec<StandingSession>,
     /// Numbers sessions and recalls.
     last_number: u64,
@@ -349,7 +349,7 @@ impl StandingGrantor {
         });
     }
 
-    /// Whether it knows of no session.
+    /// Whether the grantor knows of no session.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.sessions.is_empty()
@@ -451,7 +451,7 @@ impl StandingSession {
 
 /// No report closes a mark with this stamp.
 const ABOVE_ALL: Stamp = Stamp::fresh(Version::MAX);
-/// A report has one bit for each.
+/// The maximum number of sessions: a report has one bit for each.
 const SESSIONS_MAX: usize = u64::BITS as usize;
-/// With the unused part of its table.
+/// The memory of a queued recall, including the unused part of its table.
 const RECALL_BYTES: usize = 96;

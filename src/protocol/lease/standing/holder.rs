@@ -50,7 +50,7 @@ struct HeldSession {
 pub struct StandingCall {
     /// The other home.
     pub home: NodeTag,
-    /// What it is sent.
+    /// The renewal that is sent to the other home.
     pub renewal: StandingRenewal,
     ticket: u64,
     sent: Uptime,
@@ -61,9 +61,9 @@ pub struct StandingCall {
 pub enum StandingState {
     /// A record that was settled in this era may be served.
     Live(u64),
-    /// That needs a renewal first.
+    /// A session must be renewed before a settled record may be served.
     Lapsed,
-    /// Too few homes have granted one.
+    /// Too few homes have granted a session.
     Missing,
 }
 

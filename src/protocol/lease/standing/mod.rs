@@ -1,16 +1,17 @@
 //! Standing grants: a home answers reads from its own store, without a lease for each key.
 //!
 //! A session between two homes grants every key that they share. A home serves a record that is *settled*, for as long as
-//! it and its live sessions are as many as a copy needs grants. Every change of a record unsettles it. (Compare the
+//! it and its live sessions are as many as a cached value needs grants. Every change of a record unsettles it. (Compare the
 //! validation in Katsarakis et al., *Hermes*, 2020.)
 //!
 //! # Writes
 //!
 //! Each change at a grantor queues a recall with the new stamp, also while the session has lapsed. The recall is open, and
-//! marks replies, like that of a copy. But it is pushed only if a coordinator asks, because a write goes to all homes
-//! anyway: responses *report* the stamps that their sender holds, and a mark closes when the home that it names reports
-//! that stamp or a newer one. Reports are read from the store, so the kind of operation and its answer do not matter. That
-//! covers differences, evaluation on a home and replayed hints; and a proxy or native client needs no session to follow them.
+//! marks replies, like that of a cached value. But it is pushed only if a coordinator asks, because a write goes to all
+//! homes anyway: responses *report* the stamps that their sender holds, and a mark closes when the home that it names
+//! reports that stamp or a newer one. Reports are read from the store, so the kind of operation and its answer do not
+//! matter. That covers differences, evaluation on a home and replayed hints; and a proxy or native client needs no session
+//! to follow them.
 //!
 //! When a majority has reported one stamp and no mark is open, the coordinator sends a *notice*. It settles that state at
 //! the homes that it lists, and ends their recalls. If it is lost, the next read does the same.

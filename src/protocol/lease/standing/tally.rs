@@ -22,7 +22,7 @@ pub struct MarkTally<T, W> {
 
 #[derive(Debug)]
 struct TalliedKey<T, W> {
-    /// The newest of each home.
+    /// The newest stamp that each home has reported.
     held: SmallVec<[ReportedStamp; 3]>,
     marks: SmallVec<[OpenMark<T>; 4]>,
     /// Each waits for the marks up to a ticket.
@@ -162,7 +162,8 @@ impl<T: Copy + Ord + Add<Duration, Output = T>, W> MarkTally<T, W> {
         }
     }
 
-    /// A request of a key has ended, and no copy of the key is being recalled. Of so many `homes`, a state `need`s so many.
+    /// A request of a key has ended, and no cached value of the key is being recalled. Of so many `homes`, a state `need`s
+    /// so many.
     pub fn settle(&mut self, hash: u64, need: usize, homes: usize, now: T) -> Option<Settlement> {
         let key = self.keys.get_mut(&hash)?;
         key.is_ended = true;
