@@ -90,10 +90,10 @@ pub enum Picked {
     /// One entry, not in an array.
     #[serde(rename = "o")]
     One,
-    /// This many distinct entries, or all of them if the collection has fewer.
+    /// The given number of distinct entries, or all of them if the collection has fewer.
     #[serde(rename = "d")]
     Distinct(u64),
-    /// This many entries, which may include repeats.
+    /// The given number of entries, which may include repeats.
     #[serde(rename = "a")]
     Any(u32),
 }

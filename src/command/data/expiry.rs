@@ -72,7 +72,7 @@ impl Unit {
         is_moment: false,
     };
 
-    /// This unit, for a point in time counted since 1970 instead of from now.
+    /// Converts the unit to one for a point in time, counted since 1970 instead of from now.
     pub(crate) const fn since_1970(self) -> Self {
         Self {
             is_moment: true,

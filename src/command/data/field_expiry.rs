@@ -341,7 +341,8 @@ fn expiry_at(call: Call<'_>, place: usize) -> Result<ExpiryArg, CommandError> {
 const HEADER_BYTES_MAX: usize = 16;
 /// More than the longest result of `HINCRBYFLOAT`.
 const SUM_BYTES_MAX: usize = 8 * 1024;
-/// The number of expired fields that can be removed in a small part of a round trip, which a write does in passing.
+/// How many expired fields a write removes beyond the number that it names. Removing this many takes a small part of a round
+/// trip.
 const DROPPED_PER_WRITE: usize = 8;
 
 #[cfg(test)]

@@ -71,7 +71,7 @@ pub(super) enum Verdict {
     NotApplied,
     /// The updates are in the state, as many of them as there are replies.
     Applied(Vec<Reply>),
-    /// This many of the updates are in the state, but their replies are no longer known.
+    /// The given number of updates are in the state, but their replies are no longer known.
     Lost(u32),
     /// The updates may have been in an earlier state.
     Unknown,

@@ -20,9 +20,10 @@ pub(super) fn is_doubtful(promises: &[&Promise], need: u8) -> bool {
     newest.is_some_and(|newest| newest.value <= floor) && holders < need
 }
 
-/// Whether recent updates made the newest state, but none of the homes that have promised knows which. A read may have
-/// written it back from the only home that had accepted it. Without its lineage, the proposer of these updates could not
-/// find out that they were applied.
+/// Whether recent updates made the newest state, but none of the homes that have promised knows which.
+///
+/// A read may have written the state back from the only home that had accepted it. Without its lineage, the proposer of
+/// these updates could not find out that they were applied.
 pub(super) fn lacks_lineage(
     votes: &[Option<Vote<Promise>>],
     plan: &UpdatePlan,

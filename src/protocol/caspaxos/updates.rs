@@ -31,7 +31,7 @@ pub enum Updated {
     /// because the replies to these are long.
     #[serde(rename = "Made")]
     Applied(Vec<Reply>),
-    /// This many of the updates were applied, but their replies are no longer known. The others were not started.
+    /// The given number of updates were applied, but their replies are no longer known. The others were not started.
     Lost(u32),
     /// The updates were not applied and will not be.
     #[serde(rename = "NotMade")]

@@ -97,7 +97,7 @@ impl Missed {
         matches!(self, Self::Write(record) if record.is_expired(now) && !hides(record))
     }
 
-    /// Whether this is a tombstone such as [`Missed::ended`] leaves in place of an expired value.
+    /// Whether the missed write is a tombstone such as [`Missed::ended`] leaves in place of an expired value.
     fn has_ended(&self) -> bool {
         matches!(self, Self::Write(record) if !record.is_value() && record.covers)
     }

@@ -8,7 +8,7 @@ use crate::times::ROUND_TRIP_MAX;
 /// How long requests have waited for one holder lately.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct HolderDelays {
-    /// About the median of the latest waits.
+    /// About the median of the latest round trips to the holder.
     round_trip: Option<Duration>,
     counted_from: Uptime,
     counted_until: Uptime,

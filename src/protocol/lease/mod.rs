@@ -32,7 +32,7 @@
 //! - *A change of the ring.* Partitions that move are not granted, and a holder drops their cached values before it renews a
 //!   session in the new epoch. Reads move to the new homes only when no session is left in an earlier one. Other cached
 //!   values stay.
-//! - *Expiry.* A cached value is no longer served shortly before it expires. If a clock that is further ahead reaches a
+//! - *Expiry.* A cached value stops being served shortly before it expires. If a clock that is further ahead reaches a
 //!   home, it recalls the key.
 
 pub(super) mod delays;

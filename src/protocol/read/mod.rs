@@ -73,7 +73,7 @@ pub struct ReadOp {
 enum Answered {
     /// The newest record seen.
     Newest,
-    /// This earlier record: a newer one was seen later.
+    /// An earlier record, kept here because a newer one was seen later.
     Earlier(Box<Record>),
     /// None: the reply has no value.
     Nothing,
