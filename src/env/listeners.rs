@@ -26,7 +26,7 @@ pub struct Listeners(Mutex<Held>);
 struct Held {
     /// From another process, and not used yet.
     inherited: Vec<Socket>,
-    /// Copies of the sockets in use.
+    /// Duplicated descriptors of the sockets in use.
     open: Vec<OwnedFd>,
     /// Connections of clients.
     moved: Vec<MovedConnection>,
@@ -138,7 +138,7 @@ impl Listeners {
         Some(held.inherited.swap_remove(at))
     }
 
-    /// Copies of the inherited sockets that are not in use yet.
+    /// Duplicated descriptors of the inherited sockets that are not in use yet.
     #[must_use]
     pub fn unused(&self) -> Vec<Socket> {
         self.held()

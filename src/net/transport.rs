@@ -253,7 +253,7 @@ pub trait Transport: Debug + Send + Sync + 'static {
     /// error, at `deadline` at the latest. It is never called from within this function.
     ///
     /// The peer gets the operations at most once. Updates rely on that: a home's reply that it has not applied them would
-    /// not hold for a second copy.
+    /// not hold for a second delivery.
     fn call(
         &self,
         to: NodeTag,

@@ -154,7 +154,7 @@ impl Notifier {
 struct Overwrites {
     /// Weak, because it holds the store that holds this.
     notifier: Weak<Notifier>,
-    /// A recent copy: to wait for the ring's own lock under that of a key could deadlock.
+    /// A recent view of the ring. Waiting for the ring's own lock while holding that of a key could deadlock.
     view: Arc<Mutex<Arc<View>>>,
 }
 

@@ -8,7 +8,7 @@
 //! Time and memory grow with the bytes that a client has sent or read, never with a number in a command.
 //!
 //! - **A command** is kept in memory until it is complete: at most `request_bytes_max`, which is four values of
-//!   maximum length (see `Config::limits`), and 1,048,576 arguments.
+//!   maximum length (see `Config::limits`), and 4,194,304 arguments.
 //! - **A plan** runs when it has 256 steps or replies, or 256 KiB of keys and values (`plan`). Up to 1,024 of its
 //!   requests are in progress at once, with about a kilobyte of state for each, and 32 if shared memory is used up.
 //! - **All clients together** have as many bytes in progress as the homes answer promptly. Further requests wait for their
@@ -142,7 +142,7 @@ pub struct Config {
     pub levels: LevelRules,
     /// Whether errors that are safe to retry begin with `TRYAGAIN`.
     pub tryagain: bool,
-    /// What it pretends to be.
+    /// How this node presents itself to clients: as a single server, a Redis Cluster or a Sentinel.
     pub topology: Topology,
     /// Which requests the slow log records.
     pub slow: SlowRules,
@@ -154,7 +154,7 @@ pub enum RespServerError {
     /// The TCP address is taken or is not one of this machine.
     #[error("cannot listen on TCP {addr} ({setting}): {cause}; {}", listen_advice(.addr, .cause))]
     Bind {
-        /// The setting that names it.
+        /// The name of the setting that holds the address.
         setting: &'static str,
         /// The address.
         addr: SocketAddr,
@@ -179,7 +179,7 @@ pub enum RespServerError {
          acl_file); or listen on 127.0.0.1; on a network that you trust, protected_mode = false allows it"
     )]
     Unprotected {
-        /// The setting that names it.
+        /// The name of the setting that holds the address.
         setting: &'static str,
         /// The address.
         addr: SocketAddr,
@@ -196,7 +196,7 @@ pub trait NodeFacts: fmt::Debug + Send + Sync + 'static {
     fn name(&self) -> &str;
     /// Whether this node cannot serve, while others may.
     fn is_shut_out(&self) -> bool;
-    /// Whether it has announced that it is about to stop.
+    /// Whether this node has announced that it is about to stop.
     fn is_stopping(&self) -> bool;
 
     /// Keys, bytes of records and uptime of this node.
@@ -229,7 +229,7 @@ pub struct LocalFacts {
 pub struct RespServer(Arc<Shared>);
 
 struct Shared {
-    /// A reload does not change the listening addresses.
+    /// The current settings. A reload does not change the listening addresses.
     config: watch::Sender<Arc<Config>>,
     /// When the shutdown began. Connections that are idle, or soon will be, are closed from then on.
     closes_soon: watch::Sender<Option<Instant>>,
@@ -262,7 +262,7 @@ struct Shared {
     pause: Pause,
     closing: Arc<Closing>,
     moving: Moving,
-    /// With the port that the system has chosen.
+    /// The TCP address that the server listens on, with the port that the system has chosen.
     listening_on: Option<SocketAddr>,
     discovery: Discovery,
 }
@@ -440,7 +440,7 @@ impl RespServer {
         Arc::clone(&self.0.config.borrow().users)
     }
 
-    /// Whether this is the password in use; `None`: whether there is none.
+    /// Whether `password` is the configured password. For `None`, whether no password is configured.
     #[must_use]
     pub fn uses_password(&self, password: Option<&Password>) -> bool {
         self.0.config.borrow().password.as_ref() == password
@@ -474,7 +474,7 @@ impl Config {
         }
     }
 
-    /// Its TCP addresses with their settings, and whether each is that of the Sentinel.
+    /// The TCP addresses to listen on, each with the name of its setting and whether it is the Sentinel's.
     fn addresses(&self) -> impl Iterator<Item = (&'static str, SocketAddr, bool)> + use<> {
         [
             ("resp_listen", self.listen, false),
@@ -687,7 +687,7 @@ impl Shared {
     }
 }
 
-/// Both ends of a connection.
+/// The peer and local addresses of a connection, and how the client reached this node.
 struct Ends {
     peer: String,
     peer_ip: Option<IpAddr>,
@@ -697,7 +697,7 @@ struct Ends {
 }
 
 impl Ends {
-    /// Those of a connection that another process has served.
+    /// The ends of a connection that was taken over from another process.
     fn of(moved: &Moved) -> Self {
         Self {
             peer: moved.identity.peer.clone(),
@@ -791,7 +791,8 @@ fn keep_alive(stream: &TcpStream) {
     }
 }
 
-/// The most likely reason is a lack of file descriptors: some are free again when connections close.
+/// Logs a failed accept and pauses. The most likely cause is a lack of file descriptors, some of which become free when
+/// connections close.
 async fn on_accept_error(error: &io::Error) {
     warn!(%error, "cannot accept a connection");
     tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -800,16 +801,18 @@ async fn on_accept_error(error: &io::Error) {
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 128 * 1024;
-/// After this time the system asks whether the client is still there. As in Redis.
+/// How long a connection may be silent before TCP keepalive probes begin. As in Redis.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
 const TELL_MAX: Duration = Duration::from_millis(10);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const TLS_HANDSHAKE_MAX: Duration = Duration::from_secs(10);
-/// Connections that have not logged in; each may take some 32 KiB.
+/// The limit on connections that have not logged in; each may take some 32 KiB.
 const UNAUTHENTICATED_MAX: usize = 2_048;
-/// A large application may open all its connections before the first login is complete.
+/// The limit on connections from one source that have not logged in. A large application may open all its connections
+/// before the first login is complete.
 const UNAUTHENTICATED_OF_SOURCE_MAX: usize = 1_024;
-/// Only the user and the group of the node may use the cache.
+/// The permissions of the Unix socket: only the user and the group of the node may use the cache.
 const SOCKET_MODE: u32 = 0o660;
-/// Redis has no such limit. Here each key of a command takes some memory while it runs, however short it is.
+/// The most arguments that a command may have. Redis has no such limit, but here each key of a command takes some
+/// memory while it runs, however short the key is.
 const ARGS_MAX: usize = 4 * 1024 * 1024;

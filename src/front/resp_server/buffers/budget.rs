@@ -18,7 +18,7 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    /// Parts of this limit.
+    /// Creates the budgets, each as a share of the node's memory limit.
     pub(crate) fn new(limit: &Arc<MemoryLimit>) -> Self {
         let budget = |share, most| Arc::new(ByteBudget::new(MemoryPart::new(limit, share, most)));
         Self {
@@ -39,7 +39,8 @@ impl Memory {
     }
 }
 
-/// Enough for 512 busy connections; further ones have small buffers.
+/// The budget for reply buffers: enough for 512 busy connections. Further ones have small buffers.
 pub const BUFFERS_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Enough for hundreds of connections with long pipelines and long values; further ones run fewer commands together.
+/// The budget for plans: enough for hundreds of connections with long pipelines and long values. Further ones run fewer
+/// commands together.
 pub const PLANS_BYTES_MAX: usize = 128 * 1024 * 1024;

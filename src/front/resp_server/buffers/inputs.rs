@@ -18,7 +18,7 @@ use quorate_net::Reservation;
 /// Counts the input memory of all clients.
 #[derive(Debug)]
 pub(crate) struct Inputs {
-    /// Only counts: the limit is a setting, which the callers pass in.
+    /// The input bytes of all clients. This budget only counts: the limit is a setting, which the callers pass in.
     held: ByteBudget,
     /// One permit, for the client that gets the next free memory for a large request. The others wait in order of
     /// arrival.
@@ -38,7 +38,7 @@ pub(crate) struct HeldInput<'a> {
     bytes: usize,
     /// The room for the large argument that is arriving.
     pub(crate) announced: Reservation,
-    /// Its turn to receive a long argument, and how much input it had then.
+    /// The client's turn to receive a long argument, and how many bytes of input it had when last checked.
     turn: Option<(Option<BytePermit>, usize)>,
 }
 
@@ -135,7 +135,8 @@ impl<'a> HeldInput<'a> {
         self.turn = Some((turn, arrived));
     }
 
-    /// The client has so many bytes of input. If they are fewer than before, a command has been run.
+    /// Records how many bytes of input the client has. Fewer than before means that a command has run, which ends the
+    /// client's turn.
     pub(crate) fn on_input(&mut self, arrived: usize) {
         match &mut self.turn {
             Some((_, before)) if arrived >= *before => *before = arrived,
@@ -162,13 +163,13 @@ impl Drop for HeldInput<'_> {
     }
 }
 
-/// Turns are counted in so many parts of their share, whatever the limit is.
+/// The number of units into which the memory for turns is divided, whatever the limit is.
 const TURN_PARTS: usize = 64 * 1024 * 1024;
-/// About the time that a large value takes on a fast link.
+/// The pause between two checks for room: about the time that a large value takes on a fast link.
 const ROOM_WAIT: Duration = Duration::from_millis(20);
-/// Enough for many large requests.
+/// How long a client waits in a queue that does not move: enough for many large requests.
 const STANDSTILL_MAX: Duration = Duration::from_secs(10);
-/// A minute in all.
+/// The longest wait in a queue that moves, in multiples of [`STANDSTILL_MAX`]: a minute in all.
 const ROOM_WAITS_MAX: usize = 6;
 /// Time to write one line to a client that may not be reading.
 pub(crate) const EXPLAIN_MAX: Duration = Duration::from_millis(10);

@@ -31,7 +31,8 @@ pub(crate) struct Output {
     pub(crate) stream: Box<dyn Socket>,
     /// On which threads the connection's task runs.
     pub(crate) runs_on: RunsOn,
-    /// It is here because every error reply passes through the output.
+    /// The connection's counts of calls and errors. They are kept here because every error reply passes through the
+    /// output.
     pub(crate) calls: CallMeter,
     buffer: Vec<u8>,
     /// Output after this position is not sent: the client wants no reply.
@@ -40,7 +41,7 @@ pub(crate) struct Output {
     killed: watch::Receiver<bool>,
     draining: watch::Receiver<bool>,
     memory: Memory,
-    /// Set if it may use a large buffer.
+    /// The share of memory that allows a large buffer, if the connection has one.
     large_buffer: Option<BudgetShare>,
     /// Room for the current reply, if that is long.
     reserved: Option<Reserved>,
@@ -50,10 +51,10 @@ pub(crate) struct Output {
     /// A request was refused because of overload: the connection pauses after this reply.
     pub(crate) is_shed: bool,
     closed: Option<Closed>,
-    /// Bytes sent since this last yielded to other tasks.
+    /// Bytes sent since the connection last yielded to other tasks.
     sent: usize,
     turn: Turn,
-    /// When this first noticed that the server is shutting down.
+    /// When the connection first noticed that the server is shutting down.
     draining_since: Option<Instant>,
     has_waited: bool,
 }
@@ -65,9 +66,9 @@ pub(crate) struct Output {
 struct Turn {
     /// Work since the last check, in short commands.
     work: usize,
-    /// About when it began.
+    /// About when the turn began.
     since: Instant,
-    /// The poll of the connection's task that it belongs to.
+    /// The poll of the connection's task that the turn belongs to.
     poll: u64,
     /// How often the task was polled. Other tasks could run before each poll.
     polls: Arc<AtomicU64>,
@@ -78,11 +79,11 @@ struct Turn {
 pub(crate) enum Closed {
     /// The connection was lost.
     Lost,
-    /// By `CLIENT KILL`, or because too much waited for it.
+    /// The connection was killed, for example by `CLIENT KILL` or because too much output was waiting for it.
     Killed,
     /// The server is shutting down, and the client does not read.
     Draining,
-    /// It has read nothing for too long.
+    /// The client has read nothing for too long.
     Unread,
     /// The rest of a reply that had begun could not be read from the ring.
     Truncated,
@@ -144,7 +145,7 @@ impl Output {
         Arc::clone(&self.turn.polls)
     }
 
-    /// Notes work that takes as long as so many short commands.
+    /// Records an amount of work, measured in short commands.
     pub(crate) const fn spend(&mut self, work: usize) {
         self.turn.work = self.turn.work.saturating_add(work);
     }
@@ -192,7 +193,7 @@ impl Output {
         }
     }
 
-    /// The same, after trying to get a large buffer if so many bytes need one.
+    /// Like [`Self::gathers`], but first tries to get a large buffer if `bytes` would fill the small one.
     fn gathers_for(&mut self, bytes: usize) -> usize {
         if bytes >= SMALL_BUFFER_BYTES && self.large_buffer.is_none() {
             self.large_buffer = self.memory.buffers.take(2 * BUFFER_BYTES_KEPT);
@@ -356,7 +357,7 @@ impl Output {
         }
     }
 
-    /// Whether this has waited since the last call.
+    /// Whether the output has waited or yielded since the last call.
     pub(crate) const fn has_waited(&mut self) -> bool {
         std::mem::replace(&mut self.has_waited, false)
     }
@@ -386,7 +387,7 @@ impl Output {
         taken
     }
 
-    /// Whether it must close at once. Only an atomic load if it must not.
+    /// Whether the connection must close at once. Costs only an atomic load while it has not been killed.
     pub(crate) fn is_killed(&self) -> bool {
         self.killed.has_changed().unwrap_or(true) && *self.killed.borrow()
     }
@@ -530,19 +531,20 @@ pub const OWN_BUFFER_BYTES: usize = 2 * SMALL_BUFFER_BYTES;
 const LONG_BYTES: usize = OWN_BUFFER_BYTES;
 /// The largest part of a value to write at once: copying it takes a tenth of a millisecond.
 const PART_BYTES_MAX: usize = 256 * 1024;
-/// After so many bytes, other connections can run.
+/// How many bytes a connection sends before it yields to other connections.
 const TURN_BYTES: usize = 256 * 1024;
-/// To copy or parse so much takes about as long as a short command.
+/// How many bytes take about as long to copy or parse as a short command takes to run.
 pub(crate) const BYTES_PER_COMMAND: usize = 16 * 1024;
 /// Work between two checks: at most a millisecond, and mostly some hundredths of one.
 const WORK_PER_CHECK: usize = 32;
-/// After so long, other connections can run.
+/// How long a connection works before it yields to other connections.
 const TURN_MAX: Duration = Duration::from_micros(500);
-/// During a shutdown, commands that have arrived before may still run for so long.
+/// How long commands that have already arrived may still run during a shutdown.
 const DRAIN_WORK_MAX: Duration = Duration::from_secs(1);
-/// Less than this within `write_max` does not count as reading: with a minute, a MiB would take a quarter of an hour.
+/// How many bytes a client must read within `write_max` to count as reading. At that pace, and with a `write_max` of a
+/// minute, a MiB would take a quarter of an hour.
 const PROGRESS_BYTES: usize = 64 * 1024;
-/// Enough for a client that reads to receive what the socket has buffered.
+/// How long a write waits during a shutdown: enough for a client that reads to receive what the socket has buffered.
 const DRAIN_WRITE_MAX: Duration = Duration::from_secs(1);
 
 #[cfg(test)]

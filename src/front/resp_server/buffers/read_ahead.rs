@@ -22,7 +22,7 @@ use quorate_env::{BudgetShare, ByteBudget};
 /// A stream that reads while a write waits, as far as there is shared memory for it.
 pub(crate) struct ReadAhead<S> {
     stream: S,
-    /// `None`: it does not read ahead.
+    /// The budget for input that is read ahead. `None`: the stream does not read ahead.
     memory: Option<Arc<ByteBudget>>,
     parts: VecDeque<Part>,
     /// When to try again to get memory.
@@ -172,6 +172,6 @@ impl<S: Socket> Socket for ReadAhead<S> {
 }
 
 const PART_BYTES: usize = 16 * 1024;
-/// So many parts may come from the memory that longer pipelines leave free.
+/// How many parts of one connection may use the last quarter of the budget, which longer pipelines must leave free.
 const FIRST_PARTS: usize = 4;
 const RETRY_AFTER: Duration = Duration::from_millis(100);

@@ -15,7 +15,7 @@ pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin + Send + Sync {
     /// Sets the memory for input that arrives while a write waits, if the stream can take any.
     fn read_ahead(&mut self, _memory: Option<Arc<ByteBudget>>) {}
 
-    /// Whether it has such input, which another process would not get.
+    /// Whether the stream holds input that it has read ahead, which another process would not get.
     fn has_read_ahead(&self) -> bool {
         false
     }
@@ -29,7 +29,7 @@ pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin + Send + Sync {
     /// it together with the end of the connection. `false`: sends it at once after all. Only if the stream can do this.
     fn hold_back(&self, _is_held: bool) {}
 
-    /// Whether another process can continue with it.
+    /// Whether another process can take over the stream.
     fn can_move(&self) -> bool {
         false
     }

@@ -37,12 +37,12 @@ pub(crate) struct Unread {
 #[derive(Debug, Default)]
 struct Rooms {
     held: BTreeMap<u64, Held>,
-    /// In the order of their arrival.
+    /// The clients that wait for room, in order of arrival.
     waiting: VecDeque<Waiting>,
     reserved_bytes: usize,
     other_bytes: usize,
     last: u64,
-    /// When this last looked for clients to disconnect.
+    /// The time of the last search for clients to disconnect.
     looked: Option<Instant>,
 }
 
@@ -51,7 +51,7 @@ struct Held {
     client: Arc<Client>,
     bytes: usize,
     is_reserved: bool,
-    /// Since when its client reads more slowly than the reply is sent.
+    /// Since when the client has been reading more slowly than the reply is sent.
     slow_since: Option<Instant>,
     /// When the client last read something; `None`: nothing waits for it now.
     read_last: Option<Instant>,
@@ -72,7 +72,7 @@ pub(crate) struct Reserved {
 }
 
 impl Unread {
-    /// A part of this limit.
+    /// Creates the room as a share of the node's memory limit.
     pub(crate) fn new(limit: &Arc<MemoryLimit>) -> Self {
         let limit = MemoryPart::new(limit, MemoryShare::Replies, UNREAD_BYTES_MAX / 2);
         Self::with(limit, LARGE_BYTES)
@@ -251,7 +251,7 @@ struct Urgency {
 }
 
 impl Held {
-    /// Whether its client may be disconnected because others wait.
+    /// The client's rank among those that may be disconnected while others wait for room. `None`: it may stay.
     fn is_contended(&self, now: Instant) -> Option<Urgency> {
         let (read_last, slow_since) = (self.read_last?, self.slow_since?);
         if now.saturating_duration_since(read_last) >= IDLE_MIN {
@@ -319,12 +319,13 @@ impl fmt::Debug for Reserved {
     }
 }
 
-/// For all clients together: one half for reserved room, the other for the rest.
+/// The memory limit for the long replies of all clients: one half for reserved room, the other for the rest.
 pub const UNREAD_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// A client that reads nothing for so long may be disconnected if others wait. Only links below 13 KB/s need longer for
 /// 64 KiB (see `UNSENT_BYTES_MAX`).
 const IDLE_MIN: Duration = Duration::from_secs(5);
-/// The default of `unread_timeout`: enough for a value of 16 MiB at 280 KB/s.
+/// How long a slow reader may keep its room while others wait. Equal to the default of `unread_timeout`: enough for a
+/// value of 16 MiB at 280 KB/s.
 const READING_MAX: Duration = Duration::from_secs(60);
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 

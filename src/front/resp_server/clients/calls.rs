@@ -91,9 +91,9 @@ pub(crate) struct CallMeter {
 /// How far a request has come.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum CallStage {
-    /// An error rejects it.
+    /// The request has arrived but does not run yet. An error counts it as rejected.
     Received(CallName),
-    /// It is counted as a call, and an error makes that a failed one.
+    /// The request has been counted as a call. An error counts that call as failed.
     Running(CallName),
 }
 
@@ -104,14 +104,14 @@ impl CallMeter {
         self.current = Some(CallStage::Running(name));
     }
 
-    /// The request that was received last runs.
+    /// Counts the request that was received last as a call, because it now runs.
     pub(crate) fn on_accepted(&mut self) {
         if let Some(CallStage::Received(name)) = self.current {
             self.on_call(name);
         }
     }
 
-    /// The current request gets an error, now or later.
+    /// Counts the current request as rejected or failed. Its error reply may be sent later.
     pub(crate) fn on_failure(&mut self) {
         match self.current.take() {
             Some(CallStage::Received(name)) => self.tally.of(name).rejected += 1,
@@ -120,7 +120,7 @@ impl CallMeter {
         }
     }
 
-    /// Moves the counts to `stats`. The calls took so long together.
+    /// Moves the counts to `stats`. `took` is the total time of the calls.
     pub(crate) fn publish(&mut self, stats: &CallStats, took: Duration) {
         stats.add(&self.tally, took);
         self.tally.calls.clear();

@@ -12,16 +12,17 @@ use futures_util::task::AtomicWaker;
 use quorate_core::model::lock;
 use quorate_env::{BudgetShare, ByteBudget};
 
-/// Any thread adds to it without waiting. If it overflows, the client's whole cache is invalidated instead.
+/// The invalidations that wait for one connection. Any thread adds to the queue without waiting. If it overflows, the
+/// client's whole cache is invalidated instead.
 #[derive(Debug, Default)]
 pub(crate) struct InvalidationQueue {
     waiting: Mutex<Invalidations>,
-    /// Checked for each command, without the lock.
+    /// Whether anything is waiting. Checked for each command, without the lock.
     has_any: AtomicBool,
     waker: AtomicWaker,
     /// Some `REDIRECT` has named this connection.
     is_target: AtomicBool,
-    /// It gets the changes of prefixes, which share a message.
+    /// Whether the connection gets invalidations for prefixes (`BCAST`). One such message may name several keys.
     pub(crate) is_broadcast: AtomicBool,
     last_cause: AtomicU64,
 }
@@ -29,7 +30,7 @@ pub(crate) struct InvalidationQueue {
 /// What a client has not been sent yet.
 #[derive(Debug, Default)]
 pub(crate) struct Invalidations {
-    /// As the ring uses them.
+    /// The keys to invalidate, in the form that the ring uses.
     pub(crate) keys: BTreeSet<Bytes>,
     pub(crate) is_all: bool,
     /// The ID of the closed connection to which this one redirects.
@@ -39,7 +40,7 @@ pub(crate) struct Invalidations {
 }
 
 impl InvalidationQueue {
-    /// A long queue takes its memory from `budget`.
+    /// Queues the invalidation of a key. A long queue takes its memory from `budget`.
     pub(crate) fn push(&self, key: &[u8], budget: &Arc<ByteBudget>) {
         self.change(|waiting| {
             // A copy, because the key may be a part of a large message.
@@ -60,7 +61,7 @@ impl InvalidationQueue {
         self.change(Invalidations::set_all);
     }
 
-    /// The same, unless it was done for this cause already.
+    /// Queues the invalidation of the client's whole cache, unless the previous call had the same `cause`.
     pub(crate) fn push_all_once(&self, cause: u64) {
         if self.last_cause.swap(cause, Ordering::SeqCst) != cause {
             self.push_all();
@@ -124,5 +125,5 @@ impl Invalidations {
 const ENTRY_BYTES: usize = 64;
 /// What every connection may queue, however little memory is left.
 const OWN_BYTES: usize = 2 * 1024;
-/// About 3,000 short keys.
+/// The memory limit of one queue: about 3,000 short keys.
 const BYTES_MAX: usize = 256 * 1024;

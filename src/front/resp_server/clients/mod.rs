@@ -45,14 +45,14 @@ pub(crate) struct Client {
     peer: String,
     local: String,
     since: Millis,
-    /// Set when it must close.
+    /// Set when the connection must close.
     killed: watch::Sender<bool>,
-    /// Memory of its incomplete commands.
+    /// The memory of the connection's incomplete commands.
     input_bytes: AtomicUsize,
-    /// It is closed because that was too large.
+    /// Whether the connection is being closed because its incomplete commands take too much memory.
     is_over_input: AtomicBool,
     details: Mutex<Details>,
-    /// Ends its blocking pop, with an error or not.
+    /// Ends the connection's blocking pop. Sending `true` ends it with an error.
     unblock: Mutex<Option<oneshot::Sender<bool>>>,
     pub(crate) invalidations: InvalidationQueue,
 }
@@ -74,7 +74,7 @@ struct Details {
     name: String,
     library: String,
     library_version: String,
-    /// `None`: it is not logged in.
+    /// The name of the user. `None`: the client is not logged in.
     user: Option<String>,
     last_command: &'static str,
     last_at: Millis,
@@ -101,7 +101,8 @@ impl Clients {
         self.add(identity, now)
     }
 
-    /// New connections get higher numbers than this. Must come before the first of them: subscriptions are found by number.
+    /// Makes new connections get higher IDs than `id`. Call it before the first new connection, because subscriptions
+    /// are found by ID.
     pub(crate) fn reserve(&self, id: u64) {
         self.next_id.fetch_max(id, Ordering::Relaxed);
     }
@@ -266,8 +267,8 @@ impl Clients {
             .collect()
     }
 
-    /// One line for each of these connections, and then `of_others`. Yields to other tasks in between: there may be ten
-    /// thousand connections.
+    /// One line for each connection that matches `filter`, and then `of_others`. Yields to other tasks in between:
+    /// there may be ten thousand connections.
     pub(crate) async fn list(
         &self,
         filter: ClientFilter<'_>,
@@ -304,31 +305,32 @@ impl Clients {
 }
 
 impl Client {
-    /// Makes it close.
+    /// Makes the connection close.
     pub(crate) fn kill(&self) {
         self.killed.send_replace(true);
     }
 
-    /// It counts as blocked while the receiver exists.
+    /// Marks the client as blocked for as long as the returned receiver exists. [`Self::unblock`] sends to that
+    /// receiver.
     pub(crate) fn block(&self) -> oneshot::Receiver<bool> {
         let (sender, receiver) = oneshot::channel();
         *lock(&self.unblock) = Some(sender);
         receiver
     }
 
-    /// Returns whether it was blocked.
+    /// Ends the client's blocking pop. Returns whether the client was blocked.
     pub(crate) fn unblock(&self, is_error: bool) -> bool {
         lock(&self.unblock)
             .take()
             .is_some_and(|sender| sender.send(is_error).is_ok())
     }
 
-    /// The address of this node that it is connected to, unless that is a Unix socket.
+    /// The address of this node that the client is connected to. `None` for a Unix socket.
     pub(crate) fn local_address(&self) -> Option<std::net::SocketAddr> {
         self.local.parse().ok()
     }
 
-    /// What another process needs to know of it.
+    /// What another process needs to identify the connection.
     pub(crate) fn identity(&self) -> Identity {
         let details = self.details().clone();
         Identity {
@@ -342,7 +344,7 @@ impl Client {
         }
     }
 
-    /// A switch that makes it close.
+    /// A sender that closes the connection when it is set to true.
     pub(crate) fn close_switch(&self) -> watch::Sender<bool> {
         self.killed.clone()
     }
@@ -351,12 +353,12 @@ impl Client {
         self.input_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Whether it is closed because of its incomplete commands.
+    /// Whether the connection is being closed because its incomplete commands take too much memory.
     pub(crate) fn is_over_input(&self) -> bool {
         self.is_over_input.load(Ordering::Relaxed)
     }
 
-    /// Becomes true when it must close.
+    /// A receiver that becomes true when the connection must close.
     pub(crate) fn killed(&self) -> watch::Receiver<bool> {
         self.killed.subscribe()
     }
@@ -366,7 +368,7 @@ impl Client {
         &self.peer
     }
 
-    /// `None`: it is not logged in.
+    /// The name of the user. `None`: the client is not logged in.
     pub(crate) fn user(&self) -> Option<String> {
         self.details().user.clone()
     }
@@ -423,13 +425,13 @@ impl Client {
         self.details().tracking
     }
 
-    /// The ID of the connection that gets its invalidations: 0 for its own, -1 without tracking.
+    /// The ID of the connection that gets this client's invalidations: 0 if it gets them itself, -1 without tracking.
     pub(crate) fn redirect(&self) -> i64 {
         self.tracking()
             .map_or(-1, |options| options.redirect.unwrap_or(0))
     }
 
-    /// Records that the connection to which it redirects is closed, and returns that ID.
+    /// Records that the target of the client's `REDIRECT` is closed, and returns the target's ID.
     pub(crate) fn break_redirect(&self) -> Option<i64> {
         let mut details = self.details();
         let id = details.tracking?.redirect?;
@@ -533,7 +535,7 @@ impl Details {
     }
 }
 
-/// They take some tenths of a millisecond.
+/// How many lines of `CLIENT LIST` are formatted before the task yields. They take some tenths of a millisecond.
 const LINES_A_TURN: usize = 128;
-/// About 200 connections.
+/// The size limit for the list of named clients that other nodes get: about 200 connections.
 const NAMED_BYTES_MAX: usize = 64 * 1024;

@@ -12,7 +12,7 @@ use quorate_command::{
 };
 use quorate_core::resp::{Args, Encoder, Protocol};
 
-/// Replies to one of these commands.
+/// Replies to `COMMAND` or one of its subcommands.
 pub(crate) async fn answer(query: CommandQuery<'_>, output: &mut Output, protocol: Protocol) {
     let mut reply = output.encoder(protocol);
     match query {

@@ -162,7 +162,7 @@ fn whole_read(kind: Kind, key: &[u8]) -> Option<KeptRequest> {
     Some(KeptRequest::of_words(&words))
 }
 
-/// Without their keys.
+/// For each kind of value, the command that reads all of it, without the key argument.
 const WHOLE_READS: [(Kind, &[&str]); 5] = [
     (Kind::String, &["GET"]),
     (Kind::Hash, &["HGETALL"]),
@@ -171,7 +171,8 @@ const WHOLE_READS: [(Kind, &[&str]); 5] = [
     (Kind::List, &["LRANGE", "0", "-1"]),
 ];
 const PAGE_KEYS: usize = 2_000;
-/// What the client holds at a time, and what this node does.
+/// The limit on the bytes of values in one page, which the client holds at once. This node holds only [`HELD_BYTES`] of
+/// them at a time.
 const PAGE_BYTES: u64 = 4 << 20;
 const HELD_BYTES: usize = 1 << 20;
 const VALUE_BYTES_MAX: u64 = 256 << 10;

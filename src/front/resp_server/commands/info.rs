@@ -131,7 +131,7 @@ pub(crate) fn config(shared: &Shared, patterns: Args<'_>) -> Vec<(&'static str, 
         .collect()
 }
 
-/// As in Redis, 0 if there is no limit.
+/// The memory limit in bytes. As in Redis, 0 if there is none.
 fn memory_limit(shared: &Shared) -> u64 {
     shared.facts.memory_limit().bytes().unwrap_or(0)
 }
@@ -143,7 +143,7 @@ const STATS: &str = "Stats";
 const COMMAND_STATS: &str = "Commandstats";
 const KEYSPACE: &str = "Keyspace";
 
-/// Writing to a String cannot fail.
+/// Appends a formatted line to a `String`, which cannot fail.
 macro_rules! line {
     ($text:expr, $($arg:tt)*) => {{ let _written = write!($text, "{}\r\n", format_args!($($arg)*)); }};
 }
@@ -416,7 +416,7 @@ pub(crate) fn load(counter: &std::sync::atomic::AtomicU64) -> u64 {
     counter.load(Ordering::Relaxed)
 }
 
-/// A number of bytes, and the same for people.
+/// Appends two lines for a size: the number of bytes, and a human-readable form.
 fn size(name: &str, bytes: u64, text: &mut String) {
     line!(text, "{name}:{bytes}");
     match bytes.max(1).ilog2() / 10 {

@@ -15,7 +15,7 @@ use quorate_node::ring_wide::Keyspace;
 use quorate_node::ring_wide::PAGE_RECEIVED_BYTES_MAX;
 use quorate_protocol::FoundKey;
 
-/// What was found.
+/// The keys that a query has found.
 #[derive(Debug)]
 pub(crate) enum Found {
     /// A page, and the cursor of the next one.
@@ -233,14 +233,14 @@ pub(crate) async fn send(found: Result<Found, KeysError>, output: &mut Output, p
     output.release();
 }
 
-/// About half a millisecond.
+/// How many steps of pattern matching run before the task yields: about half a millisecond.
 const STEPS_A_TURN: usize = 500_000;
-/// No type has such a long name.
+/// The length at which the `TYPE` argument of `SCAN` is cut off. No type has such a long name.
 const KIND_BYTES_MAX: usize = 16;
-/// The homes end a page sooner if many of these match.
+/// How many keys `KEYS` asks for in each page. The homes end a page sooner if many keys match.
 const KEYS_A_PAGE: usize = 50_000;
 const RANDOM_A_PAGE: usize = 10;
-/// What one reply may hold.
+/// The most keys that one reply to `KEYS` may hold.
 const KEYS_MAX: usize = 1_000_000;
 const MATCHES_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Memory for a key besides its bytes.

@@ -42,7 +42,7 @@ impl RespServer {
         shared.memory_account()
     }
 
-    /// The same, with evictions and hit ratios.
+    /// What this node uses its memory for, together with its key counts, evictions and hit ratios.
     #[must_use]
     pub(crate) fn memory_report(&self) -> MemoryReport {
         let Self(shared) = self;
@@ -71,7 +71,8 @@ impl crate::resp_server::Shared {
         part.bytes().max(longest + LARGE_BYTES)
     }
 
-    /// The error for a client that is closed because of that limit. It names the setting that raises it.
+    /// The error for a client that is closed because of [`Self::input_bytes_max`]. It names the setting that raises the
+    /// limit.
     pub(crate) fn over_input(&self, config: &Config) -> String {
         let limit = self.input_bytes_max(config);
         let setting = match limit < config.input_bytes_max {
@@ -109,7 +110,7 @@ impl crate::resp_server::Shared {
         MemoryAccount::new(resident_bytes().unwrap_or(0), limit, uses)
     }
 
-    /// Names of Redis where the meaning is the same, then the uses by their own names.
+    /// The reply to `MEMORY STATS`: first the fields that mean the same as in Redis, then each use under its own name.
     pub(super) fn memory_stats(&self) -> Reply {
         let account = self.memory_account();
         let keys = self.facts.local().keys;

@@ -163,7 +163,7 @@ fn set_memory_limit(limit: u64, shared: &Shared) {
         .set((limit > 0).then_some(limit));
 }
 
-/// Sets from which duration on a command is slow.
+/// Sets the duration above which a command counts as slow.
 fn set_slow_threshold(threshold: Duration, shared: &Shared) {
     shared.config.send_modify(|config| {
         let mut changed = Config::clone(config);

@@ -127,7 +127,8 @@ impl Shared {
         (STEPS_PER_DOUBLING * (requests / FEW_REQUESTS).log2()) as u8
     }
 
-    /// It grows with the ring, so that the surveys that each node answers do not.
+    /// How long the result of a survey is reused. The interval grows with the ring, so that the number of surveys that
+    /// each node answers does not.
     fn survey_interval(&self) -> Duration {
         Duration::from_millis(INTERVAL_MS_PER_NODE * self.coordinator.view().members().len() as u64)
     }
@@ -163,7 +164,7 @@ impl TrafficSource for Shared {
 }
 
 const INTERVAL_MS_PER_NODE: u64 = 20;
-/// Up to here, eviction's own count tells keys apart.
+/// The number of recent requests up to which a key's frequency is 0. Eviction's own count tells such keys apart.
 const FEW_REQUESTS: f64 = 4.0;
-/// With this, 255 stands for about two hundred million requests.
+/// How much a key's frequency grows when its requests double. 255 then stands for about two hundred million requests.
 const STEPS_PER_DOUBLING: f64 = 10.0;

@@ -14,13 +14,13 @@ use super::moved::Moving;
 use crate::resp_server::Shared;
 use quorate_env::{Clock, WhenWoken};
 
-/// What one connection knows of the shutdown.
+/// A connection's view of the shutdown, which decides when the connection ends or moves.
 pub(crate) struct Ending<'a> {
     closes_soon: watch::Receiver<Option<Instant>>,
     draining: watch::Receiver<bool>,
-    /// Resolves when the shutdown begins. `None`: it has.
+    /// Resolves when the shutdown begins. `None`: it has already begun.
     until_shutdown: Option<WhenWoken<BoxFuture<'static, ()>>>,
-    /// If another process can continue with this connection.
+    /// The connections that move to another process. `None`: this connection's stream cannot move.
     moving: Option<&'a Moving>,
     clock: Arc<dyn Clock>,
     last_requests: LastRequests,
@@ -57,7 +57,7 @@ impl<'a> Ending<'a> {
         self.moving.is_some_and(Moving::is_on)
     }
 
-    /// Resolves when the connection has to end: `true`. Or when it is to move from now on.
+    /// Resolves to `true` when the connection has to end, or to `false` when it should move to another process.
     pub(crate) async fn begins(&mut self) -> bool {
         self.note_draining();
         if let Some(shutdown) = &mut self.until_shutdown {

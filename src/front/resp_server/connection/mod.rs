@@ -51,7 +51,7 @@ pub(super) struct Connection<'a> {
     /// The last command was not about keys, such as `AUTH`, or it is unknown here. Clients send such commands before
     /// others.
     is_setting_up: bool,
-    /// After `BUSY` nothing is read until this ends.
+    /// The pause after a `BUSY` reply. Nothing is read until it ends.
     back_off: Option<BoxFuture<'a, ()>>,
     executor: Executor<'a>,
 }
@@ -178,7 +178,7 @@ impl<'a> Connection<'a> {
         !has_input && session.is_idle() && !listening.is_active() && !self.executor.is_redirected()
     }
 
-    /// Whether its input begins with a blocking pop that is to run again.
+    /// Whether the connection's input begins with a blocking pop that has to run again.
     const fn is_blocked(&self) -> bool {
         self.executor.waits_since.is_some()
     }
@@ -595,7 +595,7 @@ enum Event {
 enum End {
     ByClient,
     Here,
-    /// Another process continues with it.
+    /// Another process takes over the connection.
     Moves,
 }
 

@@ -28,7 +28,7 @@ use quorate_env::MovedConnection;
 pub(crate) struct Moved {
     pub(crate) identity: Identity,
     pub(crate) session: SessionState,
-    /// `None`: it came through the Unix socket.
+    /// The client's IP address. `None`: it connected through the Unix socket.
     pub(crate) peer_ip: Option<IpAddr>,
     pub(crate) tracking: Option<TrackingOptions>,
     #[serde(default)]
@@ -42,7 +42,7 @@ pub(crate) struct MovedRest {
     pub(crate) prefixes: Vec<Bytes>,
     /// `CLIENT CACHING` applies to the next command.
     pub(crate) has_opted: bool,
-    /// Since when it waits in a blocking pop, and its input from that command on.
+    /// For a client in a blocking pop: when its wait began, in microseconds, and its input from that command on.
     pub(crate) blocked: Option<(u64, Bytes)>,
 }
 
@@ -164,5 +164,5 @@ impl Shared {
 }
 
 const SCRIPTS: &[u8] = b"\0scripts";
-/// Clients choose the length of their names.
+/// The size limit for the encoded state of a connection. It is needed because clients choose the length of their names.
 const STATE_BYTES_MAX: usize = 16 * 1024;

@@ -21,7 +21,7 @@ use quorate_net::LARGE_BYTES;
 /// How to wait for the next input.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reading {
-    /// Zero: no limit.
+    /// How long to wait for input; zero: no limit.
     pub(crate) wait_max: Duration,
     /// Memory of the connection besides its input.
     pub(crate) queued_bytes: usize,
@@ -134,14 +134,15 @@ fn is_to_fit(input: &Vec<u8>, missing: usize) -> bool {
     is_likely && missing >= has_come && input.capacity() - has_come < READ_BYTES_MIN
 }
 
-/// Enough for a pipeline of small commands, and for an idle connection.
+/// The least room for a read: enough for a pipeline of small commands, and for an idle connection.
 const READ_BYTES_MIN: usize = 2 * 1024;
 /// From this length on, clients take turns if their arguments do not fit into memory together.
 const LONG_ARGUMENT_BYTES: usize = 4 * 1024;
 /// The largest part of a value to read at once: it takes some hundredths of a millisecond.
 const READ_BYTES_MAX: usize = 128 * 1024;
 const BEHIND_BYTES_MAX: usize = 16 * 1024;
-/// After one MiB of a value of 16 MiB, there is room for all of it.
+/// How many bytes of an argument are allocated in advance for each byte received. After one MiB of a value of 16 MiB,
+/// there is room for all of it.
 const ANNOUNCED_PER_SENT: usize = 16;
 
 #[cfg(test)]

@@ -187,7 +187,7 @@ impl Shard {
     }
 }
 
-/// Only what is between the first braces counts, unless that is nothing.
+/// The Redis Cluster slot of a key. If the first pair of braces encloses any text, only that text is hashed.
 fn slot_of(key: &[u8]) -> u16 {
     static CRC: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
     let rest = key

@@ -11,13 +11,13 @@ pub(super) type Fellow = (NodeTag, ClientAddresses);
 /// The results of the surveys so far.
 #[derive(Debug, Default)]
 pub(super) struct Fellows {
-    /// The nodes that served in the last survey, or have said so in the present one.
+    /// The nodes that served in the last survey, or have reported in the present one that they serve.
     serving: BTreeMap<NodeTag, ClientAddresses>,
-    /// The nodes that have said so in the present survey.
+    /// The nodes that have reported in the present survey that they serve.
     confirmed: BTreeSet<NodeTag>,
     /// The nodes that served when this one last heard of them.
     remembered: BTreeMap<NodeTag, ClientAddresses>,
-    /// How many surveys in a row each of those has missed while this node served.
+    /// How many surveys in a row each remembered node has missed while this node served.
     missed: BTreeMap<NodeTag, u32>,
     /// In how many checks in a row this node was shut out.
     failed_checks: u32,
@@ -117,11 +117,13 @@ fn following(
         .collect()
 }
 
-/// Some clients connect to every node that is listed.
+/// The most other nodes that are listed to a client. Some clients connect to every one of them.
 pub(super) const LISTED_MAX: usize = 8;
-/// A node that is cut off misses the others in a few surveys before it notices that.
+/// How many surveys in a row a node may miss before it is forgotten. A node that is cut off misses the others in a few
+/// surveys before it notices that.
 const MISSED_MAX: u32 = 8;
-/// A connection to a peer that is restored at once must not cost the clients theirs.
+/// How many checks in a row must fail before this node sends its clients away. A connection to a peer that is restored
+/// at once must not cost the clients theirs.
 const FAILED_CHECKS_MIN: u32 = 3;
 
 #[cfg(test)]

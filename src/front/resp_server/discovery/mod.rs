@@ -27,11 +27,11 @@ use quorate_core::wire::{ClientAddresses, SurveyTopic};
 use quorate_node::pubsub::Channels;
 use quorate_node::ring_wide::RingSurvey;
 
-/// The state of the two modes.
+/// The state of cluster mode and Sentinel mode.
 #[derive(Debug)]
 pub(super) struct Discovery {
     fellows: Mutex<Fellows>,
-    /// A copy of [`Fellows::is_shut_out`], which each command reads.
+    /// Mirrors [`Fellows::is_shut_out`], so that each command can read it without the lock.
     is_shut_out: AtomicBool,
     /// When the last survey ended.
     surveyed: watch::Sender<Option<Instant>>,
@@ -76,7 +76,7 @@ impl Discovery {
 }
 
 impl Shared {
-    /// Watches this node and the others, whenever one of the two modes is on.
+    /// Watches this node and the others whenever cluster mode or Sentinel mode is on.
     pub(super) async fn run_discovery(self: Arc<Self>) {
         let mut config = self.config.subscribe();
         while config
@@ -298,7 +298,7 @@ impl Server {
     }
 }
 
-/// Forty hexadecimal digits, which stay the same after a restart.
+/// The ID by which clients know a node: forty hexadecimal digits, which stay the same after a restart.
 fn id_of(node: NodeTag) -> String {
     script_name(&node.0.to_le_bytes())
 }
@@ -322,11 +322,12 @@ fn named(fields: impl IntoIterator<Item = (&'static str, Reply)>) -> Reply {
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const SURVEY_PAUSE: Duration = Duration::from_millis(500);
-/// While no client asks.
+/// The additional pause between surveys while no client asks for other nodes.
 const IDLE_PAUSE: Duration = Duration::from_secs(10);
-/// Well below the timeouts that clients have.
+/// How long a query waits for a survey: well below the timeouts that clients have.
 const SURVEY_WAIT_MAX: Duration = Duration::from_millis(100);
-/// Clients recognise a single server by the beginnings of these texts.
+/// The error for `CLUSTER` when cluster mode is off. Clients recognise a single server by the beginning of this text,
+/// and of [`NO_SENTINEL`].
 const NO_CLUSTER: &str =
     "ERR This instance has cluster support disabled: set cluster_mode = \"emulated\"";
 const NO_SENTINEL: &str =

@@ -76,7 +76,7 @@ impl Shared {
         }
     }
 
-    /// The names of the settings, and those that clients have asked for.
+    /// The names of the primaries: the configured ones, and those that clients have asked for.
     pub(super) fn primaries(&self) -> BTreeSet<String> {
         let config = self.config();
         lock(&self.discovery.primaries)
@@ -273,7 +273,7 @@ pub(crate) fn as_sentinel(command: &mut Result<Command<'_>, CommandError>) {
     };
 }
 
-/// Whether it can stand in a line of `INFO`.
+/// Whether a name is valid for a primary, which requires that it can appear in a line of `INFO`.
 fn is_primary_name(name: &str) -> bool {
     (1..=128).contains(&name.len())
         && name

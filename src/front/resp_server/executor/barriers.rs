@@ -150,7 +150,7 @@ impl Executor<'_> {
         Some(commands)
     }
 
-    /// A node that is alone has no round trips to save.
+    /// Whether transactions and messages may go into the plan. A node that is alone has no round trips to save.
     fn plans_barriers(&self) -> bool {
         self.local.is_none() && !self.is_ordered && !self.is_strict() && !self.listening.is_active()
     }
@@ -169,7 +169,7 @@ fn has_wide_command(queue: &Queue) -> bool {
     false
 }
 
-/// The message of a `PUBLISH`, unless it is longer than this.
+/// The message of a `PUBLISH`, unless it is longer than `bytes_max` together with its channel.
 pub(crate) fn message_of(command: &Command<'_>, bytes_max: usize) -> Option<Published> {
     let Command::Ring(
         _,
@@ -189,6 +189,6 @@ pub(crate) fn message_of(command: &Command<'_>, bytes_max: usize) -> Option<Publ
     })
 }
 
-/// What is larger is a batch in itself.
+/// How often a command or transaction in a plan may name a key. A larger one is a batch in itself.
 const USES_MAX: usize = 64;
 const BYTES_MAX: usize = 32 * 1024;

@@ -67,7 +67,8 @@ impl Executor<'_> {
         Next::Go
     }
 
-    /// Earlier replies, messages and invalidations are sent meanwhile.
+    /// Waits until a blocking pop is served or interrupted. Earlier replies, messages and invalidations are sent
+    /// meanwhile.
     async fn wait_for_element(
         &mut self,
         mut wait: PopWait<'_>,

@@ -180,5 +180,5 @@ const HELLO_WITHOUT_AUTH: &str = "NOAUTH HELLO must be called with the client al
     authenticate the client and select the RESP protocol version at the same time";
 const CLIENT_NAMES: &str = "Client names";
 const NAME_BYTES_MAX: usize = 1_024;
-/// A pause must not make a node unusable for long.
+/// The longest `CLIENT PAUSE`. A pause must not make a node unusable for long.
 const PAUSE_MS_MAX: u64 = 60_000;

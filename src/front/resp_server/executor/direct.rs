@@ -71,7 +71,8 @@ impl Executor<'_> {
         Some((is_ok, level_of(command, self.session.levels().shown())))
     }
 
-    /// The next request is at the beginning of `rest`. A batch prefetches for itself.
+    /// Prefetches records for the requests at the beginning of `rest`, unless a plan is being built for other nodes: a
+    /// batch prefetches for itself.
     #[inline]
     pub(crate) fn prefetch(&mut self, rest: &[u8]) {
         let replica = self.shared.coordinator.node().replica();

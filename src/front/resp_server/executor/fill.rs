@@ -66,7 +66,8 @@ impl Executor<'_> {
         self.replier().send(&reply).await
     }
 
-    /// The wait ends early when the node stops, and when the client has left, which would waste a token.
+    /// Waits for the value that another client computes. The wait ends early when the node stops, and when the client
+    /// has left, which would waste a fill token.
     async fn wait_for_value(&mut self, fetching: &Fetching<'_>) -> Result<Reply, RequestError> {
         // Earlier replies may contain tokens that other clients wait for.
         self.output.send().await;

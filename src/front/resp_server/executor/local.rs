@@ -18,7 +18,7 @@ use quorate_protocol::QuorumNotMet;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RequestFacts {
     pub(crate) bytes: usize,
-    /// Of its first argument: see [`LocalKey::hash`].
+    /// The hash of the request's first argument, if it was prefetched: see [`LocalKey::hash`].
     pub(crate) hash: Option<u64>,
 }
 
@@ -165,7 +165,7 @@ fn answer(
     Some(true)
 }
 
-/// Everything but the value; `None`: an update is needed.
+/// The summary of a key: everything but its value. `None`: an update is needed.
 fn summary(local: &Local<'_>, key: &[u8]) -> Option<Outcome> {
     let held = local.summary(key);
     let is_clear = held.is_none_or(|held| held.kind.is_clear(false));
@@ -221,7 +221,8 @@ fn delete(local: &Local<'_>, key: &[u8], may_wait: bool) -> Option<Outcome> {
     Some(deleted.map_or_else(refused, Outcome::Deleted))
 }
 
-/// `None`: only an update can change it, as the key is locked or has fields that expire.
+/// Sets or removes the expiry of a key. `None`: only an update can do that, as the key is locked or has fields that
+/// expire.
 fn expire(local: &Local<'_>, key: &[u8], at: Option<Millis>) -> Option<Outcome> {
     match local.change_expiry(key, at) {
         Ok((Some(held), _)) if !held.kind.is_clear(false) => None,
@@ -243,5 +244,6 @@ fn refused(refusal: Refusal) -> Outcome {
     }))
 }
 
-/// They take about a tenth of a millisecond, without a pause.
+/// The most keys of a command that runs directly on the store. They take about a tenth of a millisecond, without
+/// yielding.
 const KEYS_MAX: usize = 256;

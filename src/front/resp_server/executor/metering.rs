@@ -17,16 +17,17 @@ use quorate_core::resp::{KeptRequest, Received};
 use quorate_node::trace;
 use quorate_protocol::Route;
 
-/// A connection's state for that.
+/// The state with which a connection times its commands and samples their keys.
 #[derive(Debug)]
 pub(crate) struct Metering {
     sampler: KeySampler,
     pub(super) slow_key: SlowKey,
     /// When the current input began.
     started: Option<Instant>,
-    /// How much of its time was attributed to calls already.
+    /// How much of the current input's time has already been attributed to calls.
     published: Duration,
-    /// How much of it was spent waiting for other clients. As in Redis, that makes no command slow.
+    /// How much of the current input's time was spent waiting for other clients. As in Redis, such waits do not make a
+    /// command slow.
     blocked: Duration,
     /// How many queued `EVAL` and `EVAL_RO` the client has sent as `EVALSHA` and `EVALSHA_RO`.
     named_scripts: [u32; 2],
@@ -100,7 +101,8 @@ impl Executor<'_> {
         self.meter_key(key, true, bytes);
     }
 
-    /// Notes any other request. Returns whether Redis would count it as a call even if the session refuses it.
+    /// Records the arrival of a request that does not take the fast path. Returns whether Redis would count it as a
+    /// call even if the session refuses it.
     pub(super) fn meter_received(
         &mut self,
         command: &Result<Command<'_>, CommandError>,
@@ -254,7 +256,7 @@ impl Executor<'_> {
     }
 }
 
-/// Further keys of one command are not sampled.
+/// How many keys of one command are sampled at most.
 const KEYS_MAX: usize = 1_024;
 /// A script is as likely to be the slow command of a pipeline as a value of this length.
 const SCRIPT_WORK_BYTES: usize = 16 * 1024;

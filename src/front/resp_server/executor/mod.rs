@@ -72,7 +72,7 @@ pub(super) struct Executor<'a> {
     /// The wall clock when the current input arrived.
     pub(super) now: Millis,
     begun: Option<Now>,
-    /// How often the task had been polled at that time.
+    /// How often the task had been polled when the clock was last read.
     polled: u64,
     pub(super) listening: Listening,
     pub(super) tracking: Option<Box<Tracking>>,
@@ -659,7 +659,7 @@ impl Executor<'_> {
         !self.session.is_queueing() && command.may_write()
     }
 
-    /// A command within a transaction cannot be repeated by itself.
+    /// Whether errors may invite the client to retry. A command within a transaction cannot be repeated by itself.
     pub(super) fn retry(&self) -> Retry {
         Retry(self.config.tryagain && !self.is_ordered && !self.session.is_queueing())
     }
@@ -718,7 +718,7 @@ impl Executor<'_> {
         }
     }
 
-    /// The same without an allocation, for the end of each input.
+    /// Runs the plan like [`Self::flush`], but without allocating its future. Used at the end of each input.
     pub(super) async fn carry_out(&mut self) {
         if self.has_unfollowed() {
             Box::pin(self.follow_planned()).await;

@@ -11,9 +11,9 @@ use quorate_store::PrefetchedHashes;
 pub(crate) struct Prefetched {
     /// How many requests of the pipeline have begun.
     requests: usize,
-    /// One for each request, from the one at which they were prefetched.
+    /// One hash for each request, beginning with the request at which they were prefetched.
     hashes: PrefetchedHashes,
-    /// They depend on it.
+    /// The selected database, on which the hashes depend.
     database: Database,
 }
 
@@ -30,7 +30,7 @@ impl Prefetched {
         }
     }
 
-    /// The next request is at the beginning of `rest`. Call it exactly once for each.
+    /// Moves on to the next request, which is at the beginning of `rest`. Call it exactly once for each request.
     #[inline]
     pub(crate) fn advance(&mut self, replica: Option<&Replica>, rest: &[u8]) {
         self.requests += 1;
@@ -43,13 +43,14 @@ impl Prefetched {
         }
     }
 
-    /// The hash of the first argument of that request, as a key.
+    /// The hash of the current request's first argument, taken as a key.
     #[inline]
     pub(crate) fn hash(&self) -> Option<u64> {
         self.hashes.get(self.place()?).copied()
     }
 
-    /// It begins with the second request, so that a client without a pipeline pays nothing.
+    /// The index of the current request in `hashes`. Prefetching begins with the second request, so that a client
+    /// without a pipeline pays nothing.
     fn place(&self) -> Option<usize> {
         Some(self.requests.checked_sub(2)? % PREFETCH_KEYS)
     }

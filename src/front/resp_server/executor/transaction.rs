@@ -41,15 +41,16 @@ enum Grouping {
 #[derive(Debug, Default)]
 struct Extent {
     commands: usize,
-    /// How often they name a key, and how often a mergeable one.
+    /// How often the commands name a key. `mergeable_uses` counts only the mergeable keys.
     uses: usize,
     mergeable_uses: usize,
     bytes: usize,
     has_writes: bool,
-    /// Whether it publishes, and whether its only key could be locked for that.
+    /// Whether the transaction has a `PUBLISH`. `may_lock` says whether its only key could be locked to order the
+    /// messages.
     has_messages: bool,
     may_lock: bool,
-    /// The limit that they exceed. Then the other fields are incomplete.
+    /// Describes the limit that the commands exceed, if any. The other fields are then incomplete.
     excess: Option<String>,
 }
 
@@ -59,9 +60,9 @@ struct Part {
     requests: usize,
     /// For each command on keys, why it is not executed, if so.
     refused: VecDeque<Option<String>>,
-    /// The replies of the others. `None`: they run one by one instead.
+    /// The replies to the commands that were executed together. `None`: the commands run one by one instead.
     replies: Option<VecDeque<Reply>>,
-    /// How many of its first `PUBLISH` commands are executed with them.
+    /// How many of the part's first `PUBLISH` commands are executed together with its commands on keys.
     messages: usize,
 }
 
@@ -69,7 +70,7 @@ struct Part {
 enum NotExecuted {
     /// A watched key has changed.
     Changed,
-    /// They cannot be atomic; with the error reply.
+    /// The commands cannot run atomically. Holds the error reply.
     Unfit(String),
     Failed(RequestError),
 }
@@ -287,7 +288,7 @@ impl Executor<'_> {
         );
     }
 
-    /// Takes time linear in the queue, and memory linear in the limit for keys.
+    /// Measures the queued commands. Takes time linear in the queue, and memory linear in the limit for keys.
     async fn measure(&mut self, queue: &RequestQueue) -> Extent {
         // Commands are longer than what they write. If that does not fit, the commit says so.
         let bytes_max = PART_BYTES_MAX.max(2 * self.limits().value_bytes_max);
@@ -505,13 +506,15 @@ impl Executor<'_> {
 }
 
 impl Extent {
-    /// One command on one key is atomic anyway. Changes of mergeable values have no order that a transaction could keep.
+    /// Whether the commands need a transaction. One command on one key is atomic anyway, and changes of mergeable
+    /// values have no order that a transaction could keep.
     const fn needs_transaction(&self) -> bool {
         (self.commands > 1 || self.uses > 1 || (self.has_messages && self.may_lock))
             && (self.uses == 0 || self.mergeable_uses < self.uses)
     }
 
-    /// Whether it runs in parts if it cannot be atomic. A few short commands that write get the error instead.
+    /// Whether the transaction may run in parts if it cannot be atomic. A few short commands that write get an error
+    /// instead.
     const fn may_split(&self) -> bool {
         let is_short = self.uses <= PART_USES_MAX && self.bytes <= PART_BYTES_MAX;
         !is_short || !self.has_writes || self.commands == 1
@@ -528,7 +531,8 @@ impl NotExecuted {
     }
 }
 
-/// Whether a command was executed with its part, of whose messages so many are left.
+/// Whether a command was executed together with its part. `messages` counts down the part's executed `PUBLISH`
+/// commands.
 const fn is_executed(command: &Command<'_>, messages: &mut usize) -> bool {
     match command {
         Command::Ring(_, RingCommand::Publish { .. }) if *messages > 0 => {

@@ -139,7 +139,8 @@ impl Run<'_, '_> {
         }
     }
 
-    /// For reads whose values do not fit into one transaction. No later request has begun.
+    /// Runs the reads of a transaction one by one, because their values do not fit into one transaction. No later
+    /// request has begun.
     async fn read_in_parts(&mut self, kinds: &[CommandKind], commands: &Commands) {
         self.coordinator.transactions().count_not_atomic();
         warn!(

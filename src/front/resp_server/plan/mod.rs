@@ -55,18 +55,18 @@ pub(super) struct Plan {
     /// Bytes of shared parts, updates and queries.
     apart_bytes: usize,
     steps: Vec<KeyStep>,
-    /// In the order of their steps.
+    /// The planned updates, in the order of their steps.
     updates: Vec<Update>,
     /// Commands that are answered from a value.
     queries: Vec<Update>,
     replies: Vec<Planned>,
-    /// Whether it has a command that writes.
+    /// Whether the plan has a command that writes.
     has_writes: bool,
     /// Whether consecutive queries of one key use the same read.
     shares_reads: bool,
-    /// How many updates it has whose replies may contain a value.
+    /// The number of planned updates whose replies may contain a value.
     values: usize,
-    /// How many of those may run together: fewer if values are long.
+    /// How many updates whose replies may contain a value may run together: fewer if values are long.
     values_max: ValuesMax,
     /// About how many bytes of values the last run has read.
     read_bytes: usize,
@@ -84,10 +84,10 @@ enum Planned {
     Simple(&'static str),
     /// No reply, for a step that only keeps an order.
     Fence,
-    /// The replies between these two are dropped: see `CLIENT REPLY`.
+    /// Drops the replies from here to the next `Unmute`: see `CLIENT REPLY`.
     Mute,
     Unmute,
-    /// The start of the reply to an `EXEC` whose commands are planned singly, and the end of these.
+    /// The start of the reply to an `EXEC` whose commands are planned singly. `EndArray` follows the last of them.
     BeginArray(usize),
     EndArray,
     /// The commands of this step. `is_exec`: the reply is an array.
@@ -126,7 +126,7 @@ impl Plan {
         self.replies.is_empty()
     }
 
-    /// Whether it must run before more is added.
+    /// Whether the plan must run before more commands are added.
     pub(super) fn is_full(&mut self) -> bool {
         self.steps.len() >= STEPS_MAX
             || self.replies.len() >= STEPS_MAX
@@ -139,7 +139,7 @@ impl Plan {
         bytes < OWN_BYTES_MAX || (bytes < BUFFER_BYTES_MAX && self.has_share())
     }
 
-    /// Whether it may become large. Takes the shared memory for that if necessary.
+    /// Whether the plan may become large. Takes the shared memory for that if necessary.
     fn has_share(&mut self) -> bool {
         if self.share.is_none() {
             self.share = self.memory.take(BUFFER_BYTES_MAX);
@@ -147,7 +147,7 @@ impl Plan {
         self.share.is_some()
     }
 
-    /// Whether it has no writes.
+    /// Whether the plan has no command that writes.
     pub(super) const fn is_read_only(&self) -> bool {
         !self.has_writes
     }
@@ -162,7 +162,7 @@ impl Plan {
         self.database = database;
     }
 
-    /// Whether it holds parts of a large request.
+    /// Whether the plan holds parts of a large request.
     pub(super) const fn is_large(&self) -> bool {
         self.apart_bytes >= LARGE_BYTES
     }
@@ -208,7 +208,7 @@ impl Plan {
         self.lent = request;
     }
 
-    /// The request has been taken.
+    /// Releases the large request that [`Self::lend`] has set, once its command has been taken.
     pub(super) fn end_loan(&mut self) {
         if !self.lent.is_empty() {
             self.lent = Bytes::new();
@@ -540,7 +540,7 @@ struct Run<'r, 'a> {
     stream: Stream<'r>,
 }
 
-/// A longer pipeline runs as several plans.
+/// The number of steps or replies at which a plan is full. A longer pipeline runs as several plans.
 const STEPS_MAX: usize = 256;
 const BUFFER_BYTES_MAX: usize = 256 * 1024;
 /// About what a request in progress takes.

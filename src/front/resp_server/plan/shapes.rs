@@ -36,7 +36,7 @@ pub(crate) enum Wide<'a> {
 }
 
 impl<'a> Wide<'a> {
-    /// `None`: it has few keys.
+    /// The command as a wide one. `None`: it has few keys, or is of another kind.
     pub(crate) fn of(command: &DataCommand<'a>) -> Option<Self> {
         use DataCommand as D;
         let (wide, is_wide) = match *command {
@@ -50,7 +50,7 @@ impl<'a> Wide<'a> {
         is_wide.then_some(wide)
     }
 
-    /// Its keys, with their values if it has some.
+    /// The keys of the command, each with its value. The value is empty unless the command sets one.
     pub(crate) fn parts(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + Send + use<'a> {
         let (keys, pairs) = match *self {
             Self::Get(keys) | Self::Delete(keys) | Self::Exists(keys) => (Some(keys), None),
@@ -64,9 +64,10 @@ impl<'a> Wide<'a> {
 
 /// Keys of one command that are planned without a pause: less than a tenth of a millisecond.
 const KEYS_MAX: usize = 1_024;
-/// Fewer, because their values may be long.
+/// Pairs of one `MSET` that are planned without a pause: fewer than [`KEYS_MAX`], because their values may be long.
 const PAIRS_MAX: usize = 16;
-/// Their replies arrive together, and their lengths are not known in advance.
+/// The most updates in one plan whose replies may contain a value. These replies arrive together, and their lengths are
+/// not known in advance.
 const VALUES_MAX: usize = 16;
 
 /// Whether a command also runs during `CLIENT PAUSE`: it may be the one that ends the pause.
@@ -94,5 +95,5 @@ pub(crate) const fn work_of(command: &SessionCommand<'_>) -> usize {
     }
 }
 
-/// Some commands look at all clients, channels or settings.
+/// The work of most commands without keys, in short commands. Some of them look at all clients, channels or settings.
 pub(crate) const WORK_OF_OTHERS: usize = 31;

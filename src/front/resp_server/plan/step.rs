@@ -21,7 +21,7 @@ pub(crate) struct KeyStep {
 #[derive(Debug)]
 pub(crate) enum Verb {
     Get,
-    /// For these queries of the plan.
+    /// A read that answers the plan's queries in this range.
     Query(Range<usize>),
     Barrier(Box<Barrier>),
     Summary,
@@ -35,7 +35,7 @@ pub(crate) enum Verb {
     },
     /// The next of the plan's updates.
     Update,
-    /// The same, if that only reads a mergeable value.
+    /// A queued update that only reads a mergeable value.
     MergedRead,
 }
 
@@ -86,7 +86,7 @@ impl KeyStep {
         self.with(action, buffer, levels)
     }
 
-    /// Another request on its key, at its level.
+    /// A request with another action on the step's key, at the step's level.
     pub(crate) fn with(&self, action: Action, buffer: &Bytes, levels: LevelsOf<'_>) -> Request {
         let (level, is_sloppy) = self.level(buffer, levels);
         Request {
@@ -97,7 +97,7 @@ impl KeyStep {
         }
     }
 
-    /// Its level, and whether other nodes may stand in.
+    /// The consistency level of the step, and whether other nodes may stand in for the homes of its key.
     pub(crate) fn level(&self, buffer: &[u8], levels: LevelsOf<'_>) -> (Level, bool) {
         let (levels, is_sloppy) = levels(Database::split(&buffer[self.key.clone()]).1);
         let level = match self.verb {

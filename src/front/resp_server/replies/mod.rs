@@ -41,7 +41,7 @@ pub(crate) enum Shape {
     Known(MetadataQuery),
     /// The plan's query with this index, answered from the value.
     Answer(usize),
-    /// The same, answered from the value that was read for the previous command.
+    /// The plan's query with this index, answered from the value that was read for the previous command.
     AnswerAgain(usize),
     Update,
 }
@@ -298,7 +298,7 @@ const fn looked(outcomes: &[Outcome]) -> Option<Summary> {
     }
 }
 
-/// Most commands have one key.
+/// The outcomes of one command. One is stored inline, because most commands have one key.
 pub(crate) type Outcomes = SmallVec<[Outcome; 1]>;
 
 pub(crate) fn one(outcome: Outcome) -> Outcomes {

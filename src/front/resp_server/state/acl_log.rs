@@ -16,7 +16,7 @@ pub(crate) struct DenialLog(Mutex<Entries>);
 struct Entries {
     newest_first: VecDeque<Entry>,
     next_id: u64,
-    /// By reason, since the node started.
+    /// The number of denials for each reason since the node started.
     counts: BTreeMap<&'static str, u64>,
 }
 
@@ -64,7 +64,7 @@ fn shortened(user: &[u8]) -> Bytes {
 }
 
 impl DenialLog {
-    /// `client`: its line of `CLIENT INFO`.
+    /// Records an offence. `client` is the client's line of `CLIENT INFO`.
     pub(crate) fn push(&self, offence: Offence, client: &str, now: Millis) {
         let Entries {
             newest_first,
@@ -90,7 +90,7 @@ impl DenialLog {
         });
     }
 
-    /// How many there have been for `auth`, `command`, `key` or `channel`.
+    /// The number of denials for a reason: `auth`, `command`, `key` or `channel`.
     pub(crate) fn count(&self, reason: &str) -> u64 {
         lock(&self.0).counts.get(reason).copied().unwrap_or(0)
     }

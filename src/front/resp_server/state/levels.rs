@@ -6,15 +6,15 @@ use quorate_core::model::{Keyspaces, Level, Levels};
 /// The configured levels.
 #[derive(Debug, Clone, Default)]
 pub struct LevelRules {
-    /// For clients over TCP.
+    /// The levels for clients over TCP.
     pub tcp: Levels,
-    /// For clients over the Unix socket.
+    /// The levels for clients over the Unix socket.
     pub socket: Levels,
-    /// For keys that begin with a prefix.
+    /// The levels for keys that begin with a prefix.
     pub keyspaces: Keyspaces<Levels>,
     /// Whether other nodes may stand in for home nodes (sloppy quorum).
     pub sloppy: bool,
-    /// The same for keys that begin with a prefix.
+    /// Overrides `sloppy` for keys that begin with a prefix.
     pub sloppy_keyspaces: Keyspaces<bool>,
     /// Whether each command of a pipeline waits for the one before it.
     pub strict_order: bool,

@@ -41,7 +41,8 @@ impl<'a> Subscriber<'a> {
 }
 
 impl Listening {
-    /// Without subscriptions. `close` is set when the client does not read its messages fast enough.
+    /// Creates the state of a connection without subscriptions. `close` is set when the client does not read its
+    /// messages fast enough.
     pub(crate) const fn new(close: watch::Sender<bool>) -> Self {
         Self {
             mailbox: None,
@@ -75,12 +76,12 @@ impl Listening {
         std::iter::from_fn(|| mail.take()).find(|delivery| is_wanted(delivery, self.count))
     }
 
-    /// Whether it has subscribed to anything, or monitors this node.
+    /// Whether the client has subscribed to anything, or monitors this node.
     pub(crate) const fn is_active(&self) -> bool {
         self.mailbox.is_some()
     }
 
-    /// How many subscriptions it has, and whether it monitors this node.
+    /// How many subscriptions the client has, and whether it monitors this node.
     pub(crate) const fn shown(&self) -> (Subscriptions, bool) {
         (self.count, self.monitors)
     }
@@ -112,7 +113,7 @@ impl Listening {
         })
     }
 
-    /// Whether it has subscribed and uses RESP2: then replies have the form of messages.
+    /// Whether the client has subscribed and uses RESP2, in which case replies have the form of messages.
     pub(crate) const fn is_silent(&self, protocol: Protocol) -> bool {
         self.count.any() && matches!(protocol, Protocol::Resp2)
     }
@@ -275,5 +276,5 @@ const fn is_wanted(delivery: &Delivery, count: Subscriptions) -> bool {
     count.any() || matches!(delivery, Delivery::Seen(_))
 }
 
-/// So many subscriptions of one command share a round trip to the nodes that publish.
+/// How many subscriptions of one command share a round trip to the nodes that publish.
 const ANNOUNCED_AT_ONCE: usize = 256;

@@ -36,11 +36,11 @@ pub(crate) struct Logins {
 
 /// The queues of passwords that wait for their check.
 struct Lanes {
-    /// For addresses with recent failures.
+    /// The queue for addresses with recent failures.
     failing: Arc<Semaphore>,
-    /// For all others.
+    /// The queue for addresses without recent failures.
     others: Arc<Semaphore>,
-    /// Memory limit for both together.
+    /// The memory limit for the checks of both queues together.
     memory: ByteSemaphore,
 }
 
@@ -59,7 +59,7 @@ struct Tries {
 struct Failed {
     times: u32,
     last: Instant,
-    /// Until then, its passwords are refused without a check.
+    /// The time until which the source's passwords are refused without a check.
     refused_until: Instant,
 }
 
@@ -81,7 +81,7 @@ pub(crate) enum Login {
 }
 
 impl Logins {
-    /// `None`: the operating system provides no random bytes.
+    /// Creates the state, with a new random key. `None`: the operating system provides no random bytes.
     pub(crate) fn new() -> Option<Self> {
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new()).ok()?;
         let lane = || Arc::new(Semaphore::new(1));

@@ -33,10 +33,10 @@ pub enum PasswordError {
     /// The file cannot be read, or is not text.
     #[error("{0}")]
     Unreadable(String),
-    /// No client could send it.
+    /// The password is too long for any client to send.
     #[error("the password is longer than the limit of {PASSWORD_BYTES_MAX} bytes")]
     TooLong,
-    /// It is not clear which line is the password.
+    /// The file has several lines, and none stands out as the password.
     #[error(
         "it has several lines, and not exactly one of them is a password: write the output of `quorate passwd` there, and begin comments with `# `"
     )]
@@ -44,7 +44,7 @@ pub enum PasswordError {
     /// There is a hash only in a comment, or behind other text.
     #[error("it contains a hash behind other text: put the hash on a line of its own")]
     Embedded,
-    /// It begins like a hash, but is not one.
+    /// The text begins like a hash, but is malformed.
     #[error("it contains a hash that is malformed: write the output of `quorate passwd` there")]
     BadHash,
     /// A hash of another kind.
@@ -63,7 +63,7 @@ pub enum PasswordError {
     TooCostly {
         /// Memory, in KiB.
         memory_kib: u32,
-        /// Passes over it.
+        /// The number of passes over the memory.
         rounds: u32,
     },
     /// The password could not be hashed.
@@ -72,7 +72,7 @@ pub enum PasswordError {
 }
 
 impl Password {
-    /// One that nothing matches.
+    /// A password that no input matches.
     pub(crate) const NONE: &Self = &Self(Kept::Hash(String::new()));
 
     /// Reads a password file.
@@ -168,7 +168,7 @@ impl Password {
         at_once * u64::from(kib) * 1024
     }
 
-    /// Memory to check a password against it, in KiB.
+    /// The memory that one check against this password takes, in KiB.
     pub(super) fn check_kib(&self) -> u32 {
         let Kept::Hash(hash) = &self.0 else {
             return 0;
@@ -202,7 +202,7 @@ impl Password {
     }
 }
 
-/// Without the password.
+/// Omits the password.
 impl fmt::Debug for Password {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Password")
@@ -227,11 +227,11 @@ fn same(given: &[u8], expected: &[u8]) -> bool {
     given.len() == expected.len() && differences == 0
 }
 
-/// Longer than any password, and short enough to hash quickly.
+/// The length limit for passwords: longer than any real one, and short enough to hash quickly.
 pub const PASSWORD_BYTES_MAX: usize = 4 * 1024;
 const MEMORY_KIB_MAX: u32 = 1024 * 1024;
 const ROUNDS_MAX: u32 = 64;
-/// Enough to check two hashes of [`Password::hash`] at the same time.
+/// The memory for concurrent checks: enough for two hashes of [`Password::hash`].
 pub(super) const CHECKS_KIB_MAX: u32 = 64 * 1024;
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 /// The names of algorithms in the formats of PHC and crypt(3).

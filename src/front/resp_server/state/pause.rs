@@ -18,7 +18,7 @@ pub(crate) struct Pause {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Paused {
-    /// By the monotonic clock.
+    /// When the pause ends, by the monotonic clock.
     until: Option<Instant>,
     /// Whether reads wait as well.
     is_of_all: bool,

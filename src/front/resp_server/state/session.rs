@@ -37,7 +37,7 @@ pub(crate) enum LoginError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Next {
     Go,
-    /// It has had no effect, and runs again: under new settings, or in the next process.
+    /// The command has had no effect and runs again: under new settings, or in the next process.
     Again,
     Close,
 }
@@ -60,14 +60,14 @@ pub(crate) struct Queue {
     pub(crate) requests: RequestQueue,
     /// What the user may do; `None`: everything.
     limits: Option<Rights>,
-    /// Whether that has changed since `MULTI`.
+    /// Whether the user's rights have changed since `MULTI`.
     has_new_limits: bool,
     has_writes: bool,
     is_aborted: bool,
 }
 
 impl Queue {
-    /// Parses one of its requests for `EXEC`.
+    /// Parses a queued request for `EXEC`.
     pub(crate) fn parse<'a>(&self, args: Args<'a>) -> Result<Command<'a>, CommandError> {
         let mut command = Command::parse(args);
         if let Some(rights) = &self.limits {
@@ -81,7 +81,8 @@ impl Queue {
         command
     }
 
-    /// A limit for short commands as well, because each is run and gets a reply.
+    /// The most commands that a transaction may queue. Short commands need a limit too, because each is run and gets a
+    /// reply.
     fn commands_max(bytes_max: usize) -> usize {
         (bytes_max / QUEUED_BYTES).max(QUEUED_MIN)
     }
@@ -99,7 +100,7 @@ pub(crate) struct Session {
     client: Arc<Client>,
     protocol: Protocol,
     is_logged_in: bool,
-    /// What its user may do; `None`: everything, once it is logged in.
+    /// What the connection's user may do; `None`: everything, once the client is logged in.
     limits: Option<Rights>,
     queue: Option<Queue>,
     watched: WatchList,
@@ -114,9 +115,9 @@ pub(crate) struct Session {
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SessionState {
     is_resp3: bool,
-    /// As the default user.
+    /// Whether the client is logged in as the default user.
     is_logged_in: bool,
-    /// Any other user.
+    /// The name of the user, unless that is the default user.
     pub(crate) user: Option<String>,
     database: i64,
     /// The names of the levels.
@@ -321,7 +322,7 @@ impl Session {
         self.replies = replies;
     }
 
-    /// A command that could not be queued makes `EXEC` refuse the rest.
+    /// Makes `EXEC` refuse the transaction, because one of its commands could not be queued.
     pub(crate) fn abort_queue(&mut self) {
         if let Some(queue) = &mut self.queue {
             queue.is_aborted = true;
@@ -356,7 +357,7 @@ impl Session {
         self.sloppy_writes
     }
 
-    /// Resets it to the state of a new connection.
+    /// Resets the session to the state of a new connection.
     pub(crate) fn reset(&mut self, config: &Config) {
         self.queue = None;
         self.watched.clear();
@@ -399,12 +400,12 @@ impl Session {
                 .map_or(0, |queue| queue.requests.allocated_bytes())
     }
 
-    /// What its user may do; `None`: nothing has to be checked.
+    /// What the connection's user may do; `None`: nothing has to be checked.
     pub(crate) const fn limits(&self) -> Option<&Rights> {
         self.limits.as_ref()
     }
 
-    /// Makes it the connection of a user, or of none.
+    /// Logs the connection in with a user's rights, or logs it out if there are none.
     pub(crate) fn set_user(&mut self, rights: Option<&Rights>) {
         self.is_logged_in = rights.is_some();
         self.limits = rights.filter(|rights| !rights.are_unlimited()).cloned();
@@ -446,7 +447,7 @@ fn is_open_to_all(command: &Command<'_>) -> bool {
 
 /// The least that a queued command counts: about the cost of a command besides its bytes.
 const QUEUED_BYTES: usize = 64;
-/// The least number of commands, for a small `max_value_bytes`.
+/// The lowest limit on the number of queued commands, which applies if `max_value_bytes` is small.
 const QUEUED_MIN: usize = 16 * 1024;
 
 #[cfg(test)]

@@ -7,9 +7,9 @@ use quorate_core::text::HostPort;
 /// What a node pretends to be.
 #[derive(Debug, Clone, Default)]
 pub struct Topology {
-    /// Whether it answers the commands of Redis Cluster.
+    /// Whether the node answers the commands of Redis Cluster.
     pub is_cluster: bool,
-    /// Where it answers as a Sentinel.
+    /// The address at which the node answers as a Sentinel.
     pub sentinel: Option<SocketAddr>,
     /// The primaries that this Sentinel lists.
     pub primaries: Vec<String>,
@@ -22,7 +22,7 @@ pub struct Topology {
 }
 
 impl Topology {
-    /// Whether clients may ask it for other nodes.
+    /// Whether clients may ask this node for other nodes.
     pub(crate) const fn has_discovery(&self) -> bool {
         self.is_cluster || self.sentinel.is_some()
     }

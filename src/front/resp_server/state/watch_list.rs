@@ -39,7 +39,7 @@ impl WatchList {
         self.keys.is_empty()
     }
 
-    /// About how many bytes it takes.
+    /// About how many bytes of memory the list takes.
     pub(crate) fn memory(&self) -> usize {
         self.bytes + self.keys.len() * size_of::<(Bytes, WatchedKey)>()
     }

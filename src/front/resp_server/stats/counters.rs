@@ -58,7 +58,7 @@ impl Counters<'_> {
 pub(crate) struct SlowKey {
     database: Database,
     key: Vec<u8>,
-    /// A command with more bytes replaces it. 0: there is no key.
+    /// The number of bytes that a later command must exceed to replace the key. 0: there is no key.
     bytes_to_beat: usize,
 }
 
@@ -86,7 +86,7 @@ impl SlowKey {
     }
 }
 
-/// `key` is as the ring uses it.
+/// A slow log entry with the fields that describe `key`, which is in the form that the ring uses.
 fn entry_of_key(key: &[u8], coordinator: &Coordinator, rules: SlowRules) -> SlowEntry {
     let (partition, homes) = coordinator.homes_of(key);
     let homes = homes.into_iter().map(|(name, is_reachable)| {
@@ -108,5 +108,5 @@ fn entry_of_key(key: &[u8], coordinator: &Coordinator, rules: SlowRules) -> Slow
     }
 }
 
-/// So many bytes make no command slower than another.
+/// A number of bytes that is too small to make one command slower than another.
 pub(crate) const FEW_BYTES: usize = 1_024;

@@ -71,7 +71,7 @@ pub(super) const DENIAL_REASONS: [(&str, &str); 4] = [
 /// Earlier values of the counters.
 #[derive(Debug, Default)]
 struct Baseline {
-    /// By the place of the counter in [`RespStats`].
+    /// The values, in the order of [`RespStats::shown`].
     counters: Vec<u64>,
 }
 
@@ -94,7 +94,7 @@ impl Tally {
         }
     }
 
-    /// How many of each.
+    /// The number of commands of each kind and level.
     pub(super) fn counts(&self) -> &[(CommandKind, Option<Level>, u64)] {
         &self.0
     }
@@ -104,7 +104,7 @@ impl Tally {
     }
 }
 
-/// A pipeline rarely has more kinds.
+/// How many counts a tally stores inline. A pipeline rarely has more kinds of commands.
 const TALLIED_INLINE: usize = 4;
 
 impl Default for RespStats {
@@ -339,7 +339,7 @@ impl RespStats {
     }
 }
 
-/// No command of Redis has a longer name.
+/// The length limit for the names of unknown commands. No command of Redis has a longer name.
 const NAME_BYTES_MAX: usize = 24;
 const NAMES_MAX: usize = 64;
 /// Counts invalid names, and all further ones when there are [`NAMES_MAX`].

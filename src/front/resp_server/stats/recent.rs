@@ -151,7 +151,7 @@ impl KeySampler {
 
 const TICK_MS: u64 = 100;
 const TICKS_PER_SECOND: u64 = 1_000 / TICK_MS;
-/// As for Redis's `instantaneous_ops_per_sec`.
+/// The window for rates, in ticks. It is as long as that of Redis's `instantaneous_ops_per_sec`.
 const WINDOW_TICKS: u64 = 16;
 const SAMPLES_PER_STRIDE: u32 = 512;
 const STRIDE_MAX: u32 = 256;

@@ -17,9 +17,9 @@ pub(crate) struct KeySketch {
 #[derive(Debug, Clone, Default)]
 struct Entry {
     key: HotKey,
-    /// Its recent requests, less those of keys that wanted its place.
+    /// The key's recent requests, minus the requests for other keys that competed for its entry.
     strength: f64,
-    /// Its requests, which decay more slowly than its rates.
+    /// The key's request count, which decays more slowly than its rates.
     requests: f64,
 }
 
@@ -73,7 +73,7 @@ impl KeySketch {
         }
     }
 
-    /// At most so many keys, the hottest first.
+    /// At most `count` keys, the hottest first.
     pub(crate) fn hottest(&self, count: usize) -> Vec<HotKey> {
         let keys = self.entries.iter().map(|entry| &entry.key);
         let mut keys: Vec<_> = keys.filter(|key| key.rate() >= RATE_MIN).collect();
@@ -105,9 +105,9 @@ const WAYS: usize = 4;
 const ENTRIES: usize = 256 * WAYS;
 /// Rates are averages over about this time.
 const RATE_SECONDS: f64 = 5.0;
-/// Long enough for `redis-cli --hotkeys` to go through many keys.
+/// The half-life of request counts: long enough for `redis-cli --hotkeys` to go through many keys.
 const HALF_LIFE_SECONDS: f64 = 60.0;
-/// A lower rate would be shown as 0.0.
+/// The lowest rate of a key that is listed as hot. A lower one would be shown as 0.0.
 const RATE_MIN: f64 = 0.05;
 
 #[cfg(test)]

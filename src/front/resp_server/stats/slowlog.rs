@@ -14,15 +14,15 @@ use quorate_node::trace;
 /// One entry. Field names are part of the JSON output of `quorate slowlog`: do not change them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlowEntry {
-    /// Grows by one with each entry.
+    /// The number of the entry, which grows by one with each entry.
     pub id: u64,
-    /// When it was complete, in milliseconds since 1970.
+    /// When the request was complete, in milliseconds since 1970.
     pub at_ms: u64,
-    /// How long it took, together with the commands that were pipelined with it.
+    /// How long the request took, in microseconds, together with the commands that were pipelined with it.
     pub took_us: u64,
     /// The commands, as `get x 3, set`.
     pub commands: String,
-    /// The level of the first of them that has one.
+    /// The level of the first command that has one.
     pub level: Option<String>,
     /// The client's name or address.
     pub client: String,
@@ -160,7 +160,7 @@ impl SlowLog {
             .collect()
     }
 
-    /// How many there are.
+    /// The number of entries.
     pub(crate) fn len(&self) -> usize {
         self.lock().entries.len()
     }
@@ -183,7 +183,7 @@ impl SlowLog {
 pub struct SlowRules {
     /// Requests that take longer are recorded.
     pub threshold: Duration,
-    /// Whether their keys are recorded.
+    /// Whether the keys of slow requests are recorded.
     pub with_keys: bool,
 }
 

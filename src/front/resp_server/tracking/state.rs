@@ -17,7 +17,7 @@ pub(crate) struct Tracking {
     pub(crate) options: TrackingOptions,
     /// `CLIENT CACHING` applies to the next command or transaction.
     pub(crate) has_opted: bool,
-    /// With `BCAST`, at least one.
+    /// The prefixes that the client tracks: at least one with `BCAST`, otherwise none.
     pub(crate) prefixes: Vec<Bytes>,
     pub(crate) tracker: Arc<Tracker>,
     /// Keys of planned reads. Those of a pipeline are followed together.
@@ -69,5 +69,5 @@ pub(crate) const fn read_level(level: Level) -> Level {
     }
 }
 
-/// As many requests as a long pipeline has in flight.
+/// How many keys are followed at once: as many as a long pipeline has requests in flight.
 const FOLLOWED_TOGETHER: usize = 256;

@@ -30,7 +30,7 @@ struct TrackerState {
     /// For each held key, whether it is to be invalidated at its release.
     held: BTreeMap<Bytes, bool>,
     has_deferred: bool,
-    /// Also counts repeated keys, to limit the time for one command.
+    /// How often a key was held since the last release. Repeated keys count too, to limit the time for one command.
     holds: usize,
     /// The whole cache is to be invalidated at the release.
     is_all_deferred: bool,
@@ -68,7 +68,7 @@ impl Tracker {
         }
     }
 
-    /// For reads whose keys are not known.
+    /// Invalidates the client's whole cache at the release. For reads whose keys are not known.
     pub(crate) fn defer_all(&self) {
         lock(&self.state).is_all_deferred = true;
     }
@@ -184,9 +184,10 @@ impl Follower for Tracker {
 /// Changes that may be the client's own.
 #[derive(Debug, Default)]
 struct OwnChanges {
-    /// Those that have arrived during its present write.
+    /// The changes that have arrived during the client's current write. `None`: no write is in progress.
     unsorted: Option<Vec<(Bytes, Option<Version>)>>,
-    /// Its latest writes, with the hashes of their keys. With `BCAST`, they are reported after their replies.
+    /// The versions of the client's latest writes, with the hashes of their keys. With `BCAST`, these writes are
+    /// reported after their replies.
     expected: BTreeSet<(Option<Version>, u64)>,
 }
 
@@ -204,5 +205,6 @@ impl OwnChanges {
 
 const EXPECTED_MAX: usize = 1_024;
 
-/// More keys than the pipelined commands of one input usually have. They are held within milliseconds.
+/// The most keys that are held at once: more than the pipelined commands of one input usually have. Holding that many
+/// takes milliseconds.
 const HELD_MAX: usize = 16_384;

@@ -41,7 +41,7 @@ impl Executor<'_> {
         }
     }
 
-    /// Keys that are tracked already stay so.
+    /// Turns tracking on, or changes its options. Keys that are already tracked stay tracked.
     pub(crate) async fn start_tracking(
         &mut self,
         options: TrackingOptions,
@@ -180,7 +180,7 @@ impl Executor<'_> {
     }
 }
 
-/// The prefixes of a client after it has named these. None stands for the empty one.
+/// Adds the newly `named` prefixes to a client's `existing` ones. Naming no prefix stands for the empty prefix.
 fn joined(existing: &[Bytes], mut named: Vec<Bytes>) -> Result<Vec<Bytes>, String> {
     for (place, prefix) in named.iter().enumerate() {
         if prefix.len() > PREFIX_BYTES_MAX {

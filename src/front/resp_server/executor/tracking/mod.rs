@@ -190,7 +190,8 @@ impl Executor<'_> {
         self.deliver_waiting().await;
     }
 
-    /// `None` invalidates all keys. In RESP2 only a subscriber can tell this from a reply.
+    /// Adds an invalidation message to the output; `None` invalidates all keys. In RESP2 only a subscriber gets it,
+    /// because other clients could not tell it from a reply.
     pub(crate) fn push_invalidation(&mut self, keys: Option<&[Bytes]>) {
         let (protocol, queue) = (
             self.session.protocol(),

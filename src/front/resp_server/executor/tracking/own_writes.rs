@@ -29,7 +29,7 @@ impl Executor<'_> {
             && command.keys().all(|key| self.may_lock(key))
     }
 
-    /// Whether these commands are for [`Self::run_tracked`].
+    /// Whether `commands` must run through [`Self::run_tracked`], to learn which keys they read or write.
     pub(crate) fn needs_footprint(&self, commands: &Commands) -> bool {
         self.writes_tracked(commands)
             || (self.tracks_reads() && commands.iter().any(|(_, joint)| joint.script().is_some()))
@@ -105,7 +105,7 @@ impl Executor<'_> {
             })
     }
 
-    /// For a key as the ring uses it.
+    /// Whether the client tracks a key, given in the form that the ring uses.
     fn is_tracked(&self, key: &[u8]) -> bool {
         self.tracking.as_ref().is_some_and(|tracking| {
             PrefixLog::matches(&tracking.prefixes, key)
@@ -119,5 +119,5 @@ impl Executor<'_> {
     }
 }
 
-/// A command with more keys is not examined.
+/// The most keys of a command that is examined for `NOLOOP`.
 const KEYS_MAX: usize = 1_024;
