@@ -27,12 +27,12 @@ pub struct Admission {
     /// About how many bytes a read has returned lately.
     read_bytes: AtomicUsize,
     pub(crate) is_probing: AtomicBool,
-    /// Of refused batches.
+    /// Paces the back-off after refused batches: the more are refused, the longer the pause.
     refusals: Pace,
     refused: AtomicU64,
     /// How many bytes may be in flight in small frames, and in large ones, unless `queues` allows fewer.
     bytes_max: [usize; 2],
-    /// The room for frames that wait for the network. It must hold a copy of each admitted value for each home.
+    /// The room for frames that wait for the network. It must hold each admitted value once for each home.
     queues: MemoryPart,
     env: Env,
 }
@@ -57,7 +57,7 @@ type Waker = oneshot::Sender<Result<Admitted, Overloaded>>;
 pub(crate) struct Admitted {
     of: Arc<Admission>,
     ticket: GateTicket,
-    /// When their timeout begins.
+    /// When the timeout of the admitted requests begins.
     pub(crate) at: Instant,
     /// Whether no other requests were in flight at that time.
     pub(crate) is_alone: bool,
@@ -77,7 +77,7 @@ pub(crate) struct MeasuredCall {
     pub(crate) bytes: usize,
 }
 
-/// The demand of reads and plain writes whose values have so many bytes.
+/// The demand of reads and plain writes whose values total `bytes`.
 pub(crate) const fn of_plain(requests: usize, bytes: usize) -> Demand {
     Demand {
         requests,
@@ -87,7 +87,7 @@ pub(crate) const fn of_plain(requests: usize, bytes: usize) -> Demand {
     }
 }
 
-/// The demand of atomic updates whose values have so many bytes.
+/// The demand of atomic updates whose values total `bytes`.
 pub(crate) const fn of_updates(requests: usize, bytes: usize) -> Demand {
     Demand {
         is_update: true,
@@ -211,12 +211,12 @@ impl Admission {
         }
     }
 
-    /// About how many bytes so many reads will return.
+    /// About how many bytes the given number of reads will return.
     pub(crate) fn expected_bytes(&self, reads: usize) -> usize {
         reads.saturating_mul(self.read_bytes.load(Ordering::Relaxed))
     }
 
-    /// So many reads have returned these bytes.
+    /// Updates the estimated size of a read, after `reads` reads have returned `bytes` in total.
     pub(crate) fn on_read(&self, reads: usize, bytes: usize) {
         let usual = self.read_bytes.load(Ordering::Relaxed);
         let next = (7 * usual + bytes / reads.max(1)) / 8;
@@ -249,7 +249,7 @@ impl Admission {
         })
     }
 
-    /// Such a call has got a response of so many bytes.
+    /// Notes that a measured call has received a response of length `bytes`.
     pub(crate) fn on_answer(&self, call: MeasuredCall, bytes: usize, now: Instant) {
         let call = TimedCall {
             peer: call.peer,
@@ -338,8 +338,8 @@ impl Drop for Admitted {
     }
 }
 
-/// Of large reads and writes, and again of large updates. Two values of the default maximum size: one is prepared while the
-/// other is being sent.
+/// The most bytes in flight for large reads and writes, and separately for large updates. This is two values of the
+/// default maximum size: one is prepared while the other is being sent.
 pub const UNDER_WAY_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The most that may be in flight of each kind of smaller requests.
 const BYTES_PER_PROCESSOR: usize = 2 * 1024 * 1024;

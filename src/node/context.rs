@@ -29,10 +29,10 @@ use quorate_protocol::{Contacts, Liveness, Presence};
 /// A node or a native client: who it is, what it knows of the cluster, and how it reaches the others.
 #[derive(Debug, Clone)]
 pub struct NodeContext {
-    /// Its identity in the ring.
+    /// This node's identity in the ring.
     pub self_tag: NodeTag,
-    /// The writer ID in its versions. Unlike `self_tag` it differs between two starts of a node, so that no version is used
-    /// twice even if the wall clock is set back between them.
+    /// The writer ID in this node's versions. Unlike `self_tag` it differs between two starts of a node, so that no
+    /// version is used twice even if the wall clock is set back between them.
     pub writer: NodeTag,
     /// The number of copies, of replies that a read needs, and of acknowledgements that a write needs.
     pub quorum: Quorum,
@@ -44,33 +44,33 @@ pub struct NodeContext {
     pub view: watch::Receiver<Arc<View>>,
     /// Calls to peers.
     pub transport: Arc<dyn Transport>,
-    /// Its proxies, and other nodes outside the ring.
+    /// This node's proxies, and other nodes outside the ring.
     pub neighbours: Arc<Neighbours>,
     /// Hashes keys onto the ring.
     pub hasher: KeyHasher,
-    /// Its hybrid logical clock.
+    /// This node's hybrid logical clock.
     pub clock: Arc<NodeClock>,
     /// The wire versions of the other nodes and of native clients.
     pub versions: Arc<WireVersions>,
-    /// The flushes that it knows.
+    /// The flushes that this node knows of.
     pub flushes: Arc<KnownFlushes>,
-    /// When the requests of its clients begin.
+    /// Decides when the requests of this node's clients begin.
     pub admission: Arc<Admission>,
-    /// When a read asks a further home.
+    /// Decides when a read asks a further home.
     pub hedging: Arc<Hedging>,
-    /// How its peers have answered lately.
+    /// How this node's peers have answered lately.
     pub contacts: Arc<Contacts<Instant>>,
-    /// How long its requests have waited for recalls.
+    /// The recalls that this node's requests must wait for, and how long they have waited.
     pub recalls: Arc<RecallWaits>,
     /// The uses of keys that their homes are yet to learn of.
     pub uses: Arc<UseReports>,
     /// Which keys are mergeable, and the state for writing them.
     pub merging: Arc<Merging>,
-    /// Its memory limit.
+    /// This node's memory limit.
     pub memory: Arc<MemoryLimit>,
     /// `max_value_bytes`
     pub value_bytes_max: usize,
-    /// Its own records and hints. A native client has none, and is in no preference list.
+    /// This node's own records and hints. A native client has none, and is in no preference list.
     pub service: Option<Arc<ReplicaService>>,
 }
 
@@ -116,7 +116,8 @@ impl NodeContext {
         }
     }
 
-    /// For work that evaluates the records of peers: each response first adds the flushes that its sender knows.
+    /// A context for work that evaluates the records of peers: each response first adds the flushes that its sender
+    /// knows.
     pub fn exchanging_flushes(self) -> Self {
         Self {
             transport: FlushExchange::over(self.transport, &self.flushes, &self.env.clock),
@@ -124,7 +125,7 @@ impl NodeContext {
         }
     }
 
-    /// For calls to proxies. They end sooner, because another node may be waiting for the result.
+    /// A context for calls to proxies. They end sooner, because another node may be waiting for the result.
     pub(crate) fn towards_proxies(&self) -> Self {
         Self {
             contacts: Arc::clone(&self.neighbours.proxy_contacts),
@@ -133,13 +134,13 @@ impl NodeContext {
         }
     }
 
-    /// Its read leases. A native client has none.
+    /// This node's read leases. A native client has none.
     #[must_use]
     pub fn leases(&self) -> Option<&Leases> {
         self.service.as_ref().map(|service| &*service.leases)
     }
 
-    /// Its own records. A native client has none.
+    /// This node's own records. A native client has none.
     pub fn replica(&self) -> Option<&Replica> {
         self.service.as_ref().map(|service| &*service.replica)
     }
@@ -233,7 +234,7 @@ impl NodeContext {
     }
 
     /// Checks that this node's clock is good enough to coordinate requests, and waits for it after a start. `needs_no_peer`:
-    /// one copy is a quorum for them. The error is how far the clock is ahead, in milliseconds.
+    /// one copy is a quorum for the requests. The error is how far the clock is ahead, in milliseconds.
     pub(crate) async fn check_clock(
         &self,
         needs_no_peer: impl FnOnce() -> bool,

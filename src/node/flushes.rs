@@ -45,7 +45,8 @@ impl KnownFlushes {
         Ok(is_news)
     }
 
-    /// The same for a flush that another node has applied. It stays in effect even if this node's clock is reset.
+    /// Like [`Self::flush`], for a flush that another node has applied. The flush stays in effect even if this node's
+    /// clock is reset.
     pub fn flush_shared(
         &self,
         database: Database,

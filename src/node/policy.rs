@@ -24,7 +24,7 @@ pub struct RingPolicy {
     channels: Arc<Channels>,
 }
 
-/// Their values in the configuration.
+/// The configured values of the settings that clients can override for the whole ring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ConfiguredPolicy {
     /// `eviction`

@@ -26,11 +26,11 @@ pub struct Trace {
 /// What a request can wait for, besides the replies of its homes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wait {
-    /// Its turn, or memory for its value.
+    /// The request's turn, or memory for its value.
     Admission,
-    /// The end of leases on its key.
+    /// The end of leases on the request's key.
     Recall,
-    /// A transaction that uses its key.
+    /// A transaction that uses the request's key.
     Lock,
 }
 

@@ -93,7 +93,7 @@ impl Line {
         }
     }
 
-    /// Since when it waits. `None`: the line is closed.
+    /// Since when the first waiter in the line has been waiting. `None`: the line is closed.
     async fn first_waiter(&self) -> Option<u64> {
         let waiters = &self.pops.waiters;
         loop {

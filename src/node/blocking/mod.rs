@@ -27,9 +27,9 @@ struct Waiter {
 /// How a blocking pop has begun.
 #[derive(Debug)]
 pub enum PopProgress<'a> {
-    /// It has its reply.
+    /// The pop has its reply without waiting.
     Done(Reply),
-    /// It waits.
+    /// The pop waits in the lines of its keys.
     Waiting(PopWait<'a>),
 }
 
@@ -41,7 +41,7 @@ pub struct PopWait<'a> {
     pop: Arc<BlockingPop>,
     place: WaitPlace,
     reply: oneshot::Receiver<Result<Reply, RequestError>>,
-    /// It has found all its keys empty, rather than other clients ahead of it.
+    /// True if the pop found all its keys empty, rather than other clients ahead of it.
     has_seen_nothing: bool,
 }
 
@@ -151,7 +151,7 @@ impl Pops {
         lock(&self.waiters).count()
     }
 
-    /// The keys that they wait for, as the ring uses them.
+    /// The keys that blocked clients wait for, as the ring uses them.
     #[must_use]
     pub fn awaited_keys(&self) -> Vec<Bytes> {
         lock(&self.waiters).keys().cloned().collect()

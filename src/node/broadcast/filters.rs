@@ -39,7 +39,7 @@ impl Broadcast<'_> {
         })
     }
 
-    /// Recalls the copies of this node's filter that exclude a subscription.
+    /// Recalls the filters that this node has issued to peers and that exclude a subscription.
     pub fn recall_filters<'f>(self) -> BoxFuture<'f, ()>
     where
         Self: 'f,

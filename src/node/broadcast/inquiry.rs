@@ -39,7 +39,7 @@ pub(crate) struct Inquiry {
 }
 
 impl ChannelNames {
-    /// One page from those of several nodes.
+    /// Merges the pages of several nodes into one.
     #[must_use]
     pub fn merged(pages: Vec<Self>) -> Self {
         let mut next = pages.iter().filter_map(|page| page.next.clone()).min();
@@ -184,5 +184,5 @@ impl Broadcast<'_> {
     }
 }
 
-/// It fits into a frame.
+/// The size at which a merged page of channel names ends, so that it fits into a frame.
 const MERGED_BYTES_MAX: usize = 1024 * 1024;

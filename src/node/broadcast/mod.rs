@@ -31,7 +31,7 @@ use quorate_net::{Operations, Response};
 pub struct Broadcast<'a> {
     /// This node.
     pub node: &'a NodeContext,
-    /// Its own subscriptions, and those that it knows of others.
+    /// This node's own subscriptions, and what it knows of those of other nodes.
     pub channels: &'a Arc<Channels>,
 }
 
@@ -291,7 +291,7 @@ fn read_counts(response: &mut Response<'_>) -> Result<Vec<Option<u32>>, FrameErr
 
 /// A node with very many patterns needs about a millisecond for each message.
 const MESSAGES_A_FRAME: usize = 8;
-/// The messages of a pipeline take one round trip for so many.
+/// The most messages in a frame whose response is awaited. A pipeline takes one round trip for each such frame.
 const AWAITED_A_FRAME: usize = 64;
 const FRAME_BYTES: usize = 1024 * 1024;
 /// After this time other tasks run.

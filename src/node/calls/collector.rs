@@ -26,7 +26,7 @@ impl<T> std::fmt::Debug for Collector<T> {
 type Read<T> = dyn Fn(&mut Response<'_>) -> Result<T, FrameError> + Send + Sync;
 
 impl<T: Send + 'static> Collector<T> {
-    /// For at most `peers` peers. `read` decodes a response. Once the collector is dropped, the receiver
+    /// A collector for at most `peers` peers. `read` decodes a response. Once the collector is dropped, the receiver
     /// ends as soon as all peers have replied or failed.
     pub fn new(
         peers: usize,

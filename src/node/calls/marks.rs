@@ -1,4 +1,4 @@
-//! Holds back what a request has found or done until no node can serve an older copy of its key.
+//! Holds back what a request has found or done until no node can serve an older cached value of its key.
 
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -60,7 +60,8 @@ impl NodeContext {
         }
     }
 
-    /// Asks a home about the recalls of these key hashes. If they have numbers, only about those of copies.
+    /// Asks a home about the recalls of these key hashes. If the hashes have numbers, asks only about recalls of cached
+    /// values.
     fn watch_recalls(&self, home: NodeTag, keys: &[(u64, Option<u64>)]) {
         for keys in keys.chunks(OPERATIONS_MAX as usize) {
             let (waits, recalls) = (Arc::clone(&self.recalls), self.recalls.add(home, keys));
@@ -89,7 +90,8 @@ impl NodeContext {
         self.recalls_closed_for(hashes, true)
     }
 
-    /// The same. Requests that need no majority do not wait for standing grants: that would always take them to all homes.
+    /// Like [`Self::recalls_closed`], but requests that need no majority do not wait for standing grants: that would
+    /// always take them to all homes.
     pub(crate) fn recalls_closed_for(
         self: &Arc<Self>,
         hashes: impl IntoIterator<Item = u64>,

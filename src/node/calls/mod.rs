@@ -166,7 +166,7 @@ impl PeerCall<'_> {
         )
     }
 
-    /// Notes that a frame of so many bytes is sent. `None`: nothing is to be learned from its response.
+    /// Notes that a frame of length `bytes` is sent. `None`: nothing is to be learned from its response.
     fn observer(self, bytes: usize) -> Option<CallObserver> {
         let Self { node, to, lane, .. } = self;
         if !self.is_timed && self.on_keys.is_none() {

@@ -59,7 +59,7 @@ impl<T> Outbox<T> {
         }
     }
 
-    /// The last frame of this kind for a peer, if it has room for one more operation of about so many bytes.
+    /// The last frame of this kind for a peer, if it has room for one more operation of about the given size.
     pub(crate) fn last_frame(
         &mut self,
         to: NodeTag,
@@ -70,7 +70,7 @@ impl<T> Outbox<T> {
         self.frames.get_mut(place)
     }
 
-    /// The frame for an operation of about so many bytes. Operations of one kind reach a peer in their order.
+    /// The frame for an operation of about the given size. Operations of one kind reach a peer in their order.
     pub(crate) fn frame(
         &mut self,
         to: NodeTag,

@@ -154,7 +154,7 @@ impl NodeContext {
             return;
         }
         let (now, mut tally) = (self.env.clock.monotonic(), lock(&self.recalls.tally));
-        // Under the lock, because the marks of copies are noted before the reports of the same response.
+        // Under the lock, because the marks of cached values are noted before the reports of the same response.
         let is_recalled = |hash| {
             self.recalls.has(hash)
                 || self

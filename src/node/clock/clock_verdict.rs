@@ -3,11 +3,11 @@
 /// How far a peer's clocks are ahead of this machine's, in milliseconds; negative when behind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClockOffset {
-    /// Its machine's clock.
+    /// The offset of the peer's machine clock.
     pub ahead_ms: i64,
-    /// Its agreed clock: it accepts writes that are not too far ahead of this.
+    /// The offset of the peer's agreed clock. The peer accepts writes that are not too far ahead of that clock.
     pub agreed_ahead_ms: i64,
-    /// Its hybrid clock: at least as new as everything that it has accepted.
+    /// The offset of the peer's hybrid clock, which is at least as new as everything that the peer has accepted.
     pub hybrid_ahead_ms: i64,
     /// The measurement error, in either direction.
     pub error_ms: i64,

@@ -118,7 +118,7 @@ impl NodeClock {
         self.peer_clocks.note(peer, clock, now);
     }
 
-    /// Whether this copy may accept a version that this node itself created: only if at least one
+    /// Whether this replica may accept a version that this node itself created: only if at least one
     /// other node would accept it too, as far as their clocks are known. Otherwise the other homes
     /// would refuse it, while here it would replace acknowledged writes.
     #[must_use]

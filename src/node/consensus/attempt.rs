@@ -23,13 +23,13 @@ pub(crate) struct Attempt {
     pub(super) sent_bytes: usize,
     /// The length of the value, as far as is known.
     pub(super) value_bytes: usize,
-    /// It was given a new start time.
+    /// True if the updates were given a new start time.
     pub(super) is_renewed: bool,
     /// How many homes would refuse again if they were retried.
     pub(super) refused_for_good: usize,
-    /// How many tries may have applied them.
+    /// How many tries may have applied the updates.
     pub(super) doubts: usize,
-    /// Why the last home that refused it did so.
+    /// Why the last home that refused the updates did so.
     pub(super) not_applied: QuorumNotMet,
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn applied(replies: Vec<Reply>) -> Results {
     replies.into_iter().map(Ok).collect()
 }
 
-/// This many of `all` updates were applied, but their replies are no longer known.
+/// The results when `count` of `all` updates were applied, but their replies are no longer known.
 pub(super) fn lost(count: u32, all: usize) -> Results {
     let count = usize::try_from(count).unwrap_or(usize::MAX).min(all);
     vec![Err(UpdateError::AnswerLost); count]
@@ -54,7 +54,8 @@ pub(crate) enum Judged {
 }
 
 impl Attempt {
-    /// Whether these updates cannot be decided together with those of other keys: they may take long, or have a long value.
+    /// True if the attempt's updates cannot be decided together with those of other keys: they may take long, or have a
+    /// long value.
     pub(super) fn is_alone(&self) -> bool {
         self.value_bytes + self.sent_bytes >= ALONE_BYTES || self.has_script()
     }
@@ -180,11 +181,11 @@ fn is_for_good(why: QuorumNotMet) -> bool {
 /// The result of a request to one home.
 pub(crate) enum CallOutcome {
     HomeReply(Updated),
-    /// It has not started them: the value is longer than the request said, and has this many bytes.
+    /// The home has not started the updates: the value is longer than the request said, and has this many bytes.
     Larger(usize),
-    /// It never received them.
+    /// The home never received the updates.
     Unreached,
-    /// It may have received them.
+    /// The home has not replied, but may have received the updates.
     Silent,
 }
 

@@ -56,7 +56,8 @@ pub trait Proposal: Send + Sized {
     /// No reply has come until `wakes_at`.
     fn on_wake(&mut self, wakes_at: Instant) -> Option<UpdateAction>;
 
-    /// These proposals get these replies next. Their records can be loaded into the processor's cache together.
+    /// Announces which proposals get which replies next, so that their records can be loaded into the processor's cache
+    /// together.
     fn prefetch<'a>(_next: impl Iterator<Item = (&'a Self, &'a HomeReply)>)
     where
         Self: 'a,
@@ -68,7 +69,7 @@ pub trait Proposal: Send + Sized {
 pub struct UpdateDriver<P, E> {
     /// Boxed: a proposal takes most of a kilobyte. `None`: it has ended.
     proposals: Vec<Option<Box<P>>>,
-    /// In rising order, each with the number of its proposal.
+    /// The ballots in rising order, each with the number of its proposal.
     ballots: Vec<(Version, usize)>,
     on_end: E,
 }
@@ -80,7 +81,7 @@ impl<P, E> std::fmt::Debug for UpdateDriver<P, E> {
 }
 
 impl<P: Proposal, E: FnMut(Box<P>) + Send> UpdateDriver<P, E> {
-    /// A driver with room for so many proposals.
+    /// A driver with room for the given number of proposals.
     pub fn new(proposals: usize, on_end: E) -> Self {
         Self {
             proposals: Vec::with_capacity(proposals),

@@ -1,7 +1,8 @@
 //! Waits for the transaction that holds the lock of a key, and ends it if its coordinator is gone.
 //!
-//! A transaction may hold its locks for half of the request timeout. For more it needs a *lease*: a small record that its
-//! coordinator renews. Safety does not depend on leases; without one, a transaction is only aborted sooner.
+//! A transaction may hold its locks for half of the request timeout. For more it needs a *heartbeat*: a small record
+//! that its coordinator renews. Safety does not depend on heartbeats; without one, a transaction is only aborted
+//! sooner.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, Weak};
@@ -28,7 +29,7 @@ pub(crate) struct LockWait {
 struct Holder {
     id: TransactionId,
     found_at: Instant,
-    /// When it was last known to be running.
+    /// When the transaction was last known to be running.
     alive_at: Instant,
     inquiry: Option<Arc<Inquiry>>,
 }
@@ -50,7 +51,7 @@ enum Status {
     Leased {
         is_blocked: bool,
     },
-    /// It is decided, and has written this. An aborted one has written nothing.
+    /// The transaction is decided, and the first field has its writes. An aborted one has written nothing.
     /// All its other keys get the second field.
     Ended(Arc<BTreeMap<Bytes, Write>>, Write),
 }
@@ -177,8 +178,8 @@ impl Updater {
         }
     }
 
-    /// Renews the lease of this node's transaction for one timeout, without waiting for the result. `is_blocked`: it waits
-    /// for a younger one.
+    /// Renews the heartbeat of this node's transaction for one timeout, without waiting for the result. `is_blocked`:
+    /// it waits for a younger one.
     pub(crate) fn renew_lease(&self, id: TransactionId, is_blocked: bool) {
         let node = &self.0.node;
         let now = node.clock.read(node.env.clock.wall()).millis();
@@ -224,7 +225,7 @@ impl Updater {
         status
     }
 
-    /// `None`: the transaction has no lease, or it cannot be read.
+    /// Reads the heartbeat of a transaction. `None`: it has none, or the heartbeat cannot be read.
     async fn read_lease(&self, id: TransactionId) -> Option<Status> {
         let pending = self.submit(&lease_key(id), Change::Read).ok()?;
         let read = timeout(self.0.node.timeout / 2, pending).await;
@@ -236,7 +237,7 @@ impl Updater {
         Some(Status::Leased { is_blocked })
     }
 
-    /// Reads the decision of a transaction without a lease. If there is none and it is overdue, aborts it.
+    /// Reads the decision of a transaction without a heartbeat. If there is none and it is overdue, aborts it.
     async fn read_decision(&self, lock: KeyLock, until: Instant) -> Status {
         let (number, decision) = (lock.id.number, lock.id.decision_key());
         let step = if self.is_overdue(lock) {
@@ -260,7 +261,7 @@ impl Updater {
         }
     }
 
-    /// Whether a transaction is so old that it needs a lease.
+    /// Whether a transaction is so old that it needs a heartbeat.
     fn is_overdue(&self, lock: KeyLock) -> bool {
         let node = &self.0.node;
         let now = node.clock.read(node.env.clock.wall()).millis();
@@ -312,9 +313,9 @@ fn lease_value(id: TransactionId, is_blocked: bool) -> Bytes {
         .into()
 }
 
-/// Most transactions end within a few round trips. After this time, the holder's lease is read.
+/// Most transactions end within a few round trips. After this time, the holder's heartbeat is read.
 pub(crate) const INQUIRE_AFTER: Duration = Duration::from_millis(3);
-/// After this time its decision is read too, which may be large.
+/// After this time the holder's decision is read too, which may be large.
 const INSPECT_AFTER: Duration = Duration::from_millis(50);
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(50);

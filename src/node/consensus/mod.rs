@@ -56,25 +56,25 @@ use quorate_protocol::{Contact, Precedence, QuorumNotMet, UpdateId, Updated, Upd
 /// Why an update has no reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum UpdateError {
-    /// It was not applied.
+    /// The update was not applied.
     #[error(
         "{} of {} home nodes needed for the update answered{}; nothing was changed",
         .0.got, .0.need, .0.refusal.map(|refusal| format!(" ({refusal})")).unwrap_or_default()
     )]
     NotApplied(QuorumNotMet),
-    /// It was refused before any home was asked to vote.
+    /// The update was refused before any home was asked to vote.
     #[error("{0}; nothing was changed")]
     Refused(Refusal),
-    /// It is a plain write whose time limit had passed.
+    /// The update is a plain write whose time limit had passed.
     #[error("the write has reached its home nodes too late; nothing was changed")]
     TooLate,
-    /// It may have been applied, or may still be.
+    /// The update may have been applied, or may still be.
     #[error(
         "a majority of the home nodes did not confirm the update in time: it may have taken effect or not; read the key \
          before you try again"
     )]
     Uncertain,
-    /// It was run, but its reply is lost. If it has a condition, it may have changed nothing.
+    /// The update was run, but its reply is lost. If it has a condition, it may have changed nothing.
     #[error("the update was run, but its reply is lost; read the key")]
     AnswerLost,
     /// Too many updates are waiting already.
@@ -312,7 +312,7 @@ impl Updater {
         self.start(key);
     }
 
-    /// The same as soon as the key is unlocked.
+    /// Processes the rest of a key's queue as soon as the key is unlocked.
     fn go_on_unlocked(&self, key: Bytes, lock: KeyLock) {
         let this = self.clone();
         let work = Box::pin(async move { this.work(key, Some(lock)).await });
@@ -720,7 +720,8 @@ pub(crate) struct Begun {
 }
 
 impl Begun {
-    /// This time, or the latest earlier start time if that is later.
+    /// Returns the start time for new updates, and remembers it: `moment`, or the latest start time so far if that is
+    /// later.
     pub(super) fn begin_at(&mut self, moment: HlcTime) -> HlcTime {
         self.latest = self.latest.max(moment);
         self.latest

@@ -36,7 +36,7 @@ impl Updater {
         self.unlock_noting(id, writes, None).await
     }
 
-    /// The same. `written` gets the keys that this has changed, as they were right afterwards.
+    /// Like [`Self::unlock`], and `written` gets the keys that the unlock has changed, as they were right afterwards.
     pub(crate) async fn unlock_noting(
         &self,
         id: TransactionId,

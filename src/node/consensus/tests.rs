@@ -64,7 +64,7 @@ struct World {
     stores: Vec<Store>,
     proposers: Vec<Proposer>,
     coordinators: Vec<Coordinator>,
-    /// Each with its proposer and its home.
+    /// The messages in flight, each with its proposer and its home.
     messages: Vec<(usize, usize, Message)>,
     acknowledged: Vec<UpdateId>,
 }
@@ -346,7 +346,7 @@ impl World {
                 let last = self.messages.len() as u64;
                 let place = usize::try_from(self.dice(last)).unwrap();
                 let message = match dice {
-                    // A declined offer must not have a copy that is accepted. QUIC delivers each call once.
+                    // A declined offer must not have a duplicate that is accepted. QUIC delivers each call once.
                     4 if !matches!(self.messages[place].2, Message::Accept(_, Some(_))) => {
                         self.messages[place].clone()
                     }

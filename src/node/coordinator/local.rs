@@ -30,9 +30,9 @@ pub struct Local<'a> {
 /// A key of a client.
 #[derive(Debug, Clone, Copy)]
 pub struct LocalKey<'a> {
-    /// Its name in the selected database.
+    /// The key's name in the selected database.
     pub name: &'a [u8],
-    /// Its hash, if [`Replica::prefetch`] has returned that since the database was selected.
+    /// The key's hash, if [`Replica::prefetch`] has returned that since the database was selected.
     pub hash: Option<u64>,
 }
 
@@ -59,7 +59,7 @@ impl<'a> Local<'a> {
         self.database = database;
     }
 
-    /// Whether a command of so many bytes must take the usual path, which slows writes near the memory limit.
+    /// Whether a command of the given size must take the usual path, which slows writes near the memory limit.
     #[must_use]
     pub fn is_slowed(&self, bytes: usize) -> bool {
         MemoryWaits::is_slowed(bytes, self.replica)
@@ -230,7 +230,7 @@ impl<'a> Local<'a> {
         }
     }
 
-    /// `None`: it is no short change of a large collection.
+    /// Applies a short change to a large collection in place. `None`: the update is not such a change.
     fn update_in_place(
         &self,
         key: HashedKey<'_>,

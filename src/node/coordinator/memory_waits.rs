@@ -16,7 +16,7 @@ use quorate_net::LARGE_BYTES;
 #[derive(Debug)]
 pub(super) struct MemoryWaits {
     memory: Arc<MemoryLimit>,
-    /// Of writes, while the memory is nearly used up.
+    /// The rate limit for writes while the memory is nearly used up.
     slowed: Pace,
     /// One permit.
     making_room: Semaphore,
@@ -33,7 +33,7 @@ impl MemoryWaits {
         }
     }
 
-    /// Waits until the memory of this node allows writes of so many bytes to begin: see [`Self::slowed_until`] and
+    /// Waits until the memory of this node allows writes of the given size to begin: see [`Self::slowed_until`] and
     /// [`Self::make_room_ahead`]. It never fails, and takes about a second at most.
     pub(super) async fn wait_for_memory(&self, bytes: usize, replica: &Replica, tasks: &Tasks) {
         if Self::is_slowed(bytes, replica) {
@@ -45,18 +45,18 @@ impl MemoryWaits {
         }
     }
 
-    /// Whether [`Self::wait_for_memory`] may have to wait for writes of so many bytes.
+    /// Whether [`Self::wait_for_memory`] may have to wait for writes of the given size.
     pub(super) fn may_wait(bytes: usize, replica: &Replica) -> bool {
         bytes >= LARGE_BYTES || Self::is_slowed(bytes, replica)
     }
 
-    /// Whether writes of so many bytes are slowed, because the memory is nearly used up.
+    /// Whether writes of the given size are slowed, because the memory is nearly used up.
     pub(super) fn is_slowed(bytes: usize, replica: &Replica) -> bool {
         bytes >= SLOWED_BYTES_MIN && replica.slows(bytes)
     }
 
-    /// Until when slowed writes of so many bytes wait. Their copies for a slow peer can grow faster than the memory of
-    /// evicted records is returned.
+    /// Until when slowed writes of the given size wait. What they queue for a slow peer can grow faster than the memory
+    /// of evicted records is returned.
     fn slowed_until(&self, bytes: usize) -> Instant {
         let limit = self.memory.bytes().unwrap_or(u64::MAX);
         self.slowed.set(limit / SLOWED_PART);
@@ -64,7 +64,7 @@ impl MemoryWaits {
         self.slowed.take_within(bytes as u64, now, SLOWED_MAX)
     }
 
-    /// Evicts records for the copies that are made of a large write, if the spare memory of a full node is too little
+    /// Evicts records for the buffers that a large write needs, if the spare memory of a full node is too little
     /// for them. The other homes follow the evictions, so they get room too.
     async fn make_room_ahead(&self, bytes: usize, replica: &Replica, tasks: &Tasks) {
         let Some(copies) = self.memory.room_for_copies(bytes) else {

@@ -201,7 +201,7 @@ impl Coordinator {
             .filter(|route| matches!(route, Route::SingleNode | Route::Lease))
     }
 
-    /// So many requests of the running task have taken a route.
+    /// Counts requests of the running task that have taken a route.
     pub fn count_route(&self, route: Route, requests: usize) {
         if requests > 0 {
             self.0.routes.add(route, requests);
@@ -222,8 +222,8 @@ impl Coordinator {
         &self.0.node.merging
     }
 
-    /// Call it after a client was sent [`RequestError::Overloaded`], before more of its requests are read. It takes up to
-    /// three seconds, so that clients that retry at once leave time for requests that are served.
+    /// Pauses a client. Call this after it was sent [`RequestError::Overloaded`], before more of its requests are
+    /// read. Takes up to three seconds, so that clients that retry at once leave time for requests that are served.
     pub fn back_off(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             tokio::time::sleep_until(self.0.node.admission.back_off_until()).await;
@@ -260,7 +260,7 @@ impl Coordinator {
         &self.0.node.memory
     }
 
-    /// What it shares with the rest of its node.
+    /// What the coordinator shares with the rest of its node.
     #[must_use]
     pub fn node(&self) -> &NodeContext {
         &self.0.node

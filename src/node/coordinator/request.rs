@@ -15,7 +15,7 @@ pub struct Request {
     pub key: Bytes,
     /// What to do.
     pub action: Action,
-    /// Its consistency level.
+    /// The request's consistency level.
     pub level: Level,
     /// Whether stand-ins may replace unavailable home nodes (sloppy quorum); never at level `linearizable`.
     pub is_sloppy: bool,
@@ -66,7 +66,7 @@ pub enum Action {
     Set {
         /// The value.
         value: Bytes,
-        /// When it expires. A TTL counts from the time of the write's version.
+        /// When the value expires. A TTL counts from the time of the write's version.
         expiry: Option<ExpiryArg>,
     },
     /// Delete.
@@ -76,7 +76,7 @@ pub enum Action {
         /// The new expiry.
         expiry: Option<ExpiryArg>,
     },
-    /// Update it atomically.
+    /// Update the value atomically.
     Update(Change),
     /// Send a delta of a mergeable value, or a record that is decided. The coordinator makes this of other actions.
     Merge(Box<Record>),
@@ -87,7 +87,7 @@ pub enum Action {
 /// See [`Action::Barrier`].
 #[derive(Debug, Clone)]
 pub enum Barrier {
-    /// Nothing else.
+    /// A barrier that only orders other requests, and does nothing itself.
     Fence,
     /// Publish a message. The reply is the number of its receivers.
     Publish(Published),
@@ -132,31 +132,31 @@ impl Action {
 /// The outcome of a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// Of `Get`: the value, if there is one.
+    /// The value that `Get` has found, if there is one.
     Value(Option<Bytes>),
-    /// Of `Get`: the value, which is a collection of this type.
+    /// The value that `Get` has found, which is a collection of this type.
     Collection(Kind, Bytes),
-    /// Of `Get`: the value, which is a large collection.
+    /// The value that `Get` has found, which is a large collection.
     Large(Box<LargeCollection>),
-    /// Of `Query`, if a home has evaluated it: the replies. Otherwise it has the outcome of `Get`.
-    /// Of `Dump`: one [`Reply::Seen`].
+    /// The replies to a `Query` that a home has evaluated; any other `Query` has the outcome of `Get`.
+    /// For `Dump`, one [`Reply::Seen`].
     Answered(Vec<Reply>),
-    /// Of `Summary`: a live value's summary, if there is one.
+    /// The summary that `Summary` has found, if there is a live value.
     Summary(Option<Summary>),
-    /// Of `Set`.
+    /// A `Set` has succeeded.
     Written,
-    /// Of `Delete`: whether there was a live value.
+    /// A `Delete` has succeeded. True if there was a live value.
     Deleted(bool),
-    /// Of `Expire`.
+    /// An `Expire` has succeeded.
     Expiry {
         /// Whether there was a live value.
         existed: bool,
-        /// Whether it had an expiry before. Only a request that removes the expiry finds that out for certain.
+        /// Whether the value had an expiry before. Only a request that removes the expiry finds that out for certain.
         had_end: bool,
     },
-    /// Of `Update` and `Barrier`.
+    /// The reply to an `Update` or a `Barrier`.
     Updated(Reply),
-    /// Of any.
+    /// A request of any kind has failed.
     Failed(RequestError),
 }
 

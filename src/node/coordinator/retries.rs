@@ -23,12 +23,12 @@ pub(crate) struct Retries<'a> {
 }
 
 impl<'a> Retries<'a> {
-    /// From now on, with the timeout of a request.
+    /// Retries that may go on for the timeout of a request, counted from now.
     pub(crate) fn new(node: &'a NodeContext) -> Self {
         Self::until(node, node.env.clock.monotonic() + node.timeout)
     }
 
-    /// Until this deadline.
+    /// Retries that may go on until `deadline`.
     pub(crate) const fn until(node: &'a NodeContext, deadline: Instant) -> Self {
         Self {
             node,

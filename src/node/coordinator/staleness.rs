@@ -24,7 +24,7 @@ pub struct StalenessMeter {
 /// What was measured, and how fresh reads are as a result.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct StalenessReport {
-    /// Copies kept.
+    /// The number of copies of each key.
     pub n: u8,
     /// The r of the configuration.
     pub r: u8,
@@ -120,7 +120,7 @@ impl StalenessMeter {
         self.report_of(quorum, std::iter::once((quorum.r(), quorum.w())))
     }
 
-    /// Its rows in `/metrics`.
+    /// The staleness rows in `/metrics`.
     #[must_use]
     pub(crate) fn metrics(&self, quorum: Quorum) -> Vec<Metric> {
         let report = self.configured(quorum);

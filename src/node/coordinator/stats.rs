@@ -23,7 +23,7 @@ counters! {
     } and {
         /// Outcomes of the quorums that reads needed.
         pub reads: QuorumOutcomes,
-        /// The same for writes, deletes and changes of expiry.
+        /// Outcomes of the quorums that writes, deletes and changes of expiry needed.
         pub writes: QuorumOutcomes,
     }
 }

@@ -15,7 +15,7 @@ use quorate_core::model::{Backoff, Database, FillId, Level, Millis};
 pub struct FillRecords<'a>(pub(super) &'a Coordinator);
 
 impl<'a> FillRecords<'a> {
-    /// An ID that no other fill lease has.
+    /// An ID that no other fill token has.
     pub fn new_fill_id(self) -> FillId {
         let node = self.0.node();
         FillId::new(
@@ -40,7 +40,7 @@ impl<'a> FillRecords<'a> {
             .ok_or(RequestError::Contended)
     }
 
-    /// Reads from local copies where there are some. The other reads are linearizable, because r may be less than a
+    /// Reads locally where a lease allows it. The other reads are linearizable, because r may be less than a
     /// majority.
     pub(super) async fn read_latest(self, keys: Vec<Bytes>) -> Result<Vec<Outcome>, RequestError> {
         let leased = self.0.read_leased(&keys);

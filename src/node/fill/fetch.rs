@@ -25,7 +25,7 @@ pub struct Fetching<'a> {
     deadline: Instant,
 }
 
-/// What one caller has found out for all.
+/// The state of an entry, as one caller has found it on behalf of all that want the key.
 #[derive(Debug, Clone)]
 pub(crate) enum EntryState {
     Fresh(Bytes),
@@ -45,7 +45,7 @@ impl<'a> Fetching<'a> {
         }
     }
 
-    /// `None`: it has to [wait](Self::wait).
+    /// Polls the entry for the first time. `None`: the caller has to [wait](Self::wait).
     pub(super) async fn begin(&self) -> Result<Option<Reply>, RequestError> {
         Ok(match self.poll().await? {
             (EntryState::Missing, None) if !self.args.wait.is_zero() => None,
@@ -54,7 +54,7 @@ impl<'a> Fetching<'a> {
     }
 
     /// Waits for the value or the token, until the time is over or `interrupt` resolves. A round is never interrupted,
-    /// because it may have taken the lease.
+    /// because it may have taken the fill token.
     pub fn wait<'f>(
         &'f self,
         interrupt: BoxFuture<'f, ()>,

@@ -12,7 +12,8 @@ use quorate_net::LARGE_BYTES;
 pub struct CheckedTags(Vec<FillId>);
 
 impl CheckedTags {
-    /// Call it when more input has arrived, and after a command that may have invalidated a tag.
+    /// Forgets the checked tags. Call this when more input has arrived, and after a command that may have invalidated a
+    /// tag.
     pub fn clear(&mut self) {
         self.0.clear();
     }
@@ -28,7 +29,7 @@ impl Fills {
         checked: &mut CheckedTags,
         show: impl FnOnce(&[u8]) -> T,
     ) -> Option<T> {
-        // A copy, because tags must not be read under the lock of the entry.
+        // A separate buffer, because tags must not be read under the lock of the entry.
         let mut record = SmallVec::<[u8; 512]>::new();
         self.read_here(key, alone, wall, |value, kind| {
             (kind == Kind::Cached && value.len() < LARGE_BYTES)

@@ -1,11 +1,11 @@
-//! Fill leases and tags, built from reads and updates of single keys.
+//! Fill tokens and tags, built from reads and updates of single keys.
 //!
 //! A writer changes the source and then invalidates. A reader captures the IDs of its tags, gets a token, reads the source,
 //! and then fills. So if the reader has missed the change, the invalidation comes after its token and its IDs, and destroys
 //! one of them for good. A fill without its token is refused, and a value with an outdated ID is never returned.
 //!
 //! A lost record only causes a computation, so entries and tags need no special care in eviction, repair or ring changes.
-//! The token follows the idea of leases in Facebook's memcache.
+//! The fill token follows an idea from Facebook's memcache, which calls it a "lease".
 
 mod access;
 mod fetch;
@@ -35,7 +35,7 @@ use quorate_core::resp::Args;
 /// How far a command gets without waiting for another client.
 #[derive(Debug)]
 pub enum FillProgress<'a> {
-    /// It has its reply.
+    /// The command has its reply.
     Done(Reply),
     /// Another client computes the value.
     Waiting(Box<Fetching<'a>>),

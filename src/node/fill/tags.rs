@@ -89,7 +89,7 @@ impl FillRecords<'_> {
         }
     }
 
-    /// Those of these tags that exist.
+    /// Reads the tags with these keys, and returns those that exist.
     async fn read_tags(self, mut keys: Vec<Bytes>) -> Result<BTreeMap<Bytes, Tag>, RequestError> {
         keys.sort_unstable();
         keys.dedup();

@@ -72,7 +72,7 @@ pub struct Handoff {
     dropped: Mutex<Flushes>,
     /// The first hint was stored or the last one removed: notifies the task that publishes this.
     pub(crate) changed: Notify,
-    /// The same, for the replay task.
+    /// Notifies the replay task when the first hint is stored or the last one removed.
     pub(crate) wake: Notify,
     /// The rate limit of the replay.
     pub(crate) pace: Pace,
@@ -125,7 +125,7 @@ pub enum HintReply {
     Written(Written),
     /// The result of a change of expiry.
     Expiry(ExpiryChange),
-    /// Not stored.
+    /// The hint was not stored.
     Refused(Refusal),
 }
 
@@ -326,7 +326,7 @@ impl Handoff {
         self.queues().read_merged(key)
     }
 
-    /// Its rows in `/metrics`. The ring is needed for the names of the home nodes.
+    /// The rows about hints in `/metrics`. The ring is needed for the names of the home nodes.
     #[must_use]
     pub fn metrics(&self, view: &View) -> Vec<Metric> {
         let health = self.journal_health();
@@ -396,13 +396,13 @@ impl Handoff {
         MemoryShare::Hints.of(limit, most) as u64
     }
 
-    /// The bytes that they take in memory.
+    /// The bytes that the hints take in memory.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.queues().bytes()
     }
 
-    /// Its counters.
+    /// The counters of hinted handoff.
     #[must_use]
     pub const fn stats(&self) -> &HandoffStats {
         &self.stats

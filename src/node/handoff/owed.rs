@@ -25,7 +25,7 @@ impl Owed {
         }
     }
 
-    /// The same, where these nodes hold writes that updates may miss.
+    /// Sets the nodes that hold writes that updates may miss.
     #[must_use]
     pub fn with_sloppy(self, mut sloppy: Vec<NodeTag>) -> Self {
         sloppy.sort_unstable();
@@ -33,7 +33,7 @@ impl Owed {
         Self { sloppy, ..self }
     }
 
-    /// Those nodes.
+    /// The nodes that hold writes that updates may miss.
     #[must_use]
     pub fn sloppy(&self) -> &[NodeTag] {
         &self.sloppy

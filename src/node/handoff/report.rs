@@ -12,17 +12,17 @@ pub struct HintsReport {
     /// The node that reports this.
     #[serde(rename = "self")]
     pub self_id: String,
-    /// All hints it holds.
+    /// How many hints the node holds.
     pub count: u64,
-    /// Their bytes.
+    /// The size of all the node's hints, in bytes.
     pub bytes: u64,
-    /// How many bytes it may hold.
+    /// How many bytes of hints the node may hold.
     pub bytes_max: u64,
-    /// How many were replayed since it started.
+    /// How many hints were replayed since the node started.
     pub replayed: u64,
-    /// How many were dropped since it started because they were too old.
+    /// How many hints were dropped since the node started because they were too old.
     pub too_old: u64,
-    /// Damaged hints found on disk when it started.
+    /// Damaged hints found on disk when the node started.
     pub damaged: u64,
     /// Why hints cannot be written to its disk at present.
     pub disk_error: Option<String>,
@@ -33,15 +33,15 @@ pub struct HintsReport {
 /// The hints for one home.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct HomeHints {
-    /// Its name.
+    /// The name of the home.
     pub node: String,
-    /// Whether it can be reached.
+    /// Whether the home can be reached.
     pub reachable: bool,
-    /// How many.
+    /// How many hints are held for the home.
     pub count: u64,
-    /// Their bytes.
+    /// The size of the home's hints, in bytes.
     pub bytes: u64,
-    /// The age of the oldest one, in seconds.
+    /// The age of the oldest hint, in seconds.
     pub oldest_s: u64,
     /// Hints sent in the current replay.
     pub replayed: u64,

@@ -71,5 +71,5 @@ impl Handoff {
     }
 }
 
-/// So many hints are read in a millisecond. With more, purges wait for their replay.
+/// The most hints that a purge searches: that many are read in a millisecond. With more, purges wait for their replay.
 const SEARCHED_MAX: u64 = 32_768;

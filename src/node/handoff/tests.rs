@@ -357,7 +357,7 @@ fn replay_of(
     }
 }
 
-/// Regression test: it was removed in the first case, and not forwarded in the second.
+/// A hint that this node's own replica refuses for now must not be removed, and must still be forwarded.
 #[tokio::test(start_paused = true)]
 async fn a_hint_that_the_own_replica_refuses_for_now_stays_and_reaches_the_other_homes() {
     let [other, own] = ["a", "b"].map(|name| Member::new(name.parse().unwrap()));
@@ -448,7 +448,8 @@ impl PeerService for EpochLog {
     }
 }
 
-/// Without it, a home that has lost the partition would acknowledge the hints, and the present homes would not get them.
+/// Without the sender's epoch, a home that has lost the partition would acknowledge the hints, and the present homes
+/// would not get them.
 #[tokio::test(start_paused = true)]
 async fn a_replay_carries_the_epoch_of_its_sender() {
     let home = Member::new("a".parse().unwrap());
@@ -561,7 +562,7 @@ async fn a_change_of_the_ring_waits_until_the_journal_is_read() {
     assert_eq!(replay.service.ring_progress(0).hints, 0);
 }
 
-/// They used to be copied all at once, under a lock that writes need.
+/// Readdressing holds a lock that writes need, so it must not take all hints at once.
 #[tokio::test(start_paused = true)]
 async fn the_hints_for_a_removed_node_are_readdressed_in_small_batches() {
     let disk = MemoryDisk::default();

@@ -38,9 +38,10 @@ pub struct Leases {
     pub(crate) has_sessions: AtomicBool,
     pub(crate) holder: Mutex<Holder>,
     pub(crate) standing: StandingGrants,
-    /// Their notices count as recalls, and they share the memory.
+    /// The node's watches. Their notices count as recalls, and they share the memory of leases.
     pub watches: Watches,
-    /// For grants and copies together. Each side publishes what it takes, because their locks are never held together.
+    /// The memory for grants and cached values together. Each side publishes what it takes, because their locks are
+    /// never held together.
     memory: MemoryPart,
     pub(crate) grants_bytes: AtomicUsize,
     copies_bytes: AtomicUsize,
@@ -192,7 +193,7 @@ impl Leases {
         });
     }
 
-    /// Whether a recall of a key's copies is open at this home. `clock` is the time by which values expire.
+    /// Whether a recall of a key's cached values is open at this home. `clock` is the time by which values expire.
     pub(crate) fn is_open(&self, key_hash: u64, clock: Millis) -> bool {
         let has_notice = self.watches.open_number(key_hash).is_some();
         if key_hash != ALL_KEYS && !lock(&self.grantor).is_granted(key_hash) {
@@ -205,7 +206,7 @@ impl Leases {
             || has_notice
     }
 
-    /// The open recalls of a key's copies, and its open notices.
+    /// The open recalls of a key's cached values, and its open notices.
     pub(crate) fn copy_mark(&self, hash: u64) -> Option<CopyMark> {
         let of_copies = self.granted_mark(hash);
         let Some(number) = self.watches.open_number(hash) else {
@@ -246,7 +247,7 @@ impl Leases {
         result
     }
 
-    /// Recalls the copies of a key.
+    /// Recalls the cached values of a key.
     pub(crate) fn recall_copies(&self, key_hash: u64) {
         if self.has_sessions.load(Ordering::SeqCst) && lock(&self.grantor).is_granted(key_hash) {
             self.recall_with(|grantor, now| grantor.recall(key_hash, now));
@@ -260,7 +261,7 @@ impl Leases {
                 || lock(&self.grantor).is_calm(clock(), self.now()))
     }
 
-    /// Resolves when the recalls of these keys that are open at this home have closed: those of copies, and
+    /// Resolves when the recalls of these keys that are open at this home have closed: those of cached values, and
     /// perhaps those of standing grants.
     pub fn closed(&self, hashes: Vec<u64>, with_standing: bool) -> BoxFuture<'_, ()> {
         Box::pin(async move {
@@ -272,7 +273,7 @@ impl Leases {
         })
     }
 
-    /// The same without the notices of watches.
+    /// Like [`Self::closed`], but does not wait for the notices of watches.
     pub(crate) async fn copies_closed(&self, mut hashes: &[u64], with_standing: bool) {
         let number =
             with_standing.then(|| self.with_standing(|grantor, now| grantor.on_wait(hashes, now)));
@@ -294,7 +295,7 @@ impl Leases {
         }
     }
 
-    /// Runs what recalls grants and returns their number. This node's own copies end at once.
+    /// Runs `recall`, which recalls grants and returns their number. This node's own cached values end at once.
     fn recall_with(&self, recall: impl FnOnce(&mut Grantor, Uptime) -> u64) {
         let (now, mut grantor) = (self.now(), lock(&self.grantor));
         let count = recall(&mut grantor, now);
@@ -319,7 +320,7 @@ impl Leases {
         });
     }
 
-    /// Changes the copies, and wakes the task if there were none.
+    /// Changes the cached values, and wakes the task if there were none.
     pub(crate) fn with_holder<T>(&self, change: impl FnOnce(&mut Holder) -> T) -> T {
         let mut holder = lock(&self.holder);
         let was_empty = holder.is_empty();
@@ -344,7 +345,7 @@ impl Leases {
         &self.stats
     }
 
-    /// Its rows in `/metrics`.
+    /// The rows about leases in `/metrics`.
     #[must_use]
     pub(crate) fn metrics(&self) -> Vec<Metric> {
         let copies = lock(&self.holder).bytes();

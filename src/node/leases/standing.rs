@@ -10,7 +10,7 @@ use quorate_core::model::NodeTag;
 use quorate_core::wire::SettledNotice;
 use quorate_protocol::{SESSION_AT_HOME, StandingGrantor, StandingHolder, Uptime};
 
-/// Both sides of a node's standing grants.
+/// A node's standing grants, as a grantor and as a holder.
 #[derive(Debug)]
 pub(crate) struct StandingGrants {
     pub(crate) grantor: Mutex<StandingGrantor>,

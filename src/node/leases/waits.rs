@@ -19,7 +19,7 @@ pub struct RecallWaits {
     /// The marks of standing grants.
     pub(crate) tally: Mutex<MarkTally<Instant, Arc<oneshot::Sender<()>>>>,
     pub(crate) has_tally: AtomicBool,
-    /// By key hash.
+    /// The open recalls, by key hash.
     open: Mutex<HashMap<u64, Vec<KeyRecall>>>,
     has_open: AtomicBool,
     /// Homes that have restarted, and until when their earlier grants may be in use.
@@ -36,7 +36,7 @@ pub(crate) struct OpenRecalls {
     pub(crate) closed: CancellationToken,
 }
 
-/// With the number of its mark, if it is only about copies.
+/// An open recall of a key, with the number of its mark if it is only about cached values.
 type KeyRecall = (Arc<OpenRecalls>, Option<u64>);
 
 impl RecallWaits {

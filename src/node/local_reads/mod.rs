@@ -1,4 +1,4 @@
-//! Answers reads from this node's copies, and renews their sessions.
+//! Answers reads from this node's cached values, and renews their sessions.
 
 pub(crate) mod requests;
 mod standing;
@@ -27,7 +27,7 @@ pub(crate) struct LocalReads {
     owed: watch::Receiver<Arc<Owed>>,
 }
 
-/// A valid copy of a key.
+/// A valid cached value of a key.
 pub(crate) struct LocalValue<'a> {
     service: &'a ReplicaService,
     key: HashedKey<'a>,
@@ -37,9 +37,9 @@ pub(crate) struct LocalValue<'a> {
 /// Why a read has to ask the homes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum NoCopy {
-    /// It should also [ask](LocalReads::reserve) for a lease.
+    /// The read should also [ask](LocalReads::reserve) for a lease.
     Wanted,
-    /// The next read will be local without that.
+    /// The next read will be local without asking for a lease.
     Coming,
 }
 
@@ -66,7 +66,7 @@ impl LocalReads {
         &self.service.leases
     }
 
-    /// The copy of a key.
+    /// Looks up the cached value of a key.
     pub(crate) fn look_up<'a>(
         &'a self,
         bytes: &'a [u8],
@@ -117,12 +117,12 @@ impl LocalReads {
         lock(&leases.holder).has(key, self.node.hasher.hash(key), clock, leases.now())
     }
 
-    /// Whether this node may have a copy of a key.
+    /// Whether this node may have a cached value for a key.
     pub(crate) fn allows(&self, key: &[u8]) -> bool {
         self.leases().allows(key) && self.node.merging.conflicts.kind_of(key).is_none()
     }
 
-    /// Drops the copies whose homes change.
+    /// Drops the cached values whose homes change.
     pub(super) fn follow_ring(&self, holder: &mut Holder, view: &View) {
         holder.on_ring(view.version(), |hash, home| {
             let partition = self.service.partitions.of(hash);
@@ -211,7 +211,7 @@ impl<'a> LocalValue<'a> {
         }
     }
 
-    /// The value, without a copy where that is possible. `None`: as for [`Self::show`].
+    /// The value, shared rather than copied where that is possible. `None`: as for [`Self::show`].
     pub(crate) fn body(&self) -> Option<Body> {
         if let Some(value) = &self.state.value {
             return Some(Body::Value(value.clone()));
@@ -235,7 +235,7 @@ impl<'a> LocalValue<'a> {
         (record.stamp() == held.stamp).then_some(record.body)
     }
 
-    /// Whether its value is short enough to be kept, but is neither kept nor in this node's store.
+    /// True if the value is short enough to be kept, but is neither kept nor in this node's store.
     pub(crate) fn lacks_value(&self) -> bool {
         self.summary()
             .is_some_and(|held| held.value_bytes < Some(LARGE_BYTES as u64))

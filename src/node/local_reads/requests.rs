@@ -1,4 +1,4 @@
-//! Asks for leases. A read that finds no copy makes a slot, and its batch takes the request to the homes.
+//! Asks for leases. A read that finds no cached value makes a slot, and its batch takes the request to the homes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -22,11 +22,11 @@ pub(crate) struct StartedRead<'a> {
     pub(crate) asked: Voters,
 }
 
-/// Why a key is to get a copy.
+/// Why a key is to get a cached value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CopyReason {
     Read,
-    /// A part of it is read again, and its copy has no value.
+    /// A part of the value is read again, and the cached value has only its summary.
     LacksValue,
     Followed,
 }
@@ -109,7 +109,8 @@ impl LocalReads {
         }
     }
 
-    /// Those that the read asks, this node first. More are needed only if r is below a majority.
+    /// The homes to ask for a lease: those that the read asks, this node first. More are needed only if r is below a
+    /// majority.
     fn homes_to_ask(&self, view: &View, read: &StartedRead<'_>) -> Option<SmallVec<[NodeTag; 3]>> {
         if view.others(read.partition).is_some() || self.leases().is_stopping.load(Ordering::SeqCst)
         {

@@ -12,7 +12,7 @@ use quorate_protocol::{HITS_REPORTED, MEMBERS_PER_HOME_MAX, StandingState, as_gr
 use quorate_store::SettledState;
 
 impl LocalReads {
-    /// The settled record of a key, or else its copy.
+    /// The settled record of a key, or else its cached value.
     pub(crate) fn look_up_settled<'a>(
         &'a self,
         bytes: &'a [u8],
@@ -33,7 +33,8 @@ impl LocalReads {
         })
     }
 
-    /// The same followed by [`LocalValue::show`] and [`LocalValue::count`], with one look into the store for a short value.
+    /// Like [`Self::look_up_settled`] followed by [`LocalValue::show`] and [`LocalValue::count`], with one look into
+    /// the store for a short value.
     pub(crate) fn show_settled<T>(
         &self,
         bytes: &[u8],

@@ -18,7 +18,7 @@ pub struct Neighbours {
     connected: RwLock<Vec<NodeTag>>,
     proxies: RwLock<BTreeSet<NodeTag>>,
     proxy_count: AtomicUsize,
-    /// Apart from those of members, which requests for keys go through.
+    /// How proxies have answered lately. Kept apart from the contacts of members, which requests for keys go through.
     pub(crate) proxy_contacts: Arc<Contacts<Instant>>,
     /// This node has just started, and some publishers may not be connected to it yet.
     pub is_arriving: watch::Sender<bool>,
@@ -64,7 +64,7 @@ impl Neighbours {
         self.proxy_count.load(Ordering::SeqCst)
     }
 
-    /// Whether it has any.
+    /// True if this node has any proxies.
     #[must_use]
     pub fn has_proxies(&self) -> bool {
         self.proxy_count() > 0

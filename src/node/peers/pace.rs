@@ -16,7 +16,7 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// A limit of so many bytes per second.
+    /// A limit of the given number of bytes per second.
     pub const fn new(bytes_per_s: u64) -> Self {
         Self {
             bytes_per_s: AtomicU64::new(bytes_per_s),
@@ -43,7 +43,7 @@ impl Pace {
         *free_at.insert(begins + takes)
     }
 
-    /// The same, but nothing waits for longer than `wait_max`. What is above that is forgotten.
+    /// Like [`Self::take`], but nothing waits for longer than `wait_max`. Any delay beyond that is forgotten.
     pub(crate) fn take_within(&self, bytes: u64, now: Instant, wait_max: Duration) -> Instant {
         let until = self.take(bytes, now).min(now + wait_max);
         *lock(&self.free_at).insert(until)

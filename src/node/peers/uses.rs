@@ -37,7 +37,7 @@ impl UseReports {
         }
     }
 
-    /// Waits until there are enough of them for a message, or the first has waited long enough.
+    /// Waits until there are enough key hashes for a message, or the first has waited long enough.
     pub(crate) async fn take(&self) -> BTreeMap<NodeTag, Vec<u64>> {
         self.first.notified().await;
         let _elapsed = timeout(WAIT_MAX, self.many.notified()).await;
@@ -45,6 +45,6 @@ impl UseReports {
     }
 }
 
-/// A home counts so many in about a tenth of a millisecond.
+/// The number of key hashes that is worth a message at once. A home counts them in about a tenth of a millisecond.
 const MANY: usize = 512;
 const WAIT_MAX: Duration = Duration::from_millis(100);

@@ -1,4 +1,4 @@
-//! Recognises the second copy of a message, and one that comes after a later one of its connection. Pure.
+//! Recognises a duplicate message, and one that comes after a later one of its connection. Pure.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -26,7 +26,7 @@ pub(crate) struct FilterBit(usize);
 #[derive(Debug)]
 pub(crate) struct ChannelBits(Vec<FilterBit>);
 
-/// The filter of this node, and the peers that hold a copy.
+/// The filter of this node, and the peers that it was issued to.
 #[derive(Debug, Default)]
 pub(crate) struct OwnInterest {
     filter: ChannelFilter,
@@ -40,12 +40,12 @@ pub(crate) struct OwnInterest {
 
 #[derive(Debug)]
 struct IssuedFilter {
-    /// The bits that are set in every copy that the peer may hold.
+    /// The bits that are set in every issued filter that the peer may hold.
     filter: ChannelFilter,
     number: u64,
 }
 
-/// One request for a filter, or one copy that was issued.
+/// One request for a filter, or one filter that was issued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FilterTicket {
     pub(crate) peer: NodeTag,
@@ -70,11 +70,11 @@ struct RequestedFilter {
 /// Whether a peer gets a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Interest {
-    /// It has no subscriber.
+    /// The peer has no subscriber.
     None,
-    /// It may have one.
+    /// The peer may have a subscriber.
     Possible,
-    /// It may have one, and its filter must be requested.
+    /// The peer may have a subscriber, and its filter must be requested.
     Unknown(FilterTicket),
 }
 
@@ -133,7 +133,7 @@ impl OwnInterest {
             .collect()
     }
 
-    /// Whether no peer holds a copy that excludes a subscription of this proxy.
+    /// Whether no peer holds an issued filter that excludes a subscription of this proxy.
     pub(super) fn is_announced(&self, proxy: NodeTag) -> bool {
         self.relayed.get(&proxy).is_none_or(|wanted| {
             self.holders
@@ -142,7 +142,7 @@ impl OwnInterest {
         })
     }
 
-    /// A copy of the filter for a peer. If there is no room to remember the peer, it excludes nothing.
+    /// Issues the filter to a peer. If there is no room to remember the peer, the issued filter excludes nothing.
     pub(super) fn issue(&mut self, peer: NodeTag) -> ChannelFilter {
         let mut filter = self.filter.clone();
         if let Some(earlier) = self.holders.get(&peer) {
@@ -156,7 +156,7 @@ impl OwnInterest {
         self.filter.clone()
     }
 
-    /// The copies that exclude a subscription, and must be recalled.
+    /// The issued filters that exclude a subscription, and must be recalled.
     pub(super) fn outdated(&self) -> Vec<FilterTicket> {
         let holders = self.holders.iter();
         holders
@@ -165,7 +165,7 @@ impl OwnInterest {
             .collect()
     }
 
-    /// A peer has dropped its copy. It may have got another one since.
+    /// Notes that a peer has dropped the filter issued to it. It may have received another one since.
     pub(super) fn on_recalled(&mut self, ticket: FilterTicket) {
         if self.holders.get(&ticket.peer).map(|issued| issued.number) == Some(ticket.number) {
             self.holders.remove(&ticket.peer);
@@ -234,7 +234,7 @@ impl ChannelFilter {
         bytes.try_into().ok().map(Self)
     }
 
-    /// Its bits, as they are sent.
+    /// The filter's bits, as they are sent.
     pub const fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -304,7 +304,8 @@ impl ChannelBits {
     }
 }
 
-/// It fits into one packet. A node with 100 channels gets one in 40 of the messages of other channels.
+/// The size of a filter, which fits into one packet. A node with 100 channels gets one in 40 of the messages of other
+/// channels.
 const FILTER_BYTES: usize = 1_024;
 const HALF_BITS: usize = FILTER_BYTES * 8 / 2;
 /// Patterns that begin with the same bytes share a bit.

@@ -17,11 +17,11 @@ use quorate_core::model::{ChannelKind, Database, PartitionId, Published, lock};
 /// Whose subscribers a message is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Audience {
-    /// Those of all nodes.
+    /// The subscribers of all nodes.
     Ring,
-    /// Those of this node.
+    /// The subscribers of this node.
     Own,
-    /// Those of this node, and of the nodes that are not homes of this partition.
+    /// The subscribers of this node, and of the nodes that are not homes of this partition.
     NonHomes(PartitionId),
 }
 

@@ -196,7 +196,7 @@ impl Queue {
 }
 
 impl Delivery {
-    /// The bytes that it takes in a queue.
+    /// The bytes that the delivery takes in a queue.
     pub fn bytes(&self) -> usize {
         let bytes = match self {
             Self::Message(message) | Self::Sharded(message) => message.bytes(),
@@ -208,7 +208,7 @@ impl Delivery {
 }
 
 impl Message {
-    /// Also returns how much memory was left before it.
+    /// Creates a message and counts it as waiting. Also returns how much memory was left before it.
     pub(super) fn new(channel: Bytes, text: Bytes, waiting: &Arc<Waiting>) -> (Arc<Self>, Room) {
         let message = Self {
             channel,

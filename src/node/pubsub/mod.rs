@@ -61,7 +61,7 @@ pub struct Channels {
 pub struct Channel<'a> {
     /// A channel, a sharded channel or a pattern.
     pub kind: ChannelKind,
-    /// Its name, or the pattern.
+    /// The channel's name, or the pattern.
     pub name: &'a [u8],
 }
 
@@ -73,7 +73,7 @@ struct Listeners {
     interest: OwnInterest,
     /// The compiled patterns.
     compiled: BTreeMap<Bytes, Arc<Pattern>>,
-    /// A copy of `compiled`, so that publishers can match without the lock. Empty after a change.
+    /// A snapshot of `compiled`, so that publishers can match without the lock. Empty after a change.
     snapshot: OnceLock<Snapshot>,
     monitors: BTreeMap<u64, Mailbox>,
     clients: BTreeMap<u64, Subscribed>,
@@ -119,7 +119,7 @@ impl Subscriptions {
         self.all() > 0
     }
 
-    /// All of them.
+    /// The total number of subscriptions to channels, patterns and sharded channels.
     #[must_use]
     pub(crate) const fn all(self) -> usize {
         self.channels + self.patterns + self.shards
@@ -161,7 +161,7 @@ impl Default for Channels {
 }
 
 impl Channels {
-    /// No subscriptions. They and their messages may use a part of this limit.
+    /// Starts without subscriptions. Subscriptions and their messages may use a part of this limit.
     #[must_use]
     pub fn new(limit: &Arc<MemoryLimit>) -> Self {
         Self {
@@ -455,17 +455,17 @@ impl Channels {
         listeners.all(kind).get(channel).map_or(0, BTreeMap::len)
     }
 
-    /// A copy of the filter of this node's subscriptions, for a peer.
+    /// Issues the filter of this node's subscriptions to a peer.
     pub fn issue_filter(&self, peer: NodeTag) -> ChannelFilter {
         self.listeners_mut().interest.issue(peer)
     }
 
-    /// The copies that must be recalled before a subscription is confirmed.
+    /// The issued filters that must be recalled before a subscription is confirmed.
     pub(crate) fn outdated_filters(&self) -> Vec<FilterTicket> {
         self.listeners().interest.outdated()
     }
 
-    /// A peer no longer uses a copy.
+    /// Notes that a peer no longer uses a filter that was issued to it.
     pub(crate) fn on_filter_recalled(&self, ticket: FilterTicket) {
         self.listeners_mut().interest.on_recalled(ticket);
     }

@@ -11,9 +11,9 @@ use quorate_core::model::NodeTag;
 /// The relays of this proxy. At most one offer is on its way to each member.
 #[derive(Debug, Default)]
 pub(crate) struct Relays {
-    /// The one that has served longest comes first.
+    /// The chosen relays. The one that has served longest comes first.
     chosen: Vec<NodeTag>,
-    /// Since when those have had all subscriptions.
+    /// Since when the chosen relays have had all subscriptions.
     ready_since: Option<Instant>,
     /// What present and former relays are certain to pass on.
     announced: BTreeMap<NodeTag, ChannelFilter>,
@@ -78,13 +78,14 @@ impl Relays {
                 .covers(wanted)
     }
 
-    /// Whether these subscriptions may be confirmed.
+    /// True if every chosen relay has announced the `wanted` subscriptions, so that they may be confirmed. False if
+    /// there is no relay.
     pub(super) fn have(&self, wanted: &ChannelFilter) -> bool {
         !self.chosen.is_empty() && !self.chosen.iter().any(|member| self.lacks(*member, wanted))
     }
 }
 
-/// One of them may crash.
+/// The number of relays of a proxy. One of them may crash.
 const RELAYS: usize = 2;
 /// Messages that were sent only to a former relay arrive within this time.
 const OVERLAP: Duration = Duration::from_secs(1);

@@ -34,7 +34,7 @@ struct Streams {
 /// The stream of a connection, until this is dropped.
 #[derive(Debug)]
 pub struct MessageStream {
-    /// Its ID.
+    /// The stream's ID.
     pub id: StreamId,
     of: Arc<Mutex<Streams>>,
 }

@@ -646,11 +646,11 @@ fn key_and_stamp(hint: &(bytes::Bytes, Missed)) -> (&[u8], Stamp) {
 /// A home's reply to one hint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Ack {
-    /// It holds this record or a newer one.
+    /// The home holds the hint's record or a newer one.
     Taken,
-    /// It will never accept it.
+    /// The home will never accept the hint.
     Never,
-    /// It does not accept it now.
+    /// The home does not accept the hint now.
     Later,
 }
 

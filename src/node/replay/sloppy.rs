@@ -36,7 +36,7 @@ struct Due<'a> {
 }
 
 impl Handoff {
-    /// Whether it holds a write that updates may miss.
+    /// True if this node holds the hint of a write that updates may miss.
     #[must_use]
     pub fn has_sloppy(&self) -> bool {
         self.queues().sloppy_homes() > 0

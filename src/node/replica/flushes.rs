@@ -33,7 +33,7 @@ impl Replica {
     /// Flushes databases that were held for this flush; see [`Replica::hold`].
     ///
     /// # Errors
-    /// When the hold had expired: the databases are flushed, but this copy may have promised a
+    /// When the hold had expired: the databases are flushed, but this replica may have promised a
     /// newer ballot.
     pub fn flush_held(
         &self,

@@ -17,7 +17,7 @@ use quorate_core::model::{HashedKey, Millis, Version, lock};
 /// The keys of such writes.
 #[derive(Debug, Default)]
 pub(super) struct LateWrites {
-    /// With the bytes that they take.
+    /// The keys, and the bytes that they take.
     keys: Mutex<(BTreeSet<Vec<u8>>, usize)>,
     added: Notify,
 }
@@ -60,5 +60,5 @@ impl Replica {
 const RECENT: Duration = Duration::from_secs(8);
 /// Some ten thousand keys: what a node refuses after it was silent for half a second. Digests find the others.
 const BYTES_MAX: usize = 1024 * 1024;
-/// Of a key in the set.
+/// The memory that a key in the set takes besides its own bytes.
 const OVERHEAD_BYTES: usize = 48;

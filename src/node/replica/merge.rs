@@ -20,7 +20,7 @@ use quorate_store::Merge;
 
 /// What a node needs for mergeable values, besides their records.
 pub struct Merging {
-    /// Which keys have them.
+    /// Which keys have mergeable values.
     pub conflicts: Conflicts,
     writer: NodeTag,
     partitions: Partitions,
@@ -42,7 +42,7 @@ impl fmt::Debug for Merging {
 }
 
 impl Merging {
-    /// For the node with this writer ID, in this ring.
+    /// The state for the node with this writer ID, in this ring.
     #[must_use]
     pub fn new(
         conflicts: Conflicts,
@@ -165,7 +165,7 @@ impl Replica {
         usize::try_from(bytes).unwrap_or(usize::MAX)
     }
 
-    /// A copy of the mergeable record of a key. `Err`: there is none, and this is the newest version that may have been
+    /// A clone of the mergeable record of a key. `Err`: there is none, and this is the newest version that may have been
     /// evicted.
     pub(crate) fn mergeable(&self, key: HashedKey<'_>) -> Result<Record, Version> {
         self.read_with_floor(key, |record, floor| match record {

@@ -47,7 +47,7 @@ use quorate_store::{
     PromisedRecord, Proposal, ReadyRecord, ScanSlice, Store,
 };
 
-/// The local copy. Every write must follow its rules, wherever it comes from.
+/// The local replica. Every write must follow its rules, wherever it comes from.
 #[derive(Debug)]
 pub struct Replica {
     /// The time of this node.
@@ -56,11 +56,11 @@ pub struct Replica {
     pub versions: Arc<WireVersions>,
     /// The flushed databases.
     pub flushes: Arc<KnownFlushes>,
-    /// Whether it may answer.
+    /// Says whether this node may answer for keys.
     pub permit: RingPermit,
     /// What waits in an image.
     pub seals: Seals,
-    /// What it reports in surveys.
+    /// What this node reports in surveys.
     pub survey: SurveySources,
 
     pub(crate) store: Arc<Store>,
@@ -129,7 +129,7 @@ impl Replica {
         self.store.read(key, Millis(0), read)
     }
 
-    /// The same. `read` also gets the eviction floor; see [`Store::eviction_floor`].
+    /// Like [`Self::read`], but `read` also gets the eviction floor; see [`Store::eviction_floor`].
     pub(crate) fn read_with_floor<T>(
         &self,
         key: HashedKey<'_>,
@@ -138,7 +138,7 @@ impl Replica {
         self.store.read_with_floor(key, Millis(0), read)
     }
 
-    /// Like [`Store::hold_still`], if this copy is complete and no flush of the key is in progress.
+    /// Like [`Store::hold_still`], if this replica is complete and no flush of the key is in progress.
     pub(crate) fn vouch_for<T>(
         &self,
         key: HashedKey<'_>,
@@ -151,7 +151,7 @@ impl Replica {
         self.store.hold_still(key, look)
     }
 
-    /// Nothing that it has accepted or promised is newer.
+    /// A time at least as new as everything that this replica has accepted or promised.
     #[must_use]
     pub fn newest_time(&self, wall: Millis) -> HlcTime {
         self.clock.read(wall).max(self.holds.newest_ballot())
@@ -219,7 +219,8 @@ impl Replica {
         self.store.longest()
     }
 
-    /// The store, for a change that needs at most so many bytes and that no other node sees. `None`: it has no room, or no collections.
+    /// The store, for a change that needs at most `bytes` of memory and that no other node sees. `None`: it has no
+    /// room, or no collections.
     pub(crate) fn store_with_room(&self, bytes: usize, wall: Millis) -> Option<&Store> {
         (self.store.may_have_collections() && self.make_room(bytes, wall)).then_some(&*self.store)
     }
@@ -240,7 +241,7 @@ impl Replica {
         (self.store.keys() + self.store.tombstones()) / u64::from(self.store.groups().max(1))
     }
 
-    /// How long its records are on average.
+    /// The average size of this replica's records, in bytes.
     #[must_use]
     pub fn bytes_per_record(&self) -> usize {
         usize::try_from(self.store.bytes() / (self.store.keys() + self.store.tombstones()).max(1))
@@ -280,7 +281,7 @@ impl Replica {
         Ok(self.written(key, record.version, applied, wall))
     }
 
-    /// The same for a large value, which is copied and checksummed before its partition is locked.
+    /// Like [`Self::write`], for a large value, which is copied and checksummed before its partition is locked.
     /// That takes milliseconds, so call it on a background thread. `is_moved`: whether the key has
     /// moved to other homes meanwhile.
     pub(crate) fn write_large(
@@ -500,7 +501,7 @@ impl Replica {
         self.change_expiry_of(key, MissedExpiry { expiry, of: None }, wall)
     }
 
-    /// The same, but only for the value of this version, if that is known.
+    /// Like [`Self::change_expiry`], but only for the value of the given version, if that is known.
     pub(crate) fn change_expiry_of(
         &self,
         key: HashedKey<'_>,

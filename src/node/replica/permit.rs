@@ -11,7 +11,7 @@ use quorate_protocol::Uptime;
 pub struct RingPermit {
     is_required: AtomicBool,
     until_ms: AtomicU64,
-    /// Since when its ring has served without a break, and the ID of that ring.
+    /// Since when this node's ring has served without a break, and the ID of that ring.
     serving: Mutex<(Millis, u64)>,
 }
 
@@ -29,7 +29,8 @@ impl RingPermit {
         );
     }
 
-    /// It is about to be extended in this ring. After a lapse, or in another ring, the time of service begins again.
+    /// Notes that the permit is about to be extended in `ring`. After a lapse, or in another ring, the time of service
+    /// begins again.
     pub fn on_confirmed(&self, ring: u64, now: Uptime, wall: Millis) {
         if self.serving(now).is_none_or(|(_, before)| before != ring) {
             *lock(&self.serving) = (wall, ring);
@@ -44,13 +45,13 @@ impl RingPermit {
         }
     }
 
-    /// Since when its ring has served without a break, and the ID of that ring. `None`: it is not valid.
+    /// Since when this node's ring has served without a break, and the ID of that ring. `None`: the permit is not valid.
     #[must_use]
     pub fn serving(&self, now: Uptime) -> Option<(Millis, u64)> {
         (now < self.end()?).then(|| *lock(&self.serving))
     }
 
-    /// When it ends. `None`: the node needs none.
+    /// When the permit ends. `None`: the node needs none.
     pub(crate) fn end(&self) -> Option<Uptime> {
         self.is_required
             .load(Ordering::SeqCst)

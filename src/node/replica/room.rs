@@ -35,9 +35,9 @@ pub(super) struct Room {
     full: Notify,
     /// Wakes the task that purges tombstones.
     scarce: Notify,
-    /// Whether that task waits for it.
+    /// True if the task that purges tombstones waits for memory to become scarce.
     awaits_scarcity: AtomicBool,
-    /// Whether it was woken and is still at work.
+    /// True if the task that evicts was woken and is still at work.
     is_evicting: AtomicBool,
     /// A search of all groups has found nothing to evict.
     has_no_victims: AtomicBool,
@@ -57,7 +57,7 @@ pub(super) struct Room {
 /// What came of the eviction of another home.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Followed {
-    /// So many records were dropped.
+    /// This node has dropped this many records.
     Dropped(u64),
     /// This node keeps its records.
     Kept,
@@ -84,7 +84,7 @@ enum NoRoom {
 #[derive(Debug, Clone, Copy)]
 struct Turn {
     bytes: u64,
-    /// In records that were examined.
+    /// The cost of the turn, in records that were examined.
     cost: usize,
 }
 
@@ -242,7 +242,7 @@ impl Replica {
         }
     }
 
-    /// Evicts until so many bytes are free, and lets other tasks run in between. Returns the bytes that were evicted.
+    /// Evicts until `free` bytes are free, and lets other tasks run in between. Returns the bytes that were evicted.
     pub(crate) async fn evict_ahead(&self, free: u64, clock: &dyn Clock) -> u64 {
         // Computed once: until freed memory is returned to the system, measurements count it as used.
         let wanted = self.memory.used(self.store.bytes()).saturating_add(free);
@@ -420,7 +420,7 @@ impl Replica {
         }
     }
 
-    /// Takes up to so many bytes of the credit.
+    /// Takes up to `bytes` from the credit.
     fn take_credit(&self, bytes: u64) -> u64 {
         let less = |credit: u64| Some(credit.saturating_sub(bytes));
         let credit = &self.room.credit;
@@ -685,11 +685,12 @@ impl Replica {
     }
 }
 
-/// So many records are examined in a few milliseconds.
+/// The most records that a write examines in search of room, plus an allowance for its size. That many take a few
+/// milliseconds.
 const SEARCH_COST_MAX: usize = 32 * 1024;
 /// Fewer keys cost little to list. And where victims are so rare, a search must not skip any group.
 const SHORT_LIST: u64 = 16;
-/// A turn in an empty group takes about as long as to examine so many.
+/// A turn in an empty group takes about as long as examining this many records.
 const TURN_COST: usize = 4;
 /// A record has at least 16 bytes, a turn evicts at least a quarter of what it examines, and half of that is credit.
 const BYTES_PER_EXAMINED: usize = 2;
@@ -702,7 +703,7 @@ const REPAIR_AGE: Duration = Duration::from_secs(1);
 const FORMER_TURNS: usize = 16;
 /// A record that says that a transaction was aborted is shorter.
 const OWN_BYTES_MAX: usize = 512;
-/// For so long after it has evicted alone, a node publishes no digests.
+/// For this long after it has evicted alone, a node publishes no digests.
 const ALONE: Duration = Duration::from_secs(60);
 /// Evictions that wait to be sent: more than a node makes while it waits for its peers.
 const UNSENT_MAX: usize = 1_024;
@@ -715,7 +716,7 @@ mod tests {
     use quorate_core::ring::Partitions;
     use quorate_store::{Limits, Store};
 
-    /// With a limit of one megabyte.
+    /// A replica with a limit of one megabyte.
     fn replica(hasher: KeyHasher, partitions: Partitions) -> Replica {
         let limits = Limits {
             partitions: partitions.count(),

@@ -41,7 +41,7 @@ impl Seals {
                 .is_some_and(|of| of.is_sealed.load(Ordering::Acquire))
     }
 
-    /// The same for a request. The partition is restored ahead of others.
+    /// Like [`Self::has`], for a request: a sealed partition is also marked to be restored ahead of others.
     pub(crate) fn holds_back(&self, partition: PartitionId) -> bool {
         self.has(partition)
             && self

@@ -17,16 +17,16 @@ use quorate_store::{Inventory, Store};
 
 /// Knows what the Redis clients of this node do.
 pub trait TrafficSource: Debug + Send + Sync {
-    /// Their present rates and hottest keys.
+    /// The clients' present rates and hottest keys.
     fn traffic(&self) -> NodeTraffic;
 
-    /// The hashes of their hot keys, each with its recent requests.
+    /// The hashes of the clients' hot keys, each with its recent requests.
     fn frequencies(&self) -> Vec<(u64, f64)>;
 
-    /// How many keys the node has evicted to make room for them.
+    /// How many keys the node has evicted to make room for the clients' writes.
     fn evictions(&self) -> u64;
 
-    /// Where they reach the node. `None`: it is not offered to the clients of other nodes.
+    /// Where clients reach the node. `None`: the node is not offered to the clients of other nodes.
     fn addresses(&self) -> Option<ClientAddresses>;
 
     /// The node's clients that have a name, up to a limit.
@@ -81,8 +81,8 @@ impl Replica {
         inventory
     }
 
-    /// Its largest keys. Frequent callers share a scan, and nobody waits for that of a large store if there is a recent
-    /// one.
+    /// The largest keys in the store. Frequent callers share a scan, and nobody waits for the scan of a large store if
+    /// there is a recent one.
     pub fn largest<'f>(
         self: &'f Arc<Self>,
         clock: &'f Arc<dyn Clock>,

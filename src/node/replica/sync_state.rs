@@ -25,7 +25,7 @@ pub struct SyncState {
     /// since then. 0: it was not complete, or other homes have accepted writes since.
     pub(super) former_in: Box<[AtomicU64]>,
     /// For each partition, a number that changes when this node becomes a home of it. Its flag in `is_complete` is set
-    /// under this lock, so that no copy from before counts.
+    /// under this lock, so that no earlier sync counts.
     begun: Box<[Mutex<u64>]>,
     pub(super) votes_from: Option<Instant>,
     /// See [`Replica::vote_at_once`].
@@ -88,14 +88,14 @@ impl SyncState {
 }
 
 impl Replica {
-    /// Whether it holds everything that it ever acknowledged in this partition.
+    /// True if this replica holds everything that it ever acknowledged in this partition.
     #[must_use]
     pub fn is_complete(&self, partition: PartitionId) -> bool {
         let flag = self.sync_state.of(partition);
         flag.is_some_and(|is_complete| is_complete.load(Ordering::Acquire))
     }
 
-    /// The same for all partitions, one bit each from the lowest one on, in the wire format.
+    /// [`Self::is_complete`] for all partitions, one bit each from the lowest one on, in the wire format.
     #[must_use]
     pub fn complete_bits(&self) -> Vec<u8> {
         let bit = |is_complete: &AtomicBool| u8::from(is_complete.load(Ordering::Acquire));
@@ -179,7 +179,7 @@ impl Replica {
         }
     }
 
-    /// Marks a partition as incomplete, so that a copy which is in progress does not complete it.
+    /// Marks a partition as incomplete, so that a sync that is in progress does not complete it.
     fn restart_copy(&self, partition: PartitionId) {
         if let Some(mut begun) = self.sync_state.begun(partition) {
             *begun += 1;
@@ -195,7 +195,7 @@ impl Replica {
         self.sync_state.begun(partition).map_or(0, |begun| *begun)
     }
 
-    /// Marks a partition as complete, unless [`Self::begun`] has changed since its copy began. Returns whether it did.
+    /// Marks a partition as complete, unless [`Self::begun`] has changed since its sync began. Returns whether it did.
     pub fn set_copied(&self, partition: PartitionId, begun: u64, wall: Millis) -> bool {
         let present = self.sync_state.begun(partition);
         let is_same = present.as_deref() == Some(&begun);
@@ -226,12 +226,12 @@ impl Replica {
         }
     }
 
-    /// Forgets what its former ring has given up, evicted or purged: the next one may have older records.
+    /// Forgets what this node's former ring has given up, evicted or purged: the next one may have older records.
     pub fn forget_floors(&self) {
         self.store.forget_floors();
     }
 
-    /// These partitions begin empty in this epoch, and this node has acknowledged nothing in it yet.
+    /// Notes that these partitions begin empty in this epoch, and this node has acknowledged nothing in it yet.
     pub(crate) fn set_fresh(&self, partitions: &[PartitionId], epoch: u64) {
         let lacking = partitions
             .iter()
@@ -239,7 +239,7 @@ impl Replica {
         lock(&self.sync_state.fresh).extend(lacking.map(|partition| (*partition, epoch)));
     }
 
-    /// Whether a partition needs no copy to be complete in this epoch.
+    /// Whether a partition needs no sync to be complete in this epoch.
     #[must_use]
     pub fn is_fresh(&self, partition: PartitionId, epoch: u64) -> bool {
         lock(&self.sync_state.fresh)
@@ -252,14 +252,14 @@ impl Replica {
         self.sync_state.saw_reopening.store(true, Ordering::Release);
     }
 
-    /// Whether it still holds all that it has acknowledged since the ring reopened. Only then can former homes, which
-    /// have got no write since, complete its copy.
+    /// True if this replica still holds all that it has acknowledged since the ring reopened. Only then can former
+    /// homes, which have got no write since, complete its copy.
     #[must_use]
     pub fn saw_reopening(&self) -> bool {
         self.sync_state.saw_reopening.load(Ordering::Acquire)
     }
 
-    /// It has copied what the other homes held in this epoch.
+    /// Notes that this replica has copied what the other homes held in this epoch.
     pub fn set_collected(&self, epoch: u64) {
         self.sync_state.collected_in.store(epoch, Ordering::Release);
     }
@@ -288,7 +288,7 @@ impl Replica {
         })
     }
 
-    /// Whether this copy votes on updates of a partition: it is complete, or its state is not used, and proposers with
+    /// Whether this replica votes on updates of a partition: it is complete, or its state is not used, and proposers with
     /// promises that it has forgotten have given up.
     #[must_use]
     pub fn votes(&self, partition: PartitionId, voting: Voting) -> bool {
@@ -296,7 +296,7 @@ impl Replica {
         has_state && self.has_waited(voting.now.monotonic)
     }
 
-    /// Whether it started so long ago that it may vote.
+    /// True if this node started so long ago that it may vote.
     #[must_use]
     pub fn has_waited(&self, now: Instant) -> bool {
         self.sync_state.votes_from.is_none_or(|from| from <= now)
@@ -315,7 +315,7 @@ impl Replica {
 pub struct Voting {
     /// The time.
     pub now: Now,
-    /// Proposers need its vote, but do not use its state, which may be incomplete; see
+    /// True if proposers need this replica's vote, but do not use its state, which may be incomplete; see
     /// [`View::is_other`](quorate_core::ring::View::is_other).
     pub is_other: bool,
 }

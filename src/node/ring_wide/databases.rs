@@ -414,7 +414,7 @@ impl NotFlushed {
     }
 }
 
-/// It is rare that a flush becomes known during a count, and very rare that it happens twice.
+/// The most times that a count is repeated because a flush became known meanwhile. Once is rare, twice very rare.
 const RECOUNTS_MAX: usize = 2;
 /// Between attempts to flush.
 const PAUSE: Duration = Duration::from_millis(50);

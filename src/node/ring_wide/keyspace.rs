@@ -195,7 +195,7 @@ impl<'a> Keyspace<'a> {
     }
 }
 
-/// This many partitions, from that of a hash on.
+/// Up to `width` partitions, starting with the partition of `hash`.
 fn from(view: &View, hash: u64, width: usize) -> Vec<PartitionId> {
     let partitions = view.params().partitions;
     let first = partitions.of(hash);

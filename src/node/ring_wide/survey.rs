@@ -93,7 +93,7 @@ impl RingSurvey<'_> {
             .map(|(node, report)| (node, FrameReader::new(&report).read().ok()))
     }
 
-    /// The same for some nodes, without decoding their reports.
+    /// Like [`Self::survey`], but asks the nodes in `whom`, and does not decode their reports.
     pub fn encoded_survey(
         &self,
         whom: Respondents,

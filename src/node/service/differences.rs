@@ -63,7 +63,7 @@ impl ReplicaService {
     }
 }
 
-/// Whether these differences are applied in a few milliseconds, even if the entries are very short.
+/// True if the differences can be applied in a few milliseconds, even if the entries are very short.
 pub(crate) fn is_short_change(differences: impl IntoIterator<Item: AsRef<[u8]>>) -> bool {
     let room = differences
         .into_iter()
@@ -78,5 +78,5 @@ pub(crate) fn is_short_change(differences: impl IntoIterator<Item: AsRef<[u8]>>)
 }
 
 const SHORT_BYTES: usize = 96 * 1024;
-/// Each change also copies its run.
+/// The fixed cost of one change, counted in bytes: each change also copies its run.
 const SPLICE_BYTES: usize = 64;

@@ -31,7 +31,7 @@ pub enum LargeOperation {
     WriteOnce(OwnedKey, Record, Option<u64>),
     /// Accept the result of an update.
     Accept(OwnedKey, Accepting),
-    /// The same, with differences in place of its value.
+    /// Accept the result of an update, with differences in place of its value.
     AcceptChange(OwnedKey, Accepting, Differences),
     /// Return the replies to these encoded queries, or the record if that is not much longer.
     Query(OwnedKey, Bytes),

@@ -22,9 +22,9 @@ struct Search<'a> {
 #[derive(Clone, Copy, Default)]
 struct Spent {
     keys: usize,
-    /// Of the pattern, and as many as reading the records is worth.
+    /// The steps spent on matching the pattern, plus an equivalent for reading the records.
     steps: usize,
-    /// Of the answer.
+    /// The size of the answer so far.
     bytes: usize,
 }
 
@@ -76,7 +76,7 @@ impl ReplicaService {
 }
 
 impl Search<'_> {
-    /// Goes on with some partitions of one group, of so many in the ring.
+    /// Goes on with some partitions of one group, out of the given number in the ring.
     fn add_group(&mut self, store: &Store, partitions: &[PartitionId], in_ring: u32) {
         let (group, before) = (
             Store::group(partitions[0]),

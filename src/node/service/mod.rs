@@ -47,9 +47,9 @@ use quorate_store::{
 pub struct ReplicaService {
     /// This node.
     pub self_tag: NodeTag,
-    /// Its copies, as a home.
+    /// The copies that this node holds as a home.
     pub replica: Arc<Replica>,
-    /// Its hints, as a stand-in.
+    /// The hints that this node holds as a stand-in.
     pub handoff: Arc<Handoff>,
     /// Time.
     pub clock: Arc<dyn Clock>,
@@ -59,18 +59,18 @@ pub struct ReplicaService {
     pub partitions: Partitions,
     /// The ring, as it changes.
     pub view: watch::Receiver<Arc<View>>,
-    /// The version of the ring for which it was last asked for its progress, and when that began.
+    /// The version of the ring for which this node was last asked for its progress, and when that began.
     pub ring_since: Mutex<(u64, Millis)>,
     /// What mergeable values need.
     pub merging: Arc<Merging>,
-    /// Its read leases.
+    /// This node's read leases.
     pub leases: Arc<Leases>,
 }
 
 /// The context of an operation.
 #[derive(Debug)]
 pub struct Context<'a> {
-    /// When it arrived.
+    /// When the operation arrived.
     pub now: Now,
     /// The ring by which the caller chose the home nodes.
     pub ring: &'a CallerRing,
@@ -420,7 +420,7 @@ impl ReplicaService {
         evicted.unwrap_or_else(|| expiry_answer(changed))
     }
 
-    /// Whether each of its complete partitions holds all acknowledged writes: see [`View::collects`].
+    /// Whether each of this node's complete partitions holds all acknowledged writes: see [`View::collects`].
     #[must_use]
     pub fn is_proven(&self, view: &View) -> bool {
         view.collects(self.self_tag) && self.replica.has_collected(view.version())
@@ -562,7 +562,8 @@ impl ReplicaService {
         }
     }
 
-    /// Whether it must answer for no key, because its ring may have gone on without it, or is about to give something up.
+    /// True if this node must answer for no key, because its ring may have gone on without it, or is about to give
+    /// something up.
     #[must_use]
     pub fn is_barred(&self) -> bool {
         self.replica.permit.end().is_some_and(|end| {
@@ -652,7 +653,8 @@ impl CallerRing {
         }
     }
 
-    /// Whether it is too different from the current ring, for which `is_fit` is called.
+    /// True if the caller's ring is too different from the current one. `is_fit` decides that, from the current ring
+    /// and the caller's version.
     fn is_refused(&self, is_fit: impl FnOnce(&View, u64) -> bool) -> bool {
         let now_and_theirs = self.other.as_ref().zip(self.version);
         now_and_theirs.is_some_and(|(now, theirs)| !is_fit(now, theirs))

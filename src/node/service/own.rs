@@ -27,17 +27,17 @@ pub(crate) struct OwnRequest<'a> {
 
 /// What has become of an [`OwnRequest`].
 pub(crate) enum OwnReply<T> {
-    /// It is answered.
+    /// The request is answered.
     Now(T),
-    /// A read has found a large collection. An [`Answer`] would need a copy of all its entries.
+    /// A read has found a large collection. An [`Answer`] would have to copy all its entries.
     Collection { record: Record, is_complete: bool },
-    /// It takes too long for a thread that serves requests.
+    /// The request takes too long for a thread that serves requests.
     Later(SlowOperation),
 }
 
 /// An operation whose answer is still to come.
 pub(crate) enum SlowOperation {
-    /// It copies a large value, and has not begun.
+    /// An operation that copies a large value, and has not begun.
     Large(Box<LargeOperation>),
     /// A hint that is being written to disk.
     Hint(BoxFuture<'static, Vec<HintReply>>),

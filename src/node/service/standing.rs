@@ -15,7 +15,7 @@ use quorate_core::wire::{
 use quorate_env::Now;
 
 impl ReplicaService {
-    /// Whether it may grant or ask for a session. Code that changes a condition looks at the sessions afterwards.
+    /// True if this home may grant or ask for a session. Code that changes a condition looks at the sessions afterwards.
     pub(crate) fn allows_standing(&self) -> bool {
         !self.leases.is_stopping.load(Ordering::SeqCst)
             && !self.is_barred()
@@ -129,7 +129,7 @@ impl ReplicaService {
         }
     }
 
-    /// What it holds of the keys with these hashes, each with whether the caller has written it.
+    /// What this home holds of the keys with these hashes, each with whether the caller has written it.
     pub(crate) fn reports(
         &self,
         caller: Option<NodeTag>,

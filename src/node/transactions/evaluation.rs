@@ -19,12 +19,13 @@ pub(super) enum Effect {
     Refused(Reply),
     /// Scripts have used further keys, which were added to the work.
     NeedsKeys,
-    /// It lacks something of remote values. The states are made up, but show what later transactions will probably ask.
+    /// The evaluation lacks parts of remote values. The states are made up, but show what later transactions will
+    /// probably ask.
     Lacking(Box<States>),
 }
 
 impl Transactions {
-    /// Runs the commands on a copy of their keys' states.
+    /// Runs the commands on a clone of their keys' states.
     pub(super) async fn evaluate(
         &self,
         work: &mut Work,

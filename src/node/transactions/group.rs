@@ -160,7 +160,7 @@ impl CommitGroup<'_> {
                     let mut after = AfterCommit::default();
                     applied.for_each(|(ticket, _)| after.add(&ticket.work));
                     if (after.has_messages() || after.writer.is_some()) && !locks.held.is_empty() {
-                        // Without a lease, others would soon unlock the keys of a committed transaction.
+                        // Without a heartbeat, others would soon unlock the keys of a committed transaction.
                         lease.renew();
                     }
                     let on_commit = |may_reply| {

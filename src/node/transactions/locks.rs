@@ -6,9 +6,9 @@
 //!
 //! # Deadlocks
 //!
-//! An attempt that waits for a younger one says so in its lease. An attempt that waits for an older one with such a lease
-//! releases its locks and starts again, keeping its age. The oldest member of a cycle waits for a younger one, so the
-//! member that waits for it gives way. Nobody aborts a transaction whose coordinator is alive.
+//! An attempt that waits for a younger one says so in its heartbeat. An attempt that waits for an older one with such a
+//! heartbeat releases its locks and starts again, keeping its age. The oldest member of a cycle waits for a younger
+//! one, so the member that waits for it gives way. Nobody aborts a transaction whose coordinator is alive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,11 +23,11 @@ use crate::consensus::{INQUIRE_AFTER, LockWait, UpdateError, Updater, Waited};
 use quorate_command::{Lack, Reply, State, States, Step, StepReply};
 use quorate_core::model::{Database, HlcTime, KeyLock, Kind, Millis, NodeTag};
 
-/// Shows other nodes that an attempt is alive.
+/// The heartbeat of an attempt, which shows other nodes that the attempt is alive.
 pub(super) struct Lease<'a> {
     updater: &'a Updater,
     lock: KeyLock,
-    /// Whether it waits for a younger transaction.
+    /// True if the attempt waits for a younger transaction.
     is_blocked: AtomicBool,
 }
 
@@ -40,7 +40,7 @@ impl<'a> Lease<'a> {
         }
     }
 
-    /// Runs the attempt, and renews the lease meanwhile. Most attempts end before the first renewal.
+    /// Runs the attempt, and renews the heartbeat meanwhile. Most attempts end before the first renewal.
     pub(super) async fn during<T>(
         &self,
         attempt: impl Future<Output = T>,
@@ -75,7 +75,7 @@ impl<'a> Lease<'a> {
 pub(super) struct LockSet<'a> {
     transactions: &'a Transactions,
     lease: &'a Lease<'a>,
-    /// The keys that it may have locked, and what it knows of them.
+    /// The keys that the attempt may have locked, and what it knows of them.
     pub(super) held: BTreeMap<Bytes, Need>,
     pub(super) states: States,
     /// The size of the keys and values in `states` when they were locked.
@@ -87,7 +87,7 @@ pub(super) struct LockSet<'a> {
     window_end: Option<Bytes>,
     window_keys: usize,
     wait: LockWait,
-    /// The lock that it has last waited for, and since when.
+    /// The lock that the attempt has last waited for, and since when.
     blocker: Option<(KeyLock, Instant)>,
 }
 
@@ -172,7 +172,7 @@ impl<'a> LockSet<'a> {
         .await
     }
 
-    /// Whether it is certain that listings show the same before and after the unlock.
+    /// True if listings are certain to show the same before and after the unlock.
     pub(super) fn keeps_listings(&self) -> bool {
         self.states.remote().next().is_none()
             && self
@@ -322,7 +322,7 @@ const fn seniority(lock: KeyLock) -> (HlcTime, NodeTag, u64) {
     (lock.begun, lock.id.coordinator, lock.id.number)
 }
 
-/// So many keys are locked without windows.
+/// The most keys that are locked without windows.
 const FEW_KEYS: usize = 64;
 /// The window after a wait. It doubles while no key is found locked.
 const WINDOW_KEYS_MIN: usize = 16;

@@ -114,9 +114,9 @@ struct Inner {
 enum Setback {
     /// Another transaction or a flush came between. It is tried again.
     Conflict,
-    /// It gives way to the older transaction that has locked this key, and is tried again after that.
+    /// The attempt gives way to the older transaction that has locked this key, and is tried again after that.
     Deadlock(Bytes),
-    /// These keys cannot be locked.
+    /// The attempt cannot lock these keys.
     Unavailable(BTreeSet<Bytes>, UpdateError),
     /// The transactions may fit one by one. A single one gets this result.
     TooLarge(Result<Reply, UpdateError>),
@@ -140,7 +140,7 @@ impl Transactions {
         this
     }
 
-    /// Its rows in `/metrics`.
+    /// The rows about transactions in `/metrics`.
     #[must_use]
     pub(crate) fn metrics(&self) -> Vec<Metric> {
         self.0.stats.metrics()
@@ -195,7 +195,7 @@ impl Transactions {
         keys.try_for_each(|key| self.0.updater.check_key(key))
     }
 
-    /// Checks that a transaction may have values of so many bytes in memory.
+    /// Checks that a transaction may have values that total `bytes` in memory.
     pub(super) fn check_read(&self, bytes: usize) -> Result<(), UpdateError> {
         // A command with a source and a target always fits.
         let bytes_min = 2 * self.0.node.value_bytes_max;

@@ -59,9 +59,9 @@ impl Transactions {
 enum Fit {
     /// Like `Beside`, and this node proposes its updates, which saves a round trip.
     Near,
-    /// It has the homes of a key.
+    /// The record has the same homes as a key of the transaction.
     Beside,
-    /// It can be written. That is for keys that cannot be locked anyway.
+    /// The record can be written. That is for keys that cannot be locked anyway.
     Writable,
 }
 
@@ -112,5 +112,5 @@ fn are_same(one: &[NodeTag], other: &[NodeTag]) -> bool {
 
 /// A small ring needs no higher numbers.
 pub(super) const FEW_SLOTS: u16 = 512;
-/// So many keys of a transaction are considered.
+/// The most keys of a transaction that are considered when its decision record is chosen.
 pub(super) const KEYS_CONSIDERED: usize = 8;

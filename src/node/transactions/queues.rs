@@ -23,9 +23,9 @@ pub(super) struct QueueId(u64);
 pub(super) struct Ticket {
     pub(super) work: Work,
     pub(super) until: Instant,
-    /// Whether it must be a group of its own.
+    /// True if the transaction must be a group of its own.
     pub(super) is_alone: bool,
-    /// When it was last queued.
+    /// When the transaction was last queued.
     queued_at: Instant,
     reply_to: ReplyTo,
     claim: Option<KeyClaim>,

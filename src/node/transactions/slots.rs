@@ -12,7 +12,7 @@ use quorate_core::model::lock;
 #[derive(Debug)]
 pub(super) struct Slots {
     turns: Arc<Semaphore>,
-    /// For an abandoned one, when it is free again.
+    /// The slots that are taken. An abandoned slot has the time at which it is free again.
     taken: Mutex<BTreeMap<u16, Option<Instant>>>,
 }
 

@@ -28,7 +28,7 @@ impl Transactions {
         Ok(sightings)
     }
 
-    /// Whether one of these keys has changed.
+    /// True if any of the watched keys has changed.
     pub(super) async fn is_outdated(&self, watched: &[WatchedKey]) -> Result<bool, UpdateError> {
         let keys = Vec::from_iter(watched.iter().map(|watched| watched.key.clone()));
         let mut both = watched.iter().zip(self.sightings(&keys).await?);

@@ -12,7 +12,8 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use quorate_core::model::lock;
 
-/// Its size is bounded by the number of decision records.
+/// The keys that are still locked although their transactions have replied. The size of this table is bounded by the
+/// number of decision records.
 #[derive(Debug, Default)]
 pub(crate) struct Unlocking {
     keys: Mutex<HashMap<Bytes, CancellationToken>>,

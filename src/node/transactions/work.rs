@@ -14,33 +14,35 @@ use quorate_core::model::Published;
 #[derive(Debug, Clone)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Work {
-    /// The keys that it uses, as the ring knows them. Those that scripts use without declaring them are added.
+    /// The keys that the transaction uses, as the ring knows them. Those that scripts use without declaring them are
+    /// added.
     pub(super) keys: BTreeMap<Bytes, Need>,
-    /// Its commands. Each slice has the time limit of one batch, and other work gets a thread between two slices.
+    /// The transaction's commands, in slices. Each slice has the time limit of one batch, and other work gets a thread
+    /// between two slices.
     pub(super) slices: Arc<[Commands]>,
     pub(super) watched: Arc<[WatchedKey]>,
     pub(super) listings: Arc<Listings>,
     /// Shared by all clones.
     pub(crate) notes: Arc<Mutex<Notes>>,
-    /// The size of its commands.
+    /// The size of the transaction's commands.
     pub(crate) bytes: usize,
-    /// Whether it never changes anything.
+    /// True if the transaction never changes anything.
     pub(super) is_read: bool,
-    /// Whether it may take longer than a millisecond on short values.
+    /// True if the transaction may take longer than a millisecond on short values.
     pub(super) is_slow: bool,
     pub(super) has_script: bool,
-    /// How often its commands name a key. Each time, the value may be read as a whole.
+    /// How often the transaction's commands name a key. Each time, the value may be read as a whole.
     pub(super) uses: usize,
-    /// The same for all evaluations, so that random choices lead a script to the same keys.
+    /// The random seed. It is the same for all evaluations, so that random choices lead a script to the same keys.
     pub(super) seed: u64,
-    /// How often it has found undeclared keys, and how many it found last.
+    /// How often the transaction has found undeclared keys, and how many it found last.
     pub(super) reruns: u32,
     pub(super) found_last: usize,
-    /// It stands for commands that can also run singly, and is refused if its replies have more bytes than this, or if it reaches
-    /// a limit that they would not.
+    /// Set if the transaction stands for commands that can also run singly. It is then refused if its replies have more
+    /// bytes than this, or if it reaches a limit that they would not.
     pub(crate) replies_max: Option<usize>,
     pub(super) messenger: Arc<dyn Messenger>,
-    /// It fills in [`Notes::written`], and therefore joins no group.
+    /// True if the transaction fills in [`Notes::written`], and therefore joins no group.
     pub(crate) notes_writes: bool,
 }
 
@@ -55,7 +57,7 @@ pub(crate) trait Messenger: fmt::Debug + Send + Sync {
 /// What a transaction must know of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Need {
-    /// Its content version, and whether it exists.
+    /// The key's content version, and whether it exists.
     Version,
     Value,
 }
@@ -66,11 +68,11 @@ pub(crate) struct Notes {
     pub(crate) host: Host,
     /// Patterns of keys that scripts wanted to list.
     pub(crate) unlisted: BTreeSet<Listing>,
-    /// What it publishes.
+    /// The messages that the transaction publishes.
     pub(crate) messages: Vec<Published>,
-    /// How many clients have received each of these.
+    /// How many clients have received each of the messages.
     pub(super) receivers: Vec<u64>,
-    /// The keys that it has changed, as they were right afterwards.
+    /// The keys that the transaction has changed, as they were right afterwards.
     pub(crate) written: BTreeMap<Bytes, Sighting>,
 }
 
@@ -174,6 +176,6 @@ fn sliced(commands: Commands) -> Arc<[Commands]> {
         .collect()
 }
 
-/// So many short commands take less than a millisecond.
+/// The number of commands in a slice. That many short commands take less than a millisecond.
 pub(crate) const SLICE_COMMANDS: usize = 256;
 const FEW_BYTES: usize = 128 * 1024;

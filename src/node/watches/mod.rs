@@ -197,7 +197,7 @@ impl Watches {
         self.memory.bytes() / 2
     }
 
-    /// The same for changes of keys with a prefix.
+    /// The memory that the changes of keys with a prefix may take.
     pub(crate) fn changes_bytes_max(&self) -> usize {
         self.memory.bytes() / 8
     }

@@ -11,11 +11,11 @@ use quorate_core::model::lock;
 use quorate_core::wire::ChangedKey;
 use quorate_protocol::{PrefixLog, WatchEnd};
 
-/// Those of one node.
+/// One node's followers of all keys with a prefix.
 #[derive(Debug, Default)]
 pub(crate) struct PrefixFollowers {
     all: Mutex<Vec<(WeakFollower, Vec<Bytes>)>>,
-    /// The prefixes of all, after a number that grows with each change.
+    /// The prefixes of all followers, after a number that grows with each change.
     pub(crate) wanted: watch::Sender<(u64, Vec<Bytes>)>,
 }
 

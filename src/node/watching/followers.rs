@@ -77,7 +77,7 @@ impl Followers {
         })
     }
 
-    /// Asks for copies of these keys.
+    /// Asks for leases on these keys.
     async fn lease(&self, keys: &[Bytes], is_sloppy: impl Fn(&[u8]) -> bool) {
         let Some(reads) = self.coordinator.local_reads() else {
             return;

@@ -28,7 +28,7 @@ struct Feed {
     /// The number of the last list of prefixes for which a poll has ended.
     tried: u64,
     is_down: bool,
-    /// Until then it counts as having missed changes.
+    /// Until this time, the feed counts as having missed changes.
     doubted_until: Uptime,
 }
 

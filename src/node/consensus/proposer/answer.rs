@@ -17,7 +17,7 @@ pub enum HomeReply {
         /// The state that it holds.
         promise: Promise,
     },
-    /// The same from a home that holds a large value, which must be fetched.
+    /// The home has promised the ballot, and holds a large value, which must be fetched.
     PromisedLarge {
         /// The ballot of the request.
         ballot: Version,
@@ -46,7 +46,7 @@ pub enum HomeReply {
         home: usize,
         /// The ballot of the request.
         ballot: Version,
-        /// That later ballot.
+        /// The later ballot that the home has promised.
         by: Version,
     },
     /// The home has refused the request, or has not replied.
@@ -55,7 +55,7 @@ pub enum HomeReply {
         home: usize,
         /// The ballot of the request.
         ballot: Version,
-        /// Its reason, if it has replied.
+        /// The home's reason for refusing, if it has replied.
         refusal: Option<Refusal>,
     },
 }

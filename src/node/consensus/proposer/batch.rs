@@ -34,9 +34,9 @@ use quorate_protocol::{UpdateAction, UpdateOp, Updated, Updates, Voters};
 /// How the attempt to decide updates of a key has ended.
 #[derive(Debug)]
 pub(crate) enum Tried {
-    /// They were applied, as far as there are replies.
+    /// The updates were applied, as far as there are replies for them.
     Applied(Updates, Updated),
-    /// They are still to be decided.
+    /// The updates are still to be decided.
     Left {
         updates: Updates,
         /// Another proposer is active. Otherwise homes did not vote in time, or this would have taken too long here.
@@ -287,7 +287,7 @@ impl Proposal for BriefProposal<'_> {
     }
 }
 
-/// Homes count as slow after so many times their 95th percentile, which one batch in twenty would exceed.
+/// Homes count as slow after this multiple of their 95th percentile, which one batch in twenty would exceed.
 const SLOW_FACTOR: u32 = 2;
 /// A round takes up to a third of the timeout. After a second, others have to be asked, however long the client waits.
 const TIMEOUT_MAX: Duration = Duration::from_secs(3);

@@ -138,7 +138,7 @@ impl<'a> Homes<'a> {
         self.serve(&request, &NO_VALUE, ballot, queue)
     }
 
-    /// Has all homes recall the copies of the key now, so that this overlaps with the two rounds of its deletion.
+    /// Has all homes recall the cached values of the key now, so that this overlaps with the two rounds of its deletion.
     pub(super) fn recall_copies(&self, deadline: Instant) {
         let to = self
             .peers(Voters::EVERYONE)
@@ -292,7 +292,7 @@ impl<'a> Homes<'a> {
         }
     }
 
-    /// The same for this node's own copy. Returns its reply, unless that comes later.
+    /// Asks this node's own replica to accept a result. Returns its reply, unless that comes later.
     pub(super) fn accept_here(
         &self,
         proposed: &Proposed,
@@ -382,7 +382,7 @@ impl<'a> Homes<'a> {
         homes.filter(move |(home, tag)| of.contains(*home) && *tag != self.node.self_tag)
     }
 
-    /// The same, with where their replies go.
+    /// The tags of the given homes, without this node, each with where its reply goes.
     fn waiting_for(
         &self,
         of: Voters,

@@ -1,8 +1,9 @@
 //! Sends results as differences, and brings up to date the homes that lack their base.
 //!
-//! Such a *laggard* is asked what it holds, and gets the differences from there to the latest result, or else one copy.
-//! Meanwhile it gets nothing else about the key: further differences would miss their base too, and a promise of a later
-//! ballot would make it refuse what is on its way. To the protocol, these are lost and late messages.
+//! Such a *laggard* is asked what it holds, and gets the differences from there to the latest result, or else the whole
+//! record once. Meanwhile it gets nothing else about the key: further differences would miss their base too, and a
+//! promise of a later ballot would make it refuse what is on its way. To the protocol, these are lost and late
+//! messages.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -26,7 +27,7 @@ use quorate_protocol::{DifferenceLog, Proposed};
 #[derive(Debug)]
 pub(crate) struct Laggards {
     log: Mutex<DifferenceLog>,
-    /// By the hash of the key and the home.
+    /// The laggards, by the hash of the key and the home.
     homes: Mutex<HashMap<(u64, NodeTag), Laggard>>,
     copies: LargeTurns,
 }
@@ -35,7 +36,7 @@ pub(crate) struct Laggards {
 enum Laggard {
     /// With the latest result that it still has to get.
     CatchingUp(Option<(Delivery, Waiting)>),
-    /// It has just refused a copy, and would refuse the next one too.
+    /// The home has just refused a whole record, and would refuse the next one too.
     Refusing(Refusal),
 }
 
@@ -357,7 +358,7 @@ pub(super) fn frame(operation: &Operation<'_>, value: &Bytes) -> Operations {
     operations
 }
 
-/// Further ones wait for the next update or for anti-entropy.
+/// The most laggards that catch up at once. Further ones wait for the next update or for anti-entropy.
 const LAGGARDS_MAX: usize = 1_024;
-/// After so many, a home gets a copy.
+/// After this many differences have missed their base, a home gets the whole record.
 const MISSES_MAX: u8 = 4;

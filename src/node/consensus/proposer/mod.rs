@@ -74,7 +74,7 @@ struct Queue {
 #[derive(Debug)]
 struct Waiting {
     updates: Updates,
-    /// They are not started after this time, by the hybrid clock.
+    /// The updates are not started after this time, by the hybrid clock.
     until: HlcTime,
     reply_to: oneshot::Sender<Updated>,
 }
@@ -112,7 +112,7 @@ impl Proposer {
         held_bytes(&self.0.node, key)
     }
 
-    /// The same, or else the length that a home has reported lately.
+    /// The length of a key's value by [`Self::held_bytes`] or, if that is 0, the length that a home has reported lately.
     pub(crate) fn known_bytes(&self, key: &Bytes, now: Instant) -> usize {
         let node = &self.0.node;
         match self.held_bytes(key) {
@@ -133,7 +133,7 @@ impl Proposer {
         );
     }
 
-    /// Whether it applies updates of this key now, or expects more.
+    /// True if this proposer is applying updates of the key now, or expects more.
     pub(super) fn is_active(&self, key: &Bytes) -> bool {
         self.keys().contains_key(key)
     }
@@ -403,7 +403,7 @@ impl Proposer {
         if has_change {
             let own = round.homes.accept_here(proposed, &lineage, &round.replies);
             if let Some(HomeReply::Preempted { ballot, by, .. }) = own {
-                // If others took it, this node or they would need a whole copy before the next update.
+                // If others took it, this node or they would need the whole record before the next update.
                 for (home, _) in round.homes.peers(Voters::EVERYONE) {
                     round
                         .replies
@@ -455,7 +455,8 @@ impl Proposer {
         self.judge(op, evaluated, round)
     }
 
-    /// The same, on this thread. What would take too long is given up. `None`: there is nothing to apply.
+    /// Applies the updates to the current state on this thread, or gives up if that would take too long. `None`: there
+    /// is nothing to apply.
     pub(super) fn evaluate_at_once(
         &self,
         op: &mut UpdateOp,

@@ -14,7 +14,8 @@ use crate::service::own::NO_VALUE;
 use quorate_core::model::{NodeTag, OwnPromise, RecordRef, Version, lock};
 use quorate_core::wire::{Operation, WireProposal, encode};
 
-/// It outlives its round, for a home that declines after another one has accepted.
+/// A result that was offered to the other homes. It outlives its round, for a home that declines after another one has
+/// accepted.
 #[derive(Debug)]
 pub(crate) struct Offer {
     result: Outgoing,

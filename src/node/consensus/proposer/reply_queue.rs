@@ -22,7 +22,7 @@ struct Inner {
 }
 
 impl ReplyQueue {
-    /// A queue with room for so many replies.
+    /// A queue with room for the given number of replies.
     pub(crate) fn with_capacity(replies: usize) -> Self {
         Self(Arc::new(Inner {
             replies: Mutex::new(VecDeque::with_capacity(replies)),

@@ -82,7 +82,8 @@ impl Proposer {
             && lock(&self.0.routes).on_behind(key_hash, held, round.homes.now.monotonic)
     }
 
-    /// Whether it has given way, and has got nothing newer since. Its ballots would only get in the way of what it lacks.
+    /// True if this proposer has given way on a key, and has received nothing newer since. Its ballots would only get
+    /// in the way of what it lacks.
     pub(super) fn is_behind(&self, key_hash: u64, homes: &Homes<'_>) -> bool {
         let routes = lock(&self.0.routes);
         let behind_at = routes.behind_at(key_hash, homes.now.monotonic).copied();

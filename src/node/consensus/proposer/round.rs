@@ -111,13 +111,13 @@ impl<'a> Round<'a> {
         self.end = self.end.max(self.budget.round_end(now, bytes));
     }
 
-    /// A home lacks the base of the current result, and may need a whole copy of this length.
+    /// A home lacks the base of the current result, and may need the whole record, of length `bytes`.
     pub(super) fn on_lagging(&mut self, bytes: usize) {
         self.extend(bytes);
         self.earliest_end = self.end;
     }
 
-    /// A home knows a newer ballot. A copy that is on its way would probably be refused too.
+    /// A home knows a newer ballot. A whole record that is on its way would probably be refused too.
     pub(super) const fn on_preempted(&mut self) {
         self.earliest_end = self.homes.now.monotonic;
     }

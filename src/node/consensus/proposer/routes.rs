@@ -12,9 +12,9 @@ use quorate_core::model::Stamp;
 /// How the next updates of a key are decided.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProposerChoice {
-    /// By this node, with those of other keys.
+    /// This node proposes the updates, together with those of other keys.
     Together,
-    /// By the first reachable home, which puts the updates of all nodes in one order.
+    /// The first reachable home proposes the updates, and puts those of all nodes in one order.
     FirstHome,
 }
 
@@ -98,12 +98,14 @@ impl Routes {
 
 const CONTENDED_FOR: Duration = Duration::from_secs(1);
 const CONTENDED_PAUSE_MAX: Duration = Duration::from_millis(250);
-/// Of further keys, each update is tried together with others first.
+/// The most keys that are remembered as contended. Each update of a further key is first tried together with those of
+/// other keys.
 const CONTENDED_MAX: usize = 10_000;
 /// A value whose length is forgotten costs one round trip more.
 const LARGE_FOR: Duration = Duration::from_secs(10);
 const LARGE_MAX: usize = 4_096;
-/// Another proposer sends it the longest value in this time, on a link of 300 Mbit/s.
+/// How long a node that is behind leaves a key to others. Another proposer sends it the longest value in this time, on
+/// a link of 300 Mbit/s.
 const BEHIND_FOR: Duration = Duration::from_millis(500);
 
 #[cfg(test)]

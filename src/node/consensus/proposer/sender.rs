@@ -231,6 +231,6 @@ const FRAME_BYTES_MAX: usize = LARGE_BYTES / 2;
 /// The requests of some clients without a pipeline.
 const USUAL_BYTES: usize = 1_536;
 const OVERHEAD_BYTES: usize = 128;
-/// This many requests whose replies are not needed are sent in a frame of their own.
+/// Requests whose replies are not needed are sent in a frame of their own once this many are waiting.
 const ALONG_MAX: usize = 32;
 const ALONG_WAIT_MAX: Duration = Duration::from_millis(1);

@@ -117,7 +117,7 @@ impl Batch {
 }
 
 impl Room {
-    /// Holds a value of so many bytes, or returns why that is not possible.
+    /// Holds a value of length `bytes`, or returns why that is not possible.
     const fn hold(&mut self, bytes: usize) -> Option<Deferred> {
         if bytes > 0 {
             if !self.fits(bytes) {

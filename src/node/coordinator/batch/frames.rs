@@ -47,7 +47,7 @@ pub(super) struct ReplicaRequest<'a> {
     /// A client waits for it.
     pub(super) is_urgent: bool,
     pub(super) operation: Operation<'a>,
-    /// The value in it; empty if there is none.
+    /// The value in the request; empty if there is none.
     pub(super) value: &'a Bytes,
     pub(super) expected: Expected,
 }
@@ -66,7 +66,7 @@ pub(super) struct Unsent {
 }
 
 impl Unsent {
-    /// Reserves space for the first operations of so many requests.
+    /// Reserves space for the first operations of the given number of requests.
     pub(super) fn new(requests: usize, turn: Turn) -> Self {
         let written_bytes = if turn.takes_large { 0 } else { turn.bytes };
         // A frame then fits its limit even with one more value of the maximum length.

@@ -27,8 +27,8 @@ pub(in crate::coordinator) struct Gathering {
 }
 
 impl Gathering {
-    /// Whether so many requests, which send and expect so many bytes, should wait for others. A caller that has the node to
-    /// itself starts at once.
+    /// Whether a caller's requests, which send and expect `bytes` in total, should wait for others. A caller that has
+    /// the node to itself starts at once.
     pub(super) fn takes(
         &self,
         turn: Turn,
@@ -124,7 +124,8 @@ async fn run_gathered(mut starter: Starter) {
     batch.wait().await;
 }
 
-/// The requests of one gathered batch: a home serves so many in well under a millisecond.
+/// The most requests in one gathered batch: a home serves that many in well under a millisecond.
 const REQUESTS_MAX: usize = 128;
-/// The bytes that they send and expect. Their frames must not hold up the small requests behind them.
+/// The most bytes that the requests of one gathered batch send and expect. Their frames must not hold up the small
+/// requests behind them.
 const BYTES_MAX: usize = 32 * 1024;

@@ -50,14 +50,14 @@ pub(super) struct PartialRead {
     pub(super) replies: Vec<(Stamp, Vec<Reply>)>,
     /// A home wants to be asked again, with the admission and the time of a large request.
     pub(super) is_put_off: bool,
-    /// It is repeated as a whole read, to repair a home.
+    /// True if the read is repeated as a whole read, to repair a home.
     pub(super) needs_whole: bool,
 }
 
 /// How the requests of a batch are run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::coordinator) enum Mode {
-    /// In one order with the updates of their keys, if their levels ask for a majority.
+    /// Requests run in one order with the updates of their keys, if their levels ask for a majority.
     Ordered,
     /// The newest version wins. This needs no majority of the homes.
     Unordered,
@@ -119,7 +119,7 @@ pub(super) struct Payload {
     pub(super) expires_at: Option<Millis>,
     /// What the expiry was computed from, if that is relative.
     pub(super) ttl: Option<Ttl>,
-    /// Of a record that is copied.
+    /// The version of the expiry, if the write passes on an existing record. `None`: the version of the write.
     pub(super) expiry_version: Option<Version>,
     pub(super) origin_age: u64,
     /// The version of a delta of a mergeable value never changes.
@@ -129,7 +129,7 @@ pub(super) struct Payload {
 /// The TTL of a write.
 #[derive(Clone, Copy)]
 pub(super) struct Ttl {
-    /// When it was turned into an expiry.
+    /// When the TTL was turned into an expiry.
     computed: Instant,
     /// The time of a home, if it has shown that this node's clock was behind then.
     outdated_by: Option<Millis>,
@@ -305,7 +305,7 @@ impl Item {
             .is_none_or(|partial| partial.needs_whole)
     }
 
-    /// Whether it reads a value and has no outcome yet.
+    /// True if the item reads a value and has no outcome yet.
     pub(super) fn may_be_deferred(&self) -> bool {
         matches!(&self.operation, Op::Read(op) if op.wants_record() && op.outcome().is_none())
     }
@@ -330,7 +330,7 @@ impl Item {
         }
     }
 
-    /// Whether its quorum included stand-ins.
+    /// True if the item's quorum included stand-ins.
     pub(super) const fn was_sloppy(&self) -> bool {
         match &self.operation {
             Op::Read(op) | Op::Expire(ExpireOp { read: op, .. }) => op.was_sloppy(),
@@ -338,7 +338,7 @@ impl Item {
         }
     }
 
-    /// The read in it, also that of a change of expiry.
+    /// The item's read, including the read that is part of a change of expiry.
     pub(super) const fn read(&self) -> Option<&ReadOp> {
         match &self.operation {
             Op::Read(op) | Op::Expire(ExpireOp { read: op, .. }) => Some(op),
@@ -369,7 +369,7 @@ impl Item {
         }
     }
 
-    /// Whether it has stopped competing with other writes of its key.
+    /// True if the item has stopped competing with other writes of its key.
     fn has_backed_off(&self) -> bool {
         match &self.operation {
             Op::Read(_) => false,
@@ -396,7 +396,7 @@ impl Item {
         }
     }
 
-    /// Whether it is an update that must not be sent to the homes one by one.
+    /// True if the item is an update that must not be sent to the homes one by one.
     pub(super) const fn is_left_to_update(&self) -> bool {
         self.is_contended && matches!(self.operation, Op::Expire(_))
     }
@@ -615,11 +615,11 @@ struct Homes<'a> {
 
 /// The homes of a key on both sides of a change of the ring.
 struct BothSides {
-    /// Which of them need a quorum, and whether each is in the coordinator's own zone.
+    /// Which homes need a quorum, and whether each is in the coordinator's own zone.
     voters: JointVoters,
     near: SmallVec<[bool; 6]>,
     of_reads: OtherHomes,
-    /// Those that leave the ring and cannot be reached.
+    /// The homes that leave the ring and cannot be reached.
     removed: Voters,
 }
 
@@ -696,7 +696,7 @@ impl<'a> Homes<'a> {
         }
     }
 
-    /// So many homes that are likely to reply first, with this node if it is one. `None`: all have to be asked.
+    /// The `need` homes that are likely to reply first, with this node if it is one. `None`: all have to be asked.
     fn fastest(&self, start: &Start<'_>, need: u8) -> Option<Voters> {
         let node = &start.shared.node;
         if self.may_settle || self.others.is_some() || self.owed != Voters::NOBODY {
@@ -715,7 +715,7 @@ impl<'a> Homes<'a> {
         }))
     }
 
-    /// Whether a request that needs so many replies takes part in the order of the key's writes.
+    /// Whether a request that needs the given number of replies takes part in the order of the key's writes.
     fn orders(&self, level: Level, need: u8) -> bool {
         let are_all_voters = level != Level::LocalQuorum
             || self.in_zone() == 0
@@ -791,7 +791,7 @@ impl<'a> Homes<'a> {
 }
 
 impl BothSides {
-    /// Which of them must acknowledge a write. `local_quorum` needs those of its zone that reads ask.
+    /// Which homes must acknowledge a write. `local_quorum` needs those of its zone that reads ask.
     fn voters_at(&self, level: Level) -> JointVoters {
         let is_near = |home: usize| self.near[home] && self.voters.homes.contains(home);
         let near = Voters::those(self.near.len(), is_near);

@@ -34,8 +34,8 @@ impl Batch {
         });
     }
 
-    /// Gives copies their values, and reports reads to the homes that were spared. That concerns the reads at
-    /// `quorum`, and those of `QUORATE FETCH`.
+    /// Completes cached values with what the reads have fetched, and reports reads to the homes that were spared. That
+    /// concerns the reads at `quorum`, and those of `QUORATE FETCH`.
     pub(super) fn note_reads(&self, items: &[Item]) {
         let found = items.iter().filter_map(|item| match &item.operation {
             Op::Read(op) => {
@@ -116,8 +116,8 @@ impl Batch {
         trace::note_admitted_waits(Waits::of(Wait::Recall, waited));
     }
 
-    /// Until when a copy may rest on homes that the request has not reached, or that have forgotten their grants. A home that
-    /// has been silent for a session is taken to have renewed none.
+    /// Until when a cached value may rest on homes that the request has not reached, or that have forgotten their
+    /// grants. A home that has been silent for a session is taken to have renewed none.
     fn unrecalled_until(&self, item: &Item, now: Instant) -> Option<Instant> {
         let node = &self.shared.node;
         let homes = self.homes(item.partition).iter().enumerate();

@@ -147,7 +147,7 @@ struct Sample {
 }
 
 impl Gathered {
-    /// Adds the requests of one caller, who has `room` for so many bytes of values. Returns the number of their part.
+    /// Adds the requests of one caller, who can hold `room` bytes of values. Returns the number of their part.
     fn add(
         &mut self,
         slots: &mut [&mut Slot],
@@ -416,7 +416,7 @@ impl Sample {
     }
 }
 
-/// Whether one of these items writes the key of an earlier one.
+/// True if a later item writes the key of the item at `earlier`.
 fn has_later_write(items: &[Item], earlier: usize) -> bool {
     let is_same = |later: &Item| {
         matches!(later.operation, Op::Write { .. }) && later.key == items[earlier].key

@@ -17,7 +17,7 @@ pub(super) enum ReplicaReply {
     Evaluated(ReadReply, Option<Vec<Reply>>),
     /// The requested part of the state of a mergeable value.
     State(ReadReply, Bytes),
-    /// That part has so many bytes, and is sent only for a large request.
+    /// The requested part of a mergeable value's state has this many bytes, and is sent only for a large request.
     Larger(usize),
     Written(Written),
     /// See [`Answer::Stored`].

@@ -24,7 +24,7 @@ pub(in crate::coordinator) struct StateRead {
     pub(in crate::coordinator) replies: Vec<StateReply>,
 }
 
-/// What one replica holds of a mergeable value.
+/// A replica's reply to a read of a mergeable value, with the state that it holds.
 #[derive(Debug, Clone)]
 pub(in crate::coordinator) struct StateReply {
     pub(in crate::coordinator) from: NodeTag,

@@ -15,7 +15,7 @@ use quorate_command::Commands;
 /// Decides which requests of a pipeline run next, in which waves, and which of them are combined.
 #[derive(Debug, Default)]
 pub(super) struct PipelineOrder {
-    /// So many of the next requests are known to form no group.
+    /// How many of the next requests are known to form no group.
     ungrouped: usize,
 }
 
@@ -119,7 +119,7 @@ fn group(slots: &[&mut Slot], node: &impl OrderFacts) -> Result<Vec<bool>, usize
     Err((members.len() + unfit.count()).max(1))
 }
 
-/// Whether one transaction takes less time than the waves of these requests.
+/// True if a single transaction takes less time than running these requests in waves.
 fn take_many_waves(mut slots: &[&mut Slot], node: &impl OrderFacts) -> bool {
     let few = FEW_WAVES + slots.len() / LOCKS_PER_WAVE;
     let mut waves = 0;
@@ -145,8 +145,8 @@ fn are_mixed<'a, R: ExactSizeIterator<Item = &'a Request> + Clone>(mut requests:
     requests.len() > 1 && requests.clone().any(needs_consensus) && !requests.all(Request::is_update)
 }
 
-/// A transaction takes the round trips of so many waves of updates.
+/// A transaction takes the round trips of this many waves of updates.
 const TRANSACTION_WAVES: usize = 3;
 const FEW_WAVES: usize = TRANSACTION_WAVES + 1;
-/// To lock so many keys takes about as long as one more wave.
+/// Locking this many keys takes about as long as one more wave.
 const LOCKS_PER_WAVE: usize = 32;

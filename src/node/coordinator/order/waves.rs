@@ -24,11 +24,11 @@ use quorate_protocol::Combination;
 /// How the first requests of a pipeline are run.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::coordinator) struct Schedule {
-    /// How many requests it covers.
+    /// How many requests the schedule covers.
     pub(in crate::coordinator) count: usize,
     /// The wave of each request, counted from 0. Empty if all are in one wave.
     pub(in crate::coordinator) waves: Vec<Option<usize>>,
-    /// In the order of their places.
+    /// The reads that follow another read of their key, in the order of their places.
     pub(in crate::coordinator) rereads: Vec<Reread>,
     /// How each request is combined with others of its wave. Empty if none is.
     pub(in crate::coordinator) combinations: Vec<Combination>,
@@ -40,7 +40,7 @@ pub(in crate::coordinator) struct Reread {
     pub(in crate::coordinator) place: usize,
     /// The place of the read before it.
     pub(in crate::coordinator) follows: usize,
-    /// Whether it takes the outcome of that read instead of being sent.
+    /// True if this read takes the outcome of the read before it instead of being sent.
     pub(in crate::coordinator) is_shared: bool,
 }
 
@@ -192,7 +192,7 @@ impl Schedule {
 struct Access {
     key_hash: u64,
     class: Class,
-    /// `None`: it only reads.
+    /// The kind of write. `None`: the request only reads.
     kind: Option<WriteKind>,
 }
 
@@ -207,7 +207,7 @@ enum Class {
     /// Updates have a queue of their own.
     Update,
     Fused,
-    /// Its result depends on the current value.
+    /// An operation whose result depends on the current value.
     Alone,
     /// A barrier, or a script that may use other keys or publish. Then that runs again, as a transaction.
     Transaction,

@@ -84,7 +84,7 @@ pub(super) struct AsUpdate<'a> {
 struct Submitted {
     op: PlainOp<Instant>,
     reply: Result<PendingUpdate, UpdateError>,
-    /// Its time limit, by the hybrid clock.
+    /// The update's time limit, by the hybrid clock.
     until: Option<HlcTime>,
 }
 
@@ -259,7 +259,7 @@ impl AsUpdate<'_> {
 }
 
 impl Submitted {
-    /// `None`: it is time to wake the state machine.
+    /// Waits for the update's reply. `None`: it is time to wake the state machine.
     async fn wait(&mut self) -> Option<Result<Reply, UpdateError>> {
         let replied = match (&mut self.reply, self.op.wakes_at()) {
             (Err(error), _) => return Some(Err(*error)),

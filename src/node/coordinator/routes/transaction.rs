@@ -65,7 +65,7 @@ pub(in crate::coordinator) async fn publish(coordinator: &Coordinator, slots: &m
 pub struct Together {
     /// The commands.
     pub commands: Commands,
-    /// If one of these has changed, nothing is executed.
+    /// The watched keys. If one of them has changed, nothing is executed.
     pub watched: Vec<WatchedKey>,
 }
 
@@ -364,13 +364,13 @@ fn of_query(error: RequestError) -> UpdateError {
     }
 }
 
-/// How many turns of updates a transaction with so many keys takes. It works on few keys at a time, and mostly waits: with a
-/// turn for each key, a large one would shut out all other updates.
+/// How many turns of updates a transaction with the given number of keys takes. It works on few keys at a time, and
+/// mostly waits: with a turn for each key, a large one would shut out all other updates.
 fn turns(keys: usize) -> usize {
     (keys / 16).clamp(1, 16)
 }
 
-/// So many keys are sorted or listed in less than a millisecond.
+/// The number of keys that can be sorted or listed in less than a millisecond.
 const FEW_KEYS: usize = 1_024;
 /// A longer transaction is not sent as one update.
 const UPDATE_BYTES_MAX: usize = 1024 * 1024;

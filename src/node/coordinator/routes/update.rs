@@ -54,7 +54,7 @@ pub(in crate::coordinator) async fn run(
     admitted
 }
 
-/// Waits until so many updates, which carry so many bytes, may begin.
+/// Waits until the given number of updates, which carry the given number of bytes, may begin.
 pub(super) async fn admit(
     shared: &Inner,
     updates: usize,

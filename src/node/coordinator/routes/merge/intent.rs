@@ -102,7 +102,7 @@ impl Intent {
         !matches!(self.goal, Goal::Edit(..) | Goal::Expiry(_))
     }
 
-    /// Whether it has its effect whatever the homes hold.
+    /// True if the request has its effect whatever the homes hold.
     const fn only_adds(&self) -> bool {
         matches!(
             self.goal,

@@ -38,7 +38,7 @@ struct Merger<'a> {
 
 /// Why a request has no outcome.
 enum Stopped {
-    /// It has to be repeated as a large request of so many bytes. Nothing was changed.
+    /// The request has to be repeated as a large request of this many bytes. Nothing was changed.
     Large(usize),
     /// The rule does not apply: the key has a value of another type, or is new while some member lacks the rule.
     Ordinary,
