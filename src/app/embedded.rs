@@ -127,7 +127,8 @@ impl NodeBuilder {
         let failure = env.tasks.stop_on_drop();
         let joined = Box::pin(Joined::start(settings, &env, credentials, memory, None)).await?;
         failure.disarm();
-        let (status, for_clients) = (joined.node.status, joined.node.client_settings.subscribe());
+        let status = joined.node.status;
+        let for_clients = joined.node.client_settings.subscribe();
         Ok(Node {
             client: Client::of_node(status.gateway.clone(), status.env.clone(), for_clients),
             status,

@@ -188,10 +188,8 @@ mod tests {
         let mut reachable = vec!["a"];
         let with =
             |names: &[&str]| Arc::new(ring.with_reachability(|id| names.contains(&id.as_str())));
-        let (view, begun) = (
-            watch::Sender::new(with(&reachable)),
-            SystemClock.monotonic(),
-        );
+        let view = watch::Sender::new(with(&reachable));
+        let begun = SystemClock.monotonic();
         let connect = async {
             for &(name, at_ms) in connected {
                 sleep_until(begun + Duration::from_millis(at_ms)).await;
@@ -231,7 +229,8 @@ mod tests {
         };
         let mut settings = Settings::load(&sources).unwrap().settings;
         let any_port = ([127, 0, 0, 1], 0).into();
-        (settings.quic_listen, settings.quic_background_port) = (any_port, 0);
+        settings.quic_listen = any_port;
+        settings.quic_background_port = 0;
         let env = Env {
             clock: Arc::new(SystemClock),
             rng: SeededRng::from_seed(1),

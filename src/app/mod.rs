@@ -494,7 +494,8 @@ impl Node {
                 }
                 Work::AntiEntropy => status.anti_entropy.start(),
                 Work::Sweep => {
-                    let (store, epoch) = (Arc::clone(&status.store), self.epoch.clone());
+                    let store = Arc::clone(&status.store);
+                    let epoch = self.epoch.clone();
                     tasks.spawn(Arc::clone(&status.replica).free_flushed());
                     tasks.spawn(guard_expiries(
                         status.coordinator.node().clone(),

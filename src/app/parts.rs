@@ -70,7 +70,8 @@ pub(super) fn own_credentials(
     cert: &Path,
 ) -> anyhow::Result<Credentials> {
     let identity = credentials.identity();
-    let (cluster, name) = (identity.cluster(), identity.pattern());
+    let cluster = identity.cluster();
+    let name = identity.pattern();
     ensure!(
         identity.role() == net::Role::Node,
         "{} is a certificate for a {}, a node needs one from `quorate certs issue --node {}`",

@@ -28,8 +28,9 @@ pub(super) async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>) 
         status.env.tasks.spawn(versions.store(&status.env));
         status.env.tasks.spawn(Arc::clone(&status.policy).store());
     }
-    let (mut ring, mut changes, mut mismatches) =
-        (directory.view(), directory.changes(), Vec::new());
+    let mut ring = directory.view();
+    let mut changes = directory.changes();
+    let mut mismatches = Vec::new();
     loop {
         changes.iter_mut().for_each(watch::Receiver::mark_unchanged);
         let policy_changed = status.policy.changed();
@@ -80,7 +81,8 @@ pub(super) async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>) 
 }
 
 fn follow_policy(status: &NodeStatus, loads: &BTreeMap<NodeId, Load>) {
-    let (policy, view) = (&status.policy, status.coordinator.view());
+    let policy = &status.policy;
+    let view = status.coordinator.view();
     let mut of_peers = 0;
     for (id, load) in loads {
         policy.merge(&load.details.overrides);

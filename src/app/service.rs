@@ -361,7 +361,8 @@ impl Service {
         self.endpoint.renew(fresh)?;
         self.until.send_replace(Some(fresh.end()));
         self.certificates.on_reload();
-        let (until, revoked) = (utc_text(fresh.end().until), fresh.revocations().len());
+        let until = utc_text(fresh.end().until);
+        let revoked = fresh.revocations().len();
         info!(until, revoked, "loaded new certificates");
         Ok(())
     }
@@ -436,7 +437,8 @@ impl Service {
 
 /// Publishes the settings that nodes compare, with the users among them. Warns if clients can bypass these.
 fn announce_users(resp: &RespServer, settings: &Settings, status: &NodeStatus) {
-    let (users, mut compared) = (resp.users(), settings.compared());
+    let users = resp.users();
+    let mut compared = settings.compared();
     let has_file = settings.acl_file.is_some();
     compared.push((
         Mismatch::USERS,
@@ -574,7 +576,8 @@ impl Node {
                 ..config?
             };
             let NodeStatus { env, gateway, .. } = facts.status.clone();
-            let (channels, listeners) = (Arc::clone(&facts.channels), Listeners::default());
+            let channels = Arc::clone(&facts.channels);
+            let listeners = Listeners::default();
             Ok(RespServer::start(config, &env, gateway, facts, channels, &listeners).await?)
         }
     }
@@ -666,9 +669,12 @@ fn memory_limit(settings: &Settings) -> Option<u64> {
 /// Measures the memory of the process, so that its limit holds for everything that it uses. Close to the limit, it
 /// returns freed memory to the system: otherwise more records would be evicted than necessary.
 async fn measure_memory(status: NodeStatus) {
-    let (store, limit) = (&status.store, status.replica.memory());
-    let (mut after_trim, mut is_close) = (0, false);
-    let (mut last, mut is_steady) = (0, false);
+    let store = &status.store;
+    let limit = status.replica.memory();
+    let mut after_trim = 0;
+    let mut is_close = false;
+    let mut last = 0;
+    let mut is_steady = false;
     loop {
         let idle_max = until_tick(&*status.env.clock, IDLE_INTERVAL);
         if !is_steady

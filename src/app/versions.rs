@@ -72,7 +72,8 @@ impl PeerVersions {
 
     /// Writes the oldest version to disk whenever it changes. It is a task of its own, because a disk may stall.
     pub(super) fn store(&self, env: &Env) -> impl Future<Output = ()> + use<> {
-        let (mut oldest, env) = (self.oldest.subscribe(), env.clone());
+        let mut oldest = self.oldest.subscribe();
+        let env = env.clone();
         async move {
             while oldest.changed().await.is_ok() {
                 let Some(version) = *oldest.borrow_and_update() else {
@@ -116,7 +117,8 @@ mod tests {
             tasks: Tasks::inline(),
             disk: Arc::new(MemoryDisk::default()),
         };
-        let (old, new) = (WIRE_VERSION - 1, WIRE_VERSION);
+        let old = WIRE_VERSION - 1;
+        let new = WIRE_VERSION;
         let restarted = async |published: &[(NodeTag, u32)]| {
             let mut versions = PeerVersions::open(a, &*env.disk, false);
             let storing = versions.store(&env);

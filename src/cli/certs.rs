@@ -211,7 +211,8 @@ fn holder_name(facts: &CertificateFacts) -> Option<&NodeId> {
 }
 
 fn revoke_command(dir: &Path, file: &Path) -> String {
-    let (dir, file) = (dir.display(), file.display());
+    let dir = dir.display();
+    let file = file.display();
     format!("quorate certs revoke --dir {dir} {file}")
 }
 

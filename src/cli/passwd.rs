@@ -41,7 +41,8 @@ pub fn run(_args: &PasswdArgs, out: &mut dyn Write) -> anyhow::Result<()> {
 }
 
 fn line(input: &mut dyn BufRead) -> anyhow::Result<String> {
-    let (mut line, bytes_max) = (Vec::new(), 2 * PASSWORD_BYTES_MAX as u64);
+    let mut line = Vec::new();
+    let bytes_max = 2 * PASSWORD_BYTES_MAX as u64;
     input.take(bytes_max).read_until(b'\n', &mut line)?;
     let line = lines(&line).next().unwrap_or_default();
     ensure!(line.len() <= PASSWORD_BYTES_MAX, PasswordError::TooLong);

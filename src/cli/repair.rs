@@ -167,10 +167,8 @@ fn compare(args: &RunArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     };
     let count = counted(args.admin.request(&request)?)?;
     let after = follow(&args.admin, count, &mut signals)?;
-    let (differences, fixed) = (
-        after.differences - before.differences,
-        after.fixed - before.fixed,
-    );
+    let differences = after.differences - before.differences;
+    let fixed = after.fixed - before.fixed;
     let RepairReport {
         wanted_failed: failed,
         wanted_cancelled: cancelled,

@@ -116,11 +116,10 @@ struct Computation<'a> {
 impl Computation<'_> {
     /// Waits for another process's value. `None`: this caller has to compute it.
     async fn read_or_claim(&mut self) -> Result<Option<Bytes>, Error> {
-        let (client, mut pauses) = (self.client, POLLS);
-        let (clock, wait_max) = (
-            &client.shared.env.clock,
-            FetchArgs::LEASES_WAITED * FetchArgs::LEASE,
-        );
+        let client = self.client;
+        let mut pauses = POLLS;
+        let clock = &client.shared.env.clock;
+        let wait_max = FetchArgs::LEASES_WAITED * FetchArgs::LEASE;
         let until = clock.monotonic() + client.deadline.unwrap_or(wait_max).min(wait_max);
         loop {
             let found = string(client.act(self.key, Action::Get).await?)?;
@@ -194,13 +193,11 @@ impl Drop for Computation<'_> {
         if let Some(caller) = self.caller
             && tokio::runtime::Handle::try_current().is_ok()
         {
-            let (client, key) = (
-                Client {
-                    deadline: None,
-                    ..self.client.clone()
-                },
-                self.key.to_vec(),
-            );
+            let client = Client {
+                deadline: None,
+                ..self.client.clone()
+            };
+            let key = self.key.to_vec();
             let abandoning =
                 async move { drop(client.update_entry(&key, FillUpdate::Abandon(caller)).await) };
             self.client.shared.env.tasks.spawn(abandoning);

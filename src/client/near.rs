@@ -112,7 +112,8 @@ impl NearCache {
         let number = slot.map(|slot| slot.number);
         let number = number.unwrap_or_else(|| {
             state.made += 1;
-            let (number, ring) = (state.made, view.version());
+            let number = state.made;
+            let ring = view.version();
             state.put(
                 key_hash,
                 Slot {
@@ -275,7 +276,8 @@ mod tests {
         ] {
             let (near, view, now) = empty();
             let ticket = near.get(b"key", &view, now).unwrap_err();
-            let (requested_at, flushes) = (now.monotonic, Flushes::default());
+            let requested_at = now.monotonic;
+            let flushes = Flushes::default();
             near.on_invalidation(
                 NodeTag(1),
                 Invalidation {

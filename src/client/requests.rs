@@ -200,7 +200,8 @@ impl Client {
                 .incomplete_reads
                 .load(Ordering::Relaxed)
         };
-        let (level, incomplete_before) = (request.level, incomplete());
+        let level = request.level;
+        let incomplete_before = incomplete();
         let mut results = self.run_all(vec![request, summary]).await?.into_iter();
         ticket.may_be_stale = level == Level::One || incomplete() > incomplete_before;
         let outcome = results.next().ok_or_else(Error::unexpected)??;

@@ -194,7 +194,8 @@ impl Topology {
     }
 
     async fn follow_member(self: Arc<Self>, node: NodeTag) {
-        let (mut known, mut pause) = (0, PAUSE_MIN);
+        let mut known = 0;
+        let mut pause = PAUSE_MIN;
         loop {
             let address = self
                 .view
@@ -208,14 +209,16 @@ impl Topology {
             }
             match self.nodes.describe(node, known).await {
                 Ok(Some(described)) => {
-                    (known, pause) = (described.hash, PAUSE_MIN);
+                    known = described.hash;
+                    pause = PAUSE_MIN;
                     self.on_reply(node, Some(described.description));
                 }
                 Ok(None) => {}
                 Err(_) => {
                     self.on_reply(node, None);
                     sleep(pause.mul_f64(1.0 - self.nodes.env.rng.fraction() / 2.0)).await;
-                    (known, pause) = (0, PAUSE_MAX.min(2 * pause));
+                    known = 0;
+                    pause = PAUSE_MAX.min(2 * pause);
                 }
             }
         }
@@ -224,7 +227,8 @@ impl Topology {
     async fn follow_changes(self: Arc<Self>, node: NodeTag, near: Arc<NearCache>) {
         let mut position = None;
         loop {
-            let (requested_at, interest) = (self.nodes.env.clock.monotonic(), near.interest());
+            let requested_at = self.nodes.env.clock.monotonic();
+            let interest = near.interest();
             let operation = Operation::Changes(position, ByteSlice::new(&interest));
             if let Ok(Some((next, changed, flushes))) =
                 self.nodes.ask(node, &operation, read_changes).await
@@ -307,7 +311,8 @@ impl Topology {
                 .member(member.tag)
                 .filter(|old| old.incarnation > member.incarnation)
             {
-                (member.incarnation, member.quic) = (old.incarnation, old.quic);
+                member.incarnation = old.incarnation;
+                member.quic = old.quic;
             }
         }
         view.turn(description.version, description.phase, members)

@@ -388,7 +388,8 @@ fn transaction_within(
     state: &mut State,
     context: Context<'_>,
 ) -> Reply {
-    let (before, mut replies) = (state.clone(), Vec::new());
+    let before = state.clone();
+    let mut replies = Vec::new();
     for update in updates {
         let is_late = !replies.is_empty() && context.limit.is_over();
         let reply = (!is_late).then(|| update.apply(state, context));

@@ -55,7 +55,8 @@ mod tests {
 
     #[test]
     fn every_entry_is_drawn_about_as_often() {
-        let (mut draw, mut drawn) = (Draw::new(1), [0; 10]);
+        let mut draw = Draw::new(1);
+        let mut drawn = [0; 10];
         for _ in 0..10_000 {
             let numbers = distinct(3, 10, &mut draw);
             assert_eq!(numbers.len(), 3);

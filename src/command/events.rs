@@ -43,7 +43,8 @@ impl Update {
         context: Context<'_>,
     ) -> (Reply, Vec<KeyEvent>) {
         self.void_placeholder(state);
-        let (existed, was_changed) = (!state.is_missing(), state.is_changed());
+        let existed = !state.is_missing();
+        let was_changed = state.is_changed();
         state.set_changed(false);
         let reply = self.apply(state, context);
         let effect = Effect {

@@ -52,7 +52,8 @@ impl Pattern {
     /// Compiles a pattern. Time and memory are proportional to its length; see [`Self::memory`].
     pub fn new(pattern: &[u8]) -> Result<Self, PatternTooLong> {
         Self::check(pattern)?;
-        let (mut parts, mut elements) = (Vec::new(), Vec::new());
+        let mut parts = Vec::new();
+        let mut elements = Vec::new();
         let mut rest = pattern;
         loop {
             match rest.split_first() {
@@ -197,7 +198,8 @@ impl Pattern {
         steps: &mut usize,
     ) -> Option<usize> {
         let last = first + count - 1;
-        let (from, to) = (first / 64, last / 64);
+        let from = first / 64;
+        let to = last / 64;
         let mut matched = [0u64; WORDS_MAX];
         let matched = &mut matched[..=to - from];
         for (place, byte) in text.iter().enumerate() {
@@ -207,7 +209,8 @@ impl Pattern {
             // A match can begin at each position.
             let mut carry = 1 << (first % 64);
             for (matched, mask) in matched.iter_mut().zip(masks) {
-                let (shifted, out) = (*matched << 1, *matched >> 63);
+                let shifted = *matched << 1;
+                let out = *matched >> 63;
                 *matched = (shifted | carry) & mask;
                 carry = out;
             }
@@ -572,7 +575,8 @@ mod tests {
     ///
     /// Takes at most the product of the lengths, because it only backtracks to the last `*`.
     fn matches_by_trying(pattern: &[u8], text: &[u8]) -> bool {
-        let (mut rest, mut left) = (pattern, text);
+        let mut rest = pattern;
+        let mut left = text;
         // The pattern after the last star, and the text from which the star may take one more byte.
         let mut again: Option<(&[u8], &[u8])> = None;
         loop {
@@ -601,7 +605,8 @@ mod tests {
                 return false;
             };
             again = Some((behind, fewer));
-            (rest, left) = (behind, fewer);
+            rest = behind;
+            left = fewer;
         }
     }
 
@@ -637,7 +642,8 @@ mod tests {
                     behind
                 }
                 [first, b'-', last, behind @ ..] => {
-                    let (low, high) = (first.min(last), first.max(last));
+                    let low = first.min(last);
+                    let high = first.max(last);
                     is_in |= (*low..=*high).contains(&byte);
                     behind
                 }

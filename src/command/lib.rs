@@ -459,7 +459,8 @@ impl<'a> DataCommand<'a> {
     /// several keys or none, or is a script whose source is unknown.
     #[must_use]
     pub fn update(self) -> Option<(&'a [u8], Update)> {
-        let (mut keys, key) = (self.words(), self.words().next()?);
+        let mut keys = self.words();
+        let key = self.words().next()?;
         if !keys.all(|other| other == key) {
             return None;
         }
@@ -637,7 +638,8 @@ impl<'a> Call<'a> {
 
     /// An operation on the key in its first argument.
     fn update(&self, update: impl Into<Update>) -> Result<DataCommand<'a>, CommandError> {
-        let (key, update) = (self.key(1)?, update.into());
+        let key = self.key(1)?;
+        let update = update.into();
         Ok(DataCommand::Update { key, update })
     }
 

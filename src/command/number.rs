@@ -164,7 +164,8 @@ fn hexadecimal(text: &str) -> Option<Decimal> {
     if whole.is_empty() && fraction.is_empty() {
         return None;
     }
-    let (mut near, mut number) = (0.0_f64, Some(0_i128));
+    let mut near = 0.0_f64;
+    let mut number = Some(0_i128);
     for digit in whole.chars().chain(fraction.chars()) {
         let digit = digit.to_digit(16)?;
         near = near.mul_add(16.0, f64::from(digit));

@@ -109,7 +109,8 @@ impl Shown {
     #[must_use]
     pub const fn len(&self) -> usize {
         // Each has at least one byte. Another node may have sent a greater number.
-        let (count, most) = (self.count as usize, self.entries.len());
+        let count = self.count as usize;
+        let most = self.entries.len();
         if count < most { count } else { most }
     }
 

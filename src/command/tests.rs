@@ -352,10 +352,8 @@ fn packed_arguments_are_parsed_the_same() {
         "eval x 0 a b",
     ] {
         let words: Vec<&str> = line.split(' ').collect();
-        let (plain, packed) = (
-            KeptRequest::of_words(&words),
-            KeptRequest::of_words(&words).packed(),
-        );
+        let plain = KeptRequest::of_words(&words);
+        let packed = KeptRequest::of_words(&words).packed();
         let parsed = |request: &KeptRequest| format!("{:?}", Command::parse(request.args()));
         assert_eq!(parsed(&plain), parsed(&packed));
     }
@@ -489,7 +487,8 @@ proptest! {
             "PTTL k", "OBJECT ENCODING k", "MEMORY USAGE k", "GETDEL k",
         ]), 0..24),
     ) {
-        let (mut together, mut record) = (State::default(), None);
+        let mut together = State::default();
+        let mut record = None;
         for request in requests {
             let mut alone = State::of(record.as_ref(), NOW);
             let reply = make(&mut alone, request);

@@ -135,7 +135,8 @@ fn look_up(name: &str) -> Result<IpAddr, ValueRefusal> {
     if let Some(address) = lock(&KNOWN).get(name) {
         return Ok(*address);
     }
-    let ((sender, receiver), host) = (mpsc::channel(), name.to_owned());
+    let (sender, receiver) = mpsc::channel();
+    let host = name.to_owned();
     // The system's resolver has no deadline.
     std::thread::spawn(move || drop(sender.send((host, 0).to_socket_addrs())));
     let found = match receiver.recv_timeout(LOOKUP_MAX) {

@@ -58,7 +58,9 @@ struct Checker<'a> {
 
 impl Checker<'_> {
     fn quorum(&mut self) -> Option<Quorum> {
-        let (n, r, w) = (self.draft.n?, self.draft.r?, self.draft.w?);
+        let n = self.draft.n?;
+        let r = self.draft.r?;
+        let w = self.draft.w?;
         match Quorum::new(n, r.of(n), w.of(n)) {
             Ok(quorum) => {
                 self.doubtful_quorum(quorum);
@@ -81,7 +83,9 @@ impl Checker<'_> {
     }
 
     fn doubtful_quorum(&mut self, quorum: Quorum) {
-        let (n, r, w) = (quorum.n(), quorum.r(), quorum.w());
+        let n = quorum.n();
+        let r = quorum.r();
+        let w = quorum.w();
         let majority = quorum.majority_of_n();
         if !quorum.reads_meet_writes() {
             let text = format!(

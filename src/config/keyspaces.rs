@@ -154,7 +154,8 @@ fn read_prefix(text: &str) -> &str {
 
 /// Splits `a=first b=never`. A prefix may contain `=` and spaces, so a rule ends only after a valid setting.
 fn split<T: Setting>(text: &str) -> Vec<&str> {
-    let (mut rules, mut start) = (Vec::new(), 0);
+    let mut rules = Vec::new();
+    let mut start = 0;
     let signs = || text.match_indices('=').map(|(at, _)| at);
     for (sign, next) in signs().zip(signs().skip(1)) {
         let between = text.get(sign + 1..next).unwrap_or_default().trim_end();

@@ -45,7 +45,8 @@ fn directive(text: &str) -> Option<String> {
     let Some((target, name)) = text.split_once('=') else {
         return level(text).map(str::to_owned);
     };
-    let (target, level) = (target.trim(), level(name)?);
+    let target = target.trim();
+    let level = level(name)?;
     let is_path = target
         .chars()
         .all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | ':'));

@@ -427,7 +427,8 @@ impl Settings {
     /// The keys whose values differ, and for each whether it can change while the node runs.
     #[must_use]
     pub fn changes(&self, other: &Self) -> Vec<(&'static str, bool)> {
-        let (ours, theirs) = (self.all(), other.all());
+        let ours = self.all();
+        let theirs = other.all();
         let pairs = ours.into_iter().zip(theirs);
         pairs
             .filter(|(our, their)| our != their)

@@ -249,7 +249,8 @@ impl Given {
                 });
                 continue;
             };
-            let (name, value) = (name.trim(), value.trim());
+            let name = name.trim();
+            let value = value.trim();
             let raw = Raw::word(value);
             match self.key(name) {
                 Some(key) => self.put(key, raw, value, Place::CommandLine),

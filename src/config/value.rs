@@ -399,7 +399,8 @@ impl Value for ByteSize {
     }
 
     fn explain(&self) -> Vec<String> {
-        let (bytes, short) = (self.0.to_string(), self.to_string());
+        let bytes = self.0.to_string();
+        let short = self.to_string();
         vec![if short == bytes {
             format!("{bytes} bytes")
         } else {

@@ -193,7 +193,9 @@ mod tests {
 
     #[test]
     fn both_kinds_follow_the_memory_limit() {
-        let (memory, share, most) = (Arc::default(), MemoryShare::Plans, 1 << 30);
+        let memory = Arc::default();
+        let share = MemoryShare::Plans;
+        let most = 1 << 30;
         let semaphore = ByteSemaphore::new(&memory, share, most);
         let budget = Arc::new(ByteBudget::new(MemoryPart::new(&memory, share, most)));
         let halves = || [(); 2].map(|()| semaphore.try_acquire(most / 2));
@@ -205,7 +207,8 @@ mod tests {
     #[test]
     fn a_share_is_returned_on_drop_and_the_limit_holds() {
         let budget = Arc::new(ByteBudget::fixed(100));
-        let (first, second) = (budget.take(60), budget.take(60));
+        let first = budget.take(60);
+        let second = budget.take(60);
         assert!(first.is_some() && second.is_none());
         assert!(budget.take_within(20, 75).is_none());
         drop(first);

@@ -21,7 +21,8 @@ pub struct HandedFile {
 impl HandedFile {
     /// The writer's end. The reader's travels among the connections of clients: earlier versions close what they do not know.
     pub fn offer(connections: &mut Vec<MovedConnection>) -> io::Result<Self> {
-        let (file, (until_written, other)) = (in_memory()?, UnixStream::pair()?);
+        let file = in_memory()?;
+        let (until_written, other) = UnixStream::pair()?;
         for (socket, state) in [(file.try_clone()?.into(), FILE), (other.into(), END)] {
             connections.insert(
                 0,

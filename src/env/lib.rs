@@ -99,7 +99,8 @@ impl Env {
         &self,
         work: impl FnOnce(&Limit) -> T + Send + 'static,
     ) -> Result<T, ComputeError> {
-        let (watchdog, clock) = (self.tasks.watchdog().clone(), Arc::clone(&self.clock));
+        let watchdog = self.tasks.watchdog().clone();
+        let clock = Arc::clone(&self.clock);
         // The time limit starts with the work, not while it waits for a thread.
         let work = move || work(&watchdog.limit(&clock));
         self.tasks.compute(work).await

@@ -62,11 +62,10 @@ mod tests {
     /// Counts how often a task that is always ready is polled before an expired timer is noticed.
     #[tokio::test]
     async fn timers_and_sockets_are_checked_after_a_long_poll() {
-        let (turns, is_over) = (
-            Arc::new(AtomicU32::new(0)),
-            Arc::new(AtomicBool::new(false)),
-        );
-        let (counted, over) = (Arc::clone(&turns), Arc::clone(&is_over));
+        let turns = Arc::new(AtomicU32::new(0));
+        let is_over = Arc::new(AtomicBool::new(false));
+        let counted = Arc::clone(&turns);
+        let over = Arc::clone(&is_over);
         let busy = std::future::poll_fn(move |context| {
             let begun = SystemClock.monotonic();
             while begun.elapsed() < 3 * LONG_TURN {

@@ -97,7 +97,8 @@ mod tests {
                 .build()
                 .unwrap()
         };
-        let (requests, background) = (runtime(), runtime());
+        let requests = runtime();
+        let background = runtime();
         let _entered = requests.enter();
         let tasks = Tasks::new();
         // Without threads for background work, it stays where it is.

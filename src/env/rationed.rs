@@ -61,7 +61,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_burst_is_fresh_and_further_calls_share_a_value() {
-        let (rationed, second) = (Rationed::default(), Duration::from_secs(1));
+        let rationed = Rationed::default();
+        let second = Duration::from_secs(1);
         let get = async |value: u32, is_valid: bool| {
             *rationed
                 .get(&SystemClock, second, |_| is_valid, async { value })

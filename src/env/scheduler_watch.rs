@@ -218,7 +218,8 @@ impl Samples {
         // If this thread was delayed as well, the workers are not the cause of the whole delay.
         let passed = passed.min(2 * SAMPLE_INTERVAL);
         let mut stalled = Duration::ZERO;
-        let (mut busy, mut is_running) = (Duration::ZERO, false);
+        let mut busy = Duration::ZERO;
+        let mut is_running = false;
         for (number, worker) in self.workers.iter_mut().enumerate() {
             let turns = Turns::of(metrics, number);
             busy += turns.busy.saturating_sub(worker.turns.busy);

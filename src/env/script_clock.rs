@@ -15,7 +15,8 @@ pub(super) struct ScriptClock {
 
 impl ScriptClock {
     pub(super) const fn set_place(&mut self, place: usize, members: usize) {
-        (self.place, self.members) = (place as u64, members as u64);
+        self.place = place as u64;
+        self.members = members as u64;
     }
 
     /// The time for a script that has read `own_last` before.

@@ -310,7 +310,8 @@ impl AsRef<[u8]> for FreedAside {
 impl Drop for FreedAside {
     fn drop(&mut self) {
         let Self(bytes, pool) = self;
-        let (bytes, pool) = (std::mem::take(bytes), Arc::clone(pool));
+        let bytes = std::mem::take(bytes);
+        let pool = Arc::clone(pool);
         let length = bytes.len();
         let before = pool.freeing.fetch_add(length, Ordering::Relaxed);
         let free = move || {
@@ -366,7 +367,8 @@ mod tests {
         for _ in 0..turns {
             let (end, until_end) = mpsc::channel::<()>();
             ends.push(end);
-            let (tasks, begun) = (tasks.clone(), begun.clone());
+            let tasks = tasks.clone();
+            let begun = begun.clone();
             tasks.clone().spawn(async move {
                 let work = move || {
                     let _sent = begun.send(());
@@ -385,7 +387,8 @@ mod tests {
         }
         let (done, is_done) = mpsc::channel();
         for _ in 0..WAITING_MAX {
-            let (tasks, done) = (tasks.clone(), done.clone());
+            let tasks = tasks.clone();
+            let done = done.clone();
             tasks.clone().spawn(async move {
                 let _sent = done.send(tasks.compute(|| ()).await);
             });

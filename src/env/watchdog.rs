@@ -202,7 +202,8 @@ mod tests {
     #[test]
     #[cfg(target_os = "linux")]
     fn time_without_a_processor_does_not_count() {
-        let (watchdog, clock) = (Watchdog::default(), Arc::new(SystemClock) as Arc<dyn Clock>);
+        let watchdog = Watchdog::default();
+        let clock = Arc::new(SystemClock) as Arc<dyn Clock>;
         watchdog.set_script_max(Duration::from_millis(5));
         let limit = watchdog.limit(&clock);
         std::thread::park_timeout(Duration::from_millis(100));

@@ -165,7 +165,8 @@ async fn meet(a: &Endpoint, b: &Endpoint) {
 #[tokio::test]
 async fn peers_that_dial_each_other_share_one_connection() {
     let authority = authority();
-    let ((a, _a_tasks), (b, _b_tasks)) = (endpoint(&authority, "a"), endpoint(&authority, "b"));
+    let (a, _a_tasks) = endpoint(&authority, "a");
+    let (b, _b_tasks) = endpoint(&authority, "b");
     meet(&a, &b).await;
     for _ in 0..100 {
         let (there, back) = tokio::join!(
@@ -191,7 +192,8 @@ async fn peers_that_dial_each_other_share_one_connection() {
 #[tokio::test]
 async fn one_probe_finds_the_packet_size_of_loopback() {
     let authority = authority();
-    let ((a, _a_tasks), (b, _b_tasks)) = (endpoint(&authority, "a"), endpoint(&authority, "b"));
+    let (a, _a_tasks) = endpoint(&authority, "a");
+    let (b, _b_tasks) = endpoint(&authority, "b");
     meet(&a, &b).await;
     eventually("the packets are large after one probe", || {
         a.0.peers.all().iter().any(|link| {
@@ -205,7 +207,8 @@ async fn one_probe_finds_the_packet_size_of_loopback() {
 #[tokio::test]
 async fn a_peer_of_another_ring_gets_no_requests() {
     let authority = authority();
-    let ((a, _a_tasks), (b, _b_tasks)) = (endpoint(&authority, "a"), endpoint(&authority, "b"));
+    let (a, _a_tasks) = endpoint(&authority, "a");
+    let (b, _b_tasks) = endpoint(&authority, "b");
     a.meet(&id("b"), b.local_addr().unwrap());
     eventually("they are connected", || {
         a.peers().borrow().contains_key(&id("b"))
@@ -223,7 +226,8 @@ async fn a_peer_of_another_ring_gets_no_requests() {
 #[tokio::test]
 async fn background_work_has_a_second_connection_that_ends_with_the_first() {
     let authority = authority();
-    let ((a, _a_tasks), (b, _b_tasks)) = (endpoint(&authority, "a"), endpoint(&authority, "b"));
+    let (a, _a_tasks) = endpoint(&authority, "a");
+    let (b, _b_tasks) = endpoint(&authority, "b");
     meet(&a, &b).await;
     let served = || lock(&b.0.served).len();
     let by_name = Ok(Bytes::from("b"));
@@ -260,7 +264,8 @@ async fn background_work_has_a_second_connection_that_ends_with_the_first() {
 #[tokio::test]
 async fn a_malformed_frame_closes_the_connection_and_is_counted() {
     let authority = authority();
-    let ((a, _a_tasks), (b, _b_tasks)) = (endpoint(&authority, "a"), endpoint(&authority, "b"));
+    let (a, _a_tasks) = endpoint(&authority, "a");
+    let (b, _b_tasks) = endpoint(&authority, "b");
     meet(&a, &b).await;
     let key = ByteSlice::new(b"key");
     // `b` sends a malformed response: the call fails, and `a` closes the connection with that
@@ -279,7 +284,8 @@ async fn a_malformed_frame_closes_the_connection_and_is_counted() {
 #[tokio::test]
 async fn a_peer_that_ends_fails_the_calls_that_wait() {
     let authority = authority();
-    let ((a, _a_tasks), (b, b_tasks)) = (endpoint(&authority, "a"), endpoint(&authority, "b"));
+    let (a, _a_tasks) = endpoint(&authority, "a");
+    let (b, b_tasks) = endpoint(&authority, "b");
     meet(&a, &b).await;
     b.close().await;
     b_tasks.shutdown(PATIENCE).await;
@@ -296,7 +302,8 @@ async fn a_peer_that_ends_fails_the_calls_that_wait() {
 #[tokio::test]
 async fn a_node_with_another_name_than_expected_is_refused() {
     let authority = authority();
-    let ((a, _a_tasks), (b, _b_tasks)) = (endpoint(&authority, "a"), endpoint(&authority, "b"));
+    let (a, _a_tasks) = endpoint(&authority, "a");
+    let (b, _b_tasks) = endpoint(&authority, "b");
     a.meet(&id("c"), b.local_addr().unwrap());
     eventually("it is refused", || {
         a.0.stats.refused_connections.load(Ordering::Relaxed) > 0
@@ -407,7 +414,8 @@ fn accept_only(node: &Endpoint, alpns: &[&[u8]]) {
 
 #[tokio::test]
 async fn a_downgraded_peer_is_known_before_its_connection_is_used() {
-    let (authority, noted) = (authority(), Arc::<AtomicU32>::default());
+    let authority = authority();
+    let noted = Arc::<AtomicU32>::default();
     let (a, _a_tasks) = endpoint_at([127, 0, 0, 1], &authority, Echo("a", Arc::clone(&noted)));
     let oldest = || noted.load(Ordering::Relaxed);
     for wire_version in [WIRE_VERSION, 14, WIRE_VERSION] {
@@ -453,7 +461,8 @@ async fn a_node_that_is_too_old_is_refused_with_the_upgrade_path() {
 #[tokio::test]
 async fn without_a_common_version_both_sides_know_why() {
     let authority = authority();
-    let ((a, _a_tasks), (b, _b_tasks)) = (endpoint(&authority, "a"), endpoint(&authority, "b"));
+    let (a, _a_tasks) = endpoint(&authority, "a");
+    let (b, _b_tasks) = endpoint(&authority, "b");
     accept_only(&b, &[b"quorate-peer/999"]);
     eventually("both know why", || {
         assert!(!reaches_b_at(&a, b.local_addr().unwrap()));
@@ -466,8 +475,10 @@ async fn without_a_common_version_both_sides_know_why() {
 #[tokio::test]
 async fn a_refusal_is_forgotten_when_a_node_connects_from_its_address() {
     let authority = authority();
-    let ((a, _a_tasks), (b, _b_tasks)) = (endpoint(&authority, "a"), endpoint(&authority, "b"));
-    let (refusals, now) = (&a.0.refusals, SystemClock.wall());
+    let (a, _a_tasks) = endpoint(&authority, "a");
+    let (b, _b_tasks) = endpoint(&authority, "b");
+    let refusals = &a.0.refusals;
+    let now = SystemClock.wall();
     refusals.note(
         b.local_addr().unwrap(),
         &RefusalReason::plain("mended"),

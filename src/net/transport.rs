@@ -413,7 +413,8 @@ mod tests {
                 is_sloppy: false,
             };
             let write = Operation::Write(ByteSlice::new(b"key"), record.into());
-            let (mut copied, mut shared) = (Operations::default(), Operations::default());
+            let mut copied = Operations::default();
+            let mut shared = Operations::default();
             for _ in 0..2 {
                 copied.push(&write);
                 shared.push_sharing(&write, &value);

@@ -153,13 +153,15 @@ impl RingPolicy {
     /// Writes the overrides to disk whenever they change.
     pub fn store(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let (mut state, mut stored) = (self.state.subscribe(), Overrides::default());
+            let mut state = self.state.subscribe();
+            let mut stored = Overrides::default();
             while state
                 .wait_for(|state| state.overrides != stored)
                 .await
                 .is_ok()
             {
-                let (overrides, disk) = (self.overrides(), Arc::clone(&self.env.disk));
+                let overrides = self.overrides();
+                let disk = Arc::clone(&self.env.disk);
                 let bytes = encode_named(&overrides);
                 if let Ok(Err(error)) = self
                     .env

@@ -229,7 +229,8 @@ impl Agreement {
     pub fn on_session_end(&mut self, peer: NodeTag, partition: PartitionId, epoch: Epoch) {
         let peer = self.peers.get_mut(&peer);
         if let Some(differing) = peer.and_then(|peer| peer.differing.get_mut(&partition)) {
-            (differing.rounds, differing.excused) = (0, 0);
+            differing.rounds = 0;
+            differing.excused = 0;
             differing.not_before = epoch;
         }
     }
@@ -534,7 +535,8 @@ mod tests {
     /// Regression test: a value that expires soon was left out of the first digest, and its tombstone was purged.
     #[test]
     fn epochs_without_digests_do_not_count_for_the_minute() {
-        let (all, mut agreement) = (view(&[]), Agreement::default());
+        let all = view(&[]);
+        let mut agreement = Agreement::default();
         for epoch in 1..40 {
             let mut of_c = DigestSet::clone(&digest_set(epoch, 1));
             of_c.digests.retain(|_, _| epoch > 20);

@@ -71,7 +71,8 @@ impl<T: TimePoint> Contacts<T> {
             peer.latency.add(took);
         }
 
-        (peer.silent_since, peer.unreachable) = (None, None);
+        peer.silent_since = None;
+        peer.unreachable = None;
         peer.last_answer = Some((now, took));
     }
 
@@ -392,7 +393,8 @@ mod tests {
 
     #[test]
     fn the_latency_of_a_new_peer_is_known_soon() {
-        let (contacts, new) = (Contacts::default(), NodeTag(1));
+        let contacts = Contacts::default();
+        let new = NodeTag(1);
         assert_eq!(contacts.slow_after([new].into_iter()), SLOW_MAX);
         for ms in [2, 9, 3] {
             contacts.on_answer(new, Duration::from_millis(ms), START);
@@ -403,8 +405,10 @@ mod tests {
 
     #[test]
     fn a_new_or_silent_peer_does_not_prolong_a_refused_request() {
-        let (contacts, now) = (Contacts::default(), START);
-        let (known, new) = (NodeTag(1), NodeTag(2));
+        let contacts = Contacts::default();
+        let now = START;
+        let known = NodeTag(1);
+        let new = NodeTag(2);
         contacts.on_answer(known, Duration::from_millis(2), now);
         contacts.on_sent(new, now);
         let wait = |now| contacts.silent_from([known, new].into_iter(), now) - now;
@@ -422,7 +426,8 @@ mod tests {
 
     #[test]
     fn the_fastest_peers_are_known_to_vote() {
-        let (contacts, now) = (Contacts::default(), START);
+        let contacts = Contacts::default();
+        let now = START;
         let [slow, fast, new] = [1, 2, 3].map(NodeTag);
         let millis = Duration::from_millis;
         contacts.on_answer(slow, millis(9), now);
@@ -446,7 +451,8 @@ mod tests {
     #[test]
     fn a_peer_counts_as_slow_by_its_own_past() {
         let contacts = Contacts::default();
-        let (fast, slow) = (NodeTag(1), NodeTag(2));
+        let fast = NodeTag(1);
+        let slow = NodeTag(2);
         for _ in 0..2_000 {
             contacts.on_answer(fast, Duration::from_micros(300), START);
             contacts.on_answer(slow, Duration::from_millis(8), START);
@@ -458,7 +464,9 @@ mod tests {
 
     #[test]
     fn a_pause_does_not_make_a_peer_count_as_slow() {
-        let (contacts, peer, millis) = (Contacts::default(), NodeTag(1), Duration::from_millis);
+        let contacts = Contacts::default();
+        let peer = NodeTag(1);
+        let millis = Duration::from_millis;
         contacts.on_answer(peer, millis(2), START);
         (0..70).for_each(|step| contacts.on_sent(peer, START + millis(10 * step)));
         for step in 0..70 {
@@ -470,7 +478,8 @@ mod tests {
     #[test]
     fn a_peer_is_recently_unreachable_for_five_seconds() {
         let contacts = Contacts::default();
-        let (peer, start) = (NodeTag(1), START);
+        let peer = NodeTag(1);
+        let start = START;
         let at = |ms| start + Duration::from_millis(ms);
         for ms in (0..5_000).step_by(500) {
             assert!(contacts.on_unreachable(peer, at(ms)), "{ms}");
@@ -485,7 +494,8 @@ mod tests {
 
     #[test]
     fn a_peer_is_just_back_for_twice_an_unusual_silence() {
-        let (peer, start) = (NodeTag(1), START);
+        let peer = NodeTag(1);
+        let start = START;
         let millis = Duration::from_millis;
         for (usual, silence, expected) in
             [(1, 200, 0), (1, 300, 600), (1, 9_000, 3_000), (300, 400, 0)]

@@ -182,7 +182,8 @@ mod tests {
         let key = SessionKey(3, 4);
         let mut exchange = Exchange::new(key, ours.iter().copied());
         let mut encoder = Encoder::new(key, theirs.iter().copied());
-        let (mut bytes, mut step) = (0, Exchange::first(0));
+        let mut bytes = 0;
+        let mut step = Exchange::first(0);
         loop {
             step = match step {
                 ComparisonStep::Symbols { count, .. } => {

@@ -271,8 +271,10 @@ mod tests {
 
     #[test]
     fn the_newest_state_counts_and_expired_or_deleted_keys_are_left_out() {
-        let (old, gone) = (held(1, Some(1), None), held(2, None, None));
-        let (ended, lives) = (held(1, Some(1), Some(100)), held(1, Some(1), Some(101)));
+        let old = held(1, Some(1), None);
+        let gone = held(2, None, None);
+        let ended = held(1, Some(1), Some(100));
+        let lives = held(1, Some(1), Some(101));
         let mut all = KeysReplies::new(&[P], 2);
         all.on_reply(&[P], reply(&[(1, old), (2, old), (4, ended)], None, true));
         assert!(!all.is_enough());
@@ -284,7 +286,8 @@ mod tests {
 
     #[test]
     fn a_value_that_expired_only_on_a_clock_ahead_is_a_key_in_any_order() {
-        let (value, ended) = (held(1, Some(1), Some(101)), held(1, None, Some(101)));
+        let value = held(1, Some(1), Some(101));
+        let ended = held(1, None, Some(101));
         for (first, second) in [(value, ended), (ended, value)] {
             let mut all = KeysReplies::new(&[P], 2);
             all.on_reply(&[P], reply(&[(1, first)], None, true));
@@ -295,7 +298,8 @@ mod tests {
 
     #[test]
     fn flushed_keys_are_left_out_of_earlier_replies() {
-        let (old, new) = (held(1, Some(1), None), held(3, Some(1), None));
+        let old = held(1, Some(1), None);
+        let new = held(3, Some(1), None);
         let mut all = KeysReplies::new(&[P], 1);
         all.on_reply(&[P], reply(&[(1, old), (2, new)], None, true));
         all.leave_out(|_, stamp| stamp <= held(2, None, None).stamp);

@@ -44,7 +44,10 @@ impl OtherCopies<'_> {
 
     fn risk_of(&self, partition: PartitionId) -> StopRisk {
         let homes = self.view.homes(partition).iter();
-        let (mut good, mut syncing, mut stopping, mut down) = (0, 0, 0, 0);
+        let mut good = 0;
+        let mut syncing = 0;
+        let mut stopping = 0;
+        let mut down = 0;
         let mut is_proven = false;
         for home in homes.filter(|home| **home != self.own) {
             match self.present.get(home) {

@@ -109,7 +109,8 @@ impl Survey<'_> {
 
     /// Whether an acknowledged write may be on none of the replicas that are left, even if all absent members are complete.
     fn lacks_copies(&self, partition: PartitionId) -> bool {
-        let (homes, least) = (self.view.homes(partition), self.view.sources_min());
+        let homes = self.view.homes(partition);
+        let least = self.view.sources_min();
         let is_proven = |home| {
             self.present
                 .get(home)

@@ -345,7 +345,8 @@ mod tests {
     #[test]
     fn a_blocked_change_goes_back_only_behind_a_fence_once_reads_may_have_switched() {
         let [b, c] = ["b", "c"].map(|name| name.parse::<NodeId>().unwrap().tag());
-        let (majority, all) = (Quorum::majority(3).unwrap(), Quorum::new(3, 1, 3).unwrap());
+        let majority = Quorum::majority(3).unwrap();
+        let all = Quorum::new(3, 1, 3).unwrap();
         for phase in [Phase::Copying, Phase::Switching] {
             let (view, mut progress) = change(phase);
             assert!(!is_blocked(&view, majority, &[b].into()));

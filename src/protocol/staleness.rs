@@ -65,8 +65,10 @@ impl Samples {
     /// acknowledgements. `None` if no sample has that many.
     #[must_use]
     pub fn fresh(&self, r: u8, w: u8, after: Duration) -> Option<f64> {
-        let (r, w) = (usize::from(r), usize::from(w));
-        let (mut count, mut stale) = (0.0, 0.0);
+        let r = usize::from(r);
+        let w = usize::from(w);
+        let mut count = 0.0;
+        let mut stale = 0.0;
         for sample in &self.0 {
             let Some(done) = sample.done(w) else { continue };
             count += 1.0;
@@ -187,7 +189,8 @@ mod tests {
         let done = sample.done(w)?;
         let n = sample.0.len();
         let subsets = (0u32..1 << n).filter(|subset| subset.count_ones() == r);
-        let (mut all, mut fresh) = (0.0, 0.0);
+        let mut all = 0.0;
+        let mut fresh = 0.0;
         for subset in subsets {
             all += 1.0;
             let has_it = |home: usize| sample.0[home].is_some_and(|at| at <= done + after);
@@ -207,11 +210,13 @@ mod tests {
             after in 0u64..25,
         ) {
             let n = arrivals.len();
-            let (r, w) = (r.index(n) + 1, w.index(n) + 1);
+            let r = r.index(n) + 1;
+            let w = w.index(n) + 1;
             let sample = sample(&arrivals);
             let mut samples = Samples::default();
             samples.push(sample.clone());
-            let (r8, w8) = (u8::try_from(r).unwrap(), u8::try_from(w).unwrap());
+            let r8 = u8::try_from(r).unwrap();
+            let w8 = u8::try_from(w).unwrap();
             let got = samples.fresh(r8, w8, ms(after));
             let want = by_enumeration(&sample, u32::try_from(r).unwrap(), w, ms(after));
             let agrees = match (got, want) {

@@ -8,7 +8,9 @@ impl Store {
     /// The memory that it takes, by use.
     #[must_use]
     pub fn memory_uses(&self) -> [(MemoryUse, u64); 6] {
-        let (mut gaps, mut index, mut evictions) = (0, 0, 0);
+        let mut gaps = 0;
+        let mut index = 0;
+        let mut evictions = 0;
         for group in &self.groups {
             gaps += group.slab.gaps();
             // A byte of control data for each place, as hashbrown has it.

@@ -104,7 +104,8 @@ impl Catalog {
     }
 
     pub(super) fn add(&mut self, record: Packed<'_>) {
-        let (database, version) = (Database::split(record.key()).0, record.stamp().value);
+        let database = Database::split(record.key()).0;
+        let version = record.stamp().value;
         if self.shelf(database).is_none() {
             self.databases.reserve_exact(1);
             self.databases.push(Shelf {
@@ -117,9 +118,11 @@ impl Catalog {
             });
         }
         self.records += 1;
-        let (hash, all) = (self.hasher.hash(record.key()), self.records);
+        let hash = self.hasher.hash(record.key());
+        let all = self.records;
         if let Some(shelf) = self.shelf(database) {
-            (shelf.records, shelf.oldest) = (shelf.records + 1, shelf.oldest.min(version));
+            shelf.records = shelf.records + 1;
+            shelf.oldest = shelf.oldest.min(version);
             if let Some(order) = shelf.order_to_change(all) {
                 order.insert(order.partition_point(|other| *other < hash), hash);
             }
@@ -128,10 +131,8 @@ impl Catalog {
     }
 
     pub(super) fn remove(&mut self, record: Packed<'_>) {
-        let (database, hash) = (
-            Database::split(record.key()).0,
-            self.hasher.hash(record.key()),
-        );
+        let database = Database::split(record.key()).0;
+        let hash = self.hasher.hash(record.key());
         self.count(database, hash, Span::of(record), -1);
         self.records = self.records.saturating_sub(1);
         let all = self.records;
@@ -151,10 +152,8 @@ impl Catalog {
     pub(super) fn replace(&mut self, before: Span, record: Packed<'_>) {
         let after = Span::of(record);
         if after != before {
-            let (database, hash) = (
-                Database::split(record.key()).0,
-                self.hasher.hash(record.key()),
-            );
+            let database = Database::split(record.key()).0;
+            let hash = self.hasher.hash(record.key());
             self.count(database, hash, before, -1);
             self.count(database, hash, after, 1);
         }

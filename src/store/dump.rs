@@ -34,7 +34,9 @@ impl Store {
         mut take: impl FnMut(&PartitionDump<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         let group = self.groups.get(&number);
-        let (mut order, mut records, mut has_gaps) = (Vec::new(), Vec::new(), false);
+        let mut order = Vec::new();
+        let mut records = Vec::new();
+        let mut has_gaps = false;
         let slots = Vec::from_iter(group.iter().flat_map(|group| &group.table));
         if let Some(group) = &group {
             for (slot, packed) in group.slab.get_all(&slots, |slot| slot.place()) {

@@ -145,7 +145,8 @@ impl HeldFlushes {
 impl Store {
     /// Flushes these partitions of all databases up to a version. Returns whether this changed anything.
     pub fn empty(&self, partitions: &BTreeSet<PartitionId>, up_to: Version) -> bool {
-        let (mut state, mut is_news) = (self.flushes.state_mut(), false);
+        let mut state = self.flushes.state_mut();
+        let mut is_news = false;
         let (_, all) = state.emptied.get_or_insert_with(|| {
             (
                 self.hasher,
@@ -157,7 +158,8 @@ impl Store {
                 .get_mut(usize::from(partition.0))
                 .filter(|last| **last < up_to)
             {
-                (*last, is_news) = (up_to, true);
+                *last = up_to;
+                is_news = true;
             }
         }
         self.flushes.is_any.store(true, Ordering::Release);
@@ -346,7 +348,8 @@ mod tests {
             store.apply(key(name), (&record).into(), now)
         };
         let is_there = |name| store.summary(key(name), now).is_some();
-        let (mine, other) = (&b"mine"[..], &b"\xfe\x01other"[..]);
+        let mine = &b"mine"[..];
+        let other = &b"\xfe\x01other"[..];
         put(mine, 5);
         put(other, 5);
         assert!(store.flushes.flush(Database::default(), version(7)));

@@ -35,7 +35,8 @@ impl Store {
         else {
             return false;
         };
-        let (version, held) = (version(), packed.record().to_record());
+        let version = version();
+        let held = packed.record().to_record();
         if held.is_expired(now)
             || self.flushes.covers(key.bytes, held.stamp())
             || held.stamp().newest().max(group.promises.floor()) >= version
@@ -44,7 +45,8 @@ impl Store {
             return false;
         }
         slot.add_use();
-        let (place, before) = (slot.place(), Held::of(packed));
+        let place = slot.place();
+        let before = Held::of(packed);
         let Some(entries) = group.slab.swap_entries(place, None) else {
             return false;
         };

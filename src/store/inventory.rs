@@ -60,7 +60,8 @@ impl Store {
         else {
             return false;
         };
-        let (key, record) = (packed.key(), packed.record());
+        let key = packed.key();
+        let record = packed.record();
         let flush = self.flushes.of(key).filter(|by| record.version <= *by);
         // The expiries of these kinds also stand for deletions and for locks that end.
         !matches!(record.kind, Kind::Locked | Kind::Pending)
@@ -73,7 +74,8 @@ impl Store {
 impl Inventory {
     fn rank(&mut self, packed: Packed<'_>) {
         let summary = packed.summary();
-        let (kind, bytes) = (summary.kind, summary.value_bytes.unwrap_or(0));
+        let kind = summary.kind;
+        let bytes = summary.value_bytes.unwrap_or(0);
         if self
             .largest
             .get(TOP_KEYS - 1)

@@ -81,7 +81,8 @@ impl Store {
         });
         let last = last.filter(|_| left.next().is_some());
         let shelf = slab.catalog.shelf(database)?;
-        (shelf.order, shelf.changes_left) = (Some(order), CHANGES_PER_SCAN);
+        shelf.order = Some(order);
+        shelf.changes_left = CHANGES_PER_SCAN;
         drop(guard);
         if is_new {
             self.on_ordered(number);
@@ -160,7 +161,8 @@ impl Store {
         };
         let mut read = 0;
         if has_flushed(&slab.catalog) || (!slab.catalog.advance(now) && is_exact) {
-            (*slab.catalog, read) = (slab.catalog.of(slab.iter(), now), table.len());
+            *slab.catalog = slab.catalog.of(slab.iter(), now);
+            read = table.len();
         }
         if !has_flushed(&slab.catalog) {
             add(Some(&slab.catalog));

@@ -303,7 +303,8 @@ impl ReadyRecord {
     pub fn in_parts(key: &[u8], record: RecordRef<'_>, pause: impl Fn()) -> Self {
         let value = record.value.unwrap_or_default();
         if Self::is_kept_apart(record) && record.kind == Kind::String {
-            let (mut bytes, mut hash) = (Vec::with_capacity(value.len()), Xxh3Default::new());
+            let mut bytes = Vec::with_capacity(value.len());
+            let mut hash = Xxh3Default::new();
             copy_in_parts(value, &mut bytes, &mut hash, pause);
             let string = Collection::String(PagedString::checked(bytes, hash.digest()));
             return Self::of_collection(key, record, string.into());
@@ -353,7 +354,8 @@ impl ReadyRecord {
     pub fn if_large<'a>(key: &[u8], record: &'a Record) -> (RecordRef<'a>, Option<Self>) {
         match &record.body {
             Body::Large(large) => {
-                let (header, entries) = (record.header(), large.entries().clone());
+                let header = record.header();
+                let entries = large.entries().clone();
                 let ready = Self::of_collection(key, header, entries);
                 (header, Some(ready))
             }
@@ -578,7 +580,8 @@ impl Layout {
             return false;
         }
         let head = before.head;
-        let (version_at, value_at) = (head.version_at, head.value_at);
+        let version_at = head.version_at;
+        let value_at = head.value_at;
         let mut at = version_at;
         self.for_each_number(record, |number| {
             bytes[at..at + 8].copy_from_slice(&number.to_le_bytes());

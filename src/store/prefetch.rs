@@ -59,7 +59,8 @@ impl Store {
                 groups.push((group, hash, place_in_group(partition)));
             }
         }
-        let (mut probes, mut slots) = (Step::new(), Step::new());
+        let mut probes = Step::new();
+        let mut slots = Step::new();
         for (group, hash, place) in &groups {
             group.digests.fetch(*place);
             probes.push(group.table.iter_hash(table_hash(*hash)));

@@ -172,7 +172,8 @@ impl Store {
             let group = &mut *group;
             let mut gone = Held::default();
             for tombstone in of_group {
-                let (hash, partition) = (tombstone.key_hash, partition_of(tombstone));
+                let hash = tombstone.key_hash;
+                let partition = partition_of(tombstone);
                 let is_it = |slot: &Slot| {
                     let packed = group.slab.get(slot.place());
                     is_dead(packed, up_to, up_to.millis()) && self.id_of(packed) == *tombstone

@@ -211,7 +211,8 @@ impl Store {
         let Some(group) = self.groups.get(&group_of(partition)) else {
             return hashes.len();
         };
-        let (mut bytes, mut goes_on) = (0, true);
+        let mut bytes = 0;
+        let mut goes_on = true;
         for (number, &hash) in hashes.iter().enumerate() {
             if !goes_on || bytes >= LOCKED_BYTES_MAX {
                 return number;

@@ -479,7 +479,8 @@ impl Slab {
                 rest.long[index] = None;
                 rest.free_long.extend(u32::try_from(index));
                 if rest.free_long.len() == rest.long.len() {
-                    (rest.long, rest.free_long) = (Vec::new(), Vec::new());
+                    rest.long = Vec::new();
+                    rest.free_long = Vec::new();
                 }
             }
         }
@@ -551,7 +552,8 @@ impl Segment {
 
     /// Grows by an eighth, so that many partitions together waste little memory.
     fn reserve(&mut self, bytes: usize) {
-        let (len, capacity) = (self.bytes.len(), self.bytes.capacity());
+        let len = self.bytes.len();
+        let capacity = self.bytes.capacity();
         if len + bytes > capacity {
             let wanted = (capacity + capacity / 8)
                 .max(len + bytes)
@@ -566,7 +568,8 @@ impl Segment {
         let all = std::iter::from_fn(move || {
             // The processor does not read ahead by itself across the end of a page.
             fetch_bytes(self.from(next + READ_AHEAD_BYTES), RECORD_BYTES_USUAL);
-            let (at, record) = (next, Packed::read(self.from(next))?);
+            let at = next;
+            let record = Packed::read(self.from(next))?;
             next += record.len();
             Some((at, record))
         });

@@ -171,7 +171,8 @@ proptest! {
             // Each version belongs to a single write.
             once.entry(hlc).or_insert((name, ends, delete));
         }
-        let (forward, shuffled) = (store(), store());
+        let forward = store();
+        let shuffled = store();
         let mut order: Vec<_> = once.iter().collect();
         for (hlc, (name, ends, delete)) in &order {
             put(&forward, NAMES[*name], &record(**hlc, *ends, *delete));
@@ -218,7 +219,8 @@ fn roll(store: &Store, epoch: u64) -> Rolled {
 
 #[test]
 fn a_digest_covers_the_writes_up_to_its_epoch() {
-    let (one, other) = (store(), store());
+    let one = store();
+    let other = store();
     let k = key(&one, b"k");
     for store in [&one, &other] {
         roll(store, 9);
@@ -251,7 +253,8 @@ fn a_digest_covers_the_writes_up_to_its_epoch() {
 
 #[test]
 fn records_that_expire_soon_are_not_counted() {
-    let (one, other) = (store(), store());
+    let one = store();
+    let other = store();
     let k = key(&one, b"k");
     let ends = start_of(30);
     for store in [&one, &other] {
@@ -353,7 +356,8 @@ fn old_tombstones_are_left_out_of_digests_and_purged_on_request() {
 #[test]
 fn a_partition_is_cleared_and_its_neighbours_are_not() {
     let store = store();
-    let (a, b) = (key(&store, b"a"), key(&store, b"b"));
+    let a = key(&store, b"a");
+    let b = key(&store, b"b");
     assert_ne!(a.partition, b.partition);
     for k in [a, b] {
         store.apply(
@@ -463,7 +467,8 @@ proptest! {
     ) {
         const NAMES: [&[u8]; 4] = [b"a", b"b", b"c", b"d"];
         let store = store();
-        let (mut now, mut epoch) = (10, 5);
+        let mut now = 10;
+        let mut epoch = 5;
         for (number, (name, ahead, ends, what)) in steps.into_iter().enumerate() {
             now += u64::from(what == 3);
             let version = at(start_of(now + ahead).saturating_sub(start_of(3)) + number as u64);
@@ -488,7 +493,8 @@ proptest! {
     fn a_record_packed_before_is_applied_like_any_other(
         writes in prop::collection::vec((1u64..20, prop::option::of(900u64..2_000), any::<bool>(), any::<bool>()), 1..30),
     ) {
-        let (copied, ready) = (store(), store());
+        let copied = store();
+        let ready = store();
         for (hlc, ends, is_long, is_deleted) in writes {
             let text = if is_long { "long ".repeat(20_000) } else { "short".to_owned() };
             let mut record = Record::value(version(hlc), ends.map(Millis), Bytes::from(text));
@@ -567,7 +573,9 @@ proptest! {
             let bytes = database.key(&[b'k', name]).into_owned();
             let hash = store.hasher.hash(&bytes);
             let key = HashedKey { bytes: &bytes, hash, partition: store.partition_of(hash) };
-            let (now, version, at) = (Millis(time), version(time), (ttl < 300).then_some(Millis(time + ttl)));
+            let now = Millis(time);
+            let version = version(time);
+            let at = (ttl < 300).then_some(Millis(time + ttl));
             match action {
                 0 => drop(store.apply(key, (&Record::tombstone(version)).into(), now)),
                 1 => drop(store.change_expiry(key, Expiry { version, at }, now)),
@@ -577,7 +585,9 @@ proptest! {
             if ttl % 8 != 0 {
                 continue;
             }
-            let (mut hashes, mut live, mut ttls) = (Vec::new(), 0, 0);
+            let mut hashes = Vec::new();
+            let mut live = 0;
+            let mut ttls = 0;
             store.sizes(0, |of| {
                 if Database::split(of.key).0 == database {
                     hashes.push(store.hasher.hash(of.key));
@@ -585,7 +595,8 @@ proptest! {
                     ttls += of.record.expiry.at.map_or(0, |at| at.0.saturating_sub(time));
                 }
             });
-            let (mut counted, mut listed) = (Vec::new(), Vec::new());
+            let mut counted = Vec::new();
+            let mut listed = Vec::new();
             store.count_keys(0, now, true, &mut counted);
             let counted = counted.iter().flat_map(|of| &of.databases).filter(|of| of.0 == database.number());
             prop_assert_eq!(counted.fold((0, 0), |sum, of| (sum.0 + of.1.keys, sum.1 + of.1.ttl_ms)), (live, ttls));

@@ -63,7 +63,8 @@ pub(super) async fn wake_when_due(
     connections: BTreeMap<u64, Arc<Notify>>,
     clock: &dyn Clock,
 ) -> io::Result<Infallible> {
-    let (timer, mut woken) = (FineTimer::new()?, 0);
+    let timer = FineTimer::new()?;
+    let mut woken = 0;
     loop {
         let now = clock.monotonic();
         let due = schedule.due_in_all(now);

@@ -95,7 +95,8 @@ impl Plan {
         let populate =
             (wants_populate && args.trace.is_none()).then(|| Arc::new(sweep(args, Kind::Set)));
         let native = args.native.clone().map(|seed| {
-            let (certs, name) = (args.certs.clone(), args.name.clone());
+            let certs = args.certs.clone();
+            let name = args.name.clone();
             TargetGroup(vec![Target::Native { seed, certs, name }])
         });
         let groups = if args.compare.is_empty() && native.is_none() {

@@ -266,7 +266,8 @@ impl Report {
             }
         }
         if let Some(hit_ratio) = target.hit_ratio {
-            let (hits, misses) = (grouped(target.hits), grouped(target.misses));
+            let hits = grouped(target.hits);
+            let misses = grouped(target.misses);
             writeln!(
                 out,
                 "  hit ratio   {hit_ratio:.4} ({hits} hits, {misses} misses)"

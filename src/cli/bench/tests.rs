@@ -57,7 +57,8 @@ impl Server {
         let shared = Arc::clone(&state);
         thread::spawn(move || {
             for stream in listener.incoming() {
-                let (stream, state) = (stream.unwrap(), Arc::clone(&shared));
+                let stream = stream.unwrap();
+                let state = Arc::clone(&shared);
                 thread::spawn(move || state.serve(stream));
             }
         });
@@ -399,7 +400,8 @@ fn progress_is_one_line_and_cleared_at_the_end() {
         &server.address,
     ];
     let cli = Cli::parse_from(arguments);
-    let (mut out, mut progress) = (Vec::new(), Vec::new());
+    let mut out = Vec::new();
+    let mut progress = Vec::new();
     super::run(&cli.bench, &mut out, &mut Vec::new(), Some(&mut progress)).unwrap();
     assert!(progress.ends_with(b"\r\x1b[K"));
     assert!(!progress.contains(&b'\n'));

@@ -259,13 +259,18 @@ fn plain(line: &[u8]) -> Result<Entry<'_>, LineError> {
 fn row(line: &[u8], separator: u8) -> Result<Entry<'_>, LineError> {
     let mut from_end = line.rsplitn(CSV_FIELDS - 1, |byte| *byte == separator);
     let mut field = || from_end.next().ok_or(LineError::Fields);
-    let (ttl, op, _client) = (field()?, field()?, field()?);
-    let (value_size, _key_size, front) = (field()?, field()?, field()?);
+    let ttl = field()?;
+    let op = field()?;
+    let _client = field()?;
+    let value_size = field()?;
+    let _key_size = field()?;
+    let front = field()?;
     let comma = front
         .iter()
         .position(|byte| *byte == separator)
         .ok_or(LineError::Fields)?;
-    let (timestamp, key) = (&front[..comma], bare(&front[comma + 1..]));
+    let timestamp = &front[..comma];
+    let key = bare(&front[comma + 1..]);
     check_key(key)?;
     number(timestamp, "timestamp", u64::from(u32::MAX))?;
     let ttl = number(ttl, "ttl", TTL_SECONDS_MAX)?;
@@ -325,7 +330,9 @@ mod tests {
             match trace.next() {
                 Ok(Some(entry)) => {
                     let key = entry.key.escape_ascii();
-                    let (op, size, ttl) = (entry.op, entry.value_size, entry.ttl);
+                    let op = entry.op;
+                    let size = entry.value_size;
+                    let ttl = entry.ttl;
                     entries.push(format!("{key} {op:?} {size:?} {ttl:?}"));
                 }
                 Ok(None) => return Ok(entries),

@@ -105,7 +105,9 @@ impl ClusterDir {
             &(serde_json::to_string_pretty(&self.inventory)? + "\n"),
         )?;
 
-        let (mut bundles, mut moves, mut until) = (Vec::new(), Vec::new(), now);
+        let mut bundles = Vec::new();
+        let mut moves = Vec::new();
+        let mut until = now;
         for BundlePlan {
             machine, config, ..
         } in plans

@@ -138,10 +138,8 @@ fn print_bundles(
         let shown = |address: Option<SocketAddr>| {
             address.map_or_else(|| "off".to_owned(), |at| at.to_string())
         };
-        let (resp, http) = (
-            shown(checked.settings.resp_listen),
-            shown(checked.settings.http_listen),
-        );
+        let resp = shown(checked.settings.resp_listen);
+        let http = shown(checked.settings.http_listen);
         writeln!(
             out,
             "  {}  peers {} (UDP), Redis clients {resp}, ring page {http}",

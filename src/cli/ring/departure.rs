@@ -12,7 +12,8 @@ use quorate_env::{Clock, SystemClock};
 
 /// Waits until the node has left or must stay, and prints what it waits for.
 pub(super) fn depart(admin: &AdminArgs, out: &mut dyn Write) -> anyhow::Result<()> {
-    let (begun, mut shown) = (SystemClock.monotonic(), None);
+    let begun = SystemClock.monotonic();
+    let mut shown = None;
     while begun.elapsed() < WAIT_MAX {
         let AdminReply::Departure(departure) = admin.request(&AdminRequest::Depart)? else {
             bail!("unexpected reply: the node runs another version of quorate");

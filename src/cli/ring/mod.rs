@@ -368,7 +368,8 @@ pub(super) fn repeat(
     }
     let mut text = Vec::new();
     show(&mut text)?;
-    let (mut answered, mut silence) = (SystemClock.monotonic(), None);
+    let mut answered = SystemClock.monotonic();
+    let mut silence = None;
     loop {
         write_watched(&text, silence.as_deref(), out)?;
         #[expect(
@@ -450,7 +451,8 @@ fn wait(args: &ChangeArgs, awaited: &Awaited, out: &mut dyn Write) -> anyhow::Re
         joining, leaving, ..
     } = awaited;
     let begun = SystemClock.monotonic();
-    let (mut shown, mut since) = (String::new(), begun);
+    let mut shown = String::new();
+    let mut since = begun;
     loop {
         let ring = ring(args)?;
         let staying = ring

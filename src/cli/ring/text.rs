@@ -156,7 +156,8 @@ mod tests {
 
     #[test]
     fn a_join_that_has_begun_or_still_waits_is_not_cancelled() {
-        let (mut before, mut after) = (seen_by("a"), seen_by("a"));
+        let mut before = seen_by("a");
+        let mut after = seen_by("a");
         before.waiting = ["a", "b", "c"].map(str::to_owned).into();
         after.waiting = vec!["c".to_owned()];
         assert_eq!(cancelled_joins(&before, &after), ["join of b"]);
@@ -191,8 +192,9 @@ mod tests {
             change_text(&change),
             "join of d, e: copying [--------------------] 0 B of 200.0 MiB"
         );
-        (change.moved_bytes, change.eta_s, change.bytes_per_s) =
-            (50 << 20, Some(75), Some(2 << 20));
+        change.moved_bytes = 50 << 20;
+        change.eta_s = Some(75);
+        change.bytes_per_s = Some(2 << 20);
         assert_eq!(
             change_text(&change),
             "join of d, e: copying [#####---------------] 50.0 MiB of 200.0 MiB, 2.0 MiB/s, about 1m 15s left"
@@ -206,7 +208,8 @@ mod tests {
             text.ends_with("200.0 MiB, no progress for a minute, hints to deliver: 7"),
             "{text}"
         );
-        (change.moved_bytes, change.total_bytes) = (0, 0);
+        change.moved_bytes = 0;
+        change.total_bytes = 0;
         change.phase = "switching".to_owned();
         assert_eq!(
             change_text(&change),

@@ -84,7 +84,8 @@ impl Log {
 
     /// Periodically logs how many events were suppressed or lost.
     pub(super) fn report_suppressed(&self, tasks: &Tasks) {
-        let (flood, lost) = (Arc::clone(&self.flood), self.lost.clone());
+        let flood = Arc::clone(&self.flood);
+        let lost = self.lost.clone();
         tasks.spawn(async move {
             let mut lost_before = 0;
             loop {
@@ -246,7 +247,8 @@ mod tests {
 
     #[test]
     fn one_place_does_not_flood_the_log_or_hide_others() {
-        let (flood, counted) = (Arc::new(Flood::default()), Counted::default());
+        let flood = Arc::new(Flood::default());
+        let counted = Counted::default();
         let subscriber = tracing_subscriber::registry()
             .with(FloodGate(Arc::clone(&flood)))
             .with(counted.clone());

@@ -47,7 +47,8 @@ impl Screen {
         match key {
             KeyCode::Tab => {
                 let next = self.zoomed.map_or(0, |panel| panel + 1);
-                (self.zoomed, self.offset) = ((next < 3).then_some(next), 0);
+                self.zoomed = (next < 3).then_some(next);
+                self.offset = 0;
             }
             KeyCode::Down | KeyCode::Char('j') => self.offset += 1,
             KeyCode::Up | KeyCode::Char('k') => self.offset = self.offset.saturating_sub(1),
@@ -92,10 +93,8 @@ impl Screen {
 
 /// Returns how many rows are scrolled out: a table does not scroll beyond its end.
 fn draw_panel(panel: &Panel, offset: usize, frame: &mut Frame<'_>, area: Rect) -> usize {
-    let (count, room) = (
-        panel.rows.len(),
-        usize::from(area.height.saturating_sub(HEADER_LINES)),
-    );
+    let count = panel.rows.len();
+    let room = usize::from(area.height.saturating_sub(HEADER_LINES));
     let offset = offset.min(count.saturating_sub(room));
     let title = match count {
         0 => format!("{}: none ", panel.title),
@@ -164,7 +163,8 @@ fn shortened(text: &str, width: usize) -> String {
     }
     let chars: Vec<char> = text.chars().collect();
     let with_ends = |kept: usize| {
-        let (start, end) = (&chars[..kept], &chars[chars.len() - kept..]);
+        let start = &chars[..kept];
+        let end = &chars[chars.len() - kept..];
         start.iter().chain(&['…']).chain(end).collect::<String>()
     };
     let mut candidates = (0..=width.min(chars.len()) / 2).rev().map(with_ends);

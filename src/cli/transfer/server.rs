@@ -109,7 +109,8 @@ impl RespClient {
     /// Runs two reads at a time, with no write between them unless the server refuses that transaction.
     pub(super) fn read_pairs(&mut self, pairs: &[[Vec<u8>; 2]]) -> anyhow::Result<Vec<[Value; 2]>> {
         let mut replies = vec![None; pairs.len()];
-        let (multi, exec) = (encoded(&[b"MULTI"]), encoded(&[b"EXEC"]));
+        let multi = encoded(&[b"MULTI"]);
+        let exec = encoded(&[b"EXEC"]);
         if self.has_transactions.is_none() {
             let reply = self.pipeline(&[&multi, &exec])?.pop();
             self.has_transactions = Some(matches!(reply, Some(Value::Array(_))));

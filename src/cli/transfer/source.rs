@@ -123,7 +123,8 @@ fn open_databases(server: &mut RespClient, visit: &mut Visit<'_>) -> anyhow::Res
     } else {
         Vec::from_iter(0..DATABASES_MAX)
     };
-    let (mut open, mut denied) = (Vec::new(), Vec::new());
+    let mut open = Vec::new();
+    let mut denied = Vec::new();
     for database in candidates {
         let Err(error) = server.select(database) else {
             open.push(database);

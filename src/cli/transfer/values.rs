@@ -125,7 +125,8 @@ impl<'a> ValueReader<'a> {
         let names = self.server.pipeline(&types)?.into_iter();
         let names = Vec::from_iter(names.map(|name| parsed::<String>(name).unwrap_or_default()));
         let sizes = self.sizes(&keys, &names)?;
-        let (mut batch, mut batch_bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut batch_bytes = 0;
         for ((key, name), size) in keys.into_iter().zip(names).zip(sizes) {
             match (Shape::named(&name), size) {
                 _ if name == "none" => {}
@@ -280,7 +281,9 @@ impl<'a> ValueReader<'a> {
 
     /// Returns whether the collection fits. Otherwise it stops at the limit.
     fn read_pages(&mut self, copy: &mut KeyCopy, shape: &Shape) -> anyhow::Result<bool> {
-        let (mut cursor, mut count, mut bytes) = (0u64, PAGE_ITEMS_FIRST, 0);
+        let mut cursor = 0u64;
+        let mut count = PAGE_ITEMS_FIRST;
+        let mut bytes = 0;
         loop {
             let from = cursor.to_string();
             let items: Items;

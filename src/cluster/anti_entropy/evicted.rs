@@ -296,7 +296,8 @@ impl AntiEntropy {
     pub(super) async fn send(&self, frames: Frames) -> Vec<(NodeTag, usize, EvictionReply)> {
         let begun = self.parts.node.env.clock.monotonic();
         let deadline = begun + CALL_MAX;
-        let (mut calls, mut bytes) = (Vec::new(), 0);
+        let mut calls = Vec::new();
+        let mut bytes = 0;
         for (home, (operations, numbers)) in frames.0 {
             bytes += operations.bytes();
             if let Ok(reply) = self

@@ -55,7 +55,8 @@ impl AntiEntropy {
         // An error: the node is stopping.
         let mut hashes = search.await.unwrap_or_default().into_iter().peekable();
         while hashes.peek().is_some() {
-            let (mut keys, mut bytes) = (Vec::new(), 0);
+            let mut keys = Vec::new();
+            let mut bytes = 0;
             while keys.len() < KEYS_A_CALL
                 && bytes < FRAME_BYTES / 2
                 && let Some(hash) = hashes.next()

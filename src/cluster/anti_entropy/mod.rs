@@ -303,9 +303,11 @@ impl AntiEntropy {
     /// Publishes digests, compares them with those of peers, purges tombstones and checks records for damage.
     async fn watch(self: Arc<Self>) {
         let mut epoch = self.parts.epoch.clone();
-        let (mut scrubbed, mut left) = (0, BTreeMap::new());
+        let mut scrubbed = 0;
+        let mut left = BTreeMap::new();
         let mut changes = self.parts.gossip.changes();
-        let (mut rest, mut was_comparing) = (Rest::default(), true);
+        let mut rest = Rest::default();
+        let mut was_comparing = true;
         loop {
             let news = async {
                 if let Some(changes) = &mut changes {
@@ -505,7 +507,8 @@ impl AntiEntropy {
         let mut held = store.bytes();
         for of_group in due.chunk_by(|a, b| Store::group(*a) == Store::group(*b)) {
             let begun = env.clock.monotonic();
-            let (this, of_group) = (Arc::clone(self), of_group.to_vec());
+            let this = Arc::clone(self);
+            let of_group = of_group.to_vec();
             // Often, because requests wait for allocations while much memory is returned at once.
             let is_to_trim = held.saturating_sub(store.bytes()) >= TRIM_BYTES;
             if is_to_trim {
@@ -575,7 +578,8 @@ impl AntiEntropy {
         }
         let groups = store.groups();
         for _ in 0..groups.div_ceil(SCRUB_EPOCHS) {
-            let (store, number) = (Arc::clone(store), *next);
+            let store = Arc::clone(store);
+            let number = *next;
             // It reads all values of the group.
             let scrubbing = env.tasks.offload(move || store.scrub_in_parts(number));
             let Ok(found) = scrubbing.await else {
@@ -645,7 +649,8 @@ impl AntiEntropy {
         progress.took = took / u32::try_from(partitions).unwrap_or(1).max(1);
         match result {
             Ok(()) => {
-                (progress.failures, progress.not_before) = (0, None);
+                progress.failures = 0;
+                progress.not_before = None;
                 progress.last_error = None;
             }
             Err(why) => {
@@ -714,7 +719,8 @@ impl Wanted {
 
 /// The first few of these partitions, in their order, that are close together in the store.
 fn batch(partitions: impl IntoIterator<Item = PartitionId>) -> Vec<PartitionId> {
-    let (mut batch, mut groups) = (Vec::new(), BTreeSet::new());
+    let mut batch = Vec::new();
+    let mut groups = BTreeSet::new();
     for partition in partitions {
         groups.insert(Store::group(partition));
         if batch.len() == BATCH || groups.len() > BATCH_GROUPS {

@@ -118,7 +118,8 @@ impl Responder {
             encode(&Answer::Refused(Refusal::Busy), out);
             return;
         }
-        let (mut count, mut page) = (0, Vec::new());
+        let mut count = 0;
+        let mut page = Vec::new();
         self.store.find(partition, hash, |key, record| {
             // The stamps of mergeable values do not show which one contains the other.
             if record.kind.is_mergeable() || than.is_none_or(|than| record.stamp() > than) {

@@ -79,7 +79,9 @@ impl AntiEntropy {
     ) -> Result<(), SessionError> {
         let epoch = self.parts.store.digest_epoch();
         let of_late = lock(&self.peers).entry(peer).or_default().symbols_taken;
-        let (mut sessions, mut group, mut states) = (Vec::new(), None, BTreeMap::new());
+        let mut sessions = Vec::new();
+        let mut group = None;
+        let mut states = BTreeMap::new();
         for &partition in partitions {
             if group != Some(Store::group(partition)) {
                 group = Some(Store::group(partition));
@@ -93,7 +95,8 @@ impl AntiEntropy {
             // Let other tasks run in between.
             tokio::task::yield_now().await;
         }
-        let (mut moves, mut taken) = (VecDeque::new(), Vec::new());
+        let mut moves = VecDeque::new();
+        let mut taken = Vec::new();
         let mut unfinished = None;
         while !sessions.is_empty() {
             let mut operations = self.operations();
@@ -173,7 +176,8 @@ impl AntiEntropy {
     async fn perform(&self, peer: NodeTag, mut moves: VecDeque<Move>) -> Result<(), SessionError> {
         while !moves.is_empty() {
             let mut operations = self.operations();
-            let (mut requested, mut fetches) = (Vec::new(), 0);
+            let mut requested = Vec::new();
+            let mut fetches = 0;
             while let Some(next) = moves.front() {
                 let is_full = operations.bytes() >= FRAME_BYTES || fetches >= FETCHES;
                 if is_full {
@@ -193,7 +197,8 @@ impl AntiEntropy {
                 return Err(SessionError::Unexpected);
             }
             // Keys that one side holds and the other has evicted.
-            let (mut fixed, mut evicted) = (0, Vec::new());
+            let mut fixed = 0;
+            let mut evicted = Vec::new();
             for ((requested, sent), answer) in requested.into_iter().zip(answers) {
                 match answer {
                     Got::Records(0, _) if requested.way == Way::Compare => moves.push_back(Move {

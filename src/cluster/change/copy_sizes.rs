@@ -35,7 +35,8 @@ impl CopySizes {
     /// must not run on a thread that serves requests.
     #[must_use]
     pub(crate) fn measure(store: &Store, is_held: impl Fn(PartitionId) -> bool) -> Self {
-        let (mut sizes, mut records) = (Self::default(), 0);
+        let mut sizes = Self::default();
+        let mut records = 0;
         for group in 0..store.groups() {
             if records >= RECORDS_MAX {
                 break;
@@ -101,7 +102,8 @@ impl CopySizes {
     /// gets the average of those that this node has not measured.
     #[expect(clippy::cast_precision_loss, reason = "an estimate")]
     pub(super) fn of_each(&self, partitions: u32, stored_each: f64) -> impl Fn(PartitionId) -> f64 {
-        let (partitions, stored) = (f64::from(partitions), self.stored as f64);
+        let partitions = f64::from(partitions);
+        let stored = self.stored as f64;
         let sent_per_stored = match self.stored {
             0 => 1.0,
             _ => self.sent.values().sum::<u64>() as f64 / stored,
@@ -184,7 +186,8 @@ mod tests {
             value_bytes: Some(200),
             kind: Kind::String,
         };
-        let (mut sizes, mut left) = (CopySizes::default(), 0..replies);
+        let mut sizes = CopySizes::default();
+        let mut left = 0..replies;
         let request = |wanted: Vec<KeysWanted>| {
             let page = match wanted[0].partition {
                 PartitionId(1) => KeysPage::default(),

@@ -184,7 +184,8 @@ mod tests {
 
     /// What a node reports that has seen only these epochs.
     fn last(seen: &[&RingRecord]) -> String {
-        let (watch, mut last) = (ChangeWatch::default(), None);
+        let watch = ChangeWatch::default();
+        let mut last = None;
         for record in seen {
             last = watch.note(record);
         }
@@ -196,7 +197,8 @@ mod tests {
         let first = first();
         let copying = begin(&first, &["d"], &["a"]);
         let switching = copying.advance();
-        let (done, back) = (switching.advance(), switching.abort());
+        let done = switching.advance();
+        let back = switching.abort();
         assert_eq!(last(&[&first, &copying, &switching, &back]), "none");
         assert_eq!(
             last(&[&copying, &switching, &done]),

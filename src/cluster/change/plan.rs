@@ -156,7 +156,8 @@ impl RingPlan {
         let change = view.turn(view.version().wrapping_add(1), Phase::Copying, members);
         let bytes_of = sizes.of_each(view.params().partitions.count(), stored.bytes_per_copy());
         let mut moves = BTreeMap::<(NodeTag, NodeTag), (u64, f64)>::new();
-        let (mut copies, mut averaged) = (0, 0);
+        let mut copies = 0;
+        let mut averaged = 0;
         for partition in view.params().partitions.all() {
             for to in new_homes(&change, partition) {
                 copies += 1;
@@ -223,7 +224,8 @@ impl PlanRequest {
         let stay = members
             .iter()
             .filter(|member| member.role == Role::Member && !is_leaving(member));
-        let (rest, need) = (stay.count(), view.members_min(quorum.r().max(quorum.w())));
+        let rest = stay.count();
+        let need = view.members_min(quorum.r().max(quorum.w()));
         if rest < need && members.iter().any(is_leaving) {
             return Err(RingRequestError::TooFewPlanned { rest, need });
         }
@@ -434,7 +436,8 @@ mod tests {
         let mut request = request(&["f", "g", "h"], &["b"]);
         let refused = plan_in(&zoned(), &request, &[]).unwrap_err();
         assert!(refused.to_string().contains("--zone"), "{refused}");
-        (request.zones, request.weight) = (strings(&["z", "x"]), Some(0));
+        request.zones = strings(&["z", "x"]);
+        request.weight = Some(0);
         let refused = plan_in(&zoned(), &request, &[]).unwrap_err();
         assert_eq!(refused, RingRequestError::InvalidWeight(1_000));
         request.weight = Some(4);
@@ -469,7 +472,8 @@ mod tests {
 
     #[test]
     fn a_replacement_is_planned_with_its_place_and_a_known_node_as_it_is() {
-        let (first, mut replace) = (zoned(), PlanRequest::default());
+        let first = zoned();
+        let mut replace = PlanRequest::default();
         replace.replacing.push(Replacement {
             old: "a".to_owned(),
             new: "f".to_owned(),
@@ -561,7 +565,8 @@ mod tests {
 
     #[test]
     fn a_plan_counts_the_copies_whose_sizes_are_not_known() {
-        let (ring, leave) = (ring(&["a", "b", "c", "d"]), request(&[], &["a"]));
+        let ring = ring(&["a", "b", "c", "d"]);
+        let leave = request(&[], &["a"]);
         let tag = |name: &str| name.parse::<NodeId>().unwrap().tag();
         let is_home = |name: &str, of: &PartitionId| ring.homes(*of).contains(&tag(name));
         let all = || ring.params().partitions.all();
@@ -623,7 +628,8 @@ mod tests {
             ..Load::default()
         };
         // `a` and `b` have not deleted what they held before a join, `d` has restarted, and `e` has long been down.
-        let (former, usual) = (load(256, 256_000, false), load(150, 150_000, false));
+        let former = load(256, 256_000, false);
+        let usual = load(150, 150_000, false);
         let restarted = load(0, 7_000, true);
         let stored = Stored::of(&ring, |member| match member.id.as_str() {
             "a" | "b" => Some(&former),

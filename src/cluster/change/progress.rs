@@ -125,7 +125,9 @@ impl ChangeTimer {
             advanced: now,
         }));
         if begun.missing_now != missing || hints < begun.hints {
-            (begun.missing_now, begun.hints, begun.advanced) = (missing, hints, now);
+            begun.missing_now = missing;
+            begun.hints = hints;
+            begun.advanced = now;
         }
         let done = begun.missing - missing;
         let took = now.saturating_duration_since(begun.at).as_micros();
@@ -235,7 +237,8 @@ impl ChangeNodes {
 
     /// The change in words, for people.
     pub(super) fn title(&self) -> String {
-        let (joining, leaving) = (self.joining.join(", "), self.leaving.join(", "));
+        let joining = self.joining.join(", ");
+        let leaving = self.leaving.join(", ");
         let members = match (joining.is_empty(), leaving.is_empty()) {
             (true, true) => None,
             (false, true) => Some(format!("join of {joining}")),
@@ -347,7 +350,8 @@ mod tests {
 
     #[test]
     fn fewer_hints_than_before_are_progress() {
-        let (timer, start) = (ChangeTimer::default(), SystemClock.monotonic());
+        let timer = ChangeTimer::default();
+        let start = SystemClock.monotonic();
         let later = start + STALLED_AFTER;
         timer.note(2, lacking(0, 100), start);
         for (hints, has_stalled) in [(150, true), (120, true), (99, false)] {
@@ -358,7 +362,8 @@ mod tests {
 
     #[test]
     fn the_remaining_time_follows_from_what_is_done() {
-        let (timer, at) = (ChangeTimer::default(), SystemClock.monotonic());
+        let timer = ChangeTimer::default();
+        let at = SystemClock.monotonic();
         let after = |seconds| at + Duration::from_secs(seconds);
         assert_eq!(timer.note(2, lacking(100, 0), at), None);
         assert_eq!(
@@ -398,7 +403,8 @@ mod tests {
     #[test]
     fn the_total_stays_the_same_and_is_reached_at_the_switch() {
         let mut members = ["a", "b", "c", "d", "e"].map(|name| Member::new(name.parse().unwrap()));
-        (members[4].state, members[4].reachable) = (MemberState::Leaving, false);
+        members[4].state = MemberState::Leaving;
+        members[4].reachable = false;
         let load = Load {
             bytes: 1_000_000,
             partitions: Some(100),
@@ -410,7 +416,8 @@ mod tests {
             let view = View::new(params(), Vec::new()).turn(epoch, phase, members.to_vec());
             RingChange::of(&view, Stored::of(&view, |_| Some(&load)), None).unwrap()
         };
-        let (copying, switching) = (of(2, Phase::Copying), of(3, Phase::Switching));
+        let copying = of(2, Phase::Copying);
+        let switching = of(3, Phase::Switching);
         assert!(copying.moved_bytes < copying.total_bytes);
         assert_eq!(switching.total_bytes, copying.total_bytes);
         assert_eq!(switching.moved_bytes, switching.total_bytes);
@@ -418,7 +425,8 @@ mod tests {
 
     #[test]
     fn a_change_has_stalled_after_a_minute_without_a_copy() {
-        let (timer, start) = (ChangeTimer::default(), SystemClock.monotonic());
+        let timer = ChangeTimer::default();
+        let start = SystemClock.monotonic();
         let later = start + STALLED_AFTER;
         timer.note(2, lacking(100, 0), start);
         timer.note(2, lacking(100, 0), later);

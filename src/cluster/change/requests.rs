@@ -291,7 +291,8 @@ impl RingDesk<'_> {
     /// Nodes with an empty data directory have forgotten their votes. A majority of the others must admit them again,
     /// or in a ring of two the other one.
     fn why_votes_are_lost(&self) -> Option<RingRequestError> {
-        let (voters, emptied) = (voters(self.view), self.new_disks());
+        let voters = voters(self.view);
+        let emptied = self.new_disks();
         let votes = voters
             .iter()
             .filter(|voter| voter.reachable && !emptied.contains_key(&voter.id));
@@ -526,7 +527,8 @@ impl RingDesk<'_> {
             .is_some_and(|of| of.role == Role::Member);
         if wanted == Wanted::Leaves && self.is_up(id) && holds_data {
             let leaving = going.iter().map(|member| &member.id).chain([id]);
-            let (leaving, nodes) = (Vec::from_iter(leaving), self.directory.candidates());
+            let leaving = Vec::from_iter(leaving);
+            let nodes = self.directory.candidates();
             let down = blocking_members(self.view, &nodes, self.quorum, &leaving);
             if !down.is_empty() {
                 let id = id.clone();
@@ -564,10 +566,8 @@ impl RingDesk<'_> {
         let nodes = self.directory.candidates();
         let waiting = waiting_joins(self.view, &nodes);
         let waiting = waiting.filter(|node| node.entry.role == Role::Member && !self.is_up(id));
-        let (rest, need) = (
-            stays.count() + joins.max(waiting.count()),
-            self.view.members_min(self.quorum.r().max(self.quorum.w())),
-        );
+        let rest = stays.count() + joins.max(waiting.count());
+        let need = self.view.members_min(self.quorum.r().max(self.quorum.w()));
         if rest < need {
             return Err(RingRequestError::TooFewRemain {
                 id: id.clone(),
@@ -588,7 +588,8 @@ pub fn check_drain(view: &View, quorum: Quorum, own: &NodeId) -> Result<(), Ring
     if view.members().len() == 1 {
         return Ok(());
     }
-    let (own, need) = (own.tag(), usize::from(quorum.r().max(quorum.w())));
+    let own = own.tag();
+    let need = usize::from(quorum.r().max(quorum.w()));
     let is_up = |tag: NodeTag| view.member(tag).is_some_and(|member| member.reachable);
     let is_short = |homes: &[NodeTag]| {
         let rest = homes.iter().filter(|home| **home != own && is_up(**home));
@@ -756,7 +757,8 @@ mod tests {
         assert_eq!(loss(3, 3, &["n1", "n2"]), (0, 0));
         let (without_quorum, without_copy) = loss(4, 2, &["n1", "n2", "n3"]);
         assert!(without_quorum == 16 && (1..16).contains(&without_copy));
-        let (up, joining) = (MemberState::Up, MemberState::Joining);
+        let up = MemberState::Up;
+        let joining = MemberState::Joining;
         let joined = view(Phase::Switching, &[up, up, up, joining, joining]);
         let loss = RingLoss::of(&joined, 2, &["n1".to_owned(), "n2".to_owned()]);
         assert_eq!(loss.without_quorum.len(), 16, "the join is given up too");

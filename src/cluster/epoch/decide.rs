@@ -353,7 +353,8 @@ mod tests {
         let (cluster, ids) = Cluster::of(0, 2, false);
         let slow = SlowVoter(Arc::clone(&cluster), ids[1].clone());
         cluster.network.connect(ids[1].tag(), Arc::new(slow));
-        let (node, value) = (cluster.node(&ids[0]), Bytes::from("first"));
+        let node = cluster.node(&ids[0]);
+        let value = Bytes::from("first");
         let voters = [ids[0].tag(), ids[1].tag()];
         for failures in 0..3 {
             let decided = node.decide(1, &voters, 2, value.clone(), failures).await;
@@ -366,8 +367,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_node_whose_clock_is_far_ahead_does_not_propose() {
         let (cluster, ids) = Cluster::of(0, 1, false);
-        let (node, value) = (cluster.node(&ids[0]), Bytes::from("first"));
-        let (voters, clock) = ([node.node.self_tag], &node.node.env.clock);
+        let node = cluster.node(&ids[0]);
+        let value = Bytes::from("first");
+        let voters = [node.node.self_tag];
+        let clock = &node.node.env.clock;
         let note_peer = |wall| {
             let theirs = HlcTime::from_millis(wall);
             node.node
@@ -544,10 +547,8 @@ mod tests {
             let mut keeper = self.node(id).keeper;
             if self.forgets_promises && matches!(operation, Operation::RingPromise(..)) {
                 // A copy of the keeper makes the promise.
-                let (copy, file) = (
-                    MemoryDisk::default(),
-                    self.node(id).node.env.disk.read("ring"),
-                );
+                let copy = MemoryDisk::default();
+                let file = self.node(id).node.env.disk.read("ring");
                 copy.write("ring", &file.unwrap().unwrap()).unwrap();
                 keeper = RingKeeper::open(id.clone(), Arc::new(copy), &self.rng).unwrap();
             }
@@ -615,7 +616,9 @@ mod tests {
             frame: &Bytes,
             _out: &mut Vec<u8>,
         ) -> Result<Option<LateResponse>, FrameError> {
-            let (cluster, id, frame) = (Arc::clone(&self.0), self.1.clone(), frame.clone());
+            let cluster = Arc::clone(&self.0);
+            let id = self.1.clone();
+            let frame = frame.clone();
             Ok(Some(Box::pin(async move {
                 cluster.carry().await;
                 let response = cluster.vote(&id, &frame);

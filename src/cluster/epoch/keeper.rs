@@ -320,7 +320,8 @@ impl RingKeeper {
             return Err(Refusal::Busy);
         };
         let ballot = ring_ballot(operation);
-        let (epoch, is_unanimous) = (epoch & !UNANIMOUS, epoch >= UNANIMOUS);
+        let is_unanimous = epoch >= UNANIMOUS;
+        let epoch = epoch & !UNANIMOUS;
         let known = self.record();
         if epoch != known.as_ref().map_or(0, |known| known.epoch) + 1 {
             return Err(Refusal::OtherRing);
@@ -486,7 +487,8 @@ mod tests {
     fn the_first_epoch_needs_evidence_of_the_same_parameters() {
         let keeper = open(&Arc::default());
         let with_disk = |disk| RingRecord::first(1, vec![member(disk)]);
-        let (own, emptied) = (with_disk(keeper.disk_id()), with_disk(2));
+        let own = with_disk(keeper.disk_id());
+        let emptied = with_disk(2);
         assert!(!keeper.may_receive(&emptied, || false));
         assert!(keeper.may_receive(&emptied, || true));
         assert!(keeper.may_receive(&own, || false));

@@ -22,7 +22,8 @@ impl Proposing {
     /// Runs for as long as the environment's tasks run. `continues`: the setting of this node. It counts even before the
     /// ring's does, because a node may be cut off before it learns of that.
     pub(crate) async fn keep_permit(&self, service: &ReplicaService, continues: bool) {
-        let (mut epochs, permit) = (self.keeper.watch(), &service.replica.permit);
+        let mut epochs = self.keeper.watch();
+        let permit = &service.replica.permit;
         // They overlap, so that slow replies count too. Each ends with the permit that it asks for.
         let mut attempts = FuturesUnordered::new();
         loop {
@@ -55,7 +56,9 @@ impl Proposing {
     }
 
     async fn is_confirmed(&self, record: &RingRecord) -> bool {
-        let (node, voters, now) = (&self.node, record.voters(), self.node.env.clock.now());
+        let node = &self.node;
+        let voters = record.voters();
+        let now = self.node.env.clock.now();
         let (collector, mut replies) = Collector::new(voters.len(), |response| {
             Ok(matches!(response.answers.read()?, Answer::Released))
         });
@@ -90,7 +93,8 @@ impl Proposing {
 
 /// The reply of this node to [`Operation::Census`].
 pub fn own_census(service: &ReplicaService, keeper: &RingKeeper) -> NodeCensus {
-    let (view, replica) = (Arc::clone(&service.view.borrow()), &service.replica);
+    let view = Arc::clone(&service.view.borrow());
+    let replica = &service.replica;
     let epoch = view.version();
     let has = |of| {
         replica.seals.has(of)

@@ -187,9 +187,11 @@ impl Reader<'_> {
 
     /// Returns the checksum too.
     fn block<T: DeserializeOwned>(&mut self, seed: u64) -> Result<(T, u64), Flaw> {
-        let (damaged, head) = (Flaw::Damaged(self.at), self.take(12)?);
+        let damaged = Flaw::Damaged(self.at);
+        let head = self.take(12)?;
         let mut head = &head[..];
-        let (bytes, checksum) = (head.get_u32_le(), head.get_u64_le());
+        let bytes = head.get_u32_le();
+        let checksum = head.get_u64_le();
         if bytes > BLOCK_BYTES_MAX {
             return Err(damaged);
         }
@@ -247,10 +249,8 @@ impl<W: Write> ImageWriter<W> {
     fn block(&mut self, content: &impl Serialize) -> io::Result<u64> {
         let mut body = Vec::new();
         encode(content, &mut body);
-        let (bytes, checksum) = (
-            u32::try_from(body.len()).map_err(io::Error::other)?,
-            xxh3_64_with_seed(&body, self.seed),
-        );
+        let bytes = u32::try_from(body.len()).map_err(io::Error::other)?;
+        let checksum = xxh3_64_with_seed(&body, self.seed);
         self.out
             .write_all(&[&bytes.to_le_bytes()[..], &checksum.to_le_bytes(), &body].concat())?;
         Ok(checksum)

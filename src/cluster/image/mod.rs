@@ -75,7 +75,8 @@ impl Restart {
         directory: &dyn Directory,
         config: Config,
     ) -> Result<Arc<Self>, DiskError> {
-        let (view, disk) = (Arc::clone(&node.view.borrow()), &node.env.disk);
+        let view = Arc::clone(&node.view.borrow());
+        let disk = &node.env.disk;
         let this = Arc::new(Self {
             owner: owner(node.self_tag, &view, directory),
             view,
@@ -198,7 +199,8 @@ impl Restart {
     }
 
     fn sealed_in(&self, image: &Image) -> BTreeSet<PartitionId> {
-        let (mut sealed, now) = (BTreeSet::new(), self.clock.wall());
+        let mut sealed = BTreeSet::new();
+        let now = self.clock.wall();
         for section in image.sections.values().map(|of| of.section) {
             self.replica
                 .seals
@@ -264,7 +266,8 @@ impl Restart {
     /// A sealed partition, with the keys that the store has taken since the start.
     pub(crate) fn with_newer(&self, partition: PartitionId, listed: &[u64]) -> Option<RecordSet> {
         let mut hashes = listed;
-        let (sealed, mut bytes) = (self.read(partition)?, Vec::new());
+        let sealed = self.read(partition)?;
+        let mut bytes = Vec::new();
         while !hashes.is_empty() {
             let read = self.replica.read_listed(partition, hashes, |listed| {
                 if let Some(of) = listed {

@@ -37,7 +37,8 @@ impl RecordSet {
     /// Indexes encoded records. `None`: they are malformed.
     #[must_use]
     pub fn new(bytes: Vec<u8>, floor: Version, hasher: KeyHasher) -> Option<Self> {
-        let (mut index, mut rest) = (Vec::new(), &bytes[..]);
+        let mut index = Vec::new();
+        let mut rest = &bytes[..];
         while !rest.is_empty() {
             let at = bytes.len() - rest.len();
             let SavedRecord { key, record, .. } = SavedRecord::read(&mut rest)?;
@@ -82,7 +83,8 @@ impl RecordSet {
 impl<'a> SavedRecord<'a> {
     pub(crate) fn write(self, out: &mut Vec<u8>) {
         let Self { key, record, uses } = self;
-        let (value, expiry) = (record.value.unwrap_or_default(), record.expiry);
+        let value = record.value.unwrap_or_default();
+        let expiry = record.expiry;
         let flags = [
             record.value.is_some(),
             record.covers,
@@ -119,7 +121,8 @@ impl<'a> SavedRecord<'a> {
         let [flags, kind, uses] = rest.split_off(..3)?.try_into().ok()?;
         let [has_value, covers, expires, has_expiry_version, has_origin] =
             [1, 2, 4, 8, 16].map(|flag| flags & flag != 0);
-        let (key_bytes, value_bytes) = (rest.try_get_u32_le().ok()?, rest.try_get_u32_le().ok()?);
+        let key_bytes = rest.try_get_u32_le().ok()?;
+        let value_bytes = rest.try_get_u32_le().ok()?;
         let version = get_version(rest)?;
         let expiry = Expiry {
             at: if expires {
@@ -138,10 +141,8 @@ impl<'a> SavedRecord<'a> {
         } else {
             0
         };
-        let (key, value) = (
-            rest.split_off(..key_bytes as usize)?,
-            rest.split_off(..value_bytes as usize)?,
-        );
+        let key = rest.split_off(..key_bytes as usize)?;
+        let value = rest.split_off(..value_bytes as usize)?;
         let record = RecordRef {
             version,
             expiry,

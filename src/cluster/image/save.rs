@@ -102,10 +102,8 @@ impl Saving {
             exemptions: replica.exemptions(),
             ..self.label.clone()
         };
-        let (mut writer, deadline) = (
-            ImageWriter::begin(BufWriter::new(out), &label)?,
-            clock.monotonic() + time_max,
-        );
+        let mut writer = ImageWriter::begin(BufWriter::new(out), &label)?;
+        let deadline = clock.monotonic() + time_max;
         for group in 0..self.store.groups() {
             if clock.monotonic() > deadline {
                 warn!(
@@ -121,7 +119,9 @@ impl Saving {
     }
 
     fn write_group(&self, group: u16, writer: &mut ImageWriter<impl Write>) -> io::Result<()> {
-        let (restart, replica, view) = (&self.restart, &self.restart.replica, &self.view);
+        let restart = &self.restart;
+        let replica = &self.restart.replica;
+        let view = &self.view;
         let held = Store::partitions_of(group).filter(|of| {
             u32::from(of.0) < self.label.owner.partitions
                 && view.writers(*of).contains(&self.label.owner.node)

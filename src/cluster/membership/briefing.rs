@@ -141,7 +141,8 @@ impl ProxyRequest {
         to: NodeTag,
         wait: Duration,
     ) -> impl Future<Output = Result<Option<T>, CallError>> + use<T> {
-        let (hybrid, clock) = (node.clock.clone(), node.env.clock.clone());
+        let hybrid = node.clock.clone();
+        let clock = node.env.clock.clone();
         let call = node.call(to, Lane::Foreground, clock.monotonic() + wait);
         let sent = call.send_one(
             &Operation::Proxy(ByteSlice::new(&encode_named(self))),

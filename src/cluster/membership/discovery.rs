@@ -18,7 +18,9 @@ use quorate_env::Discovery;
 impl Inner {
     /// Runs for as long as the environment's tasks run. Nodes that are listed and not reachable are greeted like seeds.
     pub(super) async fn follow_discovery(self: Arc<Self>, discovery: Arc<dyn Discovery>) {
-        let (mut view, own, mut has_warned) = (self.view.subscribe(), self.config.quic, false);
+        let mut view = self.view.subscribe();
+        let own = self.config.quic;
+        let mut has_warned = false;
         loop {
             tokio::select! {
                 biased;
@@ -70,7 +72,8 @@ impl Inner {
 
     /// See [`Directory::strangers`](super::Directory::strangers).
     pub(super) fn strangers(&self) -> Vec<SocketAddr> {
-        let (known, now) = (self.known_addresses(), self.env.clock.monotonic());
+        let known = self.known_addresses();
+        let now = self.env.clock.monotonic();
         let unknown = lock(&self.unknown_since);
         unknown
             .iter()

@@ -63,7 +63,8 @@ mod tests {
     #[test]
     fn new_nodes_take_turns_and_known_ones_do_not_wait() {
         let id = |name: char| name.to_string().parse::<NodeId>().unwrap();
-        let (mut introductions, start) = (Introductions::default(), SystemClock.monotonic());
+        let mut introductions = Introductions::default();
+        let start = SystemClock.monotonic();
         introductions.known.insert(id('c'));
         let mut dialled = |wanted: &str, now| {
             let mut meet = wanted

@@ -52,7 +52,8 @@ struct Simulated {
 
 impl Simulated {
     fn join(network: &MemoryGossip, number: u16) -> Self {
-        let (id, addr) = (name(number), addr(number));
+        let id = name(number);
+        let addr = addr(number);
         let end = network.join(&id, addr);
         // Replies to it are lost.
         drop(end.take_gossip());

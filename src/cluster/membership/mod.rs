@@ -695,7 +695,8 @@ impl Inner {
         let now = self.env.clock.monotonic();
         let incarnation_max = incarnation_max(self.env.clock.wall());
         let mut roster = self.roster();
-        let (mut ids, mut is_comparing) = (Vec::new(), false);
+        let mut ids = Vec::new();
+        let mut is_comparing = false;
         // By node: that of its last start. Gossip still knows earlier ones for a while.
         let mut ports: BTreeMap<NodeTag, (u64, u16)> = BTreeMap::new();
         for (chitchat_id, state) in chitchat.node_states() {
@@ -877,7 +878,8 @@ impl Inner {
     }
 
     fn publish_digests(&self, chitchat: &mut Chitchat, incarnation: u64) {
-        let (mut digests, now) = (lock(&self.digests), self.env.clock.monotonic());
+        let mut digests = lock(&self.digests);
+        let now = self.env.clock.monotonic();
         while let Some(entry) = digests.next_due(incarnation, now) {
             chitchat.self_node_state().set(entry.key, entry.value);
         }

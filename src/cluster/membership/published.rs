@@ -223,7 +223,8 @@ impl FromStr for Params {
                 Err(())
             }
         };
-        let (wire_version, partitions) = (number("wire")?, number("partitions")?);
+        let wire_version = number("wire")?;
+        let partitions = number("partitions")?;
         let n = u8::try_from(number("n")?).map_err(drop)?;
         let wire_oldest = number("wire-oldest")?;
         Ok(Self {
@@ -374,7 +375,8 @@ mod tests {
     fn neighbouring_versions_work_together_if_both_say_so() {
         let params = |text: &str| text.parse::<Params>().unwrap();
         let works = |some: &str, other: &str| {
-            let (some, other) = (params(some), params(other));
+            let some = params(some);
+            let other = params(other);
             assert_eq!(some.works_with(&other), other.works_with(&some));
             some.works_with(&other)
         };

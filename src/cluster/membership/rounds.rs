@@ -49,7 +49,8 @@ pub(super) struct Rounds {
 
 impl Rounds {
     pub(super) fn new(inner: Arc<Inner>) -> Self {
-        let (gossip, now) = (inner.gossip(), inner.env.clock.monotonic());
+        let gossip = inner.gossip();
+        let now = inner.env.clock.monotonic();
         let roster = inner.roster();
         let mut introductions = Introductions::default();
         introductions
@@ -83,8 +84,10 @@ impl Rounds {
 
     pub(super) async fn run(mut self) {
         let inner = Arc::clone(&self.inner);
-        let (mut connected, mut record) = (inner.net.peers(), inner.keeper.watch());
-        let (mut proxies, mut peers) = (inner.proxies.subscribe(), Arc::default());
+        let mut connected = inner.net.peers();
+        let mut record = inner.keeper.watch();
+        let mut proxies = inner.proxies.subscribe();
+        let mut peers = Arc::default();
         let mut has_changed = true;
         loop {
             if std::mem::take(&mut has_changed) || connected.has_changed().unwrap_or(false) {
@@ -127,12 +130,14 @@ impl Rounds {
     }
 
     async fn step(&mut self, peers: Arc<BTreeMap<NodeId, SocketAddr>>) {
-        let (gossip, interval) = (self.inner.gossip(), self.interval());
+        let gossip = self.inner.gossip();
+        let interval = self.interval();
         if !Arc::ptr_eq(&gossip, &self.gossip) {
             self.liveness = Liveness::new(gossip.id, interval);
             self.gossip = Arc::clone(&gossip);
         }
-        let (mut events, now) = (self.inner.signals.take(), self.inner.env.clock.monotonic());
+        let mut events = self.inner.signals.take();
+        let now = self.inner.env.clock.monotonic();
         if !Arc::ptr_eq(&peers, &self.connected) {
             let lost = self.connected.keys().filter(|id| !peers.contains_key(*id));
             events.silent.extend(lost.map(|id| (id.tag(), now)));
@@ -220,7 +225,8 @@ impl Rounds {
 
     /// Updates the roster, acts on it, and publishes the view and this node's state.
     async fn update(&mut self, now: Instant) {
-        let (inner, gossip) = (Arc::clone(&self.inner), Arc::clone(&self.gossip));
+        let inner = Arc::clone(&self.inner);
+        let gossip = Arc::clone(&self.gossip);
         let read = |chitchat: &mut Chitchat| inner.read_gossip(chitchat, &gossip, &self.liveness);
         gossip.chitchat.with_chitchat(read).await;
         let (mut todo, is_settled) = {
@@ -267,7 +273,8 @@ impl Rounds {
     }
 
     fn choose_partners(&mut self) {
-        let (inner, own) = (&self.inner, self.gossip.id);
+        let inner = &self.inner;
+        let own = self.gossip.id;
         let seeds = self.seeds.iter().copied();
         let mut unproven: BTreeSet<_> = seeds
             .chain(self.liveness.all().map(|(id, _)| id.addr))
@@ -295,7 +302,8 @@ impl Rounds {
     fn round(&mut self, doubted: &[GossipId], was_awake: bool, now: Instant) {
         // Once a large ring is awake, all its nodes fetch news too.
         let is_thrifty = self.liveness.is_large() && was_awake && now >= self.urgent_until;
-        let (count, rng) = (if is_thrifty { 1 } else { FAN_OUT }, &self.inner.env.rng);
+        let count = if is_thrifty { 1 } else { FAN_OUT };
+        let rng = &self.inner.env.rng;
         let doubted = doubted
             .iter()
             .map(|id| id.tag)
@@ -336,7 +344,8 @@ impl Rounds {
     }
 
     fn exchange(&mut self, peers: impl IntoIterator<Item = NodeTag>, now: Instant) {
-        let (Partners { live, unproven, .. }, env) = (&self.partners, &self.inner.env);
+        let Partners { live, unproven, .. } = &self.partners;
+        let env = &self.inner.env;
         for (&peer, &addr) in peers
             .into_iter()
             .filter_map(|peer| live.get_key_value(&peer))

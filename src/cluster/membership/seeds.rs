@@ -50,7 +50,8 @@ impl Inner {
                         for addr in addresses.difference(known) {
                             info!(%addr, "found a new address for a seed");
                         }
-                        (*known, has_warned) = (addresses, false);
+                        *known = addresses;
+                        has_warned = false;
                     }
                     // The last addresses stay: the name service may be down while the nodes are not.
                     Err(error) if !std::mem::replace(&mut has_warned, true) => {

@@ -34,7 +34,8 @@ impl Node {
         number: u16,
         disk: Arc<dyn Disk>,
     ) -> Self {
-        let (id, addr) = (name(number), addr(number));
+        let id = name(number);
+        let addr = addr(number);
         let env = Env {
             clock: Arc::new(VirtualClock(SystemClock.monotonic())),
             rng: SeededRng::from_seed(u64::from(number)),
@@ -173,7 +174,8 @@ fn a_node_awaits_the_ring_unless_it_is_meant_to_be_alone() {
         let kind = seeds::classify(&config, &resolved.collect());
         (seeds::waits_for_ring(&config), kind)
     };
-    let (own, other) = ("127.0.0.1:7000", "127.0.0.2:7000");
+    let own = "127.0.0.1:7000";
+    let other = "127.0.0.2:7000";
     assert_eq!(of(1, &[own, other], &[]), (true, Seeds::Others));
     assert_eq!(of(1, &["name:7000"], &[]), (true, Seeds::Others));
     assert_eq!(of(1, &["name:7000"], &[own, other]), (true, Seeds::Others));
@@ -642,7 +644,9 @@ async fn bytes_a_second(nodes: u16, partitions: u16, is_published: bool, changes
         node.kill(&network).await;
     }
     #[expect(clippy::cast_precision_loss, reason = "some megabytes")]
-    let (sent, epochs) = (sent as f64, epochs as f64);
+    let sent = sent as f64;
+    #[expect(clippy::cast_precision_loss, reason = "few epochs")]
+    let epochs = epochs as f64;
     sent / f64::from(nodes) / (Epoch::DURATION.as_secs_f64() * epochs)
 }
 

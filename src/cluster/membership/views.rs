@@ -198,7 +198,8 @@ mod tests {
 
     /// The partitions of which a node is a home, and the others.
     fn held_and_not(name: &str, record: &RingRecord) -> (Vec<PartitionId>, Vec<PartitionId>) {
-        let (view, tag) = (view(record), id(name).tag());
+        let view = view(record);
+        let tag = id(name).tag();
         let all = view.params().partitions.all();
         all.partition(|partition| view.homes(*partition).contains(&tag))
     }
@@ -212,7 +213,8 @@ mod tests {
             let prepared = PreparedRing::new(view(stored).params(), stored.clone());
             for present in &records {
                 let expected = view(present);
-                let (params, members) = (expected.params(), expected.members().to_vec());
+                let params = expected.params();
+                let members = expected.members().to_vec();
                 let first = first_view(params, present, members, Some(prepared.clone()));
                 for partition in params.partitions.all() {
                     assert_eq!(first.homes(partition), expected.homes(partition));

@@ -25,7 +25,8 @@ pub(super) fn arrive(node: NodeContext) -> impl Future<Output = ()> {
 /// Resolves when the peers, their peers and all their proxies are connected to this node.
 async fn meet_all(node: &NodeContext) {
     let own = node.self_tag;
-    let (mut awaited, mut met) = (BTreeSet::new(), BTreeSet::from([own]));
+    let mut awaited = BTreeSet::new();
+    let mut met = BTreeSet::from([own]);
     while awaited.is_empty() || !awaited.is_subset(&met) {
         sleep(ARRIVAL_POLL).await;
         let peers = node.neighbours.peers(own, &node.view.borrow());

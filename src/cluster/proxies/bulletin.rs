@@ -41,12 +41,11 @@ impl Bulletin {
 }
 
 fn outline(status: &NodeStatus) -> Outline {
-    let (directory, node, view) = (
-        &status.membership,
-        status.coordinator.node(),
-        status.coordinator.view(),
-    );
-    let (mut candidates, mut outsiders) = (directory.candidates(), directory.connected_nodes());
+    let directory = &status.membership;
+    let node = status.coordinator.node();
+    let view = status.coordinator.view();
+    let mut candidates = directory.candidates();
+    let mut outsiders = directory.connected_nodes();
     outsiders.extend(
         candidates
             .iter()

@@ -86,7 +86,8 @@ impl ProxyHost {
         request: &'f [u8],
     ) -> BoxFuture<'f, Option<Vec<u8>>> {
         Box::pin(async move {
-            let (status, node) = (&self.status, self.coordinator().node());
+            let status = &self.status;
+            let node = self.coordinator().node();
             let request = decode(request.get(..REQUEST_BYTES_MAX).unwrap_or(request)).ok()?;
             Some(match (request, status.membership.attachment()) {
                 (ProxyRequest::Prompt, Some(attachment)) => {
@@ -122,7 +123,8 @@ impl ProxyHost {
     }
 
     async fn brief(&self, from: NodeTag, check_in: Box<CheckIn>) -> Option<Briefing> {
-        let (status, channels) = (&self.status, self.coordinator().broadcast().channels);
+        let status = &self.status;
+        let channels = self.coordinator().broadcast().channels;
         let view = status.coordinator.view();
         let ring_id = view.epoch().map(|_| view.ring_id());
         let is_of_ring = check_in
@@ -139,8 +141,8 @@ impl ProxyHost {
                 .inspect(|address| status.membership.greet(*address));
         }
         if !channels.is_announced(from) {
-            let (coordinator, (done, recalled)) =
-                (self.coordinator().clone(), oneshot::channel::<()>());
+            let coordinator = self.coordinator().clone();
+            let (done, recalled) = oneshot::channel::<()>();
             status.env.tasks.spawn(async move {
                 coordinator.broadcast().recall_filters().await;
                 drop(done);
@@ -178,7 +180,8 @@ impl ProxyHost {
 
     /// Notes a check-in. `None`: it is refused.
     fn admit(&self, from: NodeTag, check_in: &CheckIn) -> Option<()> {
-        let (status, node) = (&self.status, self.coordinator().node());
+        let status = &self.status;
+        let node = self.coordinator().node();
         let Member {
             id,
             tag,
@@ -236,9 +239,11 @@ impl ProxyHost {
     }
 
     async fn keep_informed(self: Arc<Self>, mut owed: watch::Receiver<Arc<Owed>>) {
-        let (directory, node) = (&self.status.membership, self.coordinator().node());
-        let (mut view, mut changes, clock) =
-            (directory.view(), directory.changes(), &node.env.clock);
+        let directory = &self.status.membership;
+        let node = self.coordinator().node();
+        let mut view = directory.view();
+        let mut changes = directory.changes();
+        let clock = &node.env.clock;
         let mut tick_at = clock.monotonic();
         loop {
             node.neighbours.set_connected(
@@ -288,7 +293,8 @@ impl ProxyHost {
     }
 
     fn forget_silent(&self) {
-        let (status, node) = (&self.status, self.coordinator().node());
+        let status = &self.status;
+        let node = self.coordinator().node();
         let mut visits = lock(&self.visits);
         let before = visits.len();
         visits.retain(|&proxy, last| {

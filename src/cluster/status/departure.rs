@@ -34,7 +34,8 @@ impl RingAdmin<'_> {
     {
         Box::pin(async move {
             let status = self.0;
-            let (view, nodes) = (status.coordinator.view(), status.membership.candidates());
+            let view = status.coordinator.view();
+            let nodes = status.membership.candidates();
             let own = view
                 .member(status.self_id.tag())
                 .filter(|_| view.epoch().is_some());

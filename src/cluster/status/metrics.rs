@@ -15,7 +15,8 @@ impl NodeStatus {
         let incompatible = self.membership.incompatible_peers().len() as u64;
         let refused_gossip = self.membership.refused_messages();
         let drift = self.replica.clock.drift_refusals();
-        let (gauge, count) = (Metric::gauge, Metric::count);
+        let gauge = Metric::gauge;
+        let count = Metric::count;
         let mut rows = vec![
             gauge(
                 "ready",

@@ -120,7 +120,8 @@ impl NodeStatus {
     pub fn load(&self) -> Load {
         let homes = self.handoff.summaries().into_keys();
         let certificate = *self.certificate_until.borrow();
-        let (ring, keeper) = (self.coordinator.view().version(), self.membership.keeper());
+        let ring = self.coordinator.view().version();
+        let keeper = self.membership.keeper();
         Load {
             keys: self.store.keys(),
             bytes: self.store.bytes(),

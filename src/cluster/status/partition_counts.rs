@@ -24,7 +24,8 @@ pub(super) struct PartitionCounts {
 
 impl PartitionCensus {
     pub(super) fn counts(&self, own: NodeTag, view: &View, replica: &Replica) -> PartitionCounts {
-        let (ring, sync_changes) = (view.version(), replica.sync_changes());
+        let ring = view.version();
+        let sync_changes = replica.sync_changes();
         let mut last = lock(&self.0);
         if let Some(counts) = last.filter(|of| of.ring == ring && of.sync_changes == sync_changes) {
             return counts;

@@ -137,7 +137,8 @@ impl NodeStatus {
     /// How many partitions have fewer reachable homes than r or w need, on either side of a change.
     #[must_use]
     pub(crate) fn partitions_without_quorum(&self) -> usize {
-        let (view, quorum) = (self.coordinator.view(), self.coordinator.node().quorum);
+        let view = self.coordinator.view();
+        let quorum = self.coordinator.node().quorum;
         let need = usize::from(view.needed(quorum.r().max(quorum.w())));
         if view.is_whole() && view.homes(PartitionId(0)).len() >= need {
             return 0;
@@ -204,7 +205,8 @@ impl NodeStatus {
         ) {
             return false;
         }
-        let (view, mut loads) = (self.coordinator.view(), self.membership.loads());
+        let view = self.coordinator.view();
+        let mut loads = self.membership.loads();
         loads.insert(self.self_id.clone(), self.load());
         let votes = |member: &&Member| {
             member.reachable

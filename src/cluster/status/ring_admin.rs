@@ -33,7 +33,8 @@ impl RingAdmin<'_> {
         Self: 'f,
     {
         Box::pin(async move {
-            let (own, view) = (self.0.self_id.clone(), self.0.coordinator.view());
+            let own = self.0.self_id.clone();
+            let view = self.0.coordinator.view();
             if self.0.membership.attachment().is_some() {
                 return self.change_as_proxy(request).await;
             }
@@ -157,7 +158,8 @@ impl RingAdmin<'_> {
         Self: 'f,
     {
         Box::pin(async move {
-            let (view, known) = (self.0.coordinator.view(), self.0.membership.candidates());
+            let view = self.0.coordinator.view();
+            let known = self.0.membership.candidates();
             let proxies = self.0.all_proxies().await;
             let is_proxy = |name: &str| {
                 let is_listed = |of: &Arc<AttachedProxy>| {
@@ -167,7 +169,8 @@ impl RingAdmin<'_> {
             };
             request.leaving.retain(|name| !is_proxy(name));
             let stored = self.0.stored(&view, &self.0.membership.loads());
-            let (store, replica) = (Arc::clone(&self.0.store), Arc::clone(&self.0.replica));
+            let store = Arc::clone(&self.0.store);
+            let replica = Arc::clone(&self.0.replica);
             let quorum = self.0.coordinator.node().quorum;
             let own = self.0.self_id.tag();
             // These go through the records, and place a large ring several times.

@@ -210,7 +210,8 @@ impl RingStatus {
         }
         let leaving = leaving(status);
         let node = status.coordinator.node();
-        let (now, monotonic) = (status.env.clock.wall(), status.env.clock.monotonic());
+        let now = status.env.clock.wall();
+        let monotonic = status.env.clock.monotonic();
         let copies = view.members().iter().map(|m| view.homes_held(m.tag)).sum();
         let uptime_s = |load: &Load| now.0.saturating_sub(load.started_at.0) / 1_000;
         let nodes = all.into_values().map(|member| {

@@ -85,7 +85,8 @@ impl NodeStatus {
     /// The settings that differ, given what the nodes have published.
     #[must_use]
     pub fn mismatches(&self, loads: &BTreeMap<NodeId, Load>) -> Vec<Mismatch> {
-        let (view, own) = (self.coordinator.view(), lock(&self.compared).clone());
+        let view = self.coordinator.view();
+        let own = lock(&self.compared).clone();
         let mut found = Vec::new();
         let proxies = self.attached_proxies();
         let members = view.members().iter().filter(|member| member.reachable);

@@ -18,7 +18,8 @@ impl SyncTask {
         partitions: &mut Vec<PartitionId>,
         progress: &mut Progress,
     ) {
-        let (mut unknown, mut room) = (Vec::new(), KNOWN_KEYS_MAX);
+        let mut unknown = Vec::new();
+        let mut room = KNOWN_KEYS_MAX;
         for &partition in &*partitions {
             let copying = &progress.homes[&partition];
             let image = self.restart.as_ref().filter(|of| {
@@ -42,7 +43,8 @@ impl SyncTask {
         }
         if !unknown.is_empty() {
             let mut waiting = Vec::from_iter(unknown.iter().map(|(partition, _)| *partition));
-            let (replica, now) = (Arc::clone(&self.replica), self.node.env.clock.wall());
+            let replica = Arc::clone(&self.replica);
+            let now = self.node.env.clock.wall();
             let found = self
                 .node
                 .env

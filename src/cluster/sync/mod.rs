@@ -500,7 +500,8 @@ impl SyncTask {
         let clock = &self.node.env.clock;
         let mut rounds = CopyRounds::new((self.frames_served)(), clock.monotonic());
         let sources = progress.sources();
-        let (mut received, mut took) = (0, Duration::ZERO);
+        let mut received = 0;
+        let mut took = Duration::ZERO;
         loop {
             let begun = clock.monotonic();
             let mut wanted = progress.wanted(&sources, &rounds);
@@ -508,7 +509,8 @@ impl SyncTask {
                 self.prepare(*source, partitions, progress).await;
             }
             let requested = wanted.values().flatten().copied().collect();
-            let (mut has_moved, mut bytes) = (false, 0);
+            let mut has_moved = false;
+            let mut bytes = 0;
             for sources in Vec::from_iter(wanted).chunks(rounds.sources_max()) {
                 let calls = sources.iter().filter_map(|(home, partitions)| {
                     let reply = self.request_pages(*home, partitions, progress).ok()?;
@@ -554,7 +556,8 @@ impl SyncTask {
         for partition in partitions {
             let at = progress.homes.get(partition).and_then(|c| c.at.get(&home));
             let after = at.and_then(|copied| copied.after);
-            let (partition, known) = (*partition, at.and_then(|copied| copied.known.as_ref()));
+            let partition = *partition;
+            let known = at.and_then(|copied| copied.known.as_ref());
             operations.push(&match known {
                 Some(known) => known
                     .buckets
@@ -702,10 +705,8 @@ mod tests {
             tasks,
             disk: Arc::new(MemoryDisk::default()),
         };
-        let (replica, ring) = (
-            Arc::new(replica),
-            watch::Sender::new(Arc::new(view.clone())).subscribe(),
-        );
+        let replica = Arc::new(replica);
+        let ring = watch::Sender::new(Arc::new(view.clone())).subscribe();
         SyncTask {
             restart: None,
             node: NodeContext::for_tests(
@@ -782,7 +783,8 @@ mod tests {
             n: 3,
         };
         let view = View::new(params, members.to_vec());
-        let (sync, mut progress) = (sync(members[0].tag, &view), Progress::default());
+        let sync = sync(members[0].tag, &view);
+        let mut progress = Progress::default();
         let both = [PartitionId(0), PartitionId(1)];
         sync.replica.begin(&both);
         sync.follow(&view, &mut progress);

@@ -220,16 +220,15 @@ impl<'a> PageContent<'a> {
         from: ScanSlice,
         hasher: KeyHasher,
     ) -> Result<Self, BadPage> {
-        let (mut reader, mut records, mut sum) = (
-            FrameReader::new(&page.records),
-            Vec::new(),
-            Digest::default(),
-        );
+        let mut reader = FrameReader::new(&page.records);
+        let mut records = Vec::new();
+        let mut sum = Digest::default();
         for _ in 0..page.count {
             give_way();
             let (key, record): (&ByteSlice, WireRecord<'_>) = reader.read()?;
             check_key(key).map_err(FrameError::from)?;
-            let (hash, record) = (hasher.hash(key), RecordRef::from(record));
+            let hash = hasher.hash(key);
+            let record = RecordRef::from(record);
             sum = sum.plus(hasher.digest_of(hash, record.stamp()));
             records.push((
                 hash,

@@ -79,7 +79,8 @@ impl RecordPage {
     /// The answer that contains this page.
     #[must_use]
     pub fn answer(&self) -> Answer<'_> {
-        let (records, floor) = (ByteSlice::new(&self.records), to_wire(self.floor));
+        let records = ByteSlice::new(&self.records);
+        let floor = to_wire(self.floor);
         match self.seal {
             Some(seal) => Answer::SealedPage(self.count, records, self.next, floor, seal),
             None if self.floor > Version::default() => {
@@ -125,14 +126,16 @@ impl RecordPage {
 fn seal(pages: &mut [RecordPage]) {
     let mut compressor = Compressor::new(COMPRESSION_LEVEL).ok();
     for page in pages.iter_mut().filter(|page| page.count > 0) {
-        let (digest, bytes) = (page.digest(), page.records.len());
+        let digest = page.digest();
+        let bytes = page.records.len();
         let mut unpacked_bytes = None;
         let tried = compressor
             .as_mut()
             .filter(|_| PACKED_BYTES.contains(&bytes));
         match tried.map(|compressor| compressor.compress(&page.records)) {
             Some(Ok(packed)) if packed.len() <= bytes / 4 * 3 => {
-                (page.records, unpacked_bytes) = (packed, u32::try_from(bytes).ok());
+                page.records = packed;
+                unpacked_bytes = u32::try_from(bytes).ok();
             }
             Some(_) => compressor = None,
             None => {}
@@ -231,7 +234,9 @@ impl PageReader {
             floor: sealed.floor,
             ..RecordPage::default()
         };
-        let (mut sum, mut uses, mut last) = (Digest::default(), Vec::new(), 0);
+        let mut sum = Digest::default();
+        let mut uses = Vec::new();
+        let mut last = 0;
         for (state, saved) in sealed.records().filter(|(state, _)| {
             Some(state.hash) > slice.after && !buckets.is_common(&equal, state)
         }) {
@@ -244,11 +249,9 @@ impl PageReader {
                 &mut page.records,
             );
             uses.push(saved.uses);
-            (page.count, sum, last) = (
-                page.count + 1,
-                sum.plus(state.share(saved.record)),
-                state.hash,
-            );
+            page.count = page.count + 1;
+            sum = sum.plus(state.share(saved.record));
+            last = state.hash;
         }
         *room = room.saturating_sub(page.records.len());
         encode(&ByteSlice::new(&uses), &mut page.records);
@@ -397,8 +400,9 @@ fn read_page(
 ) -> (RecordPage, bool) {
     let is_sent = |hash: &u64| slice.after.is_some_and(|after| *hash <= after);
     let mut rest = &keys.hashes[keys.hashes.partition_point(is_sent)..];
-    let (mut page, mut has_gaps, mut sum) =
-        (RecordPage::default(), keys.has_gaps, Digest::default());
+    let mut page = RecordPage::default();
+    let mut has_gaps = keys.has_gaps;
+    let mut sum = Digest::default();
     // There is no hash after which to continue with 0.
     while rest.first().is_some_and(|first| *room > 0 || *first == 0) {
         give_way();
@@ -536,7 +540,8 @@ mod tests {
         let partitions = Partitions::new(1).unwrap();
         let (replica, store) = replica(partitions);
         let keys = ["a", "b"].map(|key| write(&replica, partitions, key, LONG));
-        let (reader, mut slice) = (PageReader::default(), first(PartitionId(0)));
+        let reader = PageReader::default();
+        let mut slice = first(PartitionId(0));
         let page = reader.read(&replica, &[slice], 1).pages.remove(0);
         assert_eq!((page.count, page.floor), (1, Version::default()));
         let unsent = keys.into_iter().max_by_key(|key| key.hash).unwrap();
@@ -575,7 +580,8 @@ mod tests {
     #[test]
     fn a_group_is_listed_once_for_a_copy_and_again_for_the_next_one() {
         let partitions = Partitions::new(2).unwrap();
-        let (replica, reader) = (replica(partitions).0, PageReader::default());
+        let replica = replica(partitions).0;
+        let reader = PageReader::default();
         let fill = |keys: Range<u32>| {
             keys.for_each(|key| _ = write(&replica, partitions, &key.to_string(), 10_000));
         };
@@ -607,7 +613,8 @@ mod tests {
     #[test]
     fn a_list_from_before_a_sync_does_not_make_a_complete_copy() {
         let partitions = Partitions::new(1).unwrap();
-        let (replica, reader) = (replica(partitions).0, PageReader::default());
+        let replica = replica(partitions).0;
+        let reader = PageReader::default();
         for key in ["a", "b"] {
             write(&replica, partitions, key, LONG);
         }
@@ -654,7 +661,8 @@ mod tests {
     #[test]
     fn pages_contain_every_record_once_and_have_an_end() {
         let partitions = Partitions::new(64).unwrap();
-        let (replica, reader) = (replica(partitions).0, PageReader::default());
+        let replica = replica(partitions).0;
+        let reader = PageReader::default();
         for number in 0..3_000 {
             // Some are longer than all that fits into a response.
             let long = if number % 500 == 0 { LONG } else { 1_000 };

@@ -57,13 +57,12 @@ impl Restorer {
     }
 
     async fn restore_all(self: &Arc<Self>) {
-        let (clock, seals) = (&self.node.env.clock, &self.replica.seals);
-        let (mut views, mut backoff, begun, patience) = (
-            self.node.view.clone(),
-            BACKOFF,
-            clock.monotonic(),
-            Mutex::default(),
-        );
+        let clock = &self.node.env.clock;
+        let seals = &self.replica.seals;
+        let mut views = self.node.view.clone();
+        let mut backoff = BACKOFF;
+        let begun = clock.monotonic();
+        let patience = Mutex::default();
         loop {
             let view = Arc::clone(&views.borrow_and_update());
             let mut left = BTreeSet::new();
@@ -120,7 +119,8 @@ impl Restorer {
 
     async fn work(self: &Arc<Self>, pass: &Pass<'_>) -> Option<()> {
         while self.node.view.borrow().version() == pass.view.version() {
-            let (batch, view) = (self.next_batch(pass)?, Arc::clone(&pass.view));
+            let batch = self.next_batch(pass)?;
+            let view = Arc::clone(&pass.view);
             let mut copies = self
                 .aside(move |this| {
                     Vec::from_iter(batch.into_iter().filter_map(|of| this.read(of, &view)))
@@ -165,7 +165,8 @@ impl Restorer {
             .iter()
             .find(|of| self.replica.seals.is_wanted(**of))
             .or_else(|| left.first())?;
-        let (mut batch, mut bytes) = (Vec::<PartitionId>::new(), 0);
+        let mut batch = Vec::<PartitionId>::new();
+        let mut bytes = 0;
         for &partition in left.range(Store::partitions_of(Store::group(*first)).next()?..) {
             let is_new_group = batch
                 .last()
@@ -237,7 +238,8 @@ impl Restorer {
     }
 
     fn conclude(&self, copy: &SealedCopy) {
-        let (replica, partition) = (&self.replica, copy.partition);
+        let replica = &self.replica;
+        let partition = copy.partition;
         let begun = replica.begun(partition);
         match copy.next() {
             Next::Restore if replica.seals.has(partition) => {
@@ -265,7 +267,8 @@ impl Restorer {
 
     /// Returns whether all records are stored.
     fn store(&self, copy: &SealedCopy) -> bool {
-        let (replica, wall) = (&self.replica, self.node.env.clock.wall());
+        let replica = &self.replica;
+        let wall = self.node.env.clock.wall();
         let is_same = self.restart.has_same_exemptions();
         let merged = copy.merged(|key| {
             if is_same {

@@ -87,7 +87,8 @@ impl SealedCopy {
     /// The home that is being asked gives no usable answer.
     pub(super) fn on_silence(&mut self) {
         self.homes.pop();
-        (self.receiving, self.has_silent) = (Receiving::default(), true);
+        self.receiving = Receiving::default();
+        self.has_silent = true;
     }
 
     pub(super) fn on_page(&mut self, page: RecordPage, hasher: KeyHasher) {
@@ -108,7 +109,8 @@ impl SealedCopy {
             self.buckets
                 .common(equal, &self.states, got.after, page.next),
         );
-        (got.after, got.floor) = (page.next, got.floor.max(page.floor));
+        got.after = page.next;
+        got.floor = got.floor.max(page.floor);
         if !is_intact {
             self.homes.pop();
         } else if page.next.is_some() {

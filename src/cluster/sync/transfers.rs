@@ -141,7 +141,8 @@ impl CopyRounds {
         let took_ms = now.saturating_duration_since(self.begun).as_millis().max(1);
         let is_busy = served * 1_000 >= took_ms * BUSY_FRAMES_PER_S;
         self.is_yielding = std::mem::take(&mut self.has_long_response) && is_busy;
-        (self.frames, self.begun) = (frames, now);
+        self.frames = frames;
+        self.begun = now;
     }
 
     /// How many sources may work for this node at the same time.
@@ -205,7 +206,8 @@ mod tests {
 
     #[test]
     fn the_expected_time_follows_from_the_limit_and_the_last_large_transfer() {
-        let (transfers, second) = (Transfers::new(10_000_000), Duration::from_secs(1));
+        let transfers = Transfers::new(10_000_000);
+        let second = Duration::from_secs(1);
         transfers.on_progress(1_000, second);
         assert_eq!(transfers.speed().observed, None);
         assert_eq!(transfers.speed().time(USUAL_BYTES_PER_S, 0), second);
@@ -216,7 +218,8 @@ mod tests {
 
     #[test]
     fn a_source_of_large_values_gets_as_much_time_as_their_writes() {
-        let (source, largest) = (NodeTag(1), 16 << 20);
+        let source = NodeTag(1);
+        let largest = 16 << 20;
         let mut patience = PagePatience::default();
         let mut after = |outcome| {
             patience.note(source, outcome);
@@ -232,7 +235,8 @@ mod tests {
 
     #[test]
     fn a_busy_node_copies_long_pages_from_one_source_at_a_time() {
-        let (source, mut now) = (NodeTag(1), SystemClock.monotonic());
+        let source = NodeTag(1);
+        let mut now = SystemClock.monotonic();
         let mut rounds = CopyRounds::new(0, now);
         let mut round = |frames, bytes| {
             now += Duration::from_millis(10);

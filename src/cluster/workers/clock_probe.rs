@@ -93,7 +93,8 @@ impl ClockProbe {
     /// peers at once, and all of them when a clock has jumped or this node's is wrong.
     pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let (clock, trust) = (&*self.node.env.clock, &self.replica.clock.trust);
+            let clock = &*self.node.env.clock;
+            let trust = &self.replica.clock.trust;
             let mut views = self.node.view.clone();
             let mut requested = clock.monotonic();
             self.probe_all().await;
@@ -384,7 +385,8 @@ impl ClockProbe {
         operations.push(&Operation::Clock);
         let deadline = clock.monotonic() + ANSWER_MAX;
         let requested = clock.running_for();
-        let (clock, replica) = (Arc::clone(clock), Arc::clone(&self.replica));
+        let clock = Arc::clone(clock);
+        let replica = Arc::clone(&self.replica);
         let read = move |response: &mut Response<'_>| {
             replica.clock.note(response.clock, clock.wall());
             let now = clock.running_for();

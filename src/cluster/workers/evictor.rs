@@ -64,7 +64,8 @@ impl Evictor {
                 self.replica.full().await;
                 let is_only_home = self.node.view.borrow().members().len() == 1;
                 self.replica.set_only_home(is_only_home);
-                let (mut fruitless, mut rested) = (0, self.node.env.clock.monotonic());
+                let mut fruitless = 0;
+                let mut rested = self.node.env.clock.monotonic();
                 while self.replica.is_full() && fruitless < self.replica.eviction_turns() {
                     if self.replica.awaits_purge(self.node.env.clock.wall()) {
                         self.send_all(&permits);
@@ -139,7 +140,8 @@ impl Evictor {
             };
             let keys = encoded.entry(check.partitions);
             let keys = keys.or_insert_with(|| Keys::new(&evicted.records, check));
-            let (message, keys) = (message.clone(), keys.clone());
+            let message = message.clone();
+            let keys = keys.clone();
             self.node.env.tasks.spawn(async move {
                 message.deliver(home, keys).await;
                 drop(permit);
@@ -265,7 +267,8 @@ impl Message {
             Some(Short::Rest(bytes) | Short::Filter(bytes)) => bytes,
             None => &keys.evicted,
         };
-        let (now, check) = (self.clock.now(), keys.check);
+        let now = self.clock.now();
+        let check = keys.check;
         let operation = Operation::Evict(WireEviction {
             group: self.group,
             epoch: self.epoch,

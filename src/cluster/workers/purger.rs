@@ -128,7 +128,9 @@ impl Purger {
         let groups = self.store.groups();
         // Homes that begin at different groups share the work.
         let first = u16::try_from((self.node.self_tag.0 >> 1) % u64::from(groups)).ok()?;
-        let (mut found, mut is_sealed, mut yielded_at) = (Vec::new(), false, 0);
+        let mut found = Vec::new();
+        let mut is_sealed = false;
+        let mut yielded_at = 0;
         for turn in 0..groups {
             let group = (first + turn) % groups;
             pass.examined += self
@@ -208,7 +210,8 @@ impl Purger {
         lists: &Lists,
     ) -> Option<BTreeMap<NodeTag, (HlcTime, Vec<u8>)>> {
         let now = self.node.env.clock.now();
-        let (mut calls, mut replies) = (Vec::new(), BTreeMap::new());
+        let mut calls = Vec::new();
+        let mut replies = BTreeMap::new();
         for (&to, list) in lists {
             let hashes = list.iter().flat_map(|of| [of.key_hash, of.state]);
             let bytes: Vec<u8> = hashes.flat_map(u64::to_le_bytes).collect();

@@ -37,13 +37,15 @@ pub fn sweep(store: Arc<Store>, done: watch::Sender<Epoch>, env: Env) -> BoxFutu
                 sleep(Duration::from_millis(left_ms).min(Epoch::DURATION)).await;
                 continue;
             }
-            let (mut rested_at, mut has_freed) = (env.clock.monotonic(), false);
+            let mut rested_at = env.clock.monotonic();
+            let mut has_freed = false;
             for (number, group) in (0..store.groups()).enumerate() {
                 if number % batch == 0
                     && (has_freed || env.clock.monotonic() >= rested_at + WORK_MAX)
                 {
                     sleep(TICK).await;
-                    (rested_at, has_freed) = (env.clock.monotonic(), false);
+                    rested_at = env.clock.monotonic();
+                    has_freed = false;
                 }
                 has_freed |= store.roll(group, epoch, env.clock.wall()).freed > 0;
             }

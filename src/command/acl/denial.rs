@@ -43,11 +43,9 @@ impl Denied {
 /// The text of Redis. Only the alternate form names a key or a channel.
 impl fmt::Display for Denial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (user, what, name) = (
-            &self.user,
-            self.what.name(),
-            String::from_utf8_lossy(&self.name),
-        );
+        let user = &self.user;
+        let what = self.what.name();
+        let name = String::from_utf8_lossy(&self.name);
         match (self.what, f.alternate()) {
             (Denied::Command, _) => write!(
                 f,

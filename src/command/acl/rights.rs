@@ -60,7 +60,8 @@ impl Rights {
                 None => return Ok(()),
             }
         }
-        let (what, word) = (furthest.0, args.word(furthest.1));
+        let what = furthest.0;
+        let word = args.word(furthest.1);
         let name = match what {
             Denied::Command => rule_name(command, args).into(),
             Denied::Key | Denied::Channel => {

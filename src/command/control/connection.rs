@@ -142,7 +142,9 @@ pub(crate) fn hello(call: Call<'_>) -> Parsed<'_> {
         None => Err(CommandError::ProtocolNumber),
     });
     let version = version.transpose()?;
-    let (mut auth, mut name, mut place) = (None, None, 2);
+    let mut auth = None;
+    let mut name = None;
+    let mut place = 2;
     while place < call.len() {
         match (call.upper(place).as_slice(), call.len() - place) {
             (b"AUTH", 3..) => {
@@ -331,7 +333,8 @@ fn levels(call: Call<'_>) -> Parsed<'_> {
         (b"LEVEL", _) => {}
         _ => return Err(call.unknown_subcommand()),
     }
-    let (mut read, mut write) = (None, None);
+    let mut read = None;
+    let mut write = None;
     for place in (2..call.len()).step_by(2) {
         let level = call.args.get(place + 1).ok_or(CommandError::Syntax)?;
         let level = Some(String::from_utf8_lossy(level).parse::<Level>()?);

@@ -18,7 +18,8 @@ pub enum ChannelQuery<'a> {
 
 /// `PUBLISH channel message`, `SPUBLISH channel message`
 pub(crate) fn publish(call: Call<'_>, kind: ChannelKind) -> Result<RingCommand<'_>, CommandError> {
-    let (channel, message) = (call.word(1), call.word(2));
+    let channel = call.word(1);
+    let message = call.word(2);
     match channel.len() {
         ..=CHANNEL_BYTES_MAX => Ok(RingCommand::Publish {
             kind,

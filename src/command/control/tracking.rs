@@ -78,8 +78,10 @@ pub(super) fn parse(call: Call<'_>) -> Result<TrackingCommand<'_>, CommandError>
 
 fn tracking(call: Call<'_>) -> Result<TrackingCommand<'_>, CommandError> {
     let mut options = TrackingOptions::default();
-    let (mut opts_in, mut opts_out, mut is_broadcast, mut has_prefix) =
-        (false, false, false, false);
+    let mut opts_in = false;
+    let mut opts_out = false;
+    let mut is_broadcast = false;
+    let mut has_prefix = false;
     let mut places = 3..call.len();
     while let Some(place) = places.next() {
         match call.upper(place).as_slice() {

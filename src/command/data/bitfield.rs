@@ -153,7 +153,8 @@ impl FieldOperation {
 
 /// Reads a number. Zeros follow the string.
 fn get(value: &[u8], operation: &FieldOperation) -> i64 {
-    let (first, bits) = (operation.offset, u64::from(operation.bits));
+    let first = operation.offset;
+    let bits = u64::from(operation.bits);
     let at = usize::try_from(first / 8).unwrap_or(usize::MAX);
     // Up to nine bytes, as the highest ones of 16.
     let mut bytes = [0; 16];
@@ -192,9 +193,12 @@ fn put(value: &mut [u8], operation: &FieldOperation, number: i128) {
 
 /// `BITFIELD key [GET type offset | [OVERFLOW WRAP | SAT | FAIL] SET type offset value | INCRBY type offset number]...`
 pub(crate) fn parse(call: Call<'_>) -> Result<Vec<FieldOperation>, CommandError> {
-    let (mut operations, mut overflow, mut at) = (Vec::new(), Overflow::default(), 2);
+    let mut operations = Vec::new();
+    let mut overflow = Overflow::default();
+    let mut at = 2;
     while at < call.len() {
-        let (name, left) = (call.upper(at), call.len() - at - 1);
+        let name = call.upper(at);
+        let left = call.len() - at - 1;
         let is_get = match (name.as_slice(), left) {
             (b"GET", 2..) => true,
             (b"SET" | b"INCRBY", 3..) => false,

@@ -182,14 +182,13 @@ fn position(value: &PagedString, bit: bool, range: PositionRange) -> i64 {
         ..0 => place.saturating_add(length).max(0),
         _ => place,
     };
-    let (start, end) = (
-        place(range.start),
-        place(range.end.unwrap_or(-1)).min(length - 1),
-    );
+    let start = place(range.start);
+    let end = place(range.end.unwrap_or(-1)).min(length - 1);
     if start > end {
         return -1;
     }
-    let (first, last) = (start * per_byte, end * per_byte + per_byte - 1);
+    let first = start * per_byte;
+    let last = end * per_byte + per_byte - 1;
     match (find_bit(value, bit, first, last), range.end) {
         (Some(found), _) => found,
         // Zeros follow the string.
@@ -207,7 +206,8 @@ const fn position_in_none(bit: bool) -> i64 {
 fn find_bit(value: &PagedString, bit: bool, first: i64, last: i64) -> Option<i64> {
     // Bytes without the bit are skipped as a whole.
     let without = if bit { 0 } else { 0xff };
-    let (from, to) = (usize::try_from(first).ok()?, usize::try_from(last).ok()?);
+    let from = usize::try_from(first).ok()?;
+    let to = usize::try_from(last).ok()?;
     let mut bytes = value.pieces(from / 8..to / 8 + 1).flatten();
     let found = |at: usize, byte: u8| {
         let place = (from / 8 + at) * 8 + byte.leading_zeros() as usize;
@@ -253,7 +253,8 @@ fn range(call: Call<'_>) -> Result<Option<BitRange>, CommandError> {
     if !matches!(call.len(), 4 | 5) {
         return Err(CommandError::Syntax);
     }
-    let (start, end) = (call.integer(2)?, call.integer(3)?);
+    let start = call.integer(2)?;
+    let end = call.integer(3)?;
     let is_of_bits = match call.upper(4).as_slice() {
         b"" if call.len() == 4 => false,
         b"BYTE" => false,

@@ -143,7 +143,8 @@ pub(super) fn pick<C: Collected>(
             (Picked::One, [number, ..]) => return Reply::bulk(entry(number).0),
             (_, []) => return Reply::Array(Vec::new()),
             (Picked::Distinct(_), numbers) if numbers.len() > total / PASSED_FOR_ONE => {
-                let (all, mut rest) = (collection.entries(), numbers.iter().peekable());
+                let all = collection.entries();
+                let mut rest = numbers.iter().peekable();
                 let found = all.enumerate().filter_map(move |(number, entry)| {
                     let is_picked = rest.next_if_eq(&&number).is_some();
                     is_picked.then_some(entry)

@@ -238,7 +238,10 @@ pub(crate) fn condition(
     call: Call<'_>,
     places: Range<usize>,
 ) -> Result<ExpireCondition, CommandError> {
-    let (mut nx, mut xx, mut gt, mut lt) = (false, false, false, false);
+    let mut nx = false;
+    let mut xx = false;
+    let mut gt = false;
+    let mut lt = false;
     for place in places {
         match call.upper(place).as_slice() {
             b"NX" => nx = true,

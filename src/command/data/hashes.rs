@@ -409,7 +409,9 @@ mod tests {
         }
         let mut state = State::from(None);
         state.put(fields, Millis(0));
-        let (mut cursor, mut seen, mut pages) = ("0".to_owned(), BTreeSet::new(), 0);
+        let mut cursor = "0".to_owned();
+        let mut seen = BTreeSet::new();
+        let mut pages = 0;
         loop {
             let (next, names) = page(&mut state, &format!("HSCAN k {cursor} COUNT 100 NOVALUES"));
             assert!(names.len() <= 100);

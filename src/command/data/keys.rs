@@ -271,7 +271,8 @@ pub(crate) fn object(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     if call.len() != 3 {
         return Err(call.subcommand_arity());
     }
-    let (key, update) = (call.key(2)?, KeyUpdate::Object(query));
+    let key = call.key(2)?;
+    let update = KeyUpdate::Object(query);
     Ok(DataCommand::Update {
         key,
         update: update.into(),

@@ -219,7 +219,8 @@ impl End {
 
 impl Wanted {
     fn find(self, element: &[u8], list: &Elements) -> Reply {
-        let (total, skipped) = (list.len(), self.rank.unsigned_abs().saturating_sub(1));
+        let total = list.len();
+        let skipped = self.rank.unsigned_abs().saturating_sub(1);
         let compared_max = match self.compared_max {
             0 => total,
             compared_max => usize::try_from(compared_max).unwrap_or(total).min(total),
@@ -324,7 +325,8 @@ fn remove(
         if removed == 0 {
             return Err(Reply::Integer(0));
         }
-        let (removed_matches, mut number) = (skipped..skipped + removed, 0);
+        let removed_matches = skipped..skipped + removed;
+        let mut number = 0;
         if let Some(places) = first.get(removed_matches.clone()) {
             places.iter().rev().for_each(|place| list.remove(*place, 1));
             return Ok(Reply::integer(removed));

@@ -51,7 +51,8 @@ pub(crate) fn parse(call: Call<'_>) -> Result<Option<DataCommand<'_>>, CommandEr
         (b"SGET" | b"SSET" | b"SDEL", _) => return Err(call.subcommand_arity()),
         _ => return Ok(None),
     };
-    let (key, update) = (call.key(2)?, update.into());
+    let key = call.key(2)?;
+    let update = update.into();
     Ok(Some(DataCommand::Update { key, update }))
 }
 

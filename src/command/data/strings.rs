@@ -279,7 +279,8 @@ pub(super) fn bounds(length: usize, start: i64, end: i64) -> Option<(usize, usiz
         ..0 => length.saturating_add(at).max(0),
         at => at,
     };
-    let (first, last) = (place(start), place(end).min(length - 1));
+    let first = place(start);
+    let last = place(end).min(length - 1);
     if first > last {
         return None;
     }
@@ -295,7 +296,9 @@ pub(crate) fn get(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
 /// `SET key value [NX | XX | IFEQ value | IFNE value] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
 pub(crate) fn set(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     let mut expiry = None;
-    let (mut keeps, mut reply, mut condition) = (false, SetReply::Ok, Condition::Always);
+    let mut keeps = false;
+    let mut reply = SetReply::Ok;
+    let mut condition = Condition::Always;
     let mut place = 3;
     while place < call.len() {
         let compared = || match place + 1 < call.len() {
@@ -332,7 +335,8 @@ pub(crate) fn set(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     }
     let expiry = expiry.map(|expiry| expiry.read("set")).transpose()?;
     if condition == Condition::Always && reply == SetReply::Ok && !keeps {
-        let (key, value) = (call.key(1)?, call.word(2));
+        let key = call.key(1)?;
+        let value = call.word(2);
         return Ok(DataCommand::Set { key, value, expiry });
     }
     let expiry = match expiry {
@@ -351,7 +355,8 @@ pub(crate) fn set(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
 /// `SETEX key time value`, `PSETEX`
 pub(crate) fn set_for<'a>(call: Call<'a>, unit: Unit) -> Result<DataCommand<'a>, CommandError> {
     let expiry = Some(unit.read_positive(call.word(2), call.kind.name())?);
-    let (key, value) = (call.key(1)?, call.word(3));
+    let key = call.key(1)?;
+    let value = call.word(3);
     Ok(DataCommand::Set { key, value, expiry })
 }
 
@@ -396,7 +401,9 @@ pub(crate) fn get_delete(call: Call<'_>) -> Result<DataCommand<'_>, CommandError
 
 /// `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`
 pub(crate) fn get_expire(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
-    let (mut expiry, mut persists, mut place) = (None, false, 2);
+    let mut expiry = None;
+    let mut persists = false;
+    let mut place = 2;
     while place < call.len() {
         if call.upper(place) == b"PERSIST" && expiry.is_none() {
             persists = true;

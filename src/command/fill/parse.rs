@@ -126,7 +126,10 @@ pub(crate) fn tag_places(args: Args<'_>) -> Range<usize> {
 
 /// `QUORATE FETCH key [LEASE ms] [WAIT ms] [TAGS n tag...]`
 fn fetch(call: Call<'_>) -> Result<FetchArgs<'_>, CommandError> {
-    let (mut lease, mut wait, mut tags, mut place) = (None, None, None, 3);
+    let mut lease = None;
+    let mut wait = None;
+    let mut tags = None;
+    let mut place = 3;
     while place < call.len() {
         let is = |name| place + 1 < call.len() && has_word(call.args, place, name);
         let time = |what, least| {
@@ -151,10 +154,8 @@ fn fetch(call: Call<'_>) -> Result<FetchArgs<'_>, CommandError> {
         }
         place += 2;
     }
-    let (lease, tags) = (
-        lease.unwrap_or(FetchArgs::LEASE),
-        call.args.slice(tags.unwrap_or(0..0)),
-    );
+    let lease = lease.unwrap_or(FetchArgs::LEASE);
+    let tags = call.args.slice(tags.unwrap_or(0..0));
     tags.iter().try_for_each(check_tag)?;
     let wait = wait.unwrap_or_else(|| {
         (FetchArgs::LEASES_WAITED * lease).min(Duration::from_millis(TIME_MS_MAX))
@@ -169,7 +170,8 @@ fn fetch(call: Call<'_>) -> Result<FetchArgs<'_>, CommandError> {
 
 /// `QUORATE FILL key token value PX ms [STALE ms]`
 fn fill(call: Call<'_>) -> Result<FillArgs<'_>, CommandError> {
-    let (mut fresh_ms, mut stale_ms) = (None, 0);
+    let mut fresh_ms = None;
+    let mut stale_ms = 0;
     for place in (5..call.len()).step_by(2) {
         let time = |what, least| within(call.integer(place + 1)?, what, least, LIFE_MS_MAX);
         if fresh_ms.is_none() && has_word(call.args, place, "px") {

@@ -63,10 +63,8 @@ fn store(caller: u64, token: &Reply, bytes: usize) -> FillUpdate {
 
 #[test]
 fn wrong_arguments_are_explained() {
-    let (many, long) = (
-        format!("FETCH k TAGS 17{}", " t".repeat(17)),
-        format!("INVALIDATE TAGS {}", "t".repeat(257)),
-    );
+    let many = format!("FETCH k TAGS 17{}", " t".repeat(17));
+    let long = format!("INVALIDATE TAGS {}", "t".repeat(257));
     for (line, why) in [
         ("FETCH", "'quorate|fetch'"),
         ("FETCH k LEASE", "syntax"),
@@ -180,7 +178,8 @@ fn a_placeholder_is_a_missing_key_that_any_write_voids() {
         ("SET k v XX", false),
         ("HSET k f v", false),
     ] {
-        let (state, change) = (&mut State::default(), Change::of(line));
+        let state = &mut State::default();
+        let change = Change::of(line);
         let token = apply(state, &claim(1, true), 1);
         assert_eq!(
             change.make(state, context(2, limit)),

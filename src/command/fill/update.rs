@@ -166,7 +166,8 @@ impl FillClaim {
         state: &mut State,
         context: Context<'_>,
     ) -> Result<Reply, Reply> {
-        let (now, tags) = (context.now, TagList(&self.tags));
+        let now = context.now;
+        let tags = TagList(&self.tags);
         let mut entry = entry.valid(&self.void, now);
         if !entry.is_due(now) {
             let own = entry.lease.filter(|lease| lease.caller == self.caller);
@@ -185,7 +186,8 @@ impl FillClaim {
             expires_at: now,
             tags,
         });
-        (lease.caller, lease.exclusive_until) = (self.caller, now.saturating_add(self.lease));
+        lease.caller = self.caller;
+        lease.exclusive_until = now.saturating_add(self.lease);
         lease.expires_at = lease
             .expires_at
             .max(lease.issued.saturating_add(self.token_life));
@@ -276,7 +278,8 @@ fn write(
     state: &mut State,
     context: Context<'_>,
 ) -> Result<(), Reply> {
-    let (value, expires_at) = (entry.encode(), entry.expires_at());
+    let value = entry.encode();
+    let expires_at = entry.expires_at();
     if value.len() > context.value_bytes_max {
         return Err(Reply::too_long(context.value_bytes_max));
     }

@@ -34,7 +34,8 @@ impl BitsJoint {
         let sources: Vec<Bytes> = sources.collect::<Result<_, Reply>>()?;
         let is_repeated = keys.iter().collect::<HashSet<_>>().len() < keys.len();
         let combined = self.of(&sources, is_repeated.then_some(context))?;
-        let (length, target) = (combined.len(), states.get(target)?);
+        let length = combined.len();
+        let target = states.get(target)?;
         if length > context.value_bytes_max {
             return Err(Reply::too_long(context.value_bytes_max));
         }

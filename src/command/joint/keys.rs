@@ -142,7 +142,9 @@ pub(crate) fn rename<'a>(call: Call<'a>, if_absent: bool) -> Result<DataCommand<
 
 /// `COPY key key [DB number] [REPLACE]`
 pub(crate) fn copy(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
-    let (mut database, mut replaces, mut place) = (None, false, 3);
+    let mut database = None;
+    let mut replaces = false;
+    let mut place = 3;
     while place < call.len() {
         match call.upper(place).as_slice() {
             b"REPLACE" => {
@@ -187,7 +189,10 @@ pub(crate) fn set_all_for(call: Call<'_>) -> Result<DataCommand<'_>, CommandErro
     if call.len() - pairs.end > OPTIONS_MAX {
         return Err(CommandError::Syntax);
     }
-    let (mut expiry, mut keeps, mut must_exist, mut place) = (None, false, None, pairs.end);
+    let mut expiry = None;
+    let mut keeps = false;
+    let mut must_exist = None;
+    let mut place = pairs.end;
     while place < call.len() {
         match call.upper(place).as_slice() {
             b"NX" if must_exist != Some(true) => must_exist = Some(false),

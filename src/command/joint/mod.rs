@@ -384,7 +384,8 @@ impl Joint {
         states: &mut States,
         context: Context<'_>,
     ) -> Result<Reply, Reply> {
-        let (source, target) = (self.key(0), self.key(1));
+        let source = self.key(0);
+        let target = self.key(1);
         if states.get(source)?.known().is_none() {
             return Ok(Reply::Nil);
         }
@@ -460,7 +461,8 @@ pub(super) fn keys_from(
 
 /// `LMOVE key key LEFT | RIGHT LEFT | RIGHT`
 pub(super) fn move_between(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
-    let (from, to) = (End::parse(call.word(3))?, End::parse(call.word(4))?);
+    let from = End::parse(call.word(3))?;
+    let to = End::parse(call.word(4))?;
     move_element(call, from, to)
 }
 

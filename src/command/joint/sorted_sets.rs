@@ -222,7 +222,8 @@ fn combined(
     context: Context<'_>,
 ) -> Result<Ranking, Reply> {
     let mut found: HashMap<&[u8], (f64, usize)> = HashMap::new();
-    let (count, mut used) = (uses.len(), HashSet::new());
+    let count = uses.len();
+    let mut used = HashSet::new();
     if how != Combined::Difference {
         // Redis adds in this order, which matters for the last digits.
         uses.sort_by_key(|(key, _)| of[*key].1);
@@ -268,7 +269,9 @@ pub(crate) fn combine<'a>(
         call.key(1)?;
         keys.insert(0, call.bytes(1));
     }
-    let (mut weights, mut aggregate, mut with_scores) = (Vec::new(), Aggregate::Sum, false);
+    let mut weights = Vec::new();
+    let mut aggregate = Aggregate::Sum;
+    let mut with_scores = false;
     let mut place = first + count;
     while place < call.len() {
         let left = call.len() - place - 1;

@@ -306,7 +306,8 @@ impl States {
             return None;
         }
         // The states of all keys that were listed are here, and those that were written since.
-        let (pattern, mut steps) = (crate::Pattern::new(pattern).ok()?, 0);
+        let pattern = crate::Pattern::new(pattern).ok()?;
+        let mut steps = 0;
         let live = self.of.iter().filter(|(_, state)| state.known().is_some());
         let own = live.filter_map(|(key, _)| match Database::split(key) {
             (database, rest) if database == self.database => Some(key.slice_ref(rest)),

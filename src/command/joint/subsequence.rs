@@ -97,18 +97,22 @@ fn lengths(a: &[u8], b: &[u8], context: Context<'_>) -> Option<Vec<u16>> {
 /// The subsequence, and the parts that it consists of, the last one first.
 fn common(a: &[u8], b: &[u8], lengths: &[u16]) -> (Vec<u8>, Vec<Common>) {
     let width = b.len() + 1;
-    let (mut i, mut j) = (a.len(), b.len());
-    let (mut text, mut parts) = (Vec::new(), Vec::<Common>::new());
+    let mut i = a.len();
+    let mut j = b.len();
+    let mut text = Vec::new();
+    let mut parts = Vec::<Common>::new();
     while i > 0 && j > 0 {
         if a[i - 1] == b[j - 1] {
             text.push(a[i - 1]);
             match parts.last_mut() {
                 Some(((first, _), (other, _))) if (*first, *other) == (i, j) => {
-                    (*first, *other) = (i - 1, j - 1);
+                    *first = i - 1;
+                    *other = j - 1;
                 }
                 _ => parts.push(((i - 1, i - 1), (j - 1, j - 1))),
             }
-            (i, j) = (i - 1, j - 1);
+            i = i - 1;
+            j = j - 1;
         } else if lengths[(i - 1) * width + j] > lengths[i * width + j - 1] {
             i -= 1;
         } else {
@@ -121,7 +125,8 @@ fn common(a: &[u8], b: &[u8], lengths: &[u16]) -> (Vec<u8>, Vec<Common>) {
 
 /// `LCS key key [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]`
 pub(crate) fn longest(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
-    let (mut joint, mut place) = (Subsequence::default(), 3);
+    let mut joint = Subsequence::default();
+    let mut place = 3;
     while place < call.len() {
         match call.upper(place).as_slice() {
             b"LEN" => joint.is_length = true,

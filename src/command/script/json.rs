@@ -212,7 +212,8 @@ fn write_fields(table: &Table, depth: usize, out: &mut Vec<u8>, meter: &Meter) -
 
 /// The length of a table if it is an array by the rules of cjson; `None` if it is an object.
 fn array_length(table: &Table, meter: &Meter) -> Result<Option<i64>> {
-    let (mut length, mut items) = (0_i64, 0_i64);
+    let mut length = 0_i64;
+    let mut items = 0_i64;
     for pair in table.pairs::<Value, Value>() {
         meter.spend(1).map_err(Error::external)?;
         #[expect(clippy::cast_possible_truncation, reason = "whole")]
@@ -224,7 +225,8 @@ fn array_length(table: &Table, meter: &Meter) -> Result<Option<i64>> {
         if place < 1 {
             return Ok(None);
         }
-        (length, items) = (length.max(place), items + 1);
+        length = length.max(place);
+        items = items + 1;
     }
     if length > SPARSE_SAFE && length > items.saturating_mul(SPARSE_RATIO) {
         return Err(Error::runtime(

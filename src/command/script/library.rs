@@ -25,7 +25,8 @@ pub(super) fn install(lua: &Lua, meter: &Rc<Meter>) -> Result<()> {
     let own = Rc::clone(meter);
     let gsub = move |lua: &Lua, args: MultiValue| {
         let args = Args::new(lua, &args, "gsub");
-        let (text, pattern) = (args.text(0)?, args.text(1)?);
+        let text = args.text(0)?;
+        let pattern = args.text(1)?;
         let times = args.optional(3)?;
         let by = args
             .text(2)
@@ -139,7 +140,8 @@ const BYTEWISE: [Bytewise; 3] = [
 /// `math.random` and `math.randomseed`. A seed gives the same numbers as in Redis.
 fn random(lua: &Lua, meter: &Rc<Meter>) -> Result<()> {
     let math: mlua::Table = lua.globals().raw_get("math")?;
-    let (own, meter) = (Rc::clone(meter), Rc::clone(meter));
+    let own = Rc::clone(meter);
+    let meter = Rc::clone(meter);
     let random = lua.create_function(move |lua, args: MultiValue| {
         let args = Args::new(lua, &args, "random");
         if args.0.len() > 2 {
@@ -213,9 +215,12 @@ fn broken(error: PatternError) -> Error {
 }
 
 fn find(lua: &Lua, args: &Args<'_>, is_find: bool, meter: &Meter) -> Result<MultiValue> {
-    let (text, pattern) = (args.text(0)?, args.text(1)?);
-    let (at, is_text) = (args.optional(2)?, args.is(3));
-    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+    let text = args.text(0)?;
+    let pattern = args.text(1)?;
+    let at = args.optional(2)?;
+    let is_text = args.is(3);
+    let text = text.as_bytes();
+    let pattern = pattern.as_bytes();
     meter.spend_bytes(pattern.len()).map_err(Error::external)?;
     let from = start(at, text.len());
     let mut found = MultiValue::new();
@@ -274,7 +279,8 @@ fn gmatch_step(
     from: usize,
     meter: &Meter,
 ) -> Result<MultiValue> {
-    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+    let text = text.as_bytes();
+    let pattern = pattern.as_bytes();
     meter.spend_bytes(pattern.len()).map_err(Error::external)?;
     let mut matcher = Matcher::new(&text, &pattern, meter);
     let mut found = MultiValue::new();
@@ -299,7 +305,8 @@ fn gsub_step(
     from: usize,
     meter: &Meter,
 ) -> Result<MultiValue> {
-    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+    let text = text.as_bytes();
+    let pattern = pattern.as_bytes();
     meter.spend_bytes(pattern.len()).map_err(Error::external)?;
     let mut matcher = Matcher::new(&text, &pattern, meter).anchored();
     let mut found = MultiValue::new();
@@ -324,10 +331,13 @@ fn gsub(
     meter: &Meter,
 ) -> Result<(LuaString, f64)> {
     let by = by.as_bytes();
-    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+    let text = text.as_bytes();
+    let pattern = pattern.as_bytes();
     meter.spend_bytes(pattern.len()).map_err(Error::external)?;
     let mut matcher = Matcher::new(&text, &pattern, meter).anchored();
-    let (mut out, mut count, mut at) = (Vec::new(), 0.0, 0);
+    let mut out = Vec::new();
+    let mut count = 0.0;
+    let mut at = 0;
     let times = times.map_or(f64::INFINITY, f64::trunc);
     while count < times {
         let end = matcher.match_at(at).map_err(broken)?;

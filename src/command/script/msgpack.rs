@@ -72,7 +72,9 @@ fn write(value: &Value, depth: usize, out: &mut Vec<u8>, meter: &Meter) -> Resul
 }
 
 fn write_table(table: &Table, depth: usize, out: &mut Vec<u8>, meter: &Meter) -> Result<()> {
-    let (mut count, mut length, mut is_array) = (0, 0.0_f64, true);
+    let mut count = 0;
+    let mut length = 0.0_f64;
+    let mut is_array = true;
     for pair in table.pairs::<Value, Value>() {
         meter.spend(1).map_err(Error::external)?;
         count += 1;
@@ -117,7 +119,8 @@ fn write_number(
     number: f64,
     out: &mut Vec<u8>,
 ) -> std::result::Result<(), encode::ValueWriteError> {
-    let (whole, single) = (number as i64, number as f32);
+    let whole = number as i64;
+    let single = number as f32;
     if whole as f64 == number && whole != i64::MAX {
         encode::write_sint(out, whole).map(drop)
     } else if f64::from(single) == number {
@@ -157,7 +160,8 @@ fn unpack(lua: &Lua, args: &Args<'_>, how_many: Count, meter: &Meter) -> Result<
         )));
     };
     let mut reader = Reader { lua, meter, rest };
-    let (mut values, mut count) = (MultiValue::new(), 0.0);
+    let mut values = MultiValue::new();
+    let mut count = 0.0;
     while !reader.rest.is_empty() && count < limit {
         if values.len() >= VALUES_MAX {
             return Err(Error::runtime("too many results to unpack"));

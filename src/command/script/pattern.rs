@@ -69,7 +69,8 @@ impl<'a> Matcher<'a> {
     /// Treats a `^` at the beginning as an anchor.
     pub(super) fn anchored(mut self) -> Self {
         if let Some(rest) = self.pattern.strip_prefix(b"^") {
-            (self.pattern, self.is_anchored) = (rest, true);
+            self.pattern = rest;
+            self.is_anchored = true;
         }
         self
     }
@@ -93,7 +94,8 @@ impl<'a> Matcher<'a> {
 
     /// The end of a match that begins at `start`.
     pub(super) fn match_at(&mut self, start: usize) -> Found {
-        (self.level, self.depth) = (0, 0);
+        self.level = 0;
+        self.depth = 0;
         let found = self.run(start, 0);
         let steps = std::mem::take(&mut self.steps);
         self.meter.spend(steps + 1)?;
@@ -246,7 +248,8 @@ impl<'a> Matcher<'a> {
     }
 
     fn balance(&mut self, s: usize, p: usize) -> Found {
-        let (open, close) = (self.at(p), self.at(p + 1));
+        let open = self.at(p);
+        let close = self.at(p + 1);
         if open == 0 || close == 0 {
             return Err(PatternError::Malformed("unbalanced pattern"));
         }

@@ -68,7 +68,9 @@ pub(crate) fn run(
         Ok(meter) => meter,
         Err(ended) => return Reply::Error(format!("ERR {ended}")),
     };
-    let (before, events, database) = (states.checkpoint(), host.event_count(), states.database());
+    let before = states.checkpoint();
+    let events = host.event_count();
+    let database = states.database();
     let machine = match Machine::take(&meter) {
         Ok(machine) => machine,
         Err(error) => return Reply::Error(error_text(&error, &script_name(&script.source))),
@@ -313,7 +315,8 @@ fn call(
         main,
     } = machine;
     let Invocation { keys, args } = invocation;
-    let (context, calls) = (calls.context, RefCell::new(calls));
+    let context = calls.context;
+    let calls = RefCell::new(calls);
     let carry_out = |words: MultiValue| calls.borrow_mut().carry_out(words);
     lua.scope(|scope| {
         let call = scope.create_function(|lua, words: MultiValue| match carry_out(words)? {
@@ -327,7 +330,8 @@ fn call(
                 || redis::raise(lua, "ERR Invalid command passed to redis.acl_check_cmd()");
             calls.borrow().allows(words)?.ok_or_else(no_command)
         })?;
-        let (environment, calls) = (lua.create_table()?, lua.create_table()?);
+        let environment = lua.create_table()?;
+        let calls = lua.create_table()?;
         calls.raw_set("KEYS", sequence(lua, keys.iter(), meter)?)?;
         calls.raw_set("ARGV", sequence(lua, args.iter(), meter)?)?;
         calls.raw_set("call", call)?;

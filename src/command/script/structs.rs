@@ -26,7 +26,8 @@ pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
         let format = args.text(0)?;
         own.spend_bytes(format.as_bytes().len() * 16)
             .map_err(Error::external)?;
-        let (format, mut total) = (format.as_bytes(), 0_usize);
+        let format = format.as_bytes();
+        let mut total = 0_usize;
         let mut format = Format::new(&format, "size");
         while let Some(item) = format.next()? {
             total = total.saturating_add(padding(total, &item));
@@ -160,7 +161,9 @@ fn pack(args: &Args<'_>, meter: &Meter) -> Result<Vec<u8>> {
     meter
         .spend_bytes(text.len() * 16)
         .map_err(Error::external)?;
-    let (mut format, mut out, mut place) = (Format::new(&text, "pack"), Vec::new(), 0);
+    let mut format = Format::new(&text, "pack");
+    let mut out = Vec::new();
+    let mut place = 0;
     while let Some(item) = format.next()? {
         meter.spend(STEPS_AN_ITEM).map_err(Error::external)?;
         out.resize(out.len() + padding(out.len(), &item), 0);
@@ -218,8 +221,10 @@ fn integer(number: f64) -> u64 {
 }
 
 fn unpack(lua: &Lua, args: &Args<'_>, meter: &Meter) -> Result<MultiValue> {
-    let (text, data) = (args.text(0)?, args.text(1)?);
-    let (text, data) = (text.as_bytes(), data.as_bytes());
+    let text = args.text(0)?;
+    let data = args.text(1)?;
+    let text = text.as_bytes();
+    let data = data.as_bytes();
     meter
         .spend_bytes(text.len() * 16)
         .map_err(Error::external)?;
@@ -233,7 +238,8 @@ fn unpack(lua: &Lua, args: &Args<'_>, meter: &Meter) -> Result<MultiValue> {
         reason = "compared with the length"
     )]
     let mut at = at as usize - 1;
-    let (mut format, mut values) = (Format::new(&text, "unpack"), MultiValue::new());
+    let mut format = Format::new(&text, "unpack");
+    let mut values = MultiValue::new();
     while let Some(item) = format.next()? {
         at = at.saturating_add(padding(at, &item));
         let rest = data.get(at..).filter(|rest| rest.len() >= item.size);

@@ -92,7 +92,8 @@ fn nothing_is_applied_of_a_script_that_runs_out_of_memory() {
     for rest in [grow.to_owned(), format!("pcall(function() {grow} end)")] {
         let source = format!("redis.call('set', KEYS[1], 'v') {rest}");
         let words: [&[u8]; 4] = [b"EVAL", source.as_bytes(), b"1", b"k"];
-        let (mut state, limit) = (State::default(), Limit::of_steps().within(Some(0)));
+        let mut state = State::default();
+        let limit = Limit::of_steps().within(Some(0));
         let reply = eval_with(&mut state, &limit, &words);
         let is_limit = matches!(&reply, Reply::Error(text) if text.contains("MiB of memory"));
         assert!(is_limit && state.held().is_none(), "{source}: {reply:?}");

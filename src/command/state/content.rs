@@ -35,7 +35,8 @@ impl From<Option<Held>> for Content {
             content.collection = Collection::decode(Kind::Hash, &fields);
             content.expiries = (!expiries.is_empty()).then(|| Box::new(expiries));
             content.is_borrowed = true;
-            (held.kind, held.value) = (Kind::Hash, fields);
+            held.kind = Kind::Hash;
+            held.value = fields;
         }
         Self { held, ..content }
     }

@@ -132,12 +132,14 @@ impl State {
             Body::Large(large) => (large.entries().head.clone(), Some(large.entries())),
             Body::Tombstone => return None,
         };
-        let (mut kind, mut expires_at) = (record.kind, record.expiry.at);
+        let mut kind = record.kind;
+        let mut expires_at = record.expiry.at;
         // The expiry of such records is not that of the key, unless a client has set it since.
         let has_new_expiry = record.expiry.version > record.version;
         if kind == Kind::Locked {
             let locked = LockedValue::decode(&value)?;
-            (self.lock, self.has_new_expiry) = (Some(locked.lock), has_new_expiry);
+            self.lock = Some(locked.lock);
+            self.has_new_expiry = has_new_expiry;
             (value, kind, expires_at) = locked.value?;
         } else if kind == Kind::TimedHash {
             expires_at = own_expiry(&value);
@@ -226,9 +228,11 @@ impl State {
     /// Locks the key.
     pub(super) fn set_lock(&mut self, lock: KeyLock) {
         if self.is_missing() {
-            (self.written, self.placeholder) = (None, None);
+            self.written = None;
+            self.placeholder = None;
         }
-        (self.lock, self.has_new_expiry) = (Some(lock), false);
+        self.lock = Some(lock);
+        self.has_new_expiry = false;
         self.is_changed = true;
     }
 
@@ -379,11 +383,13 @@ impl State {
     /// Converts it to a record with this version.
     #[must_use]
     pub fn record(&self, version: Version) -> Record {
-        let (content, mut record) = (self.stored(), Record::tombstone(version));
+        let content = self.stored();
+        let mut record = Record::tombstone(version);
         record.expiry.version = self.version.stamp(version).expiry;
         record.origin_age = self.origin_age(version);
         if let Some(placeholder) = &self.placeholder {
-            (record.kind, record.expiry.at) = (placeholder.kind, placeholder.expires_at);
+            record.kind = placeholder.kind;
+            record.expiry.at = placeholder.expires_at;
             record.body = Body::Value(placeholder.value.clone());
             return record;
         }
@@ -413,7 +419,8 @@ impl State {
     /// How the value differs from the one at the beginning, if that is long and most of it has stayed.
     #[must_use]
     pub fn difference(&self, before: &Record) -> Option<Bytes> {
-        let (content, lock) = (self.stored(), self.lock.as_ref());
+        let content = self.stored();
+        let lock = self.lock.as_ref();
         if self.is_missing() && lock.is_none() {
             return None;
         }
@@ -474,7 +481,8 @@ impl State {
     /// Removes all fields that have expired, in time proportional to their number.
     pub(super) fn drop_expired_fields(&mut self, now: Millis) {
         self.drop_if_expired(now);
-        let (expired, all) = (self.expired_fields(now), self.content.fields());
+        let expired = self.expired_fields(now);
+        let all = self.content.fields();
         if expired > all.map_or(0, Fields::len) / REMOVAL_COST {
             self.expiring().retain_live_fields(now);
         } else {
@@ -595,14 +603,16 @@ impl State {
             kind: C::KIND,
             expires_at: self.content.held.as_ref().and_then(|held| held.expires_at),
         };
-        let (expiries, is_borrowed) = (self.content.expiries.take(), self.content.is_borrowed);
+        let expiries = self.content.expiries.take();
+        let is_borrowed = self.content.is_borrowed;
         self.edit(held.unless_expired(now).filter(|_| !collection.is_empty()));
         if self.content.held.is_some() {
             if C::KIND == Kind::Hash {
                 self.content.expiries = expiries;
             }
             self.content.collection = Some(collection.into());
-            (self.content.is_apart, self.content.is_borrowed) = (true, is_borrowed);
+            self.content.is_apart = true;
+            self.content.is_borrowed = is_borrowed;
         }
     }
 
@@ -613,7 +623,9 @@ impl State {
     }
 
     fn on_write(&mut self) {
-        (self.is_changed, self.written, self.placeholder) = (true, None, None);
+        self.is_changed = true;
+        self.written = None;
+        self.placeholder = None;
         self.version.on_write();
     }
 

@@ -279,7 +279,9 @@ impl RemoteCalls {
             content: state.stored().clone(),
             ..State::default()
         };
-        let (mut copy, mut answers, mut bytes) = (first.clone(), Vec::new(), 0);
+        let mut copy = first.clone();
+        let mut answers = Vec::new();
+        let mut bytes = 0;
         for (number, call) in self.calls.iter().enumerate() {
             let answer = call.apply(&mut copy, context);
             bytes += answer.reply.bytes();

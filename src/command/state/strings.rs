@@ -100,7 +100,8 @@ impl State {
             self.edit(Some(held));
             string.write(at, part);
             self.content.collection = Some(Collection::String(string));
-            (self.content.is_apart, self.content.is_borrowed) = (true, true);
+            self.content.is_apart = true;
+            self.content.is_borrowed = true;
         }
         Ok(length)
     }

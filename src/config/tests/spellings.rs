@@ -70,7 +70,8 @@ const REFUSED: &[(&str, &str, &str)] = &[
 ];
 
 fn in_each_place(key: &str, spelling: &str) -> [Sources; 3] {
-    let (mut environment, mut flag) = (file(""), file(""));
+    let mut environment = file("");
+    let mut flag = file("");
     environment.env.push((variable(key), spelling.to_owned()));
     flag.set.push(format!("{key}={spelling}"));
     [

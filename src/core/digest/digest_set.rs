@@ -71,8 +71,9 @@ impl DigestSet {
     #[must_use]
     pub fn unpack(head: &str, page: impl Fn(usize) -> Option<String>) -> Option<Self> {
         let mut numbers = head.split(' ').map(|word| word.parse::<u64>().ok());
-        let (epoch, tombstone_age_ms, pages) =
-            (numbers.next()??, numbers.next()??, numbers.next()??);
+        let epoch = numbers.next()??;
+        let tombstone_age_ms = numbers.next()??;
+        let pages = numbers.next()??;
         let mut digest_set = Self {
             epoch: Epoch(epoch),
             tombstone_age_ms,
@@ -98,7 +99,8 @@ impl DigestSet {
 fn pages(digest_set: &DigestSet) -> Vec<Vec<u8>> {
     let entries: Vec<_> = digest_set.digests.iter().collect();
     let page = |entries: &[(&PartitionId, &Digest)]| {
-        let (mut bytes, mut before) = (Vec::new(), None);
+        let mut bytes = Vec::new();
+        let mut before = None;
         for (partition, digest) in entries {
             let distance = before.map_or(partition.0, |before| partition.0 - before);
             before = Some(partition.0);

@@ -102,7 +102,8 @@ impl CodedSymbol {
             state: number()?,
         };
         let check = number()?;
-        let (mut count, mut shift) = (0_u64, 0);
+        let mut count = 0_u64;
+        let mut shift = 0;
         loop {
             let (byte, rest) = bytes.split_first()?;
             *bytes = rest;

@@ -110,7 +110,8 @@ mod tests {
     proptest! {
         #[test]
         fn no_two_databases_share_a_key(one in any::<Vec<u8>>(), other in any::<Vec<u8>>(), a in 0_i64..16, b in 0_i64..16) {
-            let (a, b) = (Database::try_from(a).unwrap(), Database::try_from(b).unwrap());
+            let a = Database::try_from(a).unwrap();
+            let b = Database::try_from(b).unwrap();
             let key = a.key(&one);
             prop_assert_eq!(Database::split(&key), (a, &one[..]));
             let is_same = key == b.key(&other);

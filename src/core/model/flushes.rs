@@ -79,7 +79,8 @@ impl Flushes {
     #[must_use]
     pub fn encode(&self) -> Option<Bytes> {
         let of_all = self.0.iter().copied().min().unwrap_or_default();
-        let (all, none) = (Some((ALL, of_all)), Version::default());
+        let all = Some((ALL, of_all));
+        let none = Version::default();
         self.encode_from(all.filter(|(_, up_to)| *up_to > none), of_all)
     }
 

@@ -273,8 +273,10 @@ mod tests {
 
     #[test]
     fn clocks_that_were_wrong_together_continue_together() {
-        let (future, now) = (Millis(3_600_000), Millis(1_000_000));
-        let (one, other) = (Hlc::new(DRIFT), Hlc::new(DRIFT));
+        let future = Millis(3_600_000);
+        let now = Millis(1_000_000);
+        let one = Hlc::new(DRIFT);
+        let other = Hlc::new(DRIFT);
         one.tick(future);
         other.observe(one.tick(future), future).unwrap();
         for _ in 0..3 {

@@ -35,7 +35,8 @@ impl KeyLabel {
         self.start.clear();
         self.start.reserve_exact(start.len());
         self.start.extend_from_slice(start);
-        (self.length, self.database) = (key.len(), database.number());
+        self.length = key.len();
+        self.database = database.number();
         self.hash = Self::hash_of(database, key);
     }
 }

@@ -172,7 +172,8 @@ mod tests {
     fn needs_are_what_the_names_say() {
         let quorum = Quorum::new(5, 2, 4).unwrap();
         let need = |level: Level, in_zone| {
-            let (read, write) = (level.read(quorum, in_zone), level.write(quorum, in_zone));
+            let read = level.read(quorum, in_zone);
+            let write = level.write(quorum, in_zone);
             assert_eq!(
                 (read.local_only, read.strict),
                 (write.local_only, write.strict)

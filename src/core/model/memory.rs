@@ -197,7 +197,8 @@ impl MemoryLimit {
     #[must_use]
     pub fn announce(self: &Arc<Self>, bytes: usize) -> Option<Announced> {
         self.room_for_copies(bytes)?;
-        let (memory, bytes) = (Arc::clone(self), bytes as u64);
+        let memory = Arc::clone(self);
+        let bytes = bytes as u64;
         self.announced.fetch_add(bytes, Ordering::Relaxed);
         Some(Announced { memory, bytes })
     }

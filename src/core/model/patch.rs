@@ -51,12 +51,15 @@ pub(super) fn unshared<T, I: Ord>(
     let first = old.iter().zip(new).take_while(is_same).count();
     let ends = old[first..].iter().rev().zip(new[first..].iter().rev());
     let last = ends.take_while(is_same).count();
-    let (old_end, new_end) = (old.len() - last, new.len() - last);
+    let old_end = old.len() - last;
+    let new_end = new.len() - last;
     let places: BTreeMap<_, _> = (first..old_end)
         .map(|at| (identity(&old[at]), at))
         .collect();
     let shared = (first..new_end).filter_map(|at| Some((*places.get(&identity(&new[at]))?, at)));
-    let (mut ranges, mut old_from, mut new_from) = (Vec::new(), first, first);
+    let mut ranges = Vec::new();
+    let mut old_from = first;
+    let mut new_from = first;
     for (old_at, new_at) in shared.chain([(old_end, new_end)]) {
         if old_at < old_from {
             continue;
@@ -64,7 +67,8 @@ pub(super) fn unshared<T, I: Ord>(
         if (old_at, new_at) != (old_from, new_from) {
             ranges.push((old_from..old_at, new_from..new_at));
         }
-        (old_from, new_from) = (old_at + 1, new_at + 1);
+        old_from = old_at + 1;
+        new_from = new_at + 1;
     }
     ranges
 }
@@ -84,7 +88,8 @@ pub(super) fn put_change(removed: &[u8], offset: usize, added: &[u8], out: &mut 
             .zip(&added[begin..])
             .take_while(same)
             .count();
-    let (removed, added) = (&removed[begin..], &added[begin..]);
+    let removed = &removed[begin..];
+    let added = &added[begin..];
     let blocks = removed
         .as_rchunks::<BLOCK_BYTES>()
         .1
@@ -100,7 +105,8 @@ pub(super) fn put_change(removed: &[u8], offset: usize, added: &[u8], out: &mut 
             .zip(added.iter().rev().skip(end))
             .take_while(same)
             .count();
-    let (removed, added) = (&removed[..removed.len() - end], &added[..added.len() - end]);
+    let removed = &removed[..removed.len() - end];
+    let added = &added[..added.len() - end];
     if !removed.is_empty() || !added.is_empty() {
         put_splice((offset + begin, removed.len(), added), out);
     }
@@ -123,14 +129,16 @@ pub(super) fn put_splice(splice: Splice<'_>, out: &mut BytesMut) {
 /// The changes in a difference: offset, length, and what takes its place. `None`: it is damaged.
 #[must_use]
 pub fn changes(difference: &[u8]) -> Option<Vec<Splice<'_>>> {
-    let (mut changes, mut rest) = (Vec::new(), difference);
+    let mut changes = Vec::new();
+    let mut rest = difference;
     while !rest.is_empty() {
         let mut number = || {
             let (number, behind) = rest.split_first_chunk()?;
             rest = behind;
             usize::try_from(u32::from_le_bytes(*number)).ok()
         };
-        let (offset, removed) = (number()?, number()?);
+        let offset = number()?;
+        let removed = number()?;
         let (added, behind) = split_part(rest)?;
         changes.push((offset, removed, added));
         rest = behind;

@@ -51,7 +51,8 @@ fn take(rest: &mut &[u8], depth: usize) -> Result<Option<Reply>, ReplyError> {
     let Some(end) = rest.windows(2).position(|pair| pair == b"\r\n") else {
         return Ok(None);
     };
-    let (line, after) = (&rest[..end], &rest[end + 2..]);
+    let line = &rest[..end];
+    let after = &rest[end + 2..];
     let Some((&kind, text)) = line.split_first() else {
         return Err(ReplyError::Kind('\r'));
     };

@@ -47,7 +47,9 @@ impl<'a> Iterator for LookAhead<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<&'a [u8]> {
-        let (input, mut number, mut first) = (std::mem::take(&mut self.0), 0, None);
+        let input = std::mem::take(&mut self.0);
+        let mut number = 0;
+        let mut first = None;
         let consumed = split_short(input, |word| {
             if number == 1 {
                 first = Some(word);

@@ -50,7 +50,9 @@ impl Losses {
         for earlier in &mut self.emptied {
             earlier.partitions = &earlier.partitions - &emptied.partitions;
         }
-        (self.is_closed, self.closed_in, self.reopened_in) = (false, closed_in, emptied.epoch);
+        self.is_closed = false;
+        self.closed_in = closed_in;
+        self.reopened_in = emptied.epoch;
         self.emptied.push(emptied);
         self.emptied.retain(|of| !of.partitions.is_empty());
         self

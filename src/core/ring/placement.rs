@@ -504,10 +504,9 @@ mod tests {
     fn logarithm_is_right() {
         for hash in [1u64, 2, 3, 1 << 20, u64::MAX / 3, u64::MAX / 2, u64::MAX] {
             #[expect(clippy::cast_precision_loss, reason = "compared to 20 bits")]
-            let (got, want) = (
-                minus_log2(hash) as f64 / 2f64.powi(48),
-                64.0 - ((hash | 1) as f64).log2(),
-            );
+            let got = minus_log2(hash) as f64 / 2f64.powi(48);
+            #[expect(clippy::cast_precision_loss, reason = "compared to 20 bits")]
+            let want = 64.0 - ((hash | 1) as f64).log2();
             assert!((got - want).abs() < 1e-6, "{hash}: {got} {want}");
         }
     }
@@ -557,7 +556,8 @@ mod tests {
             with(9, |number, of| of.weight = [1, 2, 5][number % 3]),
             with(7, |number, of| of.zone = ["a", "b"][number % 2]),
             with(30, |number, of| {
-                (of.zone, of.weight) = (["a", "b", "c"][number % 3], [1, 3][number % 2]);
+                of.zone = ["a", "b", "c"][number % 3];
+                of.weight = [1, 3][number % 2];
             }),
             with(6, |number, of| of.place.0 ^= u64::from(number == 2)),
         ]

@@ -412,7 +412,8 @@ fn changed(members: &[RingMember]) -> Vec<RingMember> {
     let after = |member: &RingMember| {
         let mut member = member.clone();
         if let Some(Share { zone, weight }) = member.next.take() {
-            (member.zone, member.weight) = (zone, weight);
+            member.zone = zone;
+            member.weight = weight;
         }
         member.state = MemberState::Up;
         member

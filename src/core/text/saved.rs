@@ -23,7 +23,8 @@ pub enum FileError {
 
 /// Reads to the end, with no more memory than the limit.
 pub fn read_limited(mut input: impl Read, bytes_max: u64) -> Result<Vec<u8>, FileError> {
-    let (mut parts, mut left) = (Vec::new(), bytes_max);
+    let mut parts = Vec::new();
+    let mut left = bytes_max;
     loop {
         // In parts: a single buffer would double beyond the limit.
         let mut part = Vec::with_capacity(PART_BYTES);

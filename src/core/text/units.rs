@@ -79,7 +79,8 @@ pub fn parse_duration_in(text: &str, unit: &str) -> Result<Duration, UnitError> 
 /// Writes a duration so that [`parse_duration`] reads the same one.
 #[must_use]
 pub fn format_duration(duration: Duration) -> String {
-    let (mut rest, mut text) = (duration.as_nanos(), String::new());
+    let mut rest = duration.as_nanos();
+    let mut text = String::new();
     for (unit, length) in DURATION_UNITS {
         if rest >= length.as_nanos() {
             text.push_str(&format!("{}{unit}", rest / length.as_nanos()));

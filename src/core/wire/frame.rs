@@ -180,7 +180,8 @@ impl<'a> FrameReader<'a> {
     /// If it is malformed, or announces more than [`OPERATIONS_MAX`] operations.
     pub fn read_request(&mut self) -> Result<RequestHeader<'a>, FrameError> {
         let header: RequestHeader<'a> = self.read()?;
-        let (count, limit) = (header.count, OPERATIONS_MAX);
+        let count = header.count;
+        let limit = OPERATIONS_MAX;
         match count {
             ..=OPERATIONS_MAX => Ok(header),
             _ => Err(FrameError::TooMany { count, limit }),
@@ -318,7 +319,8 @@ mod tests {
             origin_age: 0,
             is_sloppy: false,
         };
-        let (key, ballot) = (ByteSlice::new(b"key"), (0x99, 3));
+        let key = ByteSlice::new(b"key");
+        let ballot = (0x99, 3);
         let proposal = || WireProposal::new(record, b"lineage");
         let operations = [
             Operation::Read(key),
@@ -371,11 +373,14 @@ mod tests {
     /// The rest of what nodes of version 11 send.
     #[test]
     fn later_frames_stay_the_same() {
-        let (key, ballot, partition) = (ByteSlice::new(b"key"), (0x99, 3), PartitionId(7));
+        let key = ByteSlice::new(b"key");
+        let ballot = (0x99, 3);
+        let partition = PartitionId(7);
         let stamp = Stamp::fresh(version(0x1234, 5));
         let record = Record::tombstone(stamp.value);
         let proposal = WireProposal::new((&record).into(), b"lineage");
-        let (epoch, kind) = (Epoch(6), ChannelKind::Pattern);
+        let epoch = Epoch(6);
+        let kind = ChannelKind::Pattern;
         let operations = [
             Operation::ReadLarge(key),
             Operation::Clock,
@@ -438,7 +443,8 @@ mod tests {
     /// What version 12 has added.
     #[test]
     fn frames_of_version_12_stay_the_same() {
-        let (key, ballot) = (ByteSlice::new(b"key"), (0x99, 3));
+        let key = ByteSlice::new(b"key");
+        let ballot = (0x99, 3);
         let summary = Record::tombstone(version(0x1234, 5)).summary();
         let state = |part| {
             let wanted = StateWanted {
@@ -508,7 +514,8 @@ mod tests {
     /// What version 13 has added.
     #[test]
     fn frames_of_version_13_stay_the_same() {
-        let (key, ballot) = (ByteSlice::new(b"key"), (0x99, 3));
+        let key = ByteSlice::new(b"key");
+        let ballot = (0x99, 3);
         let tombstone = Record::tombstone(version(0x1234, 6));
         let record = RecordRef::from(&tombstone).into();
         let scope = crate::model::LineageScope {

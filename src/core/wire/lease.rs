@@ -144,7 +144,9 @@ impl LeaseMarks {
         let at = start + LENGTH_BYTES;
         let header: ResponseHeader<'_> =
             FrameReader::new(out.get(at..).unwrap_or_default()).read()?;
-        let (mut marks, mut before, mut after) = (Vec::new(), Vec::new(), Vec::new());
+        let mut marks = Vec::new();
+        let mut before = Vec::new();
+        let mut after = Vec::new();
         encode(self, &mut marks);
         encode(&header, &mut before);
         let leases = (*self != Self::default()).then(|| serde_bytes::Bytes::new(&marks));

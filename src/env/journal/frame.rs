@@ -52,7 +52,8 @@ pub(super) fn unframe(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 /// Searches bytes for entries. Calls `show` for each intact one and returns the number of damaged
 /// ones.
 pub(super) fn search(bytes: &[u8], mut show: impl FnMut(&[u8], &[u8])) -> u64 {
-    let (mut at, mut damaged) = (0, 0);
+    let mut at = 0;
+    let mut damaged = 0;
     let magic = Finder::new(&MAGIC);
     while let Some(found) = magic.find(&bytes[at..]) {
         at += found;

@@ -7,7 +7,8 @@ use std::path::Path;
 /// Reads a file without the zeros at its end: logs are preallocated.
 pub(super) fn read_used(path: &Path) -> io::Result<Vec<u8>> {
     let mut file = File::open(path)?;
-    let (mut used, mut zeros) = (Vec::new(), 0);
+    let mut used = Vec::new();
+    let mut zeros = 0;
     let mut chunk = vec![0; CHUNK_BYTES];
     loop {
         let read = file.read(&mut chunk)?;

@@ -235,17 +235,16 @@ pub enum AdminReply {
 pub fn serve(path: &Path, desk: AdminDesk, env: &Env) -> io::Result<()> {
     let listener = bind_unix(path, SOCKET_MODE)?;
     let tasks = env.tasks.clone();
-    let (places, turns) = (
-        Arc::new(Semaphore::new(SESSIONS_MAX)),
-        Arc::new(Semaphore::new(1)),
-    );
+    let places = Arc::new(Semaphore::new(SESSIONS_MAX));
+    let turns = Arc::new(Semaphore::new(1));
     env.tasks.spawn(async move {
         loop {
             // The semaphore is never closed. Connections over the limit are accepted later.
             let place = Arc::clone(&places).acquire_owned().await;
             match listener.accept().await {
                 Ok((stream, _)) => {
-                    let (desk, turns) = (desk.clone(), Arc::clone(&turns));
+                    let desk = desk.clone();
+                    let turns = Arc::clone(&turns);
                     tasks.spawn(async move {
                         let _place = place;
                         match timeout(SESSION_MAX, talk(stream, &desk, &turns)).await {

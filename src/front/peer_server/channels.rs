@@ -25,10 +25,8 @@ impl PeerServer {
         let letters = deferred::operations(frame)?
             .map(|operation| Letter::received(frame, &operation?).ok_or(FrameError::Mixed));
         let letters = letters.collect::<Result<Vec<_>, _>>()?;
-        let (broadcast, now) = (
-            self.host.coordinator().broadcast(),
-            self.service.clock.monotonic(),
-        );
+        let broadcast = self.host.coordinator().broadcast();
+        let now = self.service.clock.monotonic();
         let from = match requester {
             Requester::Node(node) => node,
             Requester::Client => NodeTag::default(),
@@ -103,7 +101,8 @@ impl PeerServer {
         after: Option<&[u8]>,
         out: &mut Vec<u8>,
     ) {
-        let (mut names, mut next) = (Vec::new(), None);
+        let mut names = Vec::new();
+        let mut next = None;
         if let Ok(pattern) = Pattern::new(pattern) {
             next = self.channels().names(kind, &pattern, after, &mut names);
         }

@@ -68,7 +68,8 @@ impl ClientServer {
         let parts = Arc::clone(&self.parts);
         Ok(Box::pin(async move {
             let _turn = turn;
-            let (mut view, mut owed) = (parts.status.membership.view(), parts.owed.clone());
+            let mut view = parts.status.membership.view();
+            let mut owed = parts.owed.clone();
             view.mark_unchanged();
             owed.mark_unchanged();
             let mut description = parts.description().encode();
@@ -121,7 +122,8 @@ impl ClientServer {
             &self.relaying,
             if lane == Lane::Large { LARGE_WEIGHT } else { 1 },
         )?;
-        let (parts, id) = (Arc::clone(&self.parts), request.id);
+        let parts = Arc::clone(&self.parts);
+        let id = request.id;
         let budget = Duration::from_millis(request.budget_ms.into()).min(RELAY_WAIT_MAX);
         let deadline = parts.status.env.clock.monotonic() + budget;
         let (sender, receiver) = oneshot::channel();

@@ -18,10 +18,8 @@ impl PeerServer {
     /// Answers an `Operation::List`.
     pub(super) fn list(&self, request: &[u8], mut header: ResponseHeader<'static>) -> LateResponse {
         header.is_complete = false;
-        let (request, service) = (
-            FrameReader::new(request).read::<KeysRequest>(),
-            Arc::clone(&self.service),
-        );
+        let request = FrameReader::new(request).read::<KeysRequest>();
+        let service = Arc::clone(&self.service);
         Box::pin(async move {
             let mut reply = DeferredReply::new(&header);
             let Some(request) = request
@@ -30,8 +28,8 @@ impl PeerServer {
             else {
                 return reply.finish(&service.replica, false);
             };
-            let ((listed, is_complete), mut encoded) =
-                (service.list_keys(&request).await, Vec::new());
+            let (listed, is_complete) = service.list_keys(&request).await;
+            let mut encoded = Vec::new();
             encode(&listed, &mut encoded);
             reply.push(&Answer::Listed(ByteSlice::new(&encoded)));
             reply.finish(&service.replica, is_complete)

@@ -25,11 +25,13 @@ impl PeerServer {
         frame: &Bytes,
         out: &mut Vec<u8>,
     ) -> Result<Option<LateResponse>, FrameError> {
-        let (start, now) = (out.len(), self.service.clock.now());
+        let start = out.len();
+        let now = self.service.clock.now();
         let Some(late) = self.serve_unmarked(requester, frame, now, out)? else {
             return mark(&self.service, requester, frame, now, out, start);
         };
-        let (service, frame) = (Arc::clone(&self.service), frame.clone());
+        let service = Arc::clone(&self.service);
+        let frame = frame.clone();
         Ok(Some(Box::pin(async move {
             let mut out = late.await;
             match mark(
@@ -65,7 +67,8 @@ impl PeerServer {
         with_standing: bool,
         header: ResponseHeader<'static>,
     ) -> LateResponse {
-        let (service, hashes) = (Arc::clone(&self.service), unpack_hashes(hashes).collect());
+        let service = Arc::clone(&self.service);
+        let hashes = unpack_hashes(hashes).collect();
         Box::pin(async move {
             service.recalls_closed(hashes, with_standing).await;
             let mut reply = DeferredReply::new(&header);
@@ -89,10 +92,8 @@ impl PeerServer {
             marks = marks.for_earlier_version();
         }
         if !versions.callers_have_leases() {
-            let (node, recalls) = (
-                self.proposer.get()?.node(),
-                std::mem::take(&mut marks).recalls,
-            );
+            let node = self.proposer.get()?.node();
+            let recalls = std::mem::take(&mut marks).recalls;
             for of_home in Vec::from_iter(recalls.chunk_by(|a, b| a.0 == b.0)) {
                 node.closed_at(
                     of_home[0].0,
@@ -134,7 +135,8 @@ fn mark(
     if marks.recalls.is_empty() {
         return Ok(None);
     }
-    let (service, response) = (Arc::clone(service), out.split_off(start));
+    let service = Arc::clone(service);
+    let response = out.split_off(start);
     Ok(Some(Box::pin(async move {
         wait_out(&service, marks).await;
         response

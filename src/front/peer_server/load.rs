@@ -73,7 +73,8 @@ mod tests {
 
     #[test]
     fn copies_wait_only_while_there_are_requests() {
-        let (load, at) = (FrameLoad::default(), SystemClock.monotonic());
+        let load = FrameLoad::default();
+        let at = SystemClock.monotonic();
         let after = |ms| at + Duration::from_millis(ms);
         assert_eq!(load.pause(at, after(5)), Duration::ZERO);
         (0..10).for_each(|_| load.on_frame());

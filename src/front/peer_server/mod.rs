@@ -197,7 +197,8 @@ impl PeerServer {
             }
             Operation::Update(..) => Late::Response(self.update(frame, header)?),
             Operation::Flush(databases, up_to, number) if is_alone => {
-                let (databases, up_to) = (DatabaseSet::from_bits(databases), from_wire(up_to));
+                let databases = DatabaseSet::from_bits(databases);
+                let up_to = from_wire(up_to);
                 Late::Response(self.flush(databases, up_to, number, header, wall))
             }
             Operation::AwaitRecalls(hashes) | Operation::AwaitCopies(hashes) if is_alone => {
@@ -269,7 +270,8 @@ impl PeerServer {
         frame: &Bytes,
         mut header: ResponseHeader<'static>,
     ) -> Result<LateResponse, FrameError> {
-        let (mut all_pending, mut hashes) = (Vec::new(), Vec::new());
+        let mut all_pending = Vec::new();
+        let mut hashes = Vec::new();
         let proposer = self.proposer.get().cloned();
         for operation in deferred::operations(frame)? {
             let Operation::Update(key, updates) = operation? else {
@@ -279,7 +281,8 @@ impl PeerServer {
             hashes.push(self.service.hasher.hash(key));
         }
         header.is_complete = false;
-        let (replica, tasks) = (Arc::clone(&self.service.replica), self.tasks.clone());
+        let replica = Arc::clone(&self.service.replica);
+        let tasks = self.tasks.clone();
         // The rest is for answers without replies, and for flushes.
         let spare = RESPONSE_VALUES_BYTES_MAX / 2;
         let bytes_max = frame_bytes_max(replica.value_bytes_max()).saturating_sub(spare);
@@ -361,8 +364,10 @@ impl PeerServer {
     /// Answers a question about the ring. Its epochs and votes are written to the disk first.
     fn ring(&self, frame: &Bytes, mut header: ResponseHeader<'static>) -> LateResponse {
         header.is_complete = false;
-        let (frame, directory) = (frame.clone(), Arc::clone(&self.directory));
-        let (service, tasks) = (Arc::clone(&self.service), self.tasks.clone());
+        let frame = frame.clone();
+        let directory = Arc::clone(&self.directory);
+        let service = Arc::clone(&self.service);
+        let tasks = self.tasks.clone();
         Box::pin(async move {
             let replica = Arc::clone(&service.replica);
             let mut out = Vec::new();
@@ -438,7 +443,8 @@ impl PeerServer {
         ring: &CallerRing,
         mut header: ResponseHeader<'static>,
     ) -> Result<LateResponse, FrameError> {
-        let (mut hints, mut is_refused) = (Vec::new(), Vec::new());
+        let mut hints = Vec::new();
+        let mut is_refused = Vec::new();
         for operation in deferred::operations(frame)? {
             let operation = operation?;
             let hint = new_hint(&operation).ok_or(FrameError::Mixed)?;
@@ -470,7 +476,9 @@ impl PeerServer {
         frame: &Bytes,
         mut header: ResponseHeader<'static>,
     ) -> Result<LateResponse, FrameError> {
-        let (mut wanted, mut compared, mut ring) = (Vec::new(), Comparisons::new(), 0);
+        let mut wanted = Vec::new();
+        let mut compared = Comparisons::new();
+        let mut ring = 0;
         for operation in deferred::operations(frame)? {
             let (partition, after, of_ring) = match operation? {
                 Operation::Scan(partition, after, ring) => (partition, after, ring),
@@ -488,10 +496,13 @@ impl PeerServer {
                 ring = of_ring;
             }
         }
-        let (service, tasks) = (Arc::clone(&self.service), self.tasks.clone());
-        let (load, reader) = (Arc::clone(&self.load), Arc::clone(&self.page_reader));
+        let service = Arc::clone(&self.service);
+        let tasks = self.tasks.clone();
+        let load = Arc::clone(&self.load);
+        let reader = Arc::clone(&self.page_reader);
         Ok(Box::pin(async move {
-            let (replica, clock) = (Arc::clone(&service.replica), Arc::clone(&service.clock));
+            let replica = Arc::clone(&service.replica);
+            let clock = Arc::clone(&service.clock);
             let begun = clock.monotonic();
             let read = move || {
                 let is_same_ring = ring == service.view.borrow().version();
@@ -543,7 +554,8 @@ impl PeerServer {
         let mut operations = FrameReader::new(frame);
         let request = operations.read_request()?;
         let count = request.count;
-        let (wall, replica) = (now.wall, &self.service.replica);
+        let wall = now.wall;
+        let replica = &self.service.replica;
         self.tasks.activity().on_input(frame.len());
         let is_in_epoch = matches!(requester, Requester::Node(from) if self.service.view.borrow().member(from).is_some());
         replica.clock.note_of(is_in_epoch, request.clock, wall);

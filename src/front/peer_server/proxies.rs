@@ -27,7 +27,8 @@ impl PeerServer {
         request: Bytes,
         header: ResponseHeader<'static>,
     ) -> LateResponse {
-        let (host, replica) = (Arc::clone(&self.host), Arc::clone(&self.service.replica));
+        let host = Arc::clone(&self.host);
+        let replica = Arc::clone(&self.service.replica);
         Box::pin(async move {
             let mut reply = DeferredReply::new(&header);
             if let Some(encoded) = host.answer(from, &request).await {
@@ -44,10 +45,8 @@ impl PeerServer {
         question: Bytes,
         header: ResponseHeader<'static>,
     ) -> LateResponse {
-        let (coordinator, replica) = (
-            self.host.coordinator().clone(),
-            Arc::clone(&self.service.replica),
-        );
+        let coordinator = self.host.coordinator().clone();
+        let replica = Arc::clone(&self.service.replica);
         Box::pin(async move {
             let mut reply = DeferredReply::new(&header);
             ask_proxies(
@@ -69,7 +68,8 @@ async fn ask_proxies(
     question: &[u8],
     reply: &mut DeferredReply,
 ) {
-    let (broadcast, mut encoded) = (coordinator.broadcast(), Vec::new());
+    let broadcast = coordinator.broadcast();
+    let mut encoded = Vec::new();
     match FrameReader::new(question).read() {
         Ok(Operation::Channels(kind, pattern, after)) => {
             let page = ChannelNames::merged(

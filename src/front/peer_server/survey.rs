@@ -19,7 +19,8 @@ impl PeerServer {
         topic: SurveyTopic,
         header: ResponseHeader<'static>,
     ) -> LateResponse {
-        let (service, tasks) = (Arc::clone(&self.service), self.tasks.clone());
+        let service = Arc::clone(&self.service);
+        let tasks = self.tasks.clone();
         Box::pin(async move {
             let mut reply = DeferredReply::new(&header);
             match report(topic, &service, &tasks).await {
@@ -33,7 +34,8 @@ impl PeerServer {
 
 /// `None`: this node cannot report on that now.
 async fn report(topic: SurveyTopic, service: &ReplicaService, tasks: &Tasks) -> Option<Vec<u8>> {
-    let (replica, mut out) = (&service.replica, Vec::new());
+    let replica = &service.replica;
+    let mut out = Vec::new();
     let source = || replica.survey.traffic.get().and_then(Weak::upgrade);
     match topic {
         SurveyTopic::Traffic => encode(&source()?.traffic(), &mut out),

@@ -45,7 +45,8 @@ impl Hub {
         };
         drop(second);
         let _background = self.env.tasks.in_background();
-        let (hub, first) = (Arc::clone(self), Arc::clone(first));
+        let hub = Arc::clone(self);
+        let first = Arc::clone(first);
         self.env.tasks.spawn(async move {
             let dialled = hub.dial_second(&first, port).await;
             drop(turn);
@@ -233,7 +234,8 @@ impl Link {
         let Second::Open { link, used_at } = &*second else {
             return;
         };
-        let (link, unused) = (Arc::clone(link), now.saturating_duration_since(*used_at));
+        let link = Arc::clone(link);
+        let unused = now.saturating_duration_since(*used_at);
         if unused >= UNUSED_MAX && link.is_idle() {
             *second = Second::Closed { dial_after: now };
             drop(second);

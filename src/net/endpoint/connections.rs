@@ -282,7 +282,8 @@ impl Hub {
             let inner = Arc::clone(self);
             self.env.tasks.spawn(inner.retire(retired));
         }
-        let (from, wire_version) = (link.connection.remote_address(), link.wire_version);
+        let from = link.connection.remote_address();
+        let wire_version = link.wire_version;
         if wire_version < WIRE_VERSION {
             info!(peer = %link.id, %from, wire_version, "connected with an earlier protocol version");
         } else {

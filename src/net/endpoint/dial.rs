@@ -81,7 +81,8 @@ impl DialBook {
                 break;
             }
             if entry.wanted && !entry.under_way && entry.not_before <= now {
-                (entry.wanted, entry.under_way) = (false, true);
+                entry.wanted = false;
+                entry.under_way = true;
                 due.push((addr, entry.expected.clone()));
             }
         }
@@ -198,7 +199,8 @@ mod tests {
         for port in (1..).take(ENTRIES_MAX) {
             book.on_goodbye(addr(port), now);
         }
-        let (new, later) = (addr(u16::MAX), now + 2 * BACKOFF_MIN);
+        let new = addr(u16::MAX);
+        let later = now + 2 * BACKOFF_MIN;
         assert!(book.want(new, None, later));
         assert_eq!(book.take_due(later), [(new, None)]);
     }

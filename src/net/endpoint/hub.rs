@@ -134,7 +134,8 @@ impl Hub {
 
     /// Checks whether the peer of an open connection would still be accepted.
     pub(crate) fn verify(&self, connection: &quinn::Connection) -> Result<(), rustls::Error> {
-        let (chain, now) = (peer_chain(connection), self.env.clock.wall());
+        let chain = peer_chain(connection);
+        let now = self.env.clock.wall();
         self.credentials().still_trusts(&chain, now)
     }
 

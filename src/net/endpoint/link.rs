@@ -67,7 +67,8 @@ pub(super) async fn run_calls(hub: &Arc<Hub>, link: &Arc<Link>) {
 
 fn spawn_calls(hub: &Arc<Hub>, link: &Arc<Link>, lanes: &[Lane], tasks: &Tasks) {
     for &lane in lanes {
-        let (hub, link) = (Arc::clone(hub), Arc::clone(link));
+        let hub = Arc::clone(hub);
+        let link = Arc::clone(link);
         tasks.spawn(async move {
             if let Err(error) = call_lane(&link, lane).await {
                 on_malformed(&hub, &link, &error);
@@ -106,7 +107,8 @@ pub(super) async fn serve_lanes(
     };
     let tasks = hub.env.tasks.child();
     while let Ok((send, recv)) = link.connection.accept_bi().await {
-        let (hub, link) = (Arc::clone(&hub), Arc::clone(&link));
+        let hub = Arc::clone(&hub);
+        let link = Arc::clone(&link);
         tasks.spawn(serve_one(
             hub,
             link,

@@ -53,7 +53,8 @@ impl Hub {
         if decided.is_ok() {
             return;
         }
-        let (id, at) = (&new.id, first.connection.remote_address());
+        let id = &new.id;
+        let at = first.connection.remote_address();
         let reason =
             format!("a node named `{id}` {NAME_IN_USE}, at {at}: give one of them another name");
         self.refuse(&new.connection, &RefusalReason::plain(reason));
@@ -72,7 +73,8 @@ impl Hub {
         let Ok(at) = String::from_utf8_lossy(&text).parse::<SocketAddr>() else {
             return;
         };
-        let (id, peer) = (&self.self_id, &link.id);
+        let id = &self.self_id;
+        let peer = &link.id;
         let reason = format!(
             "`{peer}` has refused a second node named `{id}`, at {at}: give one of them another name"
         );

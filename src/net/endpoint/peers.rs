@@ -104,7 +104,9 @@ impl Link {
         static NUMBERS: AtomicU64 = AtomicU64::new(0);
         let (gossip, outbox) = mpsc::channel(GOSSIP_QUEUE_MAX);
         let lane = || LaneQueue::new(frame_bytes_max, Arc::clone(frames));
-        let (foreground, large, bulk) = (lane(), lane(), lane());
+        let foreground = lane();
+        let large = lane();
+        let bulk = lane();
         (
             Self {
                 id,

@@ -19,7 +19,8 @@ impl Hub {
         let received = || link.connection.stats().udp_rx.datagrams;
         'probes: loop {
             link.probed.notified().await;
-            let (since, before) = (self.env.clock.monotonic(), received());
+            let since = self.env.clock.monotonic();
+            let before = received();
             // Checks are counted, not time, so that a pause of this process is not blamed on the peer.
             for check in 0..CHECKS {
                 sleep(CHECK_INTERVAL).await;

@@ -312,7 +312,8 @@ impl LaneQueue {
 impl Drop for LaneQueue {
     fn drop(&mut self) {
         let mut state = self.lock();
-        (state.queued_bytes, state.small_bytes) = (0, 0);
+        state.queued_bytes = 0;
+        state.small_bytes = 0;
         self.frames.count(&mut state);
     }
 }
@@ -547,8 +548,10 @@ pub(super) async fn serve_lane(
 ) -> Result<(), FrameError> {
     let mut input = BytesMut::new();
     let mut receiving = Receiving::new(frames);
-    let (mut late, mut ahead) = (JoinSet::new(), VecDeque::new());
-    let (mut bulk, mut bulk_begun) = (VecDeque::new(), 0);
+    let mut late = JoinSet::new();
+    let mut ahead = VecDeque::new();
+    let mut bulk = VecDeque::new();
+    let mut bulk_begun = 0;
     loop {
         while bulk_begun < frames.answers_of_lane
             && let Some(response) = bulk.pop_front()
@@ -557,7 +560,8 @@ pub(super) async fn serve_lane(
             let turn = Arc::clone(&frames.answering).acquire_owned();
             late.spawn(async { (turn.await.ok(), response.await) });
         }
-        let (mut out, mut turns) = (Vec::new(), Vec::new());
+        let mut out = Vec::new();
+        let mut turns = Vec::new();
         let has_room = bulk.len() < BULK_WAITING_MAX;
         tokio::select! {
             // Responses that had to wait go first, because they are older.

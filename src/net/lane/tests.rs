@@ -30,7 +30,8 @@ fn call(lane: &LaneQueue, bytes: usize, until: Instant) -> Result<(), CallError>
 async fn a_frame_that_nobody_waits_for_any_more_is_not_sent() {
     let lane = LaneQueue::new(64 * 1024 * 1024, Arc::default());
     let now = SystemClock.monotonic();
-    let (soon, later) = (now + Duration::from_secs(1), now + Duration::from_secs(9));
+    let soon = now + Duration::from_secs(1);
+    let later = now + Duration::from_secs(9);
     for (bytes, until) in [(LARGE_BYTES, soon), (10, soon), (2 * LARGE_BYTES, later)] {
         call(&lane, bytes, until).unwrap();
     }

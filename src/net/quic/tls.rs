@@ -379,10 +379,8 @@ mod tests {
     #[tokio::test]
     async fn nodes_of_one_cluster_meet() {
         let ca = authority("blue");
-        let (a, b) = (
-            credentials(&ca, "quorate://blue/node/a"),
-            credentials(&ca, "quorate://blue/node/b"),
-        );
+        let a = credentials(&ca, "quorate://blue/node/a");
+        let b = credentials(&ca, "quorate://blue/node/b");
         let meeting = meet(&a, &b, PEER_ALPN).await;
         assert_eq!(meeting.accepted.as_ref(), Ok(b.identity()));
         assert_eq!(meeting.dialled.as_ref(), Ok(a.identity()));
@@ -413,7 +411,8 @@ mod tests {
             let issued = ca.issue(&identity, &[], 365, now()).unwrap();
             issued.save(dir.path(), crate::Existing::Keep).unwrap()
         };
-        let (a, b) = (files("a"), files("b"));
+        let a = files("a");
+        let b = files("b");
         let ca_path = ca.save(dir.path()).unwrap().cert;
         let certificate = std::fs::read(&b.cert).unwrap();
         let certificate = pem_files::certificates(&certificate, &b.cert).unwrap();
@@ -430,7 +429,8 @@ mod tests {
             Credentials::load(&files, now())
         };
         // The node whose certificate is revoked does not have the list.
-        let (a, b) = (load(a, Some(crl)).unwrap(), load(b, None).unwrap());
+        let a = load(a, Some(crl)).unwrap();
+        let b = load(b, None).unwrap();
         let we_dial = meet(&b, &a, PEER_ALPN).await.dialled;
         let we_accept = meet(&a, &b, PEER_ALPN).await.accepted;
         for refused in [we_dial, we_accept] {
@@ -457,7 +457,8 @@ mod tests {
 
     #[tokio::test]
     async fn another_authority_is_refused_by_either_side() {
-        let (ours, theirs) = (authority("blue"), authority("blue"));
+        let ours = authority("blue");
+        let theirs = authority("blue");
         let node = credentials(&ours, "quorate://blue/node/a");
         // The other side trusts our authority, so that only our side can refuse.
         let both = format!("{}{}", ours.cert_pem(), theirs.cert_pem());

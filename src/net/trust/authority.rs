@@ -143,7 +143,8 @@ impl CertificateAuthority {
 
     /// Reads the authority that [`Self::save`] wrote.
     pub fn load(dir: &Path) -> Result<Self, AuthorityError> {
-        let (cert, key) = (dir.join(CERT_FILE), dir.join(KEY_FILE));
+        let cert = dir.join(CERT_FILE);
+        let key = dir.join(KEY_FILE);
         let pem = pem_files::read(&cert)?;
         let der = match pem_files::certificates(&pem, &cert)?.as_slice() {
             [one] => one.clone(),

@@ -100,10 +100,8 @@ impl CertificateEnd {
             .iter()
             .filter_map(|der| parse_certificate(der).ok())
             .map(|certificate| {
-                let (from, until) = (
-                    millis(certificate.validity().not_before),
-                    millis(certificate.validity().not_after),
-                );
+                let from = millis(certificate.validity().not_before);
+                let until = millis(certificate.validity().not_after);
                 // An authority must not end long before what it has issued.
                 lifetime = lifetime.max(until.0.saturating_sub(from.0));
                 Self::after(lifetime, until)

@@ -361,10 +361,8 @@ impl Credentials {
     /// The certificate of another member, which is public, with our own key.
     #[cfg(test)]
     pub(crate) fn posing_as(&self, other: &Self) -> Self {
-        let (chain, key) = (
-            other.certified.cert.clone(),
-            Arc::clone(&self.certified.key),
-        );
+        let chain = other.certified.cert.clone();
+        let key = Arc::clone(&self.certified.key);
         Self {
             certified: Arc::new(CertifiedKey::new(chain, key)),
             ..other.clone()
@@ -472,7 +470,8 @@ fn trusted(
         Some(path) => Revocations::read(path, &[ders, &chain[1..]].concat())?,
         None => Revocations::default(),
     };
-    let (mut roots, mut periods) = (RootCertStore::empty(), Vec::new());
+    let mut roots = RootCertStore::empty();
+    let mut periods = Vec::new();
     for der in ders {
         let facts =
             CertificateFacts::from_der(der).map_err(PemFileError::certificate(&files.ca))?;
@@ -665,7 +664,8 @@ mod tests {
 
     #[test]
     fn two_authorities_are_trusted_while_one_follows_the_other() {
-        let (old, new) = (authority(), authority());
+        let old = authority();
+        let new = authority();
         let both = format!("{}{}", old.cert_pem(), new.cert_pem());
         for ca in [&old, &new] {
             let node = issue(ca, "quorate://blue/node/a");

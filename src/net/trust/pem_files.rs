@@ -385,7 +385,8 @@ mod tests {
     #[test]
     fn saved_keys_are_read_and_other_formats_are_named() {
         let pair = rcgen::KeyPair::generate().unwrap();
-        let (pem, path) = (pair.serialize_pem(), Path::new("key"));
+        let pem = pair.serialize_pem();
+        let path = Path::new("key");
         for saved in [
             format!("\u{feff}{pem}"),
             format!("key: |\n{pem}").replace('\n', " \r\n    "),

@@ -257,7 +257,9 @@ mod tests {
             let identity = format!("quorate://blue/node/{name}").parse().unwrap();
             der(&ca.issue(&identity, &[], 365, NOW).unwrap().cert_pem)
         };
-        let (a, b, c) = (issue("a"), issue("b"), issue("c"));
+        let a = issue("a");
+        let b = issue("b");
+        let c = issue("c");
         let path = ca.revoke(&[&a], dir.path(), 30, NOW).unwrap();
         ca.revoke(&[&b], dir.path(), 30, NOW).unwrap();
         // Revoking it again has no effect.

@@ -31,7 +31,8 @@ struct Issued {
 
 /// Serial numbers below 10 are those of authorities.
 fn issue(serial: u64, period: [u64; 2], by: Option<&Issued>) -> Issued {
-    let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+    let mut params = CertificateParams::default();
+    let key = KeyPair::generate().unwrap();
     [params.not_before, params.not_after] =
         period.map(|hour| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_hours(hour));
     params.serial_number = Some(serial.into());

@@ -82,7 +82,8 @@ impl Line {
             if let Some(claimed) = self.kind.map(claim).filter(|claimed| !claimed.is_empty()) {
                 Box::pin(self.pop(claimed)).await;
             } else if self.is_watched {
-                (self.failures, self.batch) = (0, 1);
+                self.failures = 0;
+                self.batch = 1;
                 self.bell.rung.notified().await;
             } else {
                 if self.failures > 1 {
@@ -114,10 +115,8 @@ impl Line {
 
     /// Watches the key, and finds out what it holds.
     async fn look(&mut self, since: u64) {
-        let (keys, follower) = (
-            std::slice::from_ref(&self.key),
-            Arc::<Bell>::clone(&self.bell) as _,
-        );
+        let keys = std::slice::from_ref(&self.key);
+        let follower = Arc::<Bell>::clone(&self.bell) as _;
         let mut base = None;
         if let Some(watching) = self.pops.followers.watching() {
             // Homes do not report that a queue has become empty, so the base of an earlier watch may be outdated.
@@ -170,7 +169,8 @@ impl Line {
             ) => claimed.len() == 1,
             Some(Err(_)) | None => false,
         };
-        let (mut waiters, mut served) = (lock(&self.pops.waiters), 0);
+        let mut waiters = lock(&self.pops.waiters);
+        let mut served = 0;
         for (place, (pop, last)) in &claimed {
             // As in Redis, a value of another type under this key does not end the wait.
             let counts = |reply: &Reply| !matches!(reply, Reply::Error(text) if text == WRONG_TYPE && pop.attempt(*last).has_one_key());
@@ -206,7 +206,8 @@ impl Line {
         };
         // Mostly there was one element. To look costs less than to pop in vain, and lets other nodes have their turn.
         if self.batch <= 2 {
-            (self.kind, self.is_watched) = (None, false);
+            self.kind = None;
+            self.is_watched = false;
         }
     }
 }

@@ -122,7 +122,8 @@ impl Pops {
             ) {
                 return Err(RequestError::Overloaded);
             }
-            let (pop, (reply_to, reply)) = (Arc::new(pop.clone()), oneshot::channel());
+            let pop = Arc::new(pop.clone());
+            let (reply_to, reply) = oneshot::channel();
             let place = waiters.join(
                 since,
                 keys,

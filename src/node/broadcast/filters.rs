@@ -83,8 +83,10 @@ impl Broadcast<'_> {
     }
 
     async fn recall(self, ticket: FilterTicket) {
-        let (transport, clock) = (&self.node.transport, &self.node.env.clock);
-        let (peer, deadline) = (ticket.peer, clock.monotonic() + RECALL_MAX);
+        let transport = &self.node.transport;
+        let clock = &self.node.env.clock;
+        let peer = ticket.peer;
+        let deadline = clock.monotonic() + RECALL_MAX;
         // Without a connection, the filter is void.
         while transport.connection(peer).is_some() {
             let call = self.node.call(peer, Lane::Foreground, deadline);

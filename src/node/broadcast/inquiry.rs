@@ -43,7 +43,8 @@ impl ChannelNames {
     #[must_use]
     pub fn merged(pages: Vec<Self>) -> Self {
         let mut next = pages.iter().filter_map(|page| page.next.clone()).min();
-        let (mut names, mut bytes) = (Vec::new(), 0);
+        let mut names = Vec::new();
+        let mut bytes = 0;
         for name in BTreeSet::from_iter(pages.into_iter().flat_map(|page| page.names)) {
             if next.as_ref().is_some_and(|next| name > next) {
                 break;
@@ -141,7 +142,8 @@ impl Broadcast<'_> {
             operations
         };
         let view = Arc::clone(&self.node.view.borrow());
-        let (mut to_peers, mut proxies) = (Vec::new(), self.node.neighbours.proxies());
+        let mut to_peers = Vec::new();
+        let mut proxies = self.node.neighbours.proxies();
         let direct = frame(question);
         if let Respondents::ProxiesBut(asking) = whom {
             proxies.remove(&asking);
@@ -166,7 +168,8 @@ impl Broadcast<'_> {
         inquiry: Inquiry,
         read: fn(&mut Response<'_>) -> Result<T, FrameError>,
     ) -> Vec<T> {
-        let (node, (proxies, frame)) = (self.node.towards_proxies(), inquiry.to_proxies);
+        let node = self.node.towards_proxies();
+        let (proxies, frame) = inquiry.to_proxies;
         let of_peers = join_all(
             inquiry
                 .to_peers

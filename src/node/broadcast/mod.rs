@@ -52,7 +52,8 @@ impl Broadcast<'_> {
     async fn reach(self, mut messages: &[Published], is_probe: bool) -> Vec<u64> {
         let mut received = Vec::with_capacity(messages.len());
         while let Some(some) = next_frame(&mut messages) {
-            let (first, mut turn) = (received.len(), self.node.env.clock.monotonic());
+            let first = received.len();
+            let mut turn = self.node.env.clock.monotonic();
             for message in some {
                 let now = self.node.env.clock.monotonic();
                 received.push(self.channels.reach(message, is_probe, now) as u64);

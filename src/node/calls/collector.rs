@@ -45,7 +45,8 @@ impl<T: Send + 'static> Collector<T> {
         operations: &Operations,
         deadline: Instant,
     ) {
-        let (read, replies) = (Arc::clone(&self.read), self.replies.clone());
+        let read = Arc::clone(&self.read);
+        let replies = self.replies.clone();
         let on_response = move |response: Result<Response<'_>, CallError>| {
             if let Ok(mut response) = response {
                 let read = read(&mut response)?;

@@ -22,7 +22,8 @@ impl NodeContext {
         request: &LeaseRequest,
         on_answer: impl FnOnce(Option<Answer<'_>>) -> Result<(), FrameError> + Send + 'static,
     ) -> Result<(), CallError> {
-        let (now, mut encoded) = (self.env.clock.now(), Vec::with_capacity(128));
+        let now = self.env.clock.now();
+        let mut encoded = Vec::with_capacity(128);
         encode(request, &mut encoded);
         let mut operations = self.frame(now.wall);
         // If the two have different rings, the one that is behind gets the other.
@@ -32,7 +33,8 @@ impl NodeContext {
         });
         operations.push(&Operation::Lease(ByteSlice::new(&encoded)));
         let is_in_epoch = self.view.borrow().member(to).is_some();
-        let (clock, machine) = (Arc::clone(&self.clock), Arc::clone(&self.env.clock));
+        let clock = Arc::clone(&self.clock);
+        let machine = Arc::clone(&self.env.clock);
         let sink = move |response: Result<Response<'_>, CallError>| {
             let Ok(mut response) = response else {
                 return on_answer(None);

@@ -64,7 +64,8 @@ impl NodeContext {
     /// values.
     fn watch_recalls(&self, home: NodeTag, keys: &[(u64, Option<u64>)]) {
         for keys in keys.chunks(OPERATIONS_MAX as usize) {
-            let (waits, recalls) = (Arc::clone(&self.recalls), self.recalls.add(home, keys));
+            let waits = Arc::clone(&self.recalls);
+            let recalls = self.recalls.add(home, keys);
             let hashes = Vec::from_iter(keys.iter().map(|(hash, _)| *hash));
             let question = if keys[0].1.is_some() {
                 Operation::AwaitCopies
@@ -110,7 +111,8 @@ impl NodeContext {
             .then(|| self.standing_marks(&hashes))
             .flatten()
             .filter(|_| needs_majority);
-        let (mut own, mut of_others) = (Vec::new(), Vec::new());
+        let mut own = Vec::new();
+        let mut of_others = Vec::new();
         if let Some(leases) = self.leases().filter(|leases| !leases.is_calm(clock)) {
             let clock = clock();
             own.extend(hashes.iter().filter(|hash| leases.is_open(**hash, clock)));
@@ -123,7 +125,8 @@ impl NodeContext {
             self.settle(&hashes);
             return None;
         }
-        let (node, begun) = (Arc::clone(self), self.env.clock.monotonic());
+        let node = Arc::clone(self);
+        let begun = self.env.clock.monotonic();
         Some(Box::pin(async move {
             let has_asked = match marks {
                 Some(marks) => node.await_marks(marks, &hashes).await,

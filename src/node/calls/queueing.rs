@@ -31,7 +31,8 @@ impl NodeContext {
         if self.admission.is_probing.swap(true, Ordering::AcqRel) {
             return;
         }
-        let (admission, probe) = (Arc::clone(&self.admission), self.probe(call.peer));
+        let admission = Arc::clone(&self.admission);
+        let probe = self.probe(call.peer);
         self.env.tasks.spawn(async move {
             if probe.await {
                 admission.on_answer(call, 0, now);

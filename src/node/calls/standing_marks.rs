@@ -53,7 +53,8 @@ impl NodeContext {
             .service
             .as_ref()
             .map(|own| own.reports(None, hashes.iter().map(|hash| (*hash, false)), now));
-        let (now, mut tally) = (now.monotonic, lock(&self.recalls.tally));
+        let now = now.monotonic;
+        let mut tally = lock(&self.recalls.tally);
         // A home reads an unsettled key from all homes, and gets the notices of other writers.
         let mut are_coming = false;
         if let Some(mut own) = own {
@@ -106,9 +107,11 @@ impl NodeContext {
         if marks.close_unasked().await {
             return false;
         }
-        let (mut open, mut end) = (BTreeMap::<NodeTag, BTreeSet<u64>>::new(), marks.begun);
+        let mut open = BTreeMap::<NodeTag, BTreeSet<u64>>::new();
+        let mut end = marks.begun;
         let ticket = {
-            let (tally, now) = (lock(&self.recalls.tally), self.env.clock.monotonic());
+            let tally = lock(&self.recalls.tally);
+            let now = self.env.clock.monotonic();
             for &hash in hashes {
                 for (home, until) in tally.open(hash, now) {
                     open.entry(home).or_default().insert(hash);
@@ -120,7 +123,8 @@ impl NodeContext {
         let questions = join_all(open.into_iter().map(|(home, hashes)| async move {
             let hashes = Vec::from_iter(hashes);
             self.closed_at(home, &hashes).await;
-            let (mut tally, now) = (lock(&self.recalls.tally), self.env.clock.monotonic());
+            let mut tally = lock(&self.recalls.tally);
+            let now = self.env.clock.monotonic();
             for hash in hashes {
                 tally.on_closed(hash, home, ticket, now);
             }
@@ -153,7 +157,8 @@ impl NodeContext {
         if hashes.is_empty() {
             return;
         }
-        let (now, mut tally) = (self.env.clock.monotonic(), lock(&self.recalls.tally));
+        let now = self.env.clock.monotonic();
+        let mut tally = lock(&self.recalls.tally);
         // Under the lock, because the marks of cached values are noted before the reports of the same response.
         let is_recalled = |hash| {
             self.recalls.has(hash)
@@ -178,7 +183,8 @@ impl NodeContext {
             return;
         };
         service.settle(settlements.iter().map(|of| (&of.notice, &of.reported[..])));
-        let (leases, view) = (&service.leases, self.view.borrow().clone());
+        let leases = &service.leases;
+        let view = self.view.borrow().clone();
         let mut unsent = lock(&leases.standing.notices);
         for Settlement { notice, .. } in settlements.into_iter().filter(|of| of.is_news) {
             for &home in view

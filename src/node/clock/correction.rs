@@ -240,7 +240,8 @@ mod tests {
             is_member: false,
             ..member(peers, agreed_ms, 3)
         };
-        let (fresh, far) = ([starting(0), starting(0)], [running(60_000)]);
+        let fresh = [starting(0), starting(0)];
+        let far = [running(60_000)];
         assert_eq!(proxy(&fresh, None).correction_ms(), None);
         assert_eq!(proxy(&far, None).correction_ms(), Some(59_998));
         assert_eq!(proxy(&far, Some(0)).correction_ms(), Some(59_998));

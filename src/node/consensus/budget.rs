@@ -80,7 +80,8 @@ mod tests {
 
     #[test]
     fn time_grows_with_what_is_moved_and_has_an_end() {
-        let (second, value) = (Duration::from_secs(1), 16 * 1024 * 1024);
+        let second = Duration::from_secs(1);
+        let value = 16 * 1024 * 1024;
         let begun = SystemClock.monotonic();
         let mut budget = Budget::new(begun, second);
         budget.on_move(LARGE_BYTES - 1);

@@ -239,7 +239,8 @@ impl Updater {
 
     /// Reads the decision of a transaction without a heartbeat. If there is none and it is overdue, aborts it.
     async fn read_decision(&self, lock: KeyLock, until: Instant) -> Status {
-        let (number, decision) = (lock.id.number, lock.id.decision_key());
+        let number = lock.id.number;
+        let decision = lock.id.decision_key();
         let step = if self.is_overdue(lock) {
             Step::Abort(number, decision.clone())
         } else {
@@ -280,7 +281,8 @@ impl Updater {
         let writes = tasks.offload(decode).await.ok()??;
         let status = Status::Ended(Arc::new(writes.iter().cloned().collect()), Write::Nothing);
         if self.is_overdue(lock) {
-            let (this, inquiry) = (self.clone(), self.0.inquiries.about(lock.id));
+            let this = self.clone();
+            let inquiry = self.0.inquiries.about(lock.id);
             tasks.spawn(async move {
                 this.unlock(lock.id, &writes).await;
                 drop(inquiry);

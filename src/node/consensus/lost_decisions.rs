@@ -13,7 +13,8 @@ use quorate_core::wire::{Answer, Operation};
 impl Updater {
     /// `None`: too few homes of the decision have replied.
     pub(super) async fn is_decision_lost(&self, lock: KeyLock) -> Option<bool> {
-        let (node, key) = (&self.0.node, lock.id.decision_key());
+        let node = &self.0.node;
+        let key = lock.id.decision_key();
         if node
             .flushes
             .of(&key)

@@ -200,7 +200,8 @@ impl Updater {
 
     /// Starts to process the queue of a key.
     fn start(&self, key: Bytes) {
-        let (this, tasks) = (self.clone(), &self.0.node.env.tasks);
+        let this = self.clone();
+        let tasks = &self.0.node.env.tasks;
         let now = self.0.node.env.clock.monotonic();
         if self.0.proposer.route(&key, now) != ProposerChoice::Together
             || self.0.proposer.is_active(&key)
@@ -387,9 +388,11 @@ impl Updater {
             Ok(_) => vec![Err(UpdateError::AnswerLost); reply_to.len()],
             Err(error) => vec![Err(error); reply_to.len()],
         };
-        let (mut waiting, mut locked_by) = (Vec::new(), None);
+        let mut waiting = Vec::new();
+        let mut locked_by = None;
         let mut pending = changes.into_iter().zip(reply_to);
-        let (closed, mut held_back) = (self.recalls_closed([key]), Vec::new());
+        let closed = self.recalls_closed([key]);
+        let mut held_back = Vec::new();
         for (result, (change, reply_to)) in results.into_iter().zip(pending.by_ref()) {
             let result = result.and_then(|reply| change.in_time(reply).ok_or(UpdateError::TooLate));
             if let Ok(Reply::Step(StepReply::Locked(lock))) = result {
@@ -493,7 +496,9 @@ impl Updater {
     /// Sends changes to one home after the other, until one has applied them.
     async fn carry_out(&self, key: &Bytes, mut attempt: Attempt) -> Result<Results, UpdateError> {
         let node = &self.0.node;
-        let (mut tried, mut backoff, mut cut_off_at) = (Vec::new(), BACKOFF, None);
+        let mut tried = Vec::new();
+        let mut backoff = BACKOFF;
+        let mut cut_off_at = None;
         let mut unanswered = Vec::new();
         loop {
             let now = node.env.clock.monotonic();
@@ -629,7 +634,8 @@ impl Updater {
     }
 
     async fn submit_here(&self, key: &Bytes, attempt: &Attempt) -> CallOutcome {
-        let (updates, until) = (attempt.updates.clone(), self.until(attempt));
+        let updates = attempt.updates.clone();
+        let until = self.until(attempt);
         match self.0.proposer.submit(key.clone(), updates, until) {
             Ok(reply_rx) => reply_rx
                 .await

@@ -125,7 +125,8 @@ impl Updater {
         if let Some(shared) = node.replica()?.collection(own) {
             return Some(shared);
         }
-        let (shared, key) = (Arc::clone(node), key.clone());
+        let shared = Arc::clone(node);
+        let key = key.clone();
         let copy = move || {
             let key = hashed(&shared, &key);
             shared.replica()?.read(key, |held| Some(held?.to_record()))

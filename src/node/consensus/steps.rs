@@ -48,7 +48,8 @@ impl Updater {
         } else {
             Step::Unlock
         };
-        let (node, mut unlocked) = (&self.0.node, Unlocked::All);
+        let node = &self.0.node;
+        let mut unlocked = Unlocked::All;
         for round in writes.chunks(KEYS_TOGETHER_MAX) {
             let steps = round
                 .iter()
@@ -88,7 +89,9 @@ impl Updater {
         let now = self.0.node.env.clock.monotonic();
         // Without a reply, the node is stopping.
         let mut results = vec![Err(UpdateError::Uncertain); steps.len()];
-        let (mut batch, mut places, mut aside) = (Vec::new(), Vec::new(), Vec::new());
+        let mut batch = Vec::new();
+        let mut places = Vec::new();
+        let mut aside = Vec::new();
         for (place, (key, step)) in steps.iter().enumerate() {
             let attempt = self.step_attempt(key, step.clone());
             if attempt.is_alone() || self.0.proposer.route(key, now) == ProposerChoice::FirstHome {

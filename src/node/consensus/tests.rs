@@ -306,7 +306,8 @@ impl World {
 
     /// A plain read repairs one copy from another: it carries no lineage.
     fn repair(&mut self) {
-        let (from, to) = (self.home(), self.home());
+        let from = self.home();
+        let to = self.home();
         let record =
             self.stores[from].read(key(), Millis(10_000), |held: Option<RecordRef<'_>>| {
                 held.map(|held| held.to_record())

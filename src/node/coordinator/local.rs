@@ -89,7 +89,8 @@ impl<'a> Local<'a> {
         hash: Option<u64>,
         read: impl FnOnce(Option<(&[u8], Kind)>) -> T,
     ) -> T {
-        let (key, now) = (self.hashed(key, hash), self.now());
+        let key = self.hashed(key, hash);
+        let now = self.now();
         self.replica.read(key, |record| {
             let live =
                 record.filter(|record| !record.is_expired(now) && record.kind != Kind::Pending);
@@ -245,7 +246,8 @@ impl<'a> Local<'a> {
         }
         let mut reply = None;
         let change = |held: Record, version| {
-            let (mut state, before) = (State::of(Some(&held), context.now), held.version);
+            let mut state = State::of(Some(&held), context.now);
+            let before = held.version;
             drop(held);
             reply = Some(update.apply(&mut state, context));
             state.record(if state.is_changed() { version } else { before })

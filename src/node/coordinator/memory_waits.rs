@@ -98,7 +98,8 @@ mod tests {
     async fn slowed_writes_share_a_rate_and_wait_for_a_limited_time() {
         let limit = Arc::new(MemoryLimit::new(Some(256 << 20)));
         let clock: Arc<dyn Clock> = Arc::new(quorate_env::SystemClock);
-        let (waits, now) = (MemoryWaits::new(&limit, &clock), clock.monotonic());
+        let waits = MemoryWaits::new(&limit, &clock);
+        let now = clock.monotonic();
         assert_eq!(
             waits.slowed_until(1 << 20),
             now + Duration::from_secs(1) / 16

@@ -140,7 +140,9 @@ impl StalenessMeter {
 
     fn report_of(&self, quorum: Quorum, pairs: impl Iterator<Item = (u8, u8)>) -> StalenessReport {
         let samples = self.lock().clone();
-        let (n, r, w) = (quorum.n(), quorum.r(), quorum.w());
+        let n = quorum.n();
+        let r = quorum.r();
+        let w = quorum.w();
         let probability = |r, w| {
             let at = |&ms: &u64| samples.fresh(r, w, Duration::from_millis(ms));
             AFTER_MS.iter().filter_map(at).collect::<Vec<f64>>()

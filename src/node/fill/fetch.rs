@@ -62,7 +62,8 @@ impl<'a> Fetching<'a> {
         Box::pin(async move {
             let stats = self.fills.stats();
             let _counted = Arc::clone(&stats.waiting);
-            let (mut over, mut pauses) = (pin!(timeout_at(self.deadline, interrupt)), POLLS);
+            let mut over = pin!(timeout_at(self.deadline, interrupt));
+            let mut pauses = POLLS;
             if let Either::Right((_poller, _)) =
                 select(&mut over, pin!(self.member.become_poller())).await
             {
@@ -141,7 +142,9 @@ impl<'a> Fetching<'a> {
 
     /// Returns the token if this caller has got it, and the tags that it has captured.
     async fn claim(&self, void: Vec<FillId>) -> Result<(Option<FillId>, Bytes), RequestError> {
-        let (fills, key, token_life) = (self.fills, self.member.key(), self.args.token_life());
+        let fills = self.fills;
+        let key = self.member.key();
+        let token_life = self.args.token_life();
         let tag_keys = Vec::from_iter(
             self.args
                 .tags

@@ -109,10 +109,8 @@ impl Fills {
                     reply
                 }
                 FillCommand::Fill(args) => {
-                    let (reply, stats) = (
-                        self.fill(&ring_key(database, args.key), args).await?,
-                        self.stats(),
-                    );
+                    let reply = self.fill(&ring_key(database, args.key), args).await?;
+                    let stats = self.stats();
                     let outcome = if reply == true.into() {
                         &stats.stored
                     } else {

@@ -29,11 +29,10 @@ impl FillRecords<'_> {
         tag_keys: Vec<Bytes>,
         until: Millis,
     ) -> Result<Bytes, RequestError> {
-        let (tags, key_hash) = (
-            self.read_tags(tag_keys.clone()).await?,
-            self.0.node().hasher.hash(key),
-        );
-        let (mut list, mut pins) = (Vec::new(), Vec::new());
+        let tags = self.read_tags(tag_keys.clone()).await?;
+        let key_hash = self.0.node().hasher.hash(key);
+        let mut list = Vec::new();
+        let mut pins = Vec::new();
         for tag_key in tag_keys {
             match tags.get(&tag_key).filter(|tag| tag.outlives(until)) {
                 Some(tag) => TagList::put(&tag_key, tag.id, &mut list),
@@ -58,10 +57,8 @@ impl FillRecords<'_> {
         list: TagList<'_>,
         until: Millis,
     ) -> Result<bool, RequestError> {
-        let (tags, key_hash) = (
-            self.read_tags(keys_of(list.iter())).await?,
-            self.0.node().hasher.hash(key),
-        );
+        let tags = self.read_tags(keys_of(list.iter())).await?;
+        let key_hash = self.0.node().hasher.hash(key);
         if list
             .iter()
             .any(|(key, id)| tags.get(key).is_none_or(|tag| tag.id != id))

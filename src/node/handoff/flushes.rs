@@ -68,7 +68,8 @@ impl Handoff {
     /// The journal entries for the flushes.
     pub(super) fn flushes_entry(&self) -> Changes {
         let mut changes = Changes::default();
-        let (all, shared) = (self.replica.flushes.all(), self.replica.flushes.shared());
+        let all = self.replica.flushes.all();
+        let shared = self.replica.flushes.shared();
         for (key, flushes) in [(KEY, all), (SHARED_KEY, shared)] {
             match flushes.encode_each() {
                 Some(flushes) => changes.puts.push((key.to_vec(), flushes.to_vec())),

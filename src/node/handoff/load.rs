@@ -59,7 +59,8 @@ impl Handoff {
         if unreadable > 0 {
             warn!(unreadable, "skipped hints in an unknown format");
         }
-        let (hints, bytes) = (self.count(), self.bytes());
+        let hints = self.count();
+        let bytes = self.bytes();
         if hints > 0 {
             info!(hints, bytes, "loaded hints from disk");
             self.notify();
@@ -70,7 +71,8 @@ impl Handoff {
     /// Returns the flushes that were found, also those that the clock refuses now.
     fn restore_flushes(&self, found: &Found) -> Flushes {
         let [mut flushed, shared] = flushes::found_flushes(found);
-        let (replica, wall) = (&self.replica, self.clock.wall());
+        let replica = &self.replica;
+        let wall = self.clock.wall();
         let of_others = shared
             .iter()
             .map(|(d, up_to)| replica.flushes.flush_shared(d, up_to, wall));
@@ -89,7 +91,8 @@ impl Handoff {
         let hints = entries.iter().filter(|(key, _)| !flushes::is_flushes(key));
         // Decoded first: requests wait for the locks.
         let hints = Vec::from_iter(hints.map(|(key, value)| (key, entry::read(key, value))));
-        let (mut changes, mut unreadable) = (Changes::default(), 0);
+        let mut changes = Changes::default();
+        let mut unreadable = 0;
         let order = lock(&self.order);
         let mut queues = self.queues();
         for (journal_key, hint) in hints {

@@ -182,7 +182,8 @@ impl Handoff {
     ) -> impl Future<Output = Vec<HintReply>> + Send + use<> {
         let wall = self.clock.wall();
         let mut replies = Vec::with_capacity(hints.len());
-        let (mut numbers, mut undo) = (Vec::new(), Vec::new());
+        let mut numbers = Vec::new();
+        let mut undo = Vec::new();
         let mut changes = Changes::default();
         let (sender, receiver) = oneshot::channel();
         let order = lock(&self.order);

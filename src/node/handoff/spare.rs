@@ -63,7 +63,8 @@ mod tests {
             n: 3,
         };
         let mut members = ["a", "b", "c"].map(|name| Member::new(name.parse().unwrap()));
-        let (view, first) = (View::new(params, members.to_vec()), members[0].tag);
+        let view = View::new(params, members.to_vec());
+        let first = members[0].tag;
         let is_spare = |view: &View, w| has_quorum(view, 0, w, |home| home == first);
         assert!(is_spare(&view, 2));
         assert!(!is_spare(&view, 3));

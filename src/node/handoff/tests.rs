@@ -365,7 +365,8 @@ async fn a_hint_that_the_own_replica_refuses_for_now_stays_and_reaches_the_other
     let hint = (Bytes::from("k"), Missed::Write(record(u64::MAX / 2, 9)));
     let open_for = |home| {
         let handoff = open(&MemoryDisk::default());
-        let (missed, since) = (hint.1.clone(), SystemClock.wall());
+        let missed = hint.1.clone();
+        let since = SystemClock.wall();
         handoff.queues().restore(home, b"k", Hint { missed, since });
         handoff
     };
@@ -388,7 +389,8 @@ async fn a_hint_that_the_own_replica_refuses_for_now_stays_and_reaches_the_other
     let handoff = open_for(HOME);
     let replay = replay_of(&handoff, own.tag, Phase::Stable, vec![other.clone(), own]);
     for _attempt in 0..2 {
-        let (hints, recipients) = (std::slice::from_ref(&hint), &mut replay::Recipients::new());
+        let hints = std::slice::from_ref(&hint);
+        let recipients = &mut replay::Recipients::new();
         assert_eq!(replay.readdress(HOME, hints, recipients).await, 0);
         assert_eq!(handoff.summaries()[&other.tag].count, 1);
         assert_eq!(handoff.count(), 2);
@@ -416,12 +418,14 @@ async fn a_hint_for_a_former_home_goes_to_the_present_ones_too() {
 async fn of_a_batch_only_hints_that_the_own_replica_refuses_stay() {
     let [other, mut own] = ["a", "b"].map(|name| Member::new(name.parse().unwrap()));
     own.state = MemberState::Joining;
-    let (home, handoff) = (other.tag, open(&MemoryDisk::default()));
+    let home = other.tag;
+    let handoff = open(&MemoryDisk::default());
     // The second one is too far ahead of this node's clock.
     let hints = [("x", 5), ("y", u64::MAX / 2), ("z", 6)]
         .map(|(key, hlc)| (Bytes::from(key), Missed::Write(record(hlc, 9))));
     for (key, missed) in &hints {
-        let (missed, since) = (missed.clone(), SystemClock.wall());
+        let missed = missed.clone();
+        let since = SystemClock.wall();
         handoff.queues().restore(home, key, Hint { missed, since });
     }
     let replay = replay_of(&handoff, own.tag, Phase::Copying, vec![other, own]);

@@ -279,7 +279,8 @@ impl Leases {
             with_standing.then(|| self.with_standing(|grantor, now| grantor.on_wait(hashes, now)));
         let end = self.clock.monotonic() + SESSION_AT_HOME;
         while let Some(&hash) = hashes.last() {
-            let (acknowledged, now) = (self.acknowledged.notified(), self.now());
+            let acknowledged = self.acknowledged.notified();
+            let now = self.now();
             let standing = number
                 .and_then(|number| lock(&self.standing.grantor).awaited_until(hash, number, now));
             let Some(until) = lock(&self.grantor).open_until(hash, now).max(standing) else {
@@ -297,9 +298,11 @@ impl Leases {
 
     /// Runs `recall`, which recalls grants and returns their number. This node's own cached values end at once.
     fn recall_with(&self, recall: impl FnOnce(&mut Grantor, Uptime) -> u64) {
-        let (now, mut grantor) = (self.now(), lock(&self.grantor));
+        let now = self.now();
+        let mut grantor = lock(&self.grantor);
         let count = recall(&mut grantor, now);
-        let (own, has_others) = (grantor.take_push(Some(self.writer)), grantor.has_pushes());
+        let own = grantor.take_push(Some(self.writer));
+        let has_others = grantor.has_pushes();
         drop(grantor);
         self.stats.recalls.fetch_add(count, Ordering::Relaxed);
         if has_others {

@@ -73,13 +73,11 @@ impl RecallWaits {
     }
 
     pub(crate) fn add(&self, home: NodeTag, keys: &[(u64, Option<u64>)]) -> Arc<OpenRecalls> {
-        let (recalls, mut open) = (
-            Arc::new(OpenRecalls {
-                home,
-                closed: CancellationToken::new(),
-            }),
-            lock(&self.open),
-        );
+        let recalls = Arc::new(OpenRecalls {
+            home,
+            closed: CancellationToken::new(),
+        });
+        let mut open = lock(&self.open);
         for (hash, number) in keys {
             let of_key = open.entry(*hash).or_default();
             // The later question to the same home covers the earlier one.

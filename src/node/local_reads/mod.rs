@@ -73,8 +73,10 @@ impl LocalReads {
         hash: u64,
         wall: Millis,
     ) -> Result<LocalValue<'a>, NoCopy> {
-        let (leases, clock) = (self.leases(), self.node.clock.read(wall).millis());
-        let (now, mut holder) = (leases.now(), lock(&leases.holder));
+        let leases = self.leases();
+        let clock = self.node.clock.read(wall).millis();
+        let now = leases.now();
+        let mut holder = lock(&leases.holder);
         let hit = match holder.look_up(bytes, hash, clock, now) {
             Lookup::Hit(hit) => hit,
             Lookup::Requested => return Err(NoCopy::Coming),
@@ -113,7 +115,8 @@ impl LocalReads {
 
     /// See [`Holder::has`].
     pub(crate) fn has(&self, key: &[u8]) -> bool {
-        let (leases, clock) = (self.leases(), self.clock());
+        let leases = self.leases();
+        let clock = self.clock();
         lock(&leases.holder).has(key, self.node.hasher.hash(key), clock, leases.now())
     }
 
@@ -149,7 +152,9 @@ impl LocalReads {
     }
 
     pub(super) fn send(&self, call: LeaseCall, keys: Vec<WantedGrant>) {
-        let (home, renewal, leases) = (call.home, call.renewal, Arc::clone(self.leases()));
+        let home = call.home;
+        let renewal = call.renewal;
+        let leases = Arc::clone(self.leases());
         if home == self.node.self_tag {
             return leases.on_renewed(&call, self.service.renew(home, renewal, &keys));
         }

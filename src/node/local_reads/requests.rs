@@ -34,10 +34,12 @@ pub(crate) enum CopyReason {
 impl LocalReads {
     /// Makes the slots for those of these keys and their hashes whose next reads are to ask for a lease.
     pub(crate) fn reserve(&self, keys: &[(Bytes, u64, CopyReason)]) {
-        let (leases, clock) = (self.leases(), self.clock());
+        let leases = self.leases();
+        let clock = self.clock();
         leases.with_holder(|holder| {
             // Read under the lock, so that the holder never goes back to an earlier ring.
-            let (view, now) = (self.node.view.borrow().clone(), leases.now());
+            let view = self.node.view.borrow().clone();
+            let now = leases.now();
             self.follow_ring(holder, &view);
             for (key, hash, reason) in keys.iter().filter(|(key, ..)| self.allows(key)) {
                 let wish = match reason {

@@ -68,7 +68,8 @@ impl LocalReads {
         wall: Millis,
         serve: impl FnOnce(&SettledState<'_>, Summary) -> T,
     ) -> Result<T, NoCopy> {
-        let (leases, service) = (self.leases(), &*self.service);
+        let leases = self.leases();
+        let service = &*self.service;
         let (others, ring) = {
             let view = self.node.view.borrow();
             let is_small =
@@ -87,7 +88,8 @@ impl LocalReads {
                     && self.node.merging.conflicts.kind_of(key.bytes).is_none()
             })
             .ok_or(NoCopy::Wanted)?;
-        let (now, mut holder) = (leases.now(), lock(&leases.standing.holder));
+        let now = leases.now();
+        let mut holder = lock(&leases.standing.holder);
         if !holder.is_for(
             key.bytes,
             leases.standing.changes.load(Ordering::Relaxed),
@@ -96,11 +98,9 @@ impl LocalReads {
             return Err(NoCopy::Wanted);
         }
         holder.on_ring(ring);
-        let (state, due, is_to_report) = (
-            holder.state(&others, now),
-            holder.on_read(&others, now),
-            holder.is_to_report(key.hash, now),
-        );
+        let state = holder.state(&others, now);
+        let due = holder.on_read(&others, now);
+        let is_to_report = holder.is_to_report(key.hash, now);
         drop(holder);
         due.into_iter().for_each(|home| self.renew_standing(home));
         let clock = self.node.clock.read(wall).millis();
@@ -144,13 +144,13 @@ impl LocalReads {
     }
 
     pub(crate) fn renew_standing(&self, home: NodeTag) {
-        let (leases, service) = (self.leases(), Arc::clone(&self.service));
-        let (now, holder) = (leases.now(), &leases.standing.holder);
+        let leases = self.leases();
+        let service = Arc::clone(&self.service);
+        let now = leases.now();
+        let holder = &leases.standing.holder;
         let call = lock(holder).call(home, self.clock(), now);
-        let (request, unsent) = (
-            LeaseRequest::RenewStanding(call.renewal.clone()),
-            call.clone(),
-        );
+        let request = LeaseRequest::RenewStanding(call.renewal.clone());
+        let unsent = call.clone();
         if !service.allows_standing() || self.is_owed(home) || self.is_owed(self.node.self_tag) {
             return lock(holder).on_reply(&unsent, None, now);
         }

@@ -95,13 +95,12 @@ impl LocalReads {
     }
 
     fn keep_standing(&self) {
-        let (standing, now) = (&self.leases().standing, self.leases().now());
+        let standing = &self.leases().standing;
+        let now = self.leases().now();
         let pushes = lock(&standing.grantor).take_pushes(now);
         for push in pushes {
-            let (leases, recall) = (
-                Arc::clone(self.leases()),
-                LeaseRequest::RecallStanding(push.holder, push.recalls.clone()),
-            );
+            let leases = Arc::clone(self.leases());
+            let recall = LeaseRequest::RecallStanding(push.holder, push.recalls.clone());
             let _else_it_runs_out = self.node.lease_request(push.node, &recall, move |answer| {
                 if answer == Some(Answer::Released) {
                     leases.with_standing(|grantor, now| grantor.on_acknowledged(&push, now));
@@ -127,10 +126,8 @@ impl LocalReads {
     fn push_recalls(&self) {
         let next = || lock(&self.leases().grantor).take_push(None);
         while let Some(push) = next() {
-            let (leases, recall) = (
-                Arc::clone(self.leases()),
-                LeaseRequest::Recall(push.holder, push.hashes.clone()),
-            );
+            let leases = Arc::clone(self.leases());
+            let recall = LeaseRequest::Recall(push.holder, push.hashes.clone());
             let _else_it_runs_out = self.node.lease_request(push.node, &recall, move |answer| {
                 if answer == Some(Answer::Released) {
                     lock(&leases.grantor).on_acknowledged(&push, leases.now());

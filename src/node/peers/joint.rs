@@ -9,7 +9,8 @@ pub(crate) fn voters(view: &View, partition: PartitionId) -> JointVoters {
     let Some(others) = view.others(partition) else {
         return JointVoters::EVERYONE;
     };
-    let (writers, homes) = (view.writers(partition), view.homes(partition).len());
+    let writers = view.writers(partition);
+    let homes = view.homes(partition).len();
     JointVoters {
         homes: Voters::those(writers.len(), |number| number < homes),
         others: Some(Voters::those(writers.len(), |number| {

@@ -339,7 +339,8 @@ mod tests {
 
     #[test]
     fn a_filter_is_valid_for_one_connection() {
-        let (mut own, mut peers) = (OwnInterest::default(), PeerInterests::default());
+        let mut own = OwnInterest::default();
+        let mut peers = PeerInterests::default();
         own.add(bit("sport"));
         let ticket = request(&mut peers, 1);
         peers.on_reply(ticket, Some(own.issue(PEER)));
@@ -388,7 +389,8 @@ mod tests {
         fn a_channel_has_the_bit_of_each_pattern_that_matches(
             prefix in "a{0,20}", pattern in r"[ab*?\\\[\]]{0,3}\*?", channel in "[ab*]{0,3}",
         ) {
-            let (pattern, channel) = (format!("{prefix}{pattern}"), format!("{prefix}{channel}"));
+            let pattern = format!("{prefix}{pattern}");
+            let channel = format!("{prefix}{channel}");
             let compiled = Pattern::new(pattern.as_bytes()).unwrap();
             let bit = FilterBit::of(ChannelKind::Pattern, pattern.as_bytes(), Some(&compiled));
             let bits = ChannelBits::of(ChannelKind::Channel, channel.as_bytes());

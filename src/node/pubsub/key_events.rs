@@ -121,7 +121,8 @@ impl KeyEvents {
     fn messages(&self, event: KeyEvent, key: &Bytes) -> impl Iterator<Item = Published> {
         let wanted = self.wanted();
         let (database, name) = Database::split(key);
-        let (number, event) = (database.number(), event.name().as_bytes());
+        let number = database.number();
+        let event = event.name().as_bytes();
         let of_key = wanted.has(b'K').then(|| {
             let channel = [format!("__keyspace@{number}__:").as_bytes(), name].concat();
             (channel.into(), Bytes::from_static(event))

@@ -201,7 +201,8 @@ impl Channels {
     /// Delivers a message to the subscribers on this node. Returns how many there are. The channel may be a sharded
     /// one, but not a pattern.
     pub fn publish(&self, kind: ChannelKind, channel: &Bytes, text: &Bytes, now: Instant) -> usize {
-        let (to, is_sharded) = (self.mailboxes(kind, channel), kind == ChannelKind::Shard);
+        let to = self.mailboxes(kind, channel);
+        let is_sharded = kind == ChannelKind::Shard;
         if to.is_empty() {
             return 0;
         }
@@ -435,7 +436,8 @@ impl Channels {
             Some(behind) => Bound::Excluded(behind),
             None => Bound::Included(prefix),
         };
-        let (mut steps, mut bytes) = (0, 0);
+        let mut steps = 0;
+        let mut bytes = 0;
         let channels = of.range::<[u8], _>((from, Bound::Unbounded));
         for (name, _) in channels.take_while(|(name, _)| name.starts_with(prefix)) {
             if pattern.matches_counted(name, &mut steps) {

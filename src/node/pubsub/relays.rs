@@ -98,7 +98,8 @@ mod tests {
     #[test]
     fn a_relay_is_kept_until_its_successor_has_taken_over() {
         let all = ChannelFilter::from_bytes(&[1; 1_024]).unwrap();
-        let (mut relays, now) = (Relays::default(), SystemClock.monotonic());
+        let mut relays = Relays::default();
+        let now = SystemClock.monotonic();
         let [old, staying, new] = [1, 2, 3].map(NodeTag);
         relays.choose(vec![old, staying, new]);
         for member in [old, staying] {

@@ -41,7 +41,8 @@ fn messages_reach_subscribers() {
         channels.listen(1, named(ChannelKind::Pattern, b"n*"), &mailbox),
         Ok(2)
     );
-    let (news, text) = (Bytes::from_static(b"news"), Bytes::from_static(b"m"));
+    let news = Bytes::from_static(b"news");
+    let text = Bytes::from_static(b"m");
     assert_eq!(
         channels.publish(ChannelKind::Channel, &news, &text, start()),
         2
@@ -129,7 +130,8 @@ fn a_client_that_does_not_read_is_disconnected_by_the_first_message_that_does_no
     channels
         .listen(1, named(ChannelKind::Channel, b"news"), &mailbox)
         .unwrap();
-    let (news, text) = (Bytes::from_static(b"news"), Bytes::from(vec![7; 1 << 20]));
+    let news = Bytes::from_static(b"news");
+    let text = Bytes::from(vec![7; 1 << 20]);
     let fit =
         (0..100).take_while(|_| channels.publish(ChannelKind::Channel, &news, &text, start()) == 1);
     assert_eq!(fit.count(), 31);
@@ -153,7 +155,8 @@ fn a_client_above_the_soft_limit_is_disconnected_after_a_minute() {
     channels
         .listen(1, named(ChannelKind::Channel, b"news"), &mailbox)
         .unwrap();
-    let (news, text) = (Bytes::from_static(b"news"), Bytes::from(vec![7; 1 << 20]));
+    let news = Bytes::from_static(b"news");
+    let text = Bytes::from(vec![7; 1 << 20]);
     let began = start();
     let publish = |seconds| {
         channels.publish(
@@ -341,7 +344,9 @@ fn the_names_of_many_channels_are_listed_in_parts() {
         ("z*", 0, 1),
     ] {
         let pattern = Pattern::new(pattern.as_bytes()).unwrap();
-        let (mut names, mut behind, mut parts) = (Vec::new(), None, 0);
+        let mut names = Vec::new();
+        let mut behind = None;
+        let mut parts = 0;
         loop {
             parts += 1;
             behind = channels.names(

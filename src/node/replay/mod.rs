@@ -68,7 +68,8 @@ impl Handoff {
         if has_hints {
             let mut progress = self.progress();
             let progress = progress.entry(home).or_default();
-            (progress.next, progress.failures) = (None, 0);
+            progress.next = None;
+            progress.failures = 0;
             self.notify();
         }
         has_hints
@@ -148,8 +149,10 @@ impl Replay {
                 due.push(home);
             } else if member.is_some_and(|member| member.reachable) {
                 progress.is_running = true;
-                (progress.replayed, progress.bytes) = (0, 0);
-                (progress.since, progress.lasted) = (Some(now), Duration::ZERO);
+                progress.replayed = 0;
+                progress.bytes = 0;
+                progress.since = Some(now);
+                progress.lasted = Duration::ZERO;
                 due.push(home);
             }
         }
@@ -158,7 +161,8 @@ impl Replay {
 
     /// Whether a home is down and stays in the ring, while this node leaves it.
     fn is_bypassed(&self, view: &View, home: NodeTag) -> bool {
-        let (own, home) = (view.member(self.node.self_tag), view.member(home));
+        let own = view.member(self.node.self_tag);
+        let home = view.member(home);
         own.is_some_and(|own| own.state == MemberState::Leaving)
             && home.is_some_and(|home| !home.reachable)
             && !is_removed(home)
@@ -173,7 +177,8 @@ impl Replay {
             true => None,
             false => self.clock_of(home).await,
         };
-        let (mut readdressed, mut recipients) = (0, Recipients::new());
+        let mut readdressed = 0;
+        let mut recipients = Recipients::new();
         let result = loop {
             if theirs.is_some_and(|theirs| self.is_behind(theirs)) {
                 break Err(ReplayError::ClockAhead);
@@ -233,7 +238,8 @@ impl Replay {
         progress.stranded_since = is_stranded.then_some(since);
         match result {
             Ok(()) => {
-                (progress.failures, progress.last_error) = (0, None);
+                progress.failures = 0;
+                progress.last_error = None;
                 info!(home = %self.name(home), hints = progress.replayed, "replayed all hints");
             }
             Err(why) => {
@@ -348,11 +354,13 @@ impl Replay {
             let answered = pairs.filter(|(_, ack)| **ack == wanted);
             answered.map(|(hint, _)| key_and_stamp(hint)).collect()
         };
-        let (mut taken, never) = (with(Ack::Taken), with(Ack::Never));
+        let mut taken = with(Ack::Taken);
+        let never = with(Ack::Never);
         // These stay, and are replayed again: there is no other hint for this node's replica.
         let refused_here = self.share(home, hints, &taken);
         taken.retain(|hint| !refused_here.contains(hint));
-        let (taken_count, never_count) = (taken.len() as u64, never.len() as u64);
+        let taken_count = taken.len() as u64;
+        let never_count = never.len() as u64;
         self.handoff.remove(home, &taken);
         self.handoff.remove(home, &never);
         let stats = &self.handoff.stats;
@@ -551,10 +559,12 @@ impl Replay {
         hints: &'a [(bytes::Bytes, Missed)],
         is_wanted: impl Fn(PartitionId, NodeTag) -> bool,
     ) -> (Vec<Addressed<'a>>, Vec<(&'a [u8], Stamp)>) {
-        let (mut moved, mut done) = (Vec::new(), Vec::new());
+        let mut moved = Vec::new();
+        let mut done = Vec::new();
         for hint in hints {
             let (key, missed) = hint;
-            let (mut is_done, mut homes) = (true, Vec::new());
+            let mut is_done = true;
+            let mut homes = Vec::new();
             let partition = view.params().partitions.of(self.node.hasher.hash(key));
             let writers = view.writers(partition).iter().copied();
             for home in writers.filter(|home| is_wanted(partition, *home)) {
@@ -595,7 +605,8 @@ impl Replay {
         let progress = all.entry(home).or_default();
         progress.replayed += count;
         progress.bytes += bytes;
-        (progress.failures, progress.last_error) = (0, None);
+        progress.failures = 0;
+        progress.last_error = None;
         progress.lasted = progress
             .since
             .map_or(Duration::ZERO, |since| now.saturating_duration_since(since));

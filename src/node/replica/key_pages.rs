@@ -33,7 +33,8 @@ pub fn key_pages<'f>(
     wanted: &'f [KeysWanted],
 ) -> BoxFuture<'f, Vec<KeysPage>> {
     Box::pin(async move {
-        let (mut pages, mut spent) = (Vec::new(), 0);
+        let mut pages = Vec::new();
+        let mut spent = 0;
         let is_same_group =
             |a: &KeysWanted, b: &KeysWanted| Store::group(a.partition) == Store::group(b.partition);
         for of_group in wanted.chunk_by(is_same_group) {
@@ -65,7 +66,8 @@ fn pages_of_group(replica: &Replica, some: &[KeysWanted], pages: &mut Vec<KeysPa
     let first = pages.len();
     pages.resize(first + some.len(), KeysPage::default());
     let mut next = vec![None; some.len()];
-    let (mut copied, mut page_bytes) = (0, vec![0; some.len()]);
+    let mut copied = 0;
+    let mut page_bytes = vec![0; some.len()];
     let looked_at = replica.scan_group(
         &slices,
         |number, key, held| {

@@ -247,7 +247,8 @@ impl Replica {
         // Computed once: until freed memory is returned to the system, measurements count it as used.
         let wanted = self.memory.used(self.store.bytes()).saturating_add(free);
         let lack = wanted.saturating_sub(self.memory.bytes().unwrap_or(u64::MAX));
-        let (mut evicted, mut fruitless) = (0, 0);
+        let mut evicted = 0;
+        let mut fruitless = 0;
         while evicted < lack
             && fruitless < self.store.groups()
             && self.memory.may_evict(self.store.bytes())
@@ -280,7 +281,8 @@ impl Replica {
         };
         let now = self.clock.read(wall).millis();
         let records = self.store.evict(group, now, turn_of);
-        let (bytes, cost) = (records.bytes, TURN_COST + records.examined);
+        let bytes = records.bytes;
+        let cost = TURN_COST + records.examined;
         if bytes > 0 {
             self.room.has_no_victims.store(false, Ordering::Relaxed);
         }
@@ -431,7 +433,9 @@ impl Replica {
     /// Evicts until there is room, or enough credit, which is then spent. Its time is linear in `growth`: a few
     /// milliseconds for a value that is written on a thread that serves requests.
     fn evict_for(&self, growth: usize, credit: &mut u64, wall: Millis) -> Result<(), NoRoom> {
-        let (mut cost, mut fruitless_cost, mut fruitless_turns) = (0, 0, 0);
+        let mut cost = 0;
+        let mut fruitless_cost = 0;
+        let mut fruitless_turns = 0;
         loop {
             if let Some(rest) = credit.checked_sub(growth as u64) {
                 *credit = rest;
@@ -459,7 +463,8 @@ impl Replica {
                 fruitless_cost += turn.cost;
                 fruitless_turns += 1;
             } else {
-                (fruitless_cost, fruitless_turns) = (0, 0);
+                fruitless_cost = 0;
+                fruitless_turns = 0;
                 *credit += turn.bytes / 2;
                 // The other homes must learn of it.
                 self.room.full.notify_one();
@@ -750,24 +755,24 @@ mod tests {
         };
         assert_eq!([32, 128, 224].map(|far| next_after(far, 1)), [0; 3]);
         for near in [0, 31, 225] {
-            let (one, other) = (next_after(near, 1), next_after(near, 2));
+            let one = next_after(near, 1);
+            let other = next_after(near, 2);
             assert!((64..192).contains(&one) && (64..192).contains(&other) && one != other);
         }
     }
 
     #[test]
     fn a_write_finds_its_victim_among_many_empty_groups() {
-        let (hasher, partitions) = (KeyHasher::new("test"), Partitions::new(4_096).unwrap());
+        let hasher = KeyHasher::new("test");
+        let partitions = Partitions::new(4_096).unwrap();
         let replica = replica(hasher, partitions);
         let value = vec![b'v'; 100_000];
         for number in 1..100_u64 {
-            let (bytes, version) = (
-                &number.to_le_bytes(),
-                Version {
-                    hlc: HlcTime(number),
-                    node: NodeTag(1),
-                },
-            );
+            let bytes = &number.to_le_bytes();
+            let version = Version {
+                hlc: HlcTime(number),
+                node: NodeTag(1),
+            };
             let hash = hasher.hash(bytes);
             let key = HashedKey {
                 bytes,

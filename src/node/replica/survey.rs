@@ -65,7 +65,8 @@ impl Replica {
         wall: Millis,
         visit: fn(&Store, u16, Millis, &mut Inventory),
     ) -> Inventory {
-        let (mut inventory, mut yielded_at) = (Inventory::default(), 0);
+        let mut inventory = Inventory::default();
+        let mut yielded_at = 0;
         for group in 0..self.store.groups() {
             visit(
                 &self.store,
@@ -89,7 +90,8 @@ impl Replica {
         tasks: &'f Tasks,
     ) -> BoxFuture<'f, Arc<Inventory>> {
         Box::pin(async move {
-            let (replica, own_clock) = (Arc::clone(self), Arc::clone(clock));
+            let replica = Arc::clone(self);
+            let own_clock = Arc::clone(clock);
             let scanning = async move { replica.scan_if_due(&*own_clock).await };
             let recent = self.survey.scans.last().filter(|last| {
                 last.inventory.records.min(self.store.keys()) > AWAITED_RECORDS_MAX
@@ -109,7 +111,8 @@ impl Replica {
     /// For a caller that cannot wait: the inventory of as many partitions as can be counted in a few milliseconds.
     #[must_use]
     pub(crate) fn partial_inventory(&self, wall: Millis) -> Inventory {
-        let (now, mut inventory) = (self.clock.read(wall).millis(), Inventory::default());
+        let now = self.clock.read(wall).millis();
+        let mut inventory = Inventory::default();
         for group in 0..self.store.groups() {
             if inventory.records < PARTIAL_RECORDS {
                 self.store.take_inventory(group, now, &mut inventory);
@@ -135,7 +138,8 @@ impl Replica {
         let records = self.store.keys() + self.store.tombstones();
         let interval = INTERVAL_MIN + Duration::from_micros(records * INTERVAL_US_PER_RECORD);
         let scan = async {
-            let (begun, basis) = (clock.wall(), self.scan_basis());
+            let begun = clock.wall();
+            let basis = self.scan_basis();
             let inventory = Arc::new(self.go_through_groups(begun, Store::find_largest).await);
             Scan {
                 inventory,

@@ -60,7 +60,9 @@ async fn names(
     broadcast: Broadcast<'_>,
 ) -> Result<BTreeSet<Bytes>, ChannelsError> {
     let compiled = Pattern::new(pattern)?;
-    let (mut all, mut bytes, mut after) = (BTreeSet::new(), 0, None::<Bytes>);
+    let mut all = BTreeSet::new();
+    let mut bytes = 0;
+    let mut after = None::<Bytes>;
     loop {
         let mut own = ChannelNames::default();
         own.next = broadcast

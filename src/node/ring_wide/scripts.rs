@@ -50,7 +50,9 @@ impl RingQueries for ScriptQueries {
                 pattern: Some(text.clone()),
                 kind: None,
             };
-            let (mut found, mut cursor, mut steps) = (Vec::new(), 0, 0);
+            let mut found = Vec::new();
+            let mut cursor = 0;
+            let mut steps = 0;
             loop {
                 let page = Keyspace::of(coordinator)
                     .narrowed(&query)

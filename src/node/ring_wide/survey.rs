@@ -99,7 +99,8 @@ impl RingSurvey<'_> {
         whom: Respondents,
         topic: SurveyTopic,
     ) -> impl Stream<Item = (NodeTag, ByteBuf)> + Unpin + use<> {
-        let (node, view) = (self.0.node(), self.0.view());
+        let node = self.0.node();
+        let view = self.0.view();
         let inquiry = self.0.broadcast().inquiry(whom, &Operation::Survey(topic));
         let mut frames = inquiry.to_peers;
         frames.push(inquiry.to_proxies);
@@ -173,7 +174,8 @@ impl RingSurvey<'_> {
     /// For a caller that cannot wait: the keys of the ring, judged by some of this node's partitions.
     #[must_use]
     pub fn ring_keys_at_once(&self) -> RingKeys {
-        let (replica, wall) = (self.0.node().replica(), self.0.node().env.clock.wall());
+        let replica = self.0.node().replica();
+        let wall = self.0.node().env.clock.wall();
         self.own_keys(
             &replica
                 .map(|own| own.partial_inventory(wall))
@@ -182,7 +184,8 @@ impl RingSurvey<'_> {
     }
 
     fn own_keys(&self, own: &Inventory) -> RingKeys {
-        let (node, view) = (self.0.node(), self.0.view());
+        let node = self.0.node();
+        let view = self.0.view();
         let mut keys = RingKeys {
             is_counted: vec![false; view.params().partitions.count() as usize],
             flushes: self.own_flushes(),

@@ -20,7 +20,8 @@ use quorate_protocol::times::late_after;
 #[must_use]
 pub fn key_usage<'f>(node: &'f NodeContext, key: &'f [u8]) -> BoxFuture<'f, Option<KeyUsage>> {
     Box::pin(async move {
-        let (view, now) = (Arc::clone(&node.view.borrow()), node.env.clock.now());
+        let view = Arc::clone(&node.view.borrow());
+        let now = node.env.clock.now();
         let hashed = node.hashed(&view, key);
         let homes = view.homes(hashed.partition);
         let mut operations = node.frame(now.wall);

@@ -182,7 +182,8 @@ impl ReplicaService {
                 reply(write_answer(written), true)
             }
             LargeOperation::WriteOnce(key, record, ring) => {
-                let (key, record) = (key.hashed(), RecordRef::from(record));
+                let key = key.hashed();
+                let record = RecordRef::from(record);
                 let ready = ReadyRecord::in_parts(key.bytes, record, give_way);
                 if self.has_moved(key, *ring) {
                     return reply(Answer::Refused(Refusal::OtherRing), true);
@@ -289,7 +290,8 @@ impl ReplicaService {
         accepting: &Accepting,
         Caller { wall, is_own }: Caller,
     ) -> Result<Accepted, Refusal> {
-        let (key, proposal) = (key.hashed(), accepting.proposal());
+        let key = key.hashed();
+        let proposal = accepting.proposal();
         let ready = ReadyRecord::in_parts(key.bytes, proposal.record, give_way);
         // Checked after the value was copied, because the ring may have changed meanwhile.
         let monotonic = self.clock.monotonic();

@@ -21,7 +21,8 @@ use quorate_protocol::{ALL_KEYS, as_granted, may_serve};
 impl ReplicaService {
     /// Encodes the answer to a node's request.
     pub fn serve_lease(&self, from: NodeTag, request: LeaseRequest, out: &mut Vec<u8>) {
-        let (leases, mut encoded) = (&self.leases, Vec::new());
+        let leases = &self.leases;
+        let mut encoded = Vec::new();
         let answer = match request {
             LeaseRequest::Renew(renewal, keys) => match self.renew(from, renewal, &keys) {
                 Some(renewed) => {
@@ -76,7 +77,8 @@ impl ReplicaService {
         renewal: Renewal,
         keys: &[WantedGrant],
     ) -> Option<Renewed> {
-        let (leases, versions) = (&self.leases, &self.replica.versions);
+        let leases = &self.leases;
+        let versions = &self.replica.versions;
         if leases.standing.has_granted.load(Ordering::Relaxed)
             && leases.with_standing(|grantor, now| {
                 grantor.barred(now).any(|slow| slow == renewal.holder)
@@ -99,8 +101,9 @@ impl ReplicaService {
         }
         drop(grantor);
         leases.acknowledged.notify_waiters();
-        let (mut renewed, mut room, now) =
-            (renewed?, RESPONSE_VALUES_BYTES_MAX / 4, self.clock.now());
+        let mut renewed = renewed?;
+        let mut room = RESPONSE_VALUES_BYTES_MAX / 4;
+        let now = self.clock.now();
         for wanted in keys.iter().take(KEYS_MAX) {
             let granted = self.grant(renewed.session, wanted, &view, now);
             let bytes = granted
@@ -117,7 +120,8 @@ impl ReplicaService {
     }
 
     fn grant(&self, session: u64, wanted: &WantedGrant, view: &View, now: Now) -> Option<Granted> {
-        let (key, leases) = (self.hashed(&wanted.key).ok()?, &self.leases);
+        let key = self.hashed(&wanted.key).ok()?;
+        let leases = &self.leases;
         if view.others(key.partition).is_some()
             || !view.homes(key.partition).contains(&self.self_tag)
         {
@@ -197,12 +201,12 @@ impl ReplicaService {
         operations: impl Iterator<Item = Operation<'a>>,
         now: Now,
     ) -> LeaseMarks {
-        let (leases, waits, mut marks) = (&self.leases, &self.leases.waits, LeaseMarks::default());
+        let leases = &self.leases;
+        let waits = &self.leases.waits;
+        let mut marks = LeaseMarks::default();
         let clock = || self.replica.clock.read(now.wall).millis();
-        let (is_active, unknown) = (
-            leases.standing.is_active(|| leases.now()),
-            waits.unknown_until(self.self_tag, now.monotonic),
-        );
+        let is_active = leases.standing.is_active(|| leases.now());
+        let unknown = waits.unknown_until(self.self_tag, now.monotonic);
         if !is_active
             && unknown.is_none()
             && waits.is_empty()
@@ -211,7 +215,8 @@ impl ReplicaService {
         {
             return marks;
         }
-        let (mut hashes, mut reported) = (SmallVec::<[_; 4]>::new(), SmallVec::<[_; 4]>::new());
+        let mut hashes = SmallVec::<[_; 4]>::new();
+        let mut reported = SmallVec::<[_; 4]>::new();
         for operation in operations {
             let class = operation.class();
             let hash = match (class.role, class.key) {

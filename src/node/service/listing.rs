@@ -51,7 +51,8 @@ impl ReplicaService {
                 listed: ListedKeys::default(),
                 spent: Spent::default(),
             };
-            let (mut is_complete, mut yielded_at) = (true, 0);
+            let mut is_complete = true;
+            let mut yielded_at = 0;
             let is_open = |partition: &&PartitionId| {
                 u32::from(partition.0) < self.partitions.count()
                     && !self.replica.seals.holds_back(**partition)
@@ -78,10 +79,8 @@ impl ReplicaService {
 impl Search<'_> {
     /// Goes on with some partitions of one group, out of the given number in the ring.
     fn add_group(&mut self, store: &Store, partitions: &[PartitionId], in_ring: u32) {
-        let (group, before) = (
-            Store::group(partitions[0]),
-            (self.listed.keys.len(), self.spent),
-        );
+        let group = Store::group(partitions[0]);
+        let before = (self.listed.keys.len(), self.spent);
         let few = self
             .request
             .count

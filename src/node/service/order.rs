@@ -106,7 +106,8 @@ impl ReplicaService {
         ring: u64,
         now: Now,
     ) -> Result<Voting, Refusal> {
-        let (is_barred, view) = (self.is_barred(), self.view.borrow());
+        let is_barred = self.is_barred();
+        let view = self.view.borrow();
         if is_barred || ring != view.version() {
             return Err(Refusal::OtherRing);
         }

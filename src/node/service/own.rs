@@ -51,7 +51,8 @@ impl ReplicaService {
         request: OwnRequest<'_>,
         mut reply: impl FnMut(Answer<'_>, bool) -> T,
     ) -> OwnReply<T> {
-        let (operation, ring) = (request.operation, request.ring);
+        let operation = request.operation;
+        let ring = request.ring;
         if let Some((record, is_complete)) = self.collection(operation, ring) {
             return OwnReply::Collection {
                 record,
@@ -73,7 +74,9 @@ impl ReplicaService {
 
     /// `None`: the operation can be answered at once.
     fn begin_slow(&self, request: OwnRequest<'_>) -> Result<Option<SlowOperation>, Refusal> {
-        let (operation, value, ring) = (request.operation, request.value, request.ring);
+        let operation = request.operation;
+        let value = request.value;
+        let ring = request.ring;
         if let Some(hint) = new_hint(operation) {
             if self.refuses_hint(ring, operation, &hint) {
                 return Err(Refusal::OtherRing);
@@ -119,7 +122,8 @@ impl SlowOperation {
             | LargeOperation::Accept(..)
             | LargeOperation::AcceptChange(..) => false,
         };
-        let (service, caller) = (Arc::clone(service), Caller::own(service.clock.wall()));
+        let caller = Caller::own(service.clock.wall());
+        let service = Arc::clone(service);
         let work = move || service.serve_large(&operation, caller, reply);
         match needs_turn {
             true => tasks.compute(work).await.ok(),

@@ -25,7 +25,8 @@ impl ReplicaService {
     /// When the ring is another one or is changing, the time is still to come, or there are too many tombstones.
     pub fn purge(&self, purge: &WirePurge<'_>) -> Result<(HlcTime, Vec<u8>), Refusal> {
         let view = Arc::clone(&self.view.borrow());
-        let (replica, up_to) = (&self.replica, purge.up_to);
+        let replica = &self.replica;
+        let up_to = purge.up_to;
         if view.version() != purge.ring || view.phase() != Phase::Stable || self.is_barred() {
             return Err(Refusal::OtherRing);
         }

@@ -28,10 +28,8 @@ impl ReplicaService {
         let is_complete = self.replica.is_complete(key.partition);
         let (held, replies) = match &self.replica.collection(key) {
             Some(record) if let Body::Large(value) = &record.body => {
-                let (queries, now) = (
-                    FrameReader::new(queries).read::<Queries>().ok(),
-                    self.replica.clock.read(wall).millis(),
-                );
+                let queries = FrameReader::new(queries).read::<Queries>().ok();
+                let now = self.replica.clock.read(wall).millis();
                 (
                     record.summary(),
                     queries.and_then(|queries| queries.answer(value, now, effort)),

@@ -29,7 +29,8 @@ impl ReplicaService {
         view: &View,
         partition: PartitionId,
     ) -> Option<SmallVec<[NodeTag; 2]>> {
-        let (homes, own) = (view.homes(partition), self.self_tag);
+        let homes = view.homes(partition);
+        let own = self.self_tag;
         let place = homes
             .iter()
             .position(|home| *home == own)
@@ -46,7 +47,8 @@ impl ReplicaService {
         from: NodeTag,
         renewal: StandingRenewal,
     ) -> Option<StandingRenewed> {
-        let (leases, wall) = (&self.leases, self.clock.wall());
+        let leases = &self.leases;
+        let wall = self.clock.wall();
         let recalls = leases.with_standing(|grantor, now| {
             let view = self.view.borrow().clone();
             if !self.allows_standing() || renewal.ring != view.version() {
@@ -93,7 +95,8 @@ impl ReplicaService {
     /// Another node has found these states settled.
     pub(crate) fn on_notices(&self, notices: &[SettledNotice]) {
         self.settle(notices.iter().map(|notice| (notice, &[][..])));
-        let (now, mut tally) = (self.clock.monotonic(), lock(&self.leases.waits.tally));
+        let now = self.clock.monotonic();
+        let mut tally = lock(&self.leases.waits.tally);
         for notice in notices {
             tally.on_notice(notice, now);
         }
@@ -104,7 +107,8 @@ impl ReplicaService {
         &self,
         notices: impl Iterator<Item = (&'a SettledNotice, &'a [(NodeTag, RecallPosition)])> + Clone,
     ) {
-        let (leases, view) = (&self.leases, self.view.borrow().clone());
+        let leases = &self.leases;
+        let view = self.view.borrow().clone();
         leases.with_standing(|grantor, now| {
             notices
                 .clone()
@@ -136,7 +140,8 @@ impl ReplicaService {
         keys: impl Iterator<Item = (u64, bool)>,
         now: Now,
     ) -> HomeReports {
-        let (leases, view) = (&self.leases, self.view.borrow().clone());
+        let leases = &self.leases;
+        let view = self.view.borrow().clone();
         let position = caller.and_then(|caller| lock(&leases.standing.grantor).position(caller));
         let knows_grants = leases
             .waits

@@ -79,7 +79,8 @@ impl ReplicaService {
         wanted: &WantedWatch,
         clock: Millis,
     ) -> Option<WatchedState> {
-        let (key, watches) = (self.hashed(&wanted.key).ok()?, &self.leases.watches);
+        let key = self.hashed(&wanted.key).ok()?;
+        let watches = &self.leases.watches;
         if !self
             .view
             .borrow()

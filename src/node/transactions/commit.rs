@@ -27,7 +27,8 @@ impl Transactions {
         after: AfterCommit,
         on_commit: impl FnOnce(bool),
     ) -> Result<(), Setback> {
-        let (node, env) = (&self.0.node, &self.0.node.env);
+        let node = &self.0.node;
+        let env = &self.0.node.env;
         if locks.held.is_empty() {
             after.publish().await;
             return Ok(());
@@ -38,7 +39,8 @@ impl Transactions {
             && node.alone_in(&node.view.borrow()).is_none()
             && after.writer.is_none()
             && locks.keeps_listings();
-        let (keys, states) = (Vec::from_iter(locks.held.into_keys()), locks.states);
+        let keys = Vec::from_iter(locks.held.into_keys());
+        let states = locks.states;
         let changed = keys.iter().filter_map(|key| states.of(key));
         let bytes: usize = changed.map(|state| state.held_bytes() + WRITE_BYTES).sum();
         let writes = if bytes.max(locks.bytes) > SHORT_BYTES {
@@ -124,7 +126,8 @@ impl Transactions {
         writes: Vec<(Bytes, Write)>,
         bytes: usize,
     ) -> Result<(), Setback> {
-        let (updater, env) = (&self.0.updater, &self.0.node.env);
+        let updater = &self.0.updater;
+        let env = &self.0.node.env;
         let bytes_max = self.0.node.result_bytes_max();
         if bytes > bytes_max {
             return Err(Setback::TooLarge(Ok(Reply::Error(format!(
@@ -163,7 +166,9 @@ impl Transactions {
         slot: Slot,
         mut unlocked: Unlocked,
     ) {
-        let (updater, env, timeout) = (&self.0.updater, &self.0.node.env, &self.0.node.timeout);
+        let updater = &self.0.updater;
+        let env = &self.0.node.env;
+        let timeout = &self.0.node.timeout;
         let end = env.clock.monotonic() + FINISH_MAX;
         while unlocked == Unlocked::Unknown {
             if env.clock.monotonic() >= end {
@@ -173,7 +178,8 @@ impl Transactions {
             sleep(*timeout).await;
             unlocked = updater.unlock(id, &writes).await;
         }
-        let (finish, until) = (Step::Finish(id.number), self.step_deadline());
+        let finish = Step::Finish(id.number);
+        let until = self.step_deadline();
         let _kept_until_the_next = updater.step(id.decision_key(), finish, until).await;
     }
 }

@@ -81,7 +81,8 @@ impl Transactions {
             return self.check(work).map(|()| Effect::NeedsKeys);
         }
         let mut notes = lock(&work.notes);
-        (notes.unlisted, notes.messages) = (states.unlisted(), states.messages());
+        notes.unlisted = states.unlisted();
+        notes.messages = states.messages();
         Ok(replied.map_or_else(Effect::Refused, |replies| Effect::Applied(replies, states)))
     }
 
@@ -94,7 +95,8 @@ impl Transactions {
         until: Instant,
     ) -> Result<(Box<States>, Result<Vec<Reply>, Reply>), UpdateError> {
         let env = &self.0.node.env;
-        let (seed, value_bytes_max) = (work.seed, self.0.node.result_bytes_max());
+        let seed = work.seed;
+        let value_bytes_max = self.0.node.result_bytes_max();
         let held = work.keys.keys().filter_map(|key| states.of(key));
         let longest = held
             .filter(|state| !state.is_remote())
@@ -102,12 +104,14 @@ impl Transactions {
             .max()
             .unwrap_or(0);
         let is_slow = work.is_slow || longest.saturating_mul(work.uses) > SHORT_BYTES;
-        let (mut replies, mut bytes) = (Vec::new(), 0);
+        let mut replies = Vec::new();
+        let mut bytes = 0;
         for slice in 0..work.slices.len() {
             if env.clock.monotonic() >= until {
                 return Ok((states, Err(Reply::error(TOO_SLOW))));
             }
-            let (slices, notes) = (Arc::clone(&work.slices), Arc::clone(&work.notes));
+            let slices = Arc::clone(&work.slices);
+            let notes = Arc::clone(&work.notes);
             let run = move |limit: &Limit| {
                 let context = Context {
                     now,

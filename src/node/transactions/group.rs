@@ -123,13 +123,11 @@ impl CommitGroup<'_> {
     /// Locks, evaluates, commits and unlocks. Returns the reply of each transaction that is still in the group.
     async fn attempt(&mut self) -> Result<Vec<Reply>, Setback> {
         let transactions = self.transactions;
-        let (updater, env, clock, writer, timeout) = (
-            &transactions.0.updater,
-            &transactions.0.node.env,
-            &transactions.0.node.clock,
-            &transactions.0.node.writer,
-            &transactions.0.node.timeout,
-        );
+        let updater = &transactions.0.updater;
+        let env = &transactions.0.node.env;
+        let clock = &transactions.0.node.clock;
+        let writer = &transactions.0.node.writer;
+        let timeout = &transactions.0.node.timeout;
         let slot = transactions
             .slot(&self.common_keys())
             .await
@@ -231,7 +229,8 @@ impl CommitGroup<'_> {
         }
         let clock = &inner.node.env.clock;
         let end = clock.monotonic() + inner.node.timeout / EVALUATIONS_PER_TIMEOUT;
-        let (mut replies, mut bytes) = (Vec::with_capacity(self.tickets.len()), 0);
+        let mut replies = Vec::with_capacity(self.tickets.len());
+        let mut bytes = 0;
         // All transactions of the group have arrived, so one count holds for all.
         let mut receivers = ReceiverCounts::new();
         while replies.len() < self.tickets.len() {

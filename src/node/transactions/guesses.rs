@@ -61,7 +61,8 @@ impl Guesses {
             return None;
         }
         let node = &self.transactions.0.node;
-        let (updater, key) = (self.transactions.0.updater.clone(), key.clone());
+        let updater = self.transactions.0.updater.clone();
+        let key = key.clone();
         let change = Change::ReadUpTo(bytes_wanted(Need::Value), None);
         let read = async move { updater.submit(&key, change).ok()?.await.ok()?.ok() };
         State::of_reply(

@@ -136,7 +136,8 @@ impl<'a> LockSet<'a> {
 
     /// Locks the keys that it can, and waits a moment if others are left. Returns whether it has them all.
     pub(super) async fn advance(&mut self) -> Result<bool, Setback> {
-        let (mut first, mut hot) = (Vec::new(), Vec::new());
+        let mut first = Vec::new();
+        let mut hot = Vec::new();
         let mut gate = None;
         let count = self.window();
         for (key, wanted) in self.wanted.iter().take(count) {
@@ -215,7 +216,8 @@ impl<'a> LockSet<'a> {
 
     /// Locks those of these keys that are free.
     async fn try_lock(&mut self, keys: &[(Bytes, Need)]) -> Result<(), Setback> {
-        let (transactions, lock) = (self.transactions, self.lease.lock);
+        let transactions = self.transactions;
+        let lock = self.lease.lock;
         let updater = &transactions.0.updater;
         for round in keys.chunks(KEYS_AT_ONCE) {
             let steps = Vec::from_iter(round.iter().map(|(key, need)| {
@@ -223,7 +225,8 @@ impl<'a> LockSet<'a> {
                 (key.clone(), step)
             }));
             let replies = updater.steps(steps, transactions.step_deadline()).await;
-            let (mut failed, mut error) = (BTreeSet::new(), None);
+            let mut failed = BTreeSet::new();
+            let mut error = None;
             for ((key, need), reply) in round.iter().zip(replies) {
                 if let Err(why) = self.on_reply(key, *need, reply).await {
                     failed.insert(key.clone());
@@ -247,14 +250,16 @@ impl<'a> LockSet<'a> {
     ) -> Result<(), UpdateError> {
         if let Ok(Reply::Step(StepReply::Locked(holder))) = reply {
             if let Some(wanted) = self.wanted.get_mut(key) {
-                (wanted.is_hot, wanted.holder) = (true, Some(holder));
+                wanted.is_hot = true;
+                wanted.holder = Some(holder);
             }
             return Ok(());
         }
         // Even a step that has failed may have locked it.
         self.held.insert(key.clone(), need);
         self.wanted.remove(key);
-        let (lock, has_value) = (Some(self.lease.lock), matches!(reply, Ok(Reply::Seen(..))));
+        let lock = Some(self.lease.lock);
+        let has_value = matches!(reply, Ok(Reply::Seen(..)));
         let state = self.transactions.state_of(key, need, reply?, lock).await?;
         if has_value {
             self.held.insert(key.clone(), Need::Value);

@@ -162,7 +162,8 @@ impl Transactions {
     /// # Errors
     /// If it was not committed, or this is not known.
     pub(crate) async fn run(&self, mut work: Work) -> Result<Reply, UpdateError> {
-        let (updater, env) = (&self.0.updater, &self.0.node.env);
+        let updater = &self.0.updater;
+        let env = &self.0.node.env;
         let until = env.clock.monotonic() + updater.lock_wait_max();
         self.check(&work)?;
         if work.is_read {

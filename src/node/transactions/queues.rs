@@ -128,7 +128,8 @@ impl Queues {
         let Some(waiting) = open.waiting.get_mut(&queue) else {
             return;
         };
-        let (mut keys, mut bytes) = (0, 0);
+        let mut keys = 0;
+        let mut bytes = 0;
         let fitting = group.iter().chain(&*waiting).take_while(|ticket| {
             keys += ticket.work.keys.len().max(1);
             bytes += ticket.work.bytes;

@@ -19,7 +19,9 @@ impl Transactions {
         lock: Option<KeyLock>,
         lack: fn(&State) -> Option<Lack>,
     ) -> Result<bool, Setback> {
-        let (mut steps, mut asked, mut fetched) = (Vec::new(), Vec::new(), Vec::new());
+        let mut steps = Vec::new();
+        let mut asked = Vec::new();
+        let mut fetched = Vec::new();
         for (key, state) in states.remote() {
             match lack(state) {
                 Some(Lack::Answers(calls)) => {
@@ -56,7 +58,8 @@ impl Transactions {
         remote: &State,
         lock: Option<KeyLock>,
     ) -> Result<[State; 2], Setback> {
-        let (node, updater) = (&self.0.node, &self.0.updater);
+        let node = &self.0.node;
+        let updater = &self.0.updater;
         let reply = match lock {
             Some(lock) => {
                 updater
@@ -81,7 +84,8 @@ impl Transactions {
         if !remote.has_calls() {
             return Ok([first.clone(), first]);
         }
-        let (remote, value_bytes_max) = (remote.clone(), node.result_bytes_max());
+        let remote = remote.clone();
+        let value_bytes_max = node.result_bytes_max();
         let replay = move |limit: &Limit| {
             // Each call has its own time and seed.
             let context = Context {

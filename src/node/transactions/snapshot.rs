@@ -57,7 +57,9 @@ impl Transactions {
         work: &mut Work,
         until: Instant,
     ) -> Result<Option<Reply>, UpdateError> {
-        let (mut states, mut seen, mut bytes) = (States::new(Database::default()), Vec::new(), 0);
+        let mut states = States::new(Database::default());
+        let mut seen = Vec::new();
+        let mut bytes = 0;
         // Answers about remote values hold for one time.
         let mut asked_at = None;
         let reply = loop {

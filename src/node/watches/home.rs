@@ -31,10 +31,8 @@ impl Watches {
         before: Option<Summary>,
         after: Option<Summary>,
     ) {
-        let (before, after) = (
-            before.map(WatchedState::from).unwrap_or_default(),
-            after.map(WatchedState::from),
-        );
+        let before = before.map(WatchedState::from).unwrap_or_default();
+        let after = after.map(WatchedState::from);
         let now = after.unwrap_or_default();
         let is_change = !before.is_like(now);
         if is_change {
@@ -65,8 +63,10 @@ impl Watches {
         &self,
         change: impl FnOnce(&mut WatchHost<oneshot::Sender<()>>, Uptime) -> T,
     ) -> T {
-        let (mut host, now) = (lock(&self.host), self.now());
-        let (had_open, had_turns) = (host.has_open(), host.has_turns());
+        let mut host = lock(&self.host);
+        let now = self.now();
+        let had_open = host.has_open();
+        let had_turns = host.has_turns();
         let result = change(&mut host, now);
         while let Some((_, before, notices)) = host
             .notices(self.writer)
@@ -156,10 +156,12 @@ impl Watches {
         if !self.has_open() {
             return;
         }
-        let (last, end) = (lock(&self.host).last_number(), self.now() + SESSION_AT_HOME);
+        let last = lock(&self.host).last_number();
+        let end = self.now() + SESSION_AT_HOME;
         for &hash in hashes {
             loop {
-                let (acknowledged, now) = (self.acknowledged.notified(), self.now());
+                let acknowledged = self.acknowledged.notified();
+                let now = self.now();
                 let Some((until, _)) = lock(&self.host)
                     .open_until(hash, last, now)
                     .filter(|_| now < end)

@@ -172,7 +172,8 @@ impl Watches {
     /// Resolves when a follower, or each one, knows what the transactions have done that hold its keys now.
     pub fn unlocked<'f>(&'f self, follower: Option<&'f Arc<dyn Follower>>) -> BoxFuture<'f, ()> {
         Box::pin(async move {
-            let (begun, follower) = (self.now(), follower.map(WeakFollower::of));
+            let begun = self.now();
+            let follower = follower.map(WeakFollower::of);
             loop {
                 let changed = self.changed.notified();
                 let since = self.table(|table| table.last_lock(follower.as_ref(), begun));

@@ -67,7 +67,8 @@ impl Watching {
         waits_since: Option<u64>,
         follower: &Arc<dyn Follower>,
     ) -> Vec<Option<WatchedState>> {
-        let (watches, weak) = (self.watches(), WeakFollower::of(follower));
+        let watches = self.watches();
+        let weak = WeakFollower::of(follower);
         let ids = Vec::from_iter(keys.iter().map(|key| self.id(key, waits_since.is_some())));
         self.change(|table, ring| {
             table.make_room(ids.first().map_or(0, |id| id.hash), watches.bytes_max());
@@ -75,10 +76,8 @@ impl Watching {
                 table.follow(*id, key, waits_since, WeakFollower::of(follower), ring);
             }
         });
-        let (end, mut states) = (
-            self.node.env.clock.monotonic() + self.node.timeout + SESSION_AT_HOME,
-            Vec::new(),
-        );
+        let end = self.node.env.clock.monotonic() + self.node.timeout + SESSION_AT_HOME;
+        let mut states = Vec::new();
         while let Some(&id) = ids.get(states.len()) {
             let changed = watches.changed.notified();
             match watches.table(|table| (table.has(id, &weak), table.base(id))) {
@@ -128,7 +127,8 @@ impl Watching {
     }
 
     async fn keep_up(self: Arc<Self>) {
-        let (watches, mut view) = (self.watches(), self.node.view.clone());
+        let watches = self.watches();
+        let mut view = self.node.view.clone();
         view.mark_changed();
         loop {
             if view.has_changed().unwrap_or(false) {
@@ -192,7 +192,8 @@ impl Watching {
 
     /// Polls until the session is lost or of no use.
     async fn poll(self: &Arc<Self>, home: NodeTag, round: u64, session: u64) {
-        let (watches, mut taken) = (self.watches(), 0);
+        let watches = self.watches();
+        let mut taken = 0;
         while let Some(has_caches) = watches.table(|table| table.has_caches(home, round))
             && let Some(WatchReply::Notices(notices)) = self
                 .ask(

@@ -46,8 +46,8 @@ impl Watching {
             if !followers.set(WeakFollower::of(follower), prefixes) {
                 return false;
             }
-            let (number, mut members) =
-                (followers.wanted.borrow().0, self.feeds.members.subscribe());
+            let number = followers.wanted.borrow().0;
+            let mut members = self.feeds.members.subscribe();
             let has_begun = members.wait_for(|feeds| {
                 !feeds.is_empty()
                     && feeds
@@ -68,7 +68,8 @@ impl Watching {
 
     pub(super) async fn keep_feeds(self: Arc<Self>) {
         let followers = &self.watches().prefixes;
-        let (mut wanted, mut view) = (followers.wanted.subscribe(), self.node.view.clone());
+        let mut wanted = followers.wanted.subscribe();
+        let mut view = self.node.view.clone();
         while wanted
             .wait_for(|(_, prefixes)| !prefixes.is_empty())
             .await
@@ -123,8 +124,9 @@ impl Watching {
     }
 
     async fn read_feed(self: Arc<Self>, member: NodeTag) {
-        let (mut wanted, mut position, mut confirmed) =
-            (self.watches().prefixes.wanted.subscribe(), None, None);
+        let mut wanted = self.watches().prefixes.wanted.subscribe();
+        let mut position = None;
+        let mut confirmed = None;
         loop {
             let is_member = self.node.view.borrow().member(member).is_some();
             // Under the lock of the list, so that a new follower finds either this task or none.
@@ -147,13 +149,15 @@ impl Watching {
             } else {
                 (None, None)
             };
-            (position, confirmed) = (next.or(position), next.map(|_| number));
+            position = next.or(position);
+            confirmed = next.map(|_| number);
             self.feeds.members.send_modify(|feeds| {
                 let feed = feeds.entry(member).or_default();
                 if feed.is_down || changes.is_none() {
                     feed.doubted_until = self.watches().now() + DOUBT;
                 }
-                (feed.tried, feed.is_down) = (number, next.is_none());
+                feed.tried = number;
+                feed.is_down = next.is_none();
             });
             self.on_changes(member, changes.unwrap_or_default());
             if next.is_none() {

@@ -125,7 +125,9 @@ impl<T: TimePoint> PeerDelays<T> {
             .min(round_trip_max)
             .saturating_sub(peer.round_trip)
             / 16;
-        (peer.closed, peer.last, peer.least) = (now, own, None);
+        peer.closed = now;
+        peer.last = own;
+        peer.least = None;
         self.peers
             .retain(|_, peer| now - peer.closed < FORGOTTEN_AFTER);
         let recent = self

@@ -66,8 +66,10 @@ impl Load {
             (0..self.clients).for_each(|_| gate.wait(demand, (), self.round_trip).unwrap());
         }
         let mut calls = VecDeque::<(Duration, Duration, usize, GateTicket)>::new();
-        let (mut now, mut free_at) = (self.round_trip, Duration::ZERO);
-        let (mut worked, mut longest) = (Duration::ZERO, Duration::ZERO);
+        let mut now = self.round_trip;
+        let mut free_at = Duration::ZERO;
+        let mut worked = Duration::ZERO;
+        let mut longest = Duration::ZERO;
         while now < time {
             now += MS;
             let mut due = Vec::new();
@@ -96,7 +98,8 @@ impl Load {
                 due.push(node);
                 gates[node].wait(demand, (), now).unwrap();
                 if now > time / 2 {
-                    (worked, longest) = (worked + work, longest.max(now - sent));
+                    worked = worked + work;
+                    longest = longest.max(now - sent);
                 }
             }
             for node in due {
@@ -157,7 +160,8 @@ fn hundreds_of_nodes_share_the_homes() {
 
 #[test]
 fn small_requests_and_updates_do_not_wait_for_others() {
-    let (mut gate, now) = (gate(0), Duration::ZERO);
+    let mut gate = gate(0);
+    let now = Duration::ZERO;
     for bytes in [16 << 20, 50_000] {
         assert!(gate.try_enter(demand(bytes), now).is_some());
         assert!(gate.try_enter(demand(bytes), now).is_none());
@@ -172,7 +176,8 @@ fn small_requests_and_updates_do_not_wait_for_others() {
 
 #[test]
 fn requests_that_call_no_home_keep_nobody_out() {
-    let (mut gate, mut now) = (gate(0), Duration::ZERO);
+    let mut gate = gate(0);
+    let mut now = Duration::ZERO;
     (0..2_000).for_each(|_| gate.wait(demand(0), (), now).unwrap());
     while gate.load(now).waiting > 0 {
         now += MS;
@@ -184,7 +189,8 @@ fn requests_that_call_no_home_keep_nobody_out() {
 
 #[test]
 fn waiting_is_bounded_in_bytes_and_in_time() {
-    let (mut gate, now) = (gate(0), Duration::ZERO);
+    let mut gate = gate(0);
+    let now = Duration::ZERO;
     let large = demand((64 << 20) - REQUEST_BYTES);
     gate.try_enter(large, now).unwrap();
     gate.on_sent(NodeTag(1), CallSize::Large, now);

@@ -48,7 +48,8 @@ impl DifferenceLog {
     /// The differences that lead from one state of a key to another, each with the kind of its result. `None`: the second
     /// does not stem from the first, or some of them are forgotten.
     pub fn between(&self, key_hash: u64, from: Stamp, mut to: Stamp) -> Option<Vec<(Kind, Bytes)>> {
-        let (mut chain, mut earlier) = (Vec::new(), self.entries.iter().rev());
+        let mut chain = Vec::new();
+        let mut earlier = self.entries.iter().rev();
         while to > from {
             let logged = earlier.find(|logged| logged.key_hash == key_hash && logged.to == to)?;
             chain.push((logged.kind, logged.difference.clone()));

@@ -236,9 +236,11 @@ impl UpdateOp {
     pub fn begin(&mut self, ballot: Version, now: Millis) -> UpdateAction {
         debug_assert!(ballot > self.past, "a ballot exceeds those before");
         debug_assert!(self.is_before(ballot), "a ballot is newer than its updates");
-        (self.ballot, self.now) = (ballot, now);
+        self.ballot = ballot;
+        self.now = now;
         self.rounds += 1;
-        (self.refused_for_good, self.is_between_rings) = (0, false);
+        self.refused_for_good = 0;
+        self.is_between_rings = false;
         self.abstaining = (Voters::NOBODY, false);
         self.unused.push(ballot);
         self.one_round = OneRound::Off;
@@ -322,7 +324,8 @@ impl UpdateOp {
             Some(Vote::No) | None => None,
         });
         let stamps: Replicas<Option<Option<Stamp>>> = stamps.collect();
-        let (mut informing, mut others) = (Replicas::new(), Replicas::new());
+        let mut informing = Replicas::new();
+        let mut others = Replicas::new();
         for (home, vote) in votes.into_iter().enumerate() {
             match vote {
                 Some(Vote::Yes(promise)) if plan.informs(home) => informing.push(promise),
@@ -338,7 +341,8 @@ impl UpdateOp {
             };
             if other.stamp() > newest.stamp() && Some(record.version) > evicted {
                 // Whether it is decided is checked below.
-                (newest, is_decided) = (other, true);
+                newest = other;
+                is_decided = true;
             } else if other.stamp() == newest.stamp()
                 && other.lineage.knows_more_than(&newest.lineage)
             {

@@ -51,7 +51,8 @@ fn a_value_and_its_expiry_are_both_restored_in_any_order() {
     for all in [[&value, &change, &earlier], [&change, &earlier, &value]] {
         let mut queues = queues(10_000);
         for missed in all {
-            let (missed, since) = (missed.clone(), Millis(7));
+            let missed = missed.clone();
+            let since = Millis(7);
             queues.restore(HOME, b"a", Hint { missed, since });
         }
         let held = queues.read(b"a").unwrap();

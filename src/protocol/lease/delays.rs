@@ -33,7 +33,8 @@ impl HolderDelays {
             return;
         }
         if now >= self.counted_from + WINDOW {
-            (self.counted_from, self.sum) = (now, Duration::ZERO);
+            self.counted_from = now;
+            self.sum = Duration::ZERO;
         }
         self.counted_until = now;
         let is_on_trial = !self.barred_for.is_zero() && now < self.barred_until + TRIAL;
@@ -43,7 +44,8 @@ impl HolderDelays {
             let is_relapse = now < self.barred_until + WINDOW;
             self.barred_for =
                 (2 * u32::from(is_relapse) * self.barred_for).clamp(BARRED_MIN, BARRED_MAX);
-            (self.barred_until, self.sum) = (now + self.barred_for, Duration::ZERO);
+            self.barred_until = now + self.barred_for;
+            self.sum = Duration::ZERO;
         }
     }
 

@@ -237,7 +237,8 @@ impl Grantor {
                 continue;
             };
             session.last_recall += 1;
-            (grant.recall, grant.until) = (Some(session.last_recall), session.until);
+            grant.recall = Some(session.last_recall);
+            grant.until = session.until;
             let is_open = now < session.until;
             session.is_revoked |= session.recalls.len() >= RECALLS_MAX;
             if !session.is_revoked {

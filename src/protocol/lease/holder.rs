@@ -336,7 +336,8 @@ impl Holder {
         };
         let is_new = session.id.replace(reply.session) != Some(reply.session);
         if is_new {
-            (session.until, session.applied) = (Uptime::ZERO, 0);
+            session.until = Uptime::ZERO;
+            session.applied = 0;
         }
         // Counted from the reply, a late one would revive a session that the home has waited out.
         session.until = session.until.max(call.sent + SESSION_AT_HOLDER);
@@ -384,7 +385,8 @@ impl Holder {
 
     /// Drops everything. Returns the homes and their sessions.
     pub fn end_all(&mut self) -> Vec<(NodeTag, u64)> {
-        (self.slots, self.bytes) = (HashMap::new(), 0);
+        self.slots = HashMap::new();
+        self.bytes = 0;
         let sessions = std::mem::take(&mut self.sessions).into_iter();
         sessions
             .filter_map(|(home, session)| Some((home, session.id?)))

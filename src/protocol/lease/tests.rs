@@ -156,7 +156,8 @@ fn a_late_reply_does_not_revive_a_session_that_was_waited_out() {
     let late = world.call(0, None, 100);
     world.homes[0].recall(KEY, ms(101));
     assert_eq!(world.homes[0].open_until(KEY, ms(101)), Some(ms(400)));
-    let (other, _lost) = (world.call(1, None, 400), world.call(0, None, 400));
+    let other = world.call(1, None, 400);
+    let _lost = world.call(0, None, 400);
     world.deliver(other);
     world.deliver(late);
     assert!(!world.hits(400));
@@ -266,7 +267,8 @@ fn a_holder_that_keeps_delaying_requests_gets_no_session_for_a_while() {
 fn tables_are_bounded_and_empty_themselves() {
     let mut world = World::new().with_copy(0);
     let session = world.call(0, None, 1).1.unwrap().session;
-    let (home, holder) = (&mut world.homes[0], &mut world.holder);
+    let home = &mut world.homes[0];
+    let holder = &mut world.holder;
     assert!(!home.grant(session, 8, None, ms(1), home.bytes()) && home.is_granted(KEY));
     assert!(!holder.reserve(b"other", 8, Wish::Any, ms(1), holder.bytes()));
     for hash in (100..).take(RECALLS_MAX + 1) {
@@ -315,7 +317,9 @@ fn a_home_is_calm_once_its_recalls_are_acknowledged() {
 
 #[test]
 fn bars_double_up_to_a_minute_while_the_delays_go_on() {
-    let (mut delays, mut now, mut bars) = (delays::HolderDelays::default(), ms(0), Vec::new());
+    let mut delays = delays::HolderDelays::default();
+    let mut now = ms(0);
+    let mut bars = Vec::new();
     for calm_ms in [0, 0, 0, 0, 0, 0, 0, 20_000] {
         now += ms(calm_ms);
         while !delays.is_barred(now) {
@@ -333,7 +337,8 @@ fn bars_double_up_to_a_minute_while_the_delays_go_on() {
 
 #[test]
 fn standing_grants_rest_while_many_writes_outweigh_the_reads() {
-    let (mut holder, mut changes) = (StandingHolder::new(HOLDER, 2), 0);
+    let mut holder = StandingHolder::new(HOLDER, 2);
+    let mut changes = 0;
     for (second, (reads, writes, pays)) in (0..).zip([
         (1, 10_000, true),
         (10_000, 30_000, false),

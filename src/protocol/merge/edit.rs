@@ -145,7 +145,8 @@ impl Edit {
             Self::Remove(context) => plan.delta.remove(&context),
             Self::Add(amount) => {
                 let sum = state.count().checked_add(amount);
-                (plan.result, plan.amount) = (sum.ok_or(MergeError::Overflow)?, Some(amount));
+                plan.result = sum.ok_or(MergeError::Overflow)?;
+                plan.amount = Some(amount);
             }
             Self::Reset(amount, expires_at) => {
                 plan.delta.remove(state.seen());

@@ -44,7 +44,8 @@ impl Home {
         let read = read.finish(HlcTime(0), self.now);
         let plan = edit.plan(&read, LIMITS, HlcTime::from_millis(self.now))?;
         let issued = plan.wanted().map(|wanted| {
-            let (hlc, node) = (HlcTime(wanted.after.0 + 1), self.actor);
+            let hlc = HlcTime(wanted.after.0 + 1);
+            let node = self.actor;
             self.issuer.issue(0, wanted, Version { hlc, node })
         });
         let delta = plan.finish(issued).expect("a change");
@@ -138,7 +139,8 @@ fn a_tombstone_removes_what_it_saw_and_not_the_recreated_key() {
     stale.receive(&a);
     deleting.edit(Edit::Remove(old));
     // This home has purged the key, and the late tombstone is newer than the new value.
-    (a.state, a.issuer) = (Mergeable::new(Kind::Siblings), Issuer::default());
+    a.state = Mergeable::new(Kind::Siblings);
+    a.issuer = Issuer::default();
     a.put(&Dots::default(), "new");
     deleting.now.0 += 1_000;
     deleting.edit(Edit::Clear);
@@ -274,7 +276,8 @@ fn a_counter_that_begins_again_after_a_purge_does_not_expire_with_the_old_one() 
     let [mut purged, mut late, _] = homes(Kind::Counter);
     purged.edit(Edit::Reset(5, Some(Millis(2_000))));
     late.receive(&purged);
-    (purged.state, purged.now) = (Mergeable::new(Kind::Counter), Millis(3_600_000));
+    purged.state = Mergeable::new(Kind::Counter);
+    purged.now = Millis(3_600_000);
     late.state.merge(purged.edit(Edit::Add(1)));
     late.state.drop_expired(purged.now);
     assert_eq!(late.state.count(), 1);

@@ -13,7 +13,8 @@ impl ReadOp {
     /// The caller has taken the outcome. From now on a long record is kept only while a repair needs it. If a late home
     /// turns out to be stale, it is fetched again.
     pub fn release_record(&mut self) {
-        (self.answered, self.reports) = (Answered::Released, None);
+        self.answered = Answered::Released;
+        self.reports = None;
         self.drop_unneeded_record();
     }
 
@@ -52,7 +53,8 @@ impl ReadOp {
         let mut is_any = false;
         for replica in &mut self.replicas {
             if replica.is_fetch_late && replica.has_replied() && replica.stand_in.is_none() {
-                (replica.state, replica.is_late) = (State::Waiting, true);
+                replica.state = State::Waiting;
+                replica.is_late = true;
                 replica.repairing = None;
                 is_any = true;
             }

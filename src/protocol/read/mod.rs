@@ -356,7 +356,8 @@ impl ReadOp {
         if self.outcome.is_some() {
             return;
         }
-        let (mut is_news, mut is_missed) = (false, false);
+        let mut is_news = false;
+        let mut is_missed = false;
         for (number, replica) in self.replicas.iter_mut().enumerate() {
             if replica.stand_in.map_or(number, |s| s.home) != home {
                 continue;
@@ -372,7 +373,8 @@ impl ReadOp {
             }
             if replica.is_waited_for() {
                 replica.is_late = true;
-                (is_news, is_missed) = (true, true);
+                is_news = true;
+                is_missed = true;
             }
         }
         if is_missed && self.plan.stand_ins == StandIns::ForEachFailure {
@@ -777,7 +779,8 @@ impl ReadOp {
                 && !replica.agrees(newest, is_over)
                 && !replica.is_barred(newest);
             if is_stale && replica.repairing.is_none() {
-                (replica.repairing, replica.is_repair_late) = (newest, false);
+                replica.repairing = newest;
+                replica.is_repair_late = false;
                 actions.push(ReadAction::Repair { replica: number });
             }
         }

@@ -47,7 +47,8 @@ impl Replica {
     /// Discards the replica's reply and waits for another. If the new reply is late, that is handled afresh, however late
     /// the first one was.
     pub(super) const fn ask_again(&mut self) {
-        (self.state, self.is_late) = (State::Waiting, false);
+        self.state = State::Waiting;
+        self.is_late = false;
     }
 
     pub(super) const fn is_waiting(&self) -> bool {

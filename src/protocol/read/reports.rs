@@ -42,7 +42,8 @@ impl Reports {
             }),
         };
         if !state.holders.contains(home) {
-            (state.holders, self.changed_in) = (state.holders.with(home), self.rounds);
+            state.holders = state.holders.with(home);
+            self.changed_in = self.rounds;
         }
         if is_complete {
             state.complete = state.complete.with(home);

@@ -20,7 +20,8 @@ impl ReadOp {
             },
         );
         for home in (0..homes).filter(|home| !asked.contains(*home)) {
-            (op.replicas[home].state, op.spared) = (State::Idle, op.spared.with(home));
+            op.replicas[home].state = State::Idle;
+            op.spared = op.spared.with(home);
         }
         op
     }

@@ -152,7 +152,8 @@ impl Reports {
             else {
                 continue;
             };
-            let (state, is_same) = (**state, state.stamp.content() == base.stamp.content());
+            let state = **state;
+            let is_same = state.stamp.content() == base.stamp.content();
             if state.stamp > base.stamp && !is_same && (had_gap || !base.is_like(state)) {
                 return Err(WatchEnd::Changed(state));
             }
@@ -209,7 +210,8 @@ impl Reports {
 
     fn note_lock(&mut self, state: WatchedState, now: Uptime) {
         if state.stamp > self.newest {
-            (self.newest, self.locked_since) = (state.stamp, state.is_locked.then_some(now));
+            self.newest = state.stamp;
+            self.locked_since = state.is_locked.then_some(now);
         }
     }
 

@@ -119,10 +119,8 @@ impl<W> WatchHost<W> {
                 .find(|((id, _), _)| !id.is_queue)?;
             self.notify(other, None, true, now);
         }
-        let (session, is_queue) = (
-            self.sessions.get_mut(&writer)?,
-            wanted.waits_since.is_some(),
-        );
+        let session = self.sessions.get_mut(&writer)?;
+        let is_queue = wanted.waits_since.is_some();
         if !is_queue && !std::mem::replace(&mut session.has_caches, true) {
             session.poll = None;
         }
@@ -161,16 +159,14 @@ impl<W> WatchHost<W> {
         is_change: bool,
         now: Uptime,
     ) {
-        let (cache, queue) = (
-            WatchId {
-                is_queue: false,
-                hash,
-            },
-            WatchId {
-                is_queue: true,
-                hash,
-            },
-        );
+        let cache = WatchId {
+            is_queue: false,
+            hash,
+        };
+        let queue = WatchId {
+            is_queue: true,
+            hash,
+        };
         for (_, writer) in Vec::from_iter(self.watchers(cache)) {
             self.notify((cache, writer), state, is_change, now);
         }
@@ -213,7 +209,8 @@ impl<W> WatchHost<W> {
         self.acknowledge(writer, taken, now);
         let session = self.sessions.get_mut(&writer)?;
         let hold = poll_hold(session.has_caches);
-        (session.poll_due, session.poll) = (now + hold, session.notices.is_empty().then_some(poll));
+        session.poll_due = now + hold;
+        session.poll = session.notices.is_empty().then_some(poll);
         Some(hold)
     }
 

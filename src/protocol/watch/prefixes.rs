@@ -82,7 +82,9 @@ impl PrefixLog {
         else {
             return (end, None);
         };
-        let (mut next, mut found, mut bytes) = (from.next, Vec::new(), 0);
+        let mut next = from.next;
+        let mut found = Vec::new();
+        let mut bytes = 0;
         for change in self.changes.range(skipped..) {
             next += 1;
             if Self::matches(prefixes, &change.0) {
@@ -154,10 +156,8 @@ impl PrefixTally {
         ring: &WatchRing<'_>,
         counted: &mut Vec<ChangedKey>,
     ) {
-        let (id, homes) = (
-            (hash, change.1.and_then(|state| state.stamp.content())),
-            ring.homes(hash),
-        );
+        let id = (hash, change.1.and_then(|state| state.stamp.content()));
+        let homes = ring.homes(hash);
         if !homes.contains(&member) {
             return;
         }

@@ -145,7 +145,9 @@ impl<F: PartialEq> WatchTable<F> {
         let mut calls = Vec::new();
         for (&home, link) in &mut self.links {
             while link.calls < CALLS_MAX && !(link.unasked.is_empty() && link.dropped.is_empty()) {
-                let (mut asked, mut wanted, mut bytes) = (Vec::new(), Vec::new(), 0);
+                let mut asked = Vec::new();
+                let mut wanted = Vec::new();
+                let mut bytes = 0;
                 while asked.len() < KEYS_AT_ONCE
                     && bytes < KEY_BYTES_AT_ONCE
                     && let Some((ticket, id)) = link.unasked.pop_last()

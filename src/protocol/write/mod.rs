@@ -233,7 +233,8 @@ impl WriteOp {
         self.note_prior(prior);
         if version == self.version() {
             let replica = &mut self.replicas[replica];
-            (replica.state, replica.is_late) = (State::Applied, false);
+            replica.state = State::Applied;
+            replica.is_late = false;
             self.advance(actions);
         }
     }
@@ -326,7 +327,8 @@ impl WriteOp {
         for replica in &mut self.replicas {
             // A stand-in that failed was replaced by another.
             if replica.stand_in.is_none() || replica.state != State::Failed {
-                (replica.state, replica.is_late) = (State::Waiting, false);
+                replica.state = State::Waiting;
+                replica.is_late = false;
             }
         }
     }

@@ -116,7 +116,8 @@ impl WriteOp {
     }
 
     pub(super) fn on_vote(&mut self, replica: usize, state: State, actions: &mut Vec<WriteAction>) {
-        (self.replicas[replica].state, self.replicas[replica].is_late) = (state, false);
+        self.replicas[replica].state = state;
+        self.replicas[replica].is_late = false;
         if self.is_decided() || matches!(self.outcome, Some(Ok(_))) {
             self.stage = Stage::Copying;
             self.copy_to(replica, actions);
@@ -176,7 +177,8 @@ impl WriteOp {
                 self.patience = 0;
             }
             State::Promised => {
-                (replica.state, replica.is_copied_to) = (State::Waiting, true);
+                replica.state = State::Waiting;
+                replica.is_copied_to = true;
                 actions.push(WriteAction::Copy { home: number });
             }
             State::Waiting | State::Applied | State::Stored | State::Failed => {}
@@ -213,7 +215,8 @@ mod tests {
             voters: JointVoters::EVERYONE,
             is_sloppy: true,
         };
-        let (mut op, mut actions) = (WriteOp::new(3, plan, OWN).sent_once(), Vec::new());
+        let mut op = WriteOp::new(3, plan, OWN).sent_once();
+        let mut actions = Vec::new();
         let newer = |node| Prior {
             live: true,
             ..Prior::of(Version {

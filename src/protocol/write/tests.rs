@@ -47,7 +47,8 @@ fn a_home_that_is_removed_gets_a_stand_in_only_if_the_quorum_needs_it() {
             is_sloppy: true,
             ..plan(need)
         };
-        let (mut op, mut actions) = (WriteOp::new(3, plan, version(5)), Vec::new());
+        let mut op = WriteOp::new(3, plan, version(5));
+        let mut actions = Vec::new();
         op.give_up_on(Voters::those(3, |home| home == 2));
         op.on_late(2, &mut actions);
         if refusal.is_some() {

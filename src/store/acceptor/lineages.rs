@@ -235,7 +235,8 @@ impl Lineages {
 
     /// Keeps those for whose version and end `stays` is true, and closes the gaps between them.
     fn retain(&mut self, mut stays: impl FnMut(Version, Millis) -> bool) {
-        let (encoded, mut end) = (&mut self.encoded, 0);
+        let encoded = &mut self.encoded;
+        let mut end = 0;
         self.stored.retain_mut(|stored| {
             let stays = stored
                 .until
@@ -281,7 +282,8 @@ mod tests {
 
     #[test]
     fn the_newest_lineages_stay_and_none_after_their_time() {
-        let (mut lineages, version) = (Lineages::default(), Version::default());
+        let mut lineages = Lineages::default();
+        let version = Version::default();
         for key in 0..5_000 {
             lineages.insert(key, version, b"how", Millis(0), Millis(1 + key / 100));
         }
@@ -294,7 +296,8 @@ mod tests {
 
     #[test]
     fn a_busy_key_does_not_push_out_the_others() {
-        let (mut lineages, version) = (Lineages::default(), Version::default());
+        let mut lineages = Lineages::default();
+        let version = Version::default();
         lineages.insert(1, version, b"idle", Millis(0), Millis(1));
         for round in 0..10_000 {
             let encoded = vec![7; round % LINEAGE_BYTES_MAX];
@@ -306,7 +309,8 @@ mod tests {
 
     #[test]
     fn gaps_are_closed_before_any_is_dropped() {
-        let (mut lineages, version) = (Lineages::default(), Version::default());
+        let mut lineages = Lineages::default();
+        let version = Version::default();
         for bytes in [400, 401] {
             for key in 0..200 {
                 lineages.insert(key, version, &vec![7; bytes], Millis(0), Millis(1));
@@ -320,7 +324,8 @@ mod tests {
         fn a_key_has_its_last_lineage_or_none(
             steps in prop::collection::vec((0..200_u64, 0..3_000_usize, 0..50_u8), 1..400),
         ) {
-            let (mut lineages, version) = (Lineages::default(), Version::default());
+            let mut lineages = Lineages::default();
+            let version = Version::default();
             let mut last = BTreeMap::new();
             for (now, (key, bytes, fill)) in (0..).zip(steps) {
                 let encoded = vec![fill; bytes];

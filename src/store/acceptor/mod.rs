@@ -804,7 +804,8 @@ mod tests {
     #[test]
     fn a_record_is_replaced_only_if_it_is_unchanged() {
         let store = store();
-        let (first, second) = (record(1, "a"), record(2, "b"));
+        let first = record(1, "a");
+        let second = record(2, "b");
         let now = now().millis();
         assert!(store.replace(KEY, None, (&first).into(), None, now));
         assert!(!store.replace(KEY, None, (&second).into(), None, now));

@@ -123,7 +123,8 @@ impl Promises {
         match promise.earlier {
             Earlier::Nothing if promise.ballot == ballot => _ = occupied.remove(),
             Earlier::One(earlier) if promise.ballot == ballot => {
-                (promise.ballot, promise.earlier) = (earlier, Earlier::Nothing);
+                promise.ballot = earlier;
+                promise.earlier = Earlier::Nothing;
             }
             Earlier::One(earlier) if earlier == ballot => promise.earlier = Earlier::Nothing,
             Earlier::Nothing | Earlier::One(_) | Earlier::Several => {}
@@ -168,7 +169,8 @@ impl Promises {
     }
 
     fn drop_old(&mut self, now: Millis) {
-        let (floor, oldest) = (&mut self.floor, oldest(now));
+        let floor = &mut self.floor;
+        let oldest = oldest(now);
         self.of_keys.retain(|_, promise| {
             if promise.ballot <= oldest {
                 // Ballots of this age are refused anyway: a higher floor does not affect other updates.

@@ -297,7 +297,8 @@ impl Cache {
 
     fn retain(&mut self, is_kept: impl Fn(u64) -> bool) {
         let held = std::mem::take(&mut self.held);
-        (self.bytes, self.small_bytes) = (0, 0);
+        self.bytes = 0;
+        self.small_bytes = 0;
         for (key_hash, entry) in held.into_iter().filter(|(key_hash, _)| is_kept(*key_hash)) {
             self.count(entry.place, 0, entry.value.bytes);
             self.held.insert(key_hash, entry);

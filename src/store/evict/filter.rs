@@ -157,7 +157,8 @@ impl<'a> KeyFilter<'a> {
             0 => (Scope::default(), rest),
             _ => Scope::decode(rest)?,
         };
-        let (check, seed) = (u128::from_le_bytes(*check), seed & !HAS_SCOPE);
+        let check = u128::from_le_bytes(*check);
+        let seed = seed & !HAS_SCOPE;
         (bits.len() * 8 >= WIDTH).then_some(Self {
             check,
             seed,
@@ -220,12 +221,14 @@ impl System {
                 self.equations[first] = (selected, parity);
                 return true;
             }
-            (selected, parity) = (selected ^ known, parity ^ known_parity);
+            selected = selected ^ known;
+            parity = parity ^ known_parity;
             if selected == 0 {
                 return !parity;
             }
             let skipped = selected.trailing_zeros();
-            (first, selected) = (first + skipped as usize, selected >> skipped);
+            first = first + skipped as usize;
+            selected = selected >> skipped;
         }
     }
 
@@ -296,10 +299,8 @@ mod tests {
         let scope = Scope::around(HlcTime(9), [3 << 7, 4 << 7].into_iter(), 16);
         let bytes = KeyFilter::encode(&[1, 2], &[3, 4, 5], scope).unwrap();
         let check = 0x01b3_8d01_3bbf_ff62_8e9d_e288_ffde_647a_u128.to_le_bytes();
-        let (head, bits) = (
-            [0x80, 9, 0, 0, 0, 0, 0, 0, 0, 15, 0, 3, 0, 2, 0],
-            [5, 0, 0, 0, 0, 0, 0, 0, 0],
-        );
+        let head = [0x80, 9, 0, 0, 0, 0, 0, 0, 0, 15, 0, 3, 0, 2, 0];
+        let bits = [5, 0, 0, 0, 0, 0, 0, 0, 0];
         assert_eq!(bytes, [&check[..], &head, &bits].concat());
         let without_scope = [&check[..], &[0], &bits].concat();
         for (bytes, scope) in [(bytes, scope), (without_scope, Scope::default())] {
@@ -326,7 +327,8 @@ mod tests {
 
     #[test]
     fn only_keys_that_were_written_again_may_be_missing() {
-        let (evicted, staying) = (Vec::from_iter(0..500), Vec::from_iter(500..2_000));
+        let evicted = Vec::from_iter(0..500);
+        let staying = Vec::from_iter(500..2_000);
         let bytes = KeyFilter::encode(&evicted, &staying, Scope::default()).unwrap();
         let filter = KeyFilter::decode(&bytes).unwrap();
         let newest = || (5_000..5_050).chain(0..40).chain(6_000..7_000);

@@ -114,7 +114,8 @@ impl Store {
         self.exempt.with(|is_exempt| {
             for (place, packed) in group.slab.not_newer(eviction.up_to) {
                 let hash = self.hasher.hash(packed.key());
-                let (partition, key) = (self.partition_of(hash), Self::key_in_group(hash));
+                let partition = self.partition_of(hash);
+                let key = Self::key_in_group(hash);
                 if check.covers(partition)
                     && stay.binary_search(&key).is_err()
                     && !is_exempt(packed.key())

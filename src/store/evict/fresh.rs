@@ -25,7 +25,9 @@ pub(super) fn fresh_buckets(
     now: Millis,
 ) -> Vec<usize> {
     let window = window.into_iter().flatten();
-    let (mut bytes, mut squares, mut expiring) = (0, 0_u64, 0);
+    let mut bytes = 0;
+    let mut squares = 0_u64;
+    let mut expiring = 0;
     for one in window.clone() {
         bytes += one.bytes;
         squares = squares.saturating_add(one.bytes * one.bytes);

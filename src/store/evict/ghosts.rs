@@ -17,7 +17,8 @@ impl Ghosts {
 
     /// Whether a record with this hash was evicted not long ago. It is forgotten then.
     pub(super) fn take(&mut self, key_hash: u64) -> bool {
-        let (place, ghost) = (self.place(key_hash), fingerprint(key_hash));
+        let place = self.place(key_hash);
+        let ghost = fingerprint(key_hash);
         let Some(pair) = self.0.get_mut(place).filter(|pair| pair.contains(&ghost)) else {
             return false;
         };

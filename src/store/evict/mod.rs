@@ -262,7 +262,8 @@ impl Evictions {
         now: Millis,
         stats: &EvictionStats,
     ) -> Result<Arrival, Version> {
-        let (version, place) = (arriving.record.version, place_in_group(key.partition));
+        let version = arriving.record.version;
+        let place = place_in_group(key.partition);
         if self.overtaken.take(key.hash, version) {
             // As if it had arrived in time, and had been evicted.
             self.raise_floor(place, version);
@@ -476,7 +477,8 @@ impl Store {
             let place = entry.get().place();
             let packed = group.slab.get(place);
             let partition = self.partition_of(hash);
-            let (at, newest) = (place_in_group(partition), packed.stamp().newest());
+            let at = place_in_group(partition);
+            let newest = packed.stamp().newest();
             let share = self.share(hash, packed.record());
             group.digests.remove(at, share, epoch);
             evictions.raise_floor(at, newest);

@@ -70,7 +70,9 @@ impl Store {
         leaving
             .iter()
             .for_each(|one| victims[one.bucket] = Some(one));
-        let (mut young_from, mut up_to, mut of_main) = (u64::MAX, None, Vec::new());
+        let mut young_from = u64::MAX;
+        let mut up_to = None;
+        let mut of_main = Vec::new();
         all.retain(|&(written, bucket)| {
             let Some(victim) = victims[bucket] else {
                 return true;

@@ -137,12 +137,10 @@ fn a_lock_outlives_newer_values_but_not_for_ever() {
 fn an_older_version_is_never_applied_after_an_eviction() {
     let store = store();
     put(&store, 1, 5_000);
-    let (bytes, refused) = (
-        name(1),
-        Applied::Superseded {
-            by: Prior::of(version(5_000)),
-        },
-    );
+    let bytes = name(1);
+    let refused = Applied::Superseded {
+        by: Prior::of(version(5_000)),
+    };
     let one = key(&store, &bytes);
     assert_eq!(evict(&store, 9_000).keys.len(), 1);
     assert!(!holds(&store, 1));
@@ -175,7 +173,8 @@ fn an_older_version_is_never_applied_after_an_eviction() {
 /// If the floor stayed, the value that the expired record replaced could come back from a home that missed the write.
 #[test]
 fn an_expired_record_that_is_freed_raises_the_floor() {
-    let (store, bytes) = (store(), name(1));
+    let store = store();
+    let bytes = name(1);
     put(&store, 1, 3_000);
     evict(&store, 4_000);
     let brief = Record::value(version(6_000), Some(Millis(6_100)), Bytes::new());
@@ -203,7 +202,8 @@ fn a_record_is_restored_only_at_the_floor_that_was_reported() {
 
 #[test]
 fn homes_that_follow_an_eviction_have_equal_digests() {
-    let (one, other) = (store(), store());
+    let one = store();
+    let other = store();
     for number in 0..2_000 {
         put(&one, number, 1_000 + number);
         put(&other, number, 1_000 + number);
@@ -245,7 +245,8 @@ fn homes_that_follow_an_eviction_have_equal_digests() {
 /// Regression test: the home kept the records, so that the digests differed.
 #[test]
 fn an_eviction_that_overtakes_writes_drops_them_when_they_arrive() {
-    let (one, late) = (store(), store());
+    let one = store();
+    let late = store();
     (0..100).for_each(|number| _ = put(&one, number, 1_000 + number));
     (0..10).for_each(|number| _ = put(&late, number, 1_000 + number));
     // Of this key it holds the version before.
@@ -278,7 +279,9 @@ fn an_eviction_that_overtakes_writes_drops_them_when_they_arrive() {
 
 #[test]
 fn an_eviction_without_a_list_is_followed_only_by_equal_homes() {
-    let (one, equal, other) = (store(), store(), store());
+    let one = store();
+    let equal = store();
+    let other = store();
     for number in 0..2_000 {
         for store in [&one, &equal, &other] {
             if number != 7 || !std::ptr::eq(store, &other) {
@@ -366,9 +369,12 @@ fn a_filter_drops_exactly_what_was_evicted_and_not_written_again() {
 #[ignore = "slow without optimisation"]
 fn keys_that_are_written_again_and_again_cost_two_bits_per_write() {
     let stores = [(); 3].map(|()| store());
-    let (mut rng, mut turns, mut bits) = (StdRng::seed_from_u64(1), 0, 0);
+    let mut rng = StdRng::seed_from_u64(1);
+    let mut turns = 0;
+    let mut bits = 0;
     for write in 0..150_000 {
-        let (number, now) = (rng.next_u64() % 27_000, 1_000 + 2 * write);
+        let number = rng.next_u64() % 27_000;
+        let now = 1_000 + 2 * write;
         stores.iter().for_each(|store| _ = put(store, number, now));
         if stores[0].keys() < 6_000 {
             continue;
@@ -404,7 +410,8 @@ fn keys_that_are_written_again_and_again_cost_two_bits_per_write() {
 /// Regression test: other homes dropped both records, so that the digests differed.
 #[test]
 fn keys_with_the_same_short_hash_leave_together_or_not_at_all() {
-    let (hasher, mut numbers) = (store().hasher, std::collections::BTreeMap::new());
+    let hasher = store().hasher;
+    let mut numbers = std::collections::BTreeMap::new();
     let short = |number| Store::key_in_group(hasher.hash(&name(number)));
     let twins = (1_000..).find_map(|number| Some((numbers.insert(short(number), number)?, number)));
     let (victim, twin) = twins.unwrap();
@@ -430,7 +437,8 @@ fn keys_with_the_same_short_hash_leave_together_or_not_at_all() {
 
 #[test]
 fn a_follower_finds_old_records_in_any_segment() {
-    let (one, other) = (store(), store());
+    let one = store();
+    let other = store();
     for number in 0..3_000 {
         put(&one, number, 1_000 + number);
         // Here old records lie between young ones.
@@ -569,7 +577,9 @@ fn a_record_that_has_just_returned_leaves_last() {
 fn homes_that_take_turns_have_the_hit_ratio_of_a_single_store() {
     let hits = |homes: usize| {
         let stores: Vec<_> = (0..homes).map(|_| store()).collect();
-        let (mut rng, mut hits, mut turns) = (StdRng::seed_from_u64(1), 0, 0);
+        let mut rng = StdRng::seed_from_u64(1);
+        let mut hits = 0;
+        let mut turns = 0;
         for request in 0..60_000 {
             let now = 1_000 + 10 * request;
             // Half of the keys are never requested again, so the others seldom get two requests while they are small.
@@ -601,7 +611,8 @@ fn homes_that_take_turns_have_the_hit_ratio_of_a_single_store() {
         }
         hits
     };
-    let (of_one, of_three) = (hits(1), hits(3));
+    let of_one = hits(1);
+    let of_three = hits(3);
     assert!(of_three + 300 >= of_one, "{of_three} hits, not {of_one}");
 }
 
@@ -691,7 +702,8 @@ fn long_and_short_records_make_room_for_each_other() {
         put(&store, number, 2_000 + number);
     }
     let turns_for = |bytes| {
-        let (mut turns, mut freed) = (0, 0);
+        let mut turns = 0;
+        let mut freed = 0;
         while freed < bytes {
             freed += evict(&store, 50_000).bytes;
             turns += 1;
@@ -712,7 +724,8 @@ fn long_and_short_records_make_room_for_each_other() {
 fn the_floor_does_not_count_for_keys_that_are_never_evicted() {
     let store = store();
     let lock = name(7);
-    let (exempt, later) = (lock.clone(), version(1_000));
+    let exempt = lock.clone();
+    let later = version(1_000);
     store.exempt(Box::new(move |key| (key == exempt).then_some(later)));
     let lock = key(&store, &lock);
     let other = key(&store, b"other");

@@ -120,7 +120,9 @@ pub(super) fn choose(
     let evictions = group.evictions.get_or_insert_default();
     evictions.hands.resize(windows, 0);
     let turn = evictions.next;
-    let (mut number, mut window, mut victims) = (0, Window::default(), Victims::default());
+    let mut number = 0;
+    let mut window = Window::default();
+    let mut victims = Victims::default();
     // A table that has shrunk may have empty windows.
     for turn in turn..turn + windows {
         number = turn % windows;
@@ -239,7 +241,8 @@ fn examine(
         if packed.is_unreadable() {
             continue;
         }
-        let (bytes, written) = (packed.bytes(), packed.stamp().newest().hlc.0);
+        let bytes = packed.bytes();
+        let written = packed.stamp().newest().hlc.0;
         if let Some(all) = &mut victims.all {
             all.push((written, bucket));
         }

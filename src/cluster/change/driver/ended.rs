@@ -17,7 +17,8 @@ use quorate_protocol::PERMIT_AT_VOTER;
 impl RingChanges {
     /// Forgets a ring that has ended, so that this node joins the new one like any other.
     pub(super) async fn leave_ended_rings(&self) {
-        let (mut views, mut since) = (self.view.clone(), None);
+        let mut views = self.view.clone();
+        let mut since = None;
         while views.wait_for(|view| view.continues()).await.is_ok() {
             sleep(until_tick(&*self.service.clock, CHECK_INTERVAL)).await;
             let is_outlived = self.is_outlived();
@@ -40,10 +41,8 @@ impl RingChanges {
 
     /// Whether another ring has served for longer than this one. A side that has lost its majority has had a break.
     fn is_outlived(&self) -> bool {
-        let (view, permit) = (
-            Arc::clone(&self.view.borrow()),
-            &self.service.replica.permit,
-        );
+        let view = Arc::clone(&self.view.borrow());
+        let permit = &self.service.replica.permit;
         let loads = self
             .directory
             .loads()
@@ -61,11 +60,9 @@ impl RingChanges {
 
     /// Whether most voters are reachable, and still have their votes.
     fn has_voters(&self, record: &RingRecord) -> bool {
-        let (view, loads, voters) = (
-            Arc::clone(&self.view.borrow()),
-            self.directory.loads(),
-            record.voters(),
-        );
+        let view = Arc::clone(&self.view.borrow());
+        let loads = self.directory.loads();
+        let voters = record.voters();
         let votes = |(tag, disk): &&(NodeTag, u64)| {
             *disk == self.proposing.keeper.disk_id()
                 || view.member(*tag).is_some_and(|member| {
@@ -81,10 +78,8 @@ impl RingChanges {
     /// Forgets a ring that has ended, so that this node can join another one. The node's records and hints go first: in the
     /// new ring they would be stale.
     async fn forget(&self, record: &RingRecord) {
-        let (service, keeper) = (
-            Arc::clone(&self.service),
-            Arc::clone(&self.proposing.keeper),
-        );
+        let service = Arc::clone(&self.service);
+        let keeper = Arc::clone(&self.proposing.keeper);
         for home in service.handoff.summaries().into_keys() {
             service.handoff.drop_all(home);
         }

@@ -96,10 +96,8 @@ impl RingChanges {
             seen.broken_since = None;
             return None;
         }
-        let (node, broken_for) = (
-            &self.proposing.node,
-            lasted(&mut seen.broken_since, record.epoch, self.now()),
-        );
+        let node = &self.proposing.node;
+        let broken_for = lasted(&mut seen.broken_since, record.epoch, self.now());
         let next = if is_closed {
             // What is given up is dated by this node, even if no other member is left to agree with.
             node.clock.trust.set();

@@ -142,14 +142,17 @@ impl RingChanges {
     }
 
     async fn run_rounds(&self) {
-        let (mut seen, mut lagging) = (Seen::default(), Lagging::new());
+        let mut seen = Seen::default();
+        let mut lagging = Lagging::new();
         let mut record = self.proposing.keeper.watch();
-        let (mut logged, mut undecided) = (None, None);
+        let mut logged = None;
+        let mut undecided = None;
         let mut accepted = self.proposing.keeper.accepted();
         let mut changes = self.directory.changes();
         loop {
             self.log_birth(&mut logged);
-            let (epoch, nodes) = (self.proposing.keeper.record(), self.directory.candidates());
+            let epoch = self.proposing.keeper.record();
+            let nodes = self.directory.candidates();
             if let Some(epoch) = &epoch {
                 self.come_back(epoch, &nodes);
                 Box::pin(self.finish_vote(epoch, &mut undecided)).await;
@@ -292,7 +295,8 @@ impl RingChanges {
         let epoch = record.map_or(0, |record| record.epoch);
         let loads = self.directory.loads().into_iter();
         let others = loads.filter(|(_, load)| epoch > 0 && load.ring != epoch);
-        let (before, now) = (std::mem::take(lagging), self.now());
+        let before = std::mem::take(lagging);
+        let now = self.now();
         lagging.extend(others.map(|(id, load)| {
             let since = before.get(&id).map_or(now, |lag| lag.since);
             let epoch = load.ring;
@@ -368,7 +372,8 @@ impl RingChanges {
         record: Option<&RingRecord>,
         seen: &mut Seen,
     ) {
-        let (NodeContext { env, .. }, keeper) = (&self.proposing.node, &self.proposing.keeper);
+        let NodeContext { env, .. } = &self.proposing.node;
+        let keeper = &self.proposing.keeper;
         let encoded = record.map(RingRecord::to_bytes);
         let epoch = record.map_or(0, |record| record.epoch);
         let deadline = env.clock.monotonic() + PROGRESS_MAX;

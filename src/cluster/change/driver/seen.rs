@@ -76,7 +76,9 @@ impl Seen {
             || shares != self.shares
             || left > self.left
         {
-            (self.nodes, self.shares, self.calm_since) = (ids, shares, Some(now));
+            self.nodes = ids;
+            self.shares = shares;
+            self.calm_since = Some(now);
         }
         self.left = left;
         // A member is no candidate if another node has taken over its address.
@@ -269,7 +271,8 @@ impl Seen {
     /// Whether the ring is stable and as the nodes want it, and all that are reachable have confirmed its epoch.
     pub(super) fn is_carried_out(&self, record: &RingRecord, nodes: &[Candidate]) -> bool {
         let is_done = |node: &Candidate| {
-            let (entry, member) = (&node.entry, record.member(&node.entry.id));
+            let entry = &node.entry;
+            let member = record.member(&node.entry.id);
             let has_left = entry.state == MemberState::Left;
             let has_confirmed = self.progress.get(&entry.id.tag()).is_some_and(|of| {
                 of.epoch == record.epoch && member.is_none_or(|member| member.disk == of.disk)

@@ -49,7 +49,8 @@ impl Attending {
         }));
         for &tag in sightings.nodes.keys() {
             followers.entry(tag).or_insert_with(|| {
-                let (tasks, wake) = (self.node.env.tasks.child(), Arc::<Notify>::default());
+                let tasks = self.node.env.tasks.child();
+                let wake = Arc::<Notify>::default();
                 tasks.spawn(Arc::clone(self).follow(tag, Arc::clone(&wake)));
                 (tasks, wake)
             });
@@ -85,7 +86,8 @@ impl Attending {
                 .fold(ring.oldest_peer, u32::min),
         );
         let members = sightings.members();
-        let (own, zone) = (self.node.self_tag, lock(&state.own).0.zone.clone());
+        let own = self.node.self_tag;
+        let zone = lock(&state.own).0.zone.clone();
         let view = if before.ring_id() != ring.ring_id {
             info!(
                 epoch = ring.version,
@@ -113,7 +115,8 @@ impl Attending {
 
     /// Checks in with one node, for as long as that is wanted.
     async fn follow(self: Arc<Self>, member: NodeTag, wake: Arc<Notify>) {
-        let (mut known, mut backoff) = (0, RETRIES);
+        let mut known = 0;
+        let mut backoff = RETRIES;
         let mut was_turned_away = false;
         loop {
             if !Box::pin(self.connect(member, &wake)).await {
@@ -210,7 +213,8 @@ impl Attending {
         member: NodeTag,
         known: &mut u64,
     ) -> Result<bool, CallError> {
-        let (state, clock) = (&self.attachment.0, &self.node.env.clock);
+        let state = &self.attachment.0;
+        let clock = &self.node.env.clock;
         let is_first_relay = self.channels.first_relay() == Some(member);
         let filter = self.channels.offer_filter(member, clock.monotonic());
         let request = self.request(*known, filter.clone(), is_first_relay);
@@ -232,10 +236,8 @@ impl Attending {
 
         let mut sightings = lock(&state.sightings);
         if is_first_relay {
-            let (members, proxies) = (
-                state.view.borrow().members().len(),
-                usize::from(briefing.proxies),
-            );
+            let members = state.view.borrow().members().len();
+            let proxies = usize::from(briefing.proxies);
             self.node
                 .env
                 .tasks
@@ -259,7 +261,9 @@ impl Attending {
                 .load
                 .as_ref()
                 .is_none_or(|before| before.concerns_proxies(&load));
-        (node.touch, node.load, node.replied_at) = (Touch::Replies, Some(load), clock.monotonic());
+        node.touch = Touch::Replies;
+        node.load = Some(load);
+        node.replied_at = clock.monotonic();
         if let Some(port) = node.outline.as_ref().and_then(|of| of.background_port) {
             state.dialler.set_background_port(member, port);
         }
@@ -272,7 +276,8 @@ impl Attending {
 
     fn request(&self, known: u64, filter: Vec<u8>, is_first_relay: bool) -> ProxyRequest {
         let state = &self.attachment.0;
-        let (proxy, sightings) = (self.attachment.introduction(), lock(&state.sightings));
+        let proxy = self.attachment.introduction();
+        let sightings = lock(&state.sightings);
         ProxyRequest::CheckIn(Box::new(CheckIn {
             proxy,
             number: state.check_ins.fetch_add(1, Ordering::Relaxed),

@@ -36,7 +36,8 @@ enum Lead {
 impl Attachment {
     pub(super) fn spawn_searches(&self, node: NodeContext, channels: Arc<Channels>) {
         node.neighbours.set_proxy();
-        let (config, tasks) = (&self.0.config, node.env.tasks.clone());
+        let config = &self.0.config;
+        let tasks = node.env.tasks.clone();
         let attending = Arc::new(Attending {
             attachment: self.clone(),
             node,
@@ -70,7 +71,8 @@ impl Attachment {
                 Self(state).prompt(peer);
             }
         }));
-        let (this, mut peers) = (self.clone(), net.peers());
+        let this = self.clone();
+        let mut peers = net.peers();
         tasks.spawn(async move {
             let mut before = Arc::clone(&peers.borrow());
             while peers.changed().await.is_ok() {
@@ -111,9 +113,13 @@ impl Lead {
 impl Attending {
     /// Asks for the ring: often while no node of it replies, seldom while some are missing, and otherwise never.
     async fn search(self: Arc<Self>, lead: Lead) {
-        let (state, env) = (&self.attachment.0, &self.node.env);
-        let (mut view, mut changes) = (state.view.subscribe(), state.changes.subscribe());
-        let (mut backoff, mut has_failed, own) = (SEARCHES, false, state.config.quic);
+        let state = &self.attachment.0;
+        let env = &self.node.env;
+        let mut view = state.view.subscribe();
+        let mut changes = state.changes.subscribe();
+        let mut backoff = SEARCHES;
+        let mut has_failed = false;
+        let own = state.config.quic;
         loop {
             let found = lead.addresses(&env.tasks).await;
             if !std::mem::replace(&mut has_failed, found.is_err())
@@ -183,8 +189,11 @@ impl Attending {
 
     /// Says why there is no ring: at once if an operator must act, and otherwise after a while.
     async fn log_waits(self: Arc<Self>) {
-        let (state, clock) = (&self.attachment.0, &self.node.env.clock);
-        let (late, mut logged, mut refused) = (clock.monotonic() + WARN_AFTER, None, false);
+        let state = &self.attachment.0;
+        let clock = &self.node.env.clock;
+        let late = clock.monotonic() + WARN_AFTER;
+        let mut logged = None;
+        let mut refused = false;
         while state.view.borrow().epoch().is_none() {
             let why = lock(&state.sightings).wait.clone();
             if (clock.monotonic() >= late || why == BirthWait::NameTaken)
@@ -211,7 +220,8 @@ impl Attending {
             let Some(outline) = self.attachment.outline() else {
                 continue;
             };
-            let (state, mut table) = (Arc::clone(&self.attachment.0), MemberTable::default());
+            let state = Arc::clone(&self.attachment.0);
+            let mut table = MemberTable::default();
             table.merge_entry(lock(&state.own).0.clone());
             for node in &outline.candidates {
                 table.merge_entry(node.entry.clone());

@@ -84,7 +84,8 @@ impl DigestPages {
             let key = page_key(number);
             self.queue.push_back(DigestEntry { key, value, due });
         }
-        let (key, value) = (DIGESTS_KEY.to_owned(), packed.head);
+        let key = DIGESTS_KEY.to_owned();
+        let value = packed.head;
         self.queue.push_back(DigestEntry { key, value, due });
         self.queued = Some(digest_set);
     }
@@ -113,10 +114,8 @@ mod tests {
 
     #[test]
     fn with_rare_gossip_a_set_is_never_incomplete() {
-        let (mut pages, now) = (
-            DigestPages::new(Duration::from_secs(4)),
-            SystemClock.monotonic(),
-        );
+        let mut pages = DigestPages::new(Duration::from_secs(4));
+        let now = SystemClock.monotonic();
         pages.set(digests(1, 0));
         let last = std::iter::from_fn(|| pages.next_due(1, now)).last();
         assert_eq!(last.unwrap().key, DIGESTS_KEY);
@@ -124,15 +123,14 @@ mod tests {
 
     #[test]
     fn pages_are_spread_over_time_and_peers_read_only_whole_sets() {
-        let (mut pages, start) = (
-            DigestPages::new(Duration::from_millis(300)),
-            SystemClock.monotonic(),
-        );
+        let mut pages = DigestPages::new(Duration::from_millis(300));
+        let start = SystemClock.monotonic();
         let mut runs = BTreeMap::<u64, BTreeMap<String, String>>::new();
         // Returns how many entries are published, and what a peer reads then.
         let mut publish = |digest_set: &Arc<DigestSet>, incarnation, ms| {
             pages.set(Arc::clone(digest_set));
-            let (gossip, mut count) = (runs.entry(incarnation).or_default(), 0);
+            let gossip = runs.entry(incarnation).or_default();
+            let mut count = 0;
             let now = start + Duration::from_millis(ms);
             while let Some(entry) = pages.next_due(incarnation, now) {
                 gossip.insert(entry.key, entry.value);
@@ -143,7 +141,9 @@ mod tests {
             let read = head.and_then(|head| DigestSet::unpack(head, page));
             (count, read.map(Arc::new))
         };
-        let (first, quiet, busy) = (digests(1, 0), digests(2, 1), digests(3, 1_024));
+        let first = digests(1, 0);
+        let quiet = digests(2, 1);
+        let busy = digests(3, 1_024);
         assert_eq!(publish(&first, 1, 0), (1, None));
         assert_eq!(publish(&first, 1, 800), (2, None));
         assert_eq!(publish(&first, 1, 1_200), (2, Some(first)));

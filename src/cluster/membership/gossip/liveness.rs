@@ -73,8 +73,9 @@ impl Liveness {
                 }
             });
             if heartbeat > pulse.heartbeat {
-                (pulse.heartbeat, pulse.advanced_at, pulse.suspected_since) =
-                    (heartbeat, now, None);
+                pulse.heartbeat = heartbeat;
+                pulse.advanced_at = now;
+                pulse.suspected_since = None;
                 has_changed |= !std::mem::replace(&mut pulse.is_live, true);
             }
             if was_paused && pulse.is_live {
@@ -118,7 +119,8 @@ impl Liveness {
 
     /// Marks the nodes as down that have been silent for too long. Returns whether there are new ones.
     pub(crate) fn conclude(&mut self, now: Instant) -> bool {
-        let (reply_max, mut has_changed) = (self.reply_max(), false);
+        let reply_max = self.reply_max();
+        let mut has_changed = false;
         let mut nodes = self
             .nodes
             .iter_mut()
@@ -134,7 +136,8 @@ impl Liveness {
                     .get_or_insert(now + reply_max * SILENT_REPLIES);
             }
             if now >= pulse.down_at(reply_max) {
-                (pulse.is_live, has_changed) = (false, true);
+                pulse.is_live = false;
+                has_changed = true;
             }
         }
         has_changed

@@ -89,7 +89,8 @@ fn digest_ids(digest: &mut &[u8]) -> Result<Vec<GossipId>, GossipRefusal> {
 fn digest_entry(digest: &mut &[u8]) -> Option<ChitchatId> {
     let id = ChitchatId::deserialize(digest).ok()?;
     let _heartbeat = u64::deserialize(digest).ok()?;
-    let (_last_gc, _max) = (sane_version(digest)?, sane_version(digest)?);
+    let _last_gc = sane_version(digest)?;
+    let _max = sane_version(digest)?;
     Some(id)
 }
 
@@ -97,7 +98,8 @@ fn digest_entry(digest: &mut &[u8]) -> Option<ChitchatId> {
 fn without(body: &[u8], left_out: &BTreeSet<GossipId>) -> Option<Vec<u8>> {
     let (header, mut rest) = body.split_at_checked(HEADER_BYTES)?;
     let nodes = u16::deserialize(&mut rest).ok()?;
-    let (mut count, mut entries) = (0_u16, Vec::new());
+    let mut count = 0_u16;
+    let mut entries = Vec::new();
     for _ in 0..nodes {
         let start = rest;
         let id = GossipId::from_chitchat(&digest_entry(&mut rest)?)?;
@@ -118,7 +120,8 @@ fn without(body: &[u8], left_out: &BTreeSet<GossipId>) -> Option<Vec<u8>> {
 fn check_delta(blocks: &[u8], known: &KnownIds) -> Result<(), &'static str> {
     let ops = unpack(blocks).ok_or("malformed delta")?;
     let mut rest = ops.as_slice();
-    let (mut max_version, mut is_own) = (None, false);
+    let mut max_version = None;
+    let mut is_own = false;
     while !rest.is_empty() {
         let tag = u8::deserialize(&mut rest).map_err(|_error| "malformed delta")?;
         let version = match tag {

@@ -86,7 +86,8 @@ fn being_named_in_gossip_is_not_enough() {
 
 #[test]
 fn members_that_connect_together_are_greeted_one_after_the_other() {
-    let (mut roster, now) = (roster(), SystemClock.monotonic());
+    let mut roster = roster();
+    let now = SystemClock.monotonic();
     let others = [entry("a", 2), entry("b", 3)];
     let mut table = MemberTable::default();
     others
@@ -146,7 +147,8 @@ fn other_parameters_are_refused_and_reported_once() {
 #[test]
 fn only_a_peer_with_the_same_parameters_and_an_epoch_is_in_a_ring() {
     let is_in_ring = |params: &str, ring| {
-        let (mut roster, entry) = (roster(), entry("peer", 2));
+        let mut roster = roster();
+        let entry = entry("peer", 2);
         let load = Load {
             ring,
             ..Load::default()
@@ -177,7 +179,8 @@ fn only_a_peer_with_the_same_parameters_and_an_epoch_is_in_a_ring() {
 fn a_node_of_another_ring_counts_for_nothing() {
     let mut roster = roster();
     roster.members_in(&RingRecord::first(7, Vec::new()));
-    let (now, entry) = (SystemClock.monotonic(), entry("peer", 2));
+    let now = SystemClock.monotonic();
+    let entry = entry("peer", 2);
     roster.on_connected(now, &[(id("peer"), entry.quic)].into());
     let mut version = 0;
     let mut publish = |roster: &mut Roster, ring_id: Option<&str>| {

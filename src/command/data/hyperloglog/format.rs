@@ -62,7 +62,8 @@ impl Sketch {
 
     /// The bytes that these elements change in a dense sketch, by their positions.
     pub(super) fn raised(&self, elements: impl Iterator<Item: AsRef<[u8]>>) -> BTreeMap<usize, u8> {
-        let (mut bytes, mut edits) = (self.0.to_vec(), BTreeMap::new());
+        let mut bytes = self.0.to_vec();
+        let mut edits = BTreeMap::new();
         bytes[HEADER_BYTES - 1] |= OUTDATED;
         for (register, rank) in elements.map(|element| place_of(element.as_ref())) {
             if rank > dense_rank(&bytes, register) {
@@ -147,7 +148,8 @@ fn place_of(element: &[u8]) -> (usize, u8) {
 }
 
 fn sparse_ranks(runs: &[u8]) -> Option<Vec<u8>> {
-    let (mut ranks, mut runs) = (Vec::with_capacity(REGISTERS), runs.iter().copied());
+    let mut ranks = Vec::with_capacity(REGISTERS);
+    let mut runs = runs.iter().copied();
     while let Some(first) = runs.next().filter(|_| ranks.len() <= REGISTERS) {
         let (rank, length) = match first >> 6 {
             0 => (0, [0, first]),

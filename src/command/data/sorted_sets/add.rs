@@ -72,7 +72,8 @@ impl AddOptions {
             pairs.bytes() + SCORE_BYTES * scored.len(),
             context,
             |set: &mut Ranking| {
-                let (mut added, mut changed) = (0, 0);
+                let mut added = 0;
+                let mut changed = 0;
                 for (score, member) in scored {
                     let before = set.score(member);
                     if !self.allows(before, score) {

@@ -21,8 +21,11 @@ pub(crate) enum By {
 
 /// `ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member...`
 pub(crate) fn add(call: Call<'_>) -> Parsed<'_> {
-    let (mut options, mut is_increment, mut first) = (AddOptions::default(), false, 2);
-    let (mut has_both, mut compares_both) = (false, false);
+    let mut options = AddOptions::default();
+    let mut is_increment = false;
+    let mut first = 2;
+    let mut has_both = false;
+    let mut compares_both = false;
     while first < call.len() {
         match call.upper(first).as_slice() {
             b"NX" => has_both |= options.only.replace(Existing::No) == Some(Existing::Yes),
@@ -133,7 +136,9 @@ pub(crate) fn selected(
     by: Option<By>,
     is_reversed: Option<bool>,
 ) -> Result<(Selection, Page), CommandError> {
-    let (mut chosen, mut page, mut place) = (by, Page::default(), 4);
+    let mut chosen = by;
+    let mut page = Page::default();
+    let mut place = 4;
     page.is_reversed = is_reversed.unwrap_or(false);
     while place < call.len() {
         match call.upper(place).as_slice() {
@@ -175,7 +180,8 @@ pub(crate) fn remove_range(call: Call<'_>, by: By) -> Parsed<'_> {
 }
 
 fn selection(call: Call<'_>, by: By, begin: usize, end: usize) -> Result<Selection, CommandError> {
-    let (begin, end) = (call.word(begin), call.word(end));
+    let begin = call.word(begin);
+    let end = call.word(end);
     Ok(match by {
         By::Rank => Selection::Ranks(call.integer(2)?, call.integer(3)?),
         By::Score => Selection::Scores(ScoreBound::parse(begin)?, ScoreBound::parse(end)?),

@@ -170,7 +170,8 @@ fn function(rng: &mut StdRng, depth: u32) -> String {
 fn script(rng: &mut StdRng) -> String {
     let mut out = String::from("local f, g, t, m, n = nil, nil, {1, 2, 3}, {}, {}\n");
     for name in ["f", "g"] {
-        let (first, then) = (expression(rng, 3), expression(rng, 3));
+        let first = expression(rng, 3);
+        let then = expression(rng, 3);
         let _infallible = writeln!(
             out,
             "{name} = function(...) local x = {first} return {then} end"
@@ -179,12 +180,14 @@ fn script(rng: &mut StdRng) -> String {
     for name in ["m", "n"] {
         let mut events = String::new();
         for _ in 0..rng.random_range(0..6) {
-            let (event, function) = (one(rng, EVENTS), function(rng, 2));
+            let event = one(rng, EVENTS);
+            let function = function(rng, 2);
             let _infallible = write!(events, "{event} = {function}, ");
         }
         let _infallible = writeln!(out, "setmetatable({name}, {{{events}}})");
     }
-    let (first, then) = (expression(rng, 4), expression(rng, 4));
+    let first = expression(rng, 4);
+    let then = expression(rng, 4);
     let _infallible = write!(out, "local x = {first}\nreturn {then}");
     out
 }

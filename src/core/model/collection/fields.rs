@@ -198,7 +198,8 @@ mod tests {
         #[test]
         #[ignore = "slow without optimisation"]
         fn fields_come_back(pairs in prop::collection::vec((any::<Vec<u8>>(), any::<Vec<u8>>()), 0..600)) {
-            let (mut fields, mut map) = (Fields::default(), BTreeMap::new());
+            let mut fields = Fields::default();
+            let mut map = BTreeMap::new();
             for (field, value) in &pairs {
                 prop_assert_eq!(fields.set(field, value), map.insert(field, value).is_none());
             }

@@ -86,10 +86,8 @@ impl NameIndex {
 
     /// Adds or replaces a name; `None` removes it.
     pub(super) fn put(&mut self, name: &[u8], value: Option<&[u8]>) {
-        let (key, value) = (
-            key_at(scan_position(name), name),
-            value.map(|value| self.kept(value)),
-        );
+        let key = key_at(scan_position(name), name);
+        let value = value.map(|value| self.kept(value));
         let (place, held) = self.find(&key);
         if held != value {
             let removed = usize::from(held.is_some());

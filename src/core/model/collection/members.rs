@@ -103,7 +103,8 @@ impl Members {
             });
             Form::Names.encode(entries)
         };
-        let (taken, left) = (those(true), those(false));
+        let taken = those(true);
+        let left = those(false);
         // They were encoded here, so they can be decoded.
         let left = Runs::decode(Form::Names, &left);
         self.runs = left.map_or_else(|| Runs::new(Form::Names), |left| left.owned());
@@ -147,7 +148,8 @@ mod tests {
     proptest! {
         #[test]
         fn members_are_those_of_a_set(steps: Vec<(bool, [u8; 1])>) {
-            let (mut members, mut set) = (Members::default(), BTreeSet::new());
+            let mut members = Members::default();
+            let mut set = BTreeSet::new();
             for (is_added, member) in steps {
                 match is_added {
                     true => prop_assert_eq!(members.add(&member), set.insert(member)),

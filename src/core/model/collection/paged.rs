@@ -98,7 +98,8 @@ impl PagedString {
         while !part.is_empty() {
             let (first, rest) = part.split_at(part.len().min(PAGE_BYTES - at % PAGE_BYTES));
             self.write_on_page(at, first);
-            (at, part) = (at + first.len(), rest);
+            at = at + first.len();
+            part = rest;
         }
         if self.hiding * PAGE_BYTES > self.base.len() / HIDDEN_SHARE {
             // Damage must not get a valid checksum: the old one stays then, and does not fit the empty base.
@@ -107,7 +108,8 @@ impl PagedString {
             for at in (0..self.base.len()).step_by(PAGE_BYTES) {
                 self.write_on_page(at, &[]);
             }
-            (self.base, self.hiding) = (Bytes::new(), 0);
+            self.base = Bytes::new();
+            self.hiding = 0;
         }
     }
 
@@ -131,10 +133,8 @@ impl PagedString {
     pub(super) fn owned(&self) -> Self {
         let mut owned = self.clone();
         if self.checksum.is_none() {
-            (owned.base, owned.checksum) = (
-                Bytes::copy_from_slice(&self.base),
-                Some(xxh3_64(&self.base)),
-            );
+            owned.base = Bytes::copy_from_slice(&self.base);
+            owned.checksum = Some(xxh3_64(&self.base));
         }
         owned
     }
@@ -182,7 +182,8 @@ impl PagedString {
         for number in numbers {
             let mut at = number * PAGE_BYTES;
             while at < before.len.min((number + 1) * PAGE_BYTES) {
-                let (old, new) = (before.piece(at), self.piece(at));
+                let old = before.piece(at);
+                let new = self.piece(at);
                 let length = old.len().min(new.len());
                 put_change(&old[..length], offset + at, &new[..length], out);
                 at += length;
@@ -214,30 +215,26 @@ impl PagedString {
     fn page(&self, mut number: usize) -> Option<&[u8; PAGE_BYTES]> {
         let mut node = self.pages.as_ref()?;
         while let Some(rest) = number.checked_sub(1) {
-            (node, number) = (node.children[rest % RADIX].as_ref()?, rest / RADIX);
+            node = node.children[rest % RADIX].as_ref()?;
+            number = rest / RADIX;
         }
         Some(&node.page.as_ref()?.0)
     }
 
     fn write_on_page(&mut self, at: usize, part: &[u8]) {
-        let (mut node, mut number) = (
-            Arc::make_mut(self.pages.get_or_insert_default()),
-            at / PAGE_BYTES,
-        );
+        let mut node = Arc::make_mut(self.pages.get_or_insert_default());
+        let mut number = at / PAGE_BYTES;
         while let Some(rest) = number.checked_sub(1) {
-            (node, number) = (
-                Arc::make_mut(node.children[rest % RADIX].get_or_insert_default()),
-                rest / RADIX,
-            );
+            node = Arc::make_mut(node.children[rest % RADIX].get_or_insert_default());
+            number = rest / RADIX;
         }
         let (page, checksum) = node.page.get_or_insert_with(|| {
-            let (mut page, hidden) = (
-                [0; PAGE_BYTES],
-                self.base
-                    .chunks(PAGE_BYTES)
-                    .nth(at / PAGE_BYTES)
-                    .unwrap_or_default(),
-            );
+            let mut page = [0; PAGE_BYTES];
+            let hidden = self
+                .base
+                .chunks(PAGE_BYTES)
+                .nth(at / PAGE_BYTES)
+                .unwrap_or_default();
             page[..hidden.len()].copy_from_slice(hidden);
             self.hiding += usize::from(!hidden.is_empty());
             (Arc::new(page), xxh3_64(&page))
@@ -291,7 +288,8 @@ mod tests {
             let mut plain = Vec::from_iter((1..=251).cycle().take(length));
             let mut paged = PagedString::from(Bytes::from(plain.clone())).owned();
             for (at, length, byte) in writes {
-                let (before, old) = (paged.clone(), plain.clone());
+                let before = paged.clone();
+                let old = plain.clone();
                 plain.resize(plain.len().max(at + length), 0);
                 plain[at..at + length].fill(byte);
                 paged.write(at, &vec![byte; length]);

@@ -236,7 +236,8 @@ mod tests {
         sorted.sort_unstable();
         prop_assert_eq!(ranking.len(), sorted.len());
         for (rank, (score, name)) in sorted.into_iter().enumerate() {
-            let (member, score) = (name.to_be_bytes(), Score(f64::from(score)));
+            let member = name.to_be_bytes();
+            let score = Score(f64::from(score));
             prop_assert_eq!(ranking.at(rank), Some((&member[..], score)));
         }
         Ok(())
@@ -249,7 +250,8 @@ mod tests {
             steps in prop::collection::vec((0..300_u16, prop::option::of(-20..20_i32)), 0..500),
             removed in (0..300_usize, 0..300_usize),
         ) {
-            let (mut ranking, mut map) = (Ranking::default(), BTreeMap::new());
+            let mut ranking = Ranking::default();
+            let mut map = BTreeMap::new();
             for (name, score) in steps {
                 let member = name.to_be_bytes();
                 match score {

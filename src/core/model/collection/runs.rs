@@ -121,7 +121,8 @@ fn put_short(part: &[u8], out: &mut BytesMut) {
 }
 
 const fn short_bytes(part: &[u8]) -> usize {
-    let (mut length, mut bytes) = (part.len() >> 7, 1);
+    let mut length = part.len() >> 7;
+    let mut bytes = 1;
     while length > 0 {
         length >>= 7;
         bytes += 1;
@@ -191,7 +192,8 @@ impl Replaced {
             before.next();
             after.next();
         }
-        let (mut removed, mut added) = (Vec::new(), Vec::new());
+        let mut removed = Vec::new();
+        let mut added = Vec::new();
         loop {
             let left = (before.rest.len(), after.rest.len());
             if left.0 == left.1 && left.0 <= last {
@@ -320,11 +322,13 @@ impl Runs {
             return EntryPlace::default();
         };
         fetch_bytes(entries, entries.len().clamp(1, RUN_BYTES_MAX));
-        let (mut entry, mut rest) = (0, &entries[..]);
+        let mut entry = 0;
+        let mut rest = &entries[..];
         while let Some((parts, behind)) = self.form.split(rest)
             && is_before(parts)
         {
-            (entry, rest) = (entry + 1, behind);
+            entry = entry + 1;
+            rest = behind;
         }
         match rest.is_empty() {
             true => EntryPlace {
@@ -404,7 +408,8 @@ impl Runs {
             return;
         }
         let end = self.advance(from, removed);
-        let (mut first, mut last) = (from.run, end.run + usize::from(end.at > 0));
+        let mut first = from.run;
+        let mut last = end.run + usize::from(end.at > 0);
         let run = |number| Some(&self.tree.get(number)?.entries);
         let head = run(from.run).map_or(&[][..], |run| &run[..from.at]);
         let tail = run(end.run).filter(|_| end.at > 0);
@@ -482,23 +487,25 @@ impl Runs {
         let found = self.tree.seek(offset, |extent| extent.bytes);
         let (first, begin) = found.map_or((0, 0), |(_, before)| (before.runs, before.bytes));
         let stop = offset.checked_add(removed)?;
-        let (mut last, mut end, mut before) = (first, begin, Vec::new());
+        let mut last = first;
+        let mut end = begin;
+        let mut before = Vec::new();
         for run in self.tree.iter_from(first) {
             if last > first && end >= stop {
                 break;
             }
-            (last, end) = (last + 1, end + run.entries.len());
+            last = last + 1;
+            end = end + run.entries.len();
             before.extend_from_slice(&run.entries);
         }
         let mut out = BytesMut::with_capacity(before.len() + added.len());
-        let (head, tail) = (
-            before.get(..offset.checked_sub(begin)?)?,
-            before.get(stop - begin..)?,
-        );
+        let head = before.get(..offset.checked_sub(begin)?)?;
+        let tail = before.get(stop - begin..)?;
         out.put_slice(head);
         out.put_slice(added);
         out.put_slice(tail);
-        let (after, same) = (out.freeze(), (head.len(), tail.len()));
+        let after = out.freeze();
+        let same = (head.len(), tail.len());
         self.replace(first..last, after.clone())?;
         Some(Replaced {
             before,
@@ -554,7 +561,8 @@ pub(super) fn is_less(mut a: &[u8], mut b: &[u8]) -> bool {
         if first_a != first_b {
             return u64::from_be_bytes(*first_a) < u64::from_be_bytes(*first_b);
         }
-        (a, b) = (rest_a, rest_b);
+        a = rest_a;
+        b = rest_b;
     }
     a.iter().lt(b)
 }
@@ -562,14 +570,17 @@ pub(super) fn is_less(mut a: &[u8], mut b: &[u8]) -> bool {
 /// Splits bytes into runs; `None`: they are no entries.
 fn cut(form: Form, bytes: &Bytes, keep: impl Fn(Bytes) -> Bytes) -> Option<Vec<Run>> {
     let mut entries = Entries::of(form, bytes);
-    let (mut runs, mut from, mut len) = (Vec::new(), 0, 0);
+    let mut runs = Vec::new();
+    let mut from = 0;
+    let mut len = 0;
     while entries.next().is_some() {
         len += 1;
         let end = bytes.len() - entries.rest.len();
         if end - from >= RUN_BYTES || entries.rest.is_empty() {
             let entries = keep(bytes.slice(from..end));
             runs.push(Run { entries, len });
-            (from, len) = (end, 0);
+            from = end;
+            len = 0;
         }
     }
     entries.rest.is_empty().then_some(runs)
@@ -604,7 +615,8 @@ mod tests {
                     (prop::collection::vec(any::<u8>(), 0..300), prop::collection::vec(any::<u8>(), 0..300)), 0..30),
                 ), 1..30),
         ) {
-            let (mut runs, mut list) = (Runs::new(form), Vec::<(Vec<u8>, Vec<u8>)>::new());
+            let mut runs = Runs::new(form);
+            let mut list = Vec::<(Vec<u8>, Vec<u8>)>::new();
             for (from, removed, added) in &steps {
                 let from = usize::from(*from) % (list.len() + 1);
                 let removed = (*removed).min(list.len() - from);

@@ -41,7 +41,8 @@ fn first_entries<'a>(
     sorted: impl Iterator<Item = (u64, Parts<'a>)>,
     count: usize,
 ) -> (Vec<Parts<'a>>, u64) {
-    let (mut entries, mut last) = (Vec::new(), None);
+    let mut entries = Vec::new();
+    let mut last = None;
     for (position, entry) in sorted {
         if last.replace(position).is_some_and(|last| last != position) && entries.len() >= count {
             return (entries, position);

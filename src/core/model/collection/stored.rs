@@ -172,7 +172,8 @@ impl StoredCollection {
     }
 
     fn sections<'a>(&self, kind: Kind, difference: &'a [u8]) -> Option<(Layout, Sections<'a>)> {
-        let (changes, mut sections) = (changes(difference)?, Sections::default());
+        let changes = changes(difference)?;
+        let mut sections = Sections::default();
         if self.head.is_empty() && kind == self.kind {
             sections.entries = changes;
         } else {

@@ -57,7 +57,8 @@ impl Tree {
         target: usize,
         measure: impl Fn(Extent) -> usize,
     ) -> Option<(&Run, Extent)> {
-        let (mut node, mut before) = (self.0.as_ref()?, Extent::default());
+        let mut node = self.0.as_ref()?;
+        let mut before = Extent::default();
         loop {
             match node {
                 Node::Leaf(run) => return Some((run, before)),
@@ -70,7 +71,8 @@ impl Tree {
 
     /// The last run for which this is true, or else the first one; and its number. Such runs must come first.
     pub(super) fn last_where(&self, mut is_so: impl FnMut(&Run) -> bool) -> Option<(&Run, usize)> {
-        let (mut node, mut number) = (self.0.as_ref()?, 0);
+        let mut node = self.0.as_ref()?;
+        let mut number = 0;
         loop {
             match node {
                 Node::Leaf(run) => return Some((run, number)),
@@ -316,9 +318,11 @@ mod tests {
             steps in prop::collection::vec((any::<usize>(), 0..150_usize, 0..200_u8), 1..20),
         ) {
             let content = |tree: &Tree| Vec::from_iter(tree.iter_from(0).map(|run| run.entries[0]));
-            let (mut tree, mut list) = (Tree::default(), Vec::new());
+            let mut tree = Tree::default();
+            let mut list = Vec::new();
             for (from, removed, added) in steps {
-                let (before, from) = (tree.clone(), from % (list.len() + 1));
+                let before = tree.clone();
+                let from = from % (list.len() + 1);
                 let range = from..list.len().min(from + removed);
                 tree.splice(range.clone(), (0..added).map(|byte| Run { entries: vec![byte].into(), len: 1 }));
                 prop_assert_eq!(&content(&before), &list);

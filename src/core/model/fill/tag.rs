@@ -61,7 +61,8 @@ impl Tag {
         }
         self.pins.retain(|pin| *pin != key_hash);
         if self.pins.is_empty() || self.outlives(self.pinned_until) {
-            (self.pins, self.pinned_until) = (Vec::new(), Millis(0));
+            self.pins = Vec::new();
+            self.pinned_until = Millis(0);
         }
     }
 

@@ -198,7 +198,8 @@ impl Others {
     ) -> Self {
         let mut new_copies = BTreeMap::new();
         let of_both = |partition| {
-            let (homes, others) = (placement.homes(partition), others.homes(partition));
+            let homes = placement.homes(partition);
+            let others = others.homes(partition);
             if is_same(homes, others) {
                 return Vec::new();
             }
@@ -246,7 +247,8 @@ impl Homes {
                 Arc::clone,
             )
         };
-        let (before, after) = (|| place(Side::Before), || place(Side::After));
+        let before = || place(Side::Before);
+        let after = || place(Side::After);
         let (placement, others) = match phase {
             Phase::Stable => (before(), None),
             Phase::Copying => (before(), Some(after())),

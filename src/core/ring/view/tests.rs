@@ -65,7 +65,8 @@ fn while_homes_change_writes_need_those_before_and_after() {
     let [before, copying, switching, after] = replacement();
     let mut moving = 0;
     for partition in before.params().partitions.all() {
-        let (old, new) = (before.homes(partition), after.homes(partition));
+        let old = before.homes(partition);
+        let new = after.homes(partition);
         assert_eq!(
             (copying.homes(partition), switching.homes(partition)),
             (old, new)
@@ -127,7 +128,8 @@ fn a_weight_counts_after_the_change() {
 #[test]
 fn a_home_that_is_far_behind_may_lose_a_partition() {
     let views = replacement();
-    let (stable, copying) = (&views[0], &views[1]);
+    let stable = &views[0];
+    let copying = &views[1];
     let mut partitions = stable.params().partitions.all();
     let moving = partitions.find(|of| copying.others(*of).is_some()).unwrap();
     let ahead = |view: &View, epochs| view.may_lose_before(view.version() + epochs, moving);

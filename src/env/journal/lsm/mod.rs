@@ -391,8 +391,10 @@ impl Worker {
     /// A job, and the following ones that can share its sync.
     fn gather(&self, first: Job, jobs: &Receiver<Job>) -> Vec<Job> {
         let is = |job: &Job, durability| job.durability == durability;
-        let (mut group, mut bytes) = (Vec::new(), 0);
-        let (mut may_wait, mut is_urgent) = (false, false);
+        let mut group = Vec::new();
+        let mut bytes = 0;
+        let mut may_wait = false;
+        let mut is_urgent = false;
         let mut next = Some(first);
         while let Some(job) = next {
             bytes += job.bytes;
@@ -540,7 +542,8 @@ impl Tree {
     /// All entries. `None`: they have more than this many bytes, or not all of them can be read.
     fn entries_within(&self, bytes_max: usize) -> Option<Found> {
         let read = || {
-            let (mut found, mut bytes) = (Found::default(), 0);
+            let mut found = Found::default();
+            let mut bytes = 0;
             for entry in self.entries.iter() {
                 let framed = entry.value()?;
                 bytes += framed.len();

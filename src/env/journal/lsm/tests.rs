@@ -109,7 +109,8 @@ fn a_compacted_journal_has_its_entries_and_no_obsolete_ones() {
 #[test]
 fn entries_survive_a_crash_during_a_compaction() {
     let dir = tempfile::tempdir().unwrap();
-    let (whole, crashed) = (dir.path().join("whole"), dir.path().join("hints"));
+    let whole = dir.path().join("whole");
+    let crashed = dir.path().join("hints");
     let (journal, _) = reopen(&whole);
     commit(&journal, puts(0..10)).unwrap();
     copy(&whole, &crashed.with_extension("damaged"));
@@ -214,7 +215,8 @@ fn the_queue_follows_the_memory_limit() {
 #[ignore = "slow without optimisation"]
 fn a_damaged_journal_opens_with_all_that_is_intact() {
     let dir = tempfile::tempdir().unwrap();
-    let (whole, damaged) = (dir.path().join("whole"), dir.path().join("damaged"));
+    let whole = dir.path().join("whole");
+    let damaged = dir.path().join("damaged");
     let (journal, _) = reopen(&whole);
     for batch in 0..40 {
         commit(&journal, puts(batch * 5..batch * 5 + 5)).unwrap();

@@ -84,7 +84,8 @@ format!("discovery lists {address}, which is no node of this ring"),
     /// Whether this node is in the ring, once there is one.
     pub(super) fn membership(&self) -> Option<Finding> {
         const CHECK: &str = "membership";
-        let (view, own) = (self.status.coordinator.view(), &self.status.self_id);
+        let view = self.status.coordinator.view();
+        let own = &self.status.self_id;
         if let Err(refused @ NotReady::Refused(_)) = self.status.readiness() {
             return Some(Finding::problem(CHECK, refused.to_string(), REFUSED_ADVICE));
         }
@@ -480,10 +481,8 @@ fn copies(view: &View, quorum: Quorum) -> Finding {
         };
         return Finding::problem(CHECK, found, advice);
     }
-    let (n, homes) = (
-        usize::from(view.params().n),
-        view.homes(PartitionId(0)).len(),
-    );
+    let n = usize::from(view.params().n);
+    let homes = view.homes(PartitionId(0)).len();
     let least = up.iter().min().copied().unwrap_or(0);
     let reached = format!(
         "at least {least} of the {homes} home nodes of every key can be reached, {need} are needed"

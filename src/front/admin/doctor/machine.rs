@@ -128,7 +128,8 @@ impl Doctor {
         let records = size(self.status.store.bytes());
         let mut found = format!("{} in use, {records} of it by records", size(own));
         let store = &self.status.store;
-        let (tombstones, tombstone_bytes) = (store.tombstones(), store.tombstone_bytes());
+        let tombstones = store.tombstones();
+        let tombstone_bytes = store.tombstone_bytes();
         found += &format!(
             ", including {} by {tombstones} tombstones",
             size(tombstone_bytes)

@@ -7,7 +7,8 @@ use quorate_net::utc_text;
 impl Doctor {
     pub(super) fn overrides(&self) -> Vec<Finding> {
         let policy = &self.status.policy;
-        let (overrides, configured) = (policy.overrides(), policy.configured());
+        let overrides = policy.overrides();
+        let configured = policy.configured();
         let eviction = |policy| {
             match policy {
                 EvictionPolicy::None => "none",

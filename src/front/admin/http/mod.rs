@@ -127,7 +127,8 @@ async fn accept(listener: TcpListener, answer: Answer, tasks: Tasks) {
                 continue;
             }
         };
-        let (places, answer) = (Arc::clone(&places), Arc::clone(&answer));
+        let places = Arc::clone(&places);
+        let answer = Arc::clone(&answer);
         tasks.spawn(async move { serve_one(stream, from, &places, &answer).await });
     }
 }

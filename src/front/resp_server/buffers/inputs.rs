@@ -183,12 +183,15 @@ mod tests {
 
     #[test]
     fn the_largest_clients_are_closed_and_the_others_continue() {
-        let (inputs, clients) = (Inputs::default(), Clients::default());
+        let inputs = Inputs::default();
+        let clients = Clients::default();
         let hold = |name: &str| {
             let client = clients.register(name.to_owned(), String::new(), Millis(0));
             HeldInput::new(&inputs, &clients, client)
         };
-        let (mut small, mut large, mut larger) = (hold("a"), hold("b"), hold("c"));
+        let mut small = hold("a");
+        let mut large = hold("b");
+        let mut larger = hold("c");
         assert!(small.set(10, 100) && large.set(40, 100) && larger.set(50, 100));
         // One byte over the limit: the largest client is closed, not the one that went over it.
         assert!(small.set(11, 100));
@@ -206,12 +209,15 @@ mod tests {
     /// Finding S4: twenty clients with values of 16 MiB each were closed because of their total.
     #[tokio::test(start_paused = true)]
     async fn a_large_request_waits_for_those_before_it_but_not_for_ever() {
-        let (inputs, clients) = (Inputs::default(), Clients::default());
+        let inputs = Inputs::default();
+        let clients = Clients::default();
         let hold = |name: &str| {
             let client = clients.register(name.to_owned(), String::new(), Millis(0));
             HeldInput::new(&inputs, &clients, client)
         };
-        let (mut first, mut second, mut third) = (hold("a"), hold("b"), hold("c"));
+        let mut first = hold("a");
+        let mut second = hold("b");
+        let mut third = hold("c");
         let now = || quorate_env::Clock::monotonic(&quorate_env::SystemClock);
         let start = now();
         assert!(first.set(60, 100));
@@ -235,7 +241,8 @@ mod tests {
     /// Regression test: on a busy machine, the last clients of a queue gave up together, and were closed.
     #[tokio::test(start_paused = true)]
     async fn no_client_is_closed_while_the_queue_moves() {
-        let (inputs, clients) = (Inputs::default(), Clients::default());
+        let inputs = Inputs::default();
+        let clients = Clients::default();
         let send = async |number: u8| {
             let client = clients.register(number.to_string(), String::new(), Millis(0));
             let mut held = HeldInput::new(&inputs, &clients, client);
@@ -250,12 +257,15 @@ mod tests {
     /// Regression test: of many clients that waited, one could be unlucky for ten seconds.
     #[tokio::test(start_paused = true)]
     async fn a_client_that_comes_later_does_not_get_the_room_first() {
-        let (inputs, clients) = (Inputs::default(), Clients::default());
+        let inputs = Inputs::default();
+        let clients = Clients::default();
         let hold = |name: &str| {
             let client = clients.register(name.to_owned(), String::new(), Millis(0));
             HeldInput::new(&inputs, &clients, client)
         };
-        let (mut first, mut second, third) = (hold("a"), hold("b"), hold("c"));
+        let mut first = hold("a");
+        let mut second = hold("b");
+        let third = hold("c");
         assert!(first.set(70, 100));
         let has_second = std::cell::Cell::new(false);
         let wait = async {

@@ -211,7 +211,8 @@ impl Output {
             // Moves the task, so that the value is copied there.
             tokio::task::yield_now().await;
         }
-        let (unread, client) = (Arc::clone(&self.memory.unread), Arc::clone(&self.client));
+        let unread = Arc::clone(&self.memory.unread);
+        let client = Arc::clone(&self.client);
         let clock = Arc::clone(&self.clock);
         let mut reserved = None;
         let reserving = async { reserved = Some(unread.reserve(&client, bytes, &*clock).await) };
@@ -289,7 +290,8 @@ impl Output {
         }
         let polls = self.turn.polls.load(Ordering::Relaxed);
         if polls != self.turn.poll {
-            (self.turn.poll, self.turn.since) = (polls, now);
+            self.turn.poll = polls;
+            self.turn.since = now;
         } else if now.saturating_duration_since(self.turn.since) >= TURN_MAX {
             self.turn.since = now;
             self.has_waited = true;
@@ -631,7 +633,8 @@ mod tests {
     }
 
     fn opened_for(client: Arc<Client>, per_reading: Duration) -> Opened {
-        let (draining, sent) = (watch::Sender::new(false), Arc::<AtomicU64>::default());
+        let draining = watch::Sender::new(false);
+        let sent = Arc::<AtomicU64>::default();
         let signals = Signals {
             killed: client.killed(),
             draining: draining.subscribe(),
@@ -656,7 +659,8 @@ mod tests {
 
     /// Runs a task and counts its polls: other tasks can run between them.
     async fn polls<T>(task: impl Future<Output = T>) -> (T, usize) {
-        let (mut task, mut polls) = (std::pin::pin!(task), 0);
+        let mut task = std::pin::pin!(task);
+        let mut polls = 0;
         let done = poll_fn(|context| {
             polls += 1;
             task.as_mut().poll(context)

@@ -253,7 +253,8 @@ struct Urgency {
 impl Held {
     /// The client's rank among those that may be disconnected while others wait for room. `None`: it may stay.
     fn is_contended(&self, now: Instant) -> Option<Urgency> {
-        let (read_last, slow_since) = (self.read_last?, self.slow_since?);
+        let read_last = self.read_last?;
+        let slow_since = self.slow_since?;
         if now.saturating_duration_since(read_last) >= IDLE_MIN {
             return Some(Urgency {
                 reads: false,
@@ -370,7 +371,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_new_client_waits_and_a_reading_one_is_not_closed() {
         let server = server(100);
-        let (steady, idle, late) = (server.client(), server.client(), server.client());
+        let steady = server.client();
+        let idle = server.client();
+        let late = server.client();
         let of_steady = server.reserve(&steady, 50).await;
         let of_idle = server.reserve(&idle, 50).await;
         let begun = SystemClock.monotonic();
@@ -418,7 +421,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_trickle_does_not_keep_room_for_ever() {
         let server = server(100);
-        let (trickle, late) = (server.client(), server.client());
+        let trickle = server.client();
+        let late = server.client();
         let of_trickle = server.reserve(&trickle, 100).await;
         let begun = SystemClock.monotonic();
         let reading = async {
@@ -436,7 +440,9 @@ mod tests {
     #[test]
     fn without_reservations_the_longest_idle_client_is_closed() {
         let server = server(100);
-        let (first, second, third) = (server.client(), server.client(), server.client());
+        let first = server.client();
+        let second = server.client();
+        let third = server.client();
         let start = SystemClock.monotonic();
         let later = |seconds| start + Duration::from_secs(seconds);
         let of_first = server.unread.hold(&first, 50);

@@ -203,7 +203,8 @@ impl Clients {
                     .client_type
                     .is_none_or(|wanted| wanted == client.client_type())
         };
-        let (mut killed, mut is_own) = (0, false);
+        let mut killed = 0;
+        let mut is_own = false;
         let mut kill = |client: &Arc<Client>| {
             killed += 1;
             match client.id == own {
@@ -413,12 +414,14 @@ impl Client {
 
     pub(crate) fn set_listening(&self, subscriptions: Subscriptions, is_monitor: bool) {
         let mut details = self.details();
-        (details.subscriptions, details.is_monitor) = (subscriptions, is_monitor);
+        details.subscriptions = subscriptions;
+        details.is_monitor = is_monitor;
     }
 
     pub(crate) fn set_tracking(&self, options: Option<TrackingOptions>) {
         let mut details = self.details();
-        (details.tracking, details.is_redirect_broken) = (options, false);
+        details.tracking = options;
+        details.is_redirect_broken = false;
     }
 
     pub(crate) fn tracking(&self) -> Option<TrackingOptions> {
@@ -453,7 +456,8 @@ impl Client {
     /// Records the last command of the client; called once per batch, not once per command.
     pub(crate) fn note(&self, command: &'static str, in_transaction: Option<usize>, now: Millis) {
         let mut details = self.details();
-        (details.last_command, details.last_at) = (command, now);
+        details.last_command = command;
+        details.last_at = now;
         details.in_transaction = in_transaction;
     }
 

@@ -253,10 +253,8 @@ fn persistence(shared: &Shared, text: &mut String) {
 fn stats(shared: &Shared, text: &mut String) {
     let stats = &shared.stats;
     let count = |counter| stats.since_reset(counter);
-    let (accepted, rate) = (
-        count(&stats.connections_accepted),
-        shared.present_traffic().commands_per_second(),
-    );
+    let accepted = count(&stats.connections_accepted);
+    let rate = shared.present_traffic().commands_per_second();
     line!(text, "total_connections_received:{accepted}");
     line!(text, "total_commands_processed:{}", stats.calls.total());
     line!(text, "instantaneous_ops_per_sec:{}", rate.floor());

@@ -151,7 +151,10 @@ async fn all(pattern: &Pattern, of: Of<'_>) -> Result<Found, KeysError> {
         KEYS_BYTES_MAX,
     )
     .bytes();
-    let (mut found, mut bytes, mut cursor, mut steps) = (Vec::new(), 0, 0, 0);
+    let mut found = Vec::new();
+    let mut bytes = 0;
+    let mut cursor = 0;
+    let mut steps = 0;
     loop {
         let (keys, next) = page(of, cursor, KEYS_A_PAGE).await?;
         for FoundKey { key, version, .. } in keys {
@@ -188,7 +191,8 @@ async fn give_way(steps: &mut usize) {
 /// One of the keys that follow a random position. Keys after wide gaps are more likely.
 async fn random(of: Of<'_>, env: &Env) -> Result<Found, KeysError> {
     let Cursor(start) = Cursor::of_hash(env.rng.next_u64());
-    let (mut cursor, mut has_turned) = (start, false);
+    let mut cursor = start;
+    let mut has_turned = false;
     loop {
         let (keys, next) = page(of, cursor, RANDOM_A_PAGE).await?;
         if !keys.is_empty() {

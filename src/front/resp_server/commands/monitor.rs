@@ -71,7 +71,8 @@ impl fmt::Debug for ScriptCalls {
 
 /// The line of a command that a client has sent.
 pub(crate) fn line(words: Args<'_>, database: Database, client: &str, now: Millis) -> String {
-    let (seconds, ms) = (now.0 / 1_000, now.0 % 1_000);
+    let seconds = now.0 / 1_000;
+    let ms = now.0 % 1_000;
     let mut line = format!("{seconds}.{ms:03}000 [{} {client}]", database.number());
     show_words(words, &mut line);
     line

@@ -83,9 +83,13 @@ enum ConfigSetError {
 
 /// Accepts values that are set already, and settings that can change while a node runs. One error rejects all.
 fn config_set(pairs: Args<'_>, shared: &Shared) -> Result<(), ConfigSetError> {
-    let (mut threshold, mut memory, mut policy, mut events) = (None, None, None, None);
+    let mut threshold = None;
+    let mut memory = None;
+    let mut policy = None;
+    let mut events = None;
     // Each at most once, which also limits their number.
-    let (mut settings, mut seen) = (info::settings(shared), Vec::new());
+    let mut settings = info::settings(shared);
+    let mut seen = Vec::new();
     for place in (0..pairs.len()).step_by(2) {
         let name = pairs.get(place).unwrap_or_default().to_ascii_lowercase();
         let value = pairs.get(place + 1).unwrap_or_default();

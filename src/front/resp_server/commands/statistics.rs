@@ -64,10 +64,8 @@ impl Shared {
 
     /// Reads the counters that other parts of the node keep. Returns what this node holds.
     pub(super) async fn collect_counters(&self) -> Inventory {
-        let (own, evictions) = (
-            RingSurvey(&self.coordinator).inventory().await,
-            self.facts.evictions(),
-        );
+        let own = RingSurvey(&self.coordinator).inventory().await;
+        let evictions = self.facts.evictions();
         self.stats.expired.fetch_max(own.expired, Ordering::Relaxed);
         self.stats
             .evicted

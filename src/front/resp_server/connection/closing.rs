@@ -34,7 +34,8 @@ impl Closing {
             return;
         }
         drop(waiting);
-        let (closing, aside) = (Arc::clone(self), tasks.clone());
+        let closing = Arc::clone(self);
+        let aside = tasks.clone();
         tasks.spawn(async move {
             while let Some(batch) = closing.next() {
                 // If no thread is available, the batch is dropped with the closure.

@@ -176,7 +176,8 @@ mod tests {
     async fn a_silent_client_that_cannot_move_does_not_delay_a_take_over() {
         for (has_sent, expected) in [(false, Duration::ZERO), (true, DRAIN_GRACE)] {
             let closes_soon = watch::Sender::new(Some(SystemClock.monotonic()));
-            let (draining, moving) = (watch::Sender::new(false), Moving::default());
+            let draining = watch::Sender::new(false);
+            let moving = Moving::default();
             let mut ending = movable(&closes_soon, &draining, &moving);
             timeout(CLOSES_AFTER, ending.begins()).await.unwrap_err();
             if has_sent {

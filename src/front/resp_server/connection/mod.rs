@@ -130,7 +130,8 @@ impl<'a> Connection<'a> {
             }
         }
         if let Some((since, input)) = rest.blocked {
-            (executor.waits_since, self.input) = (Some(since), input.into());
+            executor.waits_since = Some(since);
+            self.input = input.into();
         }
         self.follow_login();
     }
@@ -264,7 +265,8 @@ impl<'a> Connection<'a> {
                 }
                 continue;
             }
-            let (reading, memory) = (self.reading(), self.shared.facts.memory_limit());
+            let reading = self.reading();
+            let memory = self.shared.facts.memory_limit();
             // Until the request has been carried out, not only while it arrives.
             let is_large = self.input.len() + reading.missing_bytes >= LARGE_BYTES;
             self.executor.output.runs_on.set_background(is_large);
@@ -401,17 +403,21 @@ impl<'a> Connection<'a> {
             ..
         } = self;
         let started = executor.begin().monotonic;
-        let (mut at, mut next) = (0, Next::Go);
-        let (mut has_logged_in_or_out, mut has_taken_large) = (false, false);
+        let mut at = 0;
+        let mut next = Next::Go;
+        let mut has_logged_in_or_out = false;
+        let mut has_taken_large = false;
         executor.prefetched.begin();
         while next == Next::Go && executor.output.closed().is_none() {
             executor.prefetch(&input[at..]);
             match parser.parse(&input[at..]) {
                 Ok(Parsed::Request { consumed }) => {
-                    let (large, kept);
+                    let large;
+                    let kept;
                     let args = if consumed >= LARGE_BYTES {
                         large = take_whole(input, at..at + consumed, executor);
-                        (at, has_taken_large) = (0, true);
+                        at = 0;
+                        has_taken_large = true;
                         // Boxed because the future is large and rarely needed.
                         kept = Box::pin(executor.keep(parser.keep(&large))).await;
                         let Some(kept) = &kept else {

@@ -113,10 +113,8 @@ impl Moving {
     /// The connections, after the scripts that their clients have loaded. These travel with a socket that leads nowhere, which
     /// releases before 0.2.0 close.
     pub(crate) fn take(&self, scripts: &Scripts) -> Vec<MovedConnection> {
-        let (mut state, connections) = (
-            SCRIPTS.to_vec(),
-            std::mem::take(&mut *lock(&self.connections)),
-        );
+        let mut state = SCRIPTS.to_vec();
+        let connections = std::mem::take(&mut *lock(&self.connections));
         quorate_core::wire::encode(&scripts.sources(), &mut state);
         // Without their scripts, clients must connect again.
         let Ok((socket, _)) = std::os::unix::net::UnixStream::pair() else {

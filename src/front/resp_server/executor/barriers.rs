@@ -125,7 +125,9 @@ impl Executor<'_> {
 
     /// The queued commands, if they are few, valid, and all on keys or channels.
     async fn short_commands(&self, queue: &Queue) -> Option<Vec<(CommandKind, Joint)>> {
-        let (mut commands, mut uses, mut bytes) = (Vec::new(), USES_MAX, BYTES_MAX);
+        let mut commands = Vec::new();
+        let mut uses = USES_MAX;
+        let mut bytes = BYTES_MAX;
         let mut reader = self.plans_barriers().then(|| queue.requests.reader())?;
         while let Some(request) = reader.read() {
             bytes = bytes.checked_sub(request.bytes)?;

@@ -26,11 +26,13 @@ enum Interruption {
 
 impl Executor<'_> {
     pub(super) async fn run_blocking(&mut self, kind: CommandKind, pop: &BlockingPop) -> Next {
-        let (shared, clock) = (self.shared, &self.shared.env.clock);
+        let shared = self.shared;
+        let clock = &self.shared.env.clock;
         if !self.begin_alone(kind, super::WORK_OF_UPDATES).await {
             return Next::Close;
         }
-        let (begun, micros) = (clock.monotonic(), clock.wall_micros());
+        let begun = clock.monotonic();
+        let micros = clock.wall_micros();
         let since = *self.waits_since.get_or_insert(micros);
         let waited = Duration::from_micros(micros.saturating_sub(since));
         let end = pop
@@ -75,12 +77,10 @@ impl Executor<'_> {
         end: Option<Instant>,
     ) -> Result<Result<Reply, RequestError>, Interruption> {
         let client = Arc::clone(self.session.client());
-        let (mut killed, mut draining, mut reloaded, mut unblocked) = (
-            client.killed(),
-            self.shared.draining.subscribe(),
-            self.reloaded.clone(),
-            client.block(),
-        );
+        let mut killed = client.killed();
+        let mut draining = self.shared.draining.subscribe();
+        let mut reloaded = self.reloaded.clone();
+        let mut unblocked = client.block();
         let why = loop {
             Box::pin(self.send_invalidations()).await;
             if self.output.closed().is_some() {

@@ -22,7 +22,8 @@ impl Executor<'_> {
             reply.bulk(value);
             reply.null();
         };
-        let (fills, key) = (&self.shared.gateway.fills, self.session.database().key(key));
+        let fills = &self.shared.gateway.fills;
+        let key = self.session.database().key(key);
         let is_hit = fills
             .fetch_local(
                 &key,
@@ -71,10 +72,8 @@ impl Executor<'_> {
     async fn wait_for_value(&mut self, fetching: &Fetching<'_>) -> Result<Reply, RequestError> {
         // Earlier replies may contain tokens that other clients wait for.
         self.output.send().await;
-        let (mut killed, mut closes_soon) = (
-            self.session.client().killed(),
-            self.shared.closes_soon.subscribe(),
-        );
+        let mut killed = self.session.client().killed();
+        let mut closes_soon = self.shared.closes_soon.subscribe();
         let stream = &mut self.output.stream;
         let interrupt = async {
             tokio::select! {

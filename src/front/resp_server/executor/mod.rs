@@ -141,7 +141,8 @@ impl Executor<'_> {
     /// all of them, because that costs as much as a command.
     pub(super) fn begin(&mut self) -> Now {
         let now = self.shared.env.clock.now();
-        (self.now, self.begun) = (now.wall, Some(now));
+        self.now = now.wall;
+        self.begun = Some(now);
         self.polled = self.output.polled();
         self.meter_input(now.monotonic);
         self.local = self.shared.coordinator.local();
@@ -730,7 +731,8 @@ impl Executor<'_> {
         let begun = self.begun.take().filter(|_| !has_waited);
         let now = begun.unwrap_or_else(|| self.shared.env.clock.now());
         let protocol = self.session.protocol();
-        let (is_large, retry) = (self.plan.is_large(), self.retry());
+        let is_large = self.plan.is_large();
+        let retry = self.retry();
         let must_finish = self.is_ordered && !self.plan.is_read_only();
         let rules = &self.config.levels;
         let levels = |key: &[u8]| {

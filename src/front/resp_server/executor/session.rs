@@ -13,8 +13,10 @@ impl Executor<'_> {
     #[expect(clippy::too_many_lines, reason = "one arm for each command")]
     pub(crate) async fn run_session(&mut self, command: SessionCommand<'_>) -> (bool, Next) {
         use SessionCommand as C;
-        let (client, protocol) = (self.session.client().id, self.session.protocol());
-        let (shared, channels) = (self.shared, &self.shared.channels);
+        let client = self.session.client().id;
+        let protocol = self.session.protocol();
+        let shared = self.shared;
+        let channels = &self.shared.channels;
         let is_ok = match command {
             C::Ping(text) if self.listening.is_silent(protocol) => {
                 let mut reply = self.reply();

@@ -85,7 +85,8 @@ pub(super) async fn watch(
     if keys.len() > KEYS_MAX {
         return out.error(TOO_MANY_WATCHED);
     }
-    let (coordinator, database) = (&shared.coordinator, session.database());
+    let coordinator = &shared.coordinator;
+    let database = session.database();
     let keys = Vec::from_iter(
         keys.iter()
             .map(|key| Bytes::copy_from_slice(&database.key(key))),
@@ -236,7 +237,9 @@ impl Executor<'_> {
             None if watched.is_empty() && !extent.needs_transaction() => Grouping::Single,
             None => Grouping::Whole,
         };
-        let (mut is_first, mut next, mut reader) = (true, Next::Go, queue.reader());
+        let mut is_first = true;
+        let mut next = Next::Go;
+        let mut reader = queue.reader();
         self.is_ordered = true;
         while is_first || (reader.remaining() > 0 && !self.is_stopping()) {
             let (mut part, commands) = self.gather(queued, reader.clone(), grouping).await;
@@ -292,7 +295,8 @@ impl Executor<'_> {
     async fn measure(&mut self, queue: &RequestQueue) -> Extent {
         // Commands are longer than what they write. If that does not fit, the commit says so.
         let bytes_max = PART_BYTES_MAX.max(2 * self.limits().value_bytes_max);
-        let (mut extent, mut hashes) = (Extent::default(), HashSet::new());
+        let mut extent = Extent::default();
+        let mut hashes = HashSet::new();
         let mut reader = queue.reader();
         while let Some(Received { args, bytes }) = reader.read() {
             let mut uses = 0;
@@ -332,13 +336,16 @@ impl Executor<'_> {
         mut reader: QueueReader<'_>,
         grouping: Grouping,
     ) -> (Part, Commands) {
-        let (mut part, mut commands) = (Part::default(), Vec::new());
+        let mut part = Part::default();
+        let mut commands = Vec::new();
         if grouping == Grouping::Single {
             part.requests = reader.remaining();
             return (part, commands);
         }
         let Shared { scripts, env, .. } = self.shared;
-        let (mut uses, mut all_bytes, mut database) = (0, 0, self.session.database());
+        let mut uses = 0;
+        let mut all_bytes = 0;
+        let mut database = self.session.database();
         // A message must not overtake a subscription of its own client.
         let mut takes_messages = grouping == Grouping::Whole;
         while let Some(Received { args, bytes }) = reader.read() {
@@ -459,7 +466,8 @@ impl Executor<'_> {
         }
         let coordinator = &self.shared.coordinator;
         // The replies may contain the values.
-        let (mut held, mut seen) = (0, HashSet::new());
+        let mut held = 0;
+        let mut seen = HashSet::new();
         for (database, joint) in &commands {
             if joint.is_blind() {
                 continue;

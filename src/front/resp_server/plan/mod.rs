@@ -224,7 +224,8 @@ impl Plan {
     }
 
     fn is_lent(&self, bytes: &[u8]) -> bool {
-        let (lent, part) = (self.lent.as_ptr_range(), bytes.as_ptr_range());
+        let lent = self.lent.as_ptr_range();
+        let part = bytes.as_ptr_range();
         part.start >= lent.start && part.end <= lent.end
     }
 
@@ -414,7 +415,9 @@ impl Plan {
         self.last_bytes = self.buffer.len();
         let buffer = Bytes::from(std::mem::take(&mut self.buffer));
         let shared = std::mem::take(&mut self.shared);
-        (self.apart_bytes, self.has_writes, self.shares_reads) = (0, false, true);
+        self.apart_bytes = 0;
+        self.has_writes = false;
+        self.shares_reads = true;
         let steps = std::mem::take(&mut self.steps);
         let mut updates = std::mem::take(&mut self.updates);
         let mut queries = std::mem::take(&mut self.queries);
@@ -469,8 +472,10 @@ impl Plan {
         drop(run);
         drop(updating);
         queries.clear();
-        (self.updates, self.queries) = (updates, queries);
-        (self.steps, self.replies) = (steps, replies);
+        self.updates = updates;
+        self.queries = queries;
+        self.steps = steps;
+        self.replies = replies;
         self.clear_steps();
         sloppy_writes
     }

@@ -171,7 +171,8 @@ impl Run<'_, '_> {
         };
         let is_slow = |found: &State| !is_short && query.is_slow(found.work_bytes());
         let reply = if found.as_ref().is_some_and(is_slow) {
-            let (tasks, query) = (self.coordinator.tasks(), query.clone());
+            let tasks = self.coordinator.tasks();
+            let query = query.clone();
             let answered = tasks
                 .compute(move || query.answer(found.unwrap_or_default(), now, seed))
                 .await;
@@ -243,7 +244,8 @@ impl Run<'_, '_> {
     /// Sends the values of several keys. As many as fit are read before anything is sent: if one of them cannot be
     /// read, the reply is an error.
     async fn values(&mut self, steps: Range<usize>) -> Option<(usize, RequestError)> {
-        let (mut read, mut bytes) = (Vec::new(), 0);
+        let mut read = Vec::new();
+        let mut bytes = 0;
         while read.len() < steps.len() && bytes < VALUES_BYTES_MAX {
             // A long value waits for room. Only the last one may do so while the others are in memory.
             let is_last = read.len() + 1 == steps.len();
@@ -309,7 +311,8 @@ impl Run<'_, '_> {
 
     /// Checks that keys can be read, before a reply begins that is sent in parts. Returns the first that cannot.
     async fn read_summaries(&mut self, steps: Range<usize>) -> Option<(usize, RequestError)> {
-        let (buffer, levels) = (self.buffer, self.levels);
+        let buffer = self.buffer;
+        let levels = self.levels;
         let summaries = self.steps[steps].iter();
         let mut requests = summaries.map(|step| step.with(Action::Summary, buffer, levels));
         let mut summaries = self.coordinator.stream(&mut requests, VALUES_BYTES_MAX);

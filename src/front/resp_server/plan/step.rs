@@ -118,7 +118,8 @@ mod tests {
 
     #[test]
     fn what_is_shared_is_not_copied() {
-        let (buffer, shared) = (Bytes::from("a value"), [Bytes::from("a large value")]);
+        let buffer = Bytes::from("a value");
+        let shared = [Bytes::from("a large value")];
         assert_eq!(Span::Copied(2..7).bytes(&buffer, &shared), "value");
         let large = Span::Shared(0).bytes(&buffer, &shared);
         assert_eq!(large.as_ptr(), shared[0].as_ptr());

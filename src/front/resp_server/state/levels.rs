@@ -83,7 +83,8 @@ impl ConnectionLevels {
 
     /// Removes the requested levels.
     pub(crate) const fn reset(&mut self) {
-        (self.read, self.write) = (None, None);
+        self.read = None;
+        self.write = None;
     }
 
     /// The levels for keys without a keyspace.

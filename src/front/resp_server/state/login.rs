@@ -144,7 +144,8 @@ impl Logins {
         };
         let bytes = (expected.check_kib() as usize).saturating_mul(1024);
         let memory = self.checking.memory.acquire(bytes).await;
-        let (expected, given) = (expected.clone(), given.to_vec());
+        let expected = expected.clone();
+        let given = given.to_vec();
         let checked = env.tasks.offload(move || {
             let is_right = expected.verify(&given);
             // Released here, because the check continues even if the client has disconnected.
@@ -278,7 +279,8 @@ mod tests {
         let costly = Password::parse(&hash.replace("m=19456", "m=100000")).unwrap();
         assert_eq!(costly.checks_bytes_max(), 100_000 * 1024);
         assert_eq!(Password::parse("x").unwrap().checks_bytes_max(), 0);
-        let (logins, env) = (Logins::new().unwrap(), env());
+        let logins = Logins::new().unwrap();
+        let env = env();
         let other = logins.checking.memory.acquire(1).await;
         let check = logins.check(attempt(&costly, b"x", [10, 0, 0, 1].into()), &env);
         let mut check = std::pin::pin!(check);
@@ -290,7 +292,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn wrong_passwords_wait_longer_each_time_and_correct_ones_do_not() {
-        let (logins, env) = (Logins::new().unwrap(), env());
+        let logins = Logins::new().unwrap();
+        let env = env();
         let password = Password::parse("swordfish").unwrap();
         let address: IpAddr = [10, 0, 0, 1].into();
         let mut waits = Vec::new();
@@ -322,13 +325,17 @@ mod tests {
     /// The first correct password arrives while another address sends many wrong ones (finding 25).
     #[tokio::test(start_paused = true)]
     async fn wrong_passwords_do_not_delay_correct_ones() {
-        let (logins, env) = (Arc::new(Logins::new().unwrap()), env());
+        let logins = Arc::new(Logins::new().unwrap());
+        let env = env();
         let hash = Password::hash("swordfish").unwrap();
         let password = Password::parse(&hash).unwrap();
-        let (guesser, client): (IpAddr, IpAddr) = ([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
+        let guesser: IpAddr = [10, 0, 0, 1].into();
+        let client: IpAddr = [10, 0, 0, 2].into();
         let (sent, mut came) = tokio::sync::mpsc::unbounded_channel();
         let spawn = |from: IpAddr, given: &'static [u8]| {
-            let (logins, env, password) = (Arc::clone(&logins), env.clone(), password.clone());
+            let logins = Arc::clone(&logins);
+            let env = env.clone();
+            let password = password.clone();
             let sent = sent.clone();
             let tasks = env.tasks.clone();
             tasks.spawn(async move {
@@ -343,7 +350,9 @@ mod tests {
         for _ in 0..20 {
             spawn(client, b"swordfish");
         }
-        let (mut right, mut wrong, mut refused) = (0, 0, 0);
+        let mut right = 0;
+        let mut wrong = 0;
+        let mut refused = 0;
         for _ in 0..170 {
             let (from, checked, at) = came.recv().await.unwrap();
             match checked {

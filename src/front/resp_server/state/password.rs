@@ -139,7 +139,8 @@ impl Password {
         if hash.salt.is_none() || hash.hash.is_none() {
             return Err(PasswordError::BadHash);
         }
-        let (memory_kib, rounds) = (params.m_cost(), params.t_cost());
+        let memory_kib = params.m_cost();
+        let rounds = params.t_cost();
         if memory_kib > MEMORY_KIB_MAX || rounds > ROUNDS_MAX {
             return Err(PasswordError::TooCostly { memory_kib, rounds });
         }

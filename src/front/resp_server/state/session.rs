@@ -415,7 +415,8 @@ impl Session {
             .as_mut()
             .filter(|queue| queue.limits != self.limits)
         {
-            (queue.limits, queue.has_new_limits) = (self.limits.clone(), true);
+            queue.limits = self.limits.clone();
+            queue.has_new_limits = true;
         }
     }
 

@@ -66,7 +66,8 @@ impl SlowKey {
     #[inline]
     pub(crate) fn offer(&mut self, database: Database, key: &[u8], bytes: usize) {
         if bytes > self.bytes_to_beat {
-            (self.database, self.bytes_to_beat) = (database, 2 * bytes + FEW_BYTES);
+            self.database = database;
+            self.bytes_to_beat = 2 * bytes + FEW_BYTES;
             key.clone_into(&mut self.key);
         }
     }

@@ -165,8 +165,10 @@ mod tests {
     #[test]
     fn few_samples_give_the_rates_of_periodic_traffic() {
         let start = SystemClock.monotonic();
-        let (recent, mut sampler) = (RecentTraffic::new(start), KeySampler::new(1));
-        let (database, mut totals) = (Database::default(), TrafficTotals::default());
+        let recent = RecentTraffic::new(start);
+        let mut sampler = KeySampler::new(1);
+        let database = Database::default();
+        let mut totals = TrafficTotals::default();
         for tick in 0..250 {
             recent.advance(start + Duration::from_millis(tick * TICK_MS), || totals);
             sampler.follow(&recent);

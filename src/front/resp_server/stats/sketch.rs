@@ -47,7 +47,9 @@ impl KeySketch {
             return;
         } else {
             entry.key.label.set(access.database, access.key);
-            (entry.key.reads, entry.key.writes, entry.requests) = (0.0, 0.0, 0.0);
+            entry.key.reads = 0.0;
+            entry.key.writes = 0.0;
+            entry.requests = 0.0;
             // A first sample proves only one request: rare keys must not look hot by chance.
             entry.strength = std::mem::replace(&mut weight, 1.0);
         }
@@ -115,7 +117,8 @@ mod tests {
     use super::*;
 
     fn read(sketch: &mut KeySketch, key: &str) {
-        let (database, key) = (Database::default(), key.as_bytes());
+        let database = Database::default();
+        let key = key.as_bytes();
         sketch.add(
             KeyAccess {
                 database,

@@ -12,7 +12,8 @@ use quorate_core::text::excerpt;
 
 impl Executor<'_> {
     pub(crate) fn answer_acl(&self, query: AclQuery<'_>) -> Reply {
-        let (users, denials) = (&self.config.users, &self.shared.denials);
+        let users = &self.config.users;
+        let denials = &self.shared.denials;
         match query {
             AclQuery::WhoAmI => self.session.client().user().map(Bytes::from).into(),
             AclQuery::Users => Reply::Array(texts(users.iter().map(|user| user.rights.user()))),

@@ -80,7 +80,8 @@ impl Executor<'_> {
         named: Option<&[u8]>,
         password: &[u8],
     ) -> Result<Rights, LoginError> {
-        let (name, users) = (named.unwrap_or(DEFAULT_USER.as_bytes()), &self.config.users);
+        let name = named.unwrap_or(DEFAULT_USER.as_bytes());
+        let users = &self.config.users;
         if named.is_none() && users.get(name).is_some_and(|user| user.hashes.is_none()) {
             return Err(LoginError::NoPassword);
         }
@@ -97,7 +98,8 @@ impl Executor<'_> {
             given: password,
             from: self.peer_ip,
         };
-        let (shared, mut login) = (self.shared, Login::Refused);
+        let shared = self.shared;
+        let mut login = Login::Refused;
         let checking = async { login = shared.logins.check(attempt, &shared.env).await };
         self.output.unless_over(checking).await;
         shared.stats.count_login(login);

@@ -186,8 +186,10 @@ impl<'a> Homes<'a> {
     }
 
     fn finish_own(&self, operation: SlowOperation, waiting: Waiting) {
-        let (node, tasks) = (Arc::clone(self.node), self.node.env.tasks.clone());
-        let (home, ballot) = (waiting.home, waiting.ballot);
+        let node = Arc::clone(self.node);
+        let tasks = self.node.env.tasks.clone();
+        let home = waiting.home;
+        let ballot = waiting.ballot;
         // The number of these tasks is bounded: one per update of a large value in progress.
         self.node.env.tasks.spawn(async move {
             let Some(service) = &node.service else { return };
@@ -299,7 +301,8 @@ impl<'a> Homes<'a> {
         lineage: &[u8],
         queue: &ReplyQueue,
     ) -> Option<HomeReply> {
-        let (home, ballot) = (self.own()?, proposed.record.version);
+        let home = self.own()?;
+        let ballot = proposed.record.version;
         if let Body::Large(large) = &proposed.record.body {
             let service = self.node.service.as_ref()?;
             let wall = self.now.wall;

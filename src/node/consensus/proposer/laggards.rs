@@ -208,7 +208,8 @@ impl Delivery {
 
     /// Runs for as long as the home is a laggard. Each turn uses up one result, or one of its tries.
     async fn catch_up(mut self) {
-        let (laggards, id) = (Arc::clone(&self.result.laggards), self.id());
+        let laggards = Arc::clone(&self.result.laggards);
+        let id = self.id();
         loop {
             let held = self.ask_held().await;
             let next = lock(&laggards.homes).insert(id, Laggard::CatchingUp(None));
@@ -282,8 +283,11 @@ impl Delivery {
     /// Sends the result to a home that holds this state. `None`: the next difference may follow at once, and the reply goes
     /// straight to the round.
     async fn deliver(&self, held: Stamp, waiting: &Waiting) -> Option<HomeReply> {
-        let (result, node) = (&self.result, &self.result.node);
-        let (home, ballot, record) = (waiting.home, waiting.ballot, &result.proposed.record);
+        let result = &self.result;
+        let node = &self.result.node;
+        let home = waiting.home;
+        let ballot = waiting.ballot;
+        let record = &result.proposed.record;
         if held.newest() > ballot {
             return Some(HomeReply::Preempted {
                 home,
@@ -318,17 +322,16 @@ impl Delivery {
             }
             (accept, None)
         } else {
-            let (turn, result) = (
-                result.laggards.copies.take(record.value_bytes()).await,
-                Arc::clone(result),
-            );
+            let turn = result.laggards.copies.take(record.value_bytes()).await;
+            let result = Arc::clone(result);
             // Without a frame, the node is stopping.
             (
                 node.env.tasks.offload(move || result.whole()).await.ok()?,
                 turn,
             )
         };
-        let (queue, deadline) = (ReplyQueue::default(), result.deadline(operations.bytes()));
+        let queue = ReplyQueue::default();
+        let deadline = result.deadline(operations.bytes());
         RequestSender::send_alone(
             node,
             Call {

@@ -237,7 +237,8 @@ impl Proposer {
         let Some(queue) = keys.get_mut(key) else {
             return Vec::new();
         };
-        let (mut taken, mut bytes) = (Vec::new(), 0);
+        let mut taken = Vec::new();
+        let mut bytes = 0;
         while let Some(waiting) = queue.waiting.front() {
             let changes = waiting.updates.changes.iter();
             bytes += changes.map(quorate_command::Change::bytes).sum::<usize>();

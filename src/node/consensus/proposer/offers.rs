@@ -114,7 +114,8 @@ impl Offer {
         to: impl Iterator<Item = (NodeTag, Waiting)>,
         deadline: Instant,
     ) {
-        let (result, record) = (&self.result, &self.result.proposed.record);
+        let result = &self.result;
+        let record = &self.result.proposed.record;
         let mut proposal = WireProposal::new(RecordRef::from(record), &result.lineage);
         proposal.own = own;
         self.requests.send(

@@ -115,7 +115,8 @@ mod tests {
 
     #[test]
     fn a_home_that_is_behind_gives_way_once_for_each_state() {
-        let (mut routes, now) = (Routes::default(), SystemClock.monotonic());
+        let mut routes = Routes::default();
+        let now = SystemClock.monotonic();
         assert!(routes.on_behind(1, None, now));
         assert_eq!(routes.behind_at(1, now), Some(&None));
         assert_eq!(routes.behind_at(1, now + BEHIND_FOR), None);
@@ -125,7 +126,8 @@ mod tests {
 
     #[test]
     fn a_key_stays_with_its_first_home_while_it_is_busy() {
-        let (mut routes, now) = (Routes::default(), SystemClock.monotonic());
+        let mut routes = Routes::default();
+        let now = SystemClock.monotonic();
         assert!(routes.on_preempted(1, now));
         assert!(!routes.on_preempted(1, now));
         assert_eq!(routes.on_update(2, now), ProposerChoice::Together);

@@ -76,7 +76,8 @@ impl Batch {
                 ReadAction::Finished => {
                     self.retry_if_reconnecting(state, item);
                     if let Some(op) = state.items[item].read() {
-                        let (is_evicted, is_ambiguous) = (op.is_evicted(), op.is_ambiguous());
+                        let is_evicted = op.is_evicted();
+                        let is_ambiguous = op.is_ambiguous();
                         count(&self.shared.stats.floor_misses, usize::from(is_evicted));
                         state.items[item].is_contended |= is_ambiguous;
                     }

@@ -58,7 +58,8 @@ impl Batch {
             } else {
                 late_after.min(patience)
             };
-            (late, patience) = (now.monotonic + pause, patience.saturating_sub(pause));
+            late = now.monotonic + pause;
+            patience = patience.saturating_sub(pause);
         }
         if !self.answered_by(deadline).await {
             self.with_state(
@@ -120,7 +121,8 @@ impl Batch {
     }
 
     pub(super) fn on_deadline(&self, state: &mut State, item: usize) {
-        let (mut reads, mut writes) = (Vec::new(), Vec::new());
+        let mut reads = Vec::new();
+        let mut writes = Vec::new();
         match &mut state.items[item].operation {
             Op::Read(op) => op.on_deadline(&mut reads),
             Op::Expire(op) => op.read.on_deadline(&mut reads),

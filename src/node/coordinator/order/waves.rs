@@ -150,7 +150,8 @@ impl Schedule {
     /// Takes O(n log n) time for the n requests that it covers.
     fn of(accesses: impl Iterator<Item = Access>) -> Self {
         let mut schedule = Self::default();
-        let (mut keys, mut barriers) = (LastAccesses::default(), Barriers::default());
+        let mut keys = LastAccesses::default();
+        let mut barriers = Barriers::default();
         for access in accesses {
             if access.class == Class::Transaction {
                 schedule.count = schedule.count.max(1);
@@ -303,7 +304,8 @@ impl Barriers {
         let Some(kind) = access.kind else {
             return earliest;
         };
-        let (mut wave, key) = (earliest, Some(access.key_hash));
+        let mut wave = earliest;
+        let key = Some(access.key_hash);
         let own = self.0[kind as usize].take();
         if kind != WriteKind::Other {
             for last in self.0.iter().flatten() {

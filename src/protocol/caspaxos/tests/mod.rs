@@ -316,7 +316,8 @@ fn a_majority_that_refuses_the_clock_ends_it_at_once() {
 #[test]
 fn a_home_that_refuses_twice_counts_once() {
     let drift = Some(Refusal::ClockDrift);
-    let (mut op, ballot) = (begun(vec![incr(1)], 20), version(20));
+    let mut op = begun(vec![incr(1)], 20);
+    let ballot = version(20);
     assert_eq!(op.on_failed(2, ballot, drift), None);
     assert_eq!(promised(&mut op, 0, ballot, holds(5, "1")), None);
     let action = promised(&mut op, 1, ballot, holds(5, "1"));

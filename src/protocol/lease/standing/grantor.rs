@@ -131,7 +131,8 @@ impl StandingGrantor {
         if session.is_revoked {
             return None;
         }
-        (session.until, session.horizon) = (now + SESSION_AT_HOME, session.horizon.max(horizon));
+        session.until = now + SESSION_AT_HOME;
+        session.horizon = session.horizon.max(horizon);
         let mut keys = Vec::from_iter(
             session
                 .queued
@@ -205,7 +206,8 @@ impl StandingGrantor {
     /// Adds the open recalls to reports whose stamps were read before.
     pub fn mark(&self, reports: &mut HomeReports, now: Uptime) {
         for session in self.sessions.iter().filter(|of| now < of.until) {
-            let (bit, mut is_named) = (1 << reports.holders.len(), false);
+            let bit = 1 << reports.holders.len();
+            let mut is_named = false;
             for key in &mut reports.keys {
                 let Some(stamp) = session.open(key.hash, now) else {
                     continue;
@@ -213,7 +215,8 @@ impl StandingGrantor {
                 key.unaware |= bit;
                 is_named = true;
                 if Some(stamp) > key.held {
-                    (key.recalled, key.counts) = (key.recalled.max(Some(stamp)), false);
+                    key.recalled = key.recalled.max(Some(stamp));
+                    key.counts = false;
                 }
             }
             let left = u16::try_from((session.until - now).as_millis() + 1).unwrap_or(u16::MAX);

@@ -143,10 +143,12 @@ impl StandingHolder {
     pub fn is_to_report(&mut self, key_hash: u64, now: Uptime) -> bool {
         let (bits, since) = &mut self.reported;
         if bits.is_empty() || now >= *since + REPORT_EVERY {
-            (*bits, *since) = (vec![0; REPORTED_WORDS], now);
+            *bits = vec![0; REPORTED_WORDS];
+            *since = now;
         }
         let mixed = key_hash.rotate_left(since.subsec_millis());
-        let (word, bit) = (&mut bits[bucket(mixed, REPORTED_WORDS)], 1 << (mixed >> 58));
+        let word = &mut bits[bucket(mixed, REPORTED_WORDS)];
+        let bit = 1 << (mixed >> 58);
         std::mem::replace(word, *word | bit) & bit == 0
     }
 
@@ -219,7 +221,8 @@ impl StandingHolder {
             self.era += 1;
             self.doubted = self.doubted.map(|until| until.max(reply.clock));
         }
-        (session.last_granted, session.until) = (call.ticket, call.sent + SESSION_AT_HOLDER);
+        session.last_granted = call.ticket;
+        session.until = call.sent + SESSION_AT_HOLDER;
         session.round_trip = Some(now.saturating_sub(call.sent));
     }
 

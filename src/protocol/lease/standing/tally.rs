@@ -224,12 +224,14 @@ impl<T: Copy + Ord + Add<Duration, Output = T>, W> TalliedKey<T, W> {
             *self = Self::new(now);
         }
         if self.held.iter().all(|held| Some(held.stamp) < report.held) {
-            (self.is_ended, self.is_written) = (false, false);
+            self.is_ended = false;
+            self.is_written = false;
         }
         self.reported_at = self.reported_at.max(now);
         self.is_written |= report.is_written;
         self.is_news |= report.is_written || report.unaware != 0;
-        let (home, writer) = (from.home, from.writer);
+        let home = from.home;
+        let writer = from.writer;
         if let Some(stamp) = report.held {
             self.held
                 .retain(|held| held.home != home || (held.writer == writer && held.stamp > stamp));
@@ -270,11 +272,9 @@ impl<T: Copy + Ord + Add<Duration, Output = T>, W> TalliedKey<T, W> {
             .filter(|of| (of.home, of.holder) == (mark.home, mark.holder));
         match alike.nth(ALIKE_MAX - 1) {
             Some(last) => {
-                (last.stamp, last.until, last.tickets.1) = (
-                    last.stamp.max(mark.stamp),
-                    last.until.max(mark.until),
-                    mark.tickets.1,
-                );
+                last.stamp = last.stamp.max(mark.stamp);
+                last.until = last.until.max(mark.until);
+                last.tickets.1 = mark.tickets.1;
             }
             None => self.marks.push(mark),
         }

@@ -673,7 +673,8 @@ fn a_key_that_plain_writes_change_too_fast_is_read_all_the_same() {
     };
     for want in [Want::Record, Want::Summary] {
         let mut op = ReadOp::new(3, plan(2, want));
-        let (mut hlc, mut asked) = (1, 0);
+        let mut hlc = 1;
+        let mut asked = 0;
         let mut actions = vec![
             ReadAction::Fetch { replica: 0 },
             ReadAction::Contact { replica: 1 },

@@ -71,13 +71,15 @@ pub(super) fn status_json(
     checkup: &Checkup,
     proxies: &[Arc<AttachedProxy>],
 ) -> String {
-    let (ring, findings) = (RingStatus::of(status, proxies), checkup.findings());
+    let ring = RingStatus::of(status, proxies);
+    let findings = checkup.findings();
     let verdict = RingVerdict::of(
         &ring,
         status.readiness().err().as_ref(),
         findings.as_deref().unwrap_or_default(),
     );
-    let (hints, repair) = (status.hints(), status.repairs());
+    let hints = status.hints();
+    let repair = status.repairs();
     let metrics = [resp.stats().metrics(), status.gateway.metrics()].concat();
     json!({
         "started_at_ms": status.started_at.0,

@@ -19,10 +19,8 @@ impl RingVerdict {
         findings: &[Finding],
     ) -> Self {
         let count = |state| ring.nodes.iter().filter(|node| node.state == state).count();
-        let (all, up) = (
-            ring.nodes.len(),
-            count(NodeState::Up) + count(NodeState::Syncing),
-        );
+        let all = ring.nodes.len();
+        let up = count(NodeState::Up) + count(NodeState::Syncing);
         let (severity, title) = match not_ready {
             Some(
                 NotReady::Alone { .. }

@@ -193,10 +193,8 @@ impl Executor<'_> {
     /// Adds an invalidation message to the output; `None` invalidates all keys. In RESP2 only a subscriber gets it,
     /// because other clients could not tell it from a reply.
     pub(crate) fn push_invalidation(&mut self, keys: Option<&[Bytes]>) {
-        let (protocol, queue) = (
-            self.session.protocol(),
-            &self.session.client().invalidations,
-        );
+        let protocol = self.session.protocol();
+        let queue = &self.session.client().invalidations;
         let words: &[&[u8]] = match protocol {
             Protocol::Resp3 => &[b"invalidate"],
             Protocol::Resp2 if self.listening.is_silent(protocol) && queue.is_target() => {

@@ -50,10 +50,8 @@ impl Executor<'_> {
             .coordinator
             .run_noting(together, &mut footprint)
             .await;
-        let (mut reads, writes) = (
-            footprint.reads.unwrap_or_default(),
-            footprint.writes.unwrap_or_default(),
-        );
+        let mut reads = footprint.reads.unwrap_or_default();
+        let writes = footprint.writes.unwrap_or_default();
         if let Some(tracking) = tracking {
             // The client may cache what it has written, so the key stays tracked.
             let own = tracking.tracker.end_write(&writes);

@@ -148,7 +148,8 @@ impl Merger<'_> {
             .admit(of_plain(1, self.large.unwrap_or(bytes)));
         let _admitted = admitted.await.or(Err(RequestError::Overloaded))?;
 
-        let (shared, key) = (Arc::clone(inner), self.key.clone());
+        let shared = Arc::clone(inner);
+        let key = self.key.clone();
         let intent = self
             .work(move || Intent::of(shared, key, kind, action))
             .await??;
@@ -196,10 +197,8 @@ impl Merger<'_> {
         {
             return Ok(range);
         }
-        let (key_hash, wall) = (
-            inner.node.hasher.hash(self.key),
-            inner.node.env.clock.wall(),
-        );
+        let key_hash = inner.node.hasher.hash(self.key);
+        let wall = inner.node.env.clock.wall();
         let issued = inner.node.merging.issue(
             &inner.node.clock,
             inner.node.replica(),
