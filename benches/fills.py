@@ -1,4 +1,4 @@
-"""Measures fill leases and tags on three nodes. Needs Linux, redis-py, redis-benchmark and valkey-server."""
+"""Measures fill tokens and tags on three nodes. Needs Linux, redis-py, redis-benchmark and valkey-server."""
 
 import argparse
 import contextlib

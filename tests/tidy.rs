@@ -380,6 +380,47 @@ fn no_parameter_is_a_tuple_pattern() {
     );
 }
 
+#[test]
+fn doc_comments_name_their_subject_and_each_binding_has_its_own_let() {
+    let wrong = "/// The same, for reads.\n/// It is short.\nfn f() {\n    let (a, b) = (1, 2);\n}\n/// Whether it is.";
+    assert_eq!(unclear_lines(wrong), [1, 4, 6]);
+    let right = "/// Items of a batch.\nlet (a, b) = split();\nlet (Some(a), b) = (c, d) else {};";
+    assert!(unclear_lines(right).is_empty());
+
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut found = Vec::new();
+    for path in sources(&root.join("src")) {
+        let lines = unclear_lines(&fs::read_to_string(&path).unwrap());
+        let path = path.strip_prefix(root).unwrap().display();
+        found.extend(lines.iter().map(|line| format!("{path}:{line}")));
+    }
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+/// The numbers of the lines that begin a doc comment with a pronoun, or bind several unrelated values at once.
+fn unclear_lines(source: &str) -> Vec<usize> {
+    let mut found = Vec::new();
+    let mut previous = "";
+    for (number, line) in (1..).zip(source.lines().map(str::trim)) {
+        let first_line = line
+            .strip_prefix("/// ")
+            .filter(|_| !previous.starts_with("///"));
+        let is_riddle = first_line.is_some_and(|text| {
+            let text = text.strip_prefix("Whether ").unwrap_or(text).to_lowercase();
+            text.starts_with("the same,") || PRONOUNS.contains(&first_word(&text))
+        });
+        let binds_several = line.starts_with("let (")
+            && line.contains(") = (")
+            && line.ends_with(");")
+            && !line.contains(").");
+        if is_riddle || binds_several {
+            found.push(number);
+        }
+        previous = line;
+    }
+    found
+}
+
 /// With that flag in a configuration of cargo, `cargo install` would build another program than the tests do.
 #[test]
 fn no_build_enables_the_unstable_features_of_tokio() {
@@ -522,6 +563,8 @@ const UNBOXED: [&str; 6] = [
     "node::calls",
     "node::consensus::driver",
 ];
+/// Words that refer to something before them.
+const PRONOUNS: [&str; 6] = ["it", "its", "they", "their", "these", "those"];
 /// The maximum number of re-exports of one name.
 const REEXPORTS_MAX: usize = 5;
 /// Each module may have its own type of this name. It is used with the name of the module: `membership::Config`.

@@ -119,18 +119,18 @@ impl Computation<'_> {
         let client = self.client;
         let mut pauses = POLLS;
         let clock = &client.shared.env.clock;
-        let wait_max = FetchArgs::LEASES_WAITED * FetchArgs::LEASE;
+        let wait_max = FetchArgs::TURNS_WAITED * FetchArgs::EXCLUSIVE_FOR;
         let until = clock.monotonic() + client.deadline.unwrap_or(wait_max).min(wait_max);
         loop {
             let found = string(client.act(self.key, Action::Get).await?)?;
-            if found.is_some() || !self.has_leases() {
+            if found.is_some() || !self.has_fill_tokens() {
                 return Ok(found);
             }
             let claim = FillClaim {
                 caller: *self
                     .caller
                     .insert(client.shared.gateway.fills.records().new_fill_id()),
-                lease: FetchArgs::LEASE,
+                exclusive_for: FetchArgs::EXCLUSIVE_FOR,
                 token_life: TOKEN_LIFE,
                 tags: Bytes::new(),
                 void: Vec::new(),
@@ -143,7 +143,7 @@ impl Computation<'_> {
                 Ok(Reply::Nil) => self.caller = None,
                 claimed => {
                     let reply =
-                        claimed.inspect_err(|error| debug!(%error, "cannot get a fill lease"));
+                        claimed.inspect_err(|error| debug!(%error, "cannot get a fill token"));
                     self.token = reply.ok().and_then(|reply| reply.fill_id());
                     return Ok(None);
                 }
@@ -175,13 +175,13 @@ impl Computation<'_> {
                 return Err(Error::Refused(text));
             }
             self.caller = None;
-        } else if !self.has_leases() {
+        } else if !self.has_fill_tokens() {
             client.set_for(self.key, value, ttl).await?;
         }
         Ok(())
     }
 
-    fn has_leases(&self) -> bool {
+    fn has_fill_tokens(&self) -> bool {
         let coordinator = &self.client.shared.gateway.coordinator;
         !coordinator.is_mergeable(&self.client.database.key(self.key))
     }

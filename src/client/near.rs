@@ -2,7 +2,7 @@
 //!
 //! Every [`POLL_INTERVAL`] the client sends each node the partitions that it has values of, and gets the keys that have
 //! changed in them. Each reply renews that node's time limit. A value is served while the time limits of all its homes
-//! last, or else for one time limit from its read. So it is never staler than [`LEASE`], whatever is cut off.
+//! last, or else for one time limit from its read. So it is never staler than [`STALENESS_MAX`], whatever is cut off.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -35,7 +35,7 @@ struct State {
     /// For each partition that was ever read: slots up to this number may have missed a change.
     valid_after: BTreeMap<PartitionId, u64>,
     /// For each node: all its changes before this time are known.
-    leases: BTreeMap<NodeTag, Instant>,
+    confirmed: BTreeMap<NodeTag, Instant>,
     flushes: Flushes,
 }
 
@@ -93,19 +93,20 @@ impl NearCache {
         let key_hash = self.hasher.hash(key);
         let partition = view.params().partitions.of(key_hash);
         let mut state = lock(&self.state);
-        let leases = view
+        let confirmed = view
             .writers(partition)
             .iter()
-            .map(|home| state.leases.get(home).copied());
-        let leased_at = leases.min().flatten();
+            .map(|home| state.confirmed.get(home).copied());
+        let confirmed_at = confirmed.min().flatten();
         let valid_after = state.register(partition);
         let slot = state.slots.to_back(&key_hash);
         let slot = slot.filter(|slot| slot.ring == view.version() && slot.number > valid_after);
         if let Some(cached) = slot.as_ref().and_then(|slot| slot.cached.as_ref())
             && cached.key == key
             && cached.expires_at.is_none_or(|at| now.wall < at)
-            && let leased_at = leased_at.filter(|_| !cached.may_be_stale)
-            && now.monotonic < leased_at.map_or(cached.read_at, |at| at.max(cached.read_at)) + LEASE
+            && let confirmed_at = confirmed_at.filter(|_| !cached.may_be_stale)
+            && now.monotonic
+                < confirmed_at.map_or(cached.read_at, |at| at.max(cached.read_at)) + STALENESS_MAX
         {
             return Ok(cached.value.clone());
         }
@@ -193,12 +194,12 @@ impl NearCache {
         for key_hash in reply.changed.into_iter().flatten() {
             state.remove(key_hash);
         }
-        state.leases.insert(node, reply.requested_at);
+        state.confirmed.insert(node, reply.requested_at);
     }
 
     /// A node has left the ring.
     pub(super) fn on_left(&self, node: NodeTag) {
-        lock(&self.state).leases.remove(&node);
+        lock(&self.state).confirmed.remove(&node);
     }
 }
 
@@ -243,7 +244,7 @@ fn bit_of(PartitionId(number): PartitionId) -> (usize, u8) {
 
 /// Two polls fit into 100 ms, so that one may be lost.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(40);
-pub(super) const LEASE: Duration = Duration::from_secs(2);
+pub(super) const STALENESS_MAX: Duration = Duration::from_secs(2);
 /// A slot with its links, its share of the table, and the overhead of its allocations.
 const SLOT_BYTES: usize = 200;
 /// One value must not displace all others.

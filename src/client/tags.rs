@@ -91,7 +91,7 @@ impl Client {
         key: &[u8],
         tags: &[&[u8]],
     ) -> Result<(Option<Bytes>, Option<Bytes>), Error> {
-        let wait_max = FetchArgs::LEASES_WAITED * FetchArgs::LEASE;
+        let wait_max = FetchArgs::TURNS_WAITED * FetchArgs::EXCLUSIVE_FOR;
         // The reply must come before the deadline.
         let wait = self
             .deadline

@@ -326,7 +326,7 @@ impl Breakage {
     /// Breakages of rings that carry on after losses.
     pub(crate) const OF_LOSSES: [Self; 2] = [Self::PermitUnconfirmed, Self::CensusHidesLoss];
 
-    /// Breakages of fill leases and tags.
+    /// Breakages of fill tokens and tags.
     pub(crate) const OF_FILLS: [Self; 2] = [
         Self::TokenSurvivesInvalidation,
         Self::TagSurvivesInvalidation,

@@ -155,7 +155,7 @@ const FEATURES: [(Speaker, u32, &str); 5] = [
         ORDER_SINCE,
         "the order of writes that race with its own",
     ),
-    (Speaker::Client, FILL_SINCE, "its fill leases"),
+    (Speaker::Client, FILL_SINCE, "its fill tokens"),
     (
         Speaker::Client,
         STANDING_SINCE,

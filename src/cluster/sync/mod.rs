@@ -352,7 +352,7 @@ impl SyncTask {
     /// Whether there is no memory for more records. Until there is, the node stays incomplete and serves what it
     /// holds.
     fn waits_for_room(&self) -> bool {
-        let waits = !self.replica.has_room_for_copies();
+        let waits = !self.replica.has_room_for_buffers();
         if self.replica.set_waiting_for_room(waits) {
             match waits {
                 true => warn!("sync paused: memory use is close to the limit (max_memory)"),

@@ -26,7 +26,7 @@ pub struct FetchArgs<'a> {
     /// The key.
     pub key: &'a [u8],
     /// How long no other caller gets the fill token.
-    pub lease: Duration,
+    pub exclusive_for: Duration,
     /// How long to wait for another caller's value.
     pub wait: Duration,
     /// The tags of a value that this caller computes.
@@ -68,15 +68,15 @@ impl FillCommand<'_> {
 
 impl FetchArgs<'_> {
     /// The default of the `LEASE` option: how long no other caller gets the fill token.
-    pub const LEASE: Duration = Duration::from_secs(10);
+    pub const EXCLUSIVE_FOR: Duration = Duration::from_secs(10);
     /// The default wait, in multiples of the `LEASE` time. It outlasts a holder of the fill token that dies, and the one
     /// that takes over.
-    pub const LEASES_WAITED: u32 = 2;
+    pub const TURNS_WAITED: u32 = 2;
 
     /// How long a fill token is accepted.
     #[must_use]
     pub fn token_life(&self) -> Duration {
-        10 * self.lease
+        10 * self.exclusive_for
     }
 }
 
@@ -126,7 +126,7 @@ pub(crate) fn tag_places(args: Args<'_>) -> Range<usize> {
 
 /// `QUORATE FETCH key [LEASE ms] [WAIT ms] [TAGS n tag...]`
 fn fetch(call: Call<'_>) -> Result<FetchArgs<'_>, CommandError> {
-    let mut lease = None;
+    let mut exclusive_for = None;
     let mut wait = None;
     let mut tags = None;
     let mut place = 3;
@@ -145,8 +145,8 @@ fn fetch(call: Call<'_>) -> Result<FetchArgs<'_>, CommandError> {
             )?;
             place += places.len();
             tags = Some(places);
-        } else if lease.is_none() && is("lease") {
-            lease = Some(time("LEASE", 1)?);
+        } else if exclusive_for.is_none() && is("lease") {
+            exclusive_for = Some(time("LEASE", 1)?);
         } else if wait.is_none() && is("wait") {
             wait = Some(time("WAIT", 0)?);
         } else {
@@ -154,15 +154,15 @@ fn fetch(call: Call<'_>) -> Result<FetchArgs<'_>, CommandError> {
         }
         place += 2;
     }
-    let lease = lease.unwrap_or(FetchArgs::LEASE);
+    let exclusive_for = exclusive_for.unwrap_or(FetchArgs::EXCLUSIVE_FOR);
     let tags = call.args.slice(tags.unwrap_or(0..0));
     tags.iter().try_for_each(check_tag)?;
     let wait = wait.unwrap_or_else(|| {
-        (FetchArgs::LEASES_WAITED * lease).min(Duration::from_millis(TIME_MS_MAX))
+        (FetchArgs::TURNS_WAITED * exclusive_for).min(Duration::from_millis(TIME_MS_MAX))
     });
     Ok(FetchArgs {
         key: call.key(2)?,
-        lease,
+        exclusive_for,
         wait,
         tags,
     })

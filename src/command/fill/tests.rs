@@ -40,11 +40,11 @@ fn apply(state: &mut State, update: &FillUpdate, now: u64) -> Reply {
 }
 
 fn claim(caller: u64, is_for_string: bool) -> FillUpdate {
-    let lease = Duration::from_millis(10);
+    let exclusive_for = Duration::from_millis(10);
     FillUpdate::Claim(FillClaim {
         caller: id(caller),
-        lease,
-        token_life: 10 * lease,
+        exclusive_for,
+        token_life: 10 * exclusive_for,
         tags: Bytes::new(),
         void: Vec::new(),
         is_for_string,
@@ -145,7 +145,7 @@ fn a_retry_has_the_same_reply_but_brings_nothing_back() {
 }
 
 #[test]
-fn a_token_is_passed_on_for_ten_leases() {
+fn a_token_is_passed_on_for_ten_turns() {
     let state = &mut State::default();
     let token = apply(state, &claim(0, false), 0);
     for caller in 1..10 {
@@ -224,16 +224,13 @@ fn the_stored_forms_stay_the_same() {
     ]
     .concat();
     let entry = CacheEntry::decode(&stored);
-    let (lease, filled) = entry.lease.zip(entry.filled).unwrap();
-    assert_eq!(
-        [lease.token, lease.caller, filled.caller],
-        [1, 2, 9].map(id)
-    );
+    let (token, filled) = entry.token.zip(entry.filled).unwrap();
+    assert_eq!([token.id, token.caller, filled.caller], [1, 2, 9].map(id));
     assert_eq!(
         [
-            lease.issued,
-            lease.exclusive_until,
-            lease.expires_at,
+            token.issued,
+            token.exclusive_until,
+            token.expires_at,
             filled.fresh_until,
             filled.expires_at
         ],

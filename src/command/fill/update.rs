@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{Context, Held, Reply, State};
-use quorate_core::model::{CacheEntry, FillId, FillLease, Filled, Kind, Millis, Tag, TagList};
+use quorate_core::model::{CacheEntry, FillId, FillToken, Filled, Kind, Millis, Tag, TagList};
 
 /// An update of an entry or a tag. Unless stated otherwise, the reply says whether it found what it was meant for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,7 +40,7 @@ pub struct FillClaim {
     /// The ID of the caller, which stays the same across retries.
     pub caller: FillId,
     /// How long no other caller gets the fill token.
-    pub lease: Duration,
+    pub exclusive_for: Duration,
     /// How long the fill token is accepted, from its creation.
     pub token_life: Duration,
     /// A [`TagList`] for the value.
@@ -89,12 +89,12 @@ impl FillUpdate {
             (Self::Store(value), Some(kind)) => value.apply(entry, kind, state, context)?,
             (Self::Abandon(id), Some(kind))
                 if entry
-                    .lease
-                    .is_some_and(|lease| [lease.token, lease.caller].contains(id)) =>
+                    .token
+                    .is_some_and(|token| [token.id, token.caller].contains(id)) =>
             {
                 write(
                     CacheEntry {
-                        lease: None,
+                        token: None,
                         ..entry
                     },
                     kind,
@@ -105,7 +105,7 @@ impl FillUpdate {
             }
             (Self::Store(_) | Self::Abandon(_), _) => false,
             (Self::Outdate, Some(Kind::Cached)) => {
-                entry.lease = None;
+                entry.token = None;
                 entry.filled = entry.filled.map(|filled| Filled {
                     fresh_until: Millis(0),
                     ..filled
@@ -170,28 +170,28 @@ impl FillClaim {
         let tags = TagList(&self.tags);
         let mut entry = entry.valid(&self.void, now);
         if !entry.is_due(now) {
-            let own = entry.lease.filter(|lease| lease.caller == self.caller);
-            return Ok(own.map_or(Reply::Nil, |lease| lease.token.into()));
+            let own = entry.token.filter(|token| token.caller == self.caller);
+            return Ok(own.map_or(Reply::Nil, |token| token.id.into()));
         }
         // The token stays, or a computation that takes longer than the `LEASE` time could never be stored. It cannot get
         // other tags, because its first holder has read the source before they were captured.
         let earlier = entry
-            .lease
-            .filter(|lease| tags.iter().all(|(_, id)| lease.tags.has_any(&[id])));
-        let mut lease = earlier.unwrap_or_else(|| FillLease {
-            token: self.caller.salted(context.seed),
+            .token
+            .filter(|token| tags.iter().all(|(_, id)| token.tags.has_any(&[id])));
+        let mut token = earlier.unwrap_or_else(|| FillToken {
+            id: self.caller.salted(context.seed),
             caller: self.caller,
             issued: now,
             exclusive_until: now,
             expires_at: now,
             tags,
         });
-        lease.caller = self.caller;
-        lease.exclusive_until = now.saturating_add(self.lease);
-        lease.expires_at = lease
+        token.caller = self.caller;
+        token.exclusive_until = now.saturating_add(self.exclusive_for);
+        token.expires_at = token
             .expires_at
-            .max(lease.issued.saturating_add(self.token_life));
-        entry.lease = Some(lease);
+            .max(token.issued.saturating_add(self.token_life));
+        entry.token = Some(token);
         // A stale value that leaves no room for the fill token must not prevent its own replacement.
         write(entry, self.kind(), state, context).or_else(|_| {
             write(
@@ -204,7 +204,7 @@ impl FillClaim {
                 context,
             )
         })?;
-        Ok(lease.token.into())
+        Ok(token.id.into())
     }
 }
 
@@ -216,7 +216,7 @@ impl FillValue {
         state: &mut State,
         context: Context<'_>,
     ) -> Result<bool, Reply> {
-        let Some(lease) = entry.lease.filter(|lease| lease.token == self.token) else {
+        let Some(token) = entry.token.filter(|token| token.id == self.token) else {
             return Ok(entry
                 .filled
                 .is_some_and(|filled| filled.caller == self.caller));
@@ -229,12 +229,12 @@ impl FillValue {
             caller: self.caller,
             fresh_until: self.fresh_until,
             expires_at: self.expires_at,
-            tags: lease.tags,
+            tags: token.tags,
             value: &self.value,
         });
         write(
             CacheEntry {
-                lease: None,
+                token: None,
                 filled,
             },
             kind,

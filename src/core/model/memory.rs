@@ -185,7 +185,7 @@ impl MemoryLimit {
     /// How many bytes should be free before a value of this length is written, for the copies that are made on the way.
     /// `None`: what a full node keeps spare is enough, or nothing is evicted for this value.
     #[must_use]
-    pub fn room_for_copies(&self, bytes: usize) -> Option<u64> {
+    pub fn room_for_buffers(&self, bytes: usize) -> Option<u64> {
         let limit = self.bytes()?;
         let copies = (bytes as u64).saturating_mul(COPIES);
         let may_evict = self.policy() != EvictionPolicy::None && !self.is_too_big(bytes);
@@ -193,10 +193,10 @@ impl MemoryLimit {
     }
 
     /// Announces that a value of `bytes` bytes is about to arrive, so that eviction makes room for it. `None`: nothing is
-    /// evicted for it, as in [`Self::room_for_copies`].
+    /// evicted for it, as in [`Self::room_for_buffers`].
     #[must_use]
     pub fn announce(self: &Arc<Self>, bytes: usize) -> Option<Announced> {
-        self.room_for_copies(bytes)?;
+        self.room_for_buffers(bytes)?;
         let memory = Arc::clone(self);
         let bytes = bytes as u64;
         self.announced.fetch_add(bytes, Ordering::Relaxed);

@@ -39,7 +39,7 @@ pub use collection::{
     Score, StoredCollection, changed_bytes_max, own_expiry,
 };
 pub use database::{Database, NoDatabase};
-pub use fill::{CacheEntry, FillId, FillLease, Filled, Tag, TagList};
+pub use fill::{CacheEntry, FillId, FillToken, Filled, Tag, TagList};
 pub use flushes::{DatabaseSet, Flushes, NotFlushes};
 pub use hash::{Digest, HashedKey, KeyHasher, OwnedKey, PartitionId};
 pub use hlc::{ClockDrift, Epoch, Hlc, HlcTime, Millis};

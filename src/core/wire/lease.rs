@@ -97,14 +97,14 @@ pub struct LeaseMarks {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnMarks {
     /// The open recalls of cached values.
-    pub copies: Vec<CopyMark>,
+    pub cached: Vec<CachedMark>,
     /// The open recalls of standing grants.
     pub reports: HomeReports,
 }
 
 /// The open recalls of a key's cached values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyMark {
+pub struct CachedMark {
     /// The hash of the key.
     pub hash: u64,
     /// The number of the latest recall.
@@ -117,14 +117,14 @@ impl LeaseMarks {
     /// Converts the marks to the form that wire version 13 has.
     #[must_use]
     pub fn for_earlier_version(mut self) -> Self {
-        if let Some(OwnMarks { copies, reports }) = self.own.take() {
+        if let Some(OwnMarks { cached, reports }) = self.own.take() {
             let standing = reports
                 .keys
                 .iter()
                 .filter(|key| key.unaware != 0)
                 .map(|key| key.hash);
             self.recalls.extend(
-                copies
+                cached
                     .iter()
                     .map(|mark| mark.hash)
                     .chain(standing)

@@ -35,7 +35,7 @@ pub use frame::{
     split_frame, start_frame,
 };
 pub use lease::{
-    CopyMark, Granted, LeaseMarks, LeaseRequest, OwnMarks, Renewal, Renewed, WantedGrant,
+    CachedMark, Granted, LeaseMarks, LeaseRequest, OwnMarks, Renewal, Renewed, WantedGrant,
     pack_hashes, unpack_hashes,
 };
 pub use listing::{KeyQuery, KeysRequest, ListedKeys};

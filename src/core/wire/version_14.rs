@@ -159,7 +159,7 @@ fn leases() -> Vec<String> {
 
 fn marks() -> Vec<String> {
     let own = OwnMarks {
-        copies: vec![CopyMark {
+        cached: vec![CachedMark {
             hash: 7,
             number: 1,
             holder: Some(NODE),

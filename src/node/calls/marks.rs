@@ -40,11 +40,11 @@ impl NodeContext {
                 &Vec::from_iter(of_home.iter().map(|(_, hash)| (*hash, None))),
             );
         }
-        let Some(OwnMarks { copies, reports }) = marks.own else {
+        let Some(OwnMarks { cached, reports }) = marks.own else {
             return;
         };
         let mut unwatched = Vec::new();
-        for mark in copies {
+        for mark in cached {
             match self
                 .leases()
                 .filter(|leases| mark.holder == Some(leases.writer))
@@ -120,8 +120,8 @@ impl NodeContext {
         if !self.recalls.is_empty() {
             of_others.extend(hashes.iter().flat_map(|hash| self.recalls.of(*hash)));
         }
-        let has_copies = !own.is_empty() || !of_others.is_empty();
-        if !has_copies && marks.is_none() {
+        let has_cached = !own.is_empty() || !of_others.is_empty();
+        if !has_cached && marks.is_none() {
             self.settle(&hashes);
             return None;
         }
@@ -139,7 +139,7 @@ impl NodeContext {
                 let _elapsed =
                     timeout_at(begun + SESSION_AT_HOME, recalls.closed.cancelled()).await;
             }
-            if has_copies || has_asked {
+            if has_cached || has_asked {
                 node.recalls.count(node.env.clock.monotonic() - begun);
             }
             node.settle(&hashes);

@@ -164,7 +164,7 @@ impl NodeContext {
             self.recalls.has(hash)
                 || self
                     .leases()
-                    .is_some_and(|leases| leases.copy_mark(hash).is_some())
+                    .is_some_and(|leases| leases.cached_mark(hash).is_some())
         };
         let mut settlements = SmallVec::<[Settlement; 1]>::new();
         for &hash in hashes {

@@ -48,7 +48,7 @@ pub(crate) enum Waited {
 #[derive(Debug, Clone)]
 enum Status {
     Unknown,
-    Leased {
+    Alive {
         is_blocked: bool,
     },
     /// The transaction is decided, and the first field has its writes. An aborted one has written nothing.
@@ -137,7 +137,7 @@ impl Updater {
             let until = now + node.timeout;
             match self.inquire(lock, inquiry, held_for, until).await {
                 Status::Unknown => {}
-                Status::Leased { is_blocked } => {
+                Status::Alive { is_blocked } => {
                     holder.alive_at = node.env.clock.monotonic();
                     if is_blocked && now < end {
                         return Waited::HolderBlocked;
@@ -180,12 +180,12 @@ impl Updater {
 
     /// Renews the heartbeat of this node's transaction for one timeout, without waiting for the result. `is_blocked`:
     /// it waits for a younger one.
-    pub(crate) fn renew_lease(&self, id: TransactionId, is_blocked: bool) {
+    pub(crate) fn renew_heartbeat(&self, id: TransactionId, is_blocked: bool) {
         let node = &self.0.node;
         let now = node.clock.read(node.env.clock.wall()).millis();
         let expires_at = Some(now.saturating_add(node.timeout));
-        let renewal = Change::Set(lease_value(id, is_blocked), expires_at);
-        drop(self.submit(&lease_key(id), renewal));
+        let renewal = Change::Set(heartbeat_value(id, is_blocked), expires_at);
+        drop(self.submit(&heartbeat_key(id), renewal));
     }
 
     fn is_locked_here(&self, key: &Bytes) -> bool {
@@ -216,7 +216,7 @@ impl Updater {
             }
             Some(_) | None => {}
         }
-        let status = match self.read_lease(lock.id).await {
+        let status = match self.read_heartbeat(lock.id).await {
             Some(status) => status,
             None if held_for < INSPECT_AFTER && !self.is_overdue(lock) => Status::Unknown,
             None => self.read_decision(lock, until).await,
@@ -226,15 +226,15 @@ impl Updater {
     }
 
     /// Reads the heartbeat of a transaction. `None`: it has none, or the heartbeat cannot be read.
-    async fn read_lease(&self, id: TransactionId) -> Option<Status> {
-        let pending = self.submit(&lease_key(id), Change::Read).ok()?;
+    async fn read_heartbeat(&self, id: TransactionId) -> Option<Status> {
+        let pending = self.submit(&heartbeat_key(id), Change::Read).ok()?;
         let read = timeout(self.0.node.timeout / 2, pending).await;
         let Ok(Ok(Ok(Reply::Seen(Some((value, ..)), _)))) = read else {
             return None;
         };
         let mut flags = [false, true].into_iter();
-        let is_blocked = flags.find(|is_blocked| value == lease_value(id, *is_blocked))?;
-        Some(Status::Leased { is_blocked })
+        let is_blocked = flags.find(|is_blocked| value == heartbeat_value(id, *is_blocked))?;
+        Some(Status::Alive { is_blocked })
     }
 
     /// Reads the decision of a transaction without a heartbeat. If there is none and it is overdue, aborts it.
@@ -305,11 +305,11 @@ impl Updater {
     }
 }
 
-fn lease_key(id: TransactionId) -> Bytes {
+fn heartbeat_key(id: TransactionId) -> Bytes {
     [&id.decision_key()[..], b"l"].concat().into()
 }
 
-fn lease_value(id: TransactionId, is_blocked: bool) -> Bytes {
+fn heartbeat_value(id: TransactionId, is_blocked: bool) -> Bytes {
     [&id.number.to_be_bytes()[..], &[is_blocked.into()]]
         .concat()
         .into()

@@ -67,12 +67,12 @@ impl MemoryWaits {
     /// Evicts records for the buffers that a large write needs, if the spare memory of a full node is too little
     /// for them. The other homes follow the evictions, so they get room too.
     async fn make_room_ahead(&self, bytes: usize, replica: &Replica, tasks: &Tasks) {
-        let Some(copies) = self.memory.room_for_copies(bytes) else {
+        let Some(buffers) = self.memory.room_for_buffers(bytes) else {
             return;
         };
         // One at a time: each would evict for the same lack.
         let _alone = self.making_room.acquire().await;
-        if replica.evict_ahead(copies, &*self.clock).await > 0 {
+        if replica.evict_ahead(buffers, &*self.clock).await > 0 {
             // An error means that the node is stopping.
             let _ended = tasks.offload(trim_memory).await;
             sleep(MEASURED_WITHIN).await;

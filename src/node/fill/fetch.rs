@@ -166,7 +166,7 @@ impl<'a> Fetching<'a> {
             } else {
                 caller
             },
-            lease: self.args.lease,
+            exclusive_for: self.args.exclusive_for,
             token_life,
             tags: tags.clone(),
             void,

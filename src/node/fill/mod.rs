@@ -154,7 +154,7 @@ impl Fills {
             fresh_until,
             expires_at,
         };
-        self.end_lease(key, FillUpdate::Store(value)).await
+        self.end_token(key, FillUpdate::Store(value)).await
     }
 
     async fn abandon(
@@ -165,11 +165,11 @@ impl Fills {
     ) -> Result<Reply, RequestError> {
         // First, because the next caller's pins have the same name.
         self.records().unpin_tags(key, tags).await;
-        self.end_lease(key, FillUpdate::Abandon(token)).await
+        self.end_token(key, FillUpdate::Abandon(token)).await
     }
 
     /// The waiters on this node need not wait for their next poll.
-    async fn end_lease(&self, key: &Bytes, update: FillUpdate) -> Result<Reply, RequestError> {
+    async fn end_token(&self, key: &Bytes, update: FillUpdate) -> Result<Reply, RequestError> {
         let reply = self.records().update_entry(key, update).await?;
         self.fetches.wake(key);
         Ok(reply)
@@ -214,9 +214,9 @@ impl Fills {
         else {
             return Ok(None);
         };
-        let lease = CacheEntry::decode(&record)
-            .lease
-            .filter(|lease| Some(lease.token) == token);
-        Ok(lease.map(|lease| Bytes::copy_from_slice(lease.tags.0)))
+        let issued = CacheEntry::decode(&record)
+            .token
+            .filter(|issued| Some(issued.id) == token);
+        Ok(issued.map(|issued| Bytes::copy_from_slice(issued.tags.0)))
     }
 }

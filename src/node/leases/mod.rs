@@ -21,7 +21,7 @@ use quorate_core::model::{
     Database, HashedKey, Keyspaces, MemoryLimit, MemoryPart, MemoryShare, Metric, Millis, NodeTag,
     Quorum, Stamp, Summary, counters, lock, read_lock, write_lock,
 };
-use quorate_core::wire::CopyMark;
+use quorate_core::wire::CachedMark;
 use quorate_env::Clock;
 use quorate_protocol::{
     ALL_KEYS, Grantor, Holder, SESSION_AT_HOME, StandingGrantor, Uptime, grants_needed,
@@ -44,7 +44,7 @@ pub struct Leases {
     /// never held together.
     memory: MemoryPart,
     pub(crate) grants_bytes: AtomicUsize,
-    copies_bytes: AtomicUsize,
+    cached_bytes: AtomicUsize,
     /// The task wakes often enough to renew sessions.
     pub(crate) is_ticking: AtomicBool,
     keyspaces: RwLock<Keyspaces<bool>>,
@@ -93,7 +93,7 @@ impl Leases {
             holder: Mutex::new(Holder::new(writer, grants_needed(quorum))),
             memory: MemoryPart::new(memory, MemoryShare::Leases, LEASES_BYTES_MAX),
             grants_bytes: AtomicUsize::new(0),
-            copies_bytes: AtomicUsize::new(0),
+            cached_bytes: AtomicUsize::new(0),
             is_ticking: AtomicBool::new(false),
             keyspaces: RwLock::default(),
             is_stopping: AtomicBool::new(false),
@@ -137,7 +137,7 @@ impl Leases {
             return None;
         }
         let bytes_max = self.single_keys_max().saturating_sub(
-            self.copies_bytes.load(Ordering::Relaxed) + self.kept_free(is_optional),
+            self.cached_bytes.load(Ordering::Relaxed) + self.kept_free(is_optional),
         );
         let mut grantor = lock(&self.grantor);
         let is_long = grantor.grants_long(bytes_max);
@@ -173,7 +173,7 @@ impl Leases {
         }
     }
 
-    pub(crate) fn copies_max(&self) -> usize {
+    pub(crate) fn cached_max(&self) -> usize {
         self.single_keys_max()
             .saturating_sub(self.grants_bytes.load(Ordering::Relaxed))
     }
@@ -207,19 +207,19 @@ impl Leases {
     }
 
     /// The open recalls of a key's cached values, and its open notices.
-    pub(crate) fn copy_mark(&self, hash: u64) -> Option<CopyMark> {
-        let of_copies = self.granted_mark(hash);
+    pub(crate) fn cached_mark(&self, hash: u64) -> Option<CachedMark> {
+        let of_cached = self.granted_mark(hash);
         let Some(number) = self.watches.open_number(hash) else {
-            return of_copies;
+            return of_cached;
         };
-        Some(CopyMark {
+        Some(CachedMark {
             hash,
-            number: number.rotate_left(32) ^ of_copies.map_or(0, |mark| mark.number),
+            number: number.rotate_left(32) ^ of_cached.map_or(0, |mark| mark.number),
             holder: None,
         })
     }
 
-    fn granted_mark(&self, key_hash: u64) -> Option<CopyMark> {
+    fn granted_mark(&self, key_hash: u64) -> Option<CachedMark> {
         let grantor = self
             .has_sessions
             .load(Ordering::SeqCst)
@@ -248,7 +248,7 @@ impl Leases {
     }
 
     /// Recalls the cached values of a key.
-    pub(crate) fn recall_copies(&self, key_hash: u64) {
+    pub(crate) fn recall_cached(&self, key_hash: u64) {
         if self.has_sessions.load(Ordering::SeqCst) && lock(&self.grantor).is_granted(key_hash) {
             self.recall_with(|grantor, now| grantor.recall(key_hash, now));
         }
@@ -266,7 +266,7 @@ impl Leases {
     pub fn closed(&self, hashes: Vec<u64>, with_standing: bool) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             futures_util::future::join(
-                self.copies_closed(&hashes, with_standing),
+                self.cached_recalls_closed(&hashes, with_standing),
                 self.watches.closed(&hashes),
             )
             .await;
@@ -274,7 +274,7 @@ impl Leases {
     }
 
     /// Like [`Self::closed`], but does not wait for the notices of watches.
-    pub(crate) async fn copies_closed(&self, mut hashes: &[u64], with_standing: bool) {
+    pub(crate) async fn cached_recalls_closed(&self, mut hashes: &[u64], with_standing: bool) {
         let number =
             with_standing.then(|| self.with_standing(|grantor, now| grantor.on_wait(hashes, now)));
         let end = self.clock.monotonic() + SESSION_AT_HOME;
@@ -328,7 +328,7 @@ impl Leases {
         let mut holder = lock(&self.holder);
         let was_empty = holder.is_empty();
         let result = change(&mut holder);
-        self.copies_bytes.store(holder.bytes(), Ordering::Relaxed);
+        self.cached_bytes.store(holder.bytes(), Ordering::Relaxed);
         if was_empty && !holder.is_empty() {
             self.wake.notify_one();
         }
@@ -351,7 +351,7 @@ impl Leases {
     /// The rows about leases in `/metrics`.
     #[must_use]
     pub(crate) fn metrics(&self) -> Vec<Metric> {
-        let copies = lock(&self.holder).bytes();
+        let cached = lock(&self.holder).bytes();
         let (queued, slow_homes) =
             self.with_standing(|grantor, now| (grantor.bytes(), grantor.barred(now).count()));
         let grants = lock(&self.grantor).bytes() + queued;
@@ -362,7 +362,7 @@ impl Leases {
         let mut rows = self.stats.metrics();
         rows.extend(
             [
-                ("copies", copies),
+                ("copies", cached),
                 ("grants", grants),
                 ("watches", self.watches.bytes()),
             ]
@@ -388,7 +388,7 @@ impl ChangeObserver for Leases {
     }
 
     fn on_change(&self, key: HashedKey<'_>, outdates: Option<Stamp>) {
-        self.recall_copies(key.hash);
+        self.recall_cached(key.hash);
         let changes = &self.standing.changes;
         // Cheaper than an exact count.
         changes.store(changes.load(Ordering::Relaxed) + 1, Ordering::Relaxed);

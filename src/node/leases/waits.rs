@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use quorate_core::model::{Metric, NodeTag, lock};
-use quorate_core::wire::CopyMark;
+use quorate_core::wire::CachedMark;
 use quorate_protocol::MarkTally;
 
 /// What the marks of responses have said lately. No entry lasts longer than [`SESSION_AT_HOME`](quorate_protocol::SESSION_AT_HOME).
@@ -45,7 +45,7 @@ impl RecallWaits {
     }
 
     /// Whether this home was asked about the same recalls already.
-    pub(crate) fn is_watched(&self, home: NodeTag, mark: &CopyMark) -> bool {
+    pub(crate) fn is_watched(&self, home: NodeTag, mark: &CachedMark) -> bool {
         lock(&self.open).get(&mark.hash).is_some_and(|all| {
             all.iter()
                 .any(|(open, number)| open.home == home && *number == Some(mark.number))

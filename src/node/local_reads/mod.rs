@@ -36,7 +36,7 @@ pub(crate) struct LocalValue<'a> {
 
 /// Why a read has to ask the homes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum NoCopy {
+pub(crate) enum NotCached {
     /// The read should also [ask](LocalReads::reserve) for a lease.
     Wanted,
     /// The next read will be local without asking for a lease.
@@ -72,15 +72,15 @@ impl LocalReads {
         bytes: &'a [u8],
         hash: u64,
         wall: Millis,
-    ) -> Result<LocalValue<'a>, NoCopy> {
+    ) -> Result<LocalValue<'a>, NotCached> {
         let leases = self.leases();
         let clock = self.node.clock.read(wall).millis();
         let now = leases.now();
         let mut holder = lock(&leases.holder);
         let hit = match holder.look_up(bytes, hash, clock, now) {
             Lookup::Hit(hit) => hit,
-            Lookup::Requested => return Err(NoCopy::Coming),
-            Lookup::Missing => return Err(NoCopy::Wanted),
+            Lookup::Requested => return Err(NotCached::Coming),
+            Lookup::Missing => return Err(NotCached::Wanted),
         };
         drop(holder);
         hit.to_renew.into_iter().for_each(|home| self.renew(home));
@@ -90,7 +90,7 @@ impl LocalReads {
             .is_some_and(|held| self.node.flushes.covers(bytes, held.stamp))
         {
             leases.with_holder(|holder| holder.remove(hash));
-            return Err(NoCopy::Wanted);
+            return Err(NotCached::Wanted);
         }
         let key = HashedKey {
             bytes,

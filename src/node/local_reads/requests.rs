@@ -24,7 +24,7 @@ pub(crate) struct StartedRead<'a> {
 
 /// Why a key is to get a cached value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CopyReason {
+pub(crate) enum CacheReason {
     Read,
     /// A part of the value is read again, and the cached value has only its summary.
     LacksValue,
@@ -33,7 +33,7 @@ pub(crate) enum CopyReason {
 
 impl LocalReads {
     /// Makes the slots for those of these keys and their hashes whose next reads are to ask for a lease.
-    pub(crate) fn reserve(&self, keys: &[(Bytes, u64, CopyReason)]) {
+    pub(crate) fn reserve(&self, keys: &[(Bytes, u64, CacheReason)]) {
         let leases = self.leases();
         let clock = self.clock();
         leases.with_holder(|holder| {
@@ -43,13 +43,13 @@ impl LocalReads {
             self.follow_ring(holder, &view);
             for (key, hash, reason) in keys.iter().filter(|(key, ..)| self.allows(key)) {
                 let wish = match reason {
-                    CopyReason::Read | CopyReason::Followed
+                    CacheReason::Read | CacheReason::Followed
                         if holder.has(key, *hash, clock, now) =>
                     {
                         None
                     }
-                    CopyReason::Read => holder.wish(),
-                    CopyReason::LacksValue | CopyReason::Followed => Some(Wish::Value),
+                    CacheReason::Read => holder.wish(),
+                    CacheReason::LacksValue | CacheReason::Followed => Some(Wish::Value),
                 };
                 if let Some(wish) = wish {
                     holder.reserve(
@@ -58,8 +58,8 @@ impl LocalReads {
                         wish,
                         now,
                         leases
-                            .copies_max()
-                            .saturating_sub(leases.kept_free(*reason != CopyReason::Followed)),
+                            .cached_max()
+                            .saturating_sub(leases.kept_free(*reason != CacheReason::Followed)),
                     );
                 }
             }
@@ -149,7 +149,7 @@ impl LocalReads {
         let leases = self.leases();
         leases.with_holder(|holder| {
             for &(hash, stamp, value) in values {
-                holder.on_value(hash, stamp, value, self.node.self_tag, leases.copies_max());
+                holder.on_value(hash, stamp, value, self.node.self_tag, leases.cached_max());
             }
         });
     }
@@ -172,7 +172,7 @@ impl Leases {
 
     pub(crate) fn on_renewed(&self, call: &LeaseCall, reply: Option<Renewed>) {
         let must_wake = self.with_holder(|holder| {
-            holder.on_reply(call, reply, self.copies_max());
+            holder.on_reply(call, reply, self.cached_max());
             !self.is_ticking.load(Ordering::SeqCst) && holder.is_warm(self.now())
         });
         if must_wake {

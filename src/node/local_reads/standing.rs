@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::{LocalReads, LocalValue, NoCopy};
+use super::{LocalReads, LocalValue, NotCached};
 use quorate_core::model::{HashedKey, Kind, Millis, NodeTag, Summary, lock};
 use quorate_core::ring::View;
 use quorate_core::wire::{Answer, FrameReader, LeaseRequest, StandingRenewed};
@@ -18,7 +18,7 @@ impl LocalReads {
         bytes: &'a [u8],
         hash: u64,
         wall: Millis,
-    ) -> Result<LocalValue<'a>, NoCopy> {
+    ) -> Result<LocalValue<'a>, NotCached> {
         let key = HashedKey {
             bytes,
             hash,
@@ -55,10 +55,12 @@ impl LocalReads {
                 .map(|value| show(Some((value, held.kind))));
             (LocalValue::stored(&self.service, key, held), shown)
         });
-        let (copy, shown) = settled
-            .or_else(|_| self.look_up(bytes, hash, wall).map(|copy| (copy, None)))
+        let (cached, shown) = settled
+            .or_else(|_| self.look_up(bytes, hash, wall).map(|cached| (cached, None)))
             .ok()?;
-        shown.or_else(|| copy.show(show)).inspect(|_| copy.count())
+        shown
+            .or_else(|| cached.show(show))
+            .inspect(|_| cached.count())
     }
 
     /// Passes a record that may be served to `serve`, under its lock.
@@ -67,7 +69,7 @@ impl LocalReads {
         key: HashedKey<'_>,
         wall: Millis,
         serve: impl FnOnce(&SettledState<'_>, Summary) -> T,
-    ) -> Result<T, NoCopy> {
+    ) -> Result<T, NotCached> {
         let leases = self.leases();
         let service = &*self.service;
         let (others, ring) = {
@@ -87,7 +89,7 @@ impl LocalReads {
                     && !service.is_barred()
                     && self.node.merging.conflicts.kind_of(key.bytes).is_none()
             })
-            .ok_or(NoCopy::Wanted)?;
+            .ok_or(NotCached::Wanted)?;
         let now = leases.now();
         let mut holder = lock(&leases.standing.holder);
         if !holder.is_for(
@@ -95,7 +97,7 @@ impl LocalReads {
             leases.standing.changes.load(Ordering::Relaxed),
             now,
         ) {
-            return Err(NoCopy::Wanted);
+            return Err(NotCached::Wanted);
         }
         holder.on_ring(ring);
         let state = holder.state(&others, now);
@@ -105,14 +107,14 @@ impl LocalReads {
         due.into_iter().for_each(|home| self.renew_standing(home));
         let clock = self.node.clock.read(wall).millis();
         if state == StandingState::Missing {
-            return Err(NoCopy::Wanted);
+            return Err(NotCached::Wanted);
         }
         let (is_to_report, served) = service.replica.store.settled(key, |found| {
             let found = found
                 .filter(|found| may_serve(found.held, clock))
-                .ok_or(NoCopy::Wanted)?;
+                .ok_or(NotCached::Wanted)?;
             if found.era.map(StandingState::Live) != Some(state) {
-                return Err(NoCopy::Coming);
+                return Err(NotCached::Coming);
             }
             let is_to_report = found.held.value_bytes.is_some()
                 && (is_to_report || found.uses() < HITS_REPORTED.into());

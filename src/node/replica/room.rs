@@ -593,7 +593,7 @@ impl Replica {
     /// Whether there is enough memory to copy records from other nodes. A part of the limit is reserved for writes
     /// of clients, unless records may be evicted for them.
     #[must_use]
-    pub fn has_room_for_copies(&self) -> bool {
+    pub fn has_room_for_buffers(&self) -> bool {
         if self.memory.policy() != EvictionPolicy::None {
             return true;
         }

@@ -170,7 +170,7 @@ impl Replica {
     /// This node becomes a home of these partitions, in their order. What it still holds from an earlier time as their home
     /// may have been deleted since.
     pub fn begin(&self, partitions: &[PartitionId]) {
-        let restart = |&partition: &PartitionId| self.restart_copy(partition);
+        let restart = |&partition: &PartitionId| self.restart_sync(partition);
         for of_group in partitions.chunk_by(|a, b| Store::group(*a) == Store::group(*b)) {
             of_group.iter().for_each(restart);
             self.store.clear(of_group);
@@ -180,7 +180,7 @@ impl Replica {
     }
 
     /// Marks a partition as incomplete, so that a sync that is in progress does not complete it.
-    fn restart_copy(&self, partition: PartitionId) {
+    fn restart_sync(&self, partition: PartitionId) {
         if let Some(mut begun) = self.sync_state.begun(partition) {
             *begun += 1;
             self.seals.set(partition, false);
@@ -272,7 +272,7 @@ impl Replica {
 
     /// Records of a partition were lost: it must be synced again.
     pub fn set_lost(&self, partition: PartitionId) {
-        self.restart_copy(partition);
+        self.restart_sync(partition);
         self.lost.notify_one();
     }
 

@@ -255,17 +255,17 @@ impl ReplicaService {
                 || (key.held.is_some() && (key.is_written || reports.position.is_some()))
         });
         // After the reports, whose stamps may be newer than the answers.
-        let mut copies = Vec::new();
+        let mut cached = Vec::new();
         if !leases.is_calm(clock) {
-            copies.extend(
+            cached.extend(
                 hashes
                     .into_iter()
                     .filter(|hash| leases.is_open(*hash, clock()))
-                    .filter_map(|hash| leases.copy_mark(hash)),
+                    .filter_map(|hash| leases.cached_mark(hash)),
             );
         }
-        marks.own = (!copies.is_empty() || !reports.keys.is_empty())
-            .then_some(OwnMarks { copies, reports });
+        marks.own = (!cached.is_empty() || !reports.keys.is_empty())
+            .then_some(OwnMarks { cached, reports });
         marks.restarted = unknown.map(|until| {
             (
                 self.self_tag,

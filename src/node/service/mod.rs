@@ -221,7 +221,7 @@ impl ReplicaService {
                     .summary(key)
                     .is_some_and(|held| held.value_bytes.is_some())
                 {
-                    self.leases.recall_copies(key.hash);
+                    self.leases.recall_cached(key.hash);
                 }
                 reply(Answer::Released, true)
             }

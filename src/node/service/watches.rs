@@ -39,7 +39,7 @@ impl ReplicaService {
                         });
                         let hashes =
                             Vec::from_iter(changes.iter().map(|(key, _)| self.hasher.hash(key)));
-                        self.leases.copies_closed(&hashes, true).await;
+                        self.leases.cached_recalls_closed(&hashes, true).await;
                     }
                     Some(WatchReply::Changes(next, changes))
                 }
@@ -69,7 +69,7 @@ impl ReplicaService {
                 .filter(|wanted| wanted.waits_since.is_none())
                 .map(|wanted| self.hasher.hash(&wanted.key)),
         );
-        self.leases.copies_closed(&cached, true).await;
+        self.leases.cached_recalls_closed(&cached, true).await;
         Some(WatchReply::Keys(session, states))
     }
 

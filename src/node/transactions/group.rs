@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::sleep;
 
 use super::evaluation::Effect;
-use super::locks::{Lease, LockSet};
+use super::locks::{Heartbeat, LockSet};
 use super::messages::AfterCommit;
 use super::placement::KEYS_CONSIDERED;
 use super::queues::{QueueId, Ticket};
@@ -142,11 +142,11 @@ impl CommitGroup<'_> {
         let begun = *self
             .begun
             .get_or_insert_with(|| clock.tick(env.clock.wall()));
-        let lease = Lease::new(updater, KeyLock { id, begun });
+        let heartbeat = Heartbeat::new(updater, KeyLock { id, begun });
         if is_aged {
-            lease.renew();
+            heartbeat.renew();
         }
-        let mut locks = LockSet::new(transactions, &lease);
+        let mut locks = LockSet::new(transactions, &heartbeat);
         let attempt = Box::pin(async {
             match self.prepare(&mut locks).await {
                 Ok(mut replies) => {
@@ -159,7 +159,7 @@ impl CommitGroup<'_> {
                     applied.for_each(|(ticket, _)| after.add(&ticket.work));
                     if (after.has_messages() || after.writer.is_some()) && !locks.held.is_empty() {
                         // Without a heartbeat, others would soon unlock the keys of a committed transaction.
-                        lease.renew();
+                        heartbeat.renew();
                     }
                     let on_commit = |may_reply| {
                         self.count(&replies);
@@ -186,7 +186,9 @@ impl CommitGroup<'_> {
                 }
             }
         });
-        lease.during(attempt, *timeout / RENEWALS_PER_TIMEOUT).await
+        heartbeat
+            .during(attempt, *timeout / RENEWALS_PER_TIMEOUT)
+            .await
     }
 
     /// Some keys of the first transaction: if possible, those that all others have too.

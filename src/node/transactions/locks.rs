@@ -24,14 +24,14 @@ use quorate_command::{Lack, Reply, State, States, Step, StepReply};
 use quorate_core::model::{Database, HlcTime, KeyLock, Kind, Millis, NodeTag};
 
 /// The heartbeat of an attempt, which shows other nodes that the attempt is alive.
-pub(super) struct Lease<'a> {
+pub(super) struct Heartbeat<'a> {
     updater: &'a Updater,
     lock: KeyLock,
     /// True if the attempt waits for a younger transaction.
     is_blocked: AtomicBool,
 }
 
-impl<'a> Lease<'a> {
+impl<'a> Heartbeat<'a> {
     pub(super) const fn new(updater: &'a Updater, lock: KeyLock) -> Self {
         Self {
             updater,
@@ -61,7 +61,7 @@ impl<'a> Lease<'a> {
 
     pub(super) fn renew(&self) {
         let is_blocked = self.is_blocked.load(Ordering::Relaxed);
-        self.updater.renew_lease(self.lock.id, is_blocked);
+        self.updater.renew_heartbeat(self.lock.id, is_blocked);
     }
 
     fn set_blocked(&self, is_blocked: bool) {
@@ -74,7 +74,7 @@ impl<'a> Lease<'a> {
 /// The locks that an attempt holds and wants.
 pub(super) struct LockSet<'a> {
     transactions: &'a Transactions,
-    lease: &'a Lease<'a>,
+    heartbeat: &'a Heartbeat<'a>,
     /// The keys that the attempt may have locked, and what it knows of them.
     pub(super) held: BTreeMap<Bytes, Need>,
     pub(super) states: States,
@@ -99,10 +99,10 @@ struct WantedKey {
 }
 
 impl<'a> LockSet<'a> {
-    pub(super) fn new(transactions: &'a Transactions, lease: &'a Lease<'a>) -> Self {
+    pub(super) fn new(transactions: &'a Transactions, heartbeat: &'a Heartbeat<'a>) -> Self {
         Self {
             transactions,
-            lease,
+            heartbeat,
             held: BTreeMap::new(),
             states: States::new(Database::default()),
             bytes: 0,
@@ -152,7 +152,7 @@ impl<'a> LockSet<'a> {
             self.try_lock(&hot).await?;
         }
         let Some((key, wanted)) = self.wanted.first_key_value() else {
-            self.lease.set_blocked(false);
+            self.heartbeat.set_blocked(false);
             return Ok(true);
         };
         if let Some(holder) = wanted.holder {
@@ -168,7 +168,7 @@ impl<'a> LockSet<'a> {
     ) -> Result<bool, Setback> {
         Box::pin(
             self.transactions
-                .supply(&mut self.states, Some(self.lease.lock), lack),
+                .supply(&mut self.states, Some(self.heartbeat.lock), lack),
         )
         .await
     }
@@ -189,7 +189,7 @@ impl<'a> LockSet<'a> {
             .held
             .keys()
             .map(|key| flushes.of(Database::split(key).0));
-        flushed.any(|up_to| up_to.hlc >= self.lease.lock.begun)
+        flushed.any(|up_to| up_to.hlc >= self.heartbeat.lock.begun)
     }
 
     /// How many of the first wanted keys may be locked now. The window moves on when all its keys are held.
@@ -217,7 +217,7 @@ impl<'a> LockSet<'a> {
     /// Locks those of these keys that are free.
     async fn try_lock(&mut self, keys: &[(Bytes, Need)]) -> Result<(), Setback> {
         let transactions = self.transactions;
-        let lock = self.lease.lock;
+        let lock = self.heartbeat.lock;
         let updater = &transactions.0.updater;
         for round in keys.chunks(KEYS_AT_ONCE) {
             let steps = Vec::from_iter(round.iter().map(|(key, need)| {
@@ -258,7 +258,7 @@ impl<'a> LockSet<'a> {
         // Even a step that has failed may have locked it.
         self.held.insert(key.clone(), need);
         self.wanted.remove(key);
-        let lock = Some(self.lease.lock);
+        let lock = Some(self.heartbeat.lock);
         let has_value = matches!(reply, Ok(Reply::Seen(..)));
         let state = self.transactions.state_of(key, need, reply?, lock).await?;
         if has_value {
@@ -296,9 +296,9 @@ impl<'a> LockSet<'a> {
         }
         self.blocker.take_if(|(lock, _)| *lock != holder);
         let (_, since) = *self.blocker.get_or_insert((holder, now));
-        let is_older = seniority(self.lease.lock) < seniority(holder);
+        let is_older = seniority(self.heartbeat.lock) < seniority(holder);
         let holds_some = !self.held.is_empty();
-        self.lease
+        self.heartbeat
             .set_blocked(is_older && holds_some && now >= since + INQUIRE_AFTER);
         let of_holder = self
             .wanted

@@ -8,7 +8,7 @@ use futures_util::future::{BoxFuture, join};
 use super::Watching;
 use crate::context::NodeContext;
 use crate::coordinator::Coordinator;
-use crate::local_reads::requests::CopyReason;
+use crate::local_reads::requests::CacheReason;
 use crate::watches::{Follower, WatchEnd};
 use quorate_protocol::WatchTable;
 
@@ -91,7 +91,7 @@ impl Followers {
             (
                 key.clone(),
                 self.coordinator.node().hasher.hash(key),
-                CopyReason::Followed,
+                CacheReason::Followed,
             )
         })));
         self.coordinator.summaries(&keys, is_sloppy).await;

@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 use super::delays::HolderDelays;
 use super::{ALL_KEYS, GRANT_AT_HOME, LONG_GRANT_FACTOR, SESSION_AT_HOME, Uptime};
 use quorate_core::model::{Millis, NodeTag};
-use quorate_core::wire::{CopyMark, Renewal, Renewed};
+use quorate_core::wire::{CachedMark, Renewal, Renewed};
 
 /// The grants of one home. It forgets none that may be in use: when it is full, it grants nothing.
 #[derive(Debug, Default)]
@@ -47,7 +47,7 @@ struct Session {
 #[derive(Debug, Default)]
 struct GrantedKey {
     grants: SmallVec<[Grant; 2]>,
-    /// See [`CopyMark::number`].
+    /// See [`CachedMark::number`].
     last_recall: u64,
     expires_at: Option<Millis>,
 }
@@ -191,7 +191,7 @@ impl Grantor {
 
     /// The open recalls of a key.
     #[must_use]
-    pub fn mark(&self, hash: u64, now: Uptime) -> Option<CopyMark> {
+    pub fn mark(&self, hash: u64, now: Uptime) -> Option<CachedMark> {
         let key = self.keys.get(&hash)?;
         let mut open = key
             .grants
@@ -199,7 +199,7 @@ impl Grantor {
             .filter(|grant| grant.recall.is_some() && now < grant.until)
             .filter_map(|grant| self.sessions.get(&grant.session));
         let first = open.next()?;
-        Some(CopyMark {
+        Some(CachedMark {
             hash,
             number: key.last_recall,
             holder: open.next().is_none().then_some(first.holder),

@@ -42,7 +42,7 @@ impl World {
         }
     }
 
-    fn with_copy(mut self, at: u64) -> Self {
+    fn with_cached_value(mut self, at: u64) -> Self {
         for exchange in self.ask(at) {
             self.deliver(exchange);
         }
@@ -106,7 +106,7 @@ impl World {
 }
 
 #[test]
-fn a_copy_needs_all_its_grants_and_live_sessions() {
+fn a_cached_value_needs_all_its_grants_and_live_sessions() {
     let mut world = World::new();
     let [first, second] = world.ask(0);
     world.deliver(first);
@@ -139,20 +139,20 @@ fn a_recall_that_overtakes_a_grant_voids_it() {
 }
 
 #[test]
-fn grants_of_different_states_are_no_copy() {
+fn grants_of_different_states_are_no_cached_value() {
     assert!(
         !World {
             stamps: [2, 1],
             ..World::new()
         }
-        .with_copy(0)
+        .with_cached_value(0)
         .hits(1)
     );
 }
 
 #[test]
 fn a_late_reply_does_not_revive_a_session_that_was_waited_out() {
-    let mut world = World::new().with_copy(0);
+    let mut world = World::new().with_cached_value(0);
     let late = world.call(0, None, 100);
     world.homes[0].recall(KEY, ms(101));
     assert_eq!(world.homes[0].open_until(KEY, ms(101)), Some(ms(400)));
@@ -165,17 +165,17 @@ fn a_late_reply_does_not_revive_a_session_that_was_waited_out() {
 
 #[test]
 fn a_renewal_brings_the_recalls_that_were_missed() {
-    let mut world = World::new().with_copy(0);
+    let mut world = World::new().with_cached_value(0);
     world.homes[0].recall(KEY, ms(500));
     assert!(world.homes[0].open_until(KEY, ms(500)).is_none() && !world.homes[0].has_pushes());
     world.renew(600);
     assert!(!world.hits(601));
-    assert!(world.with_copy(602).hits(603));
+    assert!(world.with_cached_value(602).hits(603));
 }
 
 #[test]
 fn a_new_session_voids_the_grants_of_its_home() {
-    let mut world = World::new().with_copy(0);
+    let mut world = World::new().with_cached_value(0);
     world.homes[0] = Grantor::new(3);
     world.renew(10);
     assert!(!world.hits(11));
@@ -183,7 +183,7 @@ fn a_new_session_voids_the_grants_of_its_home() {
 
 #[test]
 fn a_recall_stays_open_for_every_writer_until_the_session_of_its_time_ends() {
-    let mut world = World::new().with_copy(0);
+    let mut world = World::new().with_cached_value(0);
     assert_eq!(world.homes[0].recall(KEY, ms(10)), 1);
     let (_, lost) = world.call(0, Some(KEY), 200);
     assert_eq!(lost.unwrap().grants, [None]);
@@ -195,7 +195,7 @@ fn a_recall_stays_open_for_every_writer_until_the_session_of_its_time_ends() {
 
 #[test]
 fn a_revoked_session_does_not_come_back_with_a_late_reply() {
-    let mut world = World::new().with_copy(0);
+    let mut world = World::new().with_cached_value(0);
     let late = world.call(0, None, 1);
     world.homes[0].revoke_all(ms(2));
     assert_eq!(world.homes[0].open_until(ALL_KEYS, ms(2)), Some(ms(301)));
@@ -207,8 +207,8 @@ fn a_revoked_session_does_not_come_back_with_a_late_reply() {
 }
 
 #[test]
-fn a_copy_ends_with_an_epoch_only_if_its_homes_change() {
-    let mut world = World::new().with_copy(0);
+fn a_cached_value_ends_with_an_epoch_only_if_its_homes_change() {
+    let mut world = World::new().with_cached_value(0);
     let call = world.holder.call(NodeTag(0), None, ms(100));
     assert_eq!(world.homes[0].renew(HOLDER, call.renewal, 1, ms(100)), None);
     assert!(
@@ -225,18 +225,18 @@ fn a_copy_ends_with_an_epoch_only_if_its_homes_change() {
     world.holder.on_ring(2, |_, home| home != NodeTag(0));
     assert!(!world.hits(101));
 
-    let mut world = World::new().with_copy(0);
+    let mut world = World::new().with_cached_value(0);
     world.holder.on_ring(4, |_, _| true);
     assert!(!world.hits(101), "the key may have moved away and back");
 }
 
 #[test]
-fn a_copy_ends_before_the_value_expires() {
+fn a_cached_value_ends_before_the_value_expires() {
     let mut world = World {
         expires_at: Some(Millis(600)),
         ..World::new()
     }
-    .with_copy(0);
+    .with_cached_value(0);
     assert!(world.hits(99) && !world.hits(100));
 }
 
@@ -249,7 +249,7 @@ fn a_holder_that_keeps_delaying_requests_gets_no_session_for_a_while() {
     ] {
         let mut world = World::new();
         for (at, took) in (0..).step_by(300).zip(took) {
-            world = world.with_copy(at);
+            world = world.with_cached_value(at);
             assert!(world.hits(at));
             world.homes[0].recall(KEY, ms(at));
             world.push(at + took);
@@ -265,7 +265,7 @@ fn a_holder_that_keeps_delaying_requests_gets_no_session_for_a_while() {
 
 #[test]
 fn tables_are_bounded_and_empty_themselves() {
-    let mut world = World::new().with_copy(0);
+    let mut world = World::new().with_cached_value(0);
     let session = world.call(0, None, 1).1.unwrap().session;
     let home = &mut world.homes[0];
     let holder = &mut world.holder;
@@ -299,7 +299,7 @@ fn a_long_grant_ends_at_its_holder_first() {
         is_long: true,
         ..World::new()
     }
-    .with_copy(0);
+    .with_cached_value(0);
     world.renew(499_900);
     assert!(world.hits(499_999) && !world.hits(500_000));
     assert_eq!(world.homes[0].recall(KEY, ms(599_999)), 1);
@@ -307,7 +307,7 @@ fn a_long_grant_ends_at_its_holder_first() {
 
 #[test]
 fn a_home_is_calm_once_its_recalls_are_acknowledged() {
-    let mut world = World::new().with_copy(0);
+    let mut world = World::new().with_cached_value(0);
     world.homes[0].recall(KEY, ms(1));
     world.renew(2);
     assert!(!world.homes[0].is_calm(Millis(0), ms(2)));

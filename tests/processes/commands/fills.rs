@@ -1,4 +1,4 @@
-//! Fill leases and tags, as applications see them. `tests/sim/fills` has the races.
+//! Fill tokens and tags, as applications see them. `tests/sim/fills` has the races.
 
 use std::path::Path;
 use std::process::Command;

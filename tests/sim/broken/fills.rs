@@ -1,4 +1,4 @@
-//! The breakages of fill leases and tags: a home keeps a part of what an invalidation deletes.
+//! The breakages of fill tokens and tags: a home keeps a part of what an invalidation deletes.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ pub(super) fn serve(
     let kept = match (breakage, held.kind) {
         (Breakage::TagSurvivesInvalidation, Kind::Tag) => Bytes::copy_from_slice(held.value?),
         (Breakage::TokenSurvivesInvalidation, Kind::Cached) => CacheEntry {
-            lease: Some(CacheEntry::decode(held.value?).lease?),
+            token: Some(CacheEntry::decode(held.value?).token?),
             filled: None,
         }
         .encode(),

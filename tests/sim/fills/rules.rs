@@ -1,4 +1,4 @@
-//! One scripted run for each rule of fill leases and tags.
+//! One scripted run for each rule of fill tokens and tags.
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -10,16 +10,16 @@ use crate::model::{Millis, put_part, split_part};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CacheEntry<'a> {
     /// The computation in progress.
-    pub lease: Option<FillLease<'a>>,
+    pub token: Option<FillToken<'a>>,
     /// The result of the last computation.
     pub filled: Option<Filled<'a>>,
 }
 
 /// A fill token, the right to compute the value of a key, with its owner and time limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FillLease<'a> {
+pub struct FillToken<'a> {
     /// What a fill must present.
-    pub token: FillId,
+    pub id: FillId,
     /// The request that got the token last, so that its retry gets it again.
     pub caller: FillId,
     /// When the token was created.
@@ -52,9 +52,9 @@ impl<'a> CacheEntry<'a> {
     #[must_use]
     pub fn valid(self, void: &[FillId], now: Millis) -> Self {
         Self {
-            lease: self
-                .lease
-                .filter(|lease| lease.expires_at > now && !lease.tags.has_any(void)),
+            token: self
+                .token
+                .filter(|token| token.expires_at > now && !token.tags.has_any(void)),
             filled: self
                 .filled
                 .filter(|filled| filled.expires_at > now && !filled.tags.has_any(void)),
@@ -71,38 +71,38 @@ impl<'a> CacheEntry<'a> {
     /// Whether a caller should get a fill token: there is no fresh value, and no caller holds a token exclusively.
     #[must_use]
     pub fn is_due(&self, now: Millis) -> bool {
-        self.fresh(now).is_none() && self.lease.is_none_or(|lease| lease.exclusive_until <= now)
+        self.fresh(now).is_none() && self.token.is_none_or(|token| token.exclusive_until <= now)
     }
 
     /// The tags of the value and of the fill token.
     pub fn tags(&self) -> impl Iterator<Item = (&'a [u8], FillId)> + use<'a> {
         let of_value = self.filled.map(|filled| filled.tags).unwrap_or_default();
-        let of_lease = self.lease.map(|lease| lease.tags).unwrap_or_default();
-        of_value.iter().chain(of_lease.iter())
+        let of_token = self.token.map(|token| token.tags).unwrap_or_default();
+        of_value.iter().chain(of_token.iter())
     }
 
     /// When the value or the fill token expires, whichever is later. `None`: the entry has neither.
     #[must_use]
     pub fn expires_at(&self) -> Option<Millis> {
-        self.lease
-            .map(|lease| lease.expires_at)
+        self.token
+            .map(|token| token.expires_at)
             .max(self.filled.map(|filled| filled.expires_at))
     }
 
     /// A byte that says whether there is a fill token, then the fields of each part in their order.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut out = vec![u8::from(self.lease.is_some())];
+        let mut out = vec![u8::from(self.token.is_some())];
         let mut put = |ids: &[FillId], times: &[Millis], tags: TagList<'_>| {
             ids.iter().for_each(|id| id.put(&mut out));
             out.extend(times.iter().flat_map(|time| time.0.to_le_bytes()));
             put_part(tags.0, &mut out);
         };
-        if let Some(lease) = self.lease {
+        if let Some(token) = self.token {
             put(
-                &[lease.token, lease.caller],
-                &[lease.issued, lease.exclusive_until, lease.expires_at],
-                lease.tags,
+                &[token.id, token.caller],
+                &[token.issued, token.exclusive_until, token.expires_at],
+                token.tags,
             );
         }
         if let Some(filled) = self.filled {
@@ -120,21 +120,21 @@ impl<'a> CacheEntry<'a> {
     #[inline]
     #[must_use]
     pub fn decode(mut input: &'a [u8]) -> Self {
-        let lease = match input.split_off_first() {
+        let token = match input.split_off_first() {
             Some(0) => None,
-            Some(1) if let Some(lease) = take_lease(&mut input) => Some(lease),
+            Some(1) if let Some(token) = take_token(&mut input) => Some(token),
             _ => return Self::default(),
         };
         Self {
-            lease,
+            token,
             filled: decode_filled(input),
         }
     }
 }
 
-fn take_lease<'a>(input: &mut &'a [u8]) -> Option<FillLease<'a>> {
-    Some(FillLease {
-        token: FillId::take(input)?,
+fn take_token<'a>(input: &mut &'a [u8]) -> Option<FillToken<'a>> {
+    Some(FillToken {
+        id: FillId::take(input)?,
         caller: FillId::take(input)?,
         issued: Millis(take_number(input)?),
         exclusive_until: Millis(take_number(input)?),

@@ -4,6 +4,6 @@ mod entry;
 mod id;
 mod tag;
 
-pub use entry::{CacheEntry, FillLease, Filled};
+pub use entry::{CacheEntry, FillToken, Filled};
 pub use id::FillId;
 pub use tag::{Tag, TagList};

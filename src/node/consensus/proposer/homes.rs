@@ -139,7 +139,7 @@ impl<'a> Homes<'a> {
     }
 
     /// Has all homes recall the cached values of the key now, so that this overlaps with the two rounds of its deletion.
-    pub(super) fn recall_copies(&self, deadline: Instant) {
+    pub(super) fn recall_cached(&self, deadline: Instant) {
         let to = self
             .peers(Voters::EVERYONE)
             .map(|(_, tag)| (tag, Waiting::default()));

@@ -373,7 +373,7 @@ impl Proposer {
         let own = round.send_prepare(asked, op.ballot());
         // Afterwards, because a home compares epochs by the first operation of a frame.
         if op.deletes() && round.homes.own().is_none() {
-            round.homes.recall_copies(round.end);
+            round.homes.recall_cached(round.end);
         }
         own
     }

@@ -265,7 +265,7 @@ impl Item {
             Action::Get | Action::Dump | Action::Query(_) => Op::Read(read(reads, Want::Record)),
             Action::Set { value, expiry } => write(Some(value), expiry),
             Action::Delete => write(None, None),
-            Action::Merge(record) => homes.copy(level, writes, &record),
+            Action::Merge(record) => homes.write_versioned(level, writes, &record),
             // Updates and barriers never get here.
             Action::Summary | Action::Update(_) | Action::Barrier(_) => {
                 Op::Read(read(reads, Want::Summary))
@@ -736,7 +736,7 @@ impl<'a> Homes<'a> {
     }
 
     /// The write of a record that has its version already.
-    fn copy(&self, level: Level, need: u8, record: &Record) -> Op {
+    fn write_versioned(&self, level: Level, need: u8, record: &Record) -> Op {
         let op = self.write(level, need, record.version);
         Op::Write {
             op: if record.kind.is_mergeable() {

@@ -8,8 +8,8 @@ use crate::admission::of_plain;
 use crate::coordinator::Coordinator;
 use crate::coordinator::request::{Action, Outcome, Request, RequestError};
 use crate::coordinator::slot::{Deferred, Next, Slot};
-use crate::local_reads::requests::CopyReason;
-use crate::local_reads::{LocalReads, LocalValue, NoCopy};
+use crate::local_reads::requests::CacheReason;
+use crate::local_reads::{LocalReads, LocalValue, NotCached};
 use quorate_core::model::{Body, Kind, Level, Millis};
 use quorate_protocol::Route;
 
@@ -68,9 +68,9 @@ fn answer(coordinator: &Coordinator, slots: &mut [&mut Slot], room: &mut usize) 
                     None,
                 );
             }
-            Err(NoCopy::Wanted) if request.level == Level::Quorum => want(CopyReason::Read),
+            Err(NotCached::Wanted) if request.level == Level::Quorum => want(CacheReason::Read),
             Ok(cached) if matches!(request.action, Action::Query(_)) && cached.lacks_value() => {
-                want(CopyReason::LacksValue)
+                want(CacheReason::LacksValue)
             }
             Ok(_) | Err(_) => {}
         }
@@ -165,7 +165,7 @@ fn look_up<'a>(
     hash: u64,
     level: Level,
     wall: Millis,
-) -> Result<LocalValue<'a>, NoCopy> {
+) -> Result<LocalValue<'a>, NotCached> {
     if level == Level::Quorum {
         reads.look_up_settled(key, hash, wall)
     } else {
