@@ -1,8 +1,11 @@
 //! Requests beside other clients and beside faults: they neither fail nor wait without need, and their errors are true.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate::model::{Level, Millis};
+use quorate::node::coordinator::{Action, Outcome, Request};
 use quorate::ring::Role;
 use tokio::time::{sleep, timeout};
 
@@ -20,6 +23,35 @@ pub(crate) fn with_ring(
     run_seed_with(seed, async move || {
         let ring = Box::pin(Deployed::start(seed, members, None, settings)).await;
         Box::pin(test(ring)).await;
+    });
+}
+
+#[test]
+fn a_read_of_a_partition_that_is_syncing_does_not_fail_those_that_share_its_frame() {
+    with_ring(0, 3, &[], async |ring| {
+        ring.set_delay(1);
+        let partition = |key: &String| ring.cluster().hashed(key.as_bytes()).partition;
+        let keys = Vec::from_iter((0..20).map(|number| format!("k{number}")));
+        for key in &keys {
+            ring.must(0, &format!("SET {key} v")).await;
+        }
+        ring.cluster_mut().crash(2);
+        sleep(5 * SECOND).await;
+        let syncing = partition(&keys[0]);
+        let replica = Arc::clone(&ring.cluster().status(1).unwrap().replica);
+        replica.set_complete(syncing, false, Millis(0));
+        let read = |key: &String| Request {
+            key: key.clone().into(),
+            action: Action::Get,
+            level: Level::Linearizable,
+            is_sloppy: false,
+        };
+        let door = ring.cluster().door(0).unwrap();
+        let outcomes = door.run_all(keys.iter().map(read).collect()).await.unwrap();
+        for (key, outcome) in keys.iter().zip(outcomes) {
+            let is_read = outcome == Outcome::Value(Some("v".into()));
+            assert_eq!(is_read, partition(key) != syncing, "{key}: {outcome:?}");
+        }
     });
 }
 

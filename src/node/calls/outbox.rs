@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
-use quorate_core::model::NodeTag;
+use quorate_core::model::{NodeTag, PartitionId};
 use quorate_core::wire::{FrameError, OPERATIONS_MAX};
 use quorate_net::{CallError, FrameContext, LARGE_BYTES, Lane, Operations, Response};
 
@@ -41,6 +41,18 @@ pub(crate) struct FrameKind {
     pub(crate) is_timed: bool,
     /// The time until the response shows how busy the peer is. That is not so if it waits for a disk.
     pub(crate) is_measured: bool,
+    pub(crate) keys: FrameKeys,
+}
+
+/// Whose keys a frame is about. A response says only once, for all its answers, whether the peer is a complete home of them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FrameKeys {
+    /// Keys of any partitions.
+    Any,
+    /// Keys that the peer stands in for, so that it is never complete.
+    StoodInFor,
+    /// Keys of one partition.
+    Of(PartitionId),
 }
 
 /// A frame that could not be sent.
@@ -145,6 +157,7 @@ mod tests {
     use quorate_core::wire::Operation;
 
     const SMALL: FrameKind = FrameKind {
+        keys: FrameKeys::Any,
         lane: Lane::Foreground,
         is_alone: false,
         is_timed: true,

@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use super::reply_queue::Waiting;
-use crate::calls::outbox::{FrameKind, OpenFrame, Outbox};
+use crate::calls::outbox::{FrameKeys, FrameKind, OpenFrame, Outbox};
 use crate::context::NodeContext;
 use quorate_core::model::{NodeTag, RecordRef, lock};
 use quorate_core::wire::{Operation, encode};
@@ -182,6 +182,7 @@ fn kind_of(lane: Lane) -> FrameKind {
         is_alone: false,
         is_timed: lane == Lane::Foreground,
         is_measured: true,
+        keys: FrameKeys::Any,
     }
 }
 

@@ -7,11 +7,11 @@ use tokio::time::Instant;
 
 use super::reply::ReplicaReply;
 use super::{Batch, State, Turn};
-use crate::calls::outbox::{FrameKind, OpenFrame, Outbox};
+use crate::calls::outbox::{FrameKeys, FrameKind, OpenFrame, Outbox};
 use crate::service::own::{SlowOperation, transfers_large};
 use quorate_core::model::{NodeTag, Version};
 use quorate_core::wire::{
-    FrameError, LeaseRequest, Operation, RESPONSE_VALUES_BYTES_MAX, WantedGrant, encode,
+    Answer, FrameError, LeaseRequest, Operation, RESPONSE_VALUES_BYTES_MAX, WantedGrant, encode,
 };
 use quorate_net::{CallError, FrameContext, LARGE_BYTES, Lane, Response};
 use quorate_protocol::LeaseCall;
@@ -50,6 +50,7 @@ pub(super) struct ReplicaRequest<'a> {
     /// The value in the request; empty if there is none.
     pub(super) value: &'a Bytes,
     pub(super) expected: Expected,
+    pub(super) keys: FrameKeys,
 }
 
 /// Operations on this node itself that take a while.
@@ -63,6 +64,8 @@ pub(super) struct Unsent {
     lane: Lane,
     /// The requests for leases that were added to frames.
     lease_calls: Vec<LeaseCall>,
+    /// A home has turned out to be complete for only some partitions, or none. From now on, reads share a frame only within one.
+    pub(super) is_by_partition: bool,
 }
 
 impl Unsent {
@@ -84,6 +87,7 @@ impl Unsent {
                 Lane::Foreground
             },
             lease_calls: Vec::new(),
+            is_by_partition: false,
         }
     }
 
@@ -108,6 +112,7 @@ impl Unsent {
             is_alone,
             is_timed: !is_hint,
             is_measured: !is_hint,
+            keys: request.keys,
         };
         let frame = self.outbox.frame(request.to, kind, 0);
         frame
@@ -127,6 +132,7 @@ impl Unsent {
             is_alone: false,
             is_timed: true,
             is_measured: true,
+            keys: FrameKeys::Any,
         };
         let has_room = |frame: &&mut OpenFrame<Expected>| {
             let last = frame.expected.last().map(|last| last.purpose);
@@ -147,6 +153,26 @@ impl Unsent {
         });
         self.lease_calls.push(call);
         None
+    }
+}
+
+impl State {
+    fn has_several_partitions(&self, all: &[Expected]) -> bool {
+        let on_keys = all
+            .iter()
+            .filter(|expected| !matches!(expected.purpose, Purpose::Leases));
+        let mut partitions = on_keys.map(|expected| self.items[expected.item].partition);
+        partitions
+            .next()
+            .is_some_and(|first| partitions.any(|other| other != first))
+    }
+
+    /// Whether an answer comes from a home, for a read that has no outcome yet.
+    fn needs_vote(&self, expected: Expected) -> bool {
+        let item = &self.items[expected.item];
+        matches!(expected.purpose, Purpose::Held)
+            && item.stand_in(expected.replica).is_none()
+            && item.read().is_some_and(|op| op.outcome().is_none())
     }
 }
 
@@ -235,9 +261,16 @@ impl Batch {
         is_to_retry: bool,
     ) -> Result<(), FrameError> {
         let mut malformed = Ok(());
+        let is_ambiguous = response.as_ref().is_some_and(|of| !of.is_complete)
+            && state.has_several_partitions(all);
         for &expected in all {
             let read = if matches!(expected.purpose, Purpose::Leases) {
                 self.on_leases(&state.unsent.lease_calls[expected.item], response.as_mut())
+            } else if is_ambiguous
+                && state.needs_vote(expected)
+                && let Some(response) = &mut response
+            {
+                self.ask_apart(state, expected, response)
             } else {
                 state.items[expected.item].is_to_retry |= is_to_retry;
                 self.on_answer(state, expected, response.as_mut())
@@ -272,6 +305,21 @@ impl Batch {
         malformed
     }
 
+    /// Skips an answer, and repeats its read in a frame for its partition. The home may be complete for that one.
+    fn ask_apart(
+        &self,
+        state: &mut State,
+        expected: Expected,
+        response: &mut Response<'_>,
+    ) -> Result<(), FrameError> {
+        let skipped = response.answers.read::<Answer<'_>>().map(drop);
+        state.unsent.is_by_partition = true;
+        let read = state.items[expected.item].read();
+        let whole = read.is_some_and(|op| op.is_read_in_full(expected.replica));
+        self.send_read(state, expected.item, expected.replica, whole);
+        skipped
+    }
+
     fn on_leases(
         &self,
         call: &LeaseCall,
@@ -292,4 +340,4 @@ impl Batch {
 }
 
 /// The size of an operation without its value, with a key of the usual length.
-const OPERATION_BYTES: usize = 64;
+const OPERATION_BYTES: usize = 96;

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::frames::{Own, ReplicaRequest, Unsent};
 use super::{Batch, Expected, Op, Purpose, ReplicaReply, State, count};
+use crate::calls::outbox::FrameKeys;
 use crate::service::CallerRing;
 use crate::service::own::{NO_VALUE, OwnReply, OwnRequest};
 use quorate_core::model::cache_line::PREFETCH_KEYS;
@@ -204,12 +205,20 @@ impl Batch {
             (true, true) => Operation::HintedRead(key),
             (true, false) => Operation::HintedSummary(key),
         };
+        let keys = if stands_in {
+            FrameKeys::StoodInFor
+        } else if state.unsent.is_by_partition {
+            FrameKeys::Of(state.items[item].partition)
+        } else {
+            FrameKeys::Any
+        };
         let request = ReplicaRequest {
             to,
             is_urgent: true,
             operation,
             value: &NO_VALUE,
             expected,
+            keys,
         };
         let room = &mut state.parts[state.items[item].part].room;
         let reply = self.send_to(&request, &mut state.unsent, room, state.now);
@@ -261,6 +270,7 @@ impl Batch {
             },
             value: payload.value.as_ref().unwrap_or(&NO_VALUE),
             expected,
+            keys: FrameKeys::Any,
         };
         let room = &mut state.parts[state.items[item].part].room;
         let reply = self.send_to(&request, &mut state.unsent, room, state.now);
@@ -299,6 +309,7 @@ impl Batch {
             operation,
             value: &NO_VALUE,
             expected,
+            keys: FrameKeys::Any,
         };
         let room = &mut state.parts[state.items[item].part].room;
         let reply = self.send_to(&request, &mut state.unsent, room, state.now);
@@ -325,6 +336,7 @@ impl Batch {
             operation: Operation::Write(key, RecordRef::from(record).into()),
             value: record.whole().unwrap_or(&NO_VALUE),
             expected,
+            keys: FrameKeys::Any,
         };
         let room = &mut state.parts[state.items[item].part].room;
         let reply = self.send_to(&request, &mut state.unsent, room, state.now);
