@@ -87,12 +87,15 @@ fn commands_without_replies_share_their_round_trips() {
     with_ring(0, 4, &[], async |ring| {
         ring.set_delay(DELAY_MS);
         for node in [0, ring.proxies[0]] {
-            for (first, commands, trips_max) in [
-                ("CLIENT REPLY OFF", "SET a# #;GET b#", 1),
-                ("CLIENT REPLY OFF", "SET a# #;NOSUCH;HGET b#", 1),
-                ("CLIENT REPLY SKIP;PING", "CLIENT REPLY SKIP;SET a# #", 1),
-                ("CLIENT REPLY OFF", "INCRBY c# 1;SET a# #", 2),
+            for (first, commands) in [
+                ("CLIENT REPLY OFF", "SET a# #;GET b#"),
+                ("CLIENT REPLY OFF", "SET a# #;NOSUCH;HGET b#"),
+                ("CLIENT REPLY SKIP;PING", "CLIENT REPLY SKIP;SET a# #"),
+                ("CLIENT REPLY OFF", "INCR c#;SET a# #"),
             ] {
+                let answered = repeated(&commands.replace("CLIENT REPLY SKIP;", ""), 0..40, ";");
+                let (trips_max, _) = ring.round_trips(node, &answered).await;
+                assert!(trips_max <= 3, "{answered}: {trips_max} round trips");
                 ring.must(node, "FLUSHALL").await;
                 // A new connection reads only a little at a time.
                 let mut client = ring

@@ -35,7 +35,15 @@ impl Executor<'_> {
         if self.plan.is_empty() {
             self.output.mute();
         } else {
-            self.plan.mute();
+            // These may turn replies on, and then keep all that was muted with them.
+            let may_be_answered = matches!(
+                command,
+                Ok(Command::Session(
+                    _,
+                    SessionCommand::Reset | SessionCommand::Exec
+                ))
+            );
+            self.plan.mute(!may_be_answered);
         }
         let next = self.take_answered(command, request).await;
         // `RESET` turns replies on, and gets its own.

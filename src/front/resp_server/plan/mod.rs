@@ -98,6 +98,16 @@ enum Planned {
     },
 }
 
+impl Planned {
+    /// Whether the reply is that of an `EXEC`, or begins it.
+    const fn is_exec(&self) -> bool {
+        matches!(
+            self,
+            Self::BeginArray(_) | Self::Together { is_exec: true, .. }
+        )
+    }
+}
+
 impl Plan {
     /// An empty plan. It takes a part of `memory` if it becomes large.
     pub(super) fn new(memory: Arc<ByteBudget>) -> Self {
@@ -234,13 +244,10 @@ impl Plan {
         self.replies.push(Planned::Error(text));
     }
 
-    /// Drops the replies to the next commands, until [`Self::unmute`].
-    pub(super) fn mute(&mut self) {
-        if self
-            .replies
-            .pop_if(|last| matches!(last, Planned::Unmute))
-            .is_none()
-        {
+    /// Drops the replies to the next commands, until [`Self::unmute`]. `may_join`: together with those of the previous ones.
+    pub(super) fn mute(&mut self, may_join: bool) {
+        let joins = |last: &mut Planned| may_join && matches!(last, Planned::Unmute);
+        if self.replies.pop_if(joins).is_none() {
             self.replies.push(Planned::Mute);
         }
     }
@@ -456,13 +463,7 @@ impl Plan {
             window,
             stream,
         };
-        let must_finish = must_finish
-            || replies.iter().any(|planned| {
-                matches!(
-                    planned,
-                    Planned::BeginArray(_) | Planned::Together { is_exec: true, .. }
-                )
-            });
+        let must_finish = must_finish || replies.iter().any(Planned::is_exec);
         run.reply_to_all(&mut replies.drain(..)).await;
         while must_finish && run.stream.next().await.is_some() {}
         run.output.release();
