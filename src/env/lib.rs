@@ -7,6 +7,7 @@ mod activity;
 #[cfg(feature = "server")]
 mod allocator;
 mod background;
+mod boxed;
 mod byte_limits;
 mod clock;
 mod cpu_time;
@@ -38,6 +39,7 @@ pub use activity::{Activity, until_tick};
 #[cfg(feature = "server")]
 pub use allocator::{Allocator, reuse_freed_blocks};
 pub use background::{become_background, give_way, hurry_background};
+pub use boxed::pin_in_place;
 pub use byte_limits::{BudgetShare, ByteBudget, BytePermit, ByteSemaphore};
 pub use clock::{Clock, Now, SystemClock};
 pub use cpu_time::CpuTime;

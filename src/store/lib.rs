@@ -28,7 +28,6 @@ mod purge;
 mod scan;
 mod settled;
 mod slab;
-mod spread;
 mod uses;
 
 use std::hash::BuildHasherDefault;
@@ -53,7 +52,6 @@ use self::changes::ChangeLog;
 use self::packed::Layout;
 use self::purge::{Churn, Purges};
 use self::slab::Arrival;
-use self::spread::Spread;
 pub use acceptor::{Accepted, Floors, Promised, PromisedRecord, Proposal};
 pub use compare::{Rolled, Scrubbed, States};
 pub use dump::PartitionDump;
@@ -72,7 +70,7 @@ pub use prefetch::PrefetchedHashes;
 pub use purge::{CopySource, Origin, PurgeVote, TombstoneId};
 use quorate_core::model::{
     Body, Epoch, HashedKey, KeyHasher, KeyUsage, Kind, Millis, PartitionId, Prior, Record,
-    RecordRef, Summary, Tag, Version,
+    RecordRef, Spread, Summary, Tag, Version,
 };
 pub use scan::{KeyList, KeyState, ListedRecord, ScanSlice, SizedRecord};
 pub use settled::SettledState;

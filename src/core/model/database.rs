@@ -73,6 +73,7 @@ impl Database {
 
     /// The database of a key that the ring uses, and the key in that database.
     #[must_use]
+    #[inline]
     pub fn split(key: &[u8]) -> (Self, &[u8]) {
         match key {
             [MARKER, number, rest @ ..] if *number & !TAGS <= COUNT => (Self(*number), rest),

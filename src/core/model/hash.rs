@@ -87,6 +87,7 @@ impl KeyHasher {
 
     /// The hash of a key.
     #[must_use]
+    #[inline]
     pub fn hash(&self, key: &[u8]) -> u64 {
         self.siphash.hash(key)
     }

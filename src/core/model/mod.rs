@@ -27,6 +27,7 @@ mod packed;
 mod patch;
 mod quorum;
 mod record;
+mod spread;
 mod transaction;
 mod usage;
 
@@ -62,5 +63,6 @@ pub(crate) use packed::{put_part, split_part};
 pub use patch::{Splice, changes, difference, patched};
 pub use quorum::{Quorum, QuorumError, majority, majority_u8};
 pub use record::{Body, Expiry, Prior, Record, RecordRef, Stamp, Summary, Version};
+pub use spread::{ByKeyHash, Spread};
 pub use transaction::{KeyLock, LockedValue, TransactionId};
 pub use usage::KeyUsage;

@@ -17,6 +17,7 @@ use super::request::{Outcome, Request};
 use super::router::Router;
 use super::routes::shared::SharedReads;
 use super::slot::{Deferred, Next, Slot, Slots};
+use quorate_env::pin_in_place;
 use quorate_net::LARGE_BYTES;
 
 /// Requests in progress.
@@ -162,7 +163,7 @@ impl<'a> Stream<'a> {
         if self.slots.is_empty() {
             return None;
         }
-        Some(Box::pin(self.run_schedule()))
+        Some(pin_in_place(|| self.run_schedule()))
     }
 
     /// Orders the first requests that have not run, and runs them.

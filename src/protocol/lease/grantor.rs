@@ -1,13 +1,13 @@
 //! A home's side of read leases: who may serve which key, and which recalls are open.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use smallvec::SmallVec;
 
 use super::delays::HolderDelays;
 use super::{ALL_KEYS, GRANT_AT_HOME, LONG_GRANT_FACTOR, SESSION_AT_HOME, Uptime};
-use quorate_core::model::{Millis, NodeTag};
+use quorate_core::model::{ByKeyHash, Millis, NodeTag};
 use quorate_core::wire::{CachedMark, Renewal, Renewed};
 
 /// The grants of one home. It forgets none that may be in use: when it is full, it grants nothing.
@@ -18,7 +18,7 @@ pub struct Grantor {
     of_holders: BTreeMap<NodeTag, u64>,
     last_session: u64,
     last_recall: u64,
-    keys: HashMap<u64, GrantedKey>,
+    keys: ByKeyHash<GrantedKey>,
     /// The grants and unacknowledged recalls; too many until the next sweep if sessions have ended.
     entries: usize,
     /// Sessions with something to push.

@@ -1,7 +1,7 @@
 //! A holder's side of read leases: its cached values, and the sessions that make them valid.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use super::{
     EXPIRY_MARGIN, GRANT_AT_HOLDER, HITS_REPORTED, LONG_GRANT_FACTOR, RENEWAL_GAP, REPORT_EVERY,
     SESSION_AT_HOLDER, Uptime, WARM_FOR, WARM_SESSIONS,
 };
-use quorate_core::model::{Millis, NodeTag, Stamp};
+use quorate_core::model::{ByKeyHash, Millis, NodeTag, Stamp};
 use quorate_core::wire::{Granted, Renewal, Renewed};
 
 /// The values that one node caches under read leases, and its sessions with their homes.
@@ -25,7 +25,7 @@ pub struct Holder {
     /// Numbers slots and calls in the order of their creation.
     last_ticket: u64,
     sessions: BTreeMap<NodeTag, Session>,
-    slots: HashMap<u64, Box<Slot>>,
+    slots: ByKeyHash<Box<Slot>>,
     bytes: usize,
 }
 
@@ -103,7 +103,7 @@ impl Holder {
             ring: 0,
             last_ticket: 0,
             sessions: BTreeMap::new(),
-            slots: HashMap::new(),
+            slots: ByKeyHash::default(),
             bytes: 0,
         }
     }
@@ -385,7 +385,7 @@ impl Holder {
 
     /// Drops everything. Returns the homes and their sessions.
     pub fn end_all(&mut self) -> Vec<(NodeTag, u64)> {
-        self.slots = HashMap::new();
+        self.slots = ByKeyHash::default();
         self.bytes = 0;
         let sessions = std::mem::take(&mut self.sessions).into_iter();
         sessions

@@ -20,8 +20,7 @@ use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 
 use super::lineages::Lineages;
-use crate::spread::Spread;
-use quorate_core::model::{HlcTime, Millis, NodeTag, RecordRef, Stamp, Version};
+use quorate_core::model::{HlcTime, Millis, NodeTag, RecordRef, Spread, Stamp, Version};
 
 /// The promises of a group of partitions.
 #[derive(Debug, Default)]

@@ -556,6 +556,7 @@ impl View {
 
     /// The home nodes of a partition that reads ask: n of them, or all nodes that hold data if there are fewer.
     #[must_use]
+    #[inline]
     pub fn homes(&self, partition: PartitionId) -> &[NodeTag] {
         self.homes.placement.homes(partition)
     }
@@ -563,6 +564,7 @@ impl View {
     /// The home nodes of a partition that get its writes: while it gets other homes, those before and after the change.
     /// Those that reads ask come first.
     #[must_use]
+    #[inline]
     pub fn writers(&self, partition: PartitionId) -> &[NodeTag] {
         let others = self.homes.others.as_ref();
         let both = others.and_then(|others| others.both(partition));

@@ -34,7 +34,7 @@ use super::state::topology::Reached;
 use crate::listen::places::{Place, Source};
 use quorate_command::{Command, TrackingOptions};
 use quorate_core::resp::{Parsed, Parser, Received};
-use quorate_env::{RunsOn, WhenWoken};
+use quorate_env::{RunsOn, WhenWoken, pin_in_place};
 use quorate_net::LARGE_BYTES;
 use quorate_node::pubsub::Delivery;
 
@@ -339,7 +339,7 @@ impl<'a> Connection<'a> {
         }
         let polled = self.executor.output.polled();
         // Boxed: an idle connection needs none of its state.
-        let next = Box::pin(self.process()).await;
+        let next = pin_in_place(|| self.process()).await;
         let has_waited = self.executor.output.polled() != polled;
         let is_last = (ends && !self.expects_more()) || ending.is_overdue();
         if ends && !is_last {

@@ -4,7 +4,7 @@
 //! outcomes, so none waits for the homes of another.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::oneshot;
@@ -24,6 +24,8 @@ pub(in crate::coordinator) struct Gathering {
     open: Mutex<VecDeque<(Gathered, usize)>>,
     /// Whether the last gathered batch had several callers.
     was_shared: AtomicBool,
+    /// How many requests the last gathered batch had. The next one reserves room for as many.
+    last_count: AtomicUsize,
 }
 
 impl Gathering {
@@ -63,6 +65,11 @@ pub(super) fn join_gathered(
         Some(last) => last,
         None => open.push_back_mut(Default::default()),
     };
+    if is_first {
+        gathered
+            .entries
+            .reserve(shared.gathering.last_count.load(Ordering::Relaxed));
+    }
     *taken += bytes;
     let part = gathered.add(slots, room, Some(waiter));
     drop(open);
@@ -99,10 +106,13 @@ async fn run_gathered(mut starter: Starter) {
     let Some((shared, gathered)) = starter.take() else {
         return;
     };
-    shared
-        .gathering
+    let gathering = &shared.gathering;
+    gathering
         .was_shared
         .store(gathered.parts.len() > 1, Ordering::Relaxed);
+    gathering
+        .last_count
+        .store(gathered.entries.len(), Ordering::Relaxed);
     let bytes = gathered
         .entries
         .iter()

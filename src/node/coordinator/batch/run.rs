@@ -14,6 +14,7 @@ use crate::coordinator::request::{Action, Outcome, RequestError};
 use crate::coordinator::retries::Retries;
 use crate::coordinator::slot::{Next, Slot, Slots, reborrow, refuse_all};
 use quorate_core::wire::RESPONSE_VALUES_BYTES_MAX;
+use quorate_env::pin_in_place;
 use quorate_net::{LARGE_BYTES, Lane, time_budget};
 
 /// Sends requests to their homes, and fills their slots or names their next routes. About `room` bytes of values are held, and
@@ -96,7 +97,7 @@ pub(in crate::coordinator) async fn run_admitted(
             let deadline = retries.as_ref().map(Retries::deadline);
             // Boxed: most requests under load are gathered, and need none of this state.
             (
-                Box::pin(attempt(shared, &mut slots, turn, room, deadline)).await,
+                pin_in_place(|| attempt(shared, &mut slots, turn, room, deadline)).await,
                 0,
             )
         };

@@ -1,14 +1,14 @@
 //! A grantor's side of standing grants: which changes the other homes may not know of.
 
+use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use crate::lease::delays::HolderDelays;
 use crate::lease::grantor::RECALLS_MAX;
 use crate::lease::{EXPIRY_MARGIN, GRANT_AT_HOME, LONG_GRANT_FACTOR, SESSION_AT_HOME, Uptime};
 use quorate_core::model::{
-    Database, HashedKey, Keyspaces, Millis, NodeTag, PartitionId, Stamp, Version,
+    ByKeyHash, Database, HashedKey, Keyspaces, Millis, NodeTag, PartitionId, Stamp, Version,
 };
 use quorate_core::wire::{
     HomeReports, RecallPosition, SettledNotice, StandingRecalls, StandingRenewal,
@@ -42,7 +42,7 @@ struct StandingSession {
     is_revoked: bool,
     has_push: bool,
     /// The latest unacknowledged recall of each key hash.
-    queued: HashMap<u64, QueuedRecall>,
+    queued: ByKeyHash<QueuedRecall>,
     /// The recalls that requests wait for.
     wanted: BTreeMap<(u64, Stamp), AwaitedRecall>,
     delays: HolderDelays,
@@ -447,7 +447,7 @@ impl StandingSession {
 
     fn revoke(&mut self) {
         self.has_push |= !std::mem::replace(&mut self.is_revoked, true);
-        self.queued = HashMap::new();
+        self.queued = ByKeyHash::default();
         self.wanted.clear();
     }
 }

@@ -1,19 +1,18 @@
 //! A coordinator's side of standing grants: which marks the reports of the homes leave open, and what they settle.
 
-use std::collections::HashMap;
 use std::ops::Add;
 use std::time::Duration;
 
 use smallvec::SmallVec;
 
 use crate::lease::SESSION_AT_HOME;
-use quorate_core::model::{NodeTag, Stamp};
+use quorate_core::model::{ByKeyHash, NodeTag, Stamp};
 use quorate_core::wire::{HomeReports, KeyReport, RecallPosition, SettledNotice};
 
 /// The recent reports about each key. `T` is a point in time. A waiter `W` is dropped when its marks have closed.
 #[derive(Debug)]
 pub struct MarkTally<T, W> {
-    keys: HashMap<u64, Box<TalliedKey<T, W>>>,
+    keys: ByKeyHash<Box<TalliedKey<T, W>>>,
     /// Numbers the responses.
     last_ticket: u64,
     sweep_at: usize,
@@ -71,7 +70,7 @@ pub struct Settlement {
 impl<T, W> Default for MarkTally<T, W> {
     fn default() -> Self {
         Self {
-            keys: HashMap::new(),
+            keys: ByKeyHash::default(),
             last_ticket: 0,
             sweep_at: SWEEP_AT_MIN,
             reported_at: None,
@@ -112,7 +111,7 @@ impl<T: Copy + Ord + Add<Duration, Output = T>, W> MarkTally<T, W> {
             .take_if(|at| *at + SESSION_AT_HOME <= now)
             .is_some()
         {
-            self.keys = HashMap::new();
+            self.keys = ByKeyHash::default();
         }
         self.keys.is_empty()
     }
