@@ -84,6 +84,14 @@ impl Deployed {
         }
     }
 
+    /// Kills the proxies, and waits until the members have forgotten them. A single member is then alone.
+    pub(crate) async fn lose_proxies(&self) {
+        for proxy in self.proxies {
+            self.cluster_mut().kill(proxy);
+        }
+        sleep(700 * SECOND).await;
+    }
+
     pub(crate) fn cluster(&self) -> Ref<'_, Cluster> {
         self.cluster.borrow()
     }

@@ -56,8 +56,11 @@ fn a_slow_request_names_its_routes_and_is_counted_for_them() {
 #[test]
 fn requests_that_are_answered_at_once_are_counted() {
     for (members, route) in [(1, "single_node"), (3, "lease")] {
-        with_ring(0, members, &[], async move |ring| {
+        with_ring(0, members, &["keyspace_conflict="], async move |ring| {
             ring.set_delay(1);
+            if members == 1 {
+                ring.lose_proxies().await;
+            }
             ring.must(0, "SET a 1").await;
             for _ in 0..20 {
                 ring.must(0, "GET a").await;

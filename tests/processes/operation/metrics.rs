@@ -211,7 +211,7 @@ fn topic(name: &str, help: &str) -> usize {
 const TOPICS: [(&str, &str); 11] = [
     (
         "Requests",
-        "request quorums read_hits read_misses refused_commands unknown_commands scheduler admitted admission",
+        "request routed quorums read_hits read_misses refused_commands unknown_commands scheduler admitted admission",
     ),
     (
         "Clients",

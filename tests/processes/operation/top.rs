@@ -159,6 +159,8 @@ fn slow_entries_have_their_key_if_that_is_allowed() {
                 serde_json::from_str(&cluster.ask(0, &["slowlog", "--json"]).0).unwrap();
             assert_eq!(entries[1]["key"].as_str(), with_keys.then_some(key));
             assert_eq!(entries[1]["homes"][0], "node-0");
+            assert!(entries[1]["routes"][0].is_string(), "{entries}");
+            assert!(entries[1]["waits_us"].is_object(), "{entries}");
         }
     }
 }

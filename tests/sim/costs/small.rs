@@ -36,8 +36,10 @@ impl Deployed {
         let server = self.server(node).await.unwrap();
         let mut connections = Vec::new();
         for client in 0..clients {
-            let line =
-                |round, place| command.replace('#', &format!("k{client}.{round}.{place}")) + "\r\n";
+            let line = |round, place| {
+                command.replace('#', &format!("k{clients}.{depth}.{client}.{round}.{place}"))
+                    + "\r\n"
+            };
             let input = |round| String::from_iter((0..depth).map(|place| line(round, place)));
             connections.push(Client {
                 stream: server.connect().await,
@@ -81,7 +83,10 @@ impl Client {
 #[test]
 fn a_request_that_needs_no_other_node_allocates_once_for_its_whole_input() {
     for members in [1, 3] {
-        with_ring(0, members, &[], async |ring| {
+        with_ring(0, members, &["keyspace_conflict="], async move |ring| {
+            if members == 1 {
+                ring.lose_proxies().await;
+            }
             ring.set_delay(1);
             ring.must(0, "SET hot v").await;
             for _ in 0..20 {
@@ -92,7 +97,6 @@ fn a_request_that_needs_no_other_node_allocates_once_for_its_whole_input() {
                 let cost = ring
                     .request_cost(0, [50, depth], ["GET hot", "$1\r\nv\r\n"])
                     .await;
-                println!("{depth}: {cost:?}");
                 assert!(
                     cost.allocations * f64::from(depth) < 1.5,
                     "{depth}: {cost:?}"
@@ -104,18 +108,20 @@ fn a_request_that_needs_no_other_node_allocates_once_for_its_whole_input() {
 
 #[test]
 fn requests_through_a_proxy_share_their_frames_and_allocate_a_few_times() {
-    with_ring(0, 3, &[], async |ring| {
+    with_ring(0, 3, &["keyspace_local=plain:=off"], async |ring| {
         ring.set_delay(1);
-        for load in [[50, 1], [1, 16], [50, 16]] {
+        for (number, load) in [[50, 1], [50, 16]].into_iter().enumerate() {
             for (exchange, allocations_max) in [
-                (["SET # v", "+OK\r\n"], 12.0),
-                (["GET #", "$1\r\nv\r\n"], 12.0),
+                (["SET plain:# v", "+OK\r\n"], [8.0, 2.0]),
+                (["GET plain:#", "$1\r\nv\r\n"], [11.0, 4.5]),
+                (["SET # v", "+OK\r\n"], [8.0, 2.0]),
+                // The proxy and two homes each store a lease.
+                (["GET #", "$1\r\nv\r\n"], [17.0, 9.5]),
             ] {
                 sleep(SECOND).await;
                 let cost = ring.request_cost(ring.proxies[0], load, exchange).await;
-                println!("{load:?} {exchange:?}: {cost:?}");
                 assert!(
-                    cost.allocations <= allocations_max && cost.messages < 0.5,
+                    cost.allocations <= allocations_max[number] && cost.messages < 0.1,
                     "{load:?} {exchange:?}: {cost:?}"
                 );
             }

@@ -1,6 +1,7 @@
 mod contended;
 mod floors;
 mod late;
+mod states;
 mod thrifty;
 
 use bytes::Bytes;
