@@ -561,7 +561,7 @@ const UNBOXED: [&str; 6] = [
     "node::pubsub::mailbox",
     "node::fill::flights",
     "node::calls",
-    "node::consensus::driver",
+    "node::consensus::proposer::driver",
 ];
 /// Words that refer to something before them.
 const PRONOUNS: [&str; 6] = ["it", "its", "they", "their", "these", "those"];

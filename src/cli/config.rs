@@ -39,7 +39,7 @@ pub struct CheckArgs {
     /// The configuration file, or a bundle
     #[arg(required_unless_present = "config")]
     file: Option<PathBuf>,
-    /// The same, written as for `quorate run`
+    /// The same as FILE, written as for `quorate run`
     #[arg(long, value_name = "FILE", conflicts_with = "file")]
     config: Option<PathBuf>,
     /// Override a key of the file and the environment; can be repeated

@@ -227,7 +227,7 @@ async fn assemble(
     near_bytes_max: usize,
     in_flight_max: usize,
 ) -> Result<Client, ConnectError> {
-    let env: _ = nodes.env.clone();
+    let env = nodes.env.clone();
     let dialler: Arc<dyn Dialler> = Arc::clone(&nodes.dialler);
     let failure = env.tasks.stop_on_drop();
     let seed = nodes

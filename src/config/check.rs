@@ -97,7 +97,7 @@ impl Checker<'_> {
             let place = self.given.place(if r <= w { "r" } else { "w" });
             self.warnings.push(Warning { place, text });
         }
-        if n % 2 == 0 && r == majority && w == majority {
+        if n.is_multiple_of(2) && r == majority && w == majority {
             let text = format!(
                 "n = {n} with majorities survives the loss of {lost} of a key's copies, as does \
                  n = {fewer}, which keeps one copy less; write n = {fewer} or n = {more}",

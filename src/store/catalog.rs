@@ -121,7 +121,7 @@ impl Catalog {
         let hash = self.hasher.hash(record.key());
         let all = self.records;
         if let Some(shelf) = self.shelf(database) {
-            shelf.records = shelf.records + 1;
+            shelf.records += 1;
             shelf.oldest = shelf.oldest.min(version);
             if let Some(order) = shelf.order_to_change(all) {
                 order.insert(order.partition_point(|other| *other < hash), hash);

@@ -15,8 +15,8 @@ use quorate_core::model::{
 use quorate_core::wire::{Operation, WireProposal, to_wire};
 use quorate_env::Now;
 use quorate_net::Lane;
-use quorate_node::consensus::driver::{Proposal, drive_alone};
 use quorate_node::consensus::proposer::answer::{HomeReply, failed, home_reply};
+use quorate_node::consensus::proposer::driver::{Proposal, drive_alone};
 use quorate_node::consensus::proposer::reply_queue::{ReplyQueue, Waiting};
 use quorate_node::context::NodeContext;
 use quorate_protocol::{

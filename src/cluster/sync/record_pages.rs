@@ -249,7 +249,7 @@ impl PageReader {
                 &mut page.records,
             );
             uses.push(saved.uses);
-            page.count = page.count + 1;
+            page.count += 1;
             sum = sum.plus(state.share(saved.record));
             last = state.hash;
         }

@@ -12,7 +12,7 @@ use super::buckets::REQUEST_BYTES_MAX;
 use super::read_pages;
 use super::received_pages::Storing;
 use super::record_pages::RecordPage;
-use super::sealed::{Next, SealedCopy};
+use super::sealed::{SealStep, SealedCopy};
 use super::transfers::{PagePatience, Transfers};
 use crate::image::{Flaw, Restart};
 use quorate_core::model::{Backoff, Database, NodeTag, PartitionId, Stamp, lock};
@@ -126,17 +126,17 @@ impl Restorer {
                     Vec::from_iter(batch.into_iter().filter_map(|of| this.read(of, &view)))
                 })
                 .await?;
-            while let Some(Next::Ask(home)) = copies
+            while let Some(SealStep::Ask(home)) = copies
                 .iter()
                 .map(SealedCopy::next)
-                .find(|next| matches!(next, Next::Ask(_)))
+                .find(|next| matches!(next, SealStep::Ask(_)))
             {
                 let pages = self.ask(home, &copies, pass).await.unwrap_or_default();
                 copies = self
                     .aside(move |this| {
                         let asked = copies
                             .iter_mut()
-                            .filter(|copy| copy.next() == Next::Ask(home));
+                            .filter(|copy| copy.next() == SealStep::Ask(home));
                         if pages.is_empty() {
                             asked.for_each(SealedCopy::on_silence);
                         } else {
@@ -215,7 +215,10 @@ impl Restorer {
     ) -> Option<Vec<RecordPage>> {
         let clock = &self.node.env.clock;
         let mut operations = self.node.frame(clock.wall());
-        for copy in copies.iter().filter(|copy| copy.next() == Next::Ask(home)) {
+        for copy in copies
+            .iter()
+            .filter(|copy| copy.next() == SealStep::Ask(home))
+        {
             operations.push(&copy.buckets.request(copy.slice(), pass.view.version()));
             if operations.bytes() > REQUEST_BYTES_MAX {
                 break;
@@ -242,7 +245,7 @@ impl Restorer {
         let partition = copy.partition;
         let begun = replica.begun(partition);
         match copy.next() {
-            Next::Restore if replica.seals.has(partition) => {
+            SealStep::Restore if replica.seals.has(partition) => {
                 if self.store(copy)
                     && replica.set_copied(partition, begun, self.node.env.clock.wall())
                 {
@@ -257,11 +260,11 @@ impl Restorer {
                     );
                 }
             }
-            Next::Unseal => {
+            SealStep::Unseal => {
                 self.restart.report(&Flaw::Unconfirmed);
                 replica.seals.set(partition, false);
             }
-            Next::Restore | Next::Wait | Next::Ask(_) => {}
+            SealStep::Restore | SealStep::Wait | SealStep::Ask(_) => {}
         }
     }
 

@@ -35,7 +35,7 @@ struct Receiving {
 
 /// What to do next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Next {
+pub(super) enum SealStep {
     Ask(NodeTag),
     Restore,
     /// A home that has not answered may be intact.
@@ -68,12 +68,12 @@ impl SealedCopy {
         }
     }
 
-    pub(super) fn next(&self) -> Next {
+    pub(super) fn next(&self) -> SealStep {
         match self.homes.last() {
-            _ if self.intact.len() >= self.need => Next::Restore,
-            Some(home) => Next::Ask(*home),
-            None if self.has_silent => Next::Wait,
-            None => Next::Unseal,
+            _ if self.intact.len() >= self.need => SealStep::Restore,
+            Some(home) => SealStep::Ask(*home),
+            None if self.has_silent => SealStep::Wait,
+            None => SealStep::Unseal,
         }
     }
 

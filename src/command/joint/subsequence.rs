@@ -111,8 +111,8 @@ fn common(a: &[u8], b: &[u8], lengths: &[u16]) -> (Vec<u8>, Vec<Common>) {
                 }
                 _ => parts.push(((i - 1, i - 1), (j - 1, j - 1))),
             }
-            i = i - 1;
-            j = j - 1;
+            i -= 1;
+            j -= 1;
         } else if lengths[(i - 1) * width + j] > lengths[i * width + j - 1] {
             i -= 1;
         } else {

@@ -226,7 +226,7 @@ fn array_length(table: &Table, meter: &Meter) -> Result<Option<i64>> {
             return Ok(None);
         }
         length = length.max(place);
-        items = items + 1;
+        items += 1;
     }
     if length > SPARSE_SAFE && length > items.saturating_mul(SPARSE_RATIO) {
         return Err(Error::runtime(

@@ -560,9 +560,8 @@ impl PeerServer {
         let is_in_epoch = matches!(requester, Requester::Node(from) if self.service.view.borrow().member(from).is_some());
         replica.clock.note_of(is_in_epoch, request.clock, wall);
         // Before any operation runs: a caller that knows of a flush must not see the values that it removed.
-        replica
-            .flushes
-            .merge(request.flushes.map(|flushes| &flushes[..]), || wall)?;
+        let flushes = request.flushes.map(|flushes| &flushes[..]);
+        replica.flushes.merge(flushes, || wall)?;
         let header = ResponseHeader {
             id: request.id,
             count,

@@ -241,6 +241,10 @@ where
 }
 
 /// A sink that decodes a response with `read`, and the future of the result.
+#[expect(
+    clippy::type_complexity,
+    reason = "an alias cannot name an `impl` type"
+)]
 fn awaited<T, F>(
     read: F,
 ) -> (

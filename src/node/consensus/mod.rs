@@ -11,7 +11,6 @@
 mod attempt;
 mod budget;
 mod catch_up;
-pub mod driver;
 mod forward;
 mod holders;
 mod kept_replies;

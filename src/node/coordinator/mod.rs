@@ -19,6 +19,7 @@ mod router;
 mod routes;
 mod slot;
 pub mod staleness;
+mod state_read;
 mod stats;
 mod stream;
 mod uses;

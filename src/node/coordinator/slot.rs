@@ -2,10 +2,11 @@
 
 use smallvec::SmallVec;
 
-use super::batch::{Earlier, StateRead};
 use super::request::{Outcome, Request, RequestError};
+use super::state_read::StateRead;
 use crate::context::NodeContext;
-use quorate_protocol::{Combination, FirstTry, Route};
+use quorate_core::model::{Millis, Record, Stamp};
+use quorate_protocol::{Combination, FirstTry, Route, WriteOp};
 
 /// One request, from the moment at which it is taken until its outcome is. Routes change it in place.
 pub(super) struct Slot {
@@ -56,6 +57,18 @@ pub(super) enum Deferred {
     NoRoom,
     /// The value is large: the request must be admitted for it first, and gets more time.
     Large { bytes: usize },
+}
+
+/// What an attempt has left behind for the next one.
+pub(super) enum Earlier {
+    /// A read begins anew.
+    Nothing,
+    /// A write that some homes may have taken.
+    Write(Box<WriteOp>),
+    /// A write that is decided, and keeps its version.
+    Decided(Box<Record>),
+    /// The expiry that a change of expiry has found.
+    Expiry(Option<(Stamp, Option<Millis>)>),
 }
 
 impl Slot {

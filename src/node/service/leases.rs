@@ -202,7 +202,7 @@ impl ReplicaService {
         now: Now,
     ) -> LeaseMarks {
         let leases = &self.leases;
-        let waits = &self.leases.waits;
+        let waits = &leases.waits;
         let mut marks = LeaseMarks::default();
         let clock = || self.replica.clock.read(now.wall).millis();
         let is_active = leases.standing.is_active(|| leases.now());
@@ -257,12 +257,8 @@ impl ReplicaService {
         // After the reports, whose stamps may be newer than the answers.
         let mut cached = Vec::new();
         if !leases.is_calm(clock) {
-            cached.extend(
-                hashes
-                    .into_iter()
-                    .filter(|hash| leases.is_open(*hash, clock()))
-                    .filter_map(|hash| leases.cached_mark(hash)),
-            );
+            hashes.retain(|hash| leases.is_open(*hash, clock()));
+            cached.extend(hashes.iter().filter_map(|hash| leases.cached_mark(*hash)));
         }
         marks.own = (!cached.is_empty() || !reports.keys.is_empty())
             .then_some(OwnMarks { cached, reports });

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::locks::LockSet;
 use super::messages::AfterCommit;
 use super::placement::FEW_SLOTS;
-use super::slots::Slot;
+use super::slots::DecisionSlot;
 use super::{SHORT_BYTES, Setback, Transactions, not_applied};
 use crate::consensus::{Unlocked, UpdateError};
 use quorate_command::{LOCKED_MS_MAX, Reply, Step, StepReply, Write};
@@ -23,7 +23,7 @@ impl Transactions {
         &self,
         locks: LockSet<'_>,
         id: TransactionId,
-        slot: Slot,
+        slot: DecisionSlot,
         after: AfterCommit,
         on_commit: impl FnOnce(bool),
     ) -> Result<(), Setback> {
@@ -109,7 +109,7 @@ impl Transactions {
         unlocked
     }
 
-    fn abandon(&self, slot: Slot) {
+    fn abandon(&self, slot: DecisionSlot) {
         slot.abandon(self.0.node.env.clock.monotonic() + Duration::from_millis(2 * LOCKED_MS_MAX));
     }
 
@@ -163,7 +163,7 @@ impl Transactions {
         self,
         writes: Vec<(Bytes, Write)>,
         id: TransactionId,
-        slot: Slot,
+        slot: DecisionSlot,
         mut unlocked: Unlocked,
     ) {
         let updater = &self.0.updater;
@@ -185,7 +185,7 @@ impl Transactions {
 }
 
 /// A large ring has thousands of decision records for each node.
-const fn kept_bytes(slot: &Slot) -> usize {
+const fn kept_bytes(slot: &DecisionSlot) -> usize {
     if slot.number() > FEW_SLOTS {
         KEPT_BYTES / 16
     } else {

@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use tokio::time::Instant;
 
-use super::slots::Slot;
+use super::slots::DecisionSlot;
 use super::{PAUSE, Transactions};
 use crate::consensus::UpdateError;
 use quorate_core::model::{NodeTag, PartitionId, TransactionId};
@@ -18,7 +18,7 @@ use quorate_protocol::Liveness;
 
 impl Transactions {
     /// Waits for a free decision record that can be written, beside one of these keys.
-    pub(super) async fn slot(&self, keys: &[Bytes]) -> Result<Slot, UpdateError> {
+    pub(super) async fn slot(&self, keys: &[Bytes]) -> Result<DecisionSlot, UpdateError> {
         let node = &self.0.node;
         let until = self.step_deadline();
         let first = TransactionId {

@@ -18,7 +18,7 @@ pub(super) struct Slots {
 
 /// A decision record that a transaction uses.
 #[derive(Debug)]
-pub(super) struct Slot {
+pub(super) struct DecisionSlot {
     number: u16,
     slots: Arc<Slots>,
     abandoned_until: Option<Instant>,
@@ -40,7 +40,7 @@ impl Slots {
         self: Arc<Self>,
         mut numbers: impl Iterator<Item = u16>,
         now: Instant,
-    ) -> Option<Slot> {
+    ) -> Option<DecisionSlot> {
         // The semaphore is never closed.
         let turn = Arc::clone(&self.turns).acquire_owned().await.ok();
         let number = numbers.find(|number| {
@@ -49,7 +49,7 @@ impl Slots {
             let free_at = taken.entry(*number).or_insert(Some(now));
             free_at.take_if(|at| *at <= now).is_some()
         })?;
-        Some(Slot {
+        Some(DecisionSlot {
             number,
             slots: self,
             abandoned_until: None,
@@ -58,7 +58,7 @@ impl Slots {
     }
 }
 
-impl Slot {
+impl DecisionSlot {
     pub(super) const fn number(&self) -> u16 {
         self.number
     }
@@ -69,7 +69,7 @@ impl Slot {
     }
 }
 
-impl Drop for Slot {
+impl Drop for DecisionSlot {
     fn drop(&mut self) {
         let mut taken = lock(&self.slots.taken);
         match self.abandoned_until {

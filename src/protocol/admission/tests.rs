@@ -73,7 +73,7 @@ impl Load {
         while now < time {
             now += MS;
             let mut due = Vec::new();
-            if now.subsec_millis() % 10 == 0 {
+            if now.subsec_millis().is_multiple_of(10) {
                 gates.iter_mut().for_each(|gate| gate.on_tick(now));
                 due.extend(0..gates.len());
             }
@@ -98,7 +98,7 @@ impl Load {
                 due.push(node);
                 gates[node].wait(demand, (), now).unwrap();
                 if now > time / 2 {
-                    worked = worked + work;
+                    worked += work;
                     longest = longest.max(now - sent);
                 }
             }

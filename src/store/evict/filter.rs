@@ -221,14 +221,14 @@ impl System {
                 self.equations[first] = (selected, parity);
                 return true;
             }
-            selected = selected ^ known;
-            parity = parity ^ known_parity;
+            selected ^= known;
+            parity ^= known_parity;
             if selected == 0 {
                 return !parity;
             }
             let skipped = selected.trailing_zeros();
-            first = first + skipped as usize;
-            selected = selected >> skipped;
+            first += skipped as usize;
+            selected >>= skipped;
         }
     }
 

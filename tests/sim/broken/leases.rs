@@ -34,7 +34,7 @@ pub(super) fn add_marks(marks: &mut LeaseMarks, more: LeaseMarks) {
         marks.own = Some(more);
         return;
     };
-    own.copies.extend(more.copies);
+    own.cached.extend(more.cached);
     for mut key in more.reports.keys {
         let (unaware, all) = (std::mem::take(&mut key.unaware), &mut own.reports.holders);
         for (bit, holder) in more.reports.holders.iter().enumerate() {
@@ -57,8 +57,8 @@ pub(super) fn broken_marks(
         return marks;
     };
     match (breakage, operation) {
-        (Breakage::RecallUnawaited, _) => own.copies.clear(),
-        (Breakage::OwnCopyKept, _) => own.copies.retain(|mark| {
+        (Breakage::RecallUnawaited, _) => own.cached.clear(),
+        (Breakage::OwnCopyKept, _) => own.cached.retain(|mark| {
             mark.holder
                 .is_none_or(|holder| Some(holder.of_plain_writes()) != writer_of(operation))
         }),

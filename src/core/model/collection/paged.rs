@@ -98,7 +98,7 @@ impl PagedString {
         while !part.is_empty() {
             let (first, rest) = part.split_at(part.len().min(PAGE_BYTES - at % PAGE_BYTES));
             self.write_on_page(at, first);
-            at = at + first.len();
+            at += first.len();
             part = rest;
         }
         if self.hiding * PAGE_BYTES > self.base.len() / HIDDEN_SHARE {

@@ -327,7 +327,7 @@ impl Runs {
         while let Some((parts, behind)) = self.form.split(rest)
             && is_before(parts)
         {
-            entry = entry + 1;
+            entry += 1;
             rest = behind;
         }
         match rest.is_empty() {
@@ -494,8 +494,8 @@ impl Runs {
             if last > first && end >= stop {
                 break;
             }
-            last = last + 1;
-            end = end + run.entries.len();
+            last += 1;
+            end += run.entries.len();
             before.extend_from_slice(&run.entries);
         }
         let mut out = BytesMut::with_capacity(before.len() + added.len());

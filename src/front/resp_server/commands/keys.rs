@@ -131,7 +131,7 @@ pub(super) async fn matching(
 async fn page(of: Of<'_>, cursor: u64, count: usize) -> Result<(Vec<FoundKey>, u64), KeysError> {
     // The semaphore is never closed.
     let _turn = of.listings.pages.acquire().await;
-    let page = Keyspace::of(&of.coordinator)
+    let page = Keyspace::of(of.coordinator)
         .narrowed(of.wanted)
         .scan(cursor, count)
         .await?;

@@ -19,11 +19,11 @@ use tokio::time::Instant;
 
 use super::Proposer;
 use super::answer::HomeReply;
+use super::driver::{Proposal, UpdateDriver};
 use super::homes::Homes;
 use super::reply_queue::ReplyQueue;
 use super::round::Round;
 use crate::consensus::budget::Budget;
-use crate::consensus::driver::{Proposal, UpdateDriver};
 use quorate_core::model::Version;
 use quorate_core::model::cache_line::PREFETCH_KEYS;
 use quorate_core::ring::View;

@@ -5,6 +5,7 @@
 
 pub mod answer;
 pub(crate) mod batch;
+pub mod driver;
 pub(crate) mod homes;
 pub(crate) mod laggards;
 pub mod large;
@@ -28,6 +29,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use self::answer::HomeReply;
+use self::driver::drive_alone;
 use self::homes::{Homes, Senders, held_bytes, is_large};
 use self::laggards::Laggards;
 use self::large::{LargePromise, LargeTurns};
@@ -38,7 +40,6 @@ use self::routes::Routes;
 use self::sender::RequestSender;
 use super::KeptReplies;
 use super::budget::Budget;
-use super::driver::drive_alone;
 use crate::context::NodeContext;
 use quorate_command::Limit;
 use quorate_core::model::{HashedKey, HlcTime, Record, Version, counters, lock};

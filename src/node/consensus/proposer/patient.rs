@@ -13,9 +13,9 @@ use tokio::time::Instant;
 
 use super::Proposer;
 use super::answer::{HomeReply, failed};
+use super::driver::Proposal;
 use super::rivals::Rival;
 use super::round::Round;
-use crate::consensus::driver::Proposal;
 use quorate_core::model::Version;
 use quorate_env::Now;
 use quorate_protocol::times::{PROBE_CHECK, SILENCE_MIN, transfer_patience};

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use super::states::StateRead;
 use crate::clock::trust::JUMP_MS;
-use crate::coordinator::slot::{Deferred, Slot};
+use crate::coordinator::slot::{Deferred, Earlier, Slot};
+use crate::coordinator::state_read::StateRead;
 use crate::coordinator::{Action, Inner, Outcome, Request, RequestError};
 use crate::handoff::Owed;
 use crate::peers::joint::{other_homes, voters};
@@ -80,18 +80,6 @@ pub(super) struct Entry {
     /// `None` for a first attempt.
     earlier: Option<Box<Earlier>>,
     states: Option<Box<StateRead>>,
-}
-
-/// What an attempt has left behind for the next one.
-pub(in crate::coordinator) enum Earlier {
-    /// A read begins anew.
-    Nothing,
-    /// A write that some homes may have taken.
-    Write(Box<WriteOp>),
-    /// A write that is decided, and keeps its version.
-    Decided(Box<Record>),
-    /// The expiry that a change of expiry has found.
-    Expiry(Option<(Stamp, Option<Millis>)>),
 }
 
 impl Entry {

@@ -29,11 +29,10 @@ use tokio::time::Instant;
 
 use self::frames::{Expected, Purpose, Unsent};
 pub(super) use self::gather::Gathering;
-pub(super) use self::item::{Earlier, Mode, beyond_majority};
 use self::item::{Entry, ExpireOp, Item, Op, Start};
+pub(super) use self::item::{Mode, beyond_majority};
 use self::reply::ReplicaReply;
 pub(super) use self::run::{run, run_admitted};
-pub(super) use self::states::{StateRead, StateReply};
 use super::Inner;
 use super::slot::Slot;
 use crate::handoff::Owed;

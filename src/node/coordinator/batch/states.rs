@@ -1,52 +1,10 @@
 //! Reads of mergeable values. They follow the protocol of all reads, but keep the state of each replica that replies.
 
-use bytes::Bytes;
-use serde_bytes::Bytes as ByteSlice;
-
 use super::reply::ReplicaReply;
 use super::{Batch, Expected, State};
 use crate::coordinator::slot::Deferred;
-use quorate_core::model::{HlcTime, NodeTag, Summary};
-use quorate_core::wire::StatePart;
+use crate::coordinator::state_read::StateReply;
 use quorate_protocol::{ReadOp, Source};
-
-/// What a read of a mergeable value asks for, and what it has got.
-#[derive(Debug, Clone, Default)]
-pub(in crate::coordinator) struct StateRead {
-    /// The hashes of the members that the request is about, if it is not about the whole value.
-    pub(in crate::coordinator) members: Option<Vec<u8>>,
-    /// Whether the request only reads. An edit needs no more than the lengths of the entries.
-    pub(in crate::coordinator) is_read: bool,
-    /// Whether a home must reply: stand-ins know only of recent writes.
-    pub(in crate::coordinator) needs_home: bool,
-    /// How many replies the level of the request needs.
-    pub(in crate::coordinator) need: u8,
-    pub(in crate::coordinator) replies: Vec<StateReply>,
-}
-
-/// A replica's reply to a read of a mergeable value, with the state that it holds.
-#[derive(Debug, Clone)]
-pub(in crate::coordinator) struct StateReply {
-    pub(in crate::coordinator) from: NodeTag,
-    /// The place of the replica in the preference list.
-    pub(in crate::coordinator) number: usize,
-    pub(in crate::coordinator) source: Source,
-    /// The encoded part of the state, and the summary of the whole.
-    pub(in crate::coordinator) held: Option<(Bytes, Summary)>,
-    /// If the replica holds nothing, up to when it has evicted records.
-    pub(in crate::coordinator) evicted: HlcTime,
-}
-
-impl StateRead {
-    /// The part of the state that the replicas are asked for.
-    pub(in crate::coordinator) fn part(&self) -> StatePart<'_> {
-        match &self.members {
-            Some(members) => StatePart::Members(ByteSlice::new(members)),
-            None if self.is_read => StatePart::Whole,
-            None => StatePart::Lengths,
-        }
-    }
-}
 
 impl Batch {
     /// Keeps the state in an answer, and returns the answer as the state machine needs it. `None`: there is nothing to pass on.

@@ -22,7 +22,7 @@ pub(super) struct PipelineOrder {
 /// What the order of a pipeline needs to know of its node.
 pub(super) trait OrderFacts {
     /// Whether the value of a key is mergeable.
-    fn is_mergeable(&self, key: &[u8]) -> bool;
+    fn is_merged(&self, key: &[u8]) -> bool;
     /// Whether requests may become a transaction now.
     fn may_group(&self) -> bool;
     /// Whether requests on one key may become one update now.
@@ -64,7 +64,7 @@ fn in_waves(slots: &[&mut Slot], may_fuse: bool, node: &impl OrderFacts) -> Sche
     } else {
         Vec::new()
     };
-    Schedule::of_slots(slots, &fused, |key| node.is_mergeable(key))
+    Schedule::of_slots(slots, &fused, |key| node.is_merged(key))
 }
 
 /// For each request before the first full barrier, whether it is fused with the others on its key. Empty if none is.

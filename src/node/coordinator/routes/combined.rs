@@ -99,7 +99,7 @@ fn separate(shared: &Inner, slots: &mut [&mut Slot], replied: Result<Reply, Requ
             Some(_) if is_keyless => slot.leave_out(),
             // A read cannot be repeated either: it might see a later write of its pipeline.
             Some(error) if request.is_read() || is_plain_write(request) => {
-                slot.fail(update.failure(None, error))
+                slot.fail(update.failure(None, error));
             }
             Some(error) => slot.fill(Outcome::Failed(error.into())),
         }
@@ -126,7 +126,7 @@ fn replies_max(requests: usize) -> usize {
 }
 
 impl OrderFacts for Coordinator {
-    fn is_mergeable(&self, key: &[u8]) -> bool {
+    fn is_merged(&self, key: &[u8]) -> bool {
         self.is_mergeable(key)
     }
 

@@ -70,7 +70,7 @@ fn answer(coordinator: &Coordinator, slots: &mut [&mut Slot], room: &mut usize) 
             }
             Err(NotCached::Wanted) if request.level == Level::Quorum => want(CacheReason::Read),
             Ok(cached) if matches!(request.action, Action::Query(_)) && cached.lacks_value() => {
-                want(CacheReason::LacksValue)
+                want(CacheReason::LacksValue);
             }
             Ok(_) | Err(_) => {}
         }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-use crate::coordinator::batch::StateRead;
+use crate::coordinator::state_read::StateRead;
 use crate::coordinator::{Action, Inner, Outcome};
 use quorate_command::{
     Change, ExpiryArg, ExpiryUpdate, Held, Reply, SetUpdate, SiblingsUpdate, StringUpdate, Update,

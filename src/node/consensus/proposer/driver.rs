@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::proposer::answer::HomeReply;
+use super::answer::HomeReply;
 use quorate_core::model::Version;
 use quorate_core::model::cache_line::PREFETCH_KEYS;
 use quorate_env::{Clock, Now};
