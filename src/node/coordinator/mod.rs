@@ -1,7 +1,7 @@
 //! Coordinates requests: sends them to the home nodes, waits for quorums and repairs stale replicas.
 //!
-//! Any node can coordinate any request. A [`Stream`] gives each request of a pipeline a [slot](slot), and has them
-//! [ordered](order). The [router](router) takes each along its [routes](quorate_protocol::Route) until the slot is filled. The
+//! Any node can coordinate any request. A [`Stream`] gives each request of a pipeline a [slot], and has them
+//! [ordered](order). The [router] takes each along its [routes](quorate_protocol::Route) until the slot is filled. The
 //! state machines of [`quorate_protocol`] make the decisions; this module carries them out. All operations that go to the same
 //! peer together are sent in one frame, and its replies are handled on the task that reads them. There is no task, channel or
 //! timer per operation.

@@ -1,7 +1,7 @@
 //! Hinted handoff: stores writes for home nodes that could not take them. This node is their stand-in.
 //!
 //! A hint is stored in memory, where reads find it while its home is down, and in a journal on disk, so that
-//! no acknowledged hint is lost in a restart. [`replay`] sends hints to their homes.
+//! no acknowledged hint is lost in a restart. The module `replay` sends hints to their homes.
 
 mod entry;
 mod flushes;
