@@ -42,6 +42,18 @@ impl<W, L> Default for WaitingLines<W, L> {
 }
 
 impl<W, L> WaitingLines<W, L> {
+    /// The memory of all waiters and lines.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes + self.lines.len() * LINE_BYTES
+    }
+
+    /// The memory of a waiter that shares no line with others.
+    #[must_use]
+    pub fn bytes_alone(keys: &[Bytes]) -> usize {
+        bytes_of(keys) + keys.len() * LINE_BYTES
+    }
+
     /// Whether a waiter for these keys fits.
     #[must_use]
     pub fn has_room(&self, keys: &[Bytes], bytes_max: usize) -> bool {
@@ -49,7 +61,7 @@ impl<W, L> WaitingLines<W, L> {
             .iter()
             .filter(|key| !self.lines.contains_key(*key))
             .count();
-        self.bytes + bytes_of(keys) + (self.lines.len() + new) * LINE_BYTES <= bytes_max
+        self.bytes() + bytes_of(keys) + new * LINE_BYTES <= bytes_max
     }
 
     /// Adds a waiter for a value of this kind. `open` makes the lines that are missing.

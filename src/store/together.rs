@@ -1,7 +1,7 @@
 //! Replaces the records of several keys at once, for the transactions of a node that is alone.
 //!
-//! Groups share their locks, so one thread cannot hold those of two. Instead it closes a gate: whoever gets the lock of a group
-//! meanwhile gives it back and waits. Once it has had each of its own groups for a moment, nobody else is in them.
+//! Groups share their locks, so one thread cannot hold those of two. Instead it closes a gate: another thread that gets the lock
+//! of a group meanwhile releases it and waits. Once the first has held each of its own groups for a moment, no other thread is in them.
 
 use std::hash::BuildHasherDefault;
 use std::sync::Mutex;

@@ -85,3 +85,21 @@ fn a_stream_keeps_its_order_and_its_group_across_a_join_and_restarts() {
         assert_eq!(ring.must(second, "XPENDING s g").await, pending);
     });
 }
+
+#[test]
+fn streams_work_through_a_node_that_has_just_started() {
+    with_ring(0, 4, &[], async |ring| {
+        ring.must(0, "XGROUP CREATE s g 0 MKSTREAM").await;
+        for node in [ring.proxies[0], ring.places("s")[0]] {
+            ring.cluster_mut().kill(node);
+            ring.cluster_mut().start_node(node, &Memory::Nothing);
+            while ring.send(node, "EXISTS s").await != "1" {
+                sleep(SECOND / 100).await;
+            }
+            let reading = ring.must(node, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >");
+            let (read, id) = tokio::join!(reading, ring.must(node, "XADD s * f v"));
+            assert_eq!(read, format!("s {id} f v"));
+            ring.settle().await.unwrap();
+        }
+    });
+}

@@ -134,10 +134,8 @@ impl Pops {
                 }
                 has_seen_nothing = place + 1 == keys.len();
             }
-            let memory = self.coordinator.memory();
-            let room = MemoryPart::new(memory, MemoryShare::Requests, WAITERS_BYTES_MAX);
             let mut waiters = lock(&self.waiters);
-            if !waiters.has_room(&keys, room.bytes()) {
+            if !waiters.has_room(&keys, self.room_beside_reads()) {
                 return Err(RequestError::Overloaded);
             }
             let pop = Arc::new(pop.clone());
@@ -176,6 +174,13 @@ impl Pops {
         let mut keys = self.streams.keys();
         keys.extend(lock(&self.waiters).keys().cloned());
         keys
+    }
+
+    /// The memory for waiters that reads of streams have not taken. It shrinks only while `waiters` is locked.
+    fn room_beside_reads(&self) -> usize {
+        let memory = self.coordinator.memory();
+        let room = MemoryPart::new(memory, MemoryShare::Requests, WAITERS_BYTES_MAX);
+        room.bytes().saturating_sub(self.streams.bytes())
     }
 
     async fn attempt_pop(&self, database: Database, pop: &BlockingPop, last: usize) -> Popped {

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::line::{Bell, RETRY};
-use super::{BlockedWait, PopProgress, Popped, Pops, SOURCES_MAX, too_many_keys};
+use super::{BlockedWait, PopProgress, Popped, Pops, SOURCES_MAX, Waiters, too_many_keys};
 use crate::consensus::UpdateError;
 use crate::coordinator::RequestError;
 use crate::watches::WatchEnd;
@@ -24,6 +24,7 @@ use quorate_core::model::{Database, EntryId, lock};
 #[derive(Debug, Default)]
 pub(super) struct StreamWaiters {
     count: AtomicUsize,
+    bytes: AtomicUsize,
     turns: Mutex<BTreeMap<KeysAndGroup, Arc<tokio::sync::Mutex<()>>>>,
 }
 
@@ -51,6 +52,10 @@ impl StreamWaiters {
         self.count.load(Ordering::Relaxed)
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
     /// The keys that consumers of groups wait for.
     pub(super) fn keys(&self) -> Vec<Bytes> {
         lock(&self.turns)
@@ -65,7 +70,7 @@ impl Pops {
     /// a read that has to begin again misses nothing.
     ///
     /// # Errors
-    /// If its keys cannot be read or changed.
+    /// If its keys cannot be read or changed, or there is no memory for another waiter.
     pub fn begin_read<'p: 'f, 'f>(
         &'p self,
         database: Database,
@@ -95,17 +100,8 @@ impl Pops {
                 }
             };
             read.wait_after(last_ids.get_or_insert_with(|| replies.filter_map(id).collect()));
-            let keys = read
-                .keys()
-                .map(|key| Bytes::copy_from_slice(&database.key(key)));
             let leaving = CancellationToken::new();
-            let waiter = Waiter {
-                pops: self.clone(),
-                database,
-                keys: keys.collect(),
-                read,
-                leaving: leaving.clone(),
-            };
+            let waiter = Waiter::admit(self, database, read, leaving.clone())?;
             let (reply_to, reply) = oneshot::channel();
             self.coordinator.tasks().spawn(async move {
                 if let Some(result) = waiter.wait().await {
@@ -134,10 +130,34 @@ impl ReadWait {
 }
 
 impl Waiter {
+    fn admit(
+        pops: &Pops,
+        database: Database,
+        read: StreamsRead,
+        leaving: CancellationToken,
+    ) -> Result<Self, RequestError> {
+        let stored = |key: &Bytes| Bytes::copy_from_slice(&database.key(key));
+        let keys = Vec::from_iter(read.keys().map(stored));
+        let bytes = Waiters::bytes_alone(&keys);
+        let waiting_pops = lock(&pops.waiters);
+        if waiting_pops.bytes() + bytes > pops.room_beside_reads() {
+            return Err(RequestError::Overloaded);
+        }
+        pops.streams.bytes.fetch_add(bytes, Ordering::Relaxed);
+        drop(waiting_pops);
+        pops.streams.count.fetch_add(1, Ordering::Relaxed);
+        Ok(Self {
+            pops: pops.clone(),
+            database,
+            read,
+            keys,
+            leaving,
+        })
+    }
+
     /// `None`: the client has left.
     async fn wait(&self) -> Option<Result<Reply, RequestError>> {
         let waiters = &self.pops.streams;
-        waiters.count.fetch_add(1, Ordering::Relaxed);
         let line = self
             .read
             .group()
@@ -161,7 +181,6 @@ impl Waiter {
         }) {
             turns.remove(&line);
         }
-        waiters.count.fetch_sub(1, Ordering::Relaxed);
         result
     }
 
@@ -206,6 +225,15 @@ impl Waiter {
             }),
             error => Some(error),
         })
+    }
+}
+
+impl Drop for Waiter {
+    fn drop(&mut self) {
+        let waiters = &self.pops.streams;
+        let bytes = Waiters::bytes_alone(&self.keys);
+        waiters.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        waiters.count.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

@@ -105,3 +105,56 @@ fn a_waiter_outlasts_all_homes_and_a_dead_rival() {
         assert!(begun.elapsed() < SECOND / 2, "{:?}", begun.elapsed());
     });
 }
+
+/// The only element is always in one of the two lists.
+#[test]
+fn a_pop_of_two_lists_finds_an_element_that_moves_between_them() {
+    with_ring(0, 5, &[], async |ring| {
+        let [popper, mover] = ring.proxies;
+        ring.must(popper, "RPUSH a x").await;
+        let moving = async {
+            loop {
+                ring.must(mover, "RPOPLPUSH a b").await;
+                ring.must(mover, "RPOPLPUSH b a").await;
+            }
+        };
+        let popping = async {
+            for turn in 0..200 {
+                sleep(SECOND / 1_000 * (turn % 37)).await;
+                let reply = ring.must(popper, "BRPOP a b 0.001").await;
+                assert!(reply == "a x" || reply == "b x", "turn {turn}: {reply}");
+                ring.must(popper, "RPUSH a x").await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = popping => {}
+            never = moving => never,
+        }
+    });
+}
+
+#[test]
+fn readers_of_streams_share_the_memory_of_waiting_pops() {
+    with_ring(0, 3, &[], async |ring| {
+        let node = ring.proxies[0];
+        let read = |millis| {
+            let (keys, ids) = ("s ".repeat(4_000), " 0".repeat(4_000));
+            format!("XREAD BLOCK {millis} STREAMS {}{ids}", keys.trim_end())
+        };
+        let lists = Vec::from_iter((0..4_000).map(|number| format!("list{number}"))).join(" ");
+        let mut waiters = Vec::new();
+        // Each counts as more than 8 of the 256 MiB.
+        for _ in 0..32 {
+            waiters.push(waiter(&ring, node, &read(0)).await);
+        }
+        sleep(5 * SECOND).await;
+        for command in [read(1), format!("BLPOP {lists} 0.001")] {
+            let reply = ring.send(node, &command).await;
+            assert!(reply.starts_with("-BUSY"), "{command:.20}: {reply}");
+        }
+        drop(waiters);
+        sleep(5 * SECOND).await;
+        assert_eq!(ring.must(node, &read(1)).await, "nil");
+    });
+}

@@ -16,7 +16,7 @@ pub struct GroupProgress {
     pub read: Option<u64>,
 }
 
-/// When a consumer was last heard of.
+/// The times of a consumer's latest activity.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ConsumerTimes {
     /// The consumer's last attempt to read or claim.
