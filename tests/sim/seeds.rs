@@ -238,10 +238,11 @@ impl Family {
     }
 }
 
-/// The seeds of a test that runs `count` of them at scale 1.
+/// The seeds of a test that runs `count` of them at scale 1. With `QUORATE_SIM_SHORT`, a long series has only its first half.
 pub(crate) fn series(count: u64) -> Range<u64> {
     let first = crate::variable("QUORATE_SIM_FIRST").unwrap_or(0);
-    first..first + scaled(count)
+    let is_halved = count >= LONG_SERIES_MIN && std::env::var_os("QUORATE_SIM_SHORT").is_some();
+    first..first + scaled(if is_halved { count.div_ceil(2) } else { count })
 }
 
 /// The first seed for which `run` returns something, and what it returned. Seeds run on all processors.
@@ -297,6 +298,8 @@ pub(crate) fn wanted_variant() -> Variant {
     named(BREAKAGE).map_or(control, Variant::Broken)
 }
 
+/// A shorter series has about one seed for each of its cases.
+const LONG_SERIES_MIN: u64 = 25;
 const FAMILY: &str = "QUORATE_SIM_FAMILY";
 const BREAKAGE: &str = "QUORATE_SIM_BREAKAGE";
 const CONTROL: &str = "QUORATE_SIM_CONTROL";
