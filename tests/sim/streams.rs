@@ -3,7 +3,7 @@
 use tokio::time::sleep;
 
 use crate::bystanders::with_ring;
-use crate::cluster::Memory;
+use crate::cluster::{Memory, now};
 use crate::deployed::{Deployed, SECOND};
 use crate::previous;
 
@@ -93,7 +93,9 @@ fn streams_work_through_a_node_that_has_just_started() {
         for node in [ring.proxies[0], ring.places("s")[0]] {
             ring.cluster_mut().kill(node);
             ring.cluster_mut().start_node(node, &Memory::Nothing);
+            let started = now();
             while ring.send(node, "EXISTS s").await != "1" {
+                assert!(started.elapsed() < 10 * SECOND, "n{node} does not serve");
                 sleep(SECOND / 100).await;
             }
             let reading = ring.must(node, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >");
