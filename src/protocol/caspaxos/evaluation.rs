@@ -167,10 +167,12 @@ impl Evaluation {
             long_replies,
             ..
         } = progress;
+        let result = state.record(self.ballot);
+        let base = record.filter(|_| !self.has_plain_write_of(result.value_bytes()));
         let proposed = Proposed {
-            record: state.record(self.ballot),
+            record: result,
             lineage,
-            change: record.and_then(|record| Some((record.stamp(), state.difference(record)?))),
+            change: base.and_then(|base| Some((base.stamp(), state.difference(base)?))),
         };
         let is_delete = |change: &Change| matches!(change, Change::Plain(write) if write.change == Change::Delete);
         let mut changes = self.of.iter().flat_map(|updates| &updates.changes);
@@ -184,6 +186,13 @@ impl Evaluation {
             uses_lineage,
             long_replies,
         }
+    }
+
+    /// Whether a plain write of so many bytes is among the changes. Such a write is an update only if it has met others,
+    /// and those leave the homes with different values. A difference would miss its base, and cost two more round trips.
+    fn has_plain_write_of(&self, bytes: usize) -> bool {
+        let mut changes = self.of.iter().flat_map(|updates| &updates.changes);
+        changes.any(|change| matches!(change, Change::Plain(_)) && change.bytes() >= bytes)
     }
 
     fn outcome(&self, updates: &Updates, progress: &mut Progress, context: Context<'_>) -> Updated {

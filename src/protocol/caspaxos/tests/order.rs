@@ -67,6 +67,39 @@ fn set(tried: u64, until: Option<HlcTime>) -> Updates {
 }
 
 #[test]
+fn a_long_write_that_has_met_another_is_not_sent_as_a_difference() {
+    let value = Bytes::from(vec![b'x'; 16_000]);
+    let held = Promise {
+        record: Some(Record::value(plain(5), None, value.clone())),
+        ..nothing()
+    };
+    let as_plain = |change| {
+        Change::Plain(Box::new(PlainWrite {
+            change,
+            tried: None,
+            until: None,
+        }))
+    };
+    let is_difference = |change| {
+        let updates = Updates {
+            changes: vec![change],
+            ..incr(1)
+        };
+        let plan = UpdatePlan {
+            value_bytes_max: usize::MAX,
+            ..PLAN
+        };
+        let mut op = UpdateOp::new(plan, vec![updates]);
+        op.begin(version(20), Millis(0));
+        (0..2).for_each(|home| _ = promised(&mut op, home, version(20), held.clone()));
+        op.proposal().unwrap().change.is_some()
+    };
+    let write = Change::Set(value, None);
+    assert!(!is_difference(as_plain(write.clone())));
+    assert!(is_difference(write));
+}
+
+#[test]
 fn an_overwritten_update_keeps_its_reply_once_a_majority_has_its_lineage() {
     let result = incremented();
     let op = prepared(
