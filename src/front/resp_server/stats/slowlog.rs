@@ -144,7 +144,10 @@ impl SlowLog {
         entry.id = kept.next_id;
         kept.next_id += 1;
         if kept.entries.len() == ENTRIES_MAX {
-            kept.entries.pop_front();
+            // Under overload all requests are slow, and would push out the few that have failed within a moment.
+            let mut older_half = kept.entries.iter().take(ENTRIES_MAX / 2);
+            let oldest_slow = older_half.position(|entry| entry.error.is_none());
+            kept.entries.remove(oldest_slow.unwrap_or(0));
         }
         kept.entries.push_back(entry);
     }
@@ -224,5 +227,25 @@ mod tests {
             all.count()
         };
         assert_eq!((wanted(1), wanted(2)), (20, 20));
+    }
+
+    #[test]
+    fn slow_requests_and_failures_do_not_push_each_other_out() {
+        let log = SlowLog::default();
+        let add = |count: usize, error: Option<&str>| {
+            for _ in 0..count {
+                log.push(SlowEntry {
+                    error: error.map(str::to_owned),
+                    ..SlowEntry::default()
+                });
+            }
+            let entries = log.newest(usize::MAX);
+            entries.iter().filter(|entry| entry.error.is_some()).count()
+        };
+        add(3, Some("NOQUORUM"));
+        assert_eq!(add(5 * ENTRIES_MAX, None), 3);
+        add(ENTRIES_MAX, Some("NOQUORUM"));
+        assert!(add(5 * ENTRIES_MAX, None) <= ENTRIES_MAX / 2);
+        assert_eq!(log.len(), ENTRIES_MAX);
     }
 }
