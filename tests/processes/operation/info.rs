@@ -60,7 +60,8 @@ fn info_counts_bytes_time_and_subscribers() {
     listener.psubscribe("c*").unwrap();
     let () = client.set("k", "v".repeat(100_000)).unwrap();
     let () = client.mget(&["k", "k"]).unwrap();
-    let text = info(address, "all");
+    // Bytes are counted after they are sent, so another connection could ask too early.
+    let text: String = redis::cmd("INFO").arg("all").query(&mut client).unwrap();
     let number = |name| field(&text, name).parse::<u64>().unwrap();
     assert!((100_000..102_000).contains(&number("total_net_input_bytes")));
     assert!((200_000..202_000).contains(&number("total_net_output_bytes")));
