@@ -1,5 +1,6 @@
 //! The reference of the command line is generated from its definition.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use clap::{Arg, Command, CommandFactory};
@@ -18,7 +19,12 @@ fn the_command_line_is_that_of_the_program() {
         let users = all.iter().filter(|command| options(command).contains(row));
         users.count() >= COMMON_MIN
     };
-    let (mut common, mut sections) = (Vec::new(), String::new());
+    let rows = all.iter().flat_map(|command| options(command));
+    let mut common = Vec::from_iter(rows.filter(is_common));
+    common.sort();
+    common.dedup();
+    let mut users: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    let mut sections = String::new();
     for command in &all {
         let about = command.get_about().unwrap().to_string();
         let name = command.get_bin_name().unwrap();
@@ -31,15 +37,20 @@ fn the_command_line_is_that_of_the_program() {
             let names = shared
                 .iter()
                 .map(|row| row.split([' ', '`']).nth(2).unwrap());
-            let names = Vec::from_iter(names).join("`, `");
-            write!(sections, "\nCommon options: `{names}`.\n").unwrap();
+            let of_names = users.entry(Vec::from_iter(names).join("`, `"));
+            of_names
+                .or_default()
+                .push(name.trim_start_matches("quorate "));
         }
-        common.extend(shared);
     }
-    common.sort();
-    common.dedup();
-    let common = common.concat();
-    let text = format!("\n## Common options\n\n{ARGUMENTS}{common}\n## Subcommands\n{sections}");
+    let users = users
+        .iter()
+        .map(|(names, commands)| format!("| `{}` | `{names}` |\n", commands.join("`, `")));
+    let text = format!(
+        "\n## Common options\n\n{ARGUMENTS}{}\n{USERS}{}\n## Subcommands\n{sections}",
+        common.concat(),
+        Vec::from_iter(users).concat(),
+    );
     assert_generated("docs/reference/cli.md", &text);
 }
 
@@ -71,5 +82,6 @@ fn argument_row(arg: &Arg) -> String {
 }
 
 const ARGUMENTS: &str = "| argument | meaning |\n| --- | --- |\n";
+const USERS: &str = "| subcommands | take these options |\n| --- | --- |\n";
 /// An option of so many subcommands is described once.
 const COMMON_MIN: usize = 10;
