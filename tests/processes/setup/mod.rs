@@ -2,6 +2,7 @@
 
 mod bundles;
 mod first_steps;
+mod guides;
 mod standalone;
 
 use std::fs;
