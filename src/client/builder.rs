@@ -22,6 +22,7 @@ use quorate_node::clock::NodeClock;
 use quorate_node::context::NodeContext;
 use quorate_node::flushes::KnownFlushes;
 use quorate_node::gateway::Gateway;
+use quorate_node::peers::versions::WireVersions;
 use quorate_node::pubsub::Channels;
 use quorate_node::replica::Merging;
 use quorate_protocol::Description;
@@ -239,7 +240,10 @@ async fn assemble(
     check_versions(&seed.description)?;
     let hasher = KeyHasher::new(&settings.cluster);
     let clock = Arc::new(NodeClock::new(Arc::new(Hlc::new(settings.drift_max))));
-    let versions = Arc::default();
+    let versions = Arc::<WireVersions>::default();
+    let noted = Arc::clone(&versions);
+    // A description of the ring shows a node that was rolled back only a moment after the client has reconnected to it.
+    dialler.report_oldest_to(Box::new(move |oldest| noted.set_oldest_connection(oldest)));
     clock.note(seed.clock, env.clock.wall());
     let near = (near_bytes_max > 0).then(|| Arc::new(NearCache::new(hasher, near_bytes_max)));
     let topology = Topology::follow(nodes, seed, Arc::clone(&versions), near.clone());

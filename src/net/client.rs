@@ -13,6 +13,7 @@ use tracing::warn;
 
 use super::endpoint::link::call_lane;
 use super::endpoint::peers::{CloseCode, Link, Opened, Peers};
+use super::endpoint::versions::{ConnectedVersions, Counted};
 use super::lane::Frames;
 use super::quic;
 use super::quic::alpn::{Protocol, no_common_version};
@@ -31,6 +32,10 @@ pub trait Dialler: Transport {
 
     /// Sets the port that a connected node has for large values.
     fn set_background_port(&self, _node: NodeTag, _port: u16) {}
+
+    /// Reports the oldest wire version of the open connections whenever it changes, and before an older connection is used.
+    /// The endpoint of a node reports to its [`PeerService`](super::PeerService) instead.
+    fn report_oldest_to(&self, _report: Box<dyn Fn(u32) + Send>) {}
 
     /// Why a node has closed its connection last, if one has.
     fn refusal(&self) -> Option<String> {
@@ -62,6 +67,7 @@ pub struct ClientEndpoint {
     nodes: Arc<Peers>,
     frames: Arc<Frames>,
     last: Mutex<Option<quinn::Connection>>,
+    versions: ConnectedVersions,
 }
 
 impl ClientEndpoint {
@@ -74,6 +80,7 @@ impl ClientEndpoint {
             nodes: Arc::new(Peers::new()),
             frames: Arc::default(),
             last: Mutex::default(),
+            versions: ConnectedVersions::default(),
         })
     }
 
@@ -120,6 +127,7 @@ impl ClientEndpoint {
             &self.frames,
         );
         let link = Arc::new(link);
+        let counted = self.versions.count(link.id.tag(), link.wire_version);
         if self
             .nodes
             .link(link.id.tag())
@@ -129,7 +137,7 @@ impl ClientEndpoint {
         } else if let Ok(replaced) = self.nodes.adopt(&link) {
             replaced.inspect(|old| old.close(CloseCode::Duplicate));
             let open = Open(Arc::clone(&link), Arc::clone(&self.nodes));
-            self.env.tasks.spawn(open.run(self.env.clone()));
+            self.env.tasks.spawn(open.run(self.env.clone(), counted));
         }
         Ok(link.id.tag())
     }
@@ -146,7 +154,7 @@ fn dialling(credentials: &Credentials) -> Result<quinn::ClientConfig, TlsError> 
 struct Open(Arc<Link>, Arc<Peers>);
 
 impl Open {
-    async fn run(self, env: Env) {
+    async fn run(self, env: Env, _counted: Option<Counted>) {
         for lane in [Lane::Foreground, Lane::Large, Lane::Bulk] {
             let link = Arc::clone(&self.0);
             env.tasks.spawn(async move {
@@ -188,6 +196,11 @@ impl Dialler for ClientEndpoint {
             }
         }
         dialled
+    }
+
+    fn report_oldest_to(&self, report: Box<dyn Fn(u32) + Send>) {
+        let report = move |oldest, _no_clients| report(oldest);
+        self.versions.report_to(Some(Box::new(report)));
     }
 
     fn refusal(&self) -> Option<String> {

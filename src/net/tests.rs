@@ -443,6 +443,30 @@ async fn a_downgraded_peer_is_known_before_its_connection_is_used() {
 }
 
 #[tokio::test]
+async fn a_native_client_knows_of_a_downgraded_node_while_it_is_connected() {
+    let authority = authority();
+    let (node, _node_tasks) = endpoint(&authority, "a");
+    let alpns = alpn::Protocol::Client.alpns();
+    accept_only(&node, &[&alpns[1]]);
+    let env = Env {
+        tasks: Tasks::new(),
+        ..node.0.env.clone()
+    };
+    let client = ClientEndpoint::new(&credentials(&authority, Role::Client, "app"), &env).unwrap();
+    let oldest = Arc::<AtomicU32>::default();
+    let noted = Arc::clone(&oldest);
+    client.report_oldest_to(Box::new(move |new| noted.store(new, Ordering::Relaxed)));
+    let address = node.local_addr().unwrap().to_string();
+    client.dial(&address, None).await.unwrap();
+    assert_eq!(oldest.load(Ordering::Relaxed), WIRE_VERSION - 1);
+    node.close().await;
+    eventually("it no longer counts", || {
+        oldest.load(Ordering::Relaxed) == WIRE_VERSION
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_node_that_is_too_old_is_refused_with_the_upgrade_path() {
     let authority = authority();
     let (a, _a_tasks) = endpoint(&authority, "a");

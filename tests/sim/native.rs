@@ -57,6 +57,10 @@ impl Dialler for Counting {
     async fn dial(&self, _: &str, expected: Option<NodeTag>) -> Result<NodeTag, DialError> {
         Ok(expected.unwrap_or(self.seed))
     }
+
+    fn report_oldest_to(&self, report: Box<dyn Fn(u32) + Send>) {
+        self.transport.report_oldest_to(report);
+    }
 }
 
 /// The machine of a client. Its wall clock must not matter.

@@ -165,7 +165,11 @@ impl Endpoint {
         {
             return;
         }
-        self.0.versions.report_to(Some(service));
+        let report = move |oldest, clients| {
+            service.on_oldest_connection(oldest);
+            service.on_older_clients(clients);
+        };
+        self.0.versions.report_to(Some(Box::new(report)));
         let tasks = &self.0.env.tasks;
         tasks.spawn(Arc::clone(&self.0).accept_all(self.0.quic.clone()));
         tasks.spawn(Arc::clone(&self.0).expire_calls());

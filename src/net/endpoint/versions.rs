@@ -3,23 +3,26 @@
 //! Gossip takes a moment to show that a node has come back with an earlier program. Its connection shows it at once.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::sync::{Arc, Mutex};
 
-use crate::transport::PeerService;
 use quorate_core::model::{NodeTag, lock};
 use quorate_core::wire::{OlderClient, WIRE_VERSION};
 
-/// Reports the oldest wire version of the open connections to the service for peers.
-#[derive(Debug, Default)]
-pub(crate) struct ConnectedVersions(Mutex<State>);
+/// Reports the oldest wire version of the open connections. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct ConnectedVersions(Arc<Mutex<State>>);
 
-#[derive(Debug, Default)]
+/// Gets the oldest version of all connections to peers, and the older native clients.
+type VersionReport = Box<dyn Fn(u32, Vec<OlderClient>) + Send>;
+
+#[derive(Default)]
 struct State {
     /// One for each connection with an earlier version than this node's.
     older: Vec<Older>,
     /// Peers that belong to other rings. They get no requests, so their versions do not matter.
     of_other_rings: Vec<NodeTag>,
-    service: Option<Arc<dyn PeerService>>,
+    report: Option<VersionReport>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,34 +33,34 @@ enum Older {
 
 /// A connection is counted until this is dropped.
 #[derive(Debug)]
-pub(crate) struct Counted<'a> {
-    versions: &'a ConnectedVersions,
+pub(crate) struct Counted {
+    versions: ConnectedVersions,
     connection: Older,
 }
 
 impl ConnectedVersions {
-    /// Sets which service gets the reports.
-    pub(super) fn report_to(&self, service: Option<Arc<dyn PeerService>>) {
-        self.change(|state| state.service = service);
+    /// Sets who gets the reports.
+    pub(crate) fn report_to(&self, report: Option<VersionReport>) {
+        self.change(|state| state.report = report);
     }
 
-    /// Counts a connection that is not used yet. When this returns, the service knows its version.
+    /// Counts a connection that is not used yet. When this returns, its version has been reported.
     #[must_use]
-    pub(crate) fn count(&self, peer: NodeTag, wire_version: u32) -> Option<Counted<'_>> {
+    pub(crate) fn count(&self, peer: NodeTag, wire_version: u32) -> Option<Counted> {
         self.count_any(wire_version, Older::Peer(peer, wire_version))
     }
 
-    /// Counts the connection of a native client before it is used. When this returns, the service knows its version.
+    /// Counts the connection of a native client before it is used. When this returns, its version has been reported.
     #[must_use]
-    pub(crate) fn count_client(&self, client: OlderClient) -> Option<Counted<'_>> {
+    pub(crate) fn count_client(&self, client: OlderClient) -> Option<Counted> {
         self.count_any(client.wire_version, Older::Client(client))
     }
 
-    fn count_any(&self, wire_version: u32, connection: Older) -> Option<Counted<'_>> {
+    fn count_any(&self, wire_version: u32, connection: Older) -> Option<Counted> {
         (wire_version < WIRE_VERSION).then(|| {
             self.change(|state| state.older.push(connection.clone()));
             Counted {
-                versions: self,
+                versions: self.clone(),
                 connection,
             }
         })
@@ -81,14 +84,19 @@ impl ConnectedVersions {
             }
         }
         // Reported while the lock is held, so that an older state never replaces a newer one.
-        if let Some(service) = &state.service {
-            service.on_oldest_connection(oldest);
-            service.on_older_clients(clients.into_iter().cloned().collect());
+        if let Some(report) = &state.report {
+            report(oldest, clients.into_iter().cloned().collect());
         }
     }
 }
 
-impl Drop for Counted<'_> {
+impl fmt::Debug for ConnectedVersions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ConnectedVersions").finish_non_exhaustive()
+    }
+}
+
+impl Drop for Counted {
     fn drop(&mut self) {
         self.versions.change(|state| {
             if let Some(at) = state.older.iter().position(|of| *of == self.connection) {

@@ -47,6 +47,13 @@ fn no_value_outlives_its_invalidation() {
     }
 }
 
+/// Regression test: a native client sent new operations to a node that had just been rolled back.
+#[test]
+#[ignore = "slow: a whole seed"]
+fn a_native_client_speaks_the_protocol_of_a_downgraded_node_at_once() {
+    Family::Fills.check(117);
+}
+
 type Tally = BTreeMap<String, u64>;
 
 /// The state, the value and the token of a fetch. What is nil is empty.

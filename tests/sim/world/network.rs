@@ -39,6 +39,8 @@ pub(crate) struct State {
     rng: SeededRng,
     peers: BTreeMap<NodeTag, Peer>,
     clients: BTreeSet<NodeTag>,
+    /// How each native client learns the oldest wire version of its connections.
+    version_reports: BTreeMap<NodeTag, Box<dyn Fn(u32) + Send>>,
     /// Who listens where.
     pub(crate) addresses: BTreeMap<String, NodeTag>,
     /// The node on whose machine each sidecar runs. They are cut off together.
@@ -144,6 +146,7 @@ impl Network {
             rng: SeededRng::from_seed(seed ^ 0x006e_6574),
             peers: BTreeMap::new(),
             clients: BTreeSet::new(),
+            version_reports: BTreeMap::new(),
             addresses: BTreeMap::new(),
             hosts: BTreeMap::new(),
             cut_links: BTreeSet::new(),
@@ -193,16 +196,7 @@ impl Network {
         };
         let mut state = self.lock();
         state.peers.insert(tag, peer);
-        // As the handshakes would.
-        let oldest = state
-            .peers
-            .values()
-            .map(|peer| peer.wire_version)
-            .min()
-            .unwrap();
-        for peer in state.peers.values() {
-            peer.service.on_oldest_connection(oldest);
-        }
+        state.report_oldest();
     }
 
     /// The transport for a node with this epoch.
@@ -539,6 +533,18 @@ impl State {
         self.longest_call = self.longest_call.max(bytes);
     }
 
+    /// Tells everybody the oldest wire version, as the handshakes would.
+    fn report_oldest(&self) {
+        let versions = self.peers.values().map(|peer| peer.wire_version);
+        let oldest = versions.min().unwrap();
+        for peer in self.peers.values() {
+            peer.service.on_oldest_connection(oldest);
+        }
+        for report in self.version_reports.values() {
+            report(oldest);
+        }
+    }
+
     fn has_older(&self, ends: [NodeTag; 2]) -> bool {
         ends.iter()
             .filter_map(|end| self.peers.get(end))
@@ -643,6 +649,12 @@ impl Dialler for SimTransport {
             sleep(Duration::from_millis(pause_ms)).await;
         }
         Err(DialError::Silent)
+    }
+
+    fn report_oldest_to(&self, report: Box<dyn Fn(u32) + Send>) {
+        let mut state = self.network.lock();
+        state.version_reports.insert(self.from, report);
+        state.report_oldest();
     }
 }
 
