@@ -303,4 +303,5 @@ const LONG_SERIES_MIN: u64 = 25;
 const FAMILY: &str = "QUORATE_SIM_FAMILY";
 const BREAKAGE: &str = "QUORATE_SIM_BREAKAGE";
 const CONTROL: &str = "QUORATE_SIM_CONTROL";
-const RESULT: &str = "result: ";
+/// Not just `result: `, which the harness also prints after a panic.
+const RESULT: &str = "result of the seed: ";
