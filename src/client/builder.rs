@@ -240,10 +240,7 @@ async fn assemble(
     check_versions(&seed.description)?;
     let hasher = KeyHasher::new(&settings.cluster);
     let clock = Arc::new(NodeClock::new(Arc::new(Hlc::new(settings.drift_max))));
-    let versions = Arc::<WireVersions>::default();
-    let noted = Arc::clone(&versions);
-    // A description of the ring shows a node that was rolled back only a moment after the client has reconnected to it.
-    dialler.report_oldest_to(Box::new(move |oldest| noted.set_oldest_connection(oldest)));
+    let versions = connected_versions(&*dialler);
     clock.note(seed.clock, env.clock.wall());
     let near = (near_bytes_max > 0).then(|| Arc::new(NearCache::new(hasher, near_bytes_max)));
     let topology = Topology::follow(nodes, seed, Arc::clone(&versions), near.clone());
@@ -302,6 +299,15 @@ async fn assemble(
         near,
         in_flight_max,
     ))
+}
+
+/// Versions that follow the connections. The ring's description shows a node that was rolled back only a moment after the
+/// client has reconnected to it.
+fn connected_versions(dialler: &dyn Dialler) -> Arc<WireVersions> {
+    let versions = Arc::<WireVersions>::default();
+    let noted = Arc::clone(&versions);
+    dialler.report_oldest_to(Box::new(move |oldest| noted.set_oldest_connection(oldest)));
+    versions
 }
 
 fn check_versions(cluster: &Description) -> Result<(), ConnectError> {
