@@ -8,6 +8,7 @@ use std::process::Command;
 use quorate::app::bundle::read_settings;
 use redis::Commands;
 
+use super::first_steps::page;
 use super::{Started, assert_serves_at_once, command, expect, names};
 use crate::common::{PATIENCE, connect, eventually, free_ports};
 
@@ -17,9 +18,8 @@ use crate::common::{PATIENCE, connect, eventually, free_ports};
 fn the_steps_of_the_readme_make_a_cluster() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path();
-    let (_, section) = include_str!("../../../README.md")
-        .split_once("## Run on several machines")
-        .unwrap();
+    let readme = page("README.md");
+    let (_, section) = readme.split_once("## Run on several machines").unwrap();
     let section = section
         .split("\n## ")
         .next()

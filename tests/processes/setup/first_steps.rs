@@ -102,7 +102,7 @@ impl Reader<'_> {
     }
 }
 
-fn page(path: &str) -> String {
+pub(super) fn page(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap()
 }
 
