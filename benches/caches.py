@@ -27,8 +27,6 @@ class Cache:
     address: str
     pids: list[int]
     sidecars: list[Host]
-    # The argument of `WAIT` after each write, unless it is 0.
-    replicas: int = 0
 
     def cpu_s(self) -> float:
         stats = (Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for pid in self.pids)
@@ -108,7 +106,7 @@ def sidecars(args: argparse.Namespace, hosts: list[Host], members: int, director
             processes.append(stack.enter_context(running(host, command, directory / f"{name}.log")))
         for name, host, process in zip(names, hosts, processes, strict=True):
             wait_for(partial(fetch, host, "/readyz"), process, directory / f"{name}.log")
-        yield Cache("Quorate, three copies", f"127.0.0.1:{RESP_PORT}", [process.pid for process in processes], hosts)
+        yield Cache("Quorate", f"127.0.0.1:{RESP_PORT}", [process.pid for process in processes], hosts)
 
 
 def expect(host: Host, command: str, text: str) -> None:
@@ -133,7 +131,7 @@ def valkey_server(args: argparse.Namespace, host: Host, directory: Path, *option
 
 @contextlib.contextmanager
 def valkey(args: argparse.Namespace, hosts: list[Host], directory: Path) -> Iterator[Cache]:
-    """All hosts but the first have replicas, for which writes wait."""
+    """All hosts but the first have replicas."""
     primary, *replicas = hosts
     with contextlib.ExitStack() as stack:
         servers = [stack.enter_context(valkey_server(args, primary, directory))]
@@ -141,8 +139,7 @@ def valkey(args: argparse.Namespace, hosts: list[Host], directory: Path) -> Iter
             options = ["--replicaof", primary.address, str(RESP_PORT)]
             servers.append(stack.enter_context(valkey_server(args, host, directory, *options)))
             servers[-1].until("INFO replication", "master_link_status:up")
-        name = f"Valkey, WAIT {len(replicas)}" if replicas else "Valkey, one copy"
-        yield Cache(name, f"{primary.address}:{RESP_PORT}", [server.process.pid for server in servers], [], len(replicas))
+        yield Cache("Valkey", f"{primary.address}:{RESP_PORT}", [server.process.pid for server in servers], [])
 
 
 def idle_s() -> float:

@@ -3,32 +3,35 @@
 Needs Linux, root, `ip`, valkey-server and redis-py. Quorate has three members. Valkey has three primaries and three
 replicas, each on its own host. On the host of each member or primary, redis-py clients with default retries and a timeout
 of 2 s each write one new key after the other. In between, they raise and read counters that all hosts share, so that
-Quorate's nodes hold leases. Stalls and errors are those on the two healthy hosts; lost writes and stale reads are those of all.
+Quorate's nodes hold leases. The three systems run at the same time, each on a network of its own, and a fault lasts equally
+long for all. Stalls and errors are counted for the two healthy hosts, and apart from those for the host of the fault.
 """
 
 import argparse
 import contextlib
 import itertools
+import multiprocessing
 import os
 import signal
 import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
 import redis
-from caches import RESP_PORT, expect, print_row, program, sidecars, valkey_server
-from chart import Row, bar_chart
+from caches import RESP_PORT, expect, program, sidecars, valkey_server
 from network import Host, network
+from results import Result, record
+from tables import failover
 
-FAULTS = ["killed", "paused", "cut off", "throttled"]
+# With their durations in seconds, which are long enough for Valkey's failover.
+FAULTS = {"killed": 30, "paused": 30, "cut off": 30, "throttled": 8}
 # With Valkey's node timeout in seconds.
-SYSTEMS = {"Quorate": 0, "Valkey Cluster, 2 s timeout": 2, "Valkey Cluster, default": 15}
-COLUMNS = ["Longest stall, ms", "Failed requests", "Lost writes", "Stale reads"]
+SYSTEMS = {"Quorate": 0, "Valkey, tuned": 2, "Valkey, default": 15}
 CLIENTS_PER_HOST, SLOTS = 3, 16_384
 ERRORS = (redis.RedisError, redis.exceptions.RedisClusterException)
 Connect = Callable[[], redis.Redis | redis.RedisCluster]
@@ -100,8 +103,12 @@ def inflict(fault: str, host: Host, pid: int, duration_s: int) -> None:
             time.sleep(running_s)
 
 
-def run(args: argparse.Namespace, fault: str, timeout_s: int) -> list[float]:
-    """Returns the figures of `COLUMNS`."""
+def longest_stall_ms(histories: list[History], start: float, end: float) -> float:
+    times = ([start, *(at for at in own.written.values() if at > start), end] for own in histories)
+    return 1000 * max(later - earlier for own in times for earlier, later in itertools.pairwise(own))
+
+
+def run(args: argparse.Namespace, fault: str, timeout_s: int) -> Result:
     histories, stop = [History() for _ in range(3 * CLIENTS_PER_HOST)], threading.Event()
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
@@ -119,8 +126,7 @@ def run(args: argparse.Namespace, fault: str, timeout_s: int) -> list[float]:
             try:
                 time.sleep(3)
                 start = time.monotonic()
-                # Long enough for a failover.
-                inflict(fault, hosts[0], pid, 8 if fault == "throttled" else 8 + timeout_s * 3 // 2)
+                inflict(fault, hosts[0], pid, FAULTS[fault])
                 time.sleep(3)
                 end = time.monotonic()
             finally:
@@ -129,34 +135,34 @@ def run(args: argparse.Namespace, fault: str, timeout_s: int) -> list[float]:
             client.result()
         with hosts[1].entered(), contextlib.closing(connect()) as reader:
             lost = sum(len(own.written) - int(str(reader.exists(*own.written))) for own in histories)
-    healthy = histories[CLIENTS_PER_HOST:]
-    times = ([start, *(at for at in own.written.values() if at > start), end] for own in healthy)
-    stall_s = max(later - earlier for own in times for earlier, later in itertools.pairwise(own))
-    return [1000 * stall_s, sum(own.failed for own in healthy), lost, sum(own.stale for own in histories)]
+    faulty, healthy = histories[:CLIENTS_PER_HOST], histories[CLIENTS_PER_HOST:]
+    return {
+        "stall_ms": longest_stall_ms(healthy, start, end),
+        "failed": sum(own.failed for own in healthy),
+        "own_stall_ms": longest_stall_ms(faulty, start, end),
+        "own_failed": sum(own.failed for own in faulty),
+        "lost": lost,
+        "stale": sum(own.stale for own in histories),
+    }
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--program", type=program, default="target/release/quorate")
     parser.add_argument("--valkey", type=program, default="valkey-server")
-    parser.add_argument("--faults", nargs="+", choices=FAULTS, default=FAULTS)
-    parser.add_argument("--chart", type=Path, help="write an SVG chart to this file")
+    parser.add_argument("--faults", nargs="+", choices=FAULTS, default=list(FAULTS))
+    parser.add_argument("--runs", type=int, default=5, help="of each fault")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a line of TOML for all nodes")
     args = parser.parse_args()
     if os.geteuid() != 0:
         parser.error("only root can create network namespaces")
-    print_row(["one node is", "cache", *COLUMNS])
-    print_row(["---"] * (2 + len(COLUMNS)))
-    rows = []
-    for fault in args.faults:
-        results = []
-        for name, timeout_s in SYSTEMS.items():
-            results.append(run(args, fault, timeout_s))
-            print_row([fault, name, *(f"{figure:,.0f}" for figure in results[-1])])
-        rows.append(Row(f"One node is {fault}", "", [list(column) for column in zip(*results, strict=True)]))
-    if args.chart:
-        note = "Shorter is better. Stalls and failures are those of clients on the other hosts. Lost writes were acknowledged."
-        args.chart.write_text(bar_chart("When one node fails", note, list(SYSTEMS), COLUMNS, rows), encoding="utf-8")
+    results = []
+    for fault, number in itertools.product(args.faults, range(args.runs)):
+        with ProcessPoolExecutor(len(SYSTEMS), multiprocessing.get_context("spawn")) as pool:
+            for system, figures in zip(SYSTEMS, pool.map(partial(run, args, fault), SYSTEMS.values()), strict=True):
+                results.append({"fault": fault, "seconds": FAULTS[fault], "run": number, "system": system, **figures})
+                record(**results[-1])
+    print(failover(results))
 
 
 if __name__ == "__main__":

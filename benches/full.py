@@ -20,6 +20,7 @@ from pathlib import Path
 
 import redis
 from nodes import MIB, Load, cluster, resident_mib
+from results import record
 
 NEW_KEYS = "--ratio 0:1 --keys 1000000000 --warmup 0s"
 # With so much more, a node with peers holds at least as many keys as one without.
@@ -270,6 +271,7 @@ def records(args):
             time.sleep(10)
             growth, keys = (resident_mib(node.nodes[0]["pid"]) - before) * MIB, node.metric("store_keys")[0]
             print(f"{keys} records: {growth / keys - 16 - 100:.1f} bytes each beyond key and value")
+            record(keys=keys, bytes=growth / keys - 16 - 100)
 
 
 def overload(args):

@@ -16,6 +16,7 @@ from pathlib import Path
 import redis
 from chart import Row, bar_chart
 from nodes import Load, cluster
+from results import record
 
 # The size of the values, and how many clients overload a server with them.
 CLIENTS = {100: 3_000, 16_000: 3_000, 100_000: 600, 1_000_000: 100}
@@ -24,15 +25,21 @@ DATA_BYTES = 50_000_000
 
 
 @dataclass(frozen=True)
+class Bystander:
+    p99_ms: float
+    failed: int
+
+
+@dataclass(frozen=True)
 class Point:
     goodput: float
     p99_ms: float
     errors: dict[str, int]
-    bystander: str
+    bystander: Bystander
 
 
 @contextlib.contextmanager
-def bystander(address: str, report: list[str]) -> Iterator[None]:
+def bystander(address: str, report: list[Bystander]) -> Iterator[None]:
     """Sends an `INCR` every 10 ms during the block, and then adds a summary to `report`."""
     client, is_over = redis.from_url(f"redis://{address}", socket_timeout=60), threading.Event()
     times: list[float] = []
@@ -55,11 +62,11 @@ def bystander(address: str, report: list[str]) -> Iterator[None]:
     finally:
         is_over.set()
         thread.join()
-    report.append(f"p99 {1000 * sorted(times)[len(times) * 99 // 100]:.0f} ms, {len(failures)} failed")
+    report.append(Bystander(1000 * sorted(times)[len(times) * 99 // 100], len(failures)))
 
 
 def measure(args: argparse.Namespace, addresses: list[str], options: str) -> Point:
-    report: list[str] = []
+    report: list[Bystander] = []
     with bystander(addresses[0], report):
         result = Load(args.program, addresses, f"{options} --no-populate --warmup 0s").result()
     return Point(result["goodput"], result["p99_ms"], result["errors"], report[0])
@@ -77,7 +84,12 @@ def series(args: argparse.Namespace, name: str, addresses: list[str], size: int,
         offered = f"--connections {CLIENTS[size]} --rate {round(factor * points[0].goodput)} --duration {args.seconds}s"
         point = measure(args, addresses, f"{options} {offered}")
         share = point.goodput / points[0].goodput
-        print(f"  x{factor:g}: {share:.2f}, p99 {point.p99_ms:.0f} ms, bystander {point.bystander} {point.errors or ''}")
+        other = point.bystander
+        print(f"  x{factor:g}: {share:.2f}, p99 {point.p99_ms:.0f} ms", point.errors or "", end=" ")
+        print(f"bystander p99 {other.p99_ms:.0f} ms, {other.failed} failed")
+        request = f"`{command}`, {size // 1000:,} kB" if size >= 1000 else f"`{command}`, {size} B"
+        failed = sum(point.errors.values()) + other.failed
+        record(system=name, request=request, share=share, bystander_p99_ms=other.p99_ms, failed=failed)
         points.append(point)
     return points
 
@@ -110,7 +122,7 @@ def main() -> None:
     rows = []
     with contextlib.ExitStack() as stack:
         ring = stack.enter_context(cluster(args, 3, 1024, proxies=args.proxies))
-        targets = {"Quorate": ring.addresses[3:] or ring.addresses}
+        targets = {"proxies" if args.proxies else "members": ring.addresses[3:] or ring.addresses}
         if args.valkey:
             targets["Valkey"] = stack.enter_context(valkey(args))
         for size in args.sizes:

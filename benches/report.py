@@ -1,6 +1,7 @@
-"""Runs the benchmarks of docs/benchmarks.md on one release build, and writes their output into that page.
+"""Runs the benchmarks of docs/benchmarks.md on one release build, and writes their tables into that page.
 
-Needs root, and all that the scripts need. Run it in the repository, on a machine that does nothing else.
+Needs root, and all that the scripts need. Run it in the repository, on a machine that does nothing else. It takes about
+40 minutes. The figures behind the tables stay in target/benchmarks, in a directory for each commit.
 """
 
 import argparse
@@ -8,19 +9,26 @@ import os
 import re
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
-PAGE = Path("docs/benchmarks.md")
-PROGRAM = "target/release/quorate"
-# The page has a block for each.
-SECTIONS = {
-    "failover": "failover.py --chart docs/failover.svg",
-    "sidecar": "sidecar.py --trace {trace} --zones --chart docs/sidecar.svg",
-    "zones": "sidecar.py --trace {trace} --nodes --proxies --reads 95",
-    "throughput": "speed.py one-node leased-reads lease-cost",
-    "records": "full.py records",
-    "restart": "restart.py",
-    "transfer": f"transfer.py {PROGRAM}",
+import results
+import tables
+
+PAGE, CHART = Path("docs/benchmarks.md"), Path("docs/failover.svg")
+SOURCE = "src", "Cargo.toml", "Cargo.lock"
+OVERLOAD = "overload.py target/release/quorate --factors 10"
+# The page has a block for each: the scripts that measure it, and what makes its text.
+SECTIONS: dict[str, tuple[list[str], Callable[[list[results.Result]], str]]] = {
+    "failover": (["failover.py"], tables.failover),
+    "sidecar": (["sidecar.py --trace {trace} --zones"], tables.sidecar),
+    "zones": (["sidecar.py --trace {trace} --nodes --proxies --reads 95"], tables.zones),
+    "overload": ([f"{OVERLOAD} --valkey valkey-server", f"{OVERLOAD} --proxies 2"], tables.overload),
+    "queue": (["scripts.py queue bull --turns 5"], tables.queue),
+    "throughput": (["speed.py one-node three-nodes leased-reads --pipeline 1 --pipeline 16"], tables.throughput),
+    "lease-cost": (["speed.py lease-cost"], tables.lease_cost),
+    "restart": (["restart.py"], tables.restart),
+    "records": (["full.py records"], tables.records),
 }
 
 
@@ -28,22 +36,32 @@ def output_of(*command: str) -> str:
     return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout.strip("\n")
 
 
-def method() -> str:
-    if output_of("git", "status", "--porcelain", "src", "Cargo.toml", "Cargo.lock"):
-        raise SystemExit("commit the source first: the page names the commit of its figures")
-    commit = output_of("git", "log", "-1", "--format=%h", "--", "src", "Cargo.toml", "Cargo.lock")
+def release_of(name: str) -> str:
+    """Valkey installs a `redis-server` too, which must not pass for Redis."""
+    program = f"{name.lower()}-server"
+    found = re.match(rf"{name} server v=(\S+)", output_of(program, "--version"))
+    if not found:
+        raise SystemExit(f"the first {program} in PATH is not {name}")
+    return f"{name} {found[1]}"
+
+
+def method(commit: str) -> str:
     model = re.search(r"^model name\s*: (.*)$", Path("/proc/cpuinfo").read_text(encoding="utf-8"), re.MULTILINE)
-    valkey = output_of("valkey-server", "--version").split("v=")[1].split()[0]
-    processor = model[1] if model else os.uname().machine
-    return f"Commit {commit} and Valkey {valkey}, on Linux with {len(os.sched_getaffinity(0))} cores of an {processor}."
+    servers = f"{release_of('Valkey')} and {release_of('Redis')}"
+    processor = re.sub(r"\(R\)| Processor", "", model[1]) if model else os.uname().machine
+    return f"Commit {commit}, {servers}, on Linux with {len(os.sched_getaffinity(0))} cores ({processor})."
 
 
-def section(command: str, trace: Path) -> str:
-    script, *arguments = (word.format(trace=trace) for word in command.split())
-    text = output_of(sys.executable, f"benches/{script}", *arguments)
-    text = "\n".join(line.rstrip() for line in text.splitlines())
-    shown = text if "| --- |" in text else f"```text\n{text}\n```"
-    return f"`benches/{command.format(trace=trace.name)}`:\n\n{shown}"
+def measure(commands: list[str], trace: Path, file: Path) -> None:
+    """The file appears only when all commands have succeeded."""
+    partial = file.with_suffix(".partial")
+    partial.unlink(missing_ok=True)
+    for command in commands:
+        script, *arguments = (word.format(trace=trace) for word in command.split())
+        print(f"== {script}", *arguments, flush=True)
+        variables = {**os.environ, results.VARIABLE: str(partial.absolute())}
+        subprocess.run([sys.executable, f"benches/{script}", *arguments], check=True, env=variables)
+    partial.rename(file)
 
 
 def write_block(name: str, text: str) -> None:
@@ -55,14 +73,24 @@ def write_block(name: str, text: str) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("trace", type=Path, help="web07, with one key per line; may be compressed with zstd")
-    parser.add_argument("--only", nargs="+", choices=SECTIONS, default=list(SECTIONS), help="to finish an interrupted run")
+    parser.add_argument("--resume", action="store_true", help="keep the sections that were measured on this commit")
     args = parser.parse_args()
-    description = method()
+    if output_of("git", "status", "--porcelain", *SOURCE):
+        raise SystemExit("commit the source first: the page names the commit of its figures")
+    commit = output_of("git", "log", "-1", "--format=%h", "--", *SOURCE)
+    blocks = {"method": method(commit)}
     subprocess.run(["cargo", "build", "--locked", "--release", "--bin", "quorate"], check=True)
-    write_block("method", description)
-    for name in args.only:
-        print(name, flush=True)
-        write_block(name, section(SECTIONS[name], args.trace))
+    directory = Path("target/benchmarks", commit)
+    directory.mkdir(parents=True, exist_ok=True)
+    for name, (commands, text_of) in SECTIONS.items():
+        file = directory / f"{name}.jsonl"
+        if not (args.resume and file.exists()):
+            measure(commands, args.trace, file)
+        blocks[name] = text_of(results.read(file))
+    # Only now, so that the page never mixes two commits.
+    for name, text in blocks.items():
+        write_block(name, text)
+    CHART.write_text(tables.failover_chart(results.read(directory / "failover.jsonl")), encoding="utf-8")
 
 
 if __name__ == "__main__":

@@ -16,8 +16,10 @@ from pathlib import Path
 
 import redis
 from nodes import Cluster, cluster, resident_mib
+from results import record
 
 KEY_BYTES, VALUE_BYTES = 16, 100
+STARTS = {"warm": "after a clean stop, with `persist`", "take-over": "by take-over", "cold": "after a crash, copying all keys"}
 
 
 def fill(port: int, keys: int) -> None:
@@ -65,6 +67,7 @@ def restart(ring: Cluster, how: str, payload: int, processes: contextlib.ExitSta
     seconds_until(lambda: urllib.request.urlopen(f"http://{node['http']}/readyz").close())
     ready, traffic = time.monotonic() - begun, loopback_bytes() - traffic
     steps = re.findall(r"(saved|restored) this node's records.* ms=(\d+)", log.read_text()[logged:])
+    record(how=STARTS[how], seconds=ready)
     print(
         f"{how}: ready in {ready:.1f} s with {ring.metric('store_keys')[0]} keys; of the payload,",
         f"{ring.metric('transfer_bytes_total')[0] / payload:.3f} from peers and {traffic / payload:.3f} on the network;",
@@ -86,6 +89,7 @@ def valkey(args: argparse.Namespace) -> None:
             seconds_until(client.dbsize)
         loaded = re.findall(r"DB loaded from disk: ([\d.]+)", log.read_text())[-1]
         print(f"Valkey: saved in {saved * 1000:.0f} ms, loaded in {float(loaded) * 1000:.0f} ms")
+        record(how="Valkey, from an RDB file", seconds=float(loaded))
 
 
 def main() -> None:
@@ -99,7 +103,7 @@ def main() -> None:
     args = parser.parse_args()
     with cluster(args, 3, args.mib, settings=["persist=shutdown"]) as ring, contextlib.ExitStack() as processes:
         fill(args.port, args.keys)
-        for how in "warm", "take-over", "cold":
+        for how in STARTS:
             restart(ring, how, args.keys * (KEY_BYTES + VALUE_BYTES), processes)
     valkey(args)
 

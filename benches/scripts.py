@@ -18,6 +18,7 @@ from pathlib import Path
 import redis
 from nodes import cluster
 from paired import in_turns, report
+from results import record
 from speed import LOAD_CORE, SERVER_CORE, Server, Servers
 
 HERE = Path(__file__).resolve().parent
@@ -144,6 +145,7 @@ def queue(args: argparse.Namespace, systems: Systems) -> None:
     *ours, theirs = in_turns(args, [partial(jobs_per_second, args, server) for server in (*servers, systems.valkey)])
     for server, rates in zip(servers, ours, strict=True):
         report(f"jobs of three scripts, {server.name} : Valkey", rates, theirs, "/s", "Python limits Valkey")
+        record(queue="three scripts", layout=server.name, ours=rates, theirs=theirs)
 
 
 def bull(args: argparse.Namespace, systems: Systems) -> None:
@@ -152,6 +154,8 @@ def bull(args: argparse.Namespace, systems: Systems) -> None:
 
     ours, theirs = in_turns(args, [partial(time_ms, server) for server in (systems.proxies, systems.valkey)])
     report(f"{BULL_JOBS} jobs of Bull, two proxies : Valkey", ours, theirs, "ms", "")
+    rates = [[1000 * BULL_JOBS / time for time in times] for times in (ours, theirs)]
+    record(queue="Bull", layout=systems.proxies.name, ours=rates[0], theirs=rates[1])
 
 
 def xadd(args: argparse.Namespace, systems: Systems) -> None:

@@ -1,8 +1,8 @@
 """Compares an application that has a Quorate sidecar with one that uses a remote Valkey.
 
 Needs Linux, root, `ip` and valkey-server; for a trace also zstd. Each host is a network namespace with one node and one
-client, which has one request in flight at a time. Members behind proxies have no client. One Valkey has a host of its
-own; another also has a replica, for which each write waits. The three take turns.
+client, which has one request in flight at a time. Members behind proxies have no client. Valkey has a host of its
+own, and no replica. The two take turns.
 Latencies are medians over hosts and turns; CPU time is that of all server processes.
 `zones.py` describes the last table, for which the hosts are in three zones.
 """
@@ -23,8 +23,8 @@ from typing import Any
 
 import zones
 from caches import WAIT_MAX_S, Cache, idle_s, print_row, program, sidecars, valkey
-from chart import Row, bar_chart
 from network import Host, measure_round_trip, network
+from results import record
 
 TRACE_TURN_REQUESTS, TRACE_WARM_UP_MAX = 3_000, 100_000
 # The options of `quorate bench` for each host.
@@ -56,12 +56,6 @@ class Figures:
 
 
 COLUMNS = [field.name for field in fields(Figures)]
-PANELS = {
-    "read_p50_us": "Median read, µs",
-    "read_p99_us": "p99 read, µs",
-    "write_p50_us": "Median write, µs",
-    "cpu_us_per_request": "CPU per request, µs",
-}
 
 
 def zipf(args: argparse.Namespace, count: int, reads_percent: int) -> Workload:
@@ -74,7 +68,7 @@ def zipf(args: argparse.Namespace, count: int, reads_percent: int) -> Workload:
 
     warm_up = [step("--populate --pipeline 64 --requests 1")[:1], step("--no-populate --pipeline 16 --duration 4s")]
     turns = [step(f"--no-populate --duration {args.turn}") for _ in range(args.turns)]
-    return Workload(f"Zipf, {reads_percent} % reads", warm_up, turns)
+    return Workload(f"Zipf {reads_percent}", warm_up, turns)
 
 
 def trace(args: argparse.Namespace, count: int, path: Path, directory: Path) -> Workload:
@@ -95,7 +89,7 @@ def trace(args: argparse.Namespace, count: int, path: Path, directory: Path) -> 
         return [["--trace", str(file), "--pipeline", str(pipeline)] for file in files]
 
     turns = [step(warm + turn * TRACE_TURN_REQUESTS, TRACE_TURN_REQUESTS, 1) for turn in range(args.turns)]
-    return Workload(f"Trace {name}", [step(0, warm, 32)], turns)
+    return Workload(name, [step(0, warm, 32)], turns)
 
 
 def web(args: argparse.Namespace, count: int) -> Workload:
@@ -106,14 +100,12 @@ def web(args: argparse.Namespace, count: int) -> Workload:
         return [["--duration", duration, "--seed", str(seeds.getrandbits(32))] for _ in range(count)]
 
     client = (sys.executable, str(Path(__file__).with_name("web_mix.py")))
-    return Workload("Web mix", [step("4s")], [step(args.turn) for _ in range(args.turns)], client)
+    return Workload("web mix", [step("4s")], [step(args.turn) for _ in range(args.turns)], client)
 
 
 def send(args: argparse.Namespace, hosts: list[Host], cache: Cache, workload: Workload, step: Step) -> list[Any]:
     """Returns the report of each client."""
     command = [*(workload.client or (args.program, "bench", "--json", "--connections", "1")), "--target", cache.address]
-    if cache.replicas and step not in workload.warm_up:
-        command += ["--wait", str(cache.replicas)]
     with contextlib.ExitStack() as stack:
         clients = []
         for host, options in zip(hosts, step, strict=False):
@@ -161,7 +153,7 @@ def measure(args: argparse.Namespace, hosts: list[Host], cache: Cache, workload:
     )
 
 
-def compare(args: argparse.Namespace, hosts: list[Host], caches: list[Cache], workload: Workload) -> Row:
+def compare(args: argparse.Namespace, hosts: list[Host], caches: list[Cache], workload: Workload) -> None:
     """Prints the rows of one workload."""
     for cache in caches:
         for step in workload.warm_up:
@@ -172,31 +164,31 @@ def compare(args: argparse.Namespace, hosts: list[Host], caches: list[Cache], wo
         for own in zip(*turns, strict=True)
     ]
     ratios = [median(turn[own].read_p50_us / turn[1].read_p50_us for turn in turns) for own in range(len(caches))]
+    layout = f"{len(hosts)} {'members' if hosts == caches[0].sidecars else 'proxies'}"
     for cache, figures, relative in zip(caches, medians, ratios, strict=True):
         print_row([workload.name, cache.name, *(f"{value:,.0f}" for value in figures.values()), f"{relative:.2f}"])
-    nodes = "members" if hosts == caches[0].sidecars else "proxies"
-    note = f"{len(hosts)} {nodes}, {medians[0]['local_reads_percent']:.0f} % local reads"
-    return Row(workload.name, note, [[figures[column] for figures in medians] for column in PANELS])
+        record(layout=layout, load=workload.name, cache=cache.name, **figures)
 
 
-def run(args: argparse.Namespace, members: int, proxies: int) -> list[Row]:
+def run(args: argparse.Namespace, members: int, proxies: int) -> None:
     count = proxies or members
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         workloads = [zipf(args, count, percent) for percent in args.reads]
         workloads += [trace(args, count, args.trace, directory)] if args.trace else []
         workloads += [web(args, count)] if args.web else []
-        remote, primary, replica, *nodes = stack.enter_context(network(members + proxies + 3, args.round_trip_ms / 1000))
+        remote, *nodes = stack.enter_context(network(members + proxies + 1, args.round_trip_ms / 1000))
         hosts = nodes[-count:]
         round_trip_ms = 1000 * measure_round_trip(hosts[0], remote)
         print(f"\n{members} members, {proxies} proxies", end=", ")
         print(f"think time {think_ms(args, count)} ms, measured round trip {round_trip_ms:.3f} ms\n")
         caches = [stack.enter_context(sidecars(args, nodes, members, directory))]
-        caches += [stack.enter_context(valkey(args, own, directory)) for own in ([remote], [primary, replica])]
+        caches += [stack.enter_context(valkey(args, [remote], directory))]
         headings = ["workload", "cache", *(column.replace("_", " ") for column in COLUMNS), "read p50 : Valkey's"]
         print_row(headings)
         print_row(["---"] * len(headings))
-        return [compare(args, hosts, caches, workload) for workload in workloads]
+        for workload in workloads:
+            compare(args, hosts, caches, workload)
 
 
 def main() -> None:
@@ -204,7 +196,6 @@ def main() -> None:
     parser.add_argument("--program", type=program, default="target/release/quorate")
     parser.add_argument("--valkey", type=program, default="valkey-server")
     parser.add_argument("--trace", type=Path, help="one key per line; may be compressed with zstd")
-    parser.add_argument("--chart", type=Path, help="write an SVG chart to this file")
     parser.add_argument("--nodes", type=int, nargs="*", choices=range(3, 31), default=[3, 10], metavar="N")
     parser.add_argument("--proxies", type=int, nargs="*", choices=range(3, 31), default=[20], metavar="N", help="of 3 members")
     parser.add_argument("--zones", type=int, nargs="*", choices=range(1, 9), default=[2], metavar="N", help="proxies per zone")
@@ -220,16 +211,12 @@ def main() -> None:
     args = parser.parse_args()
     if os.geteuid() != 0:
         parser.error("only root can create network namespaces")
-    rows = [row for count in args.nodes for row in run(args, count, 0)]
-    rows += [row for count in args.proxies for row in run(args, 3, count)]
+    for count in args.nodes:
+        run(args, count, 0)
+    for count in args.proxies:
+        run(args, 3, count)
     for count in args.zones:
         zones.run(args, count)
-    if args.chart and rows:
-        title = f"A sidecar on each host, or Valkey {args.round_trip_ms:g} ms away"
-        note = f"Shorter is better. One client per host; all hosts share {len(os.sched_getaffinity(0))} cores."
-        series = ["Quorate, three copies", "Valkey, one copy", "Valkey, replica and WAIT 1"]
-        chart = bar_chart(title, note, series, list(PANELS.values()), rows)
-        args.chart.write_text(chart, encoding="utf-8")
 
 
 if __name__ == "__main__":

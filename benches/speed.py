@@ -1,4 +1,4 @@
-"""Measures Quorate beside Redis and Valkey. docs/benchmarks.md says what each command shows.
+"""Measures Quorate beside Redis and Valkey. README.md says what each command shows.
 
 Needs Linux and redis-py. Uses redis-server and valkey-server if they are there. All servers of a table take turns, and
 each figure is the median of the turns, because the speed of a shared machine changes within seconds.
@@ -20,6 +20,7 @@ from pathlib import Path
 
 import redis
 from nodes import Load, cluster
+from results import record
 
 INCR = "--write incr --ratio 0:1 --keys 1000000"
 HOT_KEY = "--write incr --ratio 0:1 --keys 1"
@@ -135,8 +136,9 @@ def compare(args, title, servers, options, wrapper=()):
         line += f"{median(own, 'processor_us'):5.1f} us of processor"
         if local_share := median(own, "local_share"):
             line += f", {local_share:.0%} local reads"
+        ratio = statistics.median(turn[0]["goodput"] / turn[number]["goodput"] for turn in turns)
+        record(command=args.command, title=title, server=server.name, goodput=median(own, "goodput"), ratio=ratio)
         if number:
-            ratio = statistics.median(turn[0]["goodput"] / turn[number]["goodput"] for turn in turns)
             cost = statistics.median(turn[0]["processor_us"] / turn[number]["processor_us"] for turn in turns)
             line += f"; the first has {ratio:.2f} x, for {cost:.2f} x the processor time"
         print(line, flush=True)
@@ -265,9 +267,8 @@ def leased_reads(args):
         # Only a key that is read repeatedly gets a lease.
         servers[0].measure(args, f"{options} --pipeline 64")
         for pipeline in args.pipeline or (1, 16):
-            title = f"GET of 1,000 keys through one of five nodes, one client, pipeline {pipeline}"
-            compare(args, title, servers, f"{options} --pipeline {pipeline}")
-        compare(args, "the same with 50 clients, pipeline 16", servers, f"{GET} --keys 1000 --connections 50 --pipeline 16")
+            compare(args, f"local GET, one client, pipeline {pipeline}", servers, f"{options} --pipeline {pipeline}")
+        compare(args, "local GET, pipeline 16", servers, f"{GET} --keys 1000 --connections 50 --pipeline 16")
 
 
 def unleased_reads(args):
@@ -318,6 +319,7 @@ def main():
     args = parser.parse_args()
     print(f"{len(os.sched_getaffinity(0))} cores")
     for command in args.commands:
+        args.command = command
         commands[command](args)
 
 

@@ -24,18 +24,16 @@ class Client:
         self.server = socket.create_connection((host, int(port)), timeout=10)
         self.server.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.replies = self.server.makefile("rb")
-        self.wait = [f"WAIT {args.wait} 1000"] if args.wait else []
         self.pause_s = float(args.think_time.removesuffix("ms")) / 1000
         self.times: dict[str, list[float]] = {"get": [], "set": []}
         self.errors: list[str] = []
 
     def request(self, kind: str, *commands: str) -> bool:
         """Returns whether the first command has found something."""
-        lines = [*commands, *(self.wait if kind == "set" else [])]
-        request = "".join(f"{line}\r\n" for line in lines).encode()
+        request = "".join(f"{line}\r\n" for line in commands).encode()
         start = time.perf_counter()
         self.server.sendall(request)
-        found = [self.read_reply() for _ in lines]
+        found = [self.read_reply() for _ in commands]
         self.times[kind].append(1e6 * (time.perf_counter() - start))
         if self.pause_s:
             time.sleep(self.pause_s)
@@ -74,7 +72,6 @@ def main() -> None:
     parser.add_argument("--target", required=True, metavar="HOST:PORT")
     parser.add_argument("--duration", default="2s", help="in seconds")
     parser.add_argument("--think-time", default="0ms", help="in milliseconds")
-    parser.add_argument("--wait", type=int, default=0, help="for so many replicas after each write")
     parser.add_argument("--seed", type=int, default=0)
     args = parser.parse_args()
     client, rng = Client(args), random.Random(args.seed)

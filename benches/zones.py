@@ -22,6 +22,7 @@ from statistics import median
 import web_mix
 from caches import RESP_PORT, WAIT_MAX_S, Cache, idle_s, print_row, sidecars, valkey
 from network import Host, measure_round_trip, network
+from results import record
 from zone_client import Connection, Event, ZoneClient, is_read, stale_reads
 
 ZONES = "abc"
@@ -59,7 +60,7 @@ def zipf(count: int, reads_percent: int) -> Load:
         else:
             client.request("set", f"SET {key} {VALUE}")
 
-    return Load(f"Zipf, {reads_percent} % reads", keys, step)
+    return Load(f"Zipf {reads_percent}", keys, step)
 
 
 def trace(path: Path, requests: int) -> Load:
@@ -72,7 +73,7 @@ def trace(path: Path, requests: int) -> Load:
         if not client.request("get", f"GET {key}"):
             client.request("set", f"SET {key} {VALUE}")
 
-    return Load(f"Trace {path.name.partition('.')[0]}", sorted(set(keys[:warm])), step)
+    return Load(path.name.partition(".")[0], sorted(set(keys[:warm])), step)
 
 
 def web() -> Load:
@@ -81,7 +82,7 @@ def web() -> Load:
     def step(client: ZoneClient, rng: random.Random, _number: int) -> None:
         client.view(rng.randrange(web_mix.USERS), rng.choices(range(web_mix.PAGES), cum_weights=weights, k=3), rng.random())
 
-    return Load("Web mix", [], step)
+    return Load("web mix", [], step)
 
 
 def turn(hosts: list[Host], layout: Layout, load: Load, numbers: range, pause_s: float) -> list[Event]:
@@ -160,16 +161,22 @@ def compare(args: argparse.Namespace, everyone: list[Host], layouts: list[Layout
             figures, events = measure(everyone, layout, partial(turn, hosts, layout, load, numbers, pause_s))
             own.append(figures)
             log += events
-    return [
-        {
-            "workload": load.name,
-            "cache": layout.name,
-            **{column: f"{median(figures[column] for figures in own):,.0f}" for column in own[0]},
-            "stale reads": f"{stale_reads(log) - stale:,} of {sum(map(is_read, log)) - reads:,}",
-            "read p50 : primary's": f"{median(a['read p50 us'] / b['read p50 us'] for a, b in zip(own, turns[1], strict=True)):.2f}",
-        }
-        for layout, own, log, (stale, reads) in zip(layouts, turns, logs, warm_ups, strict=True)
-    ]
+    rows = []
+    for layout, own, log, (stale_before, reads_before) in zip(layouts, turns, logs, warm_ups, strict=True):
+        medians = {column: median(figures[column] for figures in own) for column in own[0]}
+        stale, reads = stale_reads(log) - stale_before, sum(map(is_read, log)) - reads_before
+        ratio = median(a["read p50 us"] / b["read p50 us"] for a, b in zip(own, turns[1], strict=True))
+        record(load=load.name, cache=layout.name, stale=stale, **medians)
+        rows.append(
+            {
+                "workload": load.name,
+                "cache": layout.name,
+                **{column: f"{figure:,.0f}" for column, figure in medians.items()},
+                "stale reads": f"{stale:,} of {reads:,}",
+                "read p50 : primary's": f"{ratio:.2f}",
+            }
+        )
+    return rows
 
 
 def run(args: argparse.Namespace, proxies: int) -> None:
@@ -188,8 +195,8 @@ def run(args: argparse.Namespace, proxies: int) -> None:
         primary, replicated = (stack.enter_context(valkey(args, hosts, directory)) for hosts in (alone, copies))
         layouts = [
             Layout("Quorate", ring, dict.fromkeys(ZONES, ring.address)),
-            Layout("Valkey, primary", primary, dict.fromkeys(ZONES, primary.address)),
-            Layout("Valkey, replicas", replicated, {host.zone: f"{host.address}:{RESP_PORT}" for host in copies}),
+            Layout("primary", primary, dict.fromkeys(ZONES, primary.address)),
+            Layout("replicas", replicated, {host.zone: f"{host.address}:{RESP_PORT}" for host in copies}),
         ]
         for number, load in enumerate(loads):
             rows = compare(args, everyone, layouts, load)
