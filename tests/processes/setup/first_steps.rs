@@ -11,9 +11,7 @@ use crate::common::{free_ports, skipped};
 #[test]
 #[ignore = "slow: real processes"]
 fn the_first_screen_of_the_readme_works() {
-    let readme = page("README.md");
-    let (_, rest) = readme.split_once("## Install and run").unwrap();
-    follow(rest.split("\n## ").next().unwrap());
+    follow(page("README.md").split("\n## ").next().unwrap());
 }
 
 #[test]
@@ -77,6 +75,7 @@ impl Reader<'_> {
         match words[..] {
             // The steps `installed` and `quick` of CI run these.
             ["cargo", "install" | "test", ..] => return,
+            ["cargo", "run", "--release", "--", "dev"] => self.start(&["dev"], "--resp-port"),
             ["quorate", "run", ..] => self.start(&words[1..], "--port"),
             ["quorate", "dev"] => self.start(&words[1..], "--resp-port"),
             ["quorate", ..] => expect(&mut command(self.dir, &words[1..].join(" ")), 0, output),
