@@ -51,8 +51,12 @@ impl Model {
         if kind == Reply::Simple("none".to_owned()) {
             return None;
         }
-        let reads = reads_of(key, &kind).into_iter();
-        let replies: Vec<_> = reads.map(|words| show(&self.run(&words, 0))).collect();
+        let mut reads = reads_of(key, &kind);
+        if show(&kind) == "stream" {
+            // Later replies also depend on its last ID, and on what each group and consumer has got.
+            reads.push(split(&format!("XINFO STREAM {key} FULL COUNT 0")));
+        }
+        let replies = Vec::from_iter(reads.iter().map(|words| show(&self.run(words, 0))));
         Some(format!("{} {}", show(&kind), replies.join(" ")))
     }
 }

@@ -414,6 +414,21 @@ mod tests {
     }
 
     #[test]
+    fn streams_with_equal_entries_and_other_last_ids_differ() {
+        let before = [
+            "0 0 1 XADD a 0-1 f v = $3|0-1|",
+            "0 2 9 XSETID a 1-2 = +OK|",
+            "1 2 3 DEL a = :1|",
+            "1 4 5 XADD a 1-* f v = $3|1-0|",
+        ];
+        check(
+            &before,
+            "1 10 11 XADD a 1-* f v = $3|1-1|",
+            "1 10 11 XADD a 1-* f v = $3|1-2|",
+        );
+    }
+
+    #[test]
     fn a_failed_request_takes_effect_at_most_once() {
         let lost = ["0 0 1 INCR a = ", "1 2 3 GET a = _|"];
         check(&lost, "1 4 5 INCR a = :2|", "1 4 5 INCR a = :3|");
