@@ -2,6 +2,7 @@
 //! processors of a machine. The load is that of `tests/processes/changes`: busy counters, busy `linearizable` keys, and
 //! many plain ones, through two nodes.
 
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use quorate::env::SeededRng;
 use quorate::model::{Level, NodeTag, lock};
 use quorate::node::coordinator::{Action, Outcome, Request};
 use quorate::ring::Phase;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, Door, Membership, Memory, Plan, REQUEST_MAX, now};
 use crate::merging::plain_plan;
@@ -33,8 +34,18 @@ enum Event {
     Restart,
 }
 
-/// The latencies of the requests since they were last taken. One that has failed counts as endless.
-type Latencies = Arc<Mutex<Vec<Duration>>>;
+impl Event {
+    /// For how long after its start requests may wait for the leases of the node. One that stops in order gives them up.
+    const fn lease_wait(self) -> Duration {
+        match self {
+            Self::Remove | Self::Empty => LEASE_WAIT_MAX,
+            Self::Join | Self::Leave | Self::Restart => Duration::ZERO,
+        }
+    }
+}
+
+/// The latency and the end of each request since they were last taken. One that has failed counts as endless.
+type Latencies = Arc<Mutex<Vec<(Duration, Instant)>>>;
 
 #[test]
 #[ignore = "slow: many seeds"]
@@ -67,7 +78,7 @@ async fn simulate(seed: u64, has_pauses: bool) -> Result<Vec<String>, String> {
         spawn(pause_nodes(cluster.network.clone(), nodes, seed));
     }
     sleep(Duration::from_secs(1)).await;
-    let (usual, _) = take(&latencies);
+    let (usual, _) = take(&latencies, now()..now());
     let (stall_max, pauses) = match has_pauses {
         true => (REQUEST_MAX * 4 / 5, "with pauses"),
         false => (STALL_MAX, "calm"),
@@ -77,9 +88,10 @@ async fn simulate(seed: u64, has_pauses: bool) -> Result<Vec<String>, String> {
         let others = &members[WITH_CLIENTS..];
         let node = others[cluster.choices.below(others.len())];
         tracing::info!("{event:?}, n{node}");
+        let excused = now()..now() + event.lease_wait();
         make(&mut cluster, &mut members, event, node).await;
         settle(&mut cluster, &members).await;
-        let (p99, longest) = take(&latencies);
+        let (p99, longest) = take(&latencies, excused);
         let line = format!(
             "{pauses}, {event:?}, seed {seed}: p99 {p99:?} ({usual:?} before), longest {longest:?}"
         );
@@ -194,7 +206,7 @@ async fn send_requests(door: Door, rng: SeededRng, latencies: Latencies) {
         if took >= STALL_MAX / 2 {
             tracing::info!(?key, ?took, ?outcome, "a slow request");
         }
-        lock(&latencies).push(took);
+        lock(&latencies).push((took, now()));
     }
 }
 
@@ -223,9 +235,14 @@ fn any_request(rng: &SeededRng) -> Request {
     }
 }
 
-/// The p99 and the longest latency since the last call.
-fn take(latencies: &Latencies) -> (Duration, Duration) {
-    let mut all = std::mem::take(&mut *lock(latencies));
+/// The p99 and the longest latency since the last call, without the requests that have succeeded within `excused`.
+fn take(latencies: &Latencies, excused: Range<Instant>) -> (Duration, Duration) {
+    let mut all = Vec::new();
+    for (took, end) in lock(latencies).drain(..) {
+        if took == Duration::MAX || !excused.contains(&end) {
+            all.push(took);
+        }
+    }
     all.sort_unstable();
     (all[all.len() * 99 / 100], all[all.len() - 1])
 }
@@ -247,5 +264,7 @@ const BETWEEN_PAUSES: Duration = Duration::from_millis(50);
 const DOWN_FOR: Duration = Duration::from_millis(200);
 const POLL: Duration = Duration::from_millis(100);
 const SETTLED_MAX: Duration = Duration::from_secs(60);
+/// A node that dies stalls the others once, for no longer than this.
+const LEASE_WAIT_MAX: Duration = Duration::from_millis(350);
 /// A round trip takes 2 to 4 ms.
 const STALL_MAX: Duration = Duration::from_millis(100);
