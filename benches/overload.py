@@ -89,7 +89,7 @@ def series(args: argparse.Namespace, name: str, addresses: list[str], size: int,
         print(f"bystander p99 {other.p99_ms:.0f} ms, {other.failed} failed")
         request = f"`{command}`, {size // 1000:,} kB" if size >= 1000 else f"`{command}`, {size} B"
         failed = sum(point.errors.values()) + other.failed
-        record(system=name, request=request, share=share, bystander_p99_ms=other.p99_ms, failed=failed)
+        record(system=name, request=request, goodput=point.goodput, share=share, p99_ms=other.p99_ms, failed=failed)
         points.append(point)
     return points
 

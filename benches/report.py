@@ -1,7 +1,7 @@
 """Runs the benchmarks of docs/benchmarks.md on one release build, and writes their tables into that page.
 
 Needs root, and all that the scripts need. Run it in the repository, on a machine that does nothing else. It takes about
-40 minutes. The figures behind the tables stay in target/benchmarks, in a directory for each commit.
+35 minutes. The figures behind the tables stay in target/benchmarks, in a directory for each commit.
 """
 
 import argparse

@@ -15,11 +15,12 @@ FAILOVER: dict[str, tuple[str, Callable[[list[float]], float]]] = {
     "lost": ("Lost writes", sum),
 }
 # By the command of `speed.py`.
-LAYOUTS = {"one-node": "single node", "three-nodes": "three members", "leased-reads": "one of five"}
+LAYOUTS = {"one-node": "single node", "three-nodes": "three members", "leased-reads": "five members"}
 
 
 def table(headings: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
-    return "\n".join(f"| {' | '.join(cells)} |" for cells in [headings, ["---"] * len(headings), *rows])
+    first, *rest = (f"| {' | '.join(cells)} |" for cells in [headings, *rows])
+    return "\n".join([first, "|---" * len(headings) + "|", *rest])
 
 
 def grouped(results: list[Result], field: str) -> dict[str, list[Result]]:
@@ -63,25 +64,28 @@ def sidecar(results: list[Result]) -> str:
     for ours, theirs in zip(results[::2], results[1::2], strict=True):
         fields = "read_p50_us", "read_p99_us", "write_p50_us", "cpu_us_per_request"
         times = [f"{ms(ours[field])} ({ms(theirs[field])})" for field in fields]
-        shares = [f"{ours[field]:.0f}" for field in ("local_reads_percent", "machine_busy_percent")]
+        shares = [f"{ours[field]:.0f}%" for field in ("local_reads_percent", "machine_busy_percent")]
         rows.append([ours["layout"], ours["load"], *times, *shares])
-    return table(["layout", "load", "median read", "p99 read", "median write", "CPU", "local reads, %", "machine busy, %"], rows)
+    return table(["layout", "load", "median read", "p99 read", "median write", "CPU", "local", "busy"], rows)
 
 
 def zones(results: list[Result]) -> str:
     rows = []
     for result in results:
         times = [ms(result[field]) for field in ("read p50 us", "read p99 us", "write p50 us")]
-        rows.append([result["load"], result["cache"], *times, f"{result['reads within zone percent']:.0f}", f"{result['stale']:,}"])
-    return table(["load", "cache", "median read", "p99 read", "median write", "reads in the zone, %", "stale reads"], rows)
+        rows.append([result["load"], result["cache"], *times, f"{result['reads within zone percent']:.0f}%", f"{result['stale']:,}"])
+    return table(["load", "cache", "median read", "p99 read", "median write", "reads in zone", "stale reads"], rows)
 
 
 def overload(results: list[Result]) -> str:
+    systems = "members", "proxies", "Valkey"
     rows = []
     for request, own in grouped(results, "request").items():
-        cells = [f"{100 * result['share']:.0f} ({result['bystander_p99_ms']:,.0f})" for result in own]
-        rows.append([request, *cells, f"{sum(result['failed'] for result in own):,}"])
-    return table(["requests", *grouped(results, "system"), "errors"], rows)
+        members, proxies, valkey = (grouped(own, "system")[system][0] for system in systems)
+        served = [f"{result['goodput']:,.0f} ({result['share']:.0%})" for result in (members, proxies, valkey)]
+        bystander = f"{max(members['p99_ms'], proxies['p99_ms']):,.0f} ({valkey['p99_ms']:,.0f})"
+        rows.append([request, *served, bystander, f"{sum(result['failed'] for result in own):,}"])
+    return table(["requests", *systems, "bystander", "errors"], rows)
 
 
 def queue(results: list[Result]) -> str:
@@ -96,9 +100,10 @@ def queue(results: list[Result]) -> str:
 def throughput(results: list[Result]) -> str:
     rows = []
     for command, of_command in grouped(results, "command").items():
-        for own in grouped(of_command, "title").values():
+        for title, own in grouped(of_command, "title").items():
             rates = {result["server"]: f"{result['goodput']:,.0f}" for result in own}
-            rows.append([LAYOUTS[command], own[0]["title"], *(rates[name] for name in ("Quorate", "Valkey", "Redis"))])
+            load = title.removesuffix(", pipeline 1").replace("pipeline 16", "pipelined")
+            rows.append([LAYOUTS[command], load, *(rates[name] for name in ("Quorate", "Valkey", "Redis"))])
     return table(["layout", "load", "Quorate", "Valkey", "Redis"], rows)
 
 
