@@ -129,7 +129,7 @@ fn no_long_job_is_lost_while_a_member_is_killed_or_paused() {
     );
     let (owners, _) = cluster.ask(0, &["ring", "owners", "jobs", "--json"]);
     let first = serde_json::from_str::<serde_json::Value>(&owners).unwrap()["homes"][0].to_string();
-    let is_long_run = std::env::var_os("QUORATE_TEST_SCALE").is_some();
+    let is_long_run = std::env::var("QUORATE_TEST_SCALE").is_ok_and(|scale| scale != "1");
     for member in (0..3).filter(|member| is_long_run || first.contains(&format!("node-{member}"))) {
         for (bytes, jobs) in [(3_000, 1_500), (300_000, 16)] {
             let () = cluster.connect(3).del("jobs").unwrap();
