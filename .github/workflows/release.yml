@@ -1,4 +1,4 @@
-# Publishes a release when a tag such as v0.3.0 is pushed. A run by hand builds everything, and publishes nothing.
+# Publishes a release when a tag such as v0.4.0 is pushed. A run by hand builds everything, and publishes nothing.
 name: Release
 
 on:

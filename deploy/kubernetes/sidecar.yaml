@@ -93,7 +93,7 @@ spec:
                   matchLabels: {app.kubernetes.io/name: app}
       initContainers:
         - name: quorate
-          image: quorate:0.3.0
+          image: quorate:0.4.0
           restartPolicy: Always
           args: ["run", "--config", "/etc/quorate/quorate.toml"]
           env:

@@ -128,7 +128,7 @@ impl Client {
         let words = KeptRequest::of_words(words);
         let command = match parse(&words)? {
             Command::Fill(_, command) => return Box::pin(self.run_fill(command)).await,
-            command => self.on_keys(command)?,
+            command => on_keys(command)?,
         };
         if command.keys().count() == 1 && !matches!(command, DataCommand::Joint(_)) {
             let (request, question) = self.plan(command)?;
@@ -165,8 +165,7 @@ impl Client {
         &self,
         commands: &[C],
     ) -> Result<Vec<Result<Value, Error>>, Error> {
-        let plan =
-            |words: &C| self.plan(self.on_keys(parse(&KeptRequest::of_words(words.as_ref()))?)?);
+        let plan = |words: &C| self.plan(on_keys(parse(&KeptRequest::of_words(words.as_ref()))?)?);
         let (requests, questions): (Vec<_>, Vec<_>) =
             commands.iter().map(plan).collect::<Result<_, _>>()?;
         let results = self.run_all(requests).await?.into_iter().zip(questions);
@@ -252,20 +251,14 @@ fn parse(words: &KeptRequest) -> Result<Command<'_>, Error> {
     Command::parse(words.args()).map_err(|error| Error::Refused(error.to_string()))
 }
 
-impl Client {
-    fn on_keys<'c>(&self, command: Command<'c>) -> Result<DataCommand<'c>, Error> {
-        let versions = &self.shared.gateway.coordinator.node().versions;
-        match command {
-            Command::Data(kind, _) if kind.is_on_streams() && !versions.has_streams() => Err(
-                Error::Refused(quorate_command::CommandError::StreamsTooEarly.to_string()),
-            ),
-            Command::Data(_, command) => Ok(command),
-            Command::Fill(..) => Err(Error::Refused(
-                "ERR this command cannot be part of a batch".to_owned(),
-            )),
-            Command::Ring(..) | Command::Session(..) | Command::Server(..) => {
-                Err(Error::Refused(NOT_ON_KEYS.to_owned()))
-            }
+fn on_keys(command: Command<'_>) -> Result<DataCommand<'_>, Error> {
+    match command {
+        Command::Data(_, command) => Ok(command),
+        Command::Fill(..) => Err(Error::Refused(
+            "ERR this command cannot be part of a batch".to_owned(),
+        )),
+        Command::Ring(..) | Command::Session(..) | Command::Server(..) => {
+            Err(Error::Refused(NOT_ON_KEYS.to_owned()))
         }
     }
 }

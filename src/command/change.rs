@@ -9,7 +9,6 @@ use super::{Context, Held, Reply, State, Step, StepReply};
 use quorate_core::model::{
     Database, Flushes, HlcTime, KeyLock, Kind, Millis, StoredCollection, TransactionId, Version,
 };
-use quorate_core::wire::NAMED_SCRIPTS_SINCE;
 
 /// A change of a key that is decided by consensus.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,7 +64,7 @@ pub enum Change {
     /// is an error.
     #[serde(rename = "c")]
     Combined(usize, Vec<Update>),
-    /// A `TryScript` on its way to a home, with the script's name in place of its source. Since [`NAMED_SCRIPTS_SINCE`].
+    /// A `TryScript` on its way to a home, with the script's name in place of its source.
     #[serde(rename = "N")]
     NamedScript(Update),
     /// Like `Together`, but its sender does not wait if a transaction has locked the key. Other nodes see no difference.
@@ -218,8 +217,8 @@ impl Change {
     pub fn wire_version(&self) -> u32 {
         let own = match self {
             Self::Step(step) => step.wire_version(),
-            Self::NamedScript(_) => NAMED_SCRIPTS_SINCE,
-            Self::TryScript(_)
+            Self::NamedScript(_)
+            | Self::TryScript(_)
             | Self::UnlessLocked(_)
             | Self::Combined(..)
             | Self::Plain(_)
@@ -233,7 +232,7 @@ impl Change {
             | Self::Put(_)
             | Self::Expire(_)
             | Self::Update(_)
-            | Self::Transaction(..) => 14,
+            | Self::Transaction(..) => 15,
         };
         let versions = self.updates().iter().map(Update::wire_version);
         versions.fold(own, u32::max)

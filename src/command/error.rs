@@ -252,11 +252,6 @@ pub enum CommandError {
          specifying a proper ID, or use the > ID to get new messages. The {0} ID would just return an empty result set."
     )]
     NotForGroups(char),
-    /// A command on streams, while some node could not store one.
-    #[error(
-        "ERR streams can be used once all nodes are upgraded; `quorate doctor` names the older ones"
-    )]
-    StreamsTooEarly,
 }
 
 impl CommandError {
@@ -309,7 +304,6 @@ impl CommandError {
             | Self::Denied(_)
             | Self::Moved(..)
             | Self::TooManyOptions(..)
-            | Self::StreamsTooEarly
             | Self::Refused(..) => true,
             Self::Syntax
             | Self::Stream(_)

@@ -9,7 +9,6 @@ use super::{
     State, StreamUpdate, StringUpdate, script,
 };
 use quorate_core::model::{Database, Millis};
-use quorate_core::wire::STREAMS_SINCE;
 
 /// The operation of a command on its key: a read or a change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -244,9 +243,9 @@ impl Update {
             Self::Set(update) => update.wire_version(),
             Self::SortedSet(update) => update.wire_version(),
             Self::List(update) => update.wire_version(),
-            Self::Stream(_) => STREAMS_SINCE,
+
             Self::Siblings(update) => update.wire_version(),
-            Self::Script(_) | Self::Fill(_) | Self::Hll(_) => 14,
+            Self::Script(_) | Self::Fill(_) | Self::Hll(_) | Self::Stream(_) => 15,
             Self::Reporting(update) => update.wire_version(),
         }
     }

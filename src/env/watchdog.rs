@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, RwLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::Clock;
 use super::script_clock::ScriptClock;
 use quorate_command::{CallTally, Denial, Limit, Pace, Reply, ServerCommand, Watch};
-use quorate_core::model::{Database, MemoryLimit, lock, read_lock, write_lock};
+use quorate_core::model::{Database, MemoryLimit, lock};
 use quorate_core::resp::Args;
 
 /// Shows the commands that scripts call, and answers those about this node.
@@ -46,16 +46,6 @@ struct Inner {
     nonces: AtomicU64,
     observer: OnceLock<Box<dyn CallObserver>>,
     memory: OnceLock<Arc<MemoryLimit>>,
-    streams: RwLock<Option<StreamsCheck>>,
-}
-
-/// Tells whether all nodes can store streams.
-struct StreamsCheck(Box<dyn Fn() -> bool + Send + Sync>);
-
-impl Debug for StreamsCheck {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("StreamsCheck")
-    }
 }
 
 /// A batch of work under the limits of one pace.
@@ -110,11 +100,6 @@ impl Watchdog {
     /// Lets the memory of scripts follow the memory limit of the node. Only the first limit is used.
     pub fn follow_memory(&self, memory: &Arc<MemoryLimit>) {
         self.0.memory.get_or_init(|| Arc::clone(memory));
-    }
-
-    /// Sets what tells scripts whether they may use streams.
-    pub fn check_streams_with(&self, check: Box<dyn Fn() -> bool + Send + Sync>) {
-        *write_lock(&self.0.streams) = Some(StreamsCheck(check));
     }
 
     /// Sets this node's position among the members, so that its scripts see other times than theirs.
@@ -189,7 +174,6 @@ impl Default for Inner {
             nonces: AtomicU64::new(0),
             observer: OnceLock::new(),
             memory: OnceLock::new(),
-            streams: RwLock::default(),
         }
     }
 }
@@ -227,12 +211,6 @@ impl Watch for Running {
             // A brief script was not the one that a client has seen hang.
             None => self.pace != Pace::Brief && kills != self.kills.load(Ordering::Relaxed),
         }
-    }
-
-    fn has_streams(&self) -> bool {
-        read_lock(&self.watchdog.streams)
-            .as_ref()
-            .is_none_or(|check| check.0())
     }
 
     fn time(&self, last: Option<u64>) -> Option<u64> {

@@ -119,8 +119,8 @@ fn a_ring_names_its_older_node_and_speaks_its_protocol_until_it_is_upgraded() {
     });
 }
 
-pub(crate) const WIRE_VERSION: u32 = 14;
+pub(crate) const WIRE_VERSION: u32 = 15;
 // The names of the variants in that version.
-const OPERATIONS: &str = "A B C Cs D E F G H Hc Hr I J K L M N O P Q R S T U W X Y a b c d e f g ga gq h i j k l ls m ms n o p pd pl px q r rq s si sv sw t u v w wa x y z";
-const ANSWERS: &str = "A B D E G H I J K L M N O P Ps Pu R S Us W X Y a b c d e f g ga h i k l ls m n o p px q r rq s si sv t u v w wa x y z";
-const REFUSALS: &str = "B M V b c d f g l m o r v";
+const OPERATIONS: &str = "A B C Cs D E F G H Hc Hn Hp Hr I J K L M N O P Q R S T U W X Y Z a b c d e f g ga gq h i j k kf kr l ls m ms n o p pd pl px q r rq s si sv sw t u v w wa x y z";
+const ANSWERS: &str = "A B D E G H I J K L M N O P Ps Pu R S Us W X Y Z a b c d e f g ga h i k l ls m n o p px q r rq s si sv t u v w wa x y z";
+const REFUSALS: &str = "B M NS V b c d f g l m o r v";

@@ -130,8 +130,7 @@ pub(crate) fn run(seed: u64, variant: Variant) -> Result<Tally, String> {
     if !setting.is_wanted() {
         return Ok(Tally::default());
     }
-    // Streams are refused while a node runs the previous release.
-    let table = Table::of(|name| !name.starts_with('X') || !crate::previous::is_in(seed));
+    let table = Table::of(|_| true);
     let tally = run_seed_with(seed, async move || {
         Box::pin(simulate(seed, variant, setting, table)).await
     });

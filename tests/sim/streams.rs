@@ -15,7 +15,7 @@ async fn restart(ring: &Deployed, node: usize) {
 }
 
 #[test]
-fn streams_are_refused_until_all_nodes_are_upgraded() {
+fn streams_work_during_an_upgrade() {
     const SEED: u64 = 5;
     assert!(previous::is_in(SEED));
     with_ring(SEED, 4, &[], async |ring| {
@@ -27,20 +27,17 @@ fn streams_are_refused_until_all_nodes_are_upgraded() {
             "MULTI;XADD s * f v;EXEC",
             "EVAL return~redis.call('xadd',KEYS[1],'*','f','v') 1 s",
         ];
+        let added = 3 * older.len() * newer.len();
         for node in older {
             for (through, form) in newer
                 .iter()
                 .flat_map(|node| forms.map(|form| (*node, form)))
             {
-                let reply = ring.send(through, form).await;
-                assert!(
-                    reply.contains("once all nodes are upgraded"),
-                    "{form}: {reply}"
-                );
+                ring.must(through, form).await;
             }
             restart(&ring, node).await;
         }
-        assert_eq!(ring.send(newer[0], "XADD s * f v;XLEN s").await, "1");
+        assert_eq!(ring.send(newer[0], "XLEN s").await, added.to_string());
     });
 }
 

@@ -50,7 +50,7 @@ pub(crate) struct CheckIn {
     pub(crate) unreached: BTreeSet<NodeTag>,
     /// A node that has this proxy as its seed, and is looking for members.
     pub(crate) stranger: Option<SocketAddr>,
-    /// The clock of the proxy's machine. A proxy of 0.2.0 sends none.
+    /// The clock of the proxy's machine.
     #[serde(default)]
     pub(crate) clock: Option<Millis>,
 }
@@ -105,9 +105,6 @@ pub struct Outline {
     pub(crate) candidates: Vec<Candidate>,
     /// The oldest wire version in the ring.
     pub(crate) oldest_peer: u32,
-    /// Always `false`. A proxy of 0.2.0 cannot read an outline without this field.
-    #[serde(default)]
-    pub(crate) has_older_member: bool,
     /// The [conflict rules](Details::conflict_rules) of proxies, where they are not the node's own.
     pub(crate) proxy_rules: BTreeSet<Vec<u32>>,
     pub(crate) background_port: Option<u16>,

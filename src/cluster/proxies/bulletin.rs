@@ -73,7 +73,6 @@ fn outline(status: &NodeStatus) -> Outline {
             .collect(),
         candidates,
         oldest_peer: node.versions.oldest(),
-        has_older_member: false,
         proxy_rules: status.proxy_rules(),
         background_port: directory.background_port(),
         is_arriving: *node.neighbours.is_arriving.borrow(),

@@ -118,7 +118,7 @@ impl BitsUpdate {
             | Self::Position(..)
             | Self::PositionWrong(..)
             | Self::ReadFields(..)
-            | Self::Fields(..) => 14,
+            | Self::Fields(..) => 15,
         }
     }
 }

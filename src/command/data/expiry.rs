@@ -204,7 +204,7 @@ impl ExpiryUpdate {
     /// The oldest supported wire version that has this operation.
     pub(crate) const fn wire_version(&self) -> u32 {
         match self {
-            Self::Expire(..) | Self::Persist => 14,
+            Self::Expire(..) | Self::Persist => 15,
         }
     }
 }

@@ -162,7 +162,7 @@ impl FieldsUpdate {
             | Self::Persist(..)
             | Self::Get(..)
             | Self::Take(..)
-            | Self::Set(..) => 14,
+            | Self::Set(..) => 15,
         }
     }
 }

@@ -237,7 +237,7 @@ impl HashUpdate {
             | Self::Delete(..)
             | Self::Add(..)
             | Self::AddDecimal(..)
-            | Self::Pick(..) => 14,
+            | Self::Pick(..) => 15,
         }
     }
 }

@@ -171,7 +171,7 @@ impl KeyUpdate {
     /// The oldest supported wire version that has this operation.
     pub(crate) const fn wire_version(&self) -> u32 {
         match self {
-            Self::Delete(..) | Self::Object(..) => 14,
+            Self::Delete(..) | Self::Object(..) => 15,
         }
     }
 }

@@ -194,7 +194,7 @@ impl ListUpdate {
             | Self::Insert(..)
             | Self::Remove(..)
             | Self::Trim(..)
-            | Self::Find(..) => 14,
+            | Self::Find(..) => 15,
         }
     }
 }

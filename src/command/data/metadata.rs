@@ -134,7 +134,7 @@ impl MetadataQuery {
             | Self::Length
             | Self::Usage(..)
             | Self::Exists(..)
-            | Self::Summary => 14,
+            | Self::Summary => 15,
         }
     }
 }

@@ -100,7 +100,7 @@ impl SetUpdate {
             | Self::Length
             | Self::Take(..)
             | Self::Pick(..)
-            | Self::Scan(..) => 14,
+            | Self::Scan(..) => 15,
         }
     }
 }

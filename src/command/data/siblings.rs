@@ -32,7 +32,7 @@ impl SiblingsUpdate {
     /// The oldest supported wire version that has this operation.
     pub(crate) const fn wire_version(&self) -> u32 {
         match self {
-            Self::Get | Self::Put(..) | Self::Remove(..) => 14,
+            Self::Get | Self::Put(..) | Self::Remove(..) => 15,
         }
     }
 }

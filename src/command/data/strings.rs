@@ -243,7 +243,7 @@ impl StringUpdate {
             | Self::Add(..)
             | Self::AddDecimal(..)
             | Self::Append(..)
-            | Self::SetRange(..) => 14,
+            | Self::SetRange(..) => 15,
         }
     }
 }

@@ -102,11 +102,7 @@ impl Calls<'_> {
             }
             _ if may_not => Reply::error(READ_ONLY),
             Err(why) => Reply::Error(why.to_string()),
-            Ok(Command::Data(kind, _))
-                if kind.is_on_streams() && !self.context.limit.has_streams() =>
-            {
-                Reply::Error(CommandError::StreamsTooEarly.to_string())
-            }
+
             Ok(Command::Data(_, command)) => match command.joint() {
                 Some(joint) if joint.script().is_none() => self.on_keys(&joint)?,
                 // A script cannot run another one.

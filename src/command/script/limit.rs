@@ -29,11 +29,6 @@ pub trait Watch: Debug + Send + Sync {
         None
     }
 
-    /// Whether all nodes can store streams.
-    fn has_streams(&self) -> bool {
-        true
-    }
-
     /// A number that differs from call to call.
     fn nonce(&self) -> u64 {
         0
@@ -247,11 +242,6 @@ impl Limit {
             }
             Ended::Batch | Ended::Unwatched | Ended::OtherKey | Ended::Killed => {}
         }
-    }
-
-    /// See [`Watch::has_streams`].
-    pub(super) fn has_streams(&self) -> bool {
-        self.watch.as_ref().is_none_or(|watch| watch.has_streams())
     }
 
     /// Limits on steps but not on time, so that the same work always has the same result. For tests.

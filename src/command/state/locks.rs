@@ -126,7 +126,7 @@ impl Step {
             | Self::Inspect(..)
             | Self::Evaluate(_)
             | Self::UnlockAndShow(..)
-            | Self::Replay(_) => 14,
+            | Self::Replay(_) => 15,
         }
     }
 

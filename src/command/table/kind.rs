@@ -37,12 +37,6 @@ impl CommandKind {
         self.facts().flags.contains(&"write") || self == Self::XGroup
     }
 
-    /// Whether the command is one on streams.
-    #[must_use]
-    pub const fn is_on_streams(self) -> bool {
-        matches!(self.facts().group.as_bytes(), b"stream")
-    }
-
     /// Whether `CLIENT TRACKING` applies to the keys of this command. For a script, it applies to the commands that it
     /// calls.
     #[must_use]

@@ -6,9 +6,6 @@ use serde_bytes::Bytes;
 use super::{Answer, Operation, WireRecord};
 use crate::model::{RecordRef, Summary};
 
-/// The first version whose homes give final answers.
-pub const FINAL_SINCE: u32 = 15;
-
 /// A read whose caller accepts a final answer. Each variant stands for the [`Operation`] of its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the operations describe the variants")]

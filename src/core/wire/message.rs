@@ -33,7 +33,7 @@ pub enum Onward {
     /// Nobody.
     #[serde(rename = "n")]
     Nobody,
-    /// The receiver's clients. `o` is what 0.2.0 sends while its epoch names a proxy.
-    #[serde(rename = "c", alias = "o")]
+    /// The receiver's clients.
+    #[serde(rename = "c")]
     Clients,
 }

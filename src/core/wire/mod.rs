@@ -31,7 +31,7 @@ pub use census::NodeCensus;
 pub use class::{OperationClass, OperationRole};
 pub use client::{LogPosition, WireRelay};
 pub use comparison::WireComparison;
-pub use finals::{FINAL_SINCE, FinalAnswer, FinalRead};
+pub use finals::{FinalAnswer, FinalRead};
 pub use frame::{
     FrameError, FrameReader, LENGTH_BYTES, OPERATIONS_MAX, ResponseFrame, finish_frame,
     split_frame, start_frame,
@@ -45,12 +45,12 @@ pub use merge::{DotsWanted, StatePart, StateWanted};
 pub use message::{MessageId, Onward, WireMessage};
 pub use older_client::OlderClient;
 pub use purge::{PURGE_KEYS_MAX, PurgeStep, WirePurge};
-pub use replies::{KEPT_REPLIES_SINCE, RepliesId};
+pub use replies::RepliesId;
 pub use standing::{
     HomeReports, KeyReport, RecallPosition, SettledNotice, StandingRecalls, StandingRenewal,
     StandingRenewed,
 };
-pub use survey::{CLIENT_SURVEYS_SINCE, ClientAddresses, NamedClient, NodeTraffic, SurveyTopic};
+pub use survey::{ClientAddresses, NamedClient, NodeTraffic, SurveyTopic};
 pub use watch::{
     ChangedKey, PrefixPosition, WantedWatch, WatchEdits, WatchId, WatchNotice, WatchReply,
     WatchRequest, WatchedState, Watcher,
@@ -76,14 +76,14 @@ use crate::model::{
 /// know it. Structs are encoded as arrays, so a new field comes last, and is left out while it has its default. Only a
 /// change that cannot wait for that raises the oldest version too. A field of the JSON in gossip needs no new version, if it
 /// has a default and earlier nodes can do without it.
-pub const WIRE_VERSION: u32 = 15;
+pub const WIRE_VERSION: u32 = 16;
 /// The oldest version of a node that this one works with: that of the previous release.
-pub const WIRE_VERSION_OLDEST: u32 = 14;
+pub const WIRE_VERSION_OLDEST: u32 = 15;
 /// The oldest version of a native client that is served. Applications are upgraded on their own schedule, so this stays. Such
 /// a client is a full proposer: every operation that it sends, and the encodings of changes and lineages, must stay too.
 pub const CLIENT_VERSION_OLDEST: u32 = 12;
 /// What to do about a node that is older than [`WIRE_VERSION_OLDEST`].
-pub const UPGRADE_PATH: &str = "upgrade all nodes to release 0.2.0 (protocol 14) first, and then to 0.3.0: see docs/upgrades.md";
+pub const UPGRADE_PATH: &str = "upgrade all nodes to release 0.3.0 (protocol 15) first, and then to 0.4.0: see docs/upgrades.md";
 
 /// The first version whose native clients put all writes of a key in one order.
 pub const ORDER_SINCE: u32 = 13;
@@ -93,10 +93,6 @@ pub const FILL_SINCE: u32 = 13;
 pub const LEASES_SINCE: u32 = 13;
 /// The first version whose native clients respect standing grants between homes.
 pub const STANDING_SINCE: u32 = 14;
-/// The first version that can read the record of a stream.
-pub const STREAMS_SINCE: u32 = 15;
-/// The first version in which a home takes the name of a script in place of its source.
-pub const NAMED_SCRIPTS_SINCE: u32 = 15;
 
 /// The maximum size of all values in one response frame, in bytes. For further values the replica
 /// replies with summaries. Many large values are then fetched a few at a time, so that the size of
@@ -402,26 +398,23 @@ pub enum Operation<'a> {
     #[serde(rename = "wa", borrow)]
     Watch(&'a Bytes),
     /// Keep this encoded outcome of updates of a key for a few seconds, in case their proposer fails before it has replied.
-    /// Since [`KEPT_REPLIES_SINCE`].
     #[serde(rename = "kr")]
     KeepReplies(
         #[serde(borrow)] &'a Bytes,
         RepliesId,
         #[serde(borrow)] &'a Bytes,
     ),
-    /// Return an outcome that was kept as `Updated`, or else `Released`. This is the only operation in its frame. Since
-    /// [`KEPT_REPLIES_SINCE`].
+    /// Return an outcome that was kept as `Updated`, or else `Released`. This is the only operation in its frame.
     #[serde(rename = "kf")]
     FetchReplies(#[serde(borrow)] &'a Bytes, RepliesId),
-    /// A read that may be answered with [`Answer::Final`]. Since [`FINAL_SINCE`].
+    /// A read that may be answered with [`Answer::Final`].
     #[serde(rename = "Z", borrow)]
     Final(FinalRead<'a>),
-    /// Mark the response as if the keys with these hashes had been read. This is the only operation in its frame. Since
-    /// [`FINAL_SINCE`].
+    /// Mark the response as if the keys with these hashes had been read. This is the only operation in its frame.
     #[serde(rename = "Hp", borrow)]
     Report(&'a Bytes),
     /// From a native client, which may send no `Lease`: an encoded list of [`SettledNotice`]. This is the only operation in its
-    /// frame. Since [`FINAL_SINCE`].
+    /// frame.
     #[serde(rename = "Hn", borrow)]
     Settled(&'a Bytes),
 }
@@ -795,7 +788,7 @@ pub enum Refusal {
     #[error("the replica holds another state")]
     #[serde(rename = "B")]
     OtherBase,
-    /// The home does not know a script by its name. Since [`NAMED_SCRIPTS_SINCE`].
+    /// The home does not know a script by its name.
     #[error("the home needs the source of the script")]
     #[serde(rename = "NS")]
     NoScript,

@@ -14,6 +14,3 @@ pub struct RepliesId {
     /// The time of the ballot under which the updates were applied.
     pub at: HlcTime,
 }
-
-/// The first version whose homes keep replies for a proposer.
-pub const KEPT_REPLIES_SINCE: u32 = 15;

@@ -22,10 +22,10 @@ pub enum SurveyTopic {
     /// How many keys the node has evicted.
     #[serde(rename = "e")]
     Evictions,
-    /// A [`ClientAddresses`], if clients on other machines can reach the node. Since [`CLIENT_SURVEYS_SINCE`].
+    /// A [`ClientAddresses`], if clients on other machines can reach the node.
     #[serde(rename = "a")]
     Addresses,
-    /// A list of [`NamedClient`]. Since [`CLIENT_SURVEYS_SINCE`].
+    /// A list of [`NamedClient`].
     #[serde(rename = "n")]
     NamedClients,
 }
@@ -39,17 +39,7 @@ impl SurveyTopic {
             Self::Keyspace | Self::Largest | Self::Evictions => false,
         }
     }
-
-    /// Whether nodes of this wire version know it.
-    #[must_use]
-    pub const fn is_known_in(self, wire_version: u32) -> bool {
-        wire_version >= CLIENT_SURVEYS_SINCE
-            || !matches!(self, Self::Addresses | Self::NamedClients)
-    }
 }
-
-/// The wire version from which nodes report their addresses for clients, and their named clients.
-pub const CLIENT_SURVEYS_SINCE: u32 = 15;
 
 /// Where clients in cluster or Sentinel mode reach a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

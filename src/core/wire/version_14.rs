@@ -24,14 +24,8 @@ fn frames_of_version_14_stay_the_same() {
     assert_eq!(text, include_str!("frames-14.txt"), "{text}");
 }
 
-#[test]
-fn a_message_for_the_proxies_in_an_epoch_reaches_the_clients() {
-    let onward = FrameReader::new(b"\xa1o").read::<Onward>();
-    assert_eq!(onward.unwrap(), Onward::Clients);
-}
-
 /// The name of a variant or a type, and its bytes.
-fn line(item: &(impl Serialize + Debug)) -> String {
+pub(super) fn line(item: &(impl Serialize + Debug)) -> String {
     let name = format!("{item:?}");
     let name = name.split(['(', ' ']).next().unwrap();
     let bytes = String::from_iter(encoded(item).iter().map(|byte| format!("{byte:02x}")));
@@ -39,7 +33,7 @@ fn line(item: &(impl Serialize + Debug)) -> String {
 }
 
 /// The line of something that travels inside an operation or an answer. It must also be read back whole.
-fn payload<T: Serialize + DeserializeOwned + Debug>(item: &T) -> String {
+pub(super) fn payload<T: Serialize + DeserializeOwned + Debug>(item: &T) -> String {
     let read: T = FrameReader::new(&encoded(item)).read().unwrap();
     assert_eq!(format!("{read:?}"), format!("{item:?}"));
     line(item)
@@ -51,7 +45,7 @@ fn encoded(item: &impl Serialize) -> Vec<u8> {
     out
 }
 
-fn summary() -> Summary {
+pub(super) fn summary() -> Summary {
     Record::tombstone(VERSION).summary()
 }
 

@@ -1,6 +1,6 @@
 //! The names of the protocols in TLS (ALPN). With them, the two sides of a connection agree on its wire version.
 //!
-//! Each side lists a name for each version that it works with, such as `quorate-peer/14`, and the accepting side chooses
+//! Each side lists a name for each version that it works with, such as `quorate-peer/15`, and the accepting side chooses
 //! the newest that both have.
 
 use quorate_core::wire::{CLIENT_VERSION_OLDEST, UPGRADE_PATH, WIRE_VERSION, WIRE_VERSION_OLDEST};
@@ -88,7 +88,7 @@ pub(crate) fn no_common_version(error: &quinn::ConnectionError) -> Option<String
 }
 
 /// The protocol between nodes, in the oldest version that this program works with.
-pub const PEER_ALPN: &[u8] = b"quorate-peer/14";
+pub const PEER_ALPN: &[u8] = b"quorate-peer/15";
 
 /// The protocol for administrators of the cluster.
 pub(crate) const ADMIN_ALPN: &[u8] = b"quorate-admin/1";
@@ -104,9 +104,9 @@ mod tests {
             (Protocol::Second, "quorate-background"),
             (Protocol::Client, "quorate-client"),
         ] {
-            let names = [15, 14, 13, 12].map(|number| format!("{name}/{number}").into_bytes());
+            let names = [16, 15, 14, 13, 12].map(|number| format!("{name}/{number}").into_bytes());
             assert_eq!(protocol.alpns(), names);
-            for (alpn, wire_version) in names.iter().zip([15, 14, 13, 12]) {
+            for (alpn, wire_version) in names.iter().zip([16, 15, 14, 13, 12]) {
                 let parsed = Negotiated::parse(alpn).unwrap();
                 assert_eq!(parsed.protocol, protocol);
                 assert_eq!(parsed.wire_version, wire_version);

@@ -205,7 +205,7 @@ impl NodeContext {
         for (home, notices) in unsent {
             if self.service.is_some() {
                 let _unsent = self.lease_request(home, &LeaseRequest::Settled(notices), |_| Ok(()));
-            } else if self.versions.has_final_reads() {
+            } else {
                 let mut encoded = Vec::new();
                 encode(&notices, &mut encoded);
                 let deadline = self.env.clock.monotonic() + SESSION_AT_HOME;

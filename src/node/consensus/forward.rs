@@ -12,9 +12,7 @@ use super::Updater;
 use super::attempt::{Attempt, CallOutcome, Replied, read_updated};
 use quorate_command::Change;
 use quorate_core::model::NodeTag;
-use quorate_core::wire::{
-    FrameReader, NAMED_SCRIPTS_SINCE, Operation, Refusal, WireUpdates, encode,
-};
+use quorate_core::wire::{FrameReader, Operation, Refusal, WireUpdates, encode};
 use quorate_net::{CallError, LARGE_BYTES, Lane, Operations, time_budget};
 use quorate_protocol::times::{SILENCE_MIN, late_after, probe_patience, transfer_patience};
 use quorate_protocol::{Updated, Updates};
@@ -42,10 +40,8 @@ impl Updater {
         end: Instant,
         unanswered: &mut Unanswered,
     ) -> CallOutcome {
-        let versions = &self.0.node.versions;
         let mut changes = attempt.updates.changes.clone();
-        let mut has_names = versions.oldest().min(versions.own()) >= NAMED_SCRIPTS_SINCE
-            && self.0.proposer.script_names().shorten(&mut changes);
+        let mut has_names = self.0.proposer.script_names().shorten(&mut changes);
         loop {
             let Some(operations) = self.update_request(key, attempt, changes).await else {
                 return CallOutcome::Unreached;

@@ -18,8 +18,7 @@ use crate::context::NodeContext;
 use quorate_command::Reply;
 use quorate_core::model::{MemoryPart, MemoryShare, NodeTag, lock};
 use quorate_core::wire::{
-    Answer, FrameReader, KEPT_REPLIES_SINCE, Operation, RESPONSE_VALUES_BYTES_MAX, RepliesId,
-    encode,
+    Answer, FrameReader, Operation, RESPONSE_VALUES_BYTES_MAX, RepliesId, encode,
 };
 use quorate_net::{LARGE_BYTES, Lane, Response, time_budget};
 use quorate_protocol::{UnrecordedReplies, Updated};
@@ -84,7 +83,7 @@ impl KeptReplies {
     /// Whether other homes keep the replies for this coordinator. This node's own clients end with it.
     pub(super) fn covers(&self, coordinator: NodeTag) -> bool {
         let node = &self.node;
-        coordinator.of_plain_writes() != node.clock.writer(node.writer) && self.is_supported()
+        coordinator.of_plain_writes() != node.clock.writer(node.writer)
     }
 
     /// Removes the replies that need no keeping, or cannot be kept. Returns about how long the rest is.
@@ -145,8 +144,7 @@ impl KeptReplies {
         let node = &self.node;
         let outcome = match self.get(&from.key, id) {
             Some(outcome) => outcome,
-            None if self.is_supported() => self.fetch_remote(from, id).await?,
-            None => return None,
+            None => self.fetch_remote(from, id).await?,
         };
         let read = move || FrameReader::new(&outcome).read().ok();
         node.env.tasks.offload(read).await.ok()?
@@ -172,11 +170,6 @@ impl KeptReplies {
                 return Some(outcome);
             }
         }
-    }
-
-    fn is_supported(&self) -> bool {
-        let versions = &self.node.versions;
-        versions.oldest().min(versions.own()) >= KEPT_REPLIES_SINCE
     }
 }
 

@@ -132,9 +132,7 @@ struct Pending {
 impl Updater {
     pub(crate) fn new(node: Arc<NodeContext>, owed: watch::Receiver<Arc<Owed>>) -> Self {
         node.follow_view();
-        let versions = Arc::clone(&node.versions);
-        let watchdog = node.env.tasks.watchdog();
-        watchdog.check_streams_with(Box::new(move || versions.has_streams()));
+
         Self(Arc::new(Inner {
             proposer: Proposer::new(Arc::clone(&node)),
             node,

@@ -125,9 +125,6 @@ impl LocalReads {
             }
         }
         by_home.retain(|home, _| view.is_reachable(*home));
-        if !self.service.replica.versions.has_final_reads() {
-            return;
-        }
         let deadline = node.env.clock.monotonic() + SESSION_AT_HOLDER;
         let calls = Vec::from_iter(by_home.into_iter().map(|(home, hashes)| {
             let packed = pack_hashes(&hashes);

@@ -5,8 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use quorate_core::model::lock;
 use quorate_core::wire::{
-    FILL_SINCE, FINAL_SINCE, LEASES_SINCE, OlderClient, STREAMS_SINCE, WIRE_VERSION,
-    WIRE_VERSION_OLDEST,
+    FILL_SINCE, LEASES_SINCE, OlderClient, WIRE_VERSION, WIRE_VERSION_OLDEST,
 };
 
 /// The oldest versions among the other nodes.
@@ -84,18 +83,6 @@ impl WireVersions {
     pub fn oldest_caller(&self) -> u32 {
         self.oldest()
             .min(self.oldest_client.load(Ordering::Relaxed))
-    }
-
-    /// Whether all nodes can store streams.
-    #[must_use]
-    pub fn has_streams(&self) -> bool {
-        self.oldest().min(self.own()) >= STREAMS_SINCE
-    }
-
-    /// Whether all nodes know final answers.
-    #[must_use]
-    pub(crate) fn has_final_reads(&self) -> bool {
-        self.oldest() >= FINAL_SINCE
     }
 
     /// Whether all connected native clients can read the marks of leases in a response.

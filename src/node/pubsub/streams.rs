@@ -1,7 +1,6 @@
 //! Numbers messages so that a proxy can tell when one has been overtaken by a later one of the same connection.
 //!
-//! A number has a flag, the node's count of messages, and the connection's stream. So it grows with each message, as nodes of
-//! 0.2.0 expect, whose own numbers lack the flag.
+//! A number has a flag, the node's count of messages, and the connection's stream. So it grows with each message.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};

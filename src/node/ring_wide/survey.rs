@@ -104,9 +104,7 @@ impl RingSurvey<'_> {
         let inquiry = self.0.broadcast().inquiry(whom, &Operation::Survey(topic));
         let mut frames = inquiry.to_peers;
         frames.push(inquiry.to_proxies);
-        if !topic.is_known_in(node.versions.oldest()) {
-            frames.clear();
-        } else if !topic.is_about_clients() {
+        if !topic.is_about_clients() {
             frames.truncate(1);
             frames[0]
                 .0

@@ -12,7 +12,7 @@ use crate::deployed::{self, MEMBER, OTHER_PROXY, PROXY};
 use crate::idle::subscriptions_count_at_once;
 use crate::leases::{call, until_local};
 
-const PREVIOUS_RELEASE: &str = "74082347";
+const PREVIOUS_RELEASE: &str = "b036c872";
 
 #[test]
 #[ignore = "needs the programs of earlier releases"]
@@ -22,6 +22,7 @@ fn native_clients_of_each_release_run_updates_and_are_named() {
         ("c25788b", 12, "local reads in the whole ring"),
         ("6ac89314", 13, "local reads of newly written keys"),
         ("74082347", 14, "nothing"),
+        ("b036c872", 15, "nothing"),
     ] {
         let Some(mut client) = released(release, "upgrade-client") else {
             return;
@@ -91,7 +92,7 @@ fn a_node_of_the_previous_release_is_named() {
     assert_eq!(older(&cluster, 0), json!([]));
     replace(&mut cluster, 2, &mut previous);
     eventually("it is back", PATIENCE, || cluster.settled());
-    is_named(&cluster, 0, "node-2 speaks the older protocol 14");
+    is_named(&cluster, 0, "node-2 speaks the older protocol 15");
     assert_eq!(older(&cluster, 1)[0]["id"], "node-2");
     leases_and_fills_work(&cluster);
 }
@@ -99,13 +100,13 @@ fn a_node_of_the_previous_release_is_named() {
 #[test]
 #[ignore = "needs the programs of earlier releases"]
 fn a_node_of_an_older_release_is_refused_with_the_upgrade_path() {
-    let Some(mut outdated) = released("6ac89314", "quorate") else {
+    let Some(mut outdated) = released("74082347", "quorate") else {
         return;
     };
     let mut cluster = Cluster::start(3, &[LOAD_TIMEOUT]);
     replace(&mut cluster, 2, &mut outdated);
-    let path = "upgrade all nodes to release 0.2.0 (protocol 14) first, and then to 0.3.0";
-    is_named(&cluster, 0, "node-2 speaks the older protocol 13");
+    let path = "upgrade all nodes to release 0.3.0 (protocol 15) first, and then to 0.4.0";
+    is_named(&cluster, 0, "node-2 speaks the older protocol 14");
     is_named(&cluster, 0, path);
     eventually("both sides log the path", PATIENCE, || {
         [0, 2].iter().all(|node| cluster.log(*node).contains(path))

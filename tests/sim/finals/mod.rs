@@ -41,8 +41,7 @@ pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<(), String> {
         ring.must(WRITER, &format!("SET j v;{}", writes.join(";")))
             .await;
         sleep(2 * LONG).await;
-        let is_final = ring.took(READER, "GET j").await == SHORT;
-        assert_ne!(is_final, crate::previous::is_in(seed));
+        assert_eq!(ring.took(READER, "GET j").await, SHORT);
         let key = match seed % 5 {
             0 => ring.write_past_near("k0").await,
             1 => ring.change_without_zone("SET k0 new").await,

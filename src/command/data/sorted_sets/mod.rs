@@ -177,7 +177,7 @@ impl SortedSetUpdate {
             | Self::RemoveRange(..)
             | Self::Pop(..)
             | Self::Pick(..)
-            | Self::Scan(..) => 14,
+            | Self::Scan(..) => 15,
         }
     }
 }

@@ -292,15 +292,6 @@ impl Executor<'_> {
         command: Result<Command<'_>, CommandError>,
         request: Received<'_>,
     ) -> Next {
-        let command = match command {
-            Ok(Command::Data(kind, _))
-                if kind.is_on_streams()
-                    && !self.shared.coordinator.node().versions.has_streams() =>
-            {
-                Err(CommandError::StreamsTooEarly)
-            }
-            command => command,
-        };
         let is_call = self.meter_received(&command, request);
         if let Err(error) = &command {
             self.shared.stats.refused.fetch_add(1, Ordering::Relaxed);

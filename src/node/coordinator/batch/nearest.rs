@@ -33,8 +33,7 @@ impl<'a> Distances<'a> {
     /// The homes that a read of a key asks, if one of them may give a final answer. This node is none of the `homes`.
     pub(super) fn nearest(&self, key: &[u8], homes: &[NodeTag], need: u8) -> Option<NearestHomes> {
         let node = self.node;
-        let may_be_final = node.versions.has_final_reads()
-            && node.timeout >= TIMEOUT_MIN
+        let may_be_final = node.timeout >= TIMEOUT_MIN
             && has_standing_grants(self.liveness.view, node.quorum)
             && node.leases().is_none_or(|leases| leases.allows(key));
         if !may_be_final {
