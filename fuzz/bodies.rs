@@ -463,6 +463,7 @@ fn context(limit: &Limit) -> Context<'_> {
         now: NOW,
         database: Database::default(),
         value_bytes_max: VALUE_BYTES_MAX,
+        bounds: &quorate::command::Bounds::PLAIN,
         seed: 0,
         limit,
     }

@@ -37,7 +37,8 @@ impl Joined {
             memory: Arc::clone(&memory),
             listen: settings.quic_listen,
             background_port: u16::try_from(settings.quic_background_port)?,
-            value_bytes_max: usize::try_from(settings.max_value_bytes.0)?,
+            value_bytes_max: usize::try_from(settings.max_value_bytes.of_strings())?,
+            record_bytes_max: usize::try_from(settings.max_value_bytes.of_collections())?,
         };
         let bind = || std::future::ready(Endpoint::bind(&net_config, credentials, env));
         let endpoint = bind_when_free(bind, NetError::is_in_use).await?;

@@ -55,7 +55,7 @@ use quorate_node::leases::Leases;
 use quorate_node::policy::RingPolicy;
 use quorate_node::pubsub::Channels;
 use quorate_node::replay::Replay;
-use quorate_node::replica::{Merging, Replica, SyncState, voting_delay};
+use quorate_node::replica::{CollectionLimit, Merging, Replica, SyncState, voting_delay};
 use quorate_node::service::ReplicaService;
 use quorate_protocol::ClientSettings;
 #[cfg(feature = "testing")]
@@ -614,13 +614,17 @@ impl Held {
             Memory::Alone => SyncState::syncing(partitions),
             Memory::Complete => SyncState::complete(partitions),
         };
-        let replica = Arc::new(Replica::new(
+        let mut replica = Replica::new(
             Arc::clone(&store),
             clock,
-            usize::try_from(settings.max_value_bytes.0)?,
+            usize::try_from(settings.max_value_bytes.of_strings())?,
             limit,
             sync_state,
-        ));
+        );
+        replica.collections = Arc::new(CollectionLimit::new(usize::try_from(
+            settings.max_value_bytes.of_collections(),
+        )?));
+        let replica = Arc::new(replica);
         replica.set_eviction_turns(parts::eviction_turns(settings), env.clock.wall());
         let handoff = Handoff::open(
             parts::handoff_config(settings),

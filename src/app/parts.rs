@@ -191,7 +191,7 @@ pub(super) fn resp_config(settings: &Settings) -> anyhow::Result<resp_server::Co
         idle_max: settings.client_timeout().unwrap_or_default(),
         unfinished_max: settings.unfinished_timeout,
         write_max: settings.unread_timeout,
-        value_bytes_max: usize::try_from(settings.max_value_bytes.0)?,
+        value_bytes_max: usize::try_from(settings.max_value_bytes.of_strings())?,
         input_bytes_max: usize::try_from(settings.client_input_bytes_max())?,
         slow: SlowRules {
             threshold: settings.slowlog_threshold,
@@ -221,7 +221,8 @@ pub(super) fn client_settings(settings: &Settings) -> Result<ClientSettings, Rin
         quorum: settings.quorum(),
         timeout: settings.request_timeout,
         drift_max: settings.max_clock_drift,
-        value_bytes_max: usize::try_from(settings.max_value_bytes.0).unwrap_or(usize::MAX),
+        value_bytes_max: usize::try_from(settings.max_value_bytes.of_strings())
+            .unwrap_or(usize::MAX),
         levels: levels.tcp,
         keyspace_levels: levels.keyspaces,
         is_sloppy: levels.sloppy,

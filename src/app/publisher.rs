@@ -11,7 +11,9 @@ use tracing::warn;
 use super::versions::PeerVersions;
 use quorate_cluster::membership::Load;
 use quorate_cluster::status::{Mismatch, NodeStatus};
-use quorate_core::model::{NodeId, lock};
+use quorate_core::model::{CollectionSizes, NodeId, lock};
+use quorate_core::ring::Role;
+use quorate_core::wire::ROOMY_SINCE;
 use quorate_env::until_tick;
 use quorate_node::handoff::Owed;
 use quorate_node::pubsub::KeyEvent;
@@ -41,6 +43,7 @@ pub(super) async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>) 
             .values()
             .for_each(|load| status.follow_flushes(&load.flushes));
         follow_policy(&status, &loads);
+        follow_limits(&status, &loads);
         follow_settings(&status, &loads, &mut mismatches);
         // A proxy gets these from the members.
         if directory.attachment().is_none() {
@@ -95,6 +98,30 @@ fn follow_policy(status: &NodeStatus, loads: &BTreeMap<NodeId, Load>) {
     status
         .store
         .set_names_wanted(events.wants(KeyEvent::Evicted));
+}
+
+/// Follows how large the other members let collections be, and which of them are nearly full.
+fn follow_limits(status: &NodeStatus, loads: &BTreeMap<NodeId, Load>) {
+    let node = status.coordinator.node();
+    let view = status.coordinator.view();
+    let is_member = |tag| {
+        view.member(tag)
+            .is_some_and(|member| member.role == Role::Member)
+    };
+    let mut sizes = Vec::new();
+    let mut full = Vec::new();
+    for (id, load) in loads
+        .iter()
+        .filter(|(id, _)| id.tag() != node.self_tag && is_member(id.tag()))
+    {
+        let of_older = (load.wire_version < ROOMY_SINCE)
+            .then_some(CollectionSizes::fixed(node.value_bytes_max));
+        sizes.extend(of_older.or(load.details.collections));
+        full.extend((load.details.is_nearly_full && view.is_reachable(id.tag())).then(|| id.tag()));
+    }
+    node.collections.follow(&sizes, is_member(node.self_tag));
+    node.full_homes
+        .on_gossip(&full, status.env.clock.monotonic());
 }
 
 /// The hints of this node, and those that others publish.

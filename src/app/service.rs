@@ -696,6 +696,7 @@ async fn measure_memory(status: NodeStatus) {
         // Scripts, copies and evictions go on without input.
         is_steady = resident.abs_diff(std::mem::replace(&mut last, resident)) < STEADY_BYTES_MAX;
         let records = store.bytes();
+        status.replica.measure_values();
         limit.on_measured(resident, records);
         status.replica.check_fullness();
         status.store.follow_hits(limit, status.env.clock.wall());

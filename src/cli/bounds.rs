@@ -60,7 +60,7 @@ impl Bounds {
 /// Limits of what clients send and receive.
 fn of_clients(settings: &Settings, of: impl Fn(MemoryShare, usize) -> u64) -> Vec<Bound> {
     let connections = u64::from(settings.connections_max);
-    let value = settings.max_value_bytes.0;
+    let value = settings.max_value_bytes.of_strings();
     let input = usize::try_from(settings.client_input_bytes_max()).unwrap_or(usize::MAX);
     // Enough for the longest command.
     let input = of(MemoryShare::Input, input).max(value);
@@ -108,7 +108,7 @@ fn of_clients(settings: &Settings, of: impl Fn(MemoryShare, usize) -> u64) -> Ve
 /// Limits of what is sent between nodes. All peers share them, whatever their number.
 fn of_peers(settings: &Settings, of: impl Fn(MemoryShare, usize) -> u64) -> Vec<Bound> {
     let hints = usize::try_from(settings.hint_max_bytes.0).unwrap_or(usize::MAX);
-    let value = settings.max_value_bytes.0;
+    let value = settings.max_value_bytes.of_strings();
     vec![
         bound(
             "large requests of clients in progress",
@@ -148,7 +148,7 @@ fn of_peers(settings: &Settings, of: impl Fn(MemoryShare, usize) -> u64) -> Vec<
 
 /// Limits of computations, and of everything else.
 fn of_work(settings: &Settings, limit: u64, of: impl Fn(MemoryShare, usize) -> u64) -> Vec<Bound> {
-    let value = usize::try_from(settings.max_value_bytes.0).unwrap_or(usize::MAX);
+    let value = usize::try_from(settings.max_value_bytes.of_strings()).unwrap_or(usize::MAX);
     // Its memory, and its reply.
     let script = 2 * script_bytes_max(Some(limit));
     vec![

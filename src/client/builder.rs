@@ -251,7 +251,6 @@ async fn assemble(
     let memory = Arc::default();
     let node = NodeContext {
         admission: quorate_node::admission::Admission::new(&memory, &env, settings.timeout, writer),
-
         self_tag: writer,
         writer,
         quorum: settings.quorum,
@@ -279,18 +278,15 @@ async fn assemble(
         )),
         memory,
         value_bytes_max: settings.value_bytes_max,
+        collections: Arc::clone(&topology.collections),
+        full_homes: Arc::default(),
         service: None,
     };
     let channels = Arc::new(Channels::new(&node.memory));
     let gateway = Gateway::new(node, topology.owed.subscribe(), channels);
     let mut reach = topology.reach.subscribe();
-    drop(
-        timeout(
-            CONNECT_ALL_MAX,
-            reach.wait_for(|reach| reach.relays.is_empty()),
-        )
-        .await,
-    );
+    let all_connected = reach.wait_for(|reach| reach.relays.is_empty());
+    drop(timeout(CONNECT_ALL_MAX, all_connected).await);
     failure.disarm();
     Ok(Client::new(
         gateway,

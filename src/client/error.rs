@@ -97,6 +97,7 @@ impl Error {
             RequestError::Overloaded
             | RequestError::Update(UpdateError::Busy | UpdateError::Overloaded) => Self::Busy,
             RequestError::Merge(_)
+            | RequestError::TooLong(_)
             | RequestError::Update(
                 UpdateError::Mergeable | UpdateError::TooManyKeys(_) | UpdateError::TooManyBytes(_),
             ) => Self::Refused(error_text(error)),

@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::clock::ClockReadings;
 use super::near::{Invalidation, NearCache, POLL_INTERVAL};
 use super::routes::Reach;
-use quorate_core::model::{Flushes, HlcTime, NodeTag, lock};
+use quorate_core::model::{COLLECTION_BYTES_MAX, CollectionSizes, Flushes, HlcTime, NodeTag, lock};
 use quorate_core::ring::{RingParams, View, epoch_of};
 use quorate_core::wire::{Answer, FrameError, LogPosition, Operation, WIRE_VERSION};
 use quorate_env::{Env, Tasks};
@@ -28,6 +28,7 @@ use quorate_node::calls::call;
 use quorate_node::clock::agreed_clock::AgreedClock;
 use quorate_node::handoff::Owed;
 use quorate_node::peers::versions::WireVersions;
+use quorate_node::replica::CollectionLimit;
 use quorate_protocol::{ClientSettings, Description};
 
 /// The way to the nodes.
@@ -54,6 +55,7 @@ pub(super) struct Topology {
     versions: Arc<WireVersions>,
     near: Option<Arc<NearCache>>,
     known: Mutex<Known>,
+    pub(super) collections: Arc<CollectionLimit>,
     pub(super) view: watch::Sender<Arc<View>>,
     pub(super) owed: watch::Sender<Arc<Owed>>,
     pub(super) reach: watch::Sender<Reach>,
@@ -167,6 +169,7 @@ impl Topology {
             versions,
             near,
             known: Mutex::default(),
+            collections: Arc::new(CollectionLimit::new(COLLECTION_BYTES_MAX)),
             view: watch::Sender::new(Arc::new(View::new(params(&settings), Vec::new()))),
             owed: watch::Sender::default(),
             reach: watch::Sender::default(),
@@ -282,6 +285,11 @@ impl Topology {
         let versions = descriptions().map(|description| description.oldest_peer);
         self.versions
             .set_oldest_peer(versions.fold(WIRE_VERSION, u32::min));
+        let sizes = descriptions().map(|of| {
+            of.collections
+                .unwrap_or_else(|| CollectionSizes::fixed(of.settings.value_bytes_max))
+        });
+        self.collections.follow(&Vec::from_iter(sizes), false);
         self.reach.send_replace(reach);
         let view = Arc::new(view);
         self.view.send_if_modified(|old| {

@@ -36,7 +36,9 @@ impl Value {
                 return Err(Error::unexpected());
             }
             Reply::Nil | Reply::NoArray => Self::Nil,
-            Reply::StreamEntries(_) | Reply::Streams(_) => Self::of(reply.with_entries_decoded())?,
+            Reply::StreamEntries(_) | Reply::Streams(_) | Reply::Rows(_) => {
+                Self::of(reply.with_entries_decoded())?
+            }
             Reply::Ok => Self::Status("OK".to_owned()),
             Reply::Status(text) => Self::Status(text),
             Reply::Integer(number) => Self::Integer(number),

@@ -9,5 +9,6 @@ pub mod image;
 pub mod membership;
 pub mod proxies;
 pub mod status;
+mod stubs;
 pub mod sync;
 pub mod workers;

@@ -4,10 +4,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::state::locks::LOCAL_BYTES;
-use super::update::{REPLIES_BYTES_MAX, SLOW_BYTES, TOO_LONG, Update};
+use super::update::{REPLIES_BYTES_MAX, SLOW_BYTES, Update};
 use super::{Context, Held, Reply, State, Step, StepReply};
+use crate::refusals::{OUT_OF_MEMORY, TOO_LONG};
 use quorate_core::model::{
     Database, Flushes, HlcTime, KeyLock, Kind, Millis, StoredCollection, TransactionId, Version,
+    WriteRole,
 };
 
 /// A change of a key that is decided by consensus.
@@ -203,7 +205,13 @@ impl Change {
         {
             return Reply::Nil;
         }
-        self.make(state, context)
+        state.within_headroom(context, || self.role(), |state| self.make(state, context))
+    }
+
+    /// The greatest role among the commands. Plain writes and the steps of transactions have none: their coordinators admit them.
+    #[must_use]
+    pub fn role(&self) -> Option<WriteRole> {
+        self.updates().iter().filter_map(Update::role).max()
     }
 
     /// Passes on the reply to this change; `None`: the change is a plain write whose time limit had passed.
@@ -344,7 +352,8 @@ impl Change {
     }
 
     /// The commands that the change executes.
-    const fn updates(&self) -> &[Update] {
+    #[must_use]
+    pub const fn updates(&self) -> &[Update] {
         match self {
             Self::Read | Self::ReadAfter(_) | Self::Set(..) | Self::Delete | Self::Put(..) => &[],
             Self::Plain(_) | Self::Expire(_) | Self::Step(_) | Self::ReadUpTo(..) => &[],
@@ -395,10 +404,12 @@ fn try_script(update: &Update, state: &mut State, context: Context<'_>) -> Reply
     }
 }
 
-/// Executes all commands, or none if their replies are too large or they take too long.
+/// Executes all commands, or none if they meet a limit.
 fn transaction(updates: &[Update], state: &mut State, context: Context<'_>) -> Reply {
     transaction_within(
-        context.value_bytes_max.saturating_add(REPLIES_BYTES_MAX),
+        context
+            .collection_bytes_max()
+            .saturating_add(REPLIES_BYTES_MAX),
         updates,
         state,
         context,
@@ -413,6 +424,9 @@ fn transaction_within(
 ) -> Reply {
     let before = state.clone();
     let mut replies = Vec::new();
+    // An earlier change of the batch may have set them.
+    context.limit.take_exceeded();
+    context.limit.take_lack_of_memory();
     for update in updates {
         let is_late = !replies.is_empty() && context.limit.is_over();
         let reply = (!is_late).then(|| update.apply(state, context));
@@ -423,6 +437,17 @@ fn transaction_within(
             context.limit.note_undone();
             return Reply::took_long(context.limit);
         };
+        if update.script().is_none() {
+            context.limit.on_reply(&reply);
+        }
+        if context.limit.take_exceeded() {
+            *state = before;
+            return reply;
+        }
+        if context.limit.take_lack_of_memory() && updates.len() > 1 {
+            *state = before;
+            return Reply::error(OUT_OF_MEMORY);
+        }
         let Some(left) = room.checked_sub(reply.bytes()) else {
             *state = before;
             return Reply::error(TOO_LONG);

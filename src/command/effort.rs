@@ -20,6 +20,14 @@ impl Update {
         !self.is_slow(0) && self.effort_on(stored) <= QUICK_BYTES
     }
 
+    /// About how long the reply on this large value may be.
+    #[must_use]
+    pub fn reply_bytes_on(&self, stored: &StoredCollection) -> usize {
+        self.effort_on(stored)
+            .max(stored.collection.mean_bytes())
+            .min(stored.bytes())
+    }
+
     /// The work of the update on this large value, as the number of bytes that could be scanned in the same time.
     pub(super) fn effort_on(&self, stored: &StoredCollection) -> usize {
         self.effort_in(&stored.collection, stored.expiries.is_some())

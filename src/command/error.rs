@@ -195,6 +195,9 @@ pub enum CommandError {
     /// A number that is too large or too small.
     #[error("ERR value is out of range")]
     OutOfRange,
+    /// `SRANDMEMBER` or a similar command with a count that only Redis takes.
+    #[error("ERR value is out of range")]
+    TooManyPicks,
     /// A number outside its limits: what it is, the least and the most.
     #[error("ERR {0} must be between {1} and {2}")]
     Bounds(&'static str, u64, u64),
@@ -291,8 +294,22 @@ impl CommandError {
         matches!(self, Self::Arity(_))
     }
 
-    /// Whether this error discards a transaction at once: the command does not exist or has a wrong number of
-    /// arguments. Other errors are returned as the reply to the command when the transaction is executed, as in
+    /// Whether the command exceeds a limit that Redis lacks.
+    #[must_use]
+    #[cfg(feature = "scripts")]
+    pub(crate) const fn is_limit(&self) -> bool {
+        matches!(
+            self,
+            Self::Key(_)
+                | Self::Pattern(_)
+                | Self::Channel
+                | Self::TooManyOptions(..)
+                | Self::TooManyPicks
+        )
+    }
+
+    /// Whether this error discards a transaction at once: the command does not exist, has a wrong number of
+    /// arguments, or exceeds a limit. Other errors are returned as the reply to the command when the transaction is executed, as in
     /// Redis.
     #[must_use]
     #[expect(clippy::too_many_lines, reason = "a table")]
@@ -304,6 +321,11 @@ impl CommandError {
             | Self::Denied(_)
             | Self::Moved(..)
             | Self::TooManyOptions(..)
+            | Self::Key(_)
+            | Self::ScriptTooLong
+            | Self::Pattern(_)
+            | Self::Channel
+            | Self::TooManyPicks
             | Self::Refused(..) => true,
             Self::Syntax
             | Self::Stream(_)
@@ -331,11 +353,9 @@ impl CommandError {
             | Self::Protocol
             | Self::ProtocolNumber
             | Self::HelloOption(_)
-            | Self::Key(_)
             | Self::Level(_)
             | Self::SlowLogCount
             | Self::BitOffset
-            | Self::ScriptTooLong
             | Self::TooManyKeys
             | Self::NegativeKeys
             | Self::ScriptFlush
@@ -345,9 +365,7 @@ impl CommandError {
             | Self::Offset
             | Self::Bit
             | Self::Unpaired(_)
-            | Self::Pattern(_)
             | Self::TooManyPatterns
-            | Self::Channel
             | Self::ExpireOptions(_)
             | Self::RangeOptions(_)
             | Self::SingleIncrement
@@ -386,9 +404,10 @@ const ARGS_SHOWN_BYTES_MAX: usize = 128;
 /// The maximum length of a channel's name. It is limited because it is matched with all subscribed
 /// patterns.
 pub const CHANNEL_BYTES_MAX: usize = 1_024;
-/// The maximum length of a script's source text. Limited because the Lua compiler cannot be interrupted. The
-/// scripts of frameworks have about ten thousand bytes.
-pub(crate) const SCRIPT_SOURCE_BYTES_MAX: usize = 64 * 1024;
+/// The maximum length of a script's source text. Limited because the Lua compiler cannot be interrupted.
+pub(crate) const SCRIPT_SOURCE_BYTES_MAX: usize = 1024 * 1024;
+/// The longest source that all nodes take, and that is compiled in a moment whatever it contains.
+pub(crate) const SHORT_SOURCE_BYTES_MAX: usize = 64 * 1024;
 /// More than the number of settings.
 pub(super) const CONFIG_PATTERNS_MAX: usize = 128;
 /// The maximum number of options of a command. This many can be checked in a few microseconds.

@@ -215,13 +215,13 @@ impl Host {
     }
 
     /// The answer to a query. If it is not known yet, the run is incomplete.
-    pub(super) fn ask(&mut self, query: RingQuery) -> Reply {
+    pub(super) fn ask(&mut self, query: RingQuery, limit: &super::Limit) -> Reply {
         if let Some(answer) = self.answers.get(&query) {
             return answer.clone();
         }
         let bytes: usize = self.answers.values().map(Reply::memory).sum();
         if self.answers.len() >= QUERIES_MAX || bytes > BYTES_MAX {
-            return Reply::Error(format!(
+            return limit.exceed(format!(
                 "ERR a script can make at most {QUERIES_MAX} different PUBSUB and DBSIZE calls, with {BYTES_MAX} bytes of replies"
             ));
         }

@@ -17,6 +17,7 @@ mod acl;
 mod control;
 mod data;
 
+mod bounds;
 mod call_counts;
 mod call_name;
 mod change;
@@ -28,12 +29,15 @@ mod event_classes;
 mod events;
 mod fill;
 mod glob;
+mod growth;
 mod host;
 mod joint;
 mod key_event;
 mod number;
 mod queries;
+mod refusals;
 mod reply;
+mod roles;
 mod script;
 mod shown;
 mod shown_entries;
@@ -52,6 +56,7 @@ pub use self::acl::{
     ACL_BYTES_MAX, ACL_CATEGORIES, AclError, AclFault, DEFAULT_USER, Denial, Denied, Rights, User,
     Users, commands_in, key_flags,
 };
+pub use self::bounds::Bounds;
 pub use self::call_counts::{CallCounts, CallName, CallTally};
 pub use self::change::{Change, Copied, PlainWrite, TOO_LATE};
 pub use self::control::acl::AclQuery;
@@ -88,6 +93,7 @@ pub use self::event_classes::EventClasses;
 pub use self::fill::parse::{FetchArgs, FillArgs, FillCommand, Invalidated};
 pub use self::fill::update::{FillClaim, FillUpdate, FillValue};
 pub use self::glob::{PATTERN_BYTES_MAX, Pattern, PatternTooLong};
+pub use self::growth::Growth;
 pub use self::host::{Host, ReceiverCounts, RingQuery, ScriptReads};
 use self::joint::JointOperation;
 pub use self::joint::blocking::BlockingPop;
@@ -95,7 +101,8 @@ pub use self::joint::streams::StreamsRead;
 pub use self::joint::{Commands, Guess, Joint, Listing, Listings, States, apply_all_in};
 pub use self::key_event::KeyEvent;
 pub use self::queries::{Effort, Queries};
-pub use self::reply::{Reply, Typed, WRONG_TYPE};
+pub use self::refusals::{OUT_OF_MEMORY, TOOK_LONG};
+pub use self::reply::{Reply, Rows, Typed, WRONG_TYPE};
 pub use self::script::{
     Ended, KnownScripts, Limit, Pace, Script, ScriptError, Watch, check_script, script_bytes_max,
     script_name,
@@ -107,6 +114,7 @@ pub use self::state::content_version::{Sighting, is_unchanged};
 pub use self::state::held::{Held, StepReply, Write, WrittenValue};
 pub use self::state::locks::{Step, committed_writes};
 pub use self::state::origin::SloppyWrite;
+pub use self::state::remote::Asker;
 pub use self::state::remote::{Lack, RemoteCalls};
 pub use self::state::{Context, State};
 pub use self::table::kind::{commands, keys_in};

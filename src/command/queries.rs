@@ -17,6 +17,9 @@ pub struct Queries {
     pub reads: Vec<Update>,
     /// The seed for reads that return random entries.
     pub seed: u64,
+    /// The longest value that the reader has memory for. Of a longer one it gets only replies, which it has to decode.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub room: Option<usize>,
 }
 
 /// How long an evaluation may take.
@@ -42,9 +45,16 @@ impl Queries {
             // The reader has to wait for the transaction.
             return Some(Vec::new());
         }
+        let caller_room = self
+            .room
+            .filter(|room| effort == Effort::Any && stored.bytes() > *room)
+            .map(|room| room / 2);
         let (mut work, mut room) = match effort {
             Effort::Quick => (2 * QUICK_BYTES, QUICK_BYTES.min(stored.bytes()) * 3 / 4),
-            Effort::Any => (usize::MAX, stored.bytes() / 2),
+            Effort::Any => (
+                usize::MAX,
+                caller_room.unwrap_or_else(|| stored.bytes() / 2),
+            ),
         };
         let replies = self.reads.iter().zip(0..).map(|(read, number)| {
             work = work
@@ -53,6 +63,11 @@ impl Queries {
             let reply = read
                 .is_read()
                 .then(|| read.answer(value.clone().into(), now, self.seed.wrapping_add(number)))?;
+            if let Some(most) = caller_room.filter(|_| reply.bytes() > room) {
+                return Some(Reply::Error(format!(
+                    "TOOBIG the reply has more than {most} bytes (limited by max_memory): ask for less at a time"
+                )));
+            }
             room = room.checked_sub(reply.bytes())?;
             Some(reply)
         });

@@ -338,7 +338,7 @@ fn a_script_that_is_too_long_is_refused_before_it_is_hashed() {
             let request = KeptRequest::of_words(&words.collect::<Vec<_>>());
             let error = Command::parse(request.args()).err();
             let error = error.map(|error| error.to_string());
-            let text = "ERR Error compiling script: it has more than 65536 bytes";
+            let text = "ERR Error compiling script: it has more than 1048576 bytes";
             assert_eq!(error.as_deref(), is_refused.then_some(text));
         }
     }
@@ -396,6 +396,7 @@ fn make(state: &mut State, request: &str) -> Reply {
         now: NOW,
         database: Database::default(),
         value_bytes_max: 120,
+        bounds: &Bounds::PLAIN,
         seed: 0,
         limit: &Limit::at_once(),
     };
@@ -409,6 +410,7 @@ fn what_does_not_fit_into_the_target_stays_in_the_source() {
         now: NOW,
         database: Database::default(),
         value_bytes_max: 30,
+        bounds: &Bounds::PLAIN,
         seed: 0,
         limit: &Limit::at_once(),
     };
@@ -445,6 +447,7 @@ fn a_collection_above_a_lowered_limit_can_shrink_but_not_grow() {
             now: NOW,
             database: Database::default(),
             value_bytes_max,
+            bounds: &Bounds::PLAIN,
             seed: 0,
             limit: &Limit::at_once(),
         };
@@ -528,6 +531,7 @@ fn without_a_clock_scripts_are_refused() {
         now: NOW,
         database: Database::default(),
         value_bytes_max: 100,
+        bounds: &Bounds::PLAIN,
         seed: 0,
         limit: &Limit::at_once(),
     };

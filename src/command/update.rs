@@ -3,12 +3,14 @@
 use serde::{Deserialize, Serialize};
 
 use super::data::siblings::{NO_SIBLINGS, SiblingsUpdate};
+use super::error::SHORT_SOURCE_BYTES_MAX;
 use super::{
     BitsUpdate, Context, ExpiryArg, ExpiryUpdate, FieldsUpdate, FillUpdate, HashUpdate, HllUpdate,
     Host, KeyUpdate, Limit, ListUpdate, MetadataQuery, Reply, Script, SetUpdate, SortedSetUpdate,
     State, StreamUpdate, StringUpdate, script,
 };
 use quorate_core::model::{Database, Millis};
+use quorate_core::wire::ROOMY_SINCE;
 
 /// The operation of a command on its key: a read or a change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -162,6 +164,7 @@ impl Update {
             now,
             database: Database::default(),
             value_bytes_max: ANSWER_BYTES_MAX,
+            bounds: &crate::Bounds::PLAIN,
             seed,
             limit: &Limit::at_once(),
         };
@@ -175,6 +178,7 @@ impl Update {
             now,
             database: Database::default(),
             value_bytes_max: usize::MAX,
+            bounds: &crate::Bounds::PLAIN,
             seed: 0,
             limit,
         };
@@ -245,6 +249,7 @@ impl Update {
             Self::List(update) => update.wire_version(),
 
             Self::Siblings(update) => update.wire_version(),
+            Self::Script(script) if script.source.len() > SHORT_SOURCE_BYTES_MAX => ROOMY_SINCE,
             Self::Script(_) | Self::Fill(_) | Self::Hll(_) | Self::Stream(_) => 15,
             Self::Reporting(update) => update.wire_version(),
         }
@@ -388,8 +393,6 @@ impl Update {
 /// The maximum size of the replies of a transaction, in addition to one value of the maximum size.
 /// With this limit they fit into a frame between nodes.
 pub(super) const REPLIES_BYTES_MAX: usize = 4 * 1024 * 1024;
-pub(super) const TOO_LONG: &str =
-    "ERR the replies of the transaction are too large; nothing was changed";
 /// The amount that can be copied in a millisecond.
 pub(super) const SLOW_BYTES: usize = 2 * 1024 * 1024;
 /// The size of a collection whose entries can be found in a millisecond.

@@ -280,7 +280,7 @@ impl Checker<'_> {
         let (Some(all), Some(value)) = (draft.client_input_bytes_max, draft.max_value_bytes) else {
             return;
         };
-        let request = value.0.saturating_mul(COMMAND_VALUES);
+        let request = value.of_strings().saturating_mul(COMMAND_VALUES);
         if all.0 < request {
             let place = self.given.place("client_input_bytes_max");
             let write = place.advice("client_input_bytes_max", &request.to_string());

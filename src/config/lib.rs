@@ -29,5 +29,5 @@ pub use settings::{Settings, TlsFiles};
 pub use source::Sources;
 pub use value::{
     ClusterMode, HintSync, LogFormat, MemorySize, OnLoss, OnShutdown, Persist, PipelineOrder,
-    Replies,
+    Replies, ValueLimit,
 };

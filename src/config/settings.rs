@@ -13,7 +13,7 @@ use super::source::Given;
 use super::table::{Check, explain, is_default, read, settings};
 use super::value::{
     ClusterMode, HintSync, LogFormat, MemorySize, OnLoss, OnShutdown, Persist, PipelineOrder,
-    Replies, Value,
+    Replies, Value, ValueLimit,
 };
 use quorate_command::EventClasses;
 use quorate_core::model::{EvictionPolicy, EvictionTurn, Kind, Levels, NodeId, Quorum};
@@ -333,9 +333,9 @@ settings! {
     }
 
     "Limits" {
-        /// The maximum size of a value. Larger values are refused. So are those above an eighth of
-        /// what `max_memory` has beyond 32MiB.
-        pub max_value_bytes: ByteSize = "16MiB", like "1MiB", within "1B" to "512MiB";
+        /// The maximum size of a value. With "auto", that is 16MiB for a string and 512MiB for a
+        /// collection. In any case, a value has at most an eighth of what `max_memory` has beyond 32MiB.
+        pub max_value_bytes: ValueLimit = "auto", like "1MiB";
 
         /// How much memory this node may use in total: in bytes, or as a part of what the machine or
         /// the control group has. Close to the limit, records are evicted. At least 64MiB; 0: no limit.
@@ -457,6 +457,8 @@ impl Settings {
         let mut sorted = self.clone();
         sorted.keyspace_conflict.sort();
         sorted.keyspace_evict.sort();
+        // Only the limit of strings must match: collections follow the member with the least.
+        sorted.max_value_bytes = ValueLimit::Bytes(ByteSize(self.max_value_bytes.of_strings()));
         let mut all = sorted.all();
         all.retain(|(key, _)| COMPARED.contains(key));
         all
@@ -490,7 +492,10 @@ impl Settings {
     /// command of the maximum size.
     #[must_use]
     pub fn client_input_bytes_max(&self) -> u64 {
-        let command = self.max_value_bytes.0.saturating_mul(rules::COMMAND_VALUES);
+        let command = self
+            .max_value_bytes
+            .of_strings()
+            .saturating_mul(rules::COMMAND_VALUES);
         self.client_input_bytes_max.0.max(command)
     }
 

@@ -8,7 +8,9 @@ use std::time::Duration;
 use toml::de::{DeInteger, DeValue};
 
 use quorate_command::EventClasses;
-use quorate_core::model::{EvictionPolicy, Levels, MEMORY_MIN, NodeId, majority_u8};
+use quorate_core::model::{
+    COLLECTION_BYTES_MAX, EvictionPolicy, Levels, MEMORY_MIN, NodeId, majority_u8,
+};
 use quorate_core::ring::{Role, VOTERS_MAX};
 use quorate_core::text::{self, ByteSize, SizeUnits, UnitError, is_word, unquoted};
 
@@ -123,6 +125,35 @@ impl MemorySize {
                 let part = (available? / 100).saturating_mul(hundredths.into()) / 100;
                 Some(part.max(MEMORY_MIN))
             }
+        }
+    }
+}
+
+/// The setting `max_value_bytes`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ValueLimit {
+    /// Strings have a fixed limit, and that of collections follows memory.
+    Auto,
+    /// One limit for all values.
+    Bytes(ByteSize),
+}
+
+impl ValueLimit {
+    /// The longest string, or element of a collection.
+    #[must_use]
+    pub const fn of_strings(self) -> u64 {
+        match self {
+            Self::Auto => 16 * 1024 * 1024,
+            Self::Bytes(bytes) => bytes.0,
+        }
+    }
+
+    /// The longest collection, memory allowing.
+    #[must_use]
+    pub const fn of_collections(self) -> u64 {
+        match self {
+            Self::Auto => COLLECTION_BYTES_MAX as u64,
+            Self::Bytes(bytes) => bytes.0,
         }
     }
 }
@@ -451,6 +482,35 @@ impl Value for MemorySize {
                 "{}% of the available memory",
                 f64::from(*hundredths) / 100.0
             )],
+        }
+    }
+}
+
+impl Value for ValueLimit {
+    const FORM: &'static str = "\"auto\", or a size from 1B to 512MiB";
+
+    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
+        if raw.is_among(&["auto"]) {
+            return Ok(Self::Auto);
+        }
+        let bytes = ByteSize::parse(raw)?;
+        let is_allowed = (1..=Self::Auto.of_collections()).contains(&bytes.0);
+        is_allowed
+            .then_some(Self::Bytes(bytes))
+            .ok_or_else(|| bad("a size must be 1B to 512MiB"))
+    }
+
+    fn to_toml(&self) -> String {
+        match self {
+            Self::Auto => quote("auto"),
+            Self::Bytes(bytes) => bytes.to_toml(),
+        }
+    }
+
+    fn explain(&self) -> Vec<String> {
+        match self {
+            Self::Auto => vec!["16MiB for strings; collections grow with memory".to_owned()],
+            Self::Bytes(bytes) => bytes.explain(),
         }
     }
 }

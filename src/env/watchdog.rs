@@ -135,7 +135,9 @@ impl Watchdog {
         });
         let script_max = Duration::from_micros(self.0.script_max_us.load(Ordering::Relaxed));
         let max_memory = self.0.memory.get().and_then(|memory| memory.bytes());
-        let limit = Limit::watched(Arc::<Running>::clone(&running), script_max).within(max_memory);
+        let limit = Limit::watched(Arc::<Running>::clone(&running), script_max)
+            .within(max_memory)
+            .with_spare(self.0.memory.get().map_or(0, |memory| memory.work_bytes()));
         Paced {
             limit: limit.at_pace(pace, counts_steps),
             running,

@@ -101,6 +101,7 @@ fn endpoint_at(ip: [u8; 4], authority: &CertificateAuthority, echo: Echo) -> (En
         listen: (ip, 0).into(),
         background_port: 0,
         value_bytes_max: 1 << 20,
+        record_bytes_max: 1 << 20,
         memory: Arc::default(),
     };
     let endpoint = Endpoint::bind(&config, &credentials, &env).unwrap();

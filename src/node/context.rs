@@ -18,9 +18,14 @@ use super::peers::versions::WireVersions;
 use super::replica::{Merging, Replica, Voting};
 use crate::leases::Leases;
 use crate::leases::waits::RecallWaits;
+use crate::peers::full_homes::FullHomes;
 use crate::peers::uses::UseReports;
+use crate::replica::CollectionLimit;
 use crate::service::ReplicaService;
-use quorate_core::model::{HashedKey, KeyHasher, MemoryLimit, Millis, NodeTag, Quorum};
+use quorate_command::{Bounds, Update};
+use quorate_core::model::{
+    Body, HashedKey, Headroom, KeyHasher, MemoryLimit, Millis, NodeTag, Quorum,
+};
 use quorate_core::ring::View;
 use quorate_env::Env;
 use quorate_net::{Operations, Transport};
@@ -68,8 +73,12 @@ pub struct NodeContext {
     pub merging: Arc<Merging>,
     /// This node's memory limit.
     pub memory: Arc<MemoryLimit>,
-    /// `max_value_bytes`
+    /// The longest string, by `max_value_bytes`.
     pub value_bytes_max: usize,
+    /// How large collections may be.
+    pub collections: Arc<CollectionLimit>,
+    /// The members that are nearly full.
+    pub full_homes: Arc<FullHomes>,
     /// This node's own records and hints. A native client has none, and is in no preference list.
     pub service: Option<Arc<ReplicaService>>,
 }
@@ -112,6 +121,8 @@ impl NodeContext {
             merging: Arc::clone(&service.merging),
             memory: Arc::clone(replica.memory()),
             value_bytes_max: replica.value_bytes_max(),
+            collections: Arc::clone(&replica.collections),
+            full_homes: Arc::default(),
             service: Some(service),
         }
     }
@@ -266,13 +277,47 @@ impl NodeContext {
         Operations::new(self.flushes.frame_context(wall))
     }
 
-    /// The maximum length of the result of an update, in bytes: see [`MemoryLimit::longest_value`].
+    /// The maximum length of a string that an update makes, in bytes: see [`MemoryLimit::longest_value`].
     #[must_use]
     pub(crate) fn result_bytes_max(&self) -> usize {
         self.memory.longest_value(self.value_bytes_max)
     }
 
-    pub(crate) fn hashed<'a>(&self, view: &View, bytes: &'a [u8]) -> HashedKey<'a> {
+    /// The limits of commands on one key, whose homes have this headroom.
+    #[inline]
+    pub(crate) fn bounds(&self, headroom: Headroom) -> Bounds {
+        let sizes = self.collections.of_ring(&self.memory);
+        Bounds {
+            collection_bytes: Some(sizes.grown),
+            record_bytes: Some(sizes.taken),
+            headroom,
+            ..Bounds::PLAIN
+        }
+    }
+
+    /// How much of the values on other nodes a transaction may have in memory. A source and a target string always fit.
+    pub(crate) fn read_bytes_max(&self) -> usize {
+        2 * self.memory.work_bytes().max(self.value_bytes_max)
+    }
+
+    /// The longest value that a read brings from another node.
+    pub(crate) fn fetched_bytes_max(&self) -> usize {
+        self.read_bytes_max().max(self.memory.unused() / 4 * 3)
+    }
+
+    /// About how long the reply to an update may be, if this node holds a large value of its key.
+    #[must_use]
+    pub fn reply_bytes(&self, key: &[u8], update: &Update) -> Option<usize> {
+        let key = self.hashed(&self.view.borrow(), key);
+        let Body::Large(large) = self.replica()?.collection(key)?.body else {
+            return None;
+        };
+        Some(update.reply_bytes_on(large.entries()))
+    }
+
+    /// A key with its hash and its partition.
+    #[must_use]
+    pub fn hashed<'a>(&self, view: &View, bytes: &'a [u8]) -> HashedKey<'a> {
         let hash = self.hasher.hash(bytes);
         HashedKey {
             bytes,
@@ -322,6 +367,8 @@ impl NodeContext {
             merging: Arc::new(merging),
             memory: Arc::default(),
             value_bytes_max: replica.value_bytes_max(),
+            collections: Arc::clone(&replica.collections),
+            full_homes: Arc::default(),
             service: None,
         }
     }

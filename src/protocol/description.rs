@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use quorate_core::model::{Conflicts, Keyspaces, Levels, NodeTag, Quorum};
+use quorate_core::model::{CollectionSizes, Conflicts, Keyspaces, Levels, NodeTag, Quorum};
 use quorate_core::msgpack::{self, encode_named};
 use quorate_core::ring::{LossState, Member, Partitions, Phase};
 
@@ -35,6 +35,9 @@ pub struct Description {
     pub oldest_client: u32,
     /// The node is about to stop.
     pub is_stopping: bool,
+    /// How large collections may be; `None`: as large as strings.
+    #[serde(default)]
+    pub collections: Option<CollectionSizes>,
 }
 
 /// The settings that apply to native clients too.

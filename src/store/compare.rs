@@ -188,11 +188,12 @@ impl Store {
         states
     }
 
-    /// Shows the records whose key has this hash: usually one.
+    /// Shows the records whose key has this hash: usually one. If `has_stubs`, they may be [stubs](RecordRef::is_stub).
     pub fn find(
         &self,
         partition: PartitionId,
         hash: u64,
+        has_stubs: bool,
         mut show: impl FnMut(&[u8], RecordRef<'_>),
     ) {
         let Some(group) = self.groups.get(&group_of(partition)) else {
@@ -201,7 +202,7 @@ impl Store {
         for slot in group.table.iter_hash(table_hash(hash)) {
             let packed = group.slab.get(slot.place());
             if self.hasher.hash(packed.key()) == hash {
-                packed.show(|record| show(packed.key(), record));
+                packed.show_or_stub(has_stubs, |record| show(packed.key(), record));
             }
         }
     }

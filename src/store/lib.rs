@@ -19,6 +19,7 @@ mod expiry;
 mod flush;
 mod in_place;
 mod inventory;
+mod largest;
 mod listing;
 mod merge;
 mod observed;
@@ -61,6 +62,7 @@ pub use evict::{
 pub use expired::{ExpiredKey, ExpiryObserver};
 pub use expiry::ExpiryChange;
 pub use inventory::Inventory;
+pub use largest::LargestValues;
 pub use listing::ListedKey;
 pub use merge::Merge;
 pub use observed::ChangeObserver;
@@ -191,10 +193,15 @@ impl Store {
         now: Millis,
         read: impl FnOnce(Option<RecordRef<'_>>, Version) -> T,
     ) -> T {
-        self.look_up(key, now, |found, floor| match found {
-            Some(packed) => packed.show(|record| read(Some(record), floor)),
-            None => read(None, floor),
-        })
+        let shown = self.look_up(key, now, |found, floor| match found {
+            Some(packed) if packed.is_long_collection() => {
+                Err((read, shared(packed).map(Box::new), floor))
+            }
+            Some(packed) => Ok(packed.show(|record| read(Some(record), floor))),
+            None => Ok(read(None, floor)),
+        });
+        shown
+            .unwrap_or_else(|(read, long, floor)| read(long.as_deref().map(RecordRef::from), floor))
     }
 
     fn look_up<T>(
@@ -260,13 +267,7 @@ impl Store {
             let group = self.groups.get(&group_of(key.partition))?;
             self.find_in(&group, key)?.entries()?;
         }
-        self.look_up(key, now, |found, _| {
-            let packed = found?;
-            let entries = packed.entries()?.clone();
-            let record = packed.record().to_record();
-            let body = Body::Large(Box::new(entries.into()));
-            Some(Record { body, ..record })
-        })
+        self.look_up(key, now, |found, _| shared(found?))
     }
 
     /// Whether a key holds a large collection to which the difference in this record applies entry by entry.
@@ -347,6 +348,7 @@ impl Store {
         now: Millis,
     ) -> Applied {
         let summary = |group: &Group| self.find_in(group, key).map(|packed| packed.summary());
+        self.note_kind(arriving.record.kind);
         let watched = self.comparer().map(|observer| (observer, summary(group)));
         let applied = self.write_in(group, key, arriving, now);
         if let (Some((observer, before)), Applied::Applied { .. }) = (watched, &applied) {
@@ -373,7 +375,6 @@ impl Store {
             ..
         } = group;
         let record = arriving.pack_if_large(key).record;
-        self.note_kind(record.kind);
         if table.len() == table.capacity() {
             self.rebuild(table, slab);
         }
@@ -430,6 +431,7 @@ impl Store {
         promises.on_taken(key.hash, record.stamp());
         self.compact(table, slab);
         self.count(&mut group.total, changed.before, changed.after);
+        group.longest = group.longest.max(changed.after.bytes);
         let prior = changed.prior;
         Applied::Applied { prior }
     }
@@ -756,6 +758,15 @@ struct GroupParts<'a> {
     expired: &'a mut u64,
 }
 
+/// A record that shares the memory of its value, if that is stored apart.
+fn shared(packed: Packed<'_>) -> Option<Record> {
+    let body = Body::Large(Box::new(packed.entries()?.clone().into()));
+    Some(Record {
+        body,
+        ..packed.record().to_record()
+    })
+}
+
 fn insert(
     slab: &mut Slab,
     key: &[u8],
@@ -807,6 +818,8 @@ struct Group {
     /// The share of its records in the counters. It is needed because a damaged record does not show
     /// what it was.
     total: Held,
+    /// No record takes more memory than this.
+    longest: u64,
     /// `None`: nothing was ever evicted.
     evictions: Option<Box<Evictions>>,
     /// `None`: no tombstone was ever purged early.
@@ -827,6 +840,7 @@ impl Group {
             has_aged: false,
             promises: Promises::default(),
             total: Held::default(),
+            longest: 0,
             evictions: None,
             purges: None,
             expired: 0,

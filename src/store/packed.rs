@@ -99,6 +99,27 @@ impl<'a> Packed<'a> {
         })
     }
 
+    /// Like [`Self::show`], but if `has_stubs`, a long collection is shown as a [stub](RecordRef::is_stub).
+    pub(super) fn show_or_stub<T>(
+        self,
+        has_stubs: bool,
+        show: impl FnOnce(RecordRef<'_>) -> T,
+    ) -> T {
+        if has_stubs && self.is_long_collection() {
+            show(self.record())
+        } else {
+            self.show(show)
+        }
+    }
+
+    /// Whether the value is a collection that takes too long to be copied under a lock.
+    #[inline]
+    pub(super) fn is_long_collection(self) -> bool {
+        self.entries.is_some_and(|entries| {
+            entries.kind != Kind::String && entries.bytes() >= STUB_BYTES_MIN
+        })
+    }
+
     /// The record, borrowed. The value of a large collection is empty here: see [`Packed::show`].
     #[inline(always)]
     pub(super) fn record(self) -> RecordRef<'a> {
@@ -325,6 +346,19 @@ impl ReadyRecord {
         Self {
             bytes,
             entries: None,
+        }
+    }
+
+    /// Like [`Self::in_parts`], but copies a collection only once.
+    #[must_use]
+    pub fn of_shared(key: &[u8], record: &Record, pause: impl Fn()) -> Self {
+        let borrowed = RecordRef::from(record);
+        let value = record
+            .whole()
+            .filter(|_| record.kind != Kind::String && Self::is_kept_apart(borrowed));
+        match value.and_then(|value| StoredCollection::decode(record.kind, value)) {
+            Some(entries) => Self::of_collection(key, borrowed, entries.owned().indexed()),
+            None => Self::in_parts(key, borrowed, pause),
         }
     }
 
@@ -712,6 +746,7 @@ const SHORT_KEY_BYTES_MAX: usize = 256;
 /// Longer values have an allocation each: its overhead is small in comparison, and moving them with
 /// other records would cost more.
 const SHORT_VALUE_BYTES_MAX: usize = 1_024;
+const STUB_BYTES_MIN: usize = 1024 * 1024;
 
 #[cfg(test)]
 mod tests {

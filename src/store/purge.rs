@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use super::compare::EXPIRED_KEPT_MS;
 use super::digests::GROUP;
-use super::{Applied, Arriving, Held, Packed, Slot, Store, group_of, place_in_group, table_hash};
+use super::{
+    Applied, Arriving, Held, Packed, ReadyRecord, Slot, Store, group_of, place_in_group, table_hash,
+};
 use quorate_core::model::{
     Epoch, HashedKey, HlcTime, Millis, NodeTag, PartitionId, RecordRef, Version, lock,
 };
@@ -234,10 +236,12 @@ impl Store {
         &self,
         key: HashedKey<'_>,
         record: RecordRef<'_>,
+        ready: Option<ReadyRecord>,
         source: CopySource,
         now: Millis,
     ) -> Applied {
         let arriving = Arriving {
+            ready,
             origin: source.origin,
             confirmed_at: source.confirmed_at,
             ..Arriving::new(record)

@@ -206,6 +206,7 @@ impl Store {
         &self,
         partition: PartitionId,
         hashes: &[u64],
+        has_stubs: bool,
         mut show: impl FnMut(Option<ListedRecord<'_>>) -> bool,
     ) -> usize {
         let Some(group) = self.groups.get(&group_of(partition)) else {
@@ -228,7 +229,7 @@ impl Store {
                 } else if self.hasher.hash(key) == hash && !self.flushes.covers(key, packed.stamp())
                 {
                     let digest = self.hasher.digest_of(hash, packed.stamp());
-                    goes_on &= packed.show(|record| {
+                    goes_on &= packed.show_or_stub(has_stubs, |record| {
                         show(Some(ListedRecord {
                             key,
                             record,

@@ -401,6 +401,12 @@ impl Slab {
         std::mem::replace(&mut self.long_mut(index)?.entries, entries)
     }
 
+    /// The records that have allocations of their own.
+    pub(super) fn long_records(&self) -> impl Iterator<Item = Packed<'_>> {
+        let all = self.rest.iter().flat_map(|rest| rest.long.iter().flatten());
+        all.map(|long| Packed::at(&long.bytes).with(long.entries.as_deref()))
+    }
+
     /// The bytes of the record at `place`.
     pub(super) fn bytes_mut(&mut self, place: SlabPlace) -> &mut [u8] {
         let length = self.get(place).len();

@@ -232,7 +232,7 @@ async fn writes_search_again_once_a_record_was_evicted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn writes_are_slowed_before_they_are_refused() {
+async fn producers_are_refused_before_anyone_is_slowed() {
     let ring = Ring::new(1, 1, 1);
     ring.limit(1_000_000);
     let memory = ring.nodes[0].replica.memory();
@@ -244,8 +244,8 @@ async fn writes_are_slowed_before_they_are_refused() {
         seen.push((is_written, begun.elapsed() >= Duration::from_millis(20)));
     }
     seen.dedup();
-    assert_eq!(seen.first_chunk(), Some(&[(true, false), (true, true)]));
-    assert_eq!(seen.last(), Some(&(false, false)));
+    assert_eq!(seen, [(true, false), (false, false)]);
+    assert!((930_000..960_000).contains(&ring.nodes[0].store.bytes()));
 }
 
 #[tokio::test(start_paused = true)]
@@ -320,15 +320,21 @@ async fn full_homes_refuse_updates_that_make_a_value_longer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_home_does_not_stop_the_writes_of_the_others() {
+async fn one_full_home_stops_the_producers_of_its_keys_so_that_all_hold_the_same() {
     let ring = Ring::new(3, 2, 2);
     ring.fill(2);
-    for node in 0..3 {
+    // The others learn of it from its response.
+    for node in 0..2 {
         assert_eq!(ring.set(node, "value").await, Outcome::Written);
+        settle().await;
+    }
+    for node in 0..3 {
+        let refused = ring.set(node, "longer value").await;
+        assert_eq!(refusal(&refused), Some(Refusal::OutOfMemory));
         assert_eq!(ring.get(node).await, value("value"));
     }
     settle().await;
-    assert_eq!(ring.held(2), None);
+    assert!(ring.held(2).is_some() && (0..2).all(|node| ring.held(node) == ring.held(2)));
 }
 
 impl Ring {

@@ -66,6 +66,7 @@ impl Key {
             now: Millis(self.now),
             database: Database::default(),
             value_bytes_max: 1 << 30,
+            bounds: &quorate::command::Bounds::PLAIN,
             seed: 0,
             limit: &Limit::at_once(),
         };

@@ -34,6 +34,7 @@ impl Model {
             now: self.now,
             database: Database::default(),
             value_bytes_max: VALUE_BYTES_MAX,
+            bounds: &command::Bounds::PLAIN,
             seed,
             limit: &Limit::of_steps(),
         };
@@ -172,7 +173,9 @@ fn in_resp2(reply: command::Reply) -> Reply {
             });
             Reply::Array(parts.collect())
         }
-        Given::StreamEntries(_) | Given::Streams(_) => in_resp2(reply.with_entries_decoded()),
+        Given::StreamEntries(_) | Given::Streams(_) | Given::Rows(_) => {
+            in_resp2(reply.with_entries_decoded())
+        }
         other => panic!("the model does not know how {other:?} is sent"),
     }
 }

@@ -458,7 +458,7 @@ fn short_commands_do_not_take_much_memory() {
         .unwrap();
     assert_eq!(list.lines().count(), 1);
 
-    let keys: Vec<u32> = (0..20).collect();
+    let keys: Vec<u32> = (0..50).collect();
     for key in &keys {
         redis::cmd("SET")
             .arg(key)

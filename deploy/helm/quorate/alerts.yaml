@@ -126,6 +126,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses writes because it has no memory left"
           description: "There is nothing that it may evict. Set a TTL on keys, allow eviction, add nodes, or raise max_memory."
+      - alert: QuorateValueNearLimit
+        expr: quorate_largest_value_percent >= 80
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A value on {{ $labels.instance }} has reached {{ $value }} % of its size limit"
+          description: "At the limit, writes that make it grow get TOOBIG. Find it with `redis-cli --memkeys` and trim it, or raise max_memory or max_value_bytes on all members."
       - alert: QuorateLoginsFail
         expr: rate(quorate_failed_logins_total[5m]) > 0.2
         for: 5m

@@ -9,7 +9,7 @@ use clap::Args;
 
 use super::backups;
 use super::files::{Compression, Destination, ExportWriter, is_standard_output};
-use super::key_copy::{Scanned, quoted};
+use super::key_copy::{Scanned, SizeLimits, quoted};
 use super::login::NodeAccess;
 use super::progress::TransferProgress;
 use super::source::LiveSource;
@@ -111,7 +111,7 @@ fn write_file(
     });
     source.read(
         args.pattern.as_encoded_bytes(),
-        usize::MAX,
+        SizeLimits::equal(usize::MAX),
         &mut |scanned| match scanned {
             Scanned::Copy(copy) => file.add(&copy).map(|()| progress.on_copied()),
             Scanned::Computed => {

@@ -10,7 +10,7 @@ use clap::error::ErrorKind;
 
 use super::files::SavedKeys;
 use super::follow::{Scope, follow};
-use super::key_copy::{Scanned, Visit};
+use super::key_copy::{Scanned, SizeLimits, Visit};
 use super::login::{NodeAccess, ServerLogin};
 use super::progress::TransferProgress;
 use super::server::RespClient;
@@ -120,7 +120,7 @@ fn from_server(args: &ImportArgs, url: &str, target: &mut ImportTarget<'_>) -> a
         0
     };
     target.progress.begin(total);
-    let limit = target.node.value_bytes_max();
+    let limit = target.node.size_limits();
     source
         .read(args.pattern.as_encoded_bytes(), limit, &mut |scanned| {
             target.add(scanned)
@@ -134,7 +134,7 @@ fn from_files(
     pattern: &Pattern,
     target: &mut ImportTarget<'_>,
 ) -> anyhow::Result<()> {
-    let limit = target.node.value_bytes_max();
+    let limit = target.node.size_limits();
     let is_wanted = |scanned: &Scanned| scanned.key().is_none_or(|key| pattern.matches(key));
     let mut total = 0;
     let mut count = |scanned: Scanned| {
@@ -159,7 +159,11 @@ fn from_files(
 }
 
 /// Opens a file, and reads it to its end.
-fn checked_file(path: &Path, limit: usize, visit: &mut Visit<'_>) -> anyhow::Result<SavedKeys> {
+fn checked_file(
+    path: &Path,
+    limit: SizeLimits,
+    visit: &mut Visit<'_>,
+) -> anyhow::Result<SavedKeys> {
     let name = path.to_string_lossy();
     // It may be a mistyped URL with a password.
     ensure!(

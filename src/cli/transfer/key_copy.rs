@@ -2,6 +2,31 @@
 
 use std::io::Write;
 
+/// The sizes up to which a ring takes values.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct SizeLimits {
+    pub(super) string: usize,
+    pub(super) collection: usize,
+}
+
+impl SizeLimits {
+    pub(super) const fn equal(bytes: usize) -> Self {
+        Self {
+            string: bytes,
+            collection: bytes,
+        }
+    }
+
+    /// The limit of a value that this command writes.
+    pub(super) fn of(self, verb: Verb) -> usize {
+        if verb == Verb::Set {
+            self.string
+        } else {
+            self.collection
+        }
+    }
+}
+
 /// What a source has found.
 pub(super) enum Scanned {
     Copy(KeyCopy),
@@ -136,7 +161,7 @@ impl KeyCopy {
 
     pub(super) fn too_large(self, bytes_max: usize) -> Scanned {
         self.skipped(format!(
-            "the value is larger than the node's limit of {bytes_max} bytes (max_value_bytes)"
+            "the value is larger than the node's limit of {bytes_max} bytes (max_value_bytes, or limited by max_memory)"
         ))
     }
 

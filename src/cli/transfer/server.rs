@@ -7,7 +7,7 @@ use redis::{FromRedisValue, Value};
 use thiserror::Error;
 use tokio::time::Instant;
 
-use super::key_copy::{BATCH_KEYS, encoded};
+use super::key_copy::{BATCH_KEYS, SizeLimits, encoded};
 use super::login::ServerLogin;
 use quorate_core::model::Backoff;
 use quorate_core::text::escaped;
@@ -228,9 +228,11 @@ impl RespClient {
             .or_else(|| self.info_number("evicted_keys"))
     }
 
-    pub(super) fn value_bytes_max(&self) -> usize {
-        self.info_number("max_value_bytes")
-            .unwrap_or(REDIS_VALUE_BYTES_MAX)
+    pub(super) fn size_limits(&self) -> SizeLimits {
+        let string = self.info_number("max_value_bytes");
+        let string = string.unwrap_or(REDIS_VALUE_BYTES_MAX);
+        let collection = self.info_number("max_collection_bytes").unwrap_or(string);
+        SizeLimits { string, collection }
     }
 
     pub(super) fn is_quorate(&self) -> bool {

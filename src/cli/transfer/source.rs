@@ -6,7 +6,7 @@ use anyhow::{Context, bail, ensure};
 use redis::Value;
 
 use super::completeness::{Incomplete, wait_until_complete};
-use super::key_copy::{DATABASES, Scanned, Visit};
+use super::key_copy::{DATABASES, Scanned, SizeLimits, Visit};
 use super::login::ServerLogin;
 use super::sentinel;
 use super::server::{RespClient, ServerRefusal, parsed};
@@ -79,7 +79,7 @@ impl LiveSource {
     pub(super) fn read(
         mut self,
         pattern: &[u8],
-        value_bytes_max: usize,
+        limits: SizeLimits,
         visit: &mut Visit<'_>,
     ) -> anyhow::Result<()> {
         for server in &mut self.servers {
@@ -92,7 +92,7 @@ impl LiveSource {
                 Some(only) => vec![only],
                 None => open_databases(server, visit)?,
             };
-            let mut reader = ValueReader::new(server, value_bytes_max)?;
+            let mut reader = ValueReader::new(server, limits)?;
             for database in databases {
                 reader.read_database(database, pattern, visit)?;
             }

@@ -4,8 +4,8 @@ use anyhow::{Context, bail, ensure};
 use redis::Value;
 
 use super::key_copy::{
-    BATCH_BYTES, BATCH_KEYS, KeyCopy, PAGE_BYTES, PAGE_ITEMS_MAX, Scanned, Verb, Visit, encoded,
-    quoted,
+    BATCH_BYTES, BATCH_KEYS, KeyCopy, PAGE_BYTES, PAGE_ITEMS_MAX, Scanned, SizeLimits, Verb, Visit,
+    encoded, quoted,
 };
 use super::server::{RespClient, ServerRefusal, parsed, with_retries};
 use super::stream_copy::{ENTRY_BYTES_MIN, StreamCopy};
@@ -17,7 +17,7 @@ use quorate_env::{Clock, SystemClock};
 pub(super) struct ValueReader<'a> {
     server: &'a mut RespClient,
     database: u32,
-    value_bytes_max: usize,
+    limits: SizeLimits,
     /// `PEXPIRETIME` came with Redis 7.0.
     has_expiry_time: bool,
     /// `HPEXPIRETIME` came with Redis 7.4.
@@ -39,14 +39,14 @@ struct Shape {
 type Items = Vec<Vec<u8>>;
 
 impl<'a> ValueReader<'a> {
-    pub(super) fn new(server: &'a mut RespClient, value_bytes_max: usize) -> anyhow::Result<Self> {
+    pub(super) fn new(server: &'a mut RespClient, limits: SizeLimits) -> anyhow::Result<Self> {
         Ok(Self {
             has_expiry_time: server.knows(b"PEXPIRETIME")?,
             has_field_expiry: server.knows(b"HPEXPIRETIME")?,
             has_siblings: server.may_have_siblings(),
             server,
             database: 0,
-            value_bytes_max,
+            limits,
         })
     }
 
@@ -256,15 +256,15 @@ impl<'a> ValueReader<'a> {
         let is_paged = shape.verb != Verb::Set;
         let is_watched = is_paged && self.server.call(&[b"WATCH", key])? == Value::Okay;
         let connection = self.server.connections;
-        let fits =
-            length <= self.value_bytes_max && (!is_paged || self.read_pages(&mut copy, shape)?);
+        let bytes_max = self.limits.of(shape.verb);
+        let fits = length <= bytes_max && (!is_paged || self.read_pages(&mut copy, shape)?);
         let unchanged = if is_watched {
             self.expiry_if_unchanged(key)?
         } else {
             None
         };
         if !fits {
-            return Ok(Some(copy.too_large(self.value_bytes_max)));
+            return Ok(Some(copy.too_large(bytes_max)));
         }
         // Pages of a changing collection may not fit together. One reply always does, but takes more memory.
         let [whole, expiry] = match unchanged {
@@ -296,8 +296,9 @@ impl<'a> ValueReader<'a> {
             .and_then(|usage| parsed::<usize>(usage).ok())
             .unwrap_or(0)
             / 8;
-        if usage.max(length.saturating_mul(ENTRY_BYTES_MIN)) > self.value_bytes_max {
-            return Ok(Some(copy.too_large(self.value_bytes_max)));
+        // The reply blocks the server, and takes many times its size here. So it is limited like a string.
+        if usage.max(length.saturating_mul(ENTRY_BYTES_MIN)) > self.limits.string {
+            return Ok(Some(copy.too_large(self.limits.string)));
         }
         let reads = [[
             encoded(&[b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"]),
@@ -308,8 +309,10 @@ impl<'a> ValueReader<'a> {
             return Ok(None);
         }
         match ServerRefusal::of(&info) {
-            // Redis 5 cannot show all of a stream.
-            Some(refusal) if refusal.code == "ERR" => Ok(Some(copy.skipped(refusal.to_string()))),
+            // Redis 5 cannot show all of a stream, and a small proxy no long one.
+            Some(refusal) if matches!(&*refusal.code, "ERR" | "TOOBIG") => {
+                Ok(Some(copy.skipped(refusal.to_string())))
+            }
             Some(refusal) => bail!(refusal),
             None => Ok(StreamCopy::of_info(info)?.finish(copy)),
         }
@@ -349,7 +352,7 @@ impl<'a> ValueReader<'a> {
                 .step_by(if shape.verb == Verb::AddScores { 2 } else { 1 });
             let page_bytes: usize = stored.map(|item| item.len() + 1).sum();
             bytes += page_bytes;
-            if bytes > self.value_bytes_max {
+            if bytes > self.limits.collection {
                 return Ok(false);
             }
             self.add(copy, shape, items)?;

@@ -105,22 +105,18 @@ impl Responder {
         encode(&Answer::States(ByteSlice::new(&bytes), has_more), out);
     }
 
-    /// The records whose key has this hash and that are newer than `than`, if the response has `room` for values.
+    /// The records whose key has this hash and that are newer than `than`.
     pub fn fetch(
         &self,
         partition: PartitionId,
         hash: u64,
         than: Option<Stamp>,
-        room: usize,
+        has_stubs: bool,
         out: &mut Vec<u8>,
     ) {
-        if room == 0 {
-            encode(&Answer::Refused(Refusal::Busy), out);
-            return;
-        }
         let mut count = 0;
         let mut page = Vec::new();
-        self.store.find(partition, hash, |key, record| {
+        self.store.find(partition, hash, has_stubs, |key, record| {
             // The stamps of mergeable values do not show which one contains the other.
             if record.kind.is_mergeable() || than.is_none_or(|than| record.stamp() > than) {
                 encode(&(ByteSlice::new(key), WireRecord::from(record)), &mut page);

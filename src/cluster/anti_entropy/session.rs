@@ -11,6 +11,7 @@ use tokio::time::sleep_until;
 use tracing::{debug, warn};
 
 use super::{AntiEntropy, lock};
+use crate::stubs::Stub;
 use quorate_core::digest::{CodedSymbol, Item, SessionKey};
 use quorate_core::model::{Epoch, HashedKey, NodeTag, PartitionId, RecordRef, Stamp, check_key};
 use quorate_core::wire::{Answer, FrameError, FrameReader, Operation, Refusal, WireRecord};
@@ -178,16 +179,19 @@ impl AntiEntropy {
             let mut operations = self.operations();
             let mut requested = Vec::new();
             let mut fetches = 0;
+            let mut stubs = Vec::new();
             while let Some(next) = moves.front() {
                 let is_full = operations.bytes() >= FRAME_BYTES || fetches >= FETCHES;
                 if is_full {
                     break;
                 }
-                let stamps = self.push_move(next, &mut operations);
+                let stamps = self.push_move(next, &mut operations, &mut stubs);
                 fetches += usize::from(next.way != Way::Push);
                 requested.extend(stamps.into_iter().map(|sent| (*next, sent)));
                 moves.pop_front();
             }
+            self.move_long(peer, std::mem::take(&mut stubs), Way::Push)
+                .await;
             if requested.is_empty() {
                 // These records do not exist any more.
                 continue;
@@ -206,7 +210,7 @@ impl AntiEntropy {
                         ..requested
                     }),
                     Got::Records(count, records) => {
-                        fixed += self.take(count, &records, &mut evicted)?;
+                        fixed += self.take(count, &records, &mut evicted, &mut stubs)?;
                         if requested.way == Way::Compare && is_mergeable(&records) {
                             // Each side may lack something.
                             moves.push_back(Move {
@@ -222,7 +226,7 @@ impl AntiEntropy {
                             partition, hash, ..
                         } = requested;
                         let store = &self.parts.store;
-                        store.find(partition, hash, |key, _| evicted.push(key.to_vec()));
+                        store.find(partition, hash, true, |key, _| evicted.push(key.to_vec()));
                     }
                     // The response was full.
                     Got::Refused(Refusal::Busy) => moves.push_back(requested),
@@ -232,15 +236,52 @@ impl AntiEntropy {
                     }
                 }
             }
-            fixed += self.settle_evicted(&evicted).await;
-            self.stats.fixed.fetch_add(fixed, Ordering::Relaxed);
-            lock(&self.peers).entry(peer).or_default().fixed += fixed;
+            self.count_fixed(peer, fixed + self.settle_evicted(&evicted).await);
+            self.move_long(peer, stubs, Way::Fetch).await;
         }
         Ok(())
     }
 
+    fn count_fixed(&self, peer: NodeTag, fixed: u64) {
+        self.stats.fixed.fetch_add(fixed, Ordering::Relaxed);
+        lock(&self.peers).entry(peer).or_default().fixed += fixed;
+    }
+
+    /// Transfers long collections, within the rate limit.
+    async fn move_long(&self, peer: NodeTag, stubs: Vec<Stub>, way: Way) {
+        let node = &self.parts.node;
+        let replica = &self.parts.replica;
+        for stub in stubs {
+            let moved = if stub.is_in_use(node) {
+                None
+            } else if way == Way::Push {
+                Box::pin(stub.push(node, replica, peer)).await
+            } else if stub.arrives(node, replica).await {
+                None
+            } else {
+                Box::pin(stub.fetch(node, replica, peer)).await
+            };
+            let Some((written, bytes)) = moved else {
+                continue;
+            };
+            let fixed = if matches!(written, Written::Applied(_)) {
+                1
+            } else {
+                Box::pin(self.settle_evicted(&[stub.key.to_vec()])).await
+            };
+            self.count_fixed(peer, fixed);
+            self.stats.record_bytes.fetch_add(bytes, Ordering::Relaxed);
+            sleep_until(self.pace.take(bytes, node.env.clock.monotonic())).await;
+        }
+    }
+
     /// Adds the operations for one transfer. Returns, for each, the stamp of the record that it sends.
-    fn push_move(&self, next: &Move, operations: &mut Operations) -> Vec<Option<Stamp>> {
+    fn push_move(
+        &self,
+        next: &Move,
+        operations: &mut Operations,
+        stubs: &mut Vec<Stub>,
+    ) -> Vec<Option<Stamp>> {
         let Move {
             partition,
             hash,
@@ -250,9 +291,12 @@ impl AntiEntropy {
         if way == Way::Push {
             let mut stamps = Vec::new();
             let wall = self.parts.node.env.clock.wall();
-            store.find(partition, hash, |key, record| {
+            store.find(partition, hash, true, |key, record| {
                 if self.parts.replica.is_in_progress(record, wall) {
                     return;
+                }
+                if record.is_stub() {
+                    return stubs.push(Stub::of(key, record));
                 }
                 stamps.push(Some(record.stamp()));
                 operations.push(&Operation::Write(ByteSlice::new(key), record.into()));
@@ -262,12 +306,16 @@ impl AntiEntropy {
         let mut held: Option<Stamp> = None;
         if way == Way::Compare {
             // If several keys have this hash, use the oldest stamp, so that no newer record is missed.
-            store.find(partition, hash, |_, record| {
+            store.find(partition, hash, true, |_, record| {
                 let stamp = record.stamp();
                 held = Some(held.map_or(stamp, |held| held.min(stamp)));
             });
         }
-        operations.push(&Operation::Fetch(partition, hash, held));
+        operations.push(&Operation::Fetch(
+            partition,
+            hash,
+            Some(held.unwrap_or_default()),
+        ));
         vec![None]
     }
 
@@ -277,6 +325,7 @@ impl AntiEntropy {
         count: u32,
         records: &[u8],
         evicted: &mut Vec<Vec<u8>>,
+        stubs: &mut Vec<Stub>,
     ) -> Result<u64, SessionError> {
         let wall = self.parts.node.env.clock.wall();
         let partitions = self.parts.node.view.borrow().params().partitions;
@@ -293,6 +342,10 @@ impl AntiEntropy {
             };
             let record = RecordRef::from(record);
             if self.parts.replica.is_in_progress(record, wall) {
+                continue;
+            }
+            if record.is_stub() {
+                stubs.push(Stub::of(key.bytes, record));
                 continue;
             }
             match self.parts.replica.write(key, record, wall) {

@@ -269,17 +269,19 @@ impl Restart {
         let sealed = self.read(partition)?;
         let mut bytes = Vec::new();
         while !hashes.is_empty() {
-            let read = self.replica.read_listed(partition, hashes, |listed| {
-                if let Some(of) = listed {
-                    SavedRecord {
-                        key: of.key,
-                        record: of.record,
-                        uses: 0,
+            let read = self
+                .replica
+                .read_listed(partition, hashes, false, |listed| {
+                    if let Some(of) = listed {
+                        SavedRecord {
+                            key: of.key,
+                            record: of.record,
+                            uses: 0,
+                        }
+                        .write(&mut bytes);
                     }
-                    .write(&mut bytes);
-                }
-                true
-            });
+                    true
+                });
             hashes = &hashes[read..];
         }
         let floor = self.replica.eviction_floor(partition);

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use quorate_core::model::{Millis, NodeId, NodeTag};
+use quorate_core::model::{CollectionSizes, Millis, NodeId, NodeTag};
 use quorate_core::ring::{MemberEntry, RingParams};
 use quorate_core::wire::{OlderClient, WIRE_VERSION, WIRE_VERSION_OLDEST};
 use quorate_net::CertificateEnd;
@@ -116,6 +116,7 @@ pub struct Load {
 /// The part of a [`Load`] that seldom changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent of each other")]
 pub struct Details {
     /// See [`CertificateEnd::due`].
     pub certificate_due: Option<Millis>,
@@ -141,6 +142,15 @@ pub struct Details {
     /// Whether the member is due to stop, but still serves until other homes have synced.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub wants_stop: bool,
+    /// How large the node lets collections be. Release 0.3.0 does not publish that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub collections: Option<CollectionSizes>,
+    /// How much of its size limit the node's largest value uses, if that is worth a warning.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub largest_percent: Option<u64>,
+    /// Whether the node is close to its memory limit, and cannot evict.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_nearly_full: bool,
 }
 
 /// The nodes that act by this version of the ring, and are not syncing.
@@ -283,6 +293,7 @@ impl Load {
             || self.has_sloppy != other.has_sloppy
             || self.flushes != other.flushes
             || self.key_events != other.key_events
+            || self.details.is_nearly_full != other.details.is_nearly_full
             || self.details.overrides != other.details.overrides
     }
 
@@ -292,6 +303,8 @@ impl Load {
         self.differs_urgently(other)
             || state(self) != state(other)
             || self.details.settings != other.details.settings
+            || self.details.collections != other.details.collections
+            || self.details.largest_percent.is_some() != other.details.largest_percent.is_some()
     }
 
     /// What a node publishes before it has measured anything. The others act on its wire version at once.

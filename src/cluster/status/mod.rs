@@ -144,6 +144,10 @@ impl NodeStatus {
                 restoring: self.replica.seals.count(),
                 older_clients: self.replica.versions.older_clients(),
                 has_more_clients: false,
+                collections: Some(self.replica.collections.own(self.replica.memory())),
+                largest_percent: Some(self.replica.measure_values() / 5 * 5)
+                    .filter(|percent| *percent >= NEAR_LIMIT_PERCENT),
+                is_nearly_full: self.replica.headroom().is_limited(),
                 wants_stop: self.wants_stop.load(Ordering::Relaxed),
                 serving: self
                     .coordinator
@@ -330,3 +334,6 @@ impl NodeStatus {
         KeyOwners::of(key, &self.coordinator.view())
     }
 }
+
+/// Operators are warned of a value that uses so much of its size limit.
+pub const NEAR_LIMIT_PERCENT: u64 = 80;

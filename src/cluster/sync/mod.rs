@@ -58,6 +58,7 @@ use self::received_pages::{Copied, PageOutcome, Storing};
 use self::record_pages::RecordPage;
 use self::transfers::{CopyRounds, LONG_BYTES, PagePatience, Transfers};
 use crate::image::Restart;
+use crate::stubs::Stub;
 use quorate_core::model::{Backoff, HlcTime, NodeTag, PartitionId, majority_u8};
 use quorate_core::ring::{LossState, Member, MemberState, Phase, Role, View};
 use quorate_core::wire::{FrameError, Operation};
@@ -352,7 +353,7 @@ impl SyncTask {
     /// Whether there is no memory for more records. Until there is, the node stays incomplete and serves what it
     /// holds.
     fn waits_for_room(&self) -> bool {
-        let waits = !self.replica.has_room_for_buffers();
+        let waits = !self.replica.has_room_for_copies();
         if self.replica.set_waiting_for_room(waits) {
             match waits {
                 true => warn!("sync paused: memory use is close to the limit (max_memory)"),
@@ -546,6 +547,21 @@ impl SyncTask {
         }
     }
 
+    /// Copies the long collections that this node lacks. `None`: one has failed.
+    async fn fetch_all(&self, stubs: Vec<Stub>, home: NodeTag) -> Option<()> {
+        for stub in stubs {
+            if !stub.arrives(&self.node, &self.replica).await {
+                let (_, bytes) = stub.fetch(&self.node, &self.replica, home).await?;
+                sleep_until(
+                    self.transfers
+                        .on_received(bytes, self.node.env.clock.monotonic()),
+                )
+                .await;
+            }
+        }
+        Some(())
+    }
+
     fn request_pages(
         &self,
         home: NodeTag,
@@ -568,7 +584,9 @@ impl SyncTask {
                 break;
             }
         }
-        let time = progress.patience.time(home, self.replica.value_bytes_max());
+        let time = progress
+            .patience
+            .time(home, self.replica.collections.record_bytes);
         let deadline = self.node.env.clock.monotonic() + time;
         self.node
             .call(home, Lane::Bulk, deadline)
@@ -600,6 +618,7 @@ impl SyncTask {
                 Some((partition, page, copied.unwrap_or_default()))
             });
         let received = Vec::from_iter(received);
+        let finishing = storing.clone();
         let store = move || {
             Vec::from_iter(received.into_iter().map(|(partition, page, mut copied)| {
                 let outcome = storing.take(partition, page, &mut copied);
@@ -613,7 +632,19 @@ impl SyncTask {
         };
         let mut has_moved = false;
         // An error: the node is stopping.
-        for (partition, outcome, copied) in stored.unwrap_or_default() {
+        for (partition, outcome, mut copied) in stored.unwrap_or_default() {
+            if !copied.stubs.is_empty() {
+                if Box::pin(self.fetch_all(std::mem::take(&mut copied.stubs), home))
+                    .await
+                    .is_none()
+                {
+                    // The partition is compared again from its beginning.
+                    continue;
+                }
+                if outcome == PageOutcome::Last {
+                    finishing.finish(partition, &mut copied);
+                }
+            }
             has_moved |= outcome != PageOutcome::Rejected;
             let Some(copying) = progress.homes.get_mut(&partition) else {
                 continue;

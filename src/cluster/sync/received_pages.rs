@@ -10,8 +10,10 @@ use tracing::{debug, warn};
 use super::buckets::{Buckets, is_in_page};
 use super::record_pages::{BrokenSeal, RecordPage, range_digest};
 use crate::image::{Restart, SavedRecord};
+use crate::stubs::Stub;
 use quorate_core::model::{
-    Digest, HashedKey, HlcTime, KeyHasher, Millis, PartitionId, RecordRef, Stamp, check_key,
+    Digest, HashedKey, HlcTime, KeyHasher, Millis, PartitionId, RecordRef, Stamp, Version,
+    check_key,
 };
 use quorate_core::ring::Partitions;
 use quorate_core::wire::{FrameError, FrameReader, Refusal, WireRecord};
@@ -20,6 +22,7 @@ use quorate_node::replica::{Replica, Written};
 use quorate_store::{KeyState, ScanSlice};
 
 /// What is needed to store the pages of one response.
+#[derive(Clone)]
 pub(crate) struct Storing {
     pub(crate) replica: Arc<Replica>,
     pub(crate) hasher: KeyHasher,
@@ -42,6 +45,10 @@ pub(crate) struct Copied {
     keys: HashSet<u64>,
     /// What need not be sent.
     pub(super) known: Option<Known>,
+    /// The long collections of the last page, which are still to be copied.
+    pub(super) stubs: Vec<Stub>,
+    /// The eviction floor of the source, at the last page.
+    floor: Version,
 }
 
 /// The records of a partition that this node has already.
@@ -106,7 +113,12 @@ impl Storing {
             return PageOutcome::Rejected;
         }
         let after = copied.after;
-        match self.store(ScanSlice { partition, after }, page, &mut copied.known) {
+        match self.store(
+            ScanSlice { partition, after },
+            page,
+            &mut copied.known,
+            &mut copied.stubs,
+        ) {
             Ok((keys, true)) => copied.keys.extend(keys),
             // Some records could not be stored.
             Ok((_, false)) => return PageOutcome::Rejected,
@@ -124,14 +136,22 @@ impl Storing {
             Some(_) => return PageOutcome::Stored,
             None => {}
         }
+        copied.floor = floor;
+        if copied.stubs.is_empty() {
+            self.finish(partition, copied);
+        }
+        PageOutcome::Last
+    }
+
+    /// Takes over the eviction floor of a source whose records are all stored.
+    pub(super) fn finish(&self, partition: PartitionId, copied: &mut Copied) {
         let keys = std::mem::take(&mut copied.keys);
         if !copied.is_partial {
             // If the source has evicted anything, this reads all records of a group.
             let is_held = |hash| keys.contains(&hash);
             self.replica
-                .merge_floor(partition, floor, is_held, self.wall);
+                .merge_floor(partition, copied.floor, is_held, self.wall);
         }
-        PageOutcome::Last
     }
 
     /// Stores the records of a page. Returns the hashes of the keys that the sender holds in its range, and whether this node
@@ -141,14 +161,20 @@ impl Storing {
         from: ScanSlice,
         page: RecordPage,
         known: &mut Option<Known>,
+        stubs: &mut Vec<Stub>,
     ) -> Result<(Vec<u64>, bool), BadPage> {
         let page = page.open()?;
         let PageContent {
-            records,
+            mut records,
             compared,
             common_uses,
         } = PageContent::of(&page, from, self.hasher)?;
         let mut keys = Vec::from_iter(records.iter().map(|(hash, _)| *hash));
+        stubs.extend(
+            records
+                .extract_if(.., |(_, saved)| saved.record.is_stub())
+                .map(|(_, saved)| Stub::of(saved.key, saved.record)),
+        );
         let mut has_all = self.store_all(records);
         if let Some((own, (equal, _))) = known.as_ref().zip(compared) {
             let is_common = |state: &KeyState| {

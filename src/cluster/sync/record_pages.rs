@@ -304,7 +304,13 @@ impl PageReader {
                     Some(buckets) => &differing(&listing.keys, buckets, &equal),
                     None => &listing.keys,
                 };
-                let (mut page, has_gaps) = read_page(replica, slice, keys, &mut room);
+                let (mut page, has_gaps) = read_page(
+                    replica,
+                    slice,
+                    keys,
+                    of_sealed.is_none() && replica.versions.is_roomy(),
+                    &mut room,
+                );
                 if has_gaps && !read.pages.is_empty() {
                     return read;
                 }
@@ -396,6 +402,7 @@ fn read_page(
     replica: &Replica,
     slice: ScanSlice,
     keys: &KeyList,
+    has_stubs: bool,
     room: &mut usize,
 ) -> (RecordPage, bool) {
     let is_sent = |hash: &u64| slice.after.is_some_and(|after| *hash <= after);
@@ -406,7 +413,7 @@ fn read_page(
     // There is no hash after which to continue with 0.
     while rest.first().is_some_and(|first| *room > 0 || *first == 0) {
         give_way();
-        let read = replica.read_listed(slice.partition, rest, |listed| {
+        let read = replica.read_listed(slice.partition, rest, has_stubs, |listed| {
             let Some(listed) = listed else {
                 has_gaps = true;
                 return true;

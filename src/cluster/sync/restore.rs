@@ -224,8 +224,8 @@ impl Restorer {
                 break;
             }
         }
-        let deadline =
-            clock.monotonic() + lock(pass.patience).time(home, self.replica.value_bytes_max());
+        let deadline = clock.monotonic()
+            + lock(pass.patience).time(home, self.replica.collections.record_bytes);
         let reply = self
             .node
             .call(home, Lane::Bulk, deadline)

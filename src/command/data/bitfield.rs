@@ -296,6 +296,7 @@ mod tests {
             now: quorate_core::model::Millis(0),
             database: quorate_core::model::Database::default(),
             value_bytes_max: 1_000,
+            bounds: &crate::Bounds::PLAIN,
             seed: 0,
             limit: &crate::Limit::at_once(),
         };

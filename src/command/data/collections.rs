@@ -32,7 +32,7 @@ pub(crate) fn change<C: Collected>(
     make: impl FnOnce(&mut C) -> Result<Reply, Reply>,
 ) -> Result<Reply, Reply> {
     let mut collection = state.take::<C>()?;
-    let bytes_max = context.value_bytes_max;
+    let bytes_max = context.collection_bytes_max();
     // What is stored beside the fields of a hash does not grow.
     let bytes_max = bytes_max.saturating_sub(state.expiries_bytes());
     // The limit falls with `max_memory`. What is above it now can still shrink.
@@ -47,7 +47,7 @@ pub(crate) fn change<C: Collected>(
         }
         Ok(_) => {
             state.keep(before.unwrap_or_default());
-            Err(Reply::too_long(context.value_bytes_max))
+            Err(Reply::too_long(context.collection_bytes_max()))
         }
         Err(unchanged) => {
             state.keep(collection);
@@ -160,7 +160,7 @@ pub(super) fn pick<C: Collected>(
         shown.map_or(Reply::Nil, Reply::Entries)
     })?;
     match is_too_long {
-        true => Err(Reply::Error(format!(
+        true => Err(context.limit.exceed(format!(
             "ERR the reply would have more than {room} bytes (max_value_bytes): ask for fewer"
         ))),
         false => Ok(reply),

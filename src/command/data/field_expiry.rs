@@ -78,7 +78,7 @@ impl FieldsUpdate {
         // The name of a field that expires is stored once more, with the time.
         let most = bytes(state).saturating_add(self.bytes().saturating_mul(5) + HEADER_BYTES_MAX);
         // The limit falls with `max_memory`. What is above it now can still shrink.
-        let bytes_max = context.value_bytes_max.max(bytes(state));
+        let bytes_max = context.collection_bytes_max().max(bytes(state));
         // If the result may be too large, a copy is needed to undo the change. This is rare.
         let before = (most > bytes_max).then(|| state.clone());
         let reply = self.make(state, context);
@@ -89,7 +89,7 @@ impl FieldsUpdate {
         match before.filter(|_| state.is_changed() && bytes(state) > bytes_max) {
             Some(before) => {
                 *state = before;
-                Err(Reply::too_long(context.value_bytes_max))
+                Err(Reply::too_long(context.collection_bytes_max()))
             }
             None => reply,
         }
@@ -213,7 +213,7 @@ pub(super) fn with_live_fields<'a, N: Iterator<Item = &'a [u8]> + Clone>(
     state.drop_expired_among(names.clone(), now);
     if let Some(bytes) = written.filter(|_| state.expired_fields(now) > 0) {
         let most = state.held_bytes() + state.expiries_bytes() + 5 * bytes + SUM_BYTES_MAX;
-        if most > context.value_bytes_max {
+        if most > context.collection_bytes_max() {
             state.drop_expired_fields(now);
         } else {
             state.drop_earliest_fields(names.clone().count() + DROPPED_PER_WRITE, now);
@@ -359,6 +359,7 @@ mod tests {
             now: Millis(now),
             database: quorate_core::model::Database::default(),
             value_bytes_max: 100_000,
+            bounds: &crate::Bounds::PLAIN,
             seed: 0,
             limit: &Limit::at_once(),
         };

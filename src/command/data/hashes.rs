@@ -384,6 +384,7 @@ mod tests {
             now: Millis(0),
             database: quorate_core::model::Database::default(),
             value_bytes_max: 1 << 20,
+            bounds: &crate::Bounds::PLAIN,
             seed: 0,
             limit: &Limit::at_once(),
         };

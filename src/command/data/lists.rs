@@ -158,12 +158,12 @@ impl ListUpdate {
             Self::Remove(count, element) => remove(*count, element, state, context),
             Self::Trim(start, end) => trim(*start, *end, state, context),
             Self::Length | Self::Range(..) | Self::Element(_) | Self::Find(..) => {
-                read(state, |list: &mut Elements| self.query(list))
+                read(state, |list: &mut Elements| self.query(list, context))
             }
         }
     }
 
-    fn query(&self, list: &Elements) -> Reply {
+    fn query(&self, list: &Elements, context: Context<'_>) -> Reply {
         match self {
             Self::Length => Reply::integer(list.len()),
             Self::Range(start, end) => {
@@ -175,7 +175,7 @@ impl ListUpdate {
                 let number = place(*number, list.len());
                 number.and_then(|number| list.at(number)).into()
             }
-            Self::Find(element, wanted) => wanted.find(element, list),
+            Self::Find(element, wanted) => wanted.find(element, list, context),
             Self::Push(..) | Self::Pop(..) | Self::Move(..) | Self::Set(..) => Reply::Nil,
             Self::Insert(..) | Self::Remove(..) | Self::Trim(..) => Reply::Nil,
         }
@@ -218,7 +218,7 @@ impl End {
 }
 
 impl Wanted {
-    fn find(self, element: &[u8], list: &Elements) -> Reply {
+    fn find(self, element: &[u8], list: &Elements, context: Context<'_>) -> Reply {
         let total = list.len();
         let skipped = self.rank.unsigned_abs().saturating_sub(1);
         let compared_max = match self.compared_max {
@@ -253,7 +253,7 @@ impl Wanted {
             matching
         };
         if found.len() > FOUND_MAX {
-            return Reply::Error(format!(
+            return context.limit.exceed(format!(
                 "ERR more than {FOUND_MAX} elements match: use COUNT"
             ));
         }

@@ -213,7 +213,8 @@ pub(super) fn picked(call: Call<'_>) -> Result<Picked, CommandError> {
         0.. => Ok(Picked::Distinct(most)),
         _ => match u32::try_from(most) {
             Ok(most @ ..=PICKED_MAX) => Ok(Picked::Any(most)),
-            _ => Err(CommandError::OutOfRange),
+            Ok(_) => Err(CommandError::TooManyPicks),
+            Err(_) => Err(CommandError::OutOfRange),
         },
     }
 }

@@ -26,6 +26,7 @@ fn context(now: u64, limit: &Limit) -> Context<'_> {
         now: Millis(now),
         database: Database::default(),
         value_bytes_max: 200,
+        bounds: &crate::Bounds::PLAIN,
         seed: now,
         limit,
     }

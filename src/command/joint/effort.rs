@@ -40,7 +40,7 @@ impl Joint {
     }
 
     /// The size of the command's values that are on this node. States that are found on demand are there afterwards.
-    pub(crate) fn held_bytes(&self, states: &mut States) -> usize {
+    fn held_bytes(&self, states: &mut States) -> usize {
         let here = |state: &mut State| {
             if state.is_remote() {
                 0

@@ -6,6 +6,7 @@
 pub(super) mod bits;
 mod blind;
 pub(super) mod blocking;
+mod counting;
 mod effort;
 mod events;
 pub(super) mod hyperloglog;
@@ -30,10 +31,11 @@ use self::sets::SetsJoint;
 use self::sorted_sets::RankedJoint;
 use self::subsequence::Subsequence;
 use super::script;
-use super::update::{REPLIES_BYTES_MAX, TOO_LONG};
+use super::update::REPLIES_BYTES_MAX;
 use super::{
     Call, CommandError, Context, DataCommand, End, Host, ListUpdate, Pace, Reply, Script, Update,
 };
+use crate::refusals::{OUT_OF_MEMORY, TOO_LONG};
 use quorate_core::model::{Database, Kind, Packed, Published};
 
 /// A command with all its keys. It owns them, so that it can run in a task of its own, and more than once.
@@ -349,7 +351,27 @@ impl Joint {
             host.on_write();
         }
         let before = host.wants_events().then(|| Before::of(self, states));
-        let replied = match &self.operation {
+        let reply = self.counted(states, context, |states| {
+            self.operate(states, host, context)
+                .unwrap_or_else(|error| error)
+        });
+        if self.script().is_none() {
+            context.limit.on_reply(&reply);
+        }
+        if let Some(before) = before {
+            before.note(self, &reply, states, host);
+        }
+        reply
+    }
+
+    fn operate(
+        &self,
+        states: &mut States,
+        host: &mut Host,
+        context: Context<'_>,
+    ) -> Result<Reply, Reply> {
+        self.gather_operands(states, context)?;
+        match &self.operation {
             JointOperation::One(update) => apply_one(update, self.key(0), states, host, context),
             JointOperation::Pop(update) => pop::apply(update, &self.keys, states, host, context),
             JointOperation::Publish(message) => Ok(states.add_message(message)),
@@ -379,12 +401,7 @@ impl Joint {
             JointOperation::Script(script) => {
                 Ok(script::run(script, &self.keys, states, host, context))
             }
-        };
-        let reply = replied.unwrap_or_else(|error| error);
-        if let Some(before) = before {
-            before.note(self, &reply, states, host);
         }
-        reply
     }
 
     /// A key; empty if there is none.
@@ -456,7 +473,7 @@ fn apply_one(
 /// proportion to what they hold, and has no time limit.
 fn in_time(context: Context<'_>) -> Result<(), Reply> {
     match context.limit.is_over() {
-        true => Err(Reply::error("ERR the command took too long")),
+        true => Err(context.limit.exceed("ERR the command took too long")),
         false => Ok(()),
     }
 }
@@ -501,14 +518,18 @@ pub type Commands = Vec<(Database, Joint)>;
 /// Executes commands one after the other.
 ///
 /// # Errors
-/// The reply to all of them, if they take too long or their replies are too large. Then nothing may be written.
+/// The reply to all of them, if they meet a limit. Then nothing may be written.
 pub fn apply_all_in(
     commands: &Commands,
     states: &mut States,
     host: &mut Host,
     context: Context<'_>,
 ) -> Result<Vec<Reply>, Reply> {
-    let mut room = context.value_bytes_max.saturating_add(REPLIES_BYTES_MAX);
+    let mut room = context
+        .value_bytes_max
+        .saturating_add(REPLIES_BYTES_MAX)
+        .max(context.bounds.read_bytes);
+    let follows_writes = states.growth.has_writes();
     let mut replies = Vec::with_capacity(commands.len());
     for (database, joint) in commands {
         states.select(*database);
@@ -522,6 +543,12 @@ pub fn apply_all_in(
             context.limit.note_slow();
             return Err(Reply::took_long(context.limit));
         };
+        if context.limit.take_exceeded() {
+            return Err(reply);
+        }
+        if context.limit.take_lack_of_memory() && (commands.len() > 1 || follows_writes) {
+            return Err(Reply::error(OUT_OF_MEMORY));
+        }
         let left = room.checked_sub(reply.bytes());
         room = left.ok_or_else(|| Reply::error(TOO_LONG))?;
         replies.push(reply);

@@ -187,6 +187,7 @@ mod tests {
             now: Millis(0),
             database: states.database(),
             value_bytes_max: usize::MAX,
+            bounds: &crate::Bounds::PLAIN,
             seed: 0,
             limit: &crate::Limit::at_once(),
         };

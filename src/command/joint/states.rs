@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::super::{Context, Held, Reply, State, Write};
+use crate::growth::Growth;
 use quorate_core::model::{Collected, Database, Kind, Millis, Published, Version};
 
 /// A database, and a pattern for keys in it.
@@ -54,8 +55,8 @@ pub struct States {
     messages: Option<Vec<Published>>,
     /// Scripts wanted to publish something, but could not.
     must_publish: bool,
-    /// How many messages have exceeded the limit.
-    refused_messages: usize,
+    /// What the commands have added.
+    pub growth: Growth,
     #[cfg(feature = "scripts")]
     message_bytes: usize,
 }
@@ -90,6 +91,15 @@ impl States {
         self.of.iter().filter(|(_, state)| state.is_remote())
     }
 
+    /// The memory of the keys, and of what was copied or received of their values.
+    #[must_use]
+    pub fn moved_bytes(&self) -> usize {
+        self.of
+            .iter()
+            .map(|(key, state)| key.len() + state.copied_bytes() + state.received_bytes())
+            .sum()
+    }
+
     /// Replaces the state of a key whose value was on other nodes. `first` is the one in which it was read or locked.
     pub fn bring(&mut self, key: Bytes, first: State, present: State) {
         self.insert(key.clone(), first, Millis(0));
@@ -101,6 +111,7 @@ impl States {
     pub fn part(&self, keys: impl Iterator<Item = Bytes>, now: Millis) -> Self {
         let state = |key| {
             let mut state = self.of.get(&key)?.clone();
+            state.fresh_bytes = 0;
             state.drop_if_expired(now);
             Some((key, state))
         };
@@ -155,6 +166,10 @@ impl States {
         self.of.get(key)
     }
 
+    pub(super) fn of_mut(&mut self, key: &Bytes) -> Option<&mut State> {
+        self.of.get_mut(key)
+    }
+
     /// Whether commands have used keys that are not known.
     #[must_use]
     #[cfg(feature = "scripts")]
@@ -178,12 +193,6 @@ impl States {
             .as_mut()
             .map(std::mem::take)
             .unwrap_or_default()
-    }
-
-    /// Whether a script has exceeded the limit for messages.
-    #[must_use]
-    pub const fn has_refused_message(&self) -> bool {
-        self.refused_messages > 0
     }
 
     /// Adds the message of a `PUBLISH`, and replies with its place among all.
@@ -287,8 +296,8 @@ impl States {
         context: Context<'_>,
     ) -> Result<(), Reply> {
         let state = self.get(key)?;
-        if collection.bytes() > context.value_bytes_max {
-            return Err(Reply::too_long(context.value_bytes_max));
+        if collection.bytes() > context.collection_bytes_max() {
+            return Err(Reply::too_long(context.collection_bytes_max()));
         }
         if state.known().is_some() {
             state.set(None);
@@ -356,7 +365,6 @@ impl States {
         let bytes =
             self.message_bytes + MESSAGE_BYTES + channel.len() + same.map_or(text.len(), |_| 0);
         if bytes > bytes_max {
-            self.refused_messages += 1;
             return Err(Reply::Error(format!(
                 "ERR the messages of a script can take at most {bytes_max} bytes of memory"
             )));

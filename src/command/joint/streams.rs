@@ -101,18 +101,15 @@ impl StreamsRead {
             }
         }
         let mut found = Vec::new();
-        let mut room = context.value_bytes_max;
+        let mut bytes = 0;
         for (key, from) in &self.streams {
             let reply = apply_one(&self.update(key, *from), key, states, host, context)?;
-            room = room.saturating_sub(reply.bytes());
+            bytes += reply.bytes();
+            context.check_read(bytes)?;
             if let Reply::Streams(streams) = reply {
                 found.extend(streams);
-            } else if matches!(reply, Reply::Error(_)) && (found.is_empty() || self.is_read()) {
+            } else if matches!(reply, Reply::Error(_)) {
                 return Err(reply);
-            }
-            if room == 0 {
-                // The client's next read gets the rest.
-                break;
             }
         }
         Ok(if found.is_empty() {

@@ -38,12 +38,12 @@ impl Subsequence {
             return Ok(Reply::Nil);
         };
         if a.len().saturating_mul(b.len()) > CELLS_MAX {
-            return Err(Reply::Error(format!(
+            return Err(context.limit.exceed(format!(
                 "ERR the strings are too long for LCS: the product of their lengths is above {CELLS_MAX}"
             )));
         }
         let Some(lengths) = lengths(a, b, context) else {
-            return Err(Reply::error("ERR LCS took too long"));
+            return Err(context.limit.exceed("ERR LCS took too long"));
         };
         let width = b.len() + 1;
         let total = usize::from(lengths[a.len() * width + b.len()]);

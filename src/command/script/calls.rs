@@ -10,10 +10,11 @@ use super::meter::Meter;
 use super::tally::ScriptTally;
 use crate::number::general;
 use crate::{
-    Command, CommandError, CommandKind, Context, FillCommand, Host, Joint, KeysQuery, Pace, Reply,
-    Rights, RingCommand, ServerCommand, SessionCommand, States, TopologyQuery,
+    Command, CommandError, CommandKind, Context, FillCommand, Host, Joint, KeysQuery,
+    OUT_OF_MEMORY, Reply, Rights, RingCommand, ServerCommand, SessionCommand, States,
+    TopologyQuery,
 };
-use quorate_core::model::Database;
+use quorate_core::model::{Database, WriteRole};
 use quorate_core::resp::{Args, KeptRequest};
 
 /// Executes the commands of one script.
@@ -27,8 +28,10 @@ pub(super) struct Calls<'a> {
     pub(super) rights: Option<Rights>,
     /// The script's last reading of the clock, in microseconds.
     pub(super) time: Option<u64>,
-    /// By how much a long script has made values grow.
-    pub(super) grown_bytes: usize,
+    /// Whether the script's flags, or else its first write, have decided if it counts as a producer.
+    pub(super) has_role: bool,
+    /// The error of the command that has met a limit.
+    pub(super) refusal: &'a mut Option<Reply>,
 }
 
 impl Calls<'_> {
@@ -57,6 +60,10 @@ impl Calls<'_> {
             return Err(Error::external(self.meter.end(Ended::Slow)));
         }
         self.meter.check().map_err(Error::external)?;
+        if self.context.limit.take_exceeded() {
+            *self.refusal = Some(reply);
+            return Err(Error::external(self.meter.end(Ended::Refused)));
+        }
         Ok(reply)
     }
 
@@ -101,10 +108,11 @@ impl Calls<'_> {
                 Reply::error("ERR Wrong number of args calling Redis command from script")
             }
             _ if may_not => Reply::error(READ_ONLY),
+            Err(why) if why.is_limit() => self.context.limit.exceed(why.to_string()),
             Err(why) => Reply::Error(why.to_string()),
 
             Ok(Command::Data(_, command)) => match command.joint() {
-                Some(joint) if joint.script().is_none() => self.on_keys(&joint)?,
+                Some(joint) if joint.script().is_none() => self.on_keys(&joint),
                 // A script cannot run another one.
                 Some(_) | None => Reply::error(NOT_ALLOWED),
             },
@@ -115,21 +123,27 @@ impl Calls<'_> {
         })
     }
 
-    /// In the time of a long script, commands could fill all memory.
-    fn on_keys(&mut self, joint: &Joint) -> Result<Reply, Ended> {
-        if self.context.limit.pace() != Pace::Long || joint.is_read() {
-            return Ok(joint.apply_in(self.states, self.host, self.context));
+    /// As in Redis, a full home refuses a producer only as the first write, with an error that the script can catch.
+    fn on_keys(&mut self, joint: &Joint) -> Reply {
+        let headroom = self.context.bounds.headroom;
+        if headroom.is_limited()
+            && !self.has_role
+            && let Some(role) = joint.role()
+        {
+            let is_new = matches!(&joint.keys[..], [key] if self.states.get(key).is_ok_and(|state| state.is_missing()));
+            let growth = if is_new {
+                joint.bytes()
+            } else {
+                joint.certain_growth()
+            };
+            if role == WriteRole::Producer && !headroom.admits(role, growth) {
+                self.context.limit.note_lack_of_memory();
+                return Reply::error(OUT_OF_MEMORY);
+            }
+            self.has_role = true;
+            self.states.growth.is_working = role == WriteRole::Consumer;
         }
-        let before = joint.held_bytes(self.states);
-        let reply = joint.apply_in(self.states, self.host, self.context);
-        self.grown_bytes =
-            (self.grown_bytes + joint.held_bytes(self.states)).saturating_sub(before);
-        // It could not be written anyway.
-        let bytes_max = self.context.value_bytes_max.saturating_mul(2);
-        if self.grown_bytes > bytes_max.max(self.meter.memory_max()) {
-            return Err(self.meter.out_of_memory());
-        }
-        Ok(reply)
+        joint.apply_in(self.states, self.host, self.context)
     }
 
     fn on_session(&mut self, command: SessionCommand<'_>) -> Reply {
@@ -208,7 +222,8 @@ impl Calls<'_> {
             }
             RingCommand::DatabaseSize | RingCommand::Channels(_) => {
                 let words = args.iter().map(Bytes::copy_from_slice).collect();
-                self.host.ask((self.states.database(), words))
+                self.host
+                    .ask((self.states.database(), words), self.context.limit)
             }
             RingCommand::Flush { is_all } => self.flush(is_all)?,
             RingCommand::Publish {
@@ -220,7 +235,10 @@ impl Calls<'_> {
                 .publish(kind, channel, message, self.meter.memory_max())
             {
                 Ok(()) => self.host.count_receivers(kind, channel),
-                Err(reply) => reply,
+                Err(reply) => {
+                    self.context.limit.note_exceeded();
+                    reply
+                }
             },
         })
     }

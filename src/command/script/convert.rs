@@ -28,6 +28,7 @@ pub(super) fn from_reply(lua: &Lua, reply: &Reply, meter: &Meter) -> mlua::Resul
             Value::String(lua.create_string(bytes)?)
         }
         Reply::Reported(reply, _) => from_reply(lua, reply, meter)?,
+        Reply::Rows(rows) => from_rows(lua, rows, meter)?,
         Reply::Array(replies) | Reply::Typed(Typed::Set(replies)) => {
             let table = lua.create_table()?;
             for (place, reply) in (1..).zip(replies) {
@@ -80,6 +81,14 @@ pub(super) fn from_reply(lua: &Lua, reply: &Reply, meter: &Meter) -> mlua::Resul
         // Only scripts reply with these.
         Reply::Typed(_) => null(meter),
     })
+}
+
+fn from_rows(lua: &Lua, rows: &crate::Rows, meter: &Meter) -> mlua::Result<Value> {
+    let table = lua.create_table()?;
+    for row in rows.iter() {
+        table.raw_push(from_reply(lua, &row, meter)?)?;
+    }
+    Ok(Value::Table(table))
 }
 
 fn null(meter: &Meter) -> Value {

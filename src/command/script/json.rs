@@ -9,6 +9,7 @@ use mlua::{Error, Lua, MultiValue, Result, Table, Value};
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 
 use super::library::{Args, type_name};
+use super::limit::Ended;
 use super::meter::Meter;
 use crate::number::general;
 
@@ -24,7 +25,7 @@ pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
         }
         let value = args.pop_front().unwrap_or(Value::Nil);
         let mut out = Vec::new();
-        write(&value, DEPTH_MAX, &mut out, &own)?;
+        write(&value, Nesting::default(), &mut out, &own)?;
         lua.create_string(&out)
     })?;
     let own = Rc::clone(meter);
@@ -47,8 +48,13 @@ pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
         let value = decode.deserialize(&mut json);
         let value = value.and_then(|value| json.end().map(|()| value));
         value.map_err(|error| {
-            let own = failed.take();
-            own.unwrap_or_else(|| Error::runtime(format!("Expected value: {error}")))
+            failed.take().unwrap_or_else(|| {
+                if (DECODED_DEPTH_MAX + 1..=REDIS_DEPTH_MAX).contains(&depth_of(&text)) {
+                    Error::external(own.end(Ended::Depth))
+                } else {
+                    Error::runtime(format!("Expected value: {error}"))
+                }
+            })
         })
     })?;
     library.raw_set("encode", encode)?;
@@ -142,10 +148,53 @@ impl<'de> Visitor<'de> for Decode<'_> {
     }
 }
 
-fn write(value: &Value, depth: usize, out: &mut Vec<u8>, meter: &Meter) -> Result<()> {
-    let Some(depth) = depth.checked_sub(1) else {
-        return Err(Error::runtime("Cannot serialise, excessive depth"));
-    };
+/// How deeply the brackets of a text are nested, outside its strings.
+fn depth_of(json: &[u8]) -> usize {
+    let mut depth = 0_usize;
+    let mut deepest = 0;
+    let mut is_quoted = false;
+    let mut bytes = json.iter();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' => _ = bytes.next(),
+            b'"' => is_quoted = !is_quoted,
+            b'[' | b'{' if !is_quoted => depth += 1,
+            b']' | b'}' if !is_quoted => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+        deepest = deepest.max(depth);
+    }
+    deepest
+}
+
+/// Where in nested tables a value is.
+#[derive(Clone, Copy, Default)]
+struct Nesting {
+    depth: usize,
+    /// The address of the table half way to the limit. A table that contains itself meets it again.
+    midway: Option<usize>,
+}
+
+impl Nesting {
+    fn within(self, value: &Value, meter: &Meter) -> Result<Self> {
+        let depth = self.depth + 1;
+        if depth < DEPTH_MAX / 2 || !value.is_table() {
+            return Ok(Self { depth, ..self });
+        }
+        let address = value.to_pointer().addr();
+        if self.midway == Some(address) {
+            return Err(Error::runtime("Cannot serialise, excessive depth"));
+        }
+        if depth > DEPTH_MAX {
+            return Err(Error::external(meter.end(Ended::Depth)));
+        }
+        let midway = self.midway.or(Some(address));
+        Ok(Self { depth, midway })
+    }
+}
+
+fn write(value: &Value, depth: Nesting, out: &mut Vec<u8>, meter: &Meter) -> Result<()> {
+    let depth = depth.within(value, meter)?;
     meter.spend(STEPS_AN_ITEM).map_err(Error::external)?;
     match value {
         Value::Nil | Value::LightUserData(_) => out.extend_from_slice(b"null"),
@@ -181,7 +230,7 @@ fn write(value: &Value, depth: usize, out: &mut Vec<u8>, meter: &Meter) -> Resul
     Ok(())
 }
 
-fn write_fields(table: &Table, depth: usize, out: &mut Vec<u8>, meter: &Meter) -> Result<()> {
+fn write_fields(table: &Table, depth: Nesting, out: &mut Vec<u8>, meter: &Meter) -> Result<()> {
     out.push(b'{');
     let mut is_first = true;
     for pair in table.pairs::<Value, Value>() {
@@ -194,7 +243,7 @@ fn write_fields(table: &Table, depth: usize, out: &mut Vec<u8>, meter: &Meter) -
             Value::String(text) => write_text(&text.as_bytes(), out, meter)?,
             Value::Integer(_) | Value::Number(_) => {
                 out.push(b'"');
-                write(&name, 1, out, meter)?;
+                write(&name, depth, out, meter)?;
                 out.push(b'"');
             }
             _ => {
@@ -272,6 +321,10 @@ fn write_number(number: f64, out: &mut Vec<u8>) -> Result<()> {
 }
 
 const DEPTH_MAX: usize = 100;
+/// The limit of `serde_json`.
+const DECODED_DEPTH_MAX: usize = 127;
+/// Deeper JSON is an error in Redis too, which a script can catch.
+const REDIS_DEPTH_MAX: usize = 1_000;
 /// Creating an item costs more than a step of a script.
 const STEPS_AN_ITEM: u64 = 4;
 /// The defaults of cjson.

@@ -108,6 +108,12 @@ pub struct Limit {
     is_undone: AtomicBool,
     /// A script has needed more than it was given.
     is_incomplete: AtomicBool,
+    /// A command has met a limit that Redis lacks.
+    is_exceeded: AtomicBool,
+    /// A full home has refused the first write of a script, which may have gone on without it.
+    lacks_memory: AtomicBool,
+    /// The memory of a long script, if that is more than `bytes_max`.
+    long_bytes_max: usize,
     /// The remaining bytes for replies of the batch.
     reply_bytes: AtomicUsize,
 }
@@ -140,6 +146,12 @@ pub enum Ended {
     /// versions 12 and 13 recognize this case by the error text.
     #[error("the script uses keys that are not in KEYS")]
     OtherKey,
+    /// JSON or `MessagePack` has more levels than the stack of a thread is sure to have room for.
+    #[error("the script has data that is nested more than 100 levels deep")]
+    Depth,
+    /// A command of the script has met a limit that Redis lacks. Its error is the reply.
+    #[error("a command of the script has met a limit")]
+    Refused,
     /// The script was stopped by `SCRIPT KILL`.
     #[error("Script killed by user with SCRIPT KILL.")]
     Killed,
@@ -160,6 +172,9 @@ impl Limit {
             steps: AtomicU64::new(BATCH_STEPS_MAX),
             is_undone: AtomicBool::new(false),
             is_incomplete: AtomicBool::new(false),
+            is_exceeded: AtomicBool::new(false),
+            lacks_memory: AtomicBool::new(false),
+            long_bytes_max: 0,
             bytes_max: POOLED_MEMORY_MAX,
             reply_bytes: AtomicUsize::new(POOLED_MEMORY_MAX),
         }
@@ -186,6 +201,15 @@ impl Limit {
         }
     }
 
+    /// Lets a long script use this much memory. Only a few of those run at a time.
+    #[must_use]
+    pub fn with_spare(self, bytes: usize) -> Self {
+        Self {
+            long_bytes_max: bytes.min(MEMORY_MAX) / MIB * MIB,
+            ..self
+        }
+    }
+
     /// Turns the limits of [`Pace::Long`] into those of this pace. Where the clock does not run, `counts_steps` must end scripts.
     #[must_use]
     pub fn at_pace(self, pace: Pace, counts_steps: bool) -> Self {
@@ -195,14 +219,19 @@ impl Limit {
             Pace::Long if counts_steps => (Duration::MAX, 2 * STEPS_MAX, MEMORY_MAX),
             Pace::Long => (Duration::MAX, u64::MAX, MEMORY_MAX),
         };
-        let bytes_max = bytes_max.min(self.bytes_max);
+        let most = self.bytes_max.max(self.long_bytes_max);
+        let bytes_max = bytes_max.min(if pace == Pace::Long {
+            most
+        } else {
+            self.bytes_max
+        });
         Self {
             pace,
             script_max: script_max.min(self.script_max),
             steps_max,
             steps: AtomicU64::new(steps_max.saturating_mul(BATCH_SCRIPTS.into())),
             has_more_time: pace == Pace::Brief || script_max < self.script_max,
-            has_more_memory: bytes_max < self.bytes_max,
+            has_more_memory: bytes_max < most,
             bytes_max,
             reply_bytes: AtomicUsize::new(bytes_max),
             ..self
@@ -241,6 +270,7 @@ impl Limit {
                     .fetch_or(self.has_more_memory, Ordering::Relaxed);
             }
             Ended::Batch | Ended::Unwatched | Ended::OtherKey | Ended::Killed => {}
+            Ended::Depth | Ended::Refused => {}
         }
     }
 
@@ -375,6 +405,28 @@ impl Limit {
         self.is_undone.swap(false, Ordering::Relaxed)
     }
 
+    /// Records that a command has met a limit that Redis lacks, so that its script or transaction must be undone.
+    pub(crate) fn note_exceeded(&self) {
+        self.is_exceeded.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether [`Self::note_exceeded`] was called since the last call of this function.
+    pub(crate) fn take_exceeded(&self) -> bool {
+        self.is_exceeded.load(Ordering::Relaxed) && self.is_exceeded.swap(false, Ordering::Relaxed)
+    }
+
+    /// Records that a full home has refused the first write of a script. That is its own error, but undoes a `MULTI`.
+    #[cfg(feature = "scripts")]
+    pub(crate) fn note_lack_of_memory(&self) {
+        self.lacks_memory.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a script was refused for lack of memory since the last call of this function.
+    pub(crate) fn take_lack_of_memory(&self) -> bool {
+        self.lacks_memory.load(Ordering::Relaxed)
+            && self.lacks_memory.swap(false, Ordering::Relaxed)
+    }
+
     fn worked(&self) -> Duration {
         self.watch
             .as_ref()
@@ -384,17 +436,6 @@ impl Limit {
     pub(super) fn elapsed(&self) -> Duration {
         let watch = self.watch.as_ref();
         watch.map_or(Duration::ZERO, |watch| watch.elapsed())
-    }
-}
-
-impl Reply {
-    /// The error for a transaction that is not applied because it took too long.
-    pub(crate) fn took_long(limit: &Limit) -> Self {
-        let ms = limit.batch_max().as_millis();
-        Self::Error(format!(
-            "ERR the transaction took longer than {ms} ms (four times the limit of a script); nothing was changed: \
-             send fewer commands together"
-        ))
     }
 }
 

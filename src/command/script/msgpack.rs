@@ -6,6 +6,7 @@ use mlua::{Error, Lua, MultiValue, Result, Table, Value};
 use rmp::{Marker, decode, encode};
 
 use super::library::Args;
+use super::limit::Ended;
 use super::meter::Meter;
 
 pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
@@ -253,7 +254,7 @@ impl Reader<'_> {
     fn table(&self, depth: usize) -> Result<Table> {
         match depth {
             ..READ_DEPTH_MAX => self.lua.create_table(),
-            _ => Err(Error::runtime(BAD)),
+            _ => Err(Error::external(self.meter.end(Ended::Depth))),
         }
     }
 }

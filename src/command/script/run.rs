@@ -20,7 +20,7 @@ use super::meter::Meter;
 use super::shebang::{Program, program};
 use super::tally::ScriptTally;
 use super::{redis, script_name};
-use crate::{Context, Host, Reply, Script, State, States};
+use crate::{Context, Host, OUT_OF_MEMORY, Reply, Script, State, States};
 use quorate_core::model::Packed;
 
 /// Runs a script that uses at most one key.
@@ -33,9 +33,35 @@ pub(crate) fn run_on_one(
     let keys: &[Bytes] = script.key.as_slice();
     let key = script.key.as_deref();
     let mut states = States::one(context.database, key, std::mem::take(state));
-    let reply = run(script, keys, &mut states, host, context);
+    let events = host.event_count();
+    let mut reply = run(script, keys, &mut states, host, context);
+    if !states.growth.fits(context.bounds.headroom) {
+        states.restore(0);
+        host.truncate_events(events);
+        reply = context.limit.exceed(OUT_OF_MEMORY);
+    }
     *state = states.into_one();
     reply
+}
+
+/// The outcome of a script, or else why it was ended.
+fn unless_ended(outcome: mlua::Result<Reply>, meter: &Meter) -> Result<mlua::Result<Reply>, Ended> {
+    match outcome {
+        _ if meter.ended() == Some(Ended::OtherKey) => Err(Ended::OtherKey),
+        Err(error) if matches!(root(&error), Error::MemoryError(_)) => Err(meter.out_of_memory()),
+        outcome => meter.ended().map_or(Ok(outcome), Err),
+    }
+}
+
+/// The reply to a script whose changes are discarded. `refusal`: the error of its command that has met a limit.
+fn undone(ended: Ended, mut refusal: Option<Reply>, context: Context<'_>) -> Reply {
+    if ended == Ended::OtherKey {
+        context.limit.note_incomplete();
+        refusal = None;
+    } else {
+        context.limit.note_exceeded();
+    }
+    refusal.unwrap_or_else(|| Reply::Error(format!("ERR {ended}; nothing that it did is applied")))
 }
 
 /// Runs a script with these `KEYS`, and returns its reply.
@@ -73,9 +99,12 @@ pub(crate) fn run(
         Err(error) => return Reply::Error(error_text(&error, &script_name(&script.source))),
     };
     let meter = Rc::clone(&machine.meter);
-    let args = &script.args;
     meter.randomize(host.next_seed(context.seed.rotate_left(32) ^ context.limit.nonce()));
     let mut tally = ScriptTally::default();
+    let mut refusal = None;
+    // An earlier change of the batch may have set it.
+    context.limit.take_exceeded();
+    states.growth.is_working = program.allows_oom;
     let calls = Calls {
         states,
         host,
@@ -85,21 +114,21 @@ pub(crate) fn run(
         is_read_only,
         rights,
         time: None,
-        grown_bytes: 0,
+        has_role: program.may_write,
+        refusal: &mut refusal,
     };
+    let args = &script.args;
     let outcome = run_in(&mut machine, program, Invocation { keys, args }, calls);
     // `SELECT` lasts until the end of the script.
     states.select(database);
+    states.growth.is_working = false;
     if (states.is_incomplete() || host.is_incomplete()) && meter.ended() != Some(Ended::Killed) {
         host.on_incomplete();
         meter.end(Ended::OtherKey);
     }
     context.limit.end(meter.steps());
-    let outcome = match outcome {
-        _ if meter.ended() == Some(Ended::OtherKey) => Err(Ended::OtherKey),
-        Err(error) if matches!(root(&error), Error::MemoryError(_)) => Err(meter.out_of_memory()),
-        outcome => meter.ended().map_or(Ok(outcome), Err),
-    };
+    context.limit.take_exceeded();
+    let outcome = unless_ended(outcome, &meter);
     meter.finish();
     machine.recycle();
     let is_repeated = matches!(outcome, Err(Ended::OtherKey));
@@ -110,12 +139,10 @@ pub(crate) fn run(
             context.limit.on_ended(ended);
             states.restore(before);
             host.truncate_events(events);
-            Reply::Error(format!("ERR {ended}; nothing that it did is applied"))
+            undone(ended, refusal, context)
         }
     };
-    if is_repeated {
-        context.limit.note_incomplete();
-    } else {
+    if !is_repeated {
         context.limit.count_calls(tally.finish(&reply));
     }
     reply
@@ -193,6 +220,7 @@ mod tests {
             now: NOW,
             database: Database::default(),
             value_bytes_max: 1_000_000,
+            bounds: &crate::Bounds::PLAIN,
             seed: 0,
             limit: &Limit::of_steps(),
         };

@@ -8,6 +8,7 @@ use super::error::ScriptError;
 use super::fault::{first_line, root};
 use super::limit::{Ended, MEMORY_MAX};
 use crate::SCRIPT_SOURCE_BYTES_MAX;
+use crate::error::SHORT_SOURCE_BYTES_MAX;
 
 /// A script without its shebang line.
 #[derive(Debug, Clone, Copy)]
@@ -18,6 +19,8 @@ pub(super) struct Program<'a> {
     pub(super) is_read_only: bool,
     /// The script has a shebang line without the flag `no-writes`.
     pub(super) may_write: bool,
+    /// The script has a shebang line with the flag `allow-oom`.
+    pub(super) allows_oom: bool,
 }
 
 /// Parses the first line of a script.
@@ -30,6 +33,7 @@ pub(super) fn program(source: &[u8]) -> Result<Program<'_>, ScriptError> {
             source,
             is_read_only: false,
             may_write: false,
+            allows_oom: false,
         });
     }
     let end = source.iter().position(|byte| *byte == b'\n');
@@ -44,6 +48,7 @@ pub(super) fn program(source: &[u8]) -> Result<Program<'_>, ScriptError> {
         return Err(ScriptError::Engine(engine.to_owned()));
     }
     let mut is_read_only = false;
+    let mut allows_oom = false;
     for option in words {
         let Some(flags) = option.strip_prefix("flags=") else {
             return Err(ScriptError::Option(option.to_owned()));
@@ -53,16 +58,18 @@ pub(super) fn program(source: &[u8]) -> Result<Program<'_>, ScriptError> {
                 return Err(ScriptError::Flag(flag.to_owned()));
             }
             is_read_only |= flag == FLAGS[0];
+            allows_oom |= flag == FLAGS[1];
         }
     }
     Ok(Program {
         source,
         is_read_only,
         may_write: !is_read_only,
+        allows_oom,
     })
 }
 
-/// Checks whether a script can be compiled. The time depends on the length of the script: a few milliseconds for the
+/// Checks whether a script can be compiled. The time depends on the length of the script: some hundredths of a second for the
 /// longest.
 pub fn check(source: &[u8]) -> Result<(), ScriptError> {
     let program = program(source)?;
@@ -79,11 +86,27 @@ pub fn check(source: &[u8]) -> Result<(), ScriptError> {
 /// Compiles a script. Precompiled bytecode is refused, because it could crash or take over this
 /// process.
 pub(super) fn compile(lua: &Lua, program: Program<'_>) -> mlua::Result<Function> {
+    if program.source.len() > SHORT_SOURCE_BYTES_MAX && branches(program.source) > BRANCHES_MAX {
+        return Err(Error::runtime(format!(
+            "it has the words and, or, elseif and break more than {BRANCHES_MAX} times"
+        )));
+    }
     let chunk = lua.load(program.source).set_name("=user_script");
     chunk.set_mode(ChunkMode::Text).into_function()
 }
 
-/// The flags of Redis. Only the first one has an effect here.
+/// At least as many as the jumps that the compiler may have to chain. Its time is quadratic in the length of a chain.
+fn branches(source: &[u8]) -> usize {
+    let words = source.split(|byte| !byte.is_ascii_alphabetic());
+    words
+        .filter(|word| matches!(*word, b"and" | b"or" | b"elseif" | b"break"))
+        .count()
+}
+
+/// In one chain, so many take about a second. A MiB of ordinary Lua has a fifth of them.
+const BRANCHES_MAX: usize = 25_000;
+
+/// The flags of Redis. Only the first two have an effect here.
 const FLAGS: [&str; 5] = [
     "no-writes",
     "allow-oom",

@@ -16,6 +16,7 @@ fn eval_with(state: &mut State, limit: &Limit, words: &[&[u8]]) -> Reply {
         now: Millis(1_000),
         database: Database::default(),
         value_bytes_max: 16 << 20,
+        bounds: &crate::Bounds::PLAIN,
         seed: 0,
         limit,
     };
@@ -470,7 +471,7 @@ fn packed_data_of_others_costs_no_more_than_its_bytes() {
     }
     fails(
         "return cmsgpack.unpack(string.rep('\\145', 1000000))",
-        "Bad data",
+        "nested more than 100 levels",
     );
     fails("return #struct.pack(string.rep('x', 30000000))", "steps");
     fails("return #struct.pack(string.rep(' ', 30000000))", "steps");

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::held::Write;
 use crate::reply::Reply;
-use quorate_core::model::{Kind, Millis};
+use quorate_core::model::{Kind, Millis, Version};
+use quorate_core::wire::FrameReader;
 
 /// Stands for the value after some calls of a log.
 #[derive(Debug, Clone)]
@@ -29,6 +30,21 @@ pub(super) struct CallLog {
     /// How many bytes and round trips were spent on the remote value, both counted in bytes.
     pub(super) spent: usize,
     pub(super) needs_value: bool,
+    /// The memory of the answers and of the write.
+    pub(super) received: usize,
+    pub(super) asker: Option<LogAsker>,
+}
+
+/// Asks a home about encoded calls on a version, of which so many were answered before, and waits for the reply.
+#[derive(Clone)]
+pub(super) struct LogAsker(pub(super) Arc<AskFn>);
+
+type AskFn = dyn Fn(Option<Version>, &[Bytes], usize) -> Option<Reply> + Send + Sync;
+
+impl std::fmt::Debug for LogAsker {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("LogAsker")
+    }
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -40,6 +56,24 @@ pub(super) struct CallAnswer {
 }
 
 impl CallLog {
+    /// Takes the encoded answers to all calls that have none yet.
+    pub(super) fn on_answers(&mut self, encoded: &[u8]) {
+        match FrameReader::new(encoded).read::<(Vec<CallAnswer>, Write)>() {
+            Ok((answers, write)) if self.answers.len() + answers.len() == self.calls.len() => {
+                self.spent += EXCHANGE_BYTES + encoded.len();
+                self.answers.extend(answers);
+                self.received = write.bytes()
+                    + self
+                        .answers
+                        .iter()
+                        .map(|answer| answer.reply.bytes())
+                        .sum::<usize>();
+                self.write = Some((self.calls.len(), write));
+            }
+            Ok(_) | Err(_) => self.needs_value = true,
+        }
+    }
+
     /// The answer to the call with this number. A call that differs from the last run's replaces it and all later ones.
     pub(super) fn answer(&mut self, number: usize, call: Bytes) -> Option<CallAnswer> {
         if self.calls.get(number) != Some(&call) {
@@ -63,3 +97,6 @@ impl PartialEq for RemoteValue {
 }
 
 impl Eq for RemoteValue {}
+
+/// An exchange takes about as long as the transfer of so many bytes.
+pub(super) const EXCHANGE_BYTES: usize = 32 * 1024;

@@ -10,7 +10,7 @@ use super::LOCKED_MS_MAX;
 use super::remote::RemoteCalls;
 use crate::{Context, Held, Reply, SloppyWrite, State, StepReply, Write};
 use quorate_core::model::{KeyLock, Kind, Millis, StoredCollection, TransactionId, changes};
-use quorate_core::wire::{FrameReader, encode};
+use quorate_core::wire::{FrameReader, ROOMY_SINCE, encode};
 
 /// A step of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -117,6 +117,7 @@ impl Step {
     /// The oldest supported wire version that has this step.
     pub(crate) const fn wire_version(&self) -> u32 {
         match self {
+            Self::Evaluate(calls) if calls.room.is_some() => ROOMY_SINCE,
             Self::LockUpTo(..)
             | Self::Lock(_)
             | Self::Unlock(..)
@@ -231,6 +232,7 @@ mod tests {
             now: Millis(0),
             database: quorate_core::model::Database::default(),
             value_bytes_max: 100,
+            bounds: &crate::Bounds::PLAIN,
             seed: 0,
             limit: &Limit::at_once(),
         };

@@ -18,6 +18,7 @@ use self::held::WrittenValue;
 use self::origin::ContentOrigin;
 use super::draw::Draw;
 use super::{Held, Known, Limit, Reply, Show, Shown, StepReply, Write};
+use crate::Bounds;
 use quorate_core::model::{
     Body, Collected, Collection, Damaged, Database, Fields, KeyLock, Kind, LARGE_COLLECTION_BYTES,
     LargeCollection, LockedValue, Millis, Record, Stamp, Summary, Version, difference, own_expiry,
@@ -41,6 +42,8 @@ pub struct State {
     has_new_expiry: bool,
     /// A record of the kind [`Kind::Pending`]. Any write or lock removes it.
     placeholder: Option<Box<Held>>,
+    /// About how much of the value the present transaction has written. The rest is shared with the stored value.
+    pub(crate) fresh_bytes: usize,
 }
 
 /// The conditions under which a command is executed.
@@ -50,8 +53,10 @@ pub struct Context<'a> {
     pub now: Millis,
     /// The database of the key.
     pub database: Database,
-    /// The maximum size of a value.
+    /// The maximum size of a string.
     pub value_bytes_max: usize,
+    /// The other limits.
+    pub bounds: &'a Bounds,
     /// The source of random numbers, for commands like `SPOP`.
     pub seed: u64,
     /// How long scripts may run.
@@ -333,6 +338,32 @@ impl State {
     #[must_use]
     pub fn held_bytes(&self) -> usize {
         self.content.bytes()
+    }
+
+    /// About how much memory the key takes on a home.
+    #[must_use]
+    pub fn footprint(&self) -> usize {
+        let has_record = !self.is_missing() || self.placeholder.is_some();
+        self.content.stored_bytes() + usize::from(has_record) * RECORD_BYTES
+    }
+
+    /// The size of the value, unless that has stayed on its homes or shares the memory of this node's store.
+    #[must_use]
+    pub fn copied_bytes(&self) -> usize {
+        if self.is_remote() || (self.content.is_apart && !self.content.is_borrowed) {
+            0
+        } else {
+            self.held_bytes()
+        }
+    }
+
+    /// Notes that a command may have written so many bytes into the value.
+    pub(crate) fn add_fresh(&mut self, bytes: usize) {
+        if self.origin == ContentOrigin::New {
+            self.fresh_bytes = self.held_bytes();
+        } else if self.is_changed {
+            self.fresh_bytes = self.held_bytes().min(self.fresh_bytes + bytes);
+        }
     }
 
     /// The value if it is large and decoded, and whether fields of it expire.
@@ -666,3 +697,5 @@ impl State {
 pub const LOCKED_MS_MAX: u64 = 3_600_000;
 /// To remove one field takes about as long as to copy this many.
 const REMOVAL_COST: usize = 16;
+/// About what a record takes besides its value.
+const RECORD_BYTES: usize = 64;

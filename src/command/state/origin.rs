@@ -162,6 +162,7 @@ mod tests {
             now: Millis(0),
             database: Database::default(),
             value_bytes_max: 9,
+            bounds: &crate::Bounds::PLAIN,
             seed: 0,
             limit: &Limit::at_once(),
         };

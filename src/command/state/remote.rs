@@ -3,16 +3,21 @@
 //! The transaction records its commands on such a key in a log, and goes on with made-up replies. A home evaluates the
 //! log, and the transaction runs again with the real ones. When a run has made only calls that the log answers, its result is
 //! right. Commands that do not depend on each other's replies therefore take one exchange in all.
+//!
+//! A script may fail on a made-up reply, and would then run once for each key. So calls that it has made on two keys are
+//! [anticipated](State::anticipate) on the others, and if that does not help, it waits for each reply: see [`Asker`].
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::call_log::{CallAnswer, RemoteValue};
+use super::call_log::{CallAnswer, EXCHANGE_BYTES, LogAsker, RemoteValue};
 use super::content::Content;
 use super::held::{Held, Write};
 use super::{Context, State};
+use crate::Pace;
 use crate::data::keys::KeyUpdate;
 use crate::data::strings::StringUpdate;
 use crate::reply::Reply;
@@ -36,6 +41,19 @@ pub struct RemoteCalls {
     calls: Vec<RemoteCall>,
     /// How many of the first `calls` were answered before, and need no answer again.
     answered: usize,
+    /// How long the answers and the write may be; `None`: as long as a string.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub room: Option<usize>,
+}
+
+/// Sends calls to a home, and blocks the thread of the script until the reply is there. `None`: there is none.
+#[derive(Clone)]
+pub struct Asker(pub Arc<dyn Fn(RemoteCalls) -> Option<Reply> + Send + Sync>);
+
+impl std::fmt::Debug for Asker {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Asker")
+    }
 }
 
 /// What a run lacks of a remote value.
@@ -85,15 +103,19 @@ impl State {
             .is_some_and(|remote| remote.calls > 0)
     }
 
-    /// Whether a run that began with this state has used a reply that was made up, or could not go on.
+    /// Whether a run that began with this state has used a reply that was made up, or could not go on. The transaction has
+    /// `room` for so many more bytes.
     #[must_use]
-    pub fn lack(&self) -> Option<Lack> {
+    pub fn lack(&self, room: usize) -> Option<Lack> {
         let remote = self.content.remote.as_ref().filter(|_| self.is_lacking())?;
         let log = lock(&remote.log);
         let is_dear = log.spent > (remote.bytes + FREE_EXCHANGES * EXCHANGE_BYTES).min(SPENT_MAX);
         let calls = self.calls(&log.calls, log.answers.len());
         Some(
-            if log.needs_value || is_dear || calls.bytes() > CALLS_BYTES_MAX {
+            if log.needs_value
+                || (remote.bytes <= room / 2
+                    && (is_dear || calls.bytes() > CALLS_BYTES_MAX.max(remote.bytes / 2)))
+            {
                 Lack::Value
             } else {
                 Lack::Answers(calls)
@@ -133,16 +155,76 @@ impl State {
         let (Some(remote), Reply::Bulk(encoded)) = (&self.content.remote, reply) else {
             return false;
         };
-        let mut log = lock(&remote.log);
-        match FrameReader::new(encoded).read::<(Vec<CallAnswer>, Write)>() {
-            Ok((answers, write)) if log.answers.len() + answers.len() == log.calls.len() => {
-                log.spent += EXCHANGE_BYTES + encoded.len();
-                log.answers.extend(answers);
-                log.write = Some((log.calls.len(), write));
-            }
-            Ok(_) | Err(_) => log.needs_value = true,
-        }
+        lock(&remote.log).on_answers(encoded);
         true
+    }
+
+    /// The memory of what homes have answered about the remote value.
+    #[must_use]
+    pub fn received_bytes(&self) -> usize {
+        self.content
+            .remote
+            .as_ref()
+            .map_or(0, |remote| lock(&remote.log).received)
+    }
+
+    /// Lets scripts wait for the replies to their first calls on the remote value.
+    pub fn set_asker(&self, asker: impl FnOnce() -> Asker) {
+        if let Some(remote) = &self.content.remote {
+            lock(&remote.log).asker.get_or_insert_with(|| {
+                let Asker(ask) = asker();
+                LogAsker(Arc::new(move |version, calls, answered| {
+                    ask(RemoteCalls {
+                        version,
+                        calls: RemoteCall::decode_all(calls),
+                        answered,
+                        room: None,
+                    })
+                }))
+            });
+        }
+    }
+
+    /// Drops the calls of earlier runs, because the next one has another time.
+    pub fn forget_calls(&self) {
+        if let Some(remote) = &self.content.remote {
+            lock(&remote.log).truncate(remote.calls);
+        }
+    }
+
+    /// If a run has begun to treat one remote value as it has treated another, logs the same calls for all values of that kind
+    /// which it has not reached, as far as their answers should fit into `room`. A wrong guess only costs these answers.
+    pub fn anticipate<'a, S: Iterator<Item = &'a Self>>(states: S, room: usize) {
+        let mut models = BTreeMap::new();
+        let mut lacking = Vec::new();
+        let mut unreached = Vec::new();
+        for state in states.filter(|state| !state.has_calls()) {
+            let Some((remote, (kind, _))) = state.content.remote.as_ref().zip(state.listed())
+            else {
+                continue;
+            };
+            let log = lock(&remote.log);
+            match log.calls.first() {
+                None => unreached.push((kind, remote)),
+                Some(first) if log.answers.len() < log.calls.len() => {
+                    lacking.push((kind, first.clone()));
+                }
+                Some(first) => _ = models.insert((kind, first.clone()), remote),
+            }
+        }
+        let Some(((kind, _), model)) = lacking.iter().find_map(|begun| models.get_key_value(begun))
+        else {
+            return;
+        };
+        let model = lock(&model.log);
+        let each = model.received + model.calls.iter().map(Bytes::len).sum::<usize>();
+        for (_, remote) in unreached
+            .iter()
+            .filter(|(other, _)| other == kind)
+            .take(room / each)
+        {
+            lock(&remote.log).calls.clone_from(&model.calls);
+        }
     }
 
     /// Rebuilds this state with its value, by replaying the logged calls on `first`, the state that the transaction found.
@@ -186,6 +268,8 @@ impl State {
             seed: context.seed,
         };
         let answer = lock(&remote.log).answer(remote.calls, call.encode());
+        let may_wait = context.limit.pace() != Pace::Brief;
+        let answer = answer.or_else(|| may_wait.then(|| remote.ask(self.version.first))?);
         remote.calls += 1;
         let Some(answer) = answer else {
             return Some(if update.replies_value() {
@@ -224,7 +308,25 @@ impl State {
             version: self.version.first,
             calls: RemoteCall::decode_all(calls),
             answered,
+            room: None,
         }
+    }
+}
+
+impl RemoteValue {
+    /// Waits for the answer to the latest call, unless an earlier one was made up.
+    fn ask(&self, version: Option<Version>) -> Option<CallAnswer> {
+        let log = lock(&self.log);
+        let is_next = log.answers.len() == self.calls && self.calls < ASKED_MAX && !log.needs_value;
+        let asker = log.asker.clone().filter(|_| is_next)?;
+        let calls = log.calls.clone();
+        drop(log);
+        let Reply::Bulk(encoded) = asker.0(version, &calls, self.calls)? else {
+            return None;
+        };
+        let mut log = lock(&self.log);
+        log.on_answers(&encoded);
+        log.answers.get(self.calls).cloned()
     }
 }
 
@@ -281,11 +383,14 @@ impl RemoteCalls {
         };
         let mut copy = first.clone();
         let mut answers = Vec::new();
+        let room = self.room.unwrap_or(context.value_bytes_max);
+        let worth = first.held_bytes() + CALL_BYTES * self.calls.len();
+        context.limit.take_exceeded();
         let mut bytes = 0;
         for (number, call) in self.calls.iter().enumerate() {
             let answer = call.apply(&mut copy, context);
             bytes += answer.reply.bytes();
-            if bytes > first.held_bytes() || context.limit.is_over() {
+            if bytes > worth.min(room) || context.limit.is_over() || context.limit.take_exceeded() {
                 return Reply::Bulk(Bytes::new());
             }
             answers.extend((number >= self.answered).then_some(answer));
@@ -296,10 +401,18 @@ impl RemoteCalls {
             Write::Nothing
         };
         let mut encoded = Vec::new();
-        if bytes + write.bytes() <= context.value_bytes_max {
+        if bytes + write.bytes() <= room {
             encode(&(answers, write), &mut encoded);
         }
         Reply::Bulk(encoded.into())
+    }
+
+    /// Whether the answers may be as long as the value.
+    #[must_use]
+    pub fn may_return_value(&self) -> bool {
+        self.updates()
+            .skip(self.answered)
+            .any(Update::replies_value)
     }
 
     pub(crate) fn updates(&self) -> impl Iterator<Item = &Update> {
@@ -324,10 +437,10 @@ const fn needs_content(update: &Update) -> bool {
     }
 }
 
-/// An exchange takes about as long as the transfer of so many bytes.
-const EXCHANGE_BYTES: usize = 32 * 1024;
 const FREE_EXCHANGES: usize = 4;
 const SPENT_MAX: usize = 128 * EXCHANGE_BYTES;
 const CALLS_BYTES_MAX: usize = 1024 * 1024;
 const CALL_BYTES: usize = 32;
 const GUESSES_MIN: usize = 1_024;
+/// Each question repeats the calls before it, so a script waits only for so many on one key.
+const ASKED_MAX: usize = 16;

@@ -6,7 +6,9 @@ use super::held::Held;
 use super::origin::ContentOrigin;
 use super::{Context, State};
 use crate::reply::Reply;
-use quorate_core::model::{Collection, Kind, LARGE_COLLECTION_BYTES, Millis, PagedString};
+use quorate_core::model::{
+    COLLECTION_BYTES_MAX, Collection, Kind, LARGE_COLLECTION_BYTES, Millis, PagedString,
+};
 
 impl State {
     /// The string, if there is a value. Nothing is copied.
@@ -80,6 +82,12 @@ impl State {
     ) -> Result<usize, Reply> {
         let mut string = self.paged()?.unwrap_or_default();
         let length = at.saturating_add(part.len()).max(string.len());
+        if length > COLLECTION_BYTES_MAX {
+            // Redis has this limit too, so it undoes nothing.
+            return Err(Reply::error(
+                "ERR string exceeds maximum allowed size (proto-max-bulk-len)",
+            ));
+        }
         if length > context.value_bytes_max {
             return Err(Reply::too_long(context.value_bytes_max));
         }

@@ -16,7 +16,6 @@ use super::value::Raw;
 use super::{Checked, ConfigErrors, Settings, Sources};
 use quorate_core::model::{MEMORY_MIN, Quorum};
 use quorate_core::ring::Role;
-use quorate_core::text::ByteSize;
 
 fn keys() -> impl Iterator<Item = &'static Key> {
     SECTIONS.iter().flat_map(|section| section.keys)
@@ -75,7 +74,7 @@ fn the_default_text_is_the_defaults() {
     let settings = defaults.settings;
     assert_eq!(settings.cluster, "quorate");
     assert_eq!(settings.quorum(), Quorum::new(3, 2, 2).unwrap());
-    assert_eq!(settings.max_value_bytes, ByteSize(16 << 20));
+    assert_eq!(settings.max_value_bytes, crate::ValueLimit::Auto);
     assert_eq!(settings.gossip_interval, Duration::from_millis(300));
     assert_eq!(settings.client_timeout(), None);
     assert_eq!(settings.quic_advertise(), settings.quic_listen);
@@ -170,7 +169,7 @@ fn values_are_written_naturally() {
     );
     assert_eq!(settings.quorum(), Quorum::new(5, 1, 5).unwrap());
     assert_eq!(settings.role, Role::Proxy);
-    assert_eq!(settings.max_value_bytes, ByteSize(1 << 20));
+    assert_eq!(settings.max_value_bytes.of_collections(), 1 << 20);
     assert_eq!(settings.http_listen, None);
     assert_eq!(settings.client_timeout(), Some(Duration::from_secs(5_400)));
     assert_eq!(settings.admin_socket(None), PathBuf::from("a.sock"));

@@ -1,10 +1,25 @@
-//! The memory limit of a node.
+//! The memory limit of a node, and the levels at which a node that fills up evicts and refuses.
+//!
+//! | 64ths of the limit | what happens there |
+//! | --- | --- |
+//! | 60 | eviction begins |
+//! | 61 | if nothing can be evicted, producers are refused: the node is *full*, and the rest is its reserve |
+//! | 64, 65 | workers are refused, then consumers that add something |
+//! | 66, 67 | the replica refuses what coordinators should not have admitted, and then even repairs |
+//!
+//! Room for copies of the largest collection counts as used. The reserve is measured in records alone, so neither buffers nor
+//! a lowered limit take it away.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
+use super::Headroom;
+
 /// The least memory limit, in bytes: with less, an empty node would already be close to its limit.
 pub const MEMORY_MIN: u64 = 64 * 1024 * 1024;
+
+/// No value is longer, whatever the settings are.
+pub const COLLECTION_BYTES_MAX: usize = 512 * 1024 * 1024;
 
 /// Which records may be evicted when there is no memory for new ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,6 +59,14 @@ pub struct MemoryLimit {
     bytes: AtomicU64,
     /// What the process used besides records when it was last measured.
     others: AtomicU64,
+    /// The part of `others` that has come with the records. The rest is work in progress, which uses the room for copies.
+    steady: AtomicU64,
+    /// The room that is kept free for copies of the largest collection.
+    copies: AtomicU64,
+    /// The bytes of records at the last measurement.
+    records: AtomicU64,
+    /// The bytes of records above which the reserve begins. It falls only as fast as the records do.
+    reserve_from: AtomicU64,
     /// The total memory that the process used when it was last measured.
     resident: AtomicU64,
     /// The total bytes of large values that are about to arrive: see [`Announced`].
@@ -59,6 +82,10 @@ impl MemoryLimit {
         Self {
             bytes: AtomicU64::new(bytes.unwrap_or(u64::MAX)),
             others: AtomicU64::new(0),
+            steady: AtomicU64::new(0),
+            copies: AtomicU64::new(0),
+            records: AtomicU64::new(0),
+            reserve_from: AtomicU64::new(0),
             resident: AtomicU64::new(0),
             announced: AtomicU64::new(0),
             policy: AtomicU8::new(0),
@@ -84,8 +111,73 @@ impl MemoryLimit {
     #[must_use]
     pub fn is_to_evict(&self, records: u64) -> bool {
         let limit = self.bytes.load(Ordering::Relaxed);
-        let wanted = self.used(records).saturating_add(self.announced_bytes());
+        let wanted = records.saturating_add(self.set_aside(self.announced_bytes()));
         wanted > limit - limit / SPARE_PART && self.may_evict(records)
+    }
+
+    /// What is used or kept free besides records, if so many more bytes are about to be in use.
+    #[inline]
+    fn set_aside(&self, coming: u64) -> u64 {
+        let planned = self.steady.load(Ordering::Relaxed) + self.copies.load(Ordering::Relaxed);
+        self.used(coming).max(planned)
+    }
+
+    /// Notes the memory that the largest collection takes. A repair or a read of all of it must find room for copies.
+    pub fn on_largest(&self, bytes: u64) {
+        let most = self.bytes.load(Ordering::Relaxed) / COPIES_PART;
+        self.copies.store(
+            bytes.saturating_mul(TRANSFER_COPIES).min(most),
+            Ordering::Relaxed,
+        );
+    }
+
+    /// The bytes of records with which the node is full.
+    fn full_at(&self) -> u64 {
+        (self.bytes.load(Ordering::Relaxed) / 64 * FULL_64THS).saturating_sub(self.set_aside(0))
+    }
+
+    /// The bytes of records that use so many 64ths of the limit as their reserve.
+    fn with_reserve(&self, parts: u64) -> u64 {
+        let from = self
+            .full_at()
+            .max(self.reserve_from.load(Ordering::Relaxed));
+        from.saturating_add(self.bytes.load(Ordering::Relaxed) / 64 * parts)
+    }
+
+    /// What requests may add to these bytes of records, if none can be evicted.
+    #[must_use]
+    pub fn headroom(&self, records: u64) -> Headroom {
+        let full_at = self.full_at();
+        if full_at.saturating_sub(records)
+            > (self.bytes.load(Ordering::Relaxed) / 4).min(COLLECTION_BYTES_MAX as u64)
+        {
+            return Headroom::UNLIMITED;
+        }
+        let levels = [
+            self.with_reserve(CONSUMERS_64THS),
+            self.with_reserve(WORKERS_64THS),
+            full_at,
+        ];
+        Headroom(levels.map(|level| level.saturating_sub(records)))
+    }
+
+    /// The memory that the records left free at the last measurement. Work may use it without causing evictions.
+    #[must_use]
+    pub fn unused(&self) -> usize {
+        let limit = self.bytes.load(Ordering::Relaxed);
+        let taken = self.records.load(Ordering::Relaxed)
+            + self.steady.load(Ordering::Relaxed).max(EMPTY_NODE_BYTES);
+        usize::try_from((limit - limit / SPARE_PART).saturating_sub(taken)).unwrap_or(usize::MAX)
+    }
+
+    /// The unit in which the limits of one large request are set: a quarter of the unused memory, but at least what a full node
+    /// keeps spare.
+    #[must_use]
+    pub fn work_bytes(&self) -> usize {
+        let spare = self.bytes.load(Ordering::Relaxed).max(MEMORY_MIN) / SPARE_PART;
+        (self.unused() / 4)
+            .max(usize::try_from(spare).unwrap_or(usize::MAX))
+            .min(COLLECTION_BYTES_MAX)
     }
 
     /// Whether more than three quarters of the limit are used, with these bytes of records. The rest absorbs the deletes of
@@ -129,9 +221,19 @@ impl MemoryLimit {
 
     /// Notes a measurement: the resident bytes of the process, and the bytes of records at the same time.
     pub fn on_measured(&self, resident: u64, records: u64) {
-        self.resident.store(resident, Ordering::Relaxed);
-        self.others
-            .store(resident.saturating_sub(records), Ordering::Relaxed);
+        let others = resident.saturating_sub(records);
+        let is_first = self.resident.swap(resident, Ordering::Relaxed) == 0;
+        let grown = records.saturating_sub(self.records.swap(records, Ordering::Relaxed));
+        let steady = if is_first {
+            others
+        } else {
+            others.min(self.steady.load(Ordering::Relaxed) + grown)
+        };
+        self.others.store(others, Ordering::Relaxed);
+        self.steady.store(steady, Ordering::Relaxed);
+        let kept = self.reserve_from.load(Ordering::Relaxed).min(records);
+        self.reserve_from
+            .store(kept.max(self.full_at()), Ordering::Relaxed);
     }
 
     /// The limit, if the process was above it when it was last measured.
@@ -209,19 +311,23 @@ impl MemoryLimit {
         self.announced.load(Ordering::Relaxed).min(most)
     }
 
-    /// Whether records may have this many bytes for the sake of a repair, which may exceed the limit a little.
+    /// Whether records may have this many bytes for the sake of a repair or a lock. Whatever a node has held before passes.
     #[must_use]
     pub fn has_room_for_repairs(&self, records: u64) -> bool {
-        let limit = self.bytes.load(Ordering::Relaxed);
-        self.used(records) <= limit.saturating_add(limit / REPAIRS_PART)
+        records.saturating_sub(self.copies.load(Ordering::Relaxed))
+            <= self.with_reserve(CONSUMERS_64THS + 2)
     }
 
-    /// Whether records may take this many bytes for the sake of the tombstone of a missing key. It may exceed the limit by
-    /// half as much as a repair may, which leaves the other half to repairs.
+    /// Whether records may have this many bytes for the sake of an update that its proposer has admitted.
     #[must_use]
-    pub fn has_room_for_deletions(&self, records: u64) -> bool {
-        let limit = self.bytes.load(Ordering::Relaxed);
-        self.used(records) <= limit.saturating_add(limit / REPAIRS_PART / 2)
+    pub fn has_room_for_updates(&self, records: u64) -> bool {
+        records <= self.with_reserve(CONSUMERS_64THS + 1)
+    }
+
+    /// Whether records may have this many bytes for the sake of a plain write, or of the tombstone of a missing key.
+    #[must_use]
+    pub fn has_room_for_writes(&self, records: u64) -> bool {
+        records <= self.with_reserve(WORKERS_64THS)
     }
 }
 
@@ -358,8 +464,13 @@ const NEARLY_FULL_PART: u64 = 64;
 const COPIES: u64 = 3;
 /// At most this part of the limit is freed for them.
 const COPIES_PART: u64 = 4;
-/// By this part of the limit repairs may exceed it.
-const REPAIRS_PART: u64 = 32;
+/// A collection that is transferred is in memory once as a frame, and once more beside the one that it replaces.
+const TRANSFER_COPIES: u64 = 2;
+/// A little above the level of eviction, so that a node has searched for victims before it refuses anything.
+const FULL_64THS: u64 = 61;
+/// The parts of the reserve that workers and consumers may use.
+const WORKERS_64THS: u64 = 3;
+const CONSUMERS_64THS: u64 = 4;
 
 impl Default for MemoryLimit {
     fn default() -> Self {
@@ -408,13 +519,43 @@ mod tests {
     }
 
     #[test]
+    fn producers_stop_first_and_repairs_last() {
+        let limit = MemoryLimit::new(Some(6_400));
+        limit.on_measured(6_000, 5_000);
+        assert_eq!(limit.headroom(3_000), Headroom::UNLIMITED);
+        assert_eq!(limit.headroom(5_000), Headroom([500, 400, 100]));
+        assert!(limit.has_room_for_updates(5_600) && !limit.has_room_for_updates(5_601));
+        assert!(limit.has_room_for_repairs(5_700) && !limit.has_room_for_repairs(5_701));
+    }
+
+    #[test]
+    fn neither_buffers_nor_a_lower_limit_take_the_reserve() {
+        let limit = MemoryLimit::new(Some(6_400));
+        limit.on_measured(6_100, 5_100);
+        limit.on_measured(7_000, 5_100);
+        assert_eq!(limit.headroom(5_100), Headroom([400, 300, 0]));
+        limit.set(Some(640));
+        limit.on_measured(7_000, 5_110);
+        assert_eq!(limit.headroom(5_110), Headroom([30, 20, 0]));
+    }
+
+    #[test]
+    fn copies_of_the_largest_collection_evict_nothing() {
+        let limit = MemoryLimit::new(Some(6_400));
+        limit.on_largest(500);
+        for resident in [5_000, 5_500, 6_000] {
+            limit.on_measured(resident, 4_000);
+            assert!(!limit.is_to_evict(4_000) && limit.is_to_evict(4_001));
+        }
+    }
+
+    #[test]
     fn records_may_use_what_the_rest_of_the_process_leaves() {
         let limit = MemoryLimit::new(Some(100));
         assert!(limit.has_room(100) && !limit.has_room(101));
         limit.on_measured(70, 50);
         assert_eq!(limit.used(60), 80);
         assert!(limit.has_room(80) && !limit.has_room(81));
-        assert!(limit.has_room_for_repairs(83) && !limit.has_room_for_repairs(84));
         assert!(limit.is_to_evict(75) && !limit.is_to_evict(74) && !limit.is_to_evict(6));
         limit.set(None);
         assert!(limit.has_room(u64::MAX) && !limit.is_to_evict(u64::MAX / 2));

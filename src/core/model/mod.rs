@@ -11,6 +11,7 @@ mod database;
 mod fill;
 mod flushes;
 mod hash;
+mod headroom;
 mod hlc;
 mod key;
 mod key_stats;
@@ -44,6 +45,7 @@ pub use database::{Database, NoDatabase};
 pub use fill::{CacheEntry, FillId, FillToken, Filled, Tag, TagList};
 pub use flushes::{DatabaseSet, Flushes, NotFlushes};
 pub use hash::{Digest, HashedKey, KeyHasher, OwnedKey, PartitionId};
+pub use headroom::{CollectionSizes, Headroom, WriteRole};
 pub use hlc::{ClockDrift, Epoch, Hlc, HlcTime, Millis};
 pub use key::{KEY_BYTES_MAX, KeyError, check_key, check_key_name};
 pub use key_stats::{HotKey, KeyCounts, KeyLabel, LargeKey, PartitionKeys, TOP_KEYS};
@@ -52,7 +54,8 @@ pub use kind::Kind;
 pub use level::{Level, LevelError, Levels, Need};
 pub use lock::{lock, read_lock, write_lock};
 pub use memory::{
-    Announced, EvictionPolicy, EvictionTurn, MEMORY_MIN, MemoryLimit, MemoryPart, MemoryShare,
+    Announced, COLLECTION_BYTES_MAX, EvictionPolicy, EvictionTurn, MEMORY_MIN, MemoryLimit,
+    MemoryPart, MemoryShare,
 };
 pub use mergeable::{Dot, DotRange, Dots, ENTRY_BYTES, Mark, Mergeable};
 pub use metric::counters;

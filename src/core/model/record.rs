@@ -426,6 +426,19 @@ impl Prior {
     }
 }
 
+impl RecordRef<'_> {
+    /// Whether this is a *stub*: the record of a collection whose entries were left out of a page, because they are long.
+    #[must_use]
+    pub fn is_stub(&self) -> bool {
+        use Kind as K;
+        self.value.is_some_and(<[u8]>::is_empty)
+            && matches!(
+                self.kind,
+                K::Hash | K::TimedHash | K::Set | K::SortedSet | K::List | K::Stream | K::Locked
+            )
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -23,7 +23,7 @@ pub enum OperationRole {
     Hint,
     /// An update in the ring of this version.
     Vote(u64),
-    /// Nothing: it only ends a promise, and is always welcome.
+    /// Nothing: it only ends a promise or copies a record, and is always welcome.
     Notice,
     /// No quorum of homes.
     Other,
@@ -107,14 +107,13 @@ impl<'a> Operation<'a> {
             Self::KeepReplies(key, ..) => on(key, Other, open),
             Self::FetchReplies(key, _) => on(key, Other, open | C::ALONE | C::LARGE_ANSWER),
             Self::Usage(key) => on(key, Other, 0),
+            Self::FetchLarge(key) => on(key, Notice, C::ALONE | C::LARGE_ANSWER),
             Self::Keys(..) => keyless(open | C::SCANS),
             Self::Scan(..) | Self::ScanDiffering(_) | Self::Count(_) => keyless(C::SCANS),
             Self::List(_) => keyless(open | C::SCANS | C::ALONE),
             Self::Touch(_) | Self::Settled(_) => keyless(open | C::ALONE),
-            Self::Report(_) => keyless(C::ALONE),
-            Self::Watch(_) | Self::Lease(_) | Self::Census | Self::Proxy(_) | Self::Gather(_) => {
-                keyless(C::ALONE)
-            }
+            Self::Report(_) | Self::Watch(_) | Self::Lease(_) => keyless(C::ALONE),
+            Self::Census | Self::Proxy(_) | Self::Gather(_) => keyless(C::ALONE),
             Self::AwaitRecalls(_)
             | Self::AwaitCopies(_)
             | Self::Publish(..)

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::standing::{HomeReports, SettledNotice, StandingRecalls, StandingRenewal};
 use super::{FrameError, FrameReader, LENGTH_BYTES, ResponseHeader, encode, finish_frame};
-use crate::model::{NodeTag, Summary};
+use crate::model::{Headroom, NodeTag, Summary};
 
 /// The content of [`Operation::Lease`](super::Operation::Lease).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,6 +91,9 @@ pub struct LeaseMarks {
     /// More that the sender says of itself. Since wire version 14.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub own: Option<OwnMarks>,
+    /// What the sender still takes, if it is nearly full. It follows the encoded marks, where earlier versions do not look.
+    #[serde(skip)]
+    pub headroom: Option<Headroom>,
 }
 
 /// The open recalls of a response's sender, with what a coordinator needs to close most of them without asking.
@@ -114,6 +117,17 @@ pub struct CachedMark {
 }
 
 impl LeaseMarks {
+    /// Reverses [`Self::put_into`]. `None`: the marks are malformed.
+    #[must_use]
+    pub fn decode(encoded: &[u8]) -> Option<Self> {
+        let mut reader = FrameReader::new(encoded);
+        let marks = reader.read().ok()?;
+        Some(Self {
+            headroom: reader.read().ok(),
+            ..marks
+        })
+    }
+
     /// Converts the marks to the form that wire version 13 has.
     #[must_use]
     pub fn for_earlier_version(mut self) -> Self {
@@ -148,6 +162,9 @@ impl LeaseMarks {
         let mut before = Vec::new();
         let mut after = Vec::new();
         encode(self, &mut marks);
+        if let Some(headroom) = &self.headroom {
+            encode(headroom, &mut marks);
+        }
         encode(&header, &mut before);
         let leases = (*self != Self::default()).then(|| serde_bytes::Bytes::new(&marks));
         encode(&ResponseHeader { leases, ..header }, &mut after);

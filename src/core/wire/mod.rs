@@ -25,6 +25,8 @@ mod standing;
 mod survey;
 #[cfg(test)]
 mod version_14;
+#[cfg(test)]
+mod version_15;
 mod watch;
 
 pub use census::NodeCensus;
@@ -93,6 +95,9 @@ pub const FILL_SINCE: u32 = 13;
 pub const LEASES_SINCE: u32 = 13;
 /// The first version whose native clients respect standing grants between homes.
 pub const STANDING_SINCE: u32 = 14;
+
+/// The first version whose collections grow with memory, and whose scripts may have more than 64 KiB.
+pub const ROOMY_SINCE: u32 = 16;
 
 /// The maximum size of all values in one response frame, in bytes. For further values the replica
 /// replies with summaries. Many large values are then fetched a few at a time, so that the size of
@@ -223,9 +228,13 @@ pub enum Operation<'a> {
     /// Return a page of the states of a partition's keys for a digest epoch, in order, after this one.
     #[serde(rename = "t")]
     States(PartitionId, Epoch, Option<StateWords>),
-    /// Return the records whose key has this hash and that are newer than this.
+    /// Return the records whose key has this hash and that are newer than this. With a stamp, they may be
+    /// [stubs](RecordRef::is_stub).
     #[serde(rename = "f")]
     Fetch(PartitionId, u64, Option<Stamp>),
+    /// Return the whole record behind a [stub](RecordRef::is_stub). This is the only operation in its frame.
+    #[serde(rename = "fl", borrow)]
+    FetchLarge(&'a Bytes),
     /// Promise to accept nothing older than this ballot for the key, and return its record. Refused
     /// unless both see the ring of this version.
     #[serde(rename = "b")]

@@ -174,6 +174,7 @@ fn marks() -> Vec<String> {
         },
     };
     vec![payload(&LeaseMarks {
+        headroom: None,
         recalls: vec![(NODE, 1)],
         restarted: Some((NODE, 2)),
         own: Some(own),

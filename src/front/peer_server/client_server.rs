@@ -162,6 +162,7 @@ impl Parts {
             sloppy: owed.sloppy().to_vec(),
             oldest_peer: status.replica.versions.oldest(),
             oldest_client: CLIENT_VERSION_OLDEST,
+            collections: Some(status.replica.collections.of_ring(status.replica.memory())),
             is_stopping: status.is_stopping.load(Ordering::Relaxed),
         }
     }

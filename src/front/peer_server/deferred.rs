@@ -33,6 +33,37 @@ impl DeferredReply {
         self.unanswered = self.unanswered.saturating_sub(1);
     }
 
+    /// Adds the `answer` with the value that consists of these parts, which are copied only once.
+    pub(super) fn push_with_parts<'a>(
+        &mut self,
+        answer: impl Fn(&'a [u8]) -> Answer<'a>,
+        parts: &[bytes::Bytes],
+    ) {
+        /// The `MessagePack` marker of bytes whose length has 32 bits.
+        const BIN_32: u8 = 0xc6;
+        let start = self.out.len();
+        self.push(&answer(&[]));
+        let mut other = Vec::new();
+        encode(&answer(&[0]), &mut other);
+        // The two encodings first differ in the length of the value, which follows its marker.
+        let length_at = start
+            + self.out[start..]
+                .iter()
+                .zip(&other)
+                .take_while(|(a, b)| a == b)
+                .count();
+        let rest = self.out.split_off(length_at + 1);
+        self.out.truncate(length_at - 1);
+        self.out.push(BIN_32);
+        let length: usize = parts.iter().map(bytes::Bytes::len).sum();
+        self.out
+            .extend(u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
+        for part in parts {
+            self.out.extend_from_slice(part);
+        }
+        self.out.extend(rest);
+    }
+
     /// Completes the response. Operations without an answer are refused with `Busy`.
     pub(super) fn finish(mut self, replica: &Replica, is_complete: bool) -> Vec<u8> {
         while self.unanswered > 0 {

@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use super::deferred::DeferredReply;
 use super::{Late, PeerServer};
-use quorate_core::model::{Millis, Summary};
-use quorate_core::wire::{Operation, Refusal, ResponseHeader};
+use quorate_core::model::{Body, Millis, RecordRef, Summary};
+use quorate_core::wire::{Answer, Operation, Refusal, ResponseHeader};
 use quorate_env::BytePermit;
 use quorate_net::{LARGE_BYTES, LateResponse};
 use quorate_node::service::large::LargeOperation;
@@ -60,6 +60,22 @@ impl PeerServer {
                 false => 0,
             };
             let mut reply = DeferredReply::with_capacity(&header, room);
+            if let Some((record, is_complete)) = service.shared_collection(&operation)
+                && let Body::Large(large) = &record.body
+            {
+                let answer = |value| {
+                    Answer::Record(Some(
+                        RecordRef {
+                            value: Some(value),
+                            ..record.header()
+                        }
+                        .into(),
+                    ))
+                    .final_for(servable)
+                };
+                reply.push_with_parts(answer, &large.entries().parts());
+                return reply.finish(&service.replica, is_complete);
+            }
             let is_complete =
                 service.serve_large(&operation, Caller::peer(wall), |answer, is_complete| {
                     reply.push(&answer.final_for(servable));

@@ -30,7 +30,7 @@ impl PeerServer {
         let now = self.service.clock.now();
         let mut finals = FinalAnswers::default();
         let Some(late) = self.serve_unmarked(requester, frame, now, &mut finals, out)? else {
-            if finals.are_all {
+            if finals.are_all && !self.service.replica.headroom().is_limited() {
                 return Ok(None);
             }
             let marks = marks_for(&self.service, requester, frame, &finals, now);
@@ -86,7 +86,7 @@ impl PeerServer {
         else {
             return Some(frame);
         };
-        let mut marks: LeaseMarks = FrameReader::new(marks).read().ok()?;
+        let mut marks = LeaseMarks::decode(marks)?;
         let versions = &self.service.replica.versions;
         if versions.oldest_caller() < STANDING_SINCE {
             marks = marks.for_earlier_version();
@@ -126,7 +126,17 @@ fn marks_for(
     let numbered = operations.map_while(Result::ok).enumerate();
     let others =
         numbered.filter_map(|(number, operation)| (!finals.contains(number)).then_some(operation));
-    service.lease_marks(caller, others, now)
+    let marks = if finals.are_all {
+        LeaseMarks::default()
+    } else {
+        service.lease_marks(caller, others, now)
+    };
+    let reads_marks = || caller.is_some() || service.replica.versions.callers_have_leases();
+    LeaseMarks {
+        headroom: Some(service.replica.headroom())
+            .filter(|room| room.is_limited() && reads_marks()),
+        ..marks
+    }
 }
 
 /// Marks the response that begins at `start`. An earlier version cannot read marks, so it gets the response when they no
@@ -142,6 +152,13 @@ fn mark(
     }
     if marks != LeaseMarks::default() && service.replica.versions.callers_have_leases() {
         return marks.put_into(out, start).map(|()| None);
+    }
+    if marks.headroom.is_some() {
+        LeaseMarks {
+            headroom: marks.headroom,
+            ..LeaseMarks::default()
+        }
+        .put_into(out, start)?;
     }
     if marks.recalls.is_empty() {
         return Ok(None);

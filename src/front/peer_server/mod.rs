@@ -108,14 +108,12 @@ impl PeerServer {
             }
             Operation::HasLost(partition, since) => {
                 let has_lost = self.service.replica.seals.lost_until(partition) > since;
-                encode(
-                    &if has_lost {
-                        Answer::Differs
-                    } else {
-                        Answer::Kept
-                    },
-                    out,
-                );
+                let answer = if has_lost {
+                    Answer::Differs
+                } else {
+                    Answer::Kept
+                };
+                encode(&answer, out);
             }
             Operation::Members => {
                 let table = self.directory.table_bytes();
@@ -130,8 +128,8 @@ impl PeerServer {
                 self.responder.states(partition, epoch, after, out);
             }
             Operation::Fetch(partition, hash, than) => {
-                self.responder
-                    .fetch(partition, hash, than, context.room, out);
+                let has_stubs = than.is_some() && self.service.replica.versions.is_roomy();
+                self.responder.fetch(partition, hash, than, has_stubs, out);
             }
             Operation::Touch(hashes) => {
                 self.service
@@ -228,6 +226,7 @@ impl PeerServer {
                 Late::No
             }
             Operation::ReadLarge(_)
+            | Operation::FetchLarge(_)
             | Operation::HintedReadLarge(_)
             | Operation::QueryLarge(..)
             | Operation::Final(FinalRead::ReadLarge(_) | FinalRead::QueryLarge(..))
@@ -292,7 +291,7 @@ impl PeerServer {
         let tasks = self.tasks.clone();
         // The rest is for answers without replies, and for flushes.
         let spare = RESPONSE_VALUES_BYTES_MAX / 2;
-        let bytes_max = frame_bytes_max(replica.value_bytes_max()).saturating_sub(spare);
+        let bytes_max = frame_bytes_max(replica.collections.record_bytes).saturating_sub(spare);
         Ok(Box::pin(async move {
             let mut reply = DeferredReply::new(&header);
             for pending in all_pending {

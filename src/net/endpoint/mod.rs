@@ -60,6 +60,8 @@ pub struct Config {
     pub background_port: u16,
     /// The maximum size of a value in bytes. It determines the maximum size of a frame.
     pub value_bytes_max: usize,
+    /// The maximum length of a collection.
+    pub record_bytes_max: usize,
     /// The memory limit of the node. Frames may use a part of it.
     pub memory: Arc<MemoryLimit>,
 }
@@ -146,7 +148,7 @@ impl Endpoint {
             stats: NetStats::default(),
             traffic: ZoneTraffic::default(),
             refusals: Refusals::default(),
-            frame_bytes_max: frame_bytes_max(config.value_bytes_max),
+            frame_bytes_max: frame_bytes_max(config.record_bytes_max),
             frames: Arc::new(Frames::new(&config.memory)),
             client_frames: Arc::new(Frames::of_clients(
                 &config.memory,

@@ -53,6 +53,8 @@ pub(super) struct Frames {
     queued_max: MemoryPart,
     /// The memory for large frames that are being received.
     received: ByteSemaphore,
+    /// The memory for frames with long collections, which would hold up all others for seconds.
+    received_long: ByteSemaphore,
     /// Limits the large responses that are being made or sent.
     answering: Arc<Semaphore>,
     /// How many large responses one lane may be making or sending at a time.
@@ -331,6 +333,7 @@ impl Frames {
             queued: Default::default(),
             queued_max: MemoryPart::new(limit, MemoryShare::Queues, QUEUES_BYTES_MAX),
             received: ByteSemaphore::new(limit, MemoryShare::Received, RECEIVED_BYTES_MAX),
+            received_long: ByteSemaphore::new(limit, MemoryShare::Received, RECEIVED_BYTES_MAX),
             answering: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
             answers_of_lane: BULK_AT_ONCE,
             transfer_max: None,
@@ -363,7 +366,7 @@ impl Frames {
 
     /// The memory that they use.
     pub(super) fn bytes(&self) -> usize {
-        self.queued().iter().sum::<usize>() + self.received.bytes()
+        self.queued().iter().sum::<usize>() + self.received.bytes() + self.received_long.bytes()
     }
 
     /// Updates the total after the queue of a lane has changed.
@@ -424,7 +427,12 @@ impl Receiving {
         if bytes < LARGE_BYTES || self.room.is_some() {
             return;
         }
-        let room = self.frames.received.acquire(bytes).await;
+        let received = if bytes > LONG_FRAME_BYTES {
+            &self.frames.received_long
+        } else {
+            &self.frames.received
+        };
+        let room = received.acquire(bytes).await;
         let memory = self.frames.queued_max.whole();
         let (_, announced) = self.room.insert((room, memory.announce(bytes)));
         self.overdue = self.frames.transfer_max.map(|time| Box::pin(sleep(time)));
@@ -736,6 +744,9 @@ pub const QUEUES_PER_ADMITTED: usize = 8;
 /// The memory for large frames that are being received, for all peers together. Small frames use less than
 /// [`LARGE_BYTES`] per lane.
 pub const RECEIVED_BYTES_MAX: usize = 128 * 1024 * 1024;
+
+/// No frame with a string is longer, at the default settings.
+const LONG_FRAME_BYTES: usize = 24 * 1024 * 1024;
 /// How many calls may wait for a response on one lane.
 const WAITING_MAX: usize = 65_536;
 /// A new buffer has the size of the last one, up to this limit.

@@ -9,21 +9,19 @@ use tokio::time::timeout_at;
 
 use crate::context::NodeContext;
 use quorate_core::model::NodeTag;
-use quorate_core::wire::{
-    FrameReader, LeaseMarks, OPERATIONS_MAX, Operation, OwnMarks, pack_hashes,
-};
+use quorate_core::wire::{LeaseMarks, OPERATIONS_MAX, Operation, OwnMarks, pack_hashes};
 use quorate_net::Response;
 use quorate_protocol::SESSION_AT_HOME;
 
 impl NodeContext {
     /// Notes the marks of a response. Call it before its answers are used.
     pub(crate) fn note_lease_marks(&self, response: &Response<'_>) {
-        let Some(marks) = response
-            .leases
-            .and_then(|marks| FrameReader::new(marks).read::<LeaseMarks>().ok())
-        else {
-            return;
-        };
+        if let Some(marks) = response.leases.and_then(LeaseMarks::decode) {
+            self.note_marks(marks);
+        }
+    }
+
+    pub(super) fn note_marks(&self, marks: LeaseMarks) {
         if let Some((home, ms)) = marks.restarted {
             let left = Duration::from_millis(ms).min(SESSION_AT_HOME);
             self.recalls

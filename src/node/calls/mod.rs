@@ -2,6 +2,7 @@
 
 pub(crate) mod canvass;
 pub mod collector;
+mod headroom;
 mod leases;
 mod marks;
 pub(crate) mod outbox;
@@ -17,7 +18,7 @@ use tokio::time::Instant;
 use crate::admission::MeasuredCall;
 use crate::context::NodeContext;
 use quorate_core::model::NodeTag;
-use quorate_core::wire::{Answer, FrameError, Operation};
+use quorate_core::wire::{Answer, FrameError, LeaseMarks, Operation};
 use quorate_env::Clock;
 use quorate_net::{CallError, FrameContext, Lane, Operations, Response, Transport};
 use quorate_protocol::Contacts;
@@ -212,7 +213,15 @@ impl CallObserver {
             contacts.on_answer(self.to, took, now.monotonic);
         }
         if let Some(node) = self.on_keys {
-            node.note_lease_marks(response);
+            let marks = response.leases.and_then(LeaseMarks::decode);
+            node.full_homes.on_response(
+                self.to,
+                marks.as_ref().and_then(|marks| marks.headroom),
+                now.monotonic,
+            );
+            if let Some(marks) = marks {
+                node.note_marks(marks);
+            }
             node.clock.note_peer(self.to, response.clock, now.monotonic);
             node.clock.note(response.clock, now.wall);
         }

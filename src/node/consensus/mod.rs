@@ -406,7 +406,16 @@ impl Updater {
         let closed = self.recalls_closed([key]);
         let mut held_back = Vec::new();
         for (result, (change, reply_to)) in results.into_iter().zip(pending.by_ref()) {
-            let result = result.and_then(|reply| change.in_time(reply).ok_or(UpdateError::TooLate));
+            let mut result =
+                result.and_then(|reply| change.in_time(reply).ok_or(UpdateError::TooLate));
+            if result.as_ref().is_ok_and(Reply::is_out_of_memory) && !change.is_script() {
+                self.0.node.count_refusal();
+                result = Err(UpdateError::NotApplied(QuorumNotMet {
+                    need: 1,
+                    got: 0,
+                    refusal: Some(Refusal::OutOfMemory),
+                }));
+            }
             if let Ok(Reply::Step(StepReply::Locked(lock))) = result
                 && !matches!(change, Change::UnlessLocked(_))
             {
@@ -573,7 +582,7 @@ impl Updater {
                 let late = self.late_replies(std::mem::take(&mut unanswered));
                 outcome = late.await.unwrap_or(outcome);
             }
-            let value_bytes_max = node.value_bytes_max;
+            let value_bytes_max = node.collections.record_bytes;
             match attempt.judge(outcome, value_bytes_max, || self.renewed()) {
                 Judged::Over(result) => return result,
                 Judged::SameAgain => _ = tried.pop(),

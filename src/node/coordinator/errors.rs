@@ -2,11 +2,9 @@
 
 use super::RequestError;
 use crate::consensus::UpdateError;
+use quorate_command::OUT_OF_MEMORY;
 use quorate_core::wire::Refusal;
 use quorate_protocol::{MergeError, QuorumNotMet};
-
-/// The text of Redis, by which clients know this error.
-const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
 /// The text of an error reply.
 #[must_use]
@@ -56,7 +54,8 @@ pub fn error_text(error: RequestError) -> String {
         }
         RequestError::Merge(MergeError::Unsupported(_))
         | RequestError::Update(UpdateError::Mergeable) => format!("WRONGTYPE {error}"),
-        RequestError::Merge(MergeError::TooBig(_) | MergeError::Members)
+        RequestError::TooLong(_)
+        | RequestError::Merge(MergeError::TooBig(_) | MergeError::Members)
         | RequestError::Update(UpdateError::TooManyKeys(_) | UpdateError::TooManyBytes(_)) => {
             format!("TOOBIG {error}")
         }

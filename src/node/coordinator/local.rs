@@ -11,7 +11,7 @@ use crate::replica::{Replica, Written};
 use quorate_command::{Context, Limit, Reply, State, Update};
 use quorate_core::model::{
     Body, Database, Expiry, HashedKey, Kind, LARGE_COLLECTION_BYTES, LargeCollection, Millis,
-    Record, RecordRef, Summary, Version,
+    Record, RecordRef, Summary, Version, WriteRole,
 };
 use quorate_core::ring::View;
 use quorate_core::wire::Refusal;
@@ -63,6 +63,13 @@ impl<'a> Local<'a> {
     #[must_use]
     pub fn is_slowed(&self, bytes: usize) -> bool {
         MemoryWaits::is_slowed(bytes, self.replica)
+    }
+
+    /// Whether plain writes of this size certainly fit. Otherwise they must take the usual path.
+    #[inline]
+    #[must_use]
+    pub fn takes(&self, bytes: usize) -> bool {
+        self.replica.headroom().admits(WriteRole::Producer, bytes)
     }
 
     fn hashed<'k>(&self, bytes: &'k [u8], known: Option<u64>) -> HashedKey<'k> {
@@ -178,15 +185,20 @@ impl<'a> Local<'a> {
         let bytes = self.database.key(key.name);
         let key = self.hashed(&bytes, key.hash);
         let replica = self.replica;
+        let headroom = replica.headroom();
         let context = Context {
             now: self.now(),
             database: self.database,
             value_bytes_max: self.inner.node.result_bytes_max(),
+            bounds: &self.inner.node.bounds(headroom),
             seed: self.random(),
             limit: &Limit::at_once(),
         };
         let may_be_large = replica.longest() >= LARGE_COLLECTION_BYTES as u64;
-        if may_be_large && let Some(reply) = self.update_in_place(key, update, context) {
+        if may_be_large
+            && !headroom.is_limited()
+            && let Some(reply) = self.update_in_place(key, update, context)
+        {
             return Some(Ok(reply));
         }
         loop {
@@ -217,7 +229,15 @@ impl<'a> Local<'a> {
             if state.lock().is_some() {
                 return None;
             }
-            let reply = update.apply(&mut state, context);
+            let reply = state.within_headroom(
+                context,
+                || update.role(),
+                |state| update.apply(state, context),
+            );
+            if reply.is_out_of_memory() {
+                replica.count_refusal();
+                return Some(Err(Refusal::OutOfMemory));
+            }
             if !state.is_changed() {
                 return Some(Ok(reply));
             }

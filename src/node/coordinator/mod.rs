@@ -13,6 +13,7 @@ mod events;
 mod local;
 mod memory_waits;
 mod order;
+mod producers;
 mod request;
 pub(crate) mod retries;
 mod router;

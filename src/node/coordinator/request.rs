@@ -229,6 +229,9 @@ pub enum RequestError {
          another node, and correct the clock of this one (max_clock_drift)"
     )]
     ClockRefused(u64),
+    /// The whole value was wanted, and is longer than this node has memory for.
+    #[error("the reply has more than {0} bytes (limited by max_memory): ask for less at a time")]
+    TooLong(usize),
     /// The request does not fit a mergeable value.
     #[error(transparent)]
     Merge(#[from] MergeError),

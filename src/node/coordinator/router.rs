@@ -51,6 +51,12 @@ impl<'a> Router<'a> {
         if is_on_keys {
             self.begin_on_keys(&mut open).await;
         }
+        let node = &self.coordinator.0.node;
+        let _admitted = if is_on_keys && node.has_full_member() {
+            Box::pin(super::producers::refuse_unfit(node, &mut open)).await
+        } else {
+            Vec::new()
+        };
         self.follow_routes(open).await;
         shared::fill_replaced_writes(self.coordinator, slots);
         if let Some(closed) = self.recalls_closed(slots) {

@@ -23,6 +23,8 @@ pub(super) struct Slot {
     pub(super) may_combine: bool,
     /// The length of the value, if that is known to be large. Then the request runs alone, and gets more time.
     pub(super) large_bytes: Option<usize>,
+    /// Whether the request began as an [`Action::Get`](super::Action::Get). A query that needs the whole value becomes one too.
+    pub(super) is_get: bool,
     /// What has come of sending the request to its homes once.
     pub(super) first_try: FirstTry,
     /// Whether the request is a write whose quorum has needed stand-ins.
@@ -78,6 +80,7 @@ impl Slot {
     pub(super) fn new(node: &NodeContext, request: Request) -> Self {
         Self {
             hash: node.hasher.hash(&request.key),
+            is_get: matches!(request.action, super::Action::Get),
             request,
             next: Next::Unplaced,
             outcome: None,

@@ -11,12 +11,14 @@ use std::collections::BTreeSet;
 use futures_util::future::BoxFuture;
 use smallvec::SmallVec;
 
-use super::Coordinator;
 use super::order::{PipelineOrder, Schedule};
 use super::request::{Outcome, Request};
 use super::router::Router;
 use super::routes::shared::SharedReads;
 use super::slot::{Deferred, Next, Slot, Slots};
+use super::{Action, Coordinator, RequestError};
+use quorate_command::Update;
+use quorate_core::model::Kind;
 use quorate_env::pin_in_place;
 use quorate_net::LARGE_BYTES;
 
@@ -229,6 +231,11 @@ impl<'a> Stream<'a> {
                 break;
             }
         }
+        if let [slot] = &mut again[..]
+            && slot.large_bytes > Some(self.runner.router.coordinator.node().value_bytes_max)
+        {
+            Box::pin(self.runner.avoid_fetch(slot, self.combines)).await;
+        }
         // At least one value must be read.
         let room = self.runner.router.room;
         self.runner.router.room = room.max(LARGE_BYTES);
@@ -238,6 +245,36 @@ impl<'a> Stream<'a> {
 }
 
 impl WaveRunner<'_> {
+    /// Ends a read of a value that is longer than any string, if it does not need the value or has no memory for it.
+    async fn avoid_fetch(&self, slot: &mut Slot, combines: bool) {
+        let node = self.router.coordinator.node();
+        let is_whole = match &slot.request.action {
+            Action::Get if combines && slot.is_get => {
+                let mut look = Slot::new(
+                    node,
+                    Request {
+                        action: Action::Summary,
+                        ..slot.request.clone()
+                    },
+                );
+                self.router.run(&mut [&mut look]).await;
+                if let Some(Outcome::Summary(Some(held))) = look.outcome
+                    && held.kind != Kind::String
+                {
+                    return slot.fill(Outcome::Collection(held.kind, bytes::Bytes::new()));
+                }
+                true
+            }
+            Action::Get | Action::Dump => true,
+            Action::Query(reads) => reads.iter().any(Update::reads_all),
+            _ => false,
+        };
+        let bytes_max = node.fetched_bytes_max();
+        if is_whole && slot.large_bytes > Some(bytes_max) {
+            slot.fail(RequestError::TooLong(bytes_max));
+        }
+    }
+
     /// Runs requests in their waves, and notes their keyspace events in the order of the requests.
     async fn run_notifying(&mut self, slots: &mut [&mut Slot], schedule: &Schedule) {
         let coordinator = self.router.coordinator;

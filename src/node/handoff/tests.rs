@@ -163,7 +163,10 @@ async fn hints_that_cannot_be_written_to_disk_are_refused() {
 async fn values_over_a_limit_are_refused_with_the_reason() {
     let handoff = open(&MemoryDisk::default());
     let too_big = HintReply::Refused(Refusal::TooBig);
-    assert_eq!(keep(&handoff, b"a", &record(1, 1_001)).await, too_big);
+    let mut long = record(1, 1_001);
+    // The version of a plain write.
+    long.version.node.0 &= !1;
+    assert_eq!(keep(&handoff, b"a", &long).await, too_big);
     let far_ahead = record(u64::MAX, 1);
     let drift = HintReply::Refused(Refusal::ClockDrift);
     assert_eq!(keep(&handoff, b"a", &far_ahead).await, drift);

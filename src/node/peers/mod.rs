@@ -1,6 +1,7 @@
 //! Calls to other nodes: whom to ask, how fast, and how long to wait.
 
 pub(crate) mod flush_exchange;
+pub mod full_homes;
 pub mod hedging;
 pub(crate) mod joint;
 pub mod neighbours;

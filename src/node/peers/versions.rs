@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use quorate_core::model::lock;
 use quorate_core::wire::{
-    FILL_SINCE, LEASES_SINCE, OlderClient, WIRE_VERSION, WIRE_VERSION_OLDEST,
+    FILL_SINCE, LEASES_SINCE, OlderClient, ROOMY_SINCE, WIRE_VERSION, WIRE_VERSION_OLDEST,
 };
 
 /// The oldest versions among the other nodes.
@@ -70,6 +70,12 @@ impl WireVersions {
     #[must_use]
     pub fn own(&self) -> u32 {
         self.own.load(Ordering::Relaxed)
+    }
+
+    /// Whether all nodes know the messages about long collections: see [`ROOMY_SINCE`].
+    #[must_use]
+    pub fn is_roomy(&self) -> bool {
+        self.oldest().min(self.own()) >= ROOMY_SINCE
     }
 
     /// Makes this node publish an older version.

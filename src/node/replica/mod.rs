@@ -7,8 +7,10 @@ mod late_writes;
 pub(crate) mod merge;
 mod order;
 mod permit;
+mod reserve;
 mod room;
 mod seals;
+mod sizes;
 pub mod survey;
 mod sync_state;
 mod unlocks;
@@ -29,6 +31,8 @@ pub(crate) use self::room::Followed;
 use self::room::Room;
 pub use self::room::{Evicted, EvictionTurns};
 pub use self::seals::Seals;
+pub use self::sizes::CollectionLimit;
+pub(crate) use self::sizes::DECISION_BYTES_MIN;
 use self::survey::SurveySources;
 pub use self::sync_state::{SyncState, Voting, voting_delay};
 use super::clock::NodeClock;
@@ -62,6 +66,8 @@ pub struct Replica {
     pub seals: Seals,
     /// What this node reports in surveys.
     pub survey: SurveySources,
+    /// How large collections may be.
+    pub collections: Arc<CollectionLimit>,
 
     pub(crate) store: Arc<Store>,
     value_bytes_max: usize,
@@ -102,6 +108,7 @@ impl Replica {
         let clock = Arc::new(NodeClock::new(clock));
         Self {
             survey: SurveySources::default(),
+            collections: Arc::new(CollectionLimit::new(value_bytes_max)),
             seals: Seals::new(sync_state.is_complete.len()),
             versions: Arc::default(),
             flushes: Arc::new(KnownFlushes::new(
@@ -164,7 +171,7 @@ impl Replica {
 
     /// The record of a key, if its value is a large collection: see [`Store::collection`].
     #[must_use]
-    pub(crate) fn collection(&self, key: HashedKey<'_>) -> Option<Record> {
+    pub fn collection(&self, key: HashedKey<'_>) -> Option<Record> {
         self.store.collection(key, Millis(0))
     }
 
@@ -201,7 +208,7 @@ impl Replica {
         self.store.eviction_floor(partition)
     }
 
-    /// The maximum length of a value, in bytes.
+    /// The maximum length of a string, in bytes.
     #[must_use]
     pub const fn value_bytes_max(&self) -> usize {
         self.value_bytes_max
@@ -259,9 +266,10 @@ impl Replica {
         &self,
         partition: PartitionId,
         hashes: &[u64],
+        has_stubs: bool,
         show: impl FnMut(Option<ListedRecord<'_>>) -> bool,
     ) -> usize {
-        self.store.read_listed(partition, hashes, show)
+        self.store.read_listed(partition, hashes, has_stubs, show)
     }
 
     /// Applies a record if it is newer and its version is not too far ahead of the clock.
@@ -287,17 +295,18 @@ impl Replica {
     pub(crate) fn write_large(
         &self,
         key: HashedKey<'_>,
-        record: RecordRef<'_>,
+        shared: &Record,
         wall: Millis,
         is_moved: impl FnOnce() -> bool,
     ) -> Result<Written, Refusal> {
+        let record = RecordRef::from(shared);
         if record.kind.is_mergeable() {
             let written = self.merge(key, record, None, wall)?;
             return (!is_moved()).then_some(written).ok_or(Refusal::OtherRing);
         }
         self.admit(record, wall)?;
         self.check_room(key, record, 0, wall)?;
-        let ready = ReadyRecord::in_parts(key.bytes, record, give_way);
+        let ready = ReadyRecord::of_shared(key.bytes, shared, give_way);
         if is_moved() {
             return Err(Refusal::OtherRing);
         }
@@ -360,13 +369,24 @@ impl Replica {
         source: CopySource,
         wall: Millis,
     ) -> Result<Written, Refusal> {
+        self.write_ready_copy(key, record, None, source, wall)
+    }
+
+    fn write_ready_copy(
+        &self,
+        key: HashedKey<'_>,
+        record: RecordRef<'_>,
+        ready: Option<ReadyRecord>,
+        source: CopySource,
+        wall: Millis,
+    ) -> Result<Written, Refusal> {
         if record.kind.is_mergeable() {
             return self.merge(key, record, source.confirmed_at, wall);
         }
         self.admit(record, wall)?;
-        self.check_room(key, record, 0, wall)?;
+        self.check_room_as(true, key, record, 0, wall)?;
         let now = self.clock.read(wall).millis();
-        let applied = self.store.apply_copy(key, record, source, now);
+        let applied = self.store.apply_copy(key, record, ready, source, now);
         Ok(self.written(key, record.version, applied, wall))
     }
 
@@ -499,7 +519,9 @@ impl Replica {
     /// Checks that the value is not too long and the version not too far ahead of the clock, and
     /// moves this node's clock past that version.
     pub fn admit(&self, record: RecordRef<'_>, wall: Millis) -> Result<(), Refusal> {
-        let bytes_max = self.value_bytes_max + record.kind.added_bytes();
+        let is_update = record.version.node == record.version.node.of_updates();
+        let least = if is_update { DECISION_BYTES_MIN } else { 0 };
+        let bytes_max = least.max(self.collections.record_bytes + record.kind.added_bytes());
         if record.value.is_some_and(|value| value.len() > bytes_max) {
             return Err(Refusal::TooBig);
         }

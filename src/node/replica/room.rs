@@ -1,9 +1,7 @@
 //! The memory limit of a replica.
 //!
 //! Close to its limit, a node evicts records in the background (`cluster::workers::evictor`), and at the limit before
-//! it takes a new one. If no record may be evicted, it refuses what needs more memory: new records and longer values.
-//! Reads, deletions, changes of expiry and values that are not longer than before are still served. Only the
-//! deletion of a missing key takes memory, for its tombstone. It may exceed the limit half as much as a repair.
+//! it takes a new one. For a node that may not evict, see `reserve.rs`.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
@@ -13,16 +11,15 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use thiserror::Error;
 use tokio::sync::Notify;
-use tracing::warn;
 
 use super::{Replica, Written};
 use quorate_core::model::{
-    Database, Epoch, EvictionPolicy, EvictionTurn, HashedKey, Kind, MemoryLimit, Metric, Millis,
-    NodeTag, PartitionId, RecordRef, Version, lock,
+    Database, Epoch, EvictionPolicy, EvictionTurn, HashedKey, MemoryLimit, Metric, Millis, NodeTag,
+    PartitionId, RecordRef, Version, lock,
 };
 use quorate_core::wire::Refusal;
 use quorate_env::Clock;
-use quorate_store::{CopySource, EvictedRecords, Eviction, Origin};
+use quorate_store::{CopySource, EvictedRecords, Eviction, Origin, ReadyRecord};
 
 /// The evictions of this node.
 #[derive(Debug, Default)]
@@ -41,10 +38,12 @@ pub(super) struct Room {
     is_evicting: AtomicBool,
     /// A search of all groups has found nothing to evict.
     has_no_victims: AtomicBool,
+    /// The bytes that were evicted since that search.
+    evicted_since: AtomicU64,
     /// Bytes that writes may add although the limit is exceeded, because more than that was evicted for them.
     credit: AtomicU64,
     /// Writes for which there was no memory.
-    refusals: AtomicU64,
+    pub(super) refusals: AtomicU64,
     /// Bytes sent to other homes about evictions.
     sent_bytes: AtomicU64,
     turns: Mutex<Arc<EvictionTurns>>,
@@ -67,7 +66,7 @@ pub(crate) enum Followed {
 
 /// Why no room was made for a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-enum NoRoom {
+pub(super) enum NoRoom {
     #[error("eviction is turned off")]
     NoEviction,
     #[error("the value has half of max_memory or more")]
@@ -205,6 +204,7 @@ impl Replica {
 
     /// `false`: eviction is turned off, or this node is full of records that must stay.
     #[must_use]
+    #[inline]
     pub fn can_evict(&self) -> bool {
         let has_no_victims = self.room.has_no_victims.load(Ordering::Relaxed) && self.is_full();
         self.memory.policy() != EvictionPolicy::None && !has_no_victims
@@ -216,10 +216,11 @@ impl Replica {
         self.store.groups()
     }
 
-    /// Sets whether a search of all groups has found nothing to evict. Until a record is evicted, writes do not search.
+    /// Sets whether a search of all groups has found nothing to evict. Until records are evicted again, writes do not search.
     /// While this node copies its records, there is no search, and writes do.
     pub fn set_no_victims(&self, has_no_victims: bool) {
         let has_no_victims = has_no_victims && !self.is_copying();
+        self.room.evicted_since.store(0, Ordering::Relaxed);
         self.room
             .has_no_victims
             .store(has_no_victims, Ordering::Relaxed);
@@ -227,6 +228,11 @@ impl Replica {
 
     /// Wakes the task that evicts, if necessary.
     pub fn check_fullness(&self) {
+        if self.room.has_no_victims.load(Ordering::Relaxed)
+            && !self.memory.headroom(self.store.bytes()).is_limited()
+        {
+            self.set_no_victims(false);
+        }
         if !self.room.is_evicting.load(Ordering::Relaxed) && self.is_full() {
             self.room.full.notify_one();
         }
@@ -283,7 +289,10 @@ impl Replica {
         let records = self.store.evict(group, now, turn_of);
         let bytes = records.bytes;
         let cost = TURN_COST + records.examined;
-        if bytes > 0 {
+        // A few victims among protected records do not make room for producers.
+        if self.room.evicted_since.fetch_add(bytes, Ordering::Relaxed) + bytes
+            > self.memory.bytes().unwrap_or(0) / 64
+        {
             self.room.has_no_victims.store(false, Ordering::Relaxed);
         }
         if bytes > 0 && self.is_copying() {
@@ -396,7 +405,7 @@ impl Replica {
         self.try_make_room(growth, wall).is_ok()
     }
 
-    fn try_make_room(&self, growth: usize, wall: Millis) -> Result<(), NoRoom> {
+    pub(super) fn try_make_room(&self, growth: usize, wall: Millis) -> Result<(), NoRoom> {
         if self.memory.is_scarce(self.store.bytes())
             && self.room.awaits_scarcity.load(Ordering::Relaxed)
         {
@@ -486,6 +495,20 @@ impl Replica {
         record: RecordRef<'_>,
         wall: Millis,
     ) -> Result<Written, Refusal> {
+        self.copy_ready(key, record, None, wall)
+    }
+
+    /// Like [`Self::copy`], for a record that may be packed already.
+    ///
+    /// # Errors
+    /// As for [`Replica::write`].
+    pub fn copy_ready(
+        &self,
+        key: HashedKey<'_>,
+        record: RecordRef<'_>,
+        ready: Option<ReadyRecord>,
+        wall: Millis,
+    ) -> Result<Written, Refusal> {
         let turn = lock(&self.room.turns).of(key.bytes);
         let origin = if self.is_complete(key.partition) {
             Origin::Unknown
@@ -497,10 +520,10 @@ impl Replica {
             confirmed_at,
         };
         if turn != EvictionTurn::Never {
-            return self.write_copy(key, record, source(None), wall);
+            return self.write_ready_copy(key, record, ready, source(None), wall);
         }
         let floor = self.eviction_floor(key.partition);
-        let written = self.write_copy(key, record, source(Some(floor)), wall)?;
+        let written = self.write_ready_copy(key, record, ready, source(Some(floor)), wall)?;
         let is_superseded = matches!(written, Written::Superseded(_));
         if is_superseded && self.eviction_floor(key.partition) > floor {
             // Others were evicted in this moment: it is copied again.
@@ -590,86 +613,6 @@ impl Replica {
         self.memory.slows(self.store.bytes(), growth as u64)
     }
 
-    /// Whether there is enough memory to copy records from other nodes. A part of the limit is reserved for writes
-    /// of clients, unless records may be evicted for them.
-    #[must_use]
-    pub fn has_room_for_buffers(&self) -> bool {
-        if self.memory.policy() != EvictionPolicy::None {
-            return true;
-        }
-        let used = self.memory.used(self.store.bytes());
-        self.memory
-            .bytes()
-            .is_none_or(|limit| used < limit / 10 * 9)
-    }
-
-    /// Checks that there is memory for a record.
-    pub(super) fn check_room(
-        &self,
-        key: HashedKey<'_>,
-        record: RecordRef<'_>,
-        packed_bytes: usize,
-        wall: Millis,
-    ) -> Result<(), Refusal> {
-        let value_bytes = record.value_bytes().max(packed_bytes);
-        // A large value that was changed shares most of its memory with the one that it replaces.
-        let is_edit = packed_bytes > 0 && record.value_bytes() == 0;
-        let shared = is_edit
-            .then(|| self.summary(key)?.value_bytes?.try_into().ok())
-            .flatten();
-        let needed = value_bytes.saturating_sub(shared.unwrap_or(0)) + key.bytes.len();
-        let Err(reason) = self.try_make_room(needed, wall) else {
-            return Ok(());
-        };
-        let held = self.summary(key);
-        if held.is_some_and(|held| held.stamp >= record.stamp()) {
-            // The store keeps what it holds.
-            return Ok(());
-        }
-        let is_repair =
-            record.version.hlc.millis().saturating_add(REPAIR_AGE) < self.clock.read(wall).millis();
-        let is_deletion = record.value.is_none();
-        // Tombstones are purged only if all homes hold them, so one that another home has taken is never refused.
-        if is_deletion && (held.is_some() || is_repair) {
-            return Ok(());
-        }
-        // A plain write is not needed to unlock a key.
-        let is_update = record.version.node == record.version.node.of_updates();
-        let was_locked = held.is_some_and(|held| held.kind == Kind::Locked);
-        let is_unlocked = is_update && was_locked && record.kind != Kind::Locked;
-        let is_own = Database::split(key.bytes).0 == Database::SYSTEM;
-        if is_unlocked || (is_own && needed <= OWN_BYTES_MAX) {
-            // Without them a key would stay locked. There are only a few at a time.
-            return Ok(());
-        }
-        let replaced = held.and_then(|held| held.value_bytes);
-        let growth = replaced.map_or(needed as u64, |replaced| {
-            (value_bytes as u64).saturating_sub(replaced)
-        });
-        let records = self.store.bytes().saturating_add(growth);
-
-        if growth == 0
-            || self.memory.has_room(records)
-            || is_repair && self.memory.has_room_for_repairs(records)
-            || is_deletion && self.memory.has_room_for_deletions(records)
-        {
-            return Ok(());
-        }
-        if self.memory.is_too_big(needed) {
-            return Err(Refusal::ExceedsMemory);
-        }
-        let refused = self.room.refusals.fetch_add(1, Ordering::Relaxed) + 1;
-        // 1, 2, 4, 8, ...: clients may try again at once.
-        if refused.is_power_of_two() {
-            warn!(
-                refused,
-                %reason,
-                "refused a write: this node uses all the memory that it may (max_memory)"
-            );
-        }
-        Err(Refusal::OutOfMemory)
-    }
-
     /// The rows about memory in `/metrics`.
     #[must_use]
     pub fn memory_metrics(&self) -> Vec<Metric> {
@@ -685,6 +628,7 @@ impl Replica {
         limit
             .into_iter()
             .chain([refused, sent])
+            .chain(self.size_metrics())
             .chain(evictions)
             .collect()
     }
@@ -701,13 +645,8 @@ const TURN_COST: usize = 4;
 const BYTES_PER_EXAMINED: usize = 2;
 /// A turn may only promote records, so a store with few groups needs more than one turn in each.
 const FRUITLESS_MIN: u16 = 8;
-/// A record of this age is a repair, or a long value on a slow connection. It may exceed the limit a little, because a
-/// key that some homes have no memory for cannot be read at `quorum`: the homes must agree first.
-const REPAIR_AGE: Duration = Duration::from_secs(1);
 /// How many changes of the eviction turns are remembered.
 const FORMER_TURNS: usize = 16;
-/// A record that says that a transaction was aborted is shorter.
-const OWN_BYTES_MAX: usize = 512;
 /// For this long after it has evicted alone, a node publishes no digests.
 const ALONE: Duration = Duration::from_secs(60);
 /// Evictions that wait to be sent: more than a node makes while it waits for its peers.
@@ -717,7 +656,7 @@ const UNSENT_MAX: usize = 1_024;
 mod tests {
     use super::*;
     use crate::replica::SyncState;
-    use quorate_core::model::{Expiry, Hlc, HlcTime, KeyHasher};
+    use quorate_core::model::{Expiry, Hlc, HlcTime, KeyHasher, Kind};
     use quorate_core::ring::Partitions;
     use quorate_store::{Limits, Store};
 

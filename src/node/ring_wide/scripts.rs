@@ -68,8 +68,9 @@ impl RingQueries for ScriptQueries {
                         tokio::task::yield_now().await;
                     }
                 }
-                if found.len() > KEYS_MAX {
-                    return Err(UpdateError::TooManyKeys(KEYS_MAX).into());
+                let keys_max = coordinator.transactions().keys_max();
+                if found.len() > keys_max {
+                    return Err(UpdateError::TooManyKeys(keys_max).into());
                 }
                 if page.next == 0 {
                     return Ok(found);

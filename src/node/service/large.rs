@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::{Caller, CallerRing, ReplicaService, accept_answer, evicted_answer, write_answer};
 use quorate_command::Effort;
 use quorate_core::model::{
-    Body, HashedKey, LargeCollection, Millis, OwnPromise, OwnedKey, Record, RecordRef, Stamp,
+    Body, HashedKey, Kind, LargeCollection, Millis, OwnPromise, OwnedKey, Record, RecordRef, Stamp,
     StoredCollection, patched,
 };
 use quorate_core::wire::differences::Differences;
@@ -85,7 +85,9 @@ impl ReplicaService {
             ring,
         };
         Ok(match *operation {
-            Operation::ReadLarge(bytes) => LargeOperation::Read(key(bytes)?),
+            Operation::ReadLarge(bytes) | Operation::FetchLarge(bytes) => {
+                LargeOperation::Read(key(bytes)?)
+            }
             Operation::State(bytes, wanted) => {
                 let mut encoded = Vec::new();
                 encode(&wanted, &mut encoded);
@@ -126,13 +128,26 @@ impl ReplicaService {
     #[must_use]
     pub fn bytes_moved(&self, operation: &LargeOperation) -> usize {
         match operation {
+            LargeOperation::AcceptChange(key, _, changes)
+                if self
+                    .replica
+                    .summary(key.hashed())
+                    .is_some_and(|held| held.kind != Kind::String) =>
+            {
+                changes.steps.iter().map(|(_, change)| change.len()).sum()
+            }
             LargeOperation::Query(key, _)
             | LargeOperation::Read(key)
             | LargeOperation::State(key, _)
             | LargeOperation::AcceptChange(key, ..) => {
                 let held = self.replica.summary(key.hashed());
                 let held = held.and_then(|held| held.value_bytes).unwrap_or(0);
-                usize::try_from(held).unwrap_or(usize::MAX)
+                let held = usize::try_from(held).unwrap_or(usize::MAX);
+                if matches!(operation, LargeOperation::Query(..)) {
+                    held.min(self.replica.value_bytes_max())
+                } else {
+                    held
+                }
             }
             LargeOperation::HintedRead(found) => found.as_ref().map_or(0, Record::value_bytes),
             LargeOperation::Write(key, record, _) | LargeOperation::WriteOnce(key, record, _) => {
@@ -140,6 +155,19 @@ impl ReplicaService {
             }
             LargeOperation::Accept(_, accepting) => accepting.record.value_bytes(),
         }
+    }
+
+    /// The collection that an operation reads, without a copy, and whether this node's copy is complete.
+    #[must_use]
+    pub fn shared_collection(&self, operation: &LargeOperation) -> Option<(Record, bool)> {
+        let LargeOperation::Read(key) = operation else {
+            return None;
+        };
+        let is_complete = self.replica.is_complete(key.hashed().partition);
+        self.replica
+            .summary(key.hashed())
+            .filter(|held| held.kind != Kind::String)?;
+        Some((self.replica.collection(key.hashed())?, is_complete))
     }
 
     /// Runs an operation, as [`ReplicaService::serve`] does for small values.
@@ -177,7 +205,7 @@ impl ReplicaService {
                 let has_moved = || self.has_moved(key, *ring);
                 let written = self.check(record.version, caller.is_own).and_then(|()| {
                     self.replica
-                        .write_large(key, record.into(), caller.wall, has_moved)
+                        .write_large(key, record, caller.wall, has_moved)
                 });
                 reply(write_answer(written), true)
             }
@@ -276,7 +304,7 @@ impl ReplicaService {
         let monotonic = self.clock.monotonic();
         let voting = self.voting(key, ring, Now { wall, monotonic })?;
         self.check(proposal.record.version, is_own)?;
-        if entries.bytes() > self.replica.value_bytes_max() + entries.kind.added_bytes() {
+        if entries.bytes() > self.replica.collections.record_bytes + entries.kind.added_bytes() {
             return Err(Refusal::TooBig);
         }
         let ready = ReadyRecord::of_collection(key.bytes, proposal.record, entries);
@@ -292,7 +320,7 @@ impl ReplicaService {
     ) -> Result<Accepted, Refusal> {
         let key = key.hashed();
         let proposal = accepting.proposal();
-        let ready = ReadyRecord::in_parts(key.bytes, proposal.record, give_way);
+        let ready = ReadyRecord::of_shared(key.bytes, &accepting.record, give_way);
         // Checked after the value was copied, because the ring may have changed meanwhile.
         let monotonic = self.clock.monotonic();
         let voting = self.voting(key, accepting.ring, Now { wall, monotonic })?;

@@ -14,7 +14,6 @@ use super::{SHORT_BYTES, Setback, Transactions, not_applied};
 use crate::consensus::{Unlocked, UpdateError};
 use quorate_command::{LOCKED_MS_MAX, Reply, Step, StepReply, Write};
 use quorate_core::model::{TransactionId, lock};
-use quorate_core::wire::Refusal;
 
 impl Transactions {
     /// Commits the changes of the states and unlocks all keys. If there are changes, `on_commit` runs in between.
@@ -129,20 +128,10 @@ impl Transactions {
         bytes: usize,
     ) -> Result<(), Setback> {
         let updater = &self.0.updater;
-        let env = &self.0.node.env;
-        let bytes_max = self.0.node.result_bytes_max();
+        let bytes_max = self.written_bytes_max();
         if bytes > bytes_max {
-            return Err(Setback::TooLarge(Ok(Reply::Error(format!(
-                "TOOBIG the transaction writes {bytes} bytes where at most {bytes_max} (max_value_bytes, or limited by \
-                 max_memory) fit; nothing was written"
-            )))));
-        }
-        let value_bytes = writes.iter().map(|(_, write)| write.bytes()).sum();
-        if let Some(replica) = self.0.node.replica()
-            && !replica.make_room(value_bytes, env.clock.wall())
-        {
-            return Err(Setback::TooLarge(Err(UpdateError::Refused(
-                Refusal::OutOfMemory,
+            return Err(Setback::TooLarge(Ok(Reply::writes_too_much(
+                bytes, bytes_max,
             ))));
         }
         let step = |step| updater.step(id.decision_key(), step, self.step_deadline());

@@ -9,7 +9,9 @@ use tokio::time::Instant;
 use super::Transactions;
 use super::work::Work;
 use crate::consensus::UpdateError;
-use quorate_command::{Context, Limit, Pace, Reply, States, apply_all_in};
+use quorate_command::{
+    Context, Limit, OUT_OF_MEMORY, Pace, Reply, States, TOOK_LONG, apply_all_in,
+};
 use quorate_core::model::{Database, Millis, lock};
 use quorate_env::Paced;
 
@@ -89,6 +91,9 @@ impl Transactions {
             Basis::Known(all, shared) => {
                 let mut states = all.part(work.keys.keys().chain(shared).cloned(), now);
                 states.set_guess(self.guess(work));
+                if work.awaits_answers() {
+                    self.set_askers(&states);
+                }
                 states
             }
         });
@@ -106,6 +111,7 @@ impl Transactions {
         let missing = states.missing();
         let effect = if is_lacking {
             lock(&work.notes).host.replay_times();
+            work.lacking_runs += 1;
             Effect::Lacking(states)
         } else if !missing.is_empty() {
             self.0.stats.reruns.fetch_add(1, Ordering::Relaxed);
@@ -135,18 +141,26 @@ impl Transactions {
     ) -> Result<(Box<States>, Result<Vec<Reply>, Reply>), UpdateError> {
         let env = &self.0.node.env;
         let seed = work.seed;
+        let bounds = self.bounds(work);
         let value_bytes_max = self.0.node.result_bytes_max();
         // A script must not wait on the thread of its request.
-        let pace = work.pace.max(if work.reads_remote() {
-            Pace::Pooled
-        } else {
-            Pace::Brief
-        });
+        let pace = work
+            .pace
+            .max(if work.reads_remote() || work.awaits_answers() {
+                Pace::Pooled
+            } else {
+                Pace::Brief
+            });
         let mut replies = Vec::new();
         let mut bytes = 0;
         for slice in 0..work.slices.len() {
             if env.clock.monotonic() >= until {
-                return Ok((states, Err(Reply::error(TOO_SLOW))));
+                return Ok((
+                    states,
+                    Err(Reply::Error(format!(
+                        "{TOOK_LONG} 30 times request_timeout; nothing was changed"
+                    ))),
+                ));
             }
             let slices = Arc::clone(&work.slices);
             let notes = Arc::clone(&work.notes);
@@ -155,6 +169,7 @@ impl Transactions {
                     now,
                     database: Database::default(),
                     value_bytes_max,
+                    bounds: &bounds,
                     seed,
                     limit,
                 };
@@ -170,10 +185,7 @@ impl Transactions {
                 Ok(more) => {
                     bytes += more.iter().map(Reply::bytes).sum::<usize>();
                     self.check_read(bytes)?;
-                    if work
-                        .replies_max
-                        .is_some_and(|most| bytes > most || states.has_refused_message())
-                    {
+                    if work.replies_max.is_some_and(|most| bytes > most) {
                         return Ok((states, Err(Reply::NoArray)));
                     }
                     replies.extend(more);
@@ -181,11 +193,12 @@ impl Transactions {
                 Err(reply) => return Ok((states, Err(reply))),
             }
         }
+        if !states.growth.fits(bounds.headroom) {
+            return Ok((states, Err(Reply::error(OUT_OF_MEMORY))));
+        }
         Ok((states, Ok(replies)))
     }
 }
 
 /// Each costs a round trip while keys are locked. Most scripts need one.
 const COUNTS_MAX: usize = 256;
-const TOO_SLOW: &str =
-    "ERR the transaction took longer than 30 times request_timeout; nothing was changed";

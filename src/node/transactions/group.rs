@@ -7,16 +7,18 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::sleep;
 
+use super::allowance::LargeTurn;
 use super::evaluation::{Basis, Effect};
 use super::locks::{Heartbeat, LockSet, SHARED_KEYS_MAX};
 use super::messages::AfterCommit;
 use super::placement::KEYS_CONSIDERED;
 use super::queues::{QueueId, Ticket};
+use super::remote::Needed;
 use super::work::{Need, Work};
 use super::{PAUSE, SHORT_BYTES, Setback, Transactions};
 use crate::consensus::UpdateError;
 use crate::trace;
-use quorate_command::{Pace, ReceiverCounts, Reply, State, States};
+use quorate_command::{Pace, ReceiverCounts, Reply, States};
 use quorate_core::model::{HlcTime, KeyLock, Millis, TransactionId, lock};
 
 /// Transactions that are committed together.
@@ -32,6 +34,7 @@ struct CommitGroup<'a> {
     asked_at: Option<Millis>,
     /// How often later transactions may still be run on guesses, to find their keys.
     rehearsals_left: u32,
+    turn: &'a LargeTurn,
 }
 
 impl Transactions {
@@ -57,6 +60,7 @@ impl Transactions {
                     begun: None,
                     asked_at: None,
                     rehearsals_left: REHEARSALS_MAX,
+                    turn: &LargeTurn::new(),
                 };
                 trace::scope(group.run()).await;
             }
@@ -128,6 +132,11 @@ impl CommitGroup<'_> {
                     .queues
                     .put_back(self.queue, std::mem::take(&mut self.tickets));
             }
+            Setback::NoTurn => {
+                self.transactions
+                    .await_turn(self.turn, self.tickets[0].until)
+                    .await;
+            }
             Setback::Failed(error) => self.fail(error, |_| true),
         }
     }
@@ -164,7 +173,7 @@ impl CommitGroup<'_> {
         if is_aged {
             heartbeat.renew();
         }
-        let mut locks = LockSet::new(transactions, &heartbeat);
+        let mut locks = LockSet::new(transactions, &heartbeat, self.turn);
         let attempt = Box::pin(async {
             match self.prepare(&mut locks).await {
                 Ok(mut replies) => {
@@ -271,7 +280,7 @@ impl CommitGroup<'_> {
             }
             tokio::task::consume_budget().await;
         }
-        while locks.supply(State::lack_of_write).await? {}
+        while locks.supply(Needed::Writes).await? {}
         if locks.was_flushed() {
             return Err(Setback::Conflict);
         }
@@ -303,6 +312,7 @@ impl CommitGroup<'_> {
             } else {
                 Vec::new()
             };
+            ticket.work.grown_before = locks.grown;
             let basis = Basis::Known(&locks.states, &shared);
             let trial = match transactions
                 .evaluate(&mut ticket.work, basis, now, ticket.until)
@@ -320,6 +330,7 @@ impl CommitGroup<'_> {
             let made_up = match trial.effect {
                 Effect::Applied(replies, states) => {
                     transactions.0.key_usage.learn(&ticket.work, &states);
+                    locks.grown += states.growth.bytes();
                     locks.states.merge(*states);
                     return Ok(Some(Reply::Array(replies)));
                 }
@@ -329,7 +340,9 @@ impl CommitGroup<'_> {
                     if self.asked_at.replace(now).is_none() {
                         Box::pin(self.rehearse(place + 1, locks, *states, now)).await;
                     }
-                    locks.supply(State::lack).await?;
+                    locks
+                        .supply(Needed::Replies(self.tickets[place].work.lacking_runs))
+                        .await?;
                     continue;
                 }
                 Effect::NeedsKeys(states) => states,
@@ -343,14 +356,30 @@ impl CommitGroup<'_> {
                 return Ok(None);
             }
             locks.want(&mut ticket.work.needs());
-            if let Some(left) = self.rehearsals_left.checked_sub(1) {
-                self.rehearsals_left = left;
-                let found = Box::pin(self.rehearse(place + 1, locks, *made_up, now)).await;
-                locks.want(&mut found.iter().map(|key| (key, Need::Value)));
-            }
-            self.asked_at = None;
-            while !locks.advance().await? {}
+            Box::pin(self.lock_undeclared(place, locks, *made_up, now)).await?;
         }
+    }
+
+    /// Locks the keys that the transaction at this place has found, and those that later ones will probably use.
+    async fn lock_undeclared(
+        &mut self,
+        place: usize,
+        locks: &mut LockSet<'_>,
+        made_up: States,
+        now: Millis,
+    ) -> Result<(), Setback> {
+        if let Some(left) = self.rehearsals_left.checked_sub(1) {
+            self.rehearsals_left = left;
+            let found = Box::pin(self.rehearse(place + 1, locks, made_up, now)).await;
+            locks.want(&mut found.iter().map(|key| (key, Need::Value)));
+        }
+        self.asked_at = None;
+        locks
+            .states
+            .remote()
+            .for_each(|(_, state)| state.forget_calls());
+        while !locks.advance().await? {}
+        Ok(())
     }
 
     /// Runs the transactions from this place on without any effect, so that one exchange answers the calls of all on remote

@@ -3,13 +3,14 @@
 //! With good guesses, one run shows all keys that the script uses. They are locked together, and the script runs again on
 //! their real values. A wrong guess costs another run, never a wrong result.
 
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
+use super::Transactions;
 use super::snapshot::bytes_wanted;
 use super::work::{Need, Work};
-use super::{KEYS_MAX, Transactions};
 use quorate_command::{Change, Guess, State};
 use quorate_core::model::lock;
 
@@ -18,6 +19,8 @@ struct Guesses {
     transactions: Transactions,
     keys_left: usize,
     bytes: usize,
+    /// The bytes of the answers about large values.
+    received: Arc<AtomicUsize>,
     /// How many more keys of other homes may be taken to be missing. It grows with each run, so that a loop that searches
     /// for a key locks no more than a multiple of the keys that it needs.
     assumptions_left: usize,
@@ -30,8 +33,9 @@ impl Transactions {
     pub(super) fn guess(&self, work: &Work) -> Guess {
         let guesses = Mutex::new(Guesses {
             transactions: self.clone(),
-            keys_left: KEYS_MAX.saturating_sub(work.keys.len()),
+            keys_left: work.keys_max.saturating_sub(work.keys.len()),
             bytes: 0,
+            received: Arc::default(),
             assumptions_left: ASSUMPTIONS_MIN.max(2 * work.keys.len()),
             reads_remote: work.reads_remote(),
         });
@@ -50,13 +54,16 @@ impl Guesses {
     /// `None` ends the run.
     fn state(&mut self, key: &Bytes) -> Option<State> {
         self.keys_left = self.keys_left.checked_sub(1)?;
-        let own = self.transactions.0.updater.own_state(key);
+        let inner = &self.transactions.0;
+        // The transaction has copies of its own beside those of the guesses.
+        let has_room = self.bytes < inner.node.read_bytes_max() / 4;
+        let own = has_room.then(|| inner.updater.own_state(key)).flatten();
         let state = own.or_else(|| self.read_remote(key));
         if state.is_none() {
             self.assumptions_left = self.assumptions_left.checked_sub(1)?;
         }
         let state = state.unwrap_or_default();
-        self.bytes += key.len() + state.held_bytes();
+        self.bytes += key.len() + state.copied_bytes();
         self.transactions.check_read(self.bytes).ok()?;
         Some(state)
     }
@@ -69,16 +76,19 @@ impl Guesses {
         }
         let node = &self.transactions.0.node;
         let updater = self.transactions.0.updater.clone();
-        let key = key.clone();
+        let owned = key.clone();
         let change = Change::ReadUpTo(bytes_wanted(Need::Value), None);
-        let read = async move { updater.submit(&key, change).ok()?.await.ok()?.ok() };
-        State::of_reply(
-            &node
-                .env
-                .tasks
-                .block_on(read, node.timeout / READS_PER_TIMEOUT)??,
-            None,
-        )
+        let read = async move { updater.submit(&owned, change).ok()?.await.ok()?.ok() };
+        let reply = node
+            .env
+            .tasks
+            .block_on(read, node.timeout / READS_PER_TIMEOUT)??;
+        let Some(summary) = reply.omitted() else {
+            return State::of_reply(&reply, None);
+        };
+        let state = State::remote(&summary);
+        state.set_asker(|| self.transactions.asker(key, &self.received));
+        Some(state)
     }
 }
 

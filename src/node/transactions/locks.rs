@@ -16,11 +16,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
+use super::allowance::LargeTurn;
+use super::remote::Needed;
 use super::snapshot::bytes_wanted;
 use super::work::Need;
 use super::{KEYS_AT_ONCE, Setback, Transactions, not_applied};
 use crate::consensus::{INQUIRE_AFTER, LockWait, UpdateError, Updater, Waited};
-use quorate_command::{Lack, Reply, State, States, Step, StepReply};
+use quorate_command::{Reply, State, States, Step, StepReply};
 use quorate_core::model::{Database, HlcTime, KeyLock, Kind, Millis, NodeTag};
 
 /// The heartbeat of an attempt, which shows other nodes that the attempt is alive.
@@ -80,6 +82,11 @@ pub(super) struct LockSet<'a> {
     pub(super) states: States,
     /// The size of the keys and values in `states` when they were locked.
     pub(super) bytes: usize,
+    /// The part of `bytes` that was copied or received.
+    moved: usize,
+    /// What the transactions that were evaluated add to the records.
+    pub(super) grown: usize,
+    turn: &'a LargeTurn,
     /// See [`State::listed`]: as the keys were locked.
     listed: Vec<(Bytes, Option<(Kind, bool)>)>,
     wanted: BTreeMap<Bytes, WantedKey>,
@@ -99,13 +106,20 @@ struct WantedKey {
 }
 
 impl<'a> LockSet<'a> {
-    pub(super) fn new(transactions: &'a Transactions, heartbeat: &'a Heartbeat<'a>) -> Self {
+    pub(super) fn new(
+        transactions: &'a Transactions,
+        heartbeat: &'a Heartbeat<'a>,
+        turn: &'a LargeTurn,
+    ) -> Self {
         Self {
             transactions,
             heartbeat,
             held: BTreeMap::new(),
             states: States::new(Database::default()),
             bytes: 0,
+            moved: 0,
+            grown: 0,
+            turn,
             listed: Vec::new(),
             wanted: BTreeMap::new(),
             window_end: None,
@@ -174,14 +188,13 @@ impl<'a> LockSet<'a> {
     }
 
     /// See [`Transactions::supply`].
-    pub(super) async fn supply(
-        &mut self,
-        lack: fn(&State) -> Option<Lack>,
-    ) -> Result<bool, Setback> {
-        Box::pin(
-            self.transactions
-                .supply(&mut self.states, Some(self.heartbeat.lock), lack),
-        )
+    pub(super) async fn supply(&mut self, wanted: Needed) -> Result<bool, Setback> {
+        Box::pin(self.transactions.supply(
+            &mut self.states,
+            Some(self.heartbeat.lock),
+            wanted,
+            self.turn,
+        ))
         .await
     }
 
@@ -232,8 +245,9 @@ impl<'a> LockSet<'a> {
         let lock = self.heartbeat.lock;
         let updater = &transactions.0.updater;
         for round in keys.chunks(KEYS_AT_ONCE) {
+            let is_lazy = transactions.room_for_copies(self.moved, self.turn) == 0;
             let steps = Vec::from_iter(round.iter().map(|(key, need)| {
-                let step = Step::LockUpTo(lock, bytes_wanted(*need));
+                let step = Step::LockUpTo(lock, if is_lazy { 0 } else { bytes_wanted(*need) });
                 (key.clone(), step)
             }));
             let replies = updater.steps(steps, transactions.step_deadline()).await;
@@ -248,8 +262,7 @@ impl<'a> LockSet<'a> {
             if let Some(error) = error {
                 return Err(Setback::Unavailable(failed, error));
             }
-            let checked = transactions.check_read(self.bytes);
-            checked.map_err(|error| Setback::TooLarge(Err(error)))?;
+            transactions.reserve(self.moved, self.held.len() + self.wanted.len(), self.turn)?;
         }
         Ok(())
     }
@@ -272,7 +285,11 @@ impl<'a> LockSet<'a> {
         self.wanted.remove(key);
         let lock = Some(self.heartbeat.lock);
         let has_value = matches!(reply, Ok(Reply::Seen(..)));
-        let state = self.transactions.state_of(key, need, reply?, lock).await?;
+        let room = self.transactions.room_for_copies(self.moved, self.turn);
+        let state = self
+            .transactions
+            .state_of(key, need, reply?, lock, room)
+            .await?;
         if has_value {
             self.held.insert(key.clone(), Need::Value);
         }
@@ -285,6 +302,7 @@ impl<'a> LockSet<'a> {
             return Err(UpdateError::Unanswered);
         }
         self.bytes += key.len() + state.held_bytes();
+        self.moved += key.len() + state.copied_bytes();
         self.listed.push((key.clone(), state.listed()));
         // Each transaction of the group applies expiry at its own time.
         self.states.insert(key.clone(), state, Millis(0));

@@ -47,6 +47,7 @@
 //! needs no locks (`snapshot.rs`), and neither does a short one on a node that is alone (`direct.rs`). Keys that a script
 //! declares but has never used are not locked (`key_usage.rs`).
 
+mod allowance;
 mod commit;
 mod direct;
 mod evaluation;
@@ -72,6 +73,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use self::hot_keys::HotKeys;
@@ -82,10 +84,10 @@ use self::unlocking::Unlocking;
 pub(crate) use self::work::SLICE_COMMANDS;
 pub use self::work::WatchedKey;
 pub(crate) use self::work::{Messenger, Notes, Work};
-use super::consensus::{UPDATED_BYTES_MAX, UpdateError, Updater, reply_channel};
+use super::consensus::{UpdateError, Updater, reply_channel};
 use crate::context::NodeContext;
 use quorate_command::Reply;
-use quorate_core::model::{MemoryPart, MemoryShare, Metric, counters};
+use quorate_core::model::{Metric, counters};
 
 counters! {
     /// What is counted about transactions.
@@ -112,6 +114,8 @@ struct Inner {
     /// See [`Transactions::turn_to_publish`].
     publishing: tokio::sync::Mutex<()>,
     unlocking: Unlocking,
+    /// One permit: see [`allowance::LargeTurn`].
+    large: Arc<Semaphore>,
     /// The number of the last transaction.
     last: AtomicU64,
     stats: TransactionStats,
@@ -127,7 +131,15 @@ enum Setback {
     Unavailable(BTreeSet<Bytes>, UpdateError),
     /// The transactions may fit one by one. A single one gets this result.
     TooLarge(Result<Reply, UpdateError>),
+    /// Another transaction uses the memory that the attempt needs. It is tried again after that.
+    NoTurn,
     Failed(UpdateError),
+}
+
+impl From<UpdateError> for Setback {
+    fn from(error: UpdateError) -> Self {
+        Self::Failed(error)
+    }
 }
 
 impl Transactions {
@@ -141,6 +153,7 @@ impl Transactions {
             key_usage: UsedKeys::default(),
             publishing: tokio::sync::Mutex::default(),
             unlocking: Unlocking::default(),
+            large: Arc::new(Semaphore::new(1)),
             last: AtomicU64::new(0),
             stats: TransactionStats::default(),
         }));
@@ -174,6 +187,7 @@ impl Transactions {
         let updater = &self.0.updater;
         let env = &self.0.node.env;
         let until = env.clock.monotonic() + updater.lock_wait_max();
+        work.keys_max = self.keys_max();
         self.check(&work)?;
         if let Some(reply) = self.run_directly(&mut work, until).await? {
             return Ok(reply);
@@ -202,28 +216,11 @@ impl Transactions {
 
     /// Checks that one transaction can use all these keys.
     fn check(&self, work: &Work) -> Result<(), UpdateError> {
-        if work.keys.len() > KEYS_MAX {
-            return Err(UpdateError::TooManyKeys(KEYS_MAX));
+        if work.keys.len() > work.keys_max {
+            return Err(UpdateError::TooManyKeys(work.keys_max));
         }
         let mut keys = work.keys.keys();
         keys.try_for_each(|key| self.0.updater.check_key(key))
-    }
-
-    /// Checks that a transaction may have values that total `bytes` in memory.
-    pub(super) fn check_read(&self, bytes: usize) -> Result<(), UpdateError> {
-        // A command with a source and a target always fits.
-        let bytes_min = 2 * self.0.node.value_bytes_max;
-        let bytes_max = self.memory_share().max(bytes_min);
-        if bytes > bytes_max {
-            return Err(UpdateError::TooManyBytes(bytes_max));
-        }
-        Ok(())
-    }
-
-    /// The bytes of this node's memory that are meant for updates.
-    fn memory_share(&self) -> usize {
-        let memory = &self.0.node.memory;
-        MemoryPart::new(memory, MemoryShare::Updates, UPDATED_BYTES_MAX).bytes()
     }
 
     /// The deadline of a step that begins now.
@@ -257,7 +254,7 @@ impl fmt::Debug for Transactions {
     }
 }
 
-/// The most keys of one transaction.
+/// The most keys of one `MULTI` or `WATCH`. A script may use as many on any node.
 pub const KEYS_MAX: usize = 32_768;
 /// Keys that are locked or read in one round: about a millisecond of work.
 const KEYS_AT_ONCE: usize = 128;

@@ -1,15 +1,81 @@
 //! Gets what a transaction lacks of the large values that stay on their homes: see `command/state/remote.rs`.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use bytes::Bytes;
 use futures_util::future::join_all;
 
-use super::{Setback, Transactions, not_applied};
+use super::allowance::LargeTurn;
+use super::{KEYS_AT_ONCE, Setback, Transactions, Work, not_applied};
 use crate::consensus::UpdateError;
-use quorate_command::{Change, Context, Lack, Limit, State, States, Step};
-use quorate_core::model::{Database, KeyLock, Millis};
+use quorate_command::{Asker, Change, Context, Lack, Limit, RemoteCalls, State, States, Step};
+use quorate_core::model::{Database, Headroom, KeyLock, Millis};
+
+/// What a transaction needs of its remote values.
+#[derive(Clone, Copy)]
+pub(super) enum Needed {
+    /// What its last run has lacked, after so many runs that have lacked something.
+    Replies(u32),
+    /// What it writes.
+    Writes,
+}
+
+/// What has to come from the homes.
+#[derive(Default)]
+struct Lacks {
+    asked: Vec<(Bytes, State, RemoteCalls)>,
+    fetched: Vec<(Bytes, State)>,
+}
+
+impl Lacks {
+    /// `room`: how many more bytes the transaction may have in memory.
+    fn of(states: &States, wanted: Needed, mut room: usize) -> Self {
+        if matches!(wanted, Needed::Replies(2..)) {
+            State::anticipate(states.remote().map(|(_, state)| state), room / 2);
+        }
+        let mut lacks = Self::default();
+        for (key, state) in states.remote() {
+            let lack = match wanted {
+                Needed::Replies(_) => state.lack(room),
+                Needed::Writes => state.lack_of_write(),
+            };
+            match lack {
+                Some(Lack::Answers(calls)) => lacks.asked.push((key.clone(), state.clone(), calls)),
+                Some(Lack::Value) => {
+                    room = room.saturating_sub(state.held_bytes());
+                    lacks.fetched.push((key.clone(), state.clone()));
+                }
+                None => {}
+            }
+        }
+        // A script that needs one whole value after the other would run once for each.
+        if let (Needed::Replies(RUNS_GUESSING..), Some((_, needed))) =
+            (wanted, lacks.fetched.first())
+        {
+            let bytes_max = 2 * needed.held_bytes().max(1);
+            let alike = states
+                .remote()
+                .filter(|(_, state)| !state.is_lacking() && state.held_bytes() <= bytes_max);
+            lacks.fetched.extend(
+                alike
+                    .take(room / bytes_max)
+                    .map(|(key, state)| (key.clone(), state.clone())),
+            );
+        }
+        lacks
+    }
+}
+
+impl Work {
+    /// Whether the scripts wait for the answers of homes, because they do not get far with replies that are made up.
+    pub(super) const fn awaits_answers(&self) -> bool {
+        self.has_script && self.lacking_runs >= RUNS_GUESSING
+    }
+}
 
 impl Transactions {
-    /// Asks the homes for what `lack` finds missing in any of these states. Returns whether anything was.
+    /// Asks the homes for what is missing in any of these states. Returns whether anything was.
     ///
     /// # Errors
     /// [`Setback::Conflict`] if a key has changed since it was read, or since it got this lock.
@@ -17,38 +83,104 @@ impl Transactions {
         &self,
         states: &mut States,
         lock: Option<KeyLock>,
-        lack: fn(&State) -> Option<Lack>,
+        wanted: Needed,
+        turn: &LargeTurn,
     ) -> Result<bool, Setback> {
-        let mut steps = Vec::new();
-        let mut asked = Vec::new();
-        let mut fetched = Vec::new();
-        for (key, state) in states.remote() {
-            match lack(state) {
-                Some(Lack::Answers(calls)) => {
-                    steps.push((key.clone(), Step::Evaluate(Box::new(calls))));
-                    asked.push((key.clone(), state.clone()));
-                }
-                Some(Lack::Value) => fetched.push((key.clone(), state.clone())),
-                None => {}
-            }
+        if states.remote().next().is_none() {
+            return Ok(false);
         }
+        let mut moved = states.moved_bytes();
+        let Lacks { asked, fetched } = Lacks::of(
+            states,
+            wanted,
+            self.read_bytes_max(turn).saturating_sub(moved),
+        );
         if asked.is_empty() && fetched.is_empty() {
             return Ok(false);
         }
-        let replies = Box::pin(self.0.updater.steps(steps, self.step_deadline())).await;
-        for ((key, state), reply) in asked.iter().zip(replies) {
-            if !state.on_answers(&reply.map_err(|error| unavailable(key, error))?) {
-                return Err(Setback::Conflict);
+        moved += fetched
+            .iter()
+            .map(|(_, state)| state.held_bytes())
+            .sum::<usize>();
+        self.reserve(moved, 0, turn)?;
+        Box::pin(self.ask_all(asked, moved, turn)).await?;
+        for round in fetched.chunks(KEYS_AT_ONCE) {
+            let values = round
+                .iter()
+                .map(|(key, state)| Box::pin(self.fetch(key, state, lock)));
+            for ((key, _), value) in round.iter().zip(join_all(values).await) {
+                let [first, present] = value?;
+                states.bring(key.clone(), first, present);
             }
         }
-        let values = fetched
-            .iter()
-            .map(|(key, state)| Box::pin(self.fetch(key, state, lock)));
-        for ((key, _), value) in fetched.iter().zip(join_all(values).await) {
-            let [first, present] = value?;
-            states.bring(key.clone(), first, present);
-        }
         Ok(true)
+    }
+
+    /// Has homes answer calls, no more at a time than there is memory for beside the bytes that have `moved`.
+    async fn ask_all(
+        &self,
+        asked: Vec<(Bytes, State, RemoteCalls)>,
+        mut moved: usize,
+        turn: &LargeTurn,
+    ) -> Result<(), Setback> {
+        let node = &self.0.node;
+        let mut asked = asked.into_iter().peekable();
+        while asked.peek().is_some() {
+            let room = self.read_bytes_max(turn).saturating_sub(moved);
+            let mut steps = Vec::new();
+            let mut round = Vec::new();
+            let mut longest = 0;
+            while let Some((key, state, mut calls)) =
+                asked.next_if(|_| round.len() < KEYS_AT_ONCE && longest <= room / 4)
+            {
+                longest += usize::from(calls.may_return_value()) * state.held_bytes();
+                calls.room = (state.held_bytes() > room.min(node.value_bytes_max)
+                    && node.versions.is_roomy())
+                .then_some(room);
+                moved = moved.saturating_sub(state.received_bytes());
+                steps.push((key.clone(), Step::Evaluate(Box::new(calls))));
+                round.push((key, state));
+            }
+            let replies = self.0.updater.steps(steps, self.step_deadline()).await;
+            for ((key, state), reply) in round.iter().zip(replies) {
+                if !state.on_answers(&reply.map_err(|error| unavailable(key, error))?) {
+                    return Err(Setback::Conflict);
+                }
+                moved += state.received_bytes();
+            }
+            self.reserve(moved, 0, turn)?;
+        }
+        Ok(())
+    }
+
+    /// Lets scripts wait for the answers about these states.
+    pub(super) fn set_askers(&self, states: &States) {
+        let received = Arc::new(AtomicUsize::new(states.moved_bytes()));
+        for (key, state) in states.remote() {
+            state.set_asker(|| self.asker(key, &received));
+        }
+    }
+
+    /// What asks the homes of a key, until the transaction has `received` all that it may.
+    pub(super) fn asker(&self, key: &Bytes, received: &Arc<AtomicUsize>) -> Asker {
+        let this = self.clone();
+        let key = key.clone();
+        let received = Arc::clone(received);
+        Asker(Arc::new(move |calls| {
+            this.check_read(received.load(Ordering::Relaxed)).ok()?;
+            let node = &this.0.node;
+            let updater = this.0.updater.clone();
+            let key = key.clone();
+            let until = this.step_deadline();
+            let step = Box::pin(async move {
+                updater
+                    .step(key, Step::Evaluate(Box::new(calls)), until)
+                    .await
+            });
+            let reply = node.env.tasks.block_on(step, node.timeout / 4)?.ok()?;
+            received.fetch_add(reply.bytes(), Ordering::Relaxed);
+            Some(reply)
+        }))
     }
 
     /// The state of a key with its value, at the beginning and now.
@@ -86,12 +218,14 @@ impl Transactions {
         }
         let remote = remote.clone();
         let value_bytes_max = node.result_bytes_max();
+        let bounds = node.bounds(Headroom::UNLIMITED);
         let replay = move |limit: &Limit| {
             // Each call has its own time and seed.
             let context = Context {
                 now: Millis(0),
                 database: Database::default(),
                 value_bytes_max,
+                bounds: &bounds,
                 seed: 0,
                 limit,
             };
@@ -107,3 +241,6 @@ impl Transactions {
 fn unavailable(key: &Bytes, error: UpdateError) -> Setback {
     Setback::Unavailable([key.clone()].into(), not_applied(error))
 }
+
+/// The scripts of job queues need fewer runs, and a group shares the round trips between these.
+const RUNS_GUESSING: u32 = 8;

@@ -5,12 +5,14 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
+use super::allowance::LargeTurn;
 use super::evaluation::{Basis, Effect};
+use super::remote::Needed;
 use super::work::{Need, WatchedKey, Work};
 use super::{KEYS_AT_ONCE, PAUSE, Setback, Transactions, not_applied};
 use crate::consensus::{PendingUpdate, UpdateError};
 use quorate_command::{Change, Reply, Sighting, State, States};
-use quorate_core::model::{Database, KeyLock, LARGE_COLLECTION_BYTES, Millis};
+use quorate_core::model::{Database, KeyLock, Kind, LARGE_COLLECTION_BYTES, Millis};
 
 impl Transactions {
     /// The content version of each key. Waits for transactions that have locked them.
@@ -21,7 +23,7 @@ impl Transactions {
         let wanted = Vec::from_iter(keys.iter().map(|key| (key.clone(), Need::Version)));
         let mut sightings = Vec::with_capacity(keys.len());
         for round in wanted.chunks(KEYS_AT_ONCE) {
-            for reply in self.read_round(round).await? {
+            for reply in self.read_round(round, true).await? {
                 sightings.push(reply.sighting().ok_or(UpdateError::Unanswered)?);
             }
         }
@@ -41,9 +43,14 @@ impl Transactions {
         work: &mut Work,
         until: Instant,
     ) -> Result<Option<Reply>, UpdateError> {
+        let turn = LargeTurn::new();
         for _ in 0..SNAPSHOTS_MAX {
-            if let Some(reply) = self.snapshot(work, until).await? {
-                return Ok(Some(reply));
+            match self.snapshot(work, until, &turn).await {
+                Ok(reply) => return Ok(Some(reply)),
+                Err(Setback::TooLarge(result)) => return result.map(Some),
+                Err(Setback::Unavailable(_, error) | Setback::Failed(error)) => return Err(error),
+                Err(Setback::NoTurn) => self.await_turn(&turn, until).await,
+                Err(Setback::Conflict | Setback::Deadlock(_)) => {}
             }
             self.0.stats.repeated.fetch_add(1, Ordering::Relaxed);
         }
@@ -56,7 +63,8 @@ impl Transactions {
         &self,
         work: &mut Work,
         until: Instant,
-    ) -> Result<Option<Reply>, UpdateError> {
+        turn: &LargeTurn,
+    ) -> Result<Reply, Setback> {
         let mut states = States::new(Database::default());
         let mut seen = Vec::new();
         let mut bytes = 0;
@@ -66,10 +74,13 @@ impl Transactions {
             let unread = work.keys.iter().filter(|(key, _)| states.of(key).is_none());
             let unread = Vec::from_iter(unread.map(|(key, need)| (key.clone(), *need)));
             for round in unread.chunks(KEYS_AT_ONCE) {
-                for ((key, need), reply) in round.iter().zip(self.read_round(round).await?) {
-                    let state = self.state_of(key, *need, reply, None).await?;
-                    bytes += key.len() + state.held_bytes();
-                    self.check_read(bytes)?;
+                let is_lazy = self.room_for_copies(bytes, turn) == 0;
+                for ((key, need), reply) in round.iter().zip(self.read_round(round, is_lazy).await?)
+                {
+                    let room = self.room_for_copies(bytes, turn);
+                    let state = self.state_of(key, *need, reply, None, room).await?;
+                    bytes += key.len() + state.copied_bytes();
+                    self.reserve(bytes, work.keys.len(), turn)?;
                     seen.push(WatchedKey {
                         key: key.clone(),
                         seen: state.sighting(),
@@ -88,36 +99,45 @@ impl Transactions {
             }
             match trial.effect {
                 Effect::Lacking(_) => {
-                    match Box::pin(self.supply(&mut states, None, State::lack)).await {
-                        Ok(_) => asked_at = Some(now),
-                        Err(Setback::Unavailable(_, error) | Setback::Failed(error)) => {
-                            return Err(error);
-                        }
-                        Err(_) => return Ok(None),
-                    }
+                    Box::pin(self.supply(
+                        &mut states,
+                        None,
+                        Needed::Replies(work.lacking_runs),
+                        turn,
+                    ))
+                    .await?;
+                    asked_at = Some(now);
                 }
                 Effect::Applied(replies, _) => break Reply::Array(replies),
-                Effect::Refused(reply) => return Ok(Some(reply)),
-                Effect::NeedsKeys(_) | Effect::Outgrown => {}
+                Effect::Refused(reply) => return Ok(reply),
+                Effect::NeedsKeys(_) => states.remote().for_each(|(_, state)| state.forget_calls()),
+                Effect::Outgrown => asked_at = Some(now),
             }
         };
         let is_torn = seen.len() > 1 && self.is_outdated(&seen).await?;
-        Ok((!is_torn).then_some(reply))
+        (!is_torn).then_some(reply).ok_or(Setback::Conflict)
     }
 
-    /// The state that a read, or this lock, has found.
+    /// The state that a read, or this lock, has found. A value is copied from this node's store only if it fits into `room`.
     pub(super) async fn state_of(
         &self,
         key: &Bytes,
         need: Need,
         reply: Reply,
         lock: Option<KeyLock>,
+        room: usize,
     ) -> Result<State, UpdateError> {
         if let Some(summary) = reply.omitted().filter(|_| need == Need::Version) {
             return Ok(State::without_value(&summary));
         }
         let updater = &self.0.updater;
         if let Some(summary) = reply.omitted() {
+            // A large collection shares the memory of the store.
+            let is_copied = summary.kind == Kind::String
+                || summary.value_bytes <= Some(bytes_wanted(need).into());
+            if is_copied && summary.value_bytes > Some(room as u64) {
+                return Ok(State::remote(&summary));
+            }
             return Ok(updater.own_or_remote(key, &reply, summary).await);
         }
         let state = updater
@@ -126,14 +146,18 @@ impl Transactions {
         state.map_err(not_applied)?.ok_or(UpdateError::Unanswered)
     }
 
-    /// Reads keys at the same time.
-    async fn read_round(&self, keys: &[(Bytes, Need)]) -> Result<Vec<Reply>, UpdateError> {
+    /// Reads keys at the same time. If `is_lazy`, all values stay on their homes.
+    async fn read_round(
+        &self,
+        keys: &[(Bytes, Need)],
+        is_lazy: bool,
+    ) -> Result<Vec<Reply>, UpdateError> {
         if let Some(ended) = self.0.unlocking.ended(keys.iter().map(|(key, _)| key)) {
             ended.await;
         }
         let until = self.step_deadline();
         let submitted = Vec::from_iter(keys.iter().map(|(key, need)| {
-            let change = Change::ReadUpTo(bytes_wanted(*need), None);
+            let change = Change::ReadUpTo(if is_lazy { 0 } else { bytes_wanted(*need) }, None);
             (key, change.clone(), self.0.updater.submit(key, change))
         }));
         let mut replies = Vec::with_capacity(keys.len());

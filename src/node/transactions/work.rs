@@ -37,6 +37,12 @@ pub(crate) struct Work {
     /// How often the transaction has found undeclared keys, and how many it found last.
     pub(super) reruns: u32,
     pub(super) found_last: usize,
+    /// How many runs have lacked parts of remote values.
+    pub(super) lacking_runs: u32,
+    /// The most keys that the transaction may use, as it began.
+    pub(super) keys_max: usize,
+    /// What the earlier transactions of its group add to the records.
+    pub(super) grown_before: usize,
     /// Set if the transaction stands for commands that can also run singly. It is then refused if its replies have more
     /// bytes than this, or if it reaches a limit that they would not.
     pub(crate) replies_max: Option<usize>,
@@ -124,6 +130,9 @@ impl Work {
             seed,
             reruns: 0,
             found_last: 0,
+            lacking_runs: 0,
+            keys_max: super::KEYS_MAX,
+            grown_before: 0,
             replies_max: None,
             messenger,
             notes_writes: false,

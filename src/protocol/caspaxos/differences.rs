@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::Proposed;
 use quorate_core::model::{Body, Kind, Stamp};
 
-/// The latest differences of all keys, up to [`BYTES_MAX`].
+/// The latest differences of all keys, up to [`BYTES_MAX`] or a part of their value.
 #[derive(Debug, Default)]
 pub struct DifferenceLog {
     entries: VecDeque<Logged>,
@@ -21,6 +21,8 @@ struct Logged {
     to: Stamp,
     kind: Kind,
     difference: Bytes,
+    /// The size of the log at which this entry is dropped.
+    log_bytes_max: usize,
 }
 
 impl DifferenceLog {
@@ -37,9 +39,11 @@ impl DifferenceLog {
             to: proposed.record.stamp(),
             kind: proposed.record.kind,
             difference: difference.clone(),
+            log_bytes_max: BYTES_MAX.max(proposed.record.value_bytes() / VALUE_PART),
         });
-        while self.bytes > BYTES_MAX
-            && let Some(oldest) = self.entries.pop_front()
+        while let Some(oldest) = self
+            .entries
+            .pop_front_if(|oldest| self.bytes > oldest.log_bytes_max)
         {
             self.bytes -= size_of::<Logged>() + oldest.difference.len();
         }
@@ -62,3 +66,5 @@ impl DifferenceLog {
 
 /// Several thousand short changes: those of a busy key while a copy of it travels.
 const BYTES_MAX: usize = 1024 * 1024;
+/// The copy of a longer value travels for longer.
+const VALUE_PART: usize = 4;

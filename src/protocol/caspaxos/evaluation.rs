@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::lineage::{UnrecordedReplies, Verdict};
 use super::{Lineage, Promise, Proposed, Updated, Updates};
-use quorate_command::{Change, Context, Limit, Reply, State, Step, TOO_LATE};
+use quorate_command::{Bounds, Change, Context, Limit, Reply, State, Step, TOO_LATE};
 use quorate_core::model::{Body, Database, Flushes, Kind, Millis, Record, Version};
 use quorate_core::wire::{RESPONSE_VALUES_BYTES_MAX, Refusal, RepliesId};
 
@@ -18,6 +18,8 @@ pub struct Evaluation {
     pub(super) now: Millis,
     pub(super) database: Database,
     pub(super) value_bytes_max: usize,
+    /// The limits that follow memory. The driver sets them, because they change at any time.
+    pub bounds: Bounds,
     pub(super) is_ordered: bool,
     pub(super) flushes: Flushes,
     /// Up to this version, the key was flushed or given up with its partition.
@@ -38,8 +40,7 @@ pub struct Evaluated {
     pub(super) uses_lineage: bool,
     /// The result only deletes a key that has no record, so no client can tell whether it is accepted.
     pub(super) is_void: bool,
-    /// See [`Evaluated::growth`].
-    pub(super) growth: usize,
+
     /// The replies that the lineage of the result lacks.
     pub long_replies: LongReplies,
 }
@@ -58,13 +59,6 @@ impl Evaluated {
     #[must_use]
     pub const fn proposed(&self) -> &Proposed {
         &self.proposed
-    }
-
-    /// By how many bytes the new value is longer than the old one. At least 1 if there was none; 0 for the end of a
-    /// transaction, which is applied even if there is no memory left: the key would stay locked.
-    #[must_use]
-    pub const fn growth(&self) -> usize {
-        self.growth
     }
 }
 
@@ -112,7 +106,9 @@ impl Evaluation {
             });
         let is_worth = flat_bytes <= BRIEF_BYTES_MAX
             && changes().count() <= BRIEF_SCRIPTS_MAX
-            && changes().all(|change| matches!(change, Change::TryScript(_)));
+            && changes().all(|change| {
+                matches!(change, Change::TryScript(_)) && change.bytes() <= 2 * BRIEF_BYTES_MAX
+            });
         is_worth.then(|| Self {
             of: Arc::clone(&self.of),
             on: self.on.clone(),
@@ -134,10 +130,11 @@ impl Evaluation {
             now: self.now,
             database: self.database,
             value_bytes_max: self.value_bytes_max,
+            bounds: &self.bounds,
             seed: self.ballot.hlc.0 ^ self.ballot.node.0,
             limit,
         };
-        let bytes_before = record.map_or(0, stored_bytes);
+
         if let Some(record) = record.filter(|record| record.version.is_sent_once()) {
             lineage.add_plain(record.version);
         }
@@ -146,6 +143,7 @@ impl Evaluation {
             state.set_missing_since(self.on.floor.max(self.flushed));
         }
         let mut progress = Progress {
+            footprint: state.footprint(),
             state,
             lineage,
             room: REPLIES_BYTES_MAX,
@@ -178,7 +176,7 @@ impl Evaluation {
         let mut changes = self.of.iter().flat_map(|updates| &updates.changes);
         Evaluated {
             is_void: record.is_none() && changes.all(is_delete),
-            growth: self.growth(bytes_before, stored_bytes(&proposed.record)),
+
             ballot: self.ballot,
             proposed,
             outcomes,
@@ -271,7 +269,19 @@ impl Evaluation {
                 return TOO_LATE;
             }
         }
-        let reply = change.make_after(&self.flushes, &mut progress.state, context);
+        let grown = progress
+            .state
+            .footprint()
+            .saturating_sub(progress.footprint);
+        let bounds = &Bounds {
+            headroom: self.bounds.headroom.less(grown),
+            ..self.bounds
+        };
+        let reply = change.make_after(
+            &self.flushes,
+            &mut progress.state,
+            Context { bounds, ..context },
+        );
         if let Change::Step(Step::Replay(write)) = change
             && write.stamp.value.is_sent_once()
             && progress.state.stems_from(write)
@@ -281,20 +291,13 @@ impl Evaluation {
         }
         reply
     }
-
-    /// See [`Evaluated::growth`].
-    fn growth(&self, before: usize, after: usize) -> usize {
-        let mut changes = self.of.iter().flat_map(|updates| &updates.changes);
-        match changes.all(Change::ends_transaction) {
-            true => 0,
-            false => after.saturating_sub(before),
-        }
-    }
 }
 
 /// What the updates of an evaluation have done so far.
 struct Progress {
     state: State,
+    /// The memory of the key before the updates.
+    footprint: usize,
     lineage: Lineage,
     /// How much more memory replies may take; 0: no further update is started.
     room: usize,
@@ -330,11 +333,6 @@ const TIMED_WORK_BYTES: usize = 512 * 1024;
 const BRIEF_BYTES_MAX: usize = 64 * 1024;
 /// More scripts share one change of threads, and would probably take too long.
 const BRIEF_SCRIPTS_MAX: usize = 32;
-
-/// One byte more than the value, so that an empty value is more than none.
-fn stored_bytes(record: &Record) -> usize {
-    record.value_bytes() + usize::from(record.is_value())
-}
 
 /// Once replies take this much memory, no further update is applied together with these. Then one more reply as
 /// long as the longest value still fits into the frame.

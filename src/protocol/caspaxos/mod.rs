@@ -55,7 +55,7 @@ pub use updates::{Updated, Updates};
 use self::newest::{is_doubtful, lacks_lineage, newest};
 use self::one_round::OneRound;
 use self::votes::{Vote, awaited, is_refused, none};
-use quorate_command::Change;
+use quorate_command::{Bounds, Change};
 
 use super::quorum::{QuorumNotMet, Replicas, Voters, replica_bit};
 use quorate_core::model::{Backoff, Flushes, HlcTime, Millis, Record, Stamp, Version};
@@ -406,6 +406,7 @@ impl UpdateOp {
             now: self.now,
             database: self.plan.database,
             value_bytes_max: self.plan.value_bytes_max,
+            bounds: Bounds::PLAIN,
             is_ordered: self.plan.is_ordered,
             flushed: self.flushed,
             flushes,

@@ -221,9 +221,9 @@ fn a_transaction_beyond_the_limits_runs_to_its_end_without_its_client() {
 
 #[test]
 #[ignore = "slow: real processes"]
-fn blind_writes_do_not_read_the_old_values() {
+fn writes_do_not_read_the_old_values() {
     // Together they are larger than a transaction may read.
-    let cluster = Cluster::start(1, &["max_memory=256MiB", "max_value_bytes=2MiB"]);
+    let cluster = Cluster::start(1, &["max_memory=96MiB", "max_value_bytes=2MiB"]);
     let (mut client, keys) = (cluster.connect(0), names("k", 20));
     let (mut appends, mut sets) = (redis::pipe(), multi());
     appends.cmd("MULTI");
@@ -233,10 +233,7 @@ fn blind_writes_do_not_read_the_old_values() {
         sets.del(key).set(key, 7).ignore();
     }
     appends.exec(&mut client).unwrap();
-    assert_eq!(
-        cmd("EXEC").exec(&mut client).unwrap_err().code(),
-        Some("TOOBIG")
-    );
+    assert_eq!(cmd("EXEC").query(&mut client), Ok(vec![(1 << 20) + 1; 20]));
     assert_eq!(sets.query(&mut client), Ok(vec![1; 20]));
     assert_eq!(client.mget(&keys), Ok(vec![7; 20]));
 }

@@ -183,7 +183,7 @@ const ROUNDS: u64 = 300;
 #[test]
 #[ignore = "slow: real processes"]
 fn long_values_change_together_and_what_is_too_long_is_refused() {
-    let cluster = Cluster::start_for_load(3, &[LONG_TIMEOUT]);
+    let cluster = Cluster::start_for_load(3, &["max_memory=512MiB", LONG_TIMEOUT]);
     eventually("the nodes are ready", PATIENCE, || cluster.settled());
     let mut client = cluster.connect(0);
     let field = vec![b'x'; 1 << 20];
@@ -200,16 +200,21 @@ fn long_values_change_together_and_what_is_too_long_is_refused() {
         .query(&mut client)
         .unwrap();
     assert_eq!(changed, (1, 1, 0));
-    let both = vec![b'y'; 12 << 20];
+    let long = vec![b'y'; 12 << 20];
     let mut too_long = redis::cmd("MSETNX");
-    too_long.arg("c").arg(&both).arg("d").arg(&both);
+    for key in ["c", "d", "e"] {
+        too_long.arg(key).arg(&long);
+    }
     let refused = too_long.query::<i64>(&mut client).unwrap_err();
     assert_eq!(refused.code(), Some("TOOBIG"), "{refused}");
-    let pairs = Vec::from_iter((0..32_769).map(|number| (format!("many:{number}"), 1)));
+    let pairs = Vec::from_iter((0..250_001).map(|number| (format!("many:{number}"), 1)));
     let mut too_many = redis::cmd("MSETNX");
     let refused = too_many.arg(pairs).query::<i64>(&mut client).unwrap_err();
     assert_eq!(refused.code(), Some("TOOBIG"), "{refused}");
-    assert!(refused.to_string().contains("32768 keys"), "{refused}");
+    assert!(
+        refused.to_string().contains("keys can be used"),
+        "{refused}"
+    );
     for node in 0..3 {
         let mut client = cluster.connect(node);
         let lengths: (i64, i64) = (client.hlen("a").unwrap(), client.hlen("b").unwrap());

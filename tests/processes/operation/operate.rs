@@ -510,10 +510,22 @@ fn why_a_request_failed_can_be_found_out() {
 fn the_packaged_configuration_is_the_default_one() {
     let default = quorate(&["config", "default"]);
     let packaged = include_str!("../../../deploy/quorate.toml");
+    // A key that is set there would keep today's default after an upgrade.
+    let commented = |line: &str| {
+        if line.starts_with(char::is_alphabetic) {
+            format!("#{line}\n")
+        } else {
+            format!("{line}\n")
+        }
+    };
     assert_eq!(
-        String::from_utf8_lossy(&default.stdout),
+        String::from_iter(
+            String::from_utf8_lossy(&default.stdout)
+                .lines()
+                .map(commented)
+        ),
         packaged,
-        "update it with: quorate config default > deploy/quorate.toml"
+        "update it with: quorate config default | sed 's/^[a-z]/#&/' > deploy/quorate.toml"
     );
 }
 

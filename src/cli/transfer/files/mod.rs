@@ -20,7 +20,7 @@ pub(super) use self::destination::{Destination, is_standard_output};
 use self::format::FileFormat;
 use self::input::{LOAD_IT, head_of};
 pub(super) use self::resp::ExportWriter;
-use super::key_copy::Visit;
+use super::key_copy::{SizeLimits, Visit};
 
 /// A file that can be read twice: once to check it, and once to load it.
 pub(super) struct SavedKeys(pub(super) File);
@@ -66,29 +66,30 @@ impl SavedKeys {
     }
 
     /// Visits all keys, and holds one at a time. Only its end shows whether the file is whole.
-    pub(super) fn read(&self, value_bytes_max: usize, visit: &mut Visit<'_>) -> anyhow::Result<()> {
+    pub(super) fn read(&self, limits: SizeLimits, visit: &mut Visit<'_>) -> anyhow::Result<()> {
         (&self.0).rewind()?;
-        read(&self.0, value_bytes_max, visit)
+        read(&self.0, limits, visit)
     }
 }
 
 /// Reads a file as `quorate import` does, for the fuzz target.
 #[cfg(feature = "testing")]
 pub fn count_keys(file: &[u8], value_bytes_max: usize) -> anyhow::Result<usize> {
+    let limits = SizeLimits::equal(value_bytes_max);
     let mut count = 0;
-    read(file, value_bytes_max, &mut |_| {
+    read(file, limits, &mut |_| {
         count += 1;
         Ok(())
     })?;
     Ok(count)
 }
 
-fn read(file: impl Read, value_bytes_max: usize, visit: &mut Visit<'_>) -> anyhow::Result<()> {
+fn read(file: impl Read, limits: SizeLimits, visit: &mut Visit<'_>) -> anyhow::Result<()> {
     let mut content = unpacked(file)?;
     let head = head_of(&mut content)?;
     let input: &mut dyn BufRead = &mut BufReader::new(head.as_slice().chain(content));
     match FileFormat::of(&head)? {
-        FileFormat::Export => resp::read(input, value_bytes_max, visit),
-        FileFormat::Rdb => rdb::read(input, value_bytes_max, visit),
+        FileFormat::Export => resp::read(input, limits, visit),
+        FileFormat::Rdb => rdb::read(input, limits, visit),
     }
 }

@@ -8,7 +8,7 @@ use anyhow::ensure;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::input::{CheckedInput, Checksum, NAME_BYTES_MAX, damaged};
-use crate::cli::transfer::key_copy::{KeyCopy, Scanned, Verb, Visit, encoded};
+use crate::cli::transfer::key_copy::{KeyCopy, Scanned, SizeLimits, Verb, Visit, encoded};
 
 pub(in crate::cli::transfer) struct ExportWriter<W> {
     file: W,
@@ -54,7 +54,7 @@ impl<W: Write> ExportWriter<W> {
 /// Visits the keys of an export. A value is skipped as soon as its declared lengths exceed the limit.
 pub(super) fn read(
     input: &mut dyn BufRead,
-    value_bytes_max: usize,
+    limits: SizeLimits,
     visit: &mut Visit<'_>,
 ) -> anyhow::Result<()> {
     let mut words = Words(CheckedInput::new(input, Xxh3::new()));
@@ -71,7 +71,7 @@ pub(super) fn read(
         let (count, name, key) = words.command()?;
         let verb = match (&name[..], count) {
             (b"ECHO", 0) if key == trailer(checksum).as_bytes() && words.0.rest()?.is_empty() => {
-                return current.map_or(Ok(()), |last| visit(last.finish(value_bytes_max)));
+                return current.map_or(Ok(()), |last| visit(last.finish()));
             }
             (b"ECHO", _) => return Err(damaged("its checksum is wrong")),
             (b"SELECT", 0) => {
@@ -86,11 +86,12 @@ pub(super) fn read(
             verb == Verb::Delete || copy.key != key || copy.database != database
         };
         if let Some(complete) = current.take_if(is_complete) {
-            visit(complete.finish(value_bytes_max))?;
+            visit(complete.finish())?;
         }
         let partial = current.get_or_insert_with(|| PartialKey {
             copy: KeyCopy::new(database, &key),
-            room: Some(value_bytes_max),
+            bytes_max: limits.of(verb),
+            room: Some(limits.of(verb)),
         });
         partial.read_command(verb, count, &mut words)?;
     }
@@ -99,6 +100,7 @@ pub(super) fn read(
 /// A key whose commands are being read.
 struct PartialKey {
     copy: KeyCopy,
+    bytes_max: usize,
     /// How many more bytes the key's value may have. `None`: the value is too large.
     room: Option<usize>,
 }
@@ -157,10 +159,10 @@ impl PartialKey {
         Ok(())
     }
 
-    fn finish(self, value_bytes_max: usize) -> Scanned {
+    fn finish(self) -> Scanned {
         match self.room {
             Some(_) => Scanned::Copy(self.copy),
-            None => self.copy.too_large(value_bytes_max),
+            None => self.copy.too_large(self.bytes_max),
         }
     }
 }

@@ -77,7 +77,7 @@ impl<'a> Copier<'a> {
 
     /// Replaces all keys that were written by those of a snapshot.
     pub(super) fn load(&mut self, snapshot: &SavedKeys) -> anyhow::Result<()> {
-        let limit = self.target.node.value_bytes_max();
+        let limit = self.target.node.size_limits();
         snapshot
             .read(limit, &mut |_| Ok(()))
             .context("cannot use the snapshot")?;
@@ -154,7 +154,7 @@ impl<'a> Copier<'a> {
         let (_, before) = self.read_position()?;
         let mut gone = BTreeSet::from_iter(keys.iter().cloned());
         let names = keys.iter().map(|key| key.name.clone()).collect();
-        let mut reader = ValueReader::new(&mut self.source, self.target.node.value_bytes_max())?;
+        let mut reader = ValueReader::new(&mut self.source, self.target.node.size_limits())?;
         reader.read_keys(keys[0].database, names, &mut |scanned| {
             if let Some(key) = key_of(&scanned) {
                 gone.remove(&key);

@@ -3,7 +3,7 @@
 use super::edit::{StreamEdit, show_id};
 use super::operation::{Claim, Delivered, GroupName, at_most};
 use crate::{Reply, ShownEntries};
-use quorate_core::model::{EntryId, Millis, PendingEntry, StreamLog};
+use quorate_core::model::{Collected, EntryId, Millis, PendingEntry, StreamLog};
 
 /// What came of claiming one entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -15,6 +15,19 @@ enum Claimed {
 }
 
 impl StreamEdit {
+    /// Runs claims, and undoes all of them if one finds no room.
+    pub(super) fn all_or_none(
+        &mut self,
+        claims: impl FnOnce(&mut Self) -> Result<Reply, Reply>,
+    ) -> Result<Reply, Reply> {
+        let before = self.stream.clone();
+        claims(self).inspect_err(|_| {
+            self.stream = before;
+            self.is_changed = false;
+            self.events.clear();
+        })
+    }
+
     pub(super) fn claim(
         &mut self,
         name: &GroupName,
@@ -29,14 +42,14 @@ impl StreamEdit {
             self.stream.set_group(group, progress);
         }
         // An ID may be named any number of times.
-        let mut room = self.value_bytes_max;
+        let mut room = self.value_bytes_max.max(self.stream.bytes());
         let mut taken = Vec::new();
         for id in ids {
             let entry = self.stream.find(*id).filter(|_| !claim.shows_only_ids);
             let Some(left) = room.checked_sub(entry.map_or(0, |entry| entry.0.1.len())) else {
-                break;
+                return Err(Reply::too_long(self.value_bytes_max));
             };
-            if self.claim_one(group, claim, *id) == Claimed::Taken {
+            if self.claim_one(group, claim, *id)? == Claimed::Taken {
                 room = left;
                 taken.push(*id);
             }
@@ -62,18 +75,28 @@ impl StreamEdit {
         let mut pending = Vec::from_iter(pending.take(tries.saturating_add(1))).into_iter();
         let mut taken = Vec::new();
         let mut gone = Vec::new();
+        let mut stopped_at = None;
         for id in pending.by_ref().take(tries) {
             match self.claim_one(group, claim, id) {
-                Claimed::Taken => taken.push(id),
-                Claimed::Gone => gone.push(show_id(id)),
-                Claimed::Passed => {}
+                Ok(Claimed::Taken) => taken.push(id),
+                Ok(Claimed::Gone) => gone.push(show_id(id)),
+                Ok(Claimed::Passed) => {}
+                Err(no_room) if taken.is_empty() => return Err(no_room),
+                Err(_) => {
+                    stopped_at = Some(id);
+                    break;
+                }
             }
             if taken.len() + gone.len() >= at_most(count) {
                 break;
             }
         }
         Ok(Reply::Array(vec![
-            show_id(pending.next().unwrap_or(EntryId::MIN)),
+            show_id(
+                stopped_at
+                    .or_else(|| pending.next())
+                    .unwrap_or(EntryId::MIN),
+            ),
             self.end_claims(group, claim, taken),
             Reply::Array(gone),
         ]))
@@ -96,10 +119,10 @@ impl StreamEdit {
         }
     }
 
-    fn claim_one(&mut self, group: &[u8], claim: &Claim, id: EntryId) -> Claimed {
+    fn claim_one(&mut self, group: &[u8], claim: &Claim, id: EntryId) -> Result<Claimed, Reply> {
         if self.stream.find(id).is_none() {
             self.stream.remove_pending(group, id);
-            return Claimed::Gone;
+            return Ok(Claimed::Gone);
         }
         let growth = StreamLog::growth_max(group, &claim.consumer);
         let (deliveries, growth) = match self.stream.pending(group, id) {
@@ -112,11 +135,9 @@ impl StreamEdit {
                 )
             }
             None if claim.is_forced => (1, growth),
-            Some(_) | None => return Claimed::Passed,
+            Some(_) | None => return Ok(Claimed::Passed),
         };
-        if growth > self.room() {
-            return Claimed::Passed;
-        }
+        self.check_room(growth)?;
         let entry = PendingEntry {
             id,
             consumer: &claim.consumer,
@@ -126,7 +147,7 @@ impl StreamEdit {
                 .unwrap_or_else(|| deliveries.saturating_add((!claim.shows_only_ids).into())),
         };
         self.stream.set_pending(group, entry);
-        Claimed::Taken
+        Ok(Claimed::Taken)
     }
 }
 

@@ -7,7 +7,10 @@ use quorate_core::model::{Collected, EntryId, Millis, StreamLog};
 pub(super) struct StreamEdit {
     pub(super) stream: StreamLog,
     pub(super) now: Millis,
+    /// The size to which entries may make the stream grow.
     pub(super) value_bytes_max: usize,
+    /// The size to which consumer groups may make it grow.
+    pub(super) record_bytes_max: usize,
     pub(super) is_changed: bool,
     pub(super) events: Vec<KeyEvent>,
 }
@@ -31,13 +34,13 @@ impl StreamEdit {
 
     /// How many more bytes fit.
     pub(super) fn room(&self) -> usize {
-        self.value_bytes_max.saturating_sub(self.stream.bytes())
+        self.record_bytes_max.saturating_sub(self.stream.bytes())
     }
 
     pub(super) fn check_room(&self, bytes: usize) -> Result<(), Reply> {
         let fits = bytes <= self.room();
         fits.then_some(())
-            .ok_or_else(|| Reply::too_long(self.value_bytes_max))
+            .ok_or_else(|| Reply::too_long(self.record_bytes_max))
     }
 }
 

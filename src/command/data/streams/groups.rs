@@ -188,8 +188,10 @@ impl StreamEdit {
     ) -> Result<u64, Reply> {
         let each = StreamLog::growth_max(group, consumer);
         let is_new = usize::from(self.stream.consumer(group, consumer).is_none());
-        self.check_room(each * (is_new + usize::from(is_needed)))?;
-        Ok((self.room() / each - is_new) as u64)
+        // Deliveries leave some room, so that another consumer can claim the entries of one that has died.
+        let kept = usize::from(is_needed) * (self.record_bytes_max / CLAIMS_ONE_IN);
+        self.check_room(kept + each * (is_new + usize::from(is_needed)))?;
+        Ok(((self.room() - kept) / each - is_new) as u64)
     }
 
     /// Creates a consumer, or notes that it is still there. `is_active`: it has got an entry.
@@ -235,3 +237,4 @@ const NO_STREAM: &str = "ERR The XGROUP subcommand requires the key to exist. No
                          MKSTREAM option to create an empty stream automatically.";
 /// How much of a name an error shows.
 const SHOWN_BYTES_MAX: usize = 1_024;
+const CLAIMS_ONE_IN: usize = 64;

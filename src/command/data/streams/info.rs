@@ -4,7 +4,7 @@ use super::edit::{NO_KEY, StreamEdit, show_id};
 use super::entries::first_places;
 use super::operation::{GroupName, Interval, at_most};
 use super::progress::StreamExtent;
-use crate::{Reply, ShownEntries};
+use crate::{Reply, Rows, ShownEntries};
 use quorate_core::model::{EntryId, GroupProgress, Millis};
 
 impl StreamEdit {
@@ -126,7 +126,7 @@ impl StreamEdit {
                     Reply::integer(entry.deliveries),
                 ])
             });
-        Ok(Reply::Array(rows.collect()))
+        Ok(Rows::reply(rows))
     }
 
     fn describe_group(
@@ -146,10 +146,7 @@ impl StreamEdit {
                 row.extend([entry.delivered_at.0, entry.deliveries].map(Reply::integer));
                 Reply::Array(row)
             });
-            [
-                ("pel-count", total),
-                ("pending", Reply::Array(rows.collect())),
-            ]
+            [("pel-count", total), ("pending", Rows::reply(rows))]
         };
         let consumers = self.stream.consumers(group).map(|(name, times)| {
             let own = [

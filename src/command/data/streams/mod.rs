@@ -24,7 +24,11 @@ impl StreamUpdate {
         let mut edit = StreamEdit {
             stream: state.take()?,
             now: context.now,
-            value_bytes_max: context.value_bytes_max,
+            value_bytes_max: context.collection_bytes_max(),
+            record_bytes_max: context
+                .bounds
+                .record_bytes
+                .unwrap_or(context.value_bytes_max),
             is_changed: false,
             events: Vec::new(),
         };
@@ -129,8 +133,10 @@ impl StreamEdit {
             }
             G::Check => self.group_to_read(name).map(|_| Reply::Ok),
             G::Acknowledge(ids) => self.acknowledge(&name.group, ids),
-            G::Claim(claim, ids) => self.claim(name, claim, ids),
-            G::AutoClaim(claim, first, count) => self.claim_idle(name, claim, *first, *count),
+            G::Claim(claim, ids) => self.all_or_none(|edit| edit.claim(name, claim, ids)),
+            G::AutoClaim(claim, first, count) => {
+                self.all_or_none(|edit| edit.claim_idle(name, claim, *first, *count))
+            }
             G::Summary => self.sum_up_pending(name),
             G::Pending(interval, idle_min, consumer) => {
                 self.list_pending(name, *interval, *idle_min, consumer.as_deref())

@@ -8,6 +8,7 @@ fn run_at(state: &mut State, now: u64, command: &str) -> Reply {
         now: Millis(now),
         database: Database::default(),
         value_bytes_max: VALUE_BYTES_MAX,
+        bounds: &crate::Bounds::PLAIN,
         seed: 0,
         limit: &Limit::at_once(),
     };

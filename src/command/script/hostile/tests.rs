@@ -35,6 +35,7 @@ fn eval(source: &str, max_ms: u64) -> Reply {
         now: Millis(1_000),
         database: Database::default(),
         value_bytes_max: 1 << 20,
+        bounds: &crate::Bounds::PLAIN,
         seed: 0,
         limit: &limit,
     };

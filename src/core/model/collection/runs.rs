@@ -4,6 +4,7 @@
 //! collection takes next to no time and memory.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -160,6 +161,8 @@ impl<'a> Iterator for Entries<'a> {
 pub(super) struct Runs {
     form: Form,
     tree: Tree,
+    /// The long value that the runs were found in.
+    source: Option<Arc<Bytes>>,
 }
 
 /// The position of an entry, or the end.
@@ -217,13 +220,17 @@ impl Runs {
         Self {
             form,
             tree: Tree::default(),
+            source: None,
         }
     }
 
     /// Finds the entries of a value, which is not copied; `None`: it is damaged.
     pub(super) fn decode(form: Form, value: &Bytes) -> Option<Self> {
         if value.len() >= RUN_BYTES_MAX {
-            return Some(Self::of(form, cut(form, value, |part| part)?));
+            return Some(Self {
+                source: (value.len() >= SOURCE_BYTES_MIN).then(|| Arc::new(value.clone())),
+                ..Self::of(form, cut(form, value, |part| part)?)
+            });
         }
         let mut runs = Self::new(form);
         runs.replace(0..0, value.clone())?;
@@ -234,6 +241,7 @@ impl Runs {
         Self {
             form,
             tree: Tree::of(runs),
+            source: None,
         }
     }
 
@@ -380,7 +388,8 @@ impl Runs {
         first.chain(runs.flat_map(move |run| Entries::of(form, &run.entries)))
     }
 
-    /// Up to `count` entries from the place `from` on, encoded. They are not copied if they are in one run.
+    /// Up to `count` entries from the place `from` on, encoded. They are not copied if they are in one run, or are
+    /// an unchanged part of a long value.
     pub(super) fn slice(&self, from: EntryPlace, count: usize) -> Bytes {
         let end = self.advance(from, count);
         let runs = (from.run..=end.run).zip(self.tree.iter_from(from.run));
@@ -396,6 +405,9 @@ impl Runs {
         let mut parts: Vec<Bytes> = parts.collect();
         if parts.len() <= 1 {
             return parts.pop().unwrap_or_default();
+        }
+        if let Some(joined) = self.source.as_ref().and_then(|of| joined(of, &parts)) {
+            return joined;
         }
         let mut out = BytesMut::with_capacity(parts.iter().map(Bytes::len).sum());
         parts.iter().for_each(|part| out.put_slice(part));
@@ -586,6 +598,18 @@ fn cut(form: Form, bytes: &Bytes, keep: impl Fn(Bytes) -> Bytes) -> Option<Vec<R
     entries.rest.is_empty().then_some(runs)
 }
 
+/// The slice of `source` that these parts make up. `None`: they do not follow each other in its memory.
+fn joined(source: &Bytes, parts: &[Bytes]) -> Option<Bytes> {
+    let offset = |part: &Bytes| part.as_ptr().addr().checked_sub(source.as_ptr().addr());
+    let begin = offset(parts.first()?)?;
+    let end = parts.iter().try_fold(begin, |at, part| {
+        (offset(part)? == at).then_some(at + part.len())
+    })?;
+    (end <= source.len()).then(|| source.slice(begin..end))
+}
+
+/// Entries of a shorter value are cheap to copy.
+const SOURCE_BYTES_MIN: usize = 1024 * 1024;
 /// From this size on, runs are not extended.
 const RUN_BYTES: usize = 768;
 /// Longer runs are split.
@@ -600,6 +624,20 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn entries_of_a_long_value_are_copied_only_once_they_have_changed() {
+        let entry = (&[7; 99][..], &[][..]);
+        let value = Form::Names.encode(std::iter::repeat_n(entry, 20_000));
+        let mut runs = Runs::decode(Form::Names, &value).unwrap();
+        let shared = runs.slice(runs.place(5), 10_000);
+        assert_eq!(shared.as_ptr_range(), value[500..1_000_500].as_ptr_range());
+
+        runs.splice(runs.place(100), 1, &[(b"x", b"")]);
+        let changed = runs.slice(runs.place(5), 10_000);
+        let expected = [&value[500..10_000], b"\x01x", &value[10_100..1_000_500]].concat();
+        assert!(changed == expected);
+    }
 
     fn entry(owned: &(Vec<u8>, Vec<u8>)) -> Parts<'_> {
         (&owned.0, &owned.1)

@@ -132,7 +132,8 @@ impl StoredCollection {
         }
         self.collection
             .put_difference(&before.collection, before.entries_at(), &mut out)?;
-        (out.len() <= self.bytes() / 2).then(|| out.freeze())
+        let worth = (self.bytes() / 2).max(self.bytes().saturating_sub(SAVED_BYTES_MIN));
+        (out.len() <= worth).then(|| out.freeze())
     }
 
     /// The whole value.
@@ -141,10 +142,16 @@ impl StoredCollection {
         if self.head.is_empty() {
             return self.collection.encode();
         }
+        self.parts().concat().into()
+    }
+
+    /// The whole value, in parts that share its memory.
+    #[must_use]
+    pub fn parts(&self) -> Vec<Bytes> {
         let mut parts = vec![self.head.clone()];
         parts.extend(self.expiries.iter().flat_map(|expiries| expiries.parts()));
         parts.extend(self.collection.parts());
-        parts.concat().into()
+        parts
     }
 
     /// The kind of the record.
@@ -239,3 +246,6 @@ fn counted_from<'a>(begin: usize, changes: &[Splice<'a>]) -> Option<Vec<Splice<'
     let moved = |&(at, removed, added): &Splice<'a>| Some((at.checked_sub(begin)?, removed, added));
     changes.iter().map(moved).collect()
 }
+
+/// A difference that saves this much is worth its work, however long it is.
+const SAVED_BYTES_MIN: usize = 1024 * 1024;

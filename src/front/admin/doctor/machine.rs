@@ -184,7 +184,7 @@ impl Doctor {
             advice
         };
         match own {
-            own if own > limit / 20 * 19 => vec![Finding::problem(CHECK, found, advice)],
+            _ if replica.refuses_producers() => vec![Finding::problem(CHECK, found, advice)],
             own if own > limit / 5 * 4 => vec![Finding::warning(CHECK, found, advice)],
             _ => vec![Finding::ok(CHECK, found)],
         }

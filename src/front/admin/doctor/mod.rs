@@ -6,6 +6,7 @@ mod machine;
 mod overrides;
 pub(super) mod queues;
 mod reloads;
+mod values;
 mod zones;
 
 use std::fmt::Display;
@@ -146,6 +147,7 @@ impl Doctor {
         findings.extend(self.ports().await);
         findings.extend(self.memory());
         findings.extend(self.queues());
+        findings.extend(self.value_sizes());
         findings.extend(self.threads());
         findings.push(self.load().await);
         findings.extend(self.distance());

@@ -228,6 +228,14 @@ impl Output {
         }
     }
 
+    /// Waits for a moment if too many replies without reserved room are unread. Call it before producing another such reply.
+    pub(crate) async fn await_room(&mut self) {
+        if self.memory.unread.is_overdrawn() {
+            Box::pin(self.memory.unread.await_room(&*self.clock)).await;
+            self.has_waited = true;
+        }
+    }
+
     /// Releases the room of a long reply that was sent.
     pub(crate) fn release(&mut self) {
         self.reserved = None;

@@ -2,15 +2,15 @@
 //!
 //! Room for a long value is reserved before the value is read from the ring. If there is none, the client waits and
 //! its reply is produced later. While clients wait, those that hold room and have read nothing for some seconds are
-//! disconnected, the longest idle first. A client that reads, however slowly, is only disconnected after those, and
-//! only once it has held its room for a minute.
+//! disconnected, the longest idle first. A client that reads, however slowly, is never disconnected.
 //!
 //! If the length of a reply is not known in advance, no room is reserved for it. It is counted when its client reads
-//! it more slowly than it is sent. There is as much room again for such replies; beyond that, the client that has
-//! read nothing for longest is disconnected at once.
+//! it more slowly than it is sent. There is as much room again for such replies; beyond that, further ones are held
+//! back, and clients that have read nothing for a second are disconnected.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -27,6 +27,8 @@ use quorate_net::LARGE_BYTES;
 #[derive(Debug)]
 pub(crate) struct Unread {
     rooms: Mutex<Rooms>,
+    /// Whether the replies without reserved room exceed their limit.
+    is_overdrawn: AtomicBool,
     /// Limit for the reserved room, and again for the rest.
     limit: MemoryPart,
     /// A reply up to this length only waits if there is no room of either kind, so that clients with long values do
@@ -81,6 +83,7 @@ impl Unread {
     fn with(limit: MemoryPart, short_bytes_max: usize) -> Self {
         Self {
             rooms: Mutex::default(),
+            is_overdrawn: AtomicBool::new(false),
             limit,
             short_bytes_max,
         }
@@ -121,6 +124,40 @@ impl Unread {
     /// Counts a reply that exists already.
     pub(crate) fn hold(self: &Arc<Self>, client: &Arc<Client>, bytes: usize) -> Reserved {
         self.take(&mut self.rooms(), client, bytes, false)
+    }
+
+    pub(super) fn is_overdrawn(&self) -> bool {
+        self.is_overdrawn.load(Ordering::Relaxed)
+    }
+
+    /// Waits until the replies without reserved room are within their limit, or only clients that read are left.
+    pub(super) async fn await_room(&self, clock: &dyn Clock) {
+        let end = clock.monotonic() + OVERDRAWN_IDLE_MIN + LOOK_INTERVAL;
+        loop {
+            self.check_others(&mut self.rooms(), clock.monotonic());
+            if !self.is_overdrawn() || clock.monotonic() >= end {
+                return;
+            }
+            tokio::time::sleep(LOOK_INTERVAL / 10).await;
+        }
+    }
+
+    /// Disconnects idle clients if the replies without reserved room exceed their limit. One reply may have any length.
+    fn check_others(&self, rooms: &mut Rooms, now: Instant) {
+        let lengths = rooms
+            .held
+            .values()
+            .filter(|held| !held.is_reserved)
+            .map(|held| held.bytes);
+        let allowed = self.limit.bytes();
+        let longest = (rooms.other_bytes > allowed)
+            .then(|| lengths.max())
+            .flatten();
+        let rest = longest.map_or(0, |longest| rooms.other_bytes - longest);
+        self.is_overdrawn.store(rest > allowed, Ordering::Relaxed);
+        if rest > 0 {
+            rooms.close(false, allowed, OVERDRAWN_IDLE_MIN, now);
+        }
     }
 
     fn take(
@@ -183,7 +220,8 @@ impl Unread {
         if let Some(first) = rooms.waiting.front() {
             let limit = self.limit.bytes();
             let allowed = limit - first.bytes.min(limit);
-            rooms.close(true, allowed, |held| held.is_contended(now));
+            rooms.close(true, allowed, IDLE_MIN, now);
+            rooms.set_aside_slow(limit, now);
         }
         drop(rooms);
         drop(missed);
@@ -202,6 +240,24 @@ impl Unread {
 }
 
 impl Rooms {
+    /// Moves the replies of slow readers out of the reserved room, as far as the other room takes them.
+    fn set_aside_slow(&mut self, limit: usize, now: Instant) {
+        for held in self
+            .held
+            .values_mut()
+            .filter(|held| held.is_reserved && !held.is_closed)
+        {
+            let is_slow = held
+                .slow_since
+                .is_some_and(|since| now >= since + 2 * IDLE_MIN);
+            if is_slow && (self.other_bytes == 0 || self.other_bytes + held.bytes <= limit) {
+                held.is_reserved = false;
+                self.reserved_bytes -= held.bytes;
+                self.other_bytes += held.bytes;
+            }
+        }
+    }
+
     const fn bytes(&mut self, is_reserved: bool) -> &mut usize {
         match is_reserved {
             true => &mut self.reserved_bytes,
@@ -209,24 +265,19 @@ impl Rooms {
         }
     }
 
-    /// Disconnects clients until the others of this kind hold no more than is allowed. `may_go` decides which ones, and
-    /// in which order.
-    fn close(
-        &mut self,
-        is_reserved: bool,
-        allowed: usize,
-        may_go: impl Fn(&Held) -> Option<Urgency>,
-    ) {
+    /// Disconnects clients until the others of this kind hold no more than is allowed. Only those go that have read
+    /// nothing for `idle_min`, the longest idle first.
+    fn close(&mut self, is_reserved: bool, allowed: usize, idle_min: Duration, now: Instant) {
         let of_kind = |held: &&mut Held| held.is_reserved == is_reserved && !held.is_closed;
         let mut left = 0;
-        let mut first: Vec<(Urgency, &mut Held)> = Vec::new();
+        let mut first: Vec<(Instant, &mut Held)> = Vec::new();
         for held in self.held.values_mut().filter(of_kind) {
             left += held.bytes;
-            if let Some(urgency) = may_go(held) {
-                first.push((urgency, held));
+            if let Some(since) = held.read_last.filter(|since| now >= *since + idle_min) {
+                first.push((since, held));
             }
         }
-        first.sort_by_key(|(urgency, _)| *urgency);
+        first.sort_by_key(|(since, _)| *since);
         for (_, held) in first {
             if left <= allowed {
                 break;
@@ -243,38 +294,12 @@ impl Rooms {
     }
 }
 
-/// The order in which clients are disconnected, the smallest first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Urgency {
-    reads: bool,
-    since: Instant,
-}
-
-impl Held {
-    /// The client's rank among those that may be disconnected while others wait for room. `None`: it may stay.
-    fn is_contended(&self, now: Instant) -> Option<Urgency> {
-        let read_last = self.read_last?;
-        let slow_since = self.slow_since?;
-        if now.saturating_duration_since(read_last) >= IDLE_MIN {
-            return Some(Urgency {
-                reads: false,
-                since: read_last,
-            });
-        }
-        let has_had_its_time = now.saturating_duration_since(slow_since) >= READING_MAX;
-        has_had_its_time.then_some(Urgency {
-            reads: true,
-            since: slow_since,
-        })
-    }
-}
-
 impl Reserved {
     /// Records a wait for the client. `has_read`: whether it has read anything since the last one.
     pub(super) fn on_slow(&self, has_read: bool, now: Instant) {
         let mut rooms = self.unread.rooms();
         let rooms = &mut *rooms;
-        let allowed = self.unread.limit.bytes();
+
         let Some(held) = rooms.held.get_mut(&self.number) else {
             return;
         };
@@ -282,15 +307,7 @@ impl Reserved {
         if has_read || held.read_last.is_none() {
             held.read_last = Some(now);
         }
-        let is_alone = held.bytes == rooms.other_bytes;
-        if rooms.other_bytes > allowed && !is_alone {
-            rooms.close(false, allowed, |held| {
-                held.read_last.map(|since| Urgency {
-                    reads: now.saturating_duration_since(since) < IDLE_MIN,
-                    since,
-                })
-            });
-        }
+        self.unread.check_others(rooms, now);
     }
 
     /// Records that the client has read all that was sent.
@@ -325,9 +342,8 @@ pub const UNREAD_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// A client that reads nothing for so long may be disconnected if others wait. Only links below 13 KB/s need longer for
 /// 64 KiB (see `UNSENT_BYTES_MAX`).
 const IDLE_MIN: Duration = Duration::from_secs(5);
-/// How long a slow reader may keep its room while others wait. Equal to the default of `unread_timeout`: enough for a
-/// value of 16 MiB at 280 KB/s.
-const READING_MAX: Duration = Duration::from_secs(60);
+/// Replaces [`IDLE_MIN`] while the replies without reserved room exceed their limit.
+const OVERDRAWN_IDLE_MIN: Duration = Duration::from_secs(1);
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
 #[cfg(test)]
@@ -426,15 +442,18 @@ mod tests {
         let of_trickle = server.reserve(&trickle, 100).await;
         let begun = SystemClock.monotonic();
         let reading = async {
-            while !is_closed(&trickle) {
+            while SystemClock.monotonic() < begun + 20 * IDLE_MIN {
                 of_trickle.on_slow(true, SystemClock.monotonic());
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
             drop(of_trickle);
         };
-        let (_of_late, ()) = tokio::join!(server.reserve(&late, 50), reading);
-        let waited = SystemClock.monotonic() - begun;
-        assert!(waited >= READING_MAX && waited < 2 * READING_MAX);
+        let waiting = async {
+            drop(server.reserve(&late, 50).await);
+            SystemClock.monotonic() - begun
+        };
+        let (waited, ()) = tokio::join!(waiting, reading);
+        assert!(waited < 3 * IDLE_MIN && !is_closed(&trickle), "{waited:?}");
     }
 
     #[test]

@@ -402,6 +402,12 @@ fn transfer_facts(shared: &Shared, text: &mut String) {
     let incomplete = load(&shared.coordinator.stats().incomplete_reads);
     line!(text, "incomplete_reads:{incomplete}");
     line!(text, "max_value_bytes:{}", shared.config().value_bytes_max);
+    let node = shared.coordinator.node();
+    line!(
+        text,
+        "max_collection_bytes:{}",
+        node.collections.of_ring(&node.memory).grown
+    );
     let mergeable = &shared.coordinator.node().merging.conflicts.keyspaces;
     line!(
         text,

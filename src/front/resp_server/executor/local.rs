@@ -32,7 +32,8 @@ pub(super) fn run_local(
     stats: &RespStats,
     reply: &mut Encoder<'_>,
 ) -> Option<bool> {
-    if local.is_slowed(bytes) {
+    let is_set = matches!(command, DataCommand::Set { .. } | DataCommand::MSet { .. });
+    if local.is_slowed(bytes) || (is_set && !local.takes(bytes)) {
         return None;
     }
     let first = |name| LocalKey { name, hash };
@@ -57,10 +58,8 @@ pub(super) fn run_local(
         }
         DataCommand::Set { key, value, expiry } if value.len() < LARGE_BYTES => {
             let expires_at = expiry.map(|expiry| expiry.moment(now));
-            (
-                one(set(local, first(key), value, expires_at, true)?),
-                Shape::Ok,
-            )
+            let outcome = set(local, first(key), value, expires_at, true)?;
+            (one(outcome), Shape::Ok)
         }
         // These cannot stop halfway to wait for a transaction.
         DataCommand::MSet { pairs }

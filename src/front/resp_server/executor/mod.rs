@@ -422,7 +422,7 @@ impl Executor<'_> {
                 update: Update::Key(KeyUpdate::Object(query)),
             } if query.is_about_use() => Box::pin(self.run_usage(kind, key, query)).await,
             command => {
-                let has_run = if self.must_be_atomic(&command) {
+                let has_run = if self.must_be_atomic(&command, bytes) {
                     Box::pin(self.run_atomically(kind, &command)).await
                 } else {
                     self.is_own_write(&command)

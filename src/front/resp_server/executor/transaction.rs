@@ -17,10 +17,10 @@ use crate::resp_server::state::levels::level_of;
 use crate::resp_server::state::scripts::NotRun;
 use crate::resp_server::state::session::{Next, Queue, Session};
 use quorate_command::{
-    ClientCommand, Command, CommandError, CommandKind, Commands, DataCommand, Joint, Keys, Reply,
-    RingCommand, SessionCommand, TrackingCommand,
+    ClientCommand, Command, CommandError, CommandKind, Commands, DataCommand, Joint, Keys,
+    OUT_OF_MEMORY, Reply, RingCommand, SessionCommand, TrackingCommand,
 };
-use quorate_core::model::{Database, Level};
+use quorate_core::model::{Database, Level, WriteRole};
 use quorate_core::resp::{QueueReader, Received, RequestQueue};
 use quorate_net::LARGE_BYTES;
 use quorate_node::consensus::UpdateError;
@@ -46,11 +46,14 @@ struct Extent {
     mergeable_uses: usize,
     bytes: usize,
     has_writes: bool,
+    /// How many commands take entries out of collections, and how many add data.
+    takers: usize,
+    producers: usize,
     /// Whether the transaction has a `PUBLISH`. `may_lock` says whether its only key could be locked to order the
     /// messages.
     has_messages: bool,
     may_lock: bool,
-    /// Describes the limit that the commands exceed, if any. The other fields are then incomplete.
+    /// Describes the limit that the commands exceed, if any.
     excess: Option<String>,
 }
 
@@ -72,6 +75,8 @@ enum NotExecuted {
     Changed,
     /// The commands cannot run atomically. Holds the error reply.
     Unfit(String),
+    /// One of the commands exceeds a limit, as it would by itself.
+    Refused(Reply),
     Failed(RequestError),
 }
 
@@ -126,8 +131,9 @@ impl Executor<'_> {
         self.send_result(kind, None, reply).await;
     }
 
-    /// Whether a command is an `MGET` or `MSET` of several keys, of which one has the level `linearizable`.
-    pub(crate) fn must_be_atomic(&self, command: &DataCommand<'_>) -> bool {
+    /// Whether a command is an `MGET` or `MSET` of several keys, of which one has the level `linearizable`, or an `MSET`
+    /// that a full home might refuse half of.
+    pub(crate) fn must_be_atomic(&self, command: &DataCommand<'_>, bytes: usize) -> bool {
         let is_linearizable = |key| {
             let levels = self.session.levels().of(key, &self.config.levels);
             level_of(command, levels) == Level::Linearizable
@@ -136,7 +142,8 @@ impl Executor<'_> {
         matches!(command, DataCommand::MGet { .. } | DataCommand::MSet { .. })
             && !self.is_ordered
             && keys().nth(1).is_some()
-            && keys().any(is_linearizable)
+            && (keys().any(is_linearizable)
+                || !(command.is_read() || self.shared.coordinator.node().all_take(bytes)))
             && !keys().any(|key| self.is_mergeable(key))
     }
 
@@ -228,19 +235,8 @@ impl Executor<'_> {
         let retry = Retry(self.config.tryagain && watched.is_empty());
         let extent = self.measure(queue).await;
         let may_split = watched.is_empty() && extent.may_split();
-        let mut grouping = match &extent.excess {
-            Some(why) if watched.is_empty() => {
-                self.note_not_atomic(why);
-                Grouping::Parts
-            }
-            Some(why) => {
-                self.reply().error(&format!(
-                    "ERR a transaction after WATCH is too large: {why}; nothing was changed"
-                ));
-                return Next::Go;
-            }
-            None if watched.is_empty() && !extent.needs_transaction() => Grouping::Single,
-            None => Grouping::Whole,
+        let Some(mut grouping) = self.grouping(&extent, &watched).await else {
+            return Next::Go;
         };
         let mut is_first = true;
         let mut next = Next::Go;
@@ -252,8 +248,18 @@ impl Executor<'_> {
             if count > 0 || grouping == Grouping::Whole {
                 part.replies = match self.transact(commands, std::mem::take(&mut watched)).await {
                     Ok(replies) => Some(replies.into()),
-                    Err(NotExecuted::Unfit(_)) if grouping == Grouping::Parts => None,
+                    Err(NotExecuted::Unfit(_) | NotExecuted::Refused(_))
+                        if grouping == Grouping::Parts =>
+                    {
+                        None
+                    }
+                    Err(NotExecuted::Refused(error)) if queue.len() == 1 && may_split => {
+                        Some([error].into())
+                    }
                     Err(NotExecuted::Unfit(why)) if may_split => {
+                        if is_first && !self.admits_parts(&extent).await {
+                            break;
+                        }
                         self.note_not_atomic(&why);
                         grouping = Grouping::Parts;
                         continue;
@@ -286,6 +292,40 @@ impl Executor<'_> {
         )
     }
 
+    /// How a transaction begins to run. `None`: it is too large, and has got its error.
+    async fn grouping(&mut self, extent: &Extent, watched: &[WatchedKey]) -> Option<Grouping> {
+        Some(match &extent.excess {
+            Some(why) if watched.is_empty() && !extent.may_move_entries() => {
+                self.admits_parts(extent).await.then_some(())?;
+                self.note_not_atomic(why);
+                Grouping::Parts
+            }
+            Some(why) => {
+                let which = if watched.is_empty() {
+                    "that moves entries"
+                } else {
+                    "after WATCH"
+                };
+                self.reply().error(&format!(
+                    "ERR a transaction {which} is too large: {why}; nothing was changed"
+                ));
+                return None;
+            }
+            None if watched.is_empty() && !extent.needs_transaction() => Grouping::Single,
+            None => Grouping::Whole,
+        })
+    }
+
+    /// Whether the members have room for all parts of a transaction, which cannot be undone. If not, it has got its error.
+    async fn admits_parts(&mut self, extent: &Extent) -> bool {
+        let coordinator = &self.shared.coordinator;
+        let is_admitted = extent.producers == 0 || coordinator.admits_spread(extent.bytes).await;
+        if !is_admitted {
+            self.reply().error(OUT_OF_MEMORY);
+        }
+        is_admitted
+    }
+
     fn note_not_atomic(&self, why: &str) {
         self.shared.coordinator.transactions().count_not_atomic();
         let client = self.session.client().address();
@@ -314,20 +354,30 @@ impl Executor<'_> {
                 for key in command.keys().take(KEYS_MAX + 1) {
                     uses += 1;
                     extent.mergeable_uses += usize::from(self.is_mergeable(key));
-                    hashes.insert(hashes.hasher().hash_one(key));
+                    if extent.excess.is_none() {
+                        hashes.insert(hashes.hasher().hash_one(key));
+                    }
                 }
                 extent.commands += 1;
                 extent.uses += uses;
                 extent.bytes += bytes;
                 extent.has_writes |= !command.is_read();
+                if !command.is_read() && uses <= PART_USES_MAX && bytes <= PART_BYTES_MAX {
+                    let joint = command.joint();
+                    extent.takers += usize::from(joint.as_ref().is_some_and(Joint::takes_entries));
+                    extent.producers += usize::from(
+                        joint.is_some_and(|joint| joint.role() == Some(WriteRole::Producer)),
+                    );
+                } else {
+                    extent.producers += usize::from(!command.is_read());
+                }
             }
             if hashes.len() > KEYS_MAX || uses > KEYS_MAX {
-                extent.excess = Some(format!("it has more than {KEYS_MAX} keys"));
-                break;
-            }
-            if extent.bytes > bytes_max {
-                extent.excess = Some(format!("its commands have more than {bytes_max} bytes"));
-                break;
+                let why = || format!("it has more than {KEYS_MAX} keys");
+                extent.excess.get_or_insert_with(why);
+            } else if extent.bytes > bytes_max {
+                let why = || format!("its commands have more than {bytes_max} bytes");
+                extent.excess.get_or_insert_with(why);
             }
             self.pause_after(bytes).await;
         }
@@ -488,8 +538,11 @@ impl Executor<'_> {
             }
         }
         if held >= LARGE_BYTES {
-            self.output.reserve(held).await;
+            self.output
+                .reserve(held.min(2 * self.config.value_bytes_max))
+                .await;
         }
+        self.output.await_room().await;
         if self.has_unfollowed() {
             Box::pin(self.follow_planned()).await;
         }
@@ -503,7 +556,13 @@ impl Executor<'_> {
             }
         };
         match replied {
-            Ok(Reply::Array(replies)) => Ok(replies),
+            Ok(Reply::Array(replies)) => {
+                self.output.hold(replies.iter().map(Reply::memory).sum());
+                Ok(replies)
+            }
+            Ok(error @ Reply::Error(_)) if !error.asks_for_parts() => {
+                Err(NotExecuted::Refused(error))
+            }
             Ok(Reply::Error(text)) => Err(NotExecuted::Unfit(text)),
             Ok(_) => Err(NotExecuted::Changed),
             Err(
@@ -530,7 +589,12 @@ impl Extent {
     /// instead.
     const fn may_split(&self) -> bool {
         let is_short = self.uses <= PART_USES_MAX && self.bytes <= PART_BYTES_MAX;
-        !is_short || !self.has_writes || self.commands == 1
+        (!is_short || !self.has_writes || self.commands == 1) && !self.may_move_entries()
+    }
+
+    /// Whether entries could be lost if only a part of the commands ran.
+    const fn may_move_entries(&self) -> bool {
+        self.takers > 0 && self.producers > 0
     }
 }
 
@@ -538,6 +602,7 @@ impl NotExecuted {
     fn into_reply(self, retry: Retry) -> Reply {
         match self {
             Self::Changed => Reply::NoArray,
+            Self::Refused(error) => error,
             Self::Unfit(text) => Reply::Error(text),
             Self::Failed(error) => Reply::Error(retry.error(error)),
         }

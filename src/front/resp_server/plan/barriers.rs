@@ -89,10 +89,12 @@ impl Run<'_, '_> {
         if !is_exec {
             self.counters.tally.add(kinds[0], None);
         }
-        let is_too_large = matches!(
-            replied,
-            Ok(Reply::Error(_)) | Err(RequestError::Update(UpdateError::TooManyBytes(_)))
-        );
+        let is_too_large = replied.as_ref().is_ok_and(Reply::asks_for_parts)
+            || matches!(
+                replied,
+                Err(RequestError::Update(UpdateError::TooManyBytes(_)))
+            );
+        self.output.hold(replied.as_ref().map_or(0, Reply::memory));
         match replied {
             replied if !is_exec => {
                 self.send_reply(kinds[0], &only_reply(replied, self.retry))
@@ -123,13 +125,16 @@ impl Run<'_, '_> {
             let read = commands.iter().filter(|(_, joint)| !joint.is_blind());
             let keys =
                 BTreeSet::from_iter(read.flat_map(|(database, joint)| joint.ring_keys(*database)));
-            let held = keys
+            let held: usize = keys
                 .iter()
                 .map(|key| self.coordinator.updater().proposer().held_bytes(key))
                 .sum();
             if held >= LARGE_BYTES {
-                self.output.reserve(held).await;
+                self.output
+                    .reserve(held.min(2 * self.coordinator.node().value_bytes_max))
+                    .await;
             }
+            self.output.await_room().await;
             outcome = self.stream.next().await;
         }
         match outcome {

@@ -430,8 +430,9 @@ impl Plan {
         let mut queries = std::mem::take(&mut self.queries);
         let mut replies = std::mem::take(&mut self.replies);
         if std::mem::take(&mut self.values) > 0 {
+            output.await_room().await;
             // Their replies may contain the current values.
-            let held = held_by_updates(&steps, &buffer, coordinator);
+            let held = held_by_updates(&steps, &updates, &buffer, coordinator);
             if held >= LARGE_BYTES {
                 // Boxed because the future is large and rarely needed.
                 Box::pin(output.reserve(held)).await;
@@ -513,14 +514,29 @@ impl Plan {
     }
 }
 
-/// The size of the values that this node holds for the keys that these steps update.
-fn held_by_updates(steps: &[KeyStep], buffer: &Bytes, coordinator: &Coordinator) -> usize {
-    let updates = steps
+/// About how long the replies to these updates may be, by the values that this node holds.
+fn held_by_updates(
+    steps: &[KeyStep],
+    updates: &[Update],
+    buffer: &Bytes,
+    coordinator: &Coordinator,
+) -> usize {
+    let node = coordinator.node();
+    let steps = steps
         .iter()
-        .filter(|step| matches!(step.verb, Verb::Update));
-    let keys = updates.map(|step| buffer.slice(step.key.clone()));
-    let proposer = coordinator.updater().proposer();
-    keys.map(|key| proposer.held_bytes(&key)).sum()
+        .filter(|step| matches!(step.verb, Verb::Update | Verb::MergedRead));
+    let bytes = steps
+        .zip(updates)
+        .filter(|(step, _)| matches!(step.verb, Verb::Update))
+        .map(|(step, update)| {
+            let key = buffer.slice(step.key.clone());
+            let held = coordinator.updater().proposer().held_bytes(&key);
+            let part = (held > node.value_bytes_max)
+                .then(|| node.reply_bytes(&key, update))
+                .flatten();
+            part.unwrap_or(held).min(node.value_bytes_max)
+        });
+    bytes.sum()
 }
 
 /// A running plan.

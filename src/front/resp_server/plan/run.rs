@@ -157,33 +157,47 @@ impl Run<'_, '_> {
             replies::send(&reply, self.output, self.protocol).await;
             return None;
         }
-        let found = self.last_read.clone().and_then(Outcome::found);
-        count_read(self.counters.stats, found.is_some());
-        let held_bytes = found.as_ref().map_or(0, State::held_bytes);
-        let is_short =
-            matches!(&self.last_read, Some(Outcome::Large(of)) if query.is_quick_on(of.entries()));
-        if !is_short {
-            self.output.spend(held_bytes / BYTES_PER_COMMAND);
+        let mut is_short = false;
+        if let Some(Outcome::Large(large)) = &self.last_read {
+            is_short = query.is_quick_on(large.entries());
+            if !is_short {
+                Box::pin(self.output.reserve(query.reply_bytes_on(large.entries()))).await;
+                if self.output.closed().is_some() {
+                    return None;
+                }
+            }
         }
         let seed = match query.is_random() {
             true => self.coordinator.random(),
             false => 0,
         };
-        let is_slow = |found: &State| !is_short && query.is_slow(found.work_bytes());
-        let reply = if found.as_ref().is_some_and(is_slow) {
-            let tasks = self.coordinator.tasks();
-            let query = query.clone();
-            let answered = tasks
-                .compute(move || query.answer(found.unwrap_or_default(), now, seed))
-                .await;
-            answered.unwrap_or_else(|error| {
+        // The state is large, so it must not be held across an await.
+        let answered = {
+            let found = self.last_read.clone().and_then(Outcome::found);
+            count_read(self.counters.stats, found.is_some());
+            if !is_short {
+                let held_bytes = found.as_ref().map_or(0, State::held_bytes);
+                self.output.spend(held_bytes / BYTES_PER_COMMAND);
+            }
+            match found {
+                Some(found) if !is_short && query.is_slow(found.work_bytes()) => {
+                    let query = query.clone();
+                    let tasks = self.coordinator.tasks();
+                    Err(Box::pin(
+                        tasks.compute(move || query.answer(found, now, seed)),
+                    ))
+                }
+                found => Ok(query.answer(found.unwrap_or_default(), now, seed)),
+            }
+        };
+        let reply = match answered {
+            Ok(reply) => reply,
+            Err(computing) => computing.await.unwrap_or_else(|error| {
                 Reply::Error(
                     self.retry
                         .refusal(format!("BUSY {error}; the command was not run")),
                 )
-            })
-        } else {
-            query.answer(found.unwrap_or_default(), now, seed)
+            }),
         };
         self.output.hold(reply.memory());
         replies::send(&reply, self.output, self.protocol).await;

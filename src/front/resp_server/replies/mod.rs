@@ -4,6 +4,7 @@ pub(crate) mod replier;
 pub(crate) mod retry;
 mod streams;
 
+use futures_util::future::BoxFuture;
 use smallvec::{SmallVec, smallvec};
 
 use self::retry::Retry;
@@ -161,6 +162,9 @@ pub(crate) async fn send(update: &Reply, output: &mut Output, protocol: Protocol
                     }
                 }
             }
+            Some(nested @ (Reply::Named(_) | Reply::Rows(_))) => {
+                send_nested(nested, output, protocol).await;
+            }
             Some(Reply::Entries(shown)) => send_entries(shown, output, protocol).await,
             Some(Reply::StreamEntries(shown)) => {
                 streams::send_entries(shown, output, protocol).await;
@@ -176,6 +180,32 @@ pub(crate) async fn send(update: &Reply, output: &mut Output, protocol: Protocol
             return;
         }
     }
+}
+
+/// Sends named replies or rows. They are nested only a few levels deep.
+fn send_nested<'a>(
+    nested: &'a Reply,
+    output: &'a mut Output,
+    protocol: Protocol,
+) -> BoxFuture<'a, ()> {
+    Box::pin(async move {
+        if let Reply::Named(replies) = nested {
+            output.encoder(protocol).map(replies.len());
+            for (name, reply) in replies {
+                output.encoder(protocol).bulk(name.as_bytes());
+                send(reply, output, protocol).await;
+            }
+        } else if let Reply::Rows(rows) = nested {
+            output.encoder(protocol).array(rows.iter().len());
+            for row in rows.iter() {
+                send(&row, output, protocol).await;
+                output.relieve().await;
+                if output.closed().is_some() {
+                    return;
+                }
+            }
+        }
+    })
 }
 
 async fn send_entries(shown: &Shown, output: &mut Output, protocol: Protocol) {
@@ -264,6 +294,10 @@ pub(crate) fn encode_reply(given: &Reply, reply: &mut Encoder<'_>) {
                 reply.bulk(name.as_bytes());
                 encode_reply(given, reply);
             }
+        }
+        Reply::Rows(rows) => {
+            reply.array(rows.iter().len());
+            rows.iter().for_each(|row| encode_reply(&row, reply));
         }
         Reply::Typed(typed) => encode_typed(typed, reply),
         Reply::Map(pairs) => {

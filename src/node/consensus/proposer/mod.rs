@@ -48,7 +48,7 @@ use quorate_core::ring::View;
 use quorate_core::wire::Refusal;
 use quorate_env::{ComputeError, Now};
 use quorate_protocol::{
-    Evaluated, Promise, UpdateAction, UpdateOp, UpdatePlan, Updated, Updates, Voters,
+    Evaluated, Evaluation, Promise, UpdateAction, UpdateOp, UpdatePlan, Updated, Updates, Voters,
 };
 
 /// Applies updates. Clones share their queues.
@@ -138,7 +138,7 @@ impl Proposer {
         let node = &self.0.node;
         lock(&self.0.routes).on_large(
             node.hasher.hash(key),
-            bytes.min(node.value_bytes_max),
+            bytes.min(node.collections.record_bytes),
             node.env.clock.monotonic(),
         );
     }
@@ -280,10 +280,25 @@ impl Proposer {
         timely
     }
 
+    /// About how much of a value these updates copy. A short change of a collection shares the rest.
+    fn copied_bytes(&self, key: &Bytes, batch: &[Waiting]) -> usize {
+        let node = &self.0.node;
+        let held = self.held_bytes(key);
+        if held <= node.value_bytes_max {
+            return held;
+        }
+        let updates = batch
+            .iter()
+            .flat_map(|waiting| &waiting.updates.changes)
+            .flat_map(quorate_command::Change::updates);
+        let bytes = updates.map(|update| node.reply_bytes(key, update).unwrap_or(held));
+        bytes.max().unwrap_or(0).min(node.value_bytes_max)
+    }
+
     /// Applies updates together and replies to their callers.
     async fn apply(&self, key: &Bytes, batch: Vec<Waiting>) {
         let node = &self.0.node;
-        let _turn = self.0.large.take(self.held_bytes(key)).await;
+        let _turn = self.0.large.take(self.copied_bytes(key, &batch)).await;
 
         let timely = self.timely(batch);
         if timely.is_empty() {
@@ -440,9 +455,7 @@ impl Proposer {
     /// Applies the updates to the current state: directly if that is fast, otherwise on the pool
     /// for slow work, so that requests for other keys do not wait for a script of this one.
     async fn evaluate(&self, op: &mut UpdateOp, round: &mut Round<'_>) -> UpdateAction {
-        // Read after the homes have promised, so that it includes every flush acknowledged before the ballot.
-        let flushes = self.0.node.flushes.all();
-        let Some(evaluation) = op.evaluation(self.now(), flushes) else {
+        let Some(evaluation) = self.evaluation(op, round).map(Box::new) else {
             return op.on_deadline();
         };
         let is_slow = evaluation.is_slow();
@@ -477,7 +490,7 @@ impl Proposer {
         if !long.unrecorded.is_empty() || !long.lost.is_empty() {
             Box::pin(self.send_ahead(long, evaluated.proposed(), round)).await;
         }
-        self.judge(op, evaluated, round)
+        self.propose(op, evaluated, round)
     }
 
     /// Applies the updates to the current state on this thread, or gives up if that would take too long. `None`: there
@@ -487,8 +500,7 @@ impl Proposer {
         op: &mut UpdateOp,
         round: &Round<'_>,
     ) -> Option<UpdateAction> {
-        let flushes = self.0.node.flushes.all();
-        let evaluation = op.evaluation(self.now(), flushes)?;
+        let evaluation = self.evaluation(op, round)?;
         if evaluation.is_slow() {
             return Some(op.on_deadline());
         }
@@ -497,23 +509,29 @@ impl Proposer {
             std::mem::take(&mut evaluated.long_replies.unrecorded),
             round,
         );
-        Some(self.judge(op, evaluated, round))
+        Some(self.propose(op, evaluated, round))
     }
 
-    /// Proposes the result, if this node has memory for it.
-    fn judge(&self, op: &mut UpdateOp, evaluated: Evaluated, round: &Round<'_>) -> UpdateAction {
-        // Checked before anything is proposed: then it is certain that nothing was changed.
-        let wall = round.homes.now.wall;
+    /// Proposes the result, unless this home would refuse it. Only now is it certain that nothing was changed.
+    fn propose(&self, op: &mut UpdateOp, evaluated: Evaluated, round: &Round<'_>) -> UpdateAction {
+        let bytes = evaluated.proposed().record.value_bytes();
         if let Some(replica) = self.0.node.replica()
-            && !replica.make_room(evaluated.growth(), wall)
+            && replica.memory().is_too_big(bytes)
+            && replica.is_beyond_eviction(bytes.saturating_sub(self.held_bytes(round.key)))
         {
-            return op.on_refused(match replica.memory().is_too_big(evaluated.growth()) {
-                true => Refusal::ExceedsMemory,
-                false => Refusal::OutOfMemory,
-            });
+            return op.on_refused(Refusal::ExceedsMemory);
         }
-        let action = op.on_evaluated(evaluated);
-        action.unwrap_or_else(|| op.on_deadline())
+        op.on_evaluated(evaluated)
+            .unwrap_or_else(|| op.on_deadline())
+    }
+
+    /// What applies the updates to the current state. `None`: there is nothing to apply.
+    fn evaluation(&self, op: &mut UpdateOp, round: &Round<'_>) -> Option<Evaluation> {
+        let node = &self.0.node;
+        // The flushes are read after the homes have promised, so that they include all that were acknowledged before the ballot.
+        let mut evaluation = op.evaluation(self.now(), node.flushes.all())?;
+        evaluation.bounds = node.bounds(node.headroom_of([round.key]));
+        Some(evaluation)
     }
 
     pub(super) fn on_reply(

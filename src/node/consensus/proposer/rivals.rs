@@ -79,7 +79,12 @@ impl Proposer {
         let key_hash = self.0.node.hasher.hash(round.key);
         let held = round.homes.held();
         held < Some(promise.held.stamp)
-            && lock(&self.0.routes).on_behind(key_hash, held, round.homes.now.monotonic)
+            && lock(&self.0.routes).on_behind(
+                key_hash,
+                held,
+                promise.bytes,
+                round.homes.now.monotonic,
+            )
     }
 
     /// True if this proposer has given way on a key, and has received nothing newer since. Its ballots would only get

@@ -62,7 +62,13 @@ impl Routes {
 
     /// Another home has a newer state than the one that this node holds. Returns whether this node leaves the key to others
     /// for now. It does so once for each state, because they may be out of its callers' reach.
-    pub(super) fn on_behind(&mut self, key_hash: u64, held: Option<Stamp>, now: Instant) -> bool {
+    pub(super) fn on_behind(
+        &mut self,
+        key_hash: u64,
+        held: Option<Stamp>,
+        bytes: usize,
+        now: Instant,
+    ) -> bool {
         if self
             .behind
             .get(&key_hash)
@@ -73,7 +79,13 @@ impl Routes {
         if self.behind.len() >= LARGE_MAX {
             self.behind.clear();
         }
-        self.behind.insert(key_hash, (held, now + BEHIND_FOR));
+        self.behind.insert(
+            key_hash,
+            (
+                held,
+                now + BEHIND_FOR * u32::try_from(bytes.div_ceil(BEHIND_BYTES)).unwrap_or(1),
+            ),
+        );
         true
     }
 
@@ -104,9 +116,10 @@ const CONTENDED_MAX: usize = 10_000;
 /// A value whose length is forgotten costs one round trip more.
 const LARGE_FOR: Duration = Duration::from_secs(10);
 const LARGE_MAX: usize = 4_096;
-/// How long a node that is behind leaves a key to others. Another proposer sends it the longest value in this time, on
+/// How long a node that is behind leaves a key to others, for each [`BEHIND_BYTES`]. They arrive in this time on
 /// a link of 300 Mbit/s.
 const BEHIND_FOR: Duration = Duration::from_millis(500);
+const BEHIND_BYTES: usize = 16 * 1024 * 1024;
 
 #[cfg(test)]
 mod tests {
@@ -117,11 +130,11 @@ mod tests {
     fn a_home_that_is_behind_gives_way_once_for_each_state() {
         let mut routes = Routes::default();
         let now = SystemClock.monotonic();
-        assert!(routes.on_behind(1, None, now));
+        assert!(routes.on_behind(1, None, BEHIND_BYTES, now));
         assert_eq!(routes.behind_at(1, now), Some(&None));
         assert_eq!(routes.behind_at(1, now + BEHIND_FOR), None);
-        assert!(!routes.on_behind(1, None, now + BEHIND_FOR));
-        assert!(routes.on_behind(1, Some(Stamp::default()), now + BEHIND_FOR));
+        assert!(!routes.on_behind(1, None, BEHIND_BYTES, now + BEHIND_FOR));
+        assert!(routes.on_behind(1, Some(Stamp::default()), BEHIND_BYTES, now + BEHIND_FOR));
     }
 
     #[test]

@@ -39,7 +39,12 @@ impl PartialRead {
         };
         (start.mode == Mode::Ordered).then(|| {
             Box::new(Self {
-                queries: Queries { reads, seed },
+                queries: Queries {
+                    reads,
+                    seed,
+                    room: (start.takes_large && node.versions.is_roomy())
+                        .then(|| node.fetched_bytes_max()),
+                },
                 ..Self::default()
             })
         })

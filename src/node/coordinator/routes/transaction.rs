@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use crate::admission::{Admitted, of_updates};
 use crate::consensus::UpdateError;
 use crate::coordinator::Coordinator;
+use crate::coordinator::producers::check_transaction;
 use crate::coordinator::request::{Action, Barrier, Outcome, Request, RequestError};
 use crate::coordinator::slot::Slot;
 use crate::pubsub::StreamId;
@@ -17,6 +18,7 @@ use quorate_command::{
     Change, Commands, Host, Joint, Pattern, Reply, RingQuery, Script, ScriptReads, Sighting, Update,
 };
 use quorate_core::model::{Database, Level, Published, lock};
+use quorate_core::wire::Refusal;
 use quorate_protocol::Route;
 
 /// Runs one transaction after the other. `_admitted` is the turn of scripts that have begun as updates.
@@ -184,6 +186,9 @@ impl Coordinator {
     ) -> Result<(Result<Reply, UpdateError>, Arc<Mutex<Notes>>), RequestError> {
         let checked = self.0.node.check_clock(|| false).await;
         checked.map_err(RequestError::ClockRefused)?;
+        if self.0.node.has_full_member() {
+            Box::pin(check_transaction(&self.0.node, &together.commands)).await?;
+        }
         let uses: usize = together
             .commands
             .iter()
@@ -196,7 +201,7 @@ impl Coordinator {
         } else {
             self.work(together)
         };
-        self.0.transactions.check_read(held)?;
+
         self.0.wait_for_memory(work.bytes).await;
         let demand = of_updates(turns(uses), held.saturating_add(work.bytes));
         let Ok(_admitted) = self.0.node.admission.admit(demand).await else {
@@ -300,8 +305,8 @@ impl Coordinator {
         );
         lock(&work.notes).host = Host::new(self.is_notifying());
         let proposer = self.0.updater.proposer();
-        let held = work.read_keys().map(|key| proposer.held_bytes(key)).sum();
-        (work, held)
+        let held: usize = work.read_keys().map(|key| proposer.held_bytes(key)).sum();
+        (work, held.min(self.0.node.value_bytes_max))
     }
 
     /// Runs a transaction until its scripts have all that they need from the ring.
@@ -320,6 +325,10 @@ impl Coordinator {
                     .map_err(of_query)?;
                 lock(&work.notes).host.on_answer(query, answer);
             } else if unlisted.is_empty() {
+                if reply.is_out_of_memory() {
+                    self.0.node.count_refusal();
+                    return Err(UpdateError::Refused(Refusal::OutOfMemory));
+                }
                 if let Reply::Array(replies) = &mut reply {
                     work.fill_in_receivers(replies);
                     let events = lock(&work.notes).host.take_events();
@@ -372,9 +381,10 @@ fn of_query(error: RequestError) -> UpdateError {
         RequestError::Update(error) => error,
         RequestError::Read(why) | RequestError::Write(why) => UpdateError::NotApplied(why),
         RequestError::Overloaded => UpdateError::Overloaded,
-        RequestError::Contended | RequestError::ClockRefused(_) | RequestError::Merge(_) => {
-            UpdateError::Unanswered
-        }
+        RequestError::Contended
+        | RequestError::TooLong(_)
+        | RequestError::ClockRefused(_)
+        | RequestError::Merge(_) => UpdateError::Unanswered,
     }
 }
 

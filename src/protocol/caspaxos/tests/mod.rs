@@ -579,13 +579,13 @@ fn a_transaction_that_takes_too_long_changes_nothing() {
 }
 
 #[test]
-fn a_transaction_with_a_script_that_did_not_run_changes_nothing() {
+fn a_transaction_with_a_script_that_meets_a_limit_changes_nothing() {
     let mut commands = vec![update(&["INCR", "k"])];
     commands.resize(6, update(&["EVAL", "while true do end", "1", "k"]));
     let evaluated = evaluation(vec![transaction(commands)]).run(&Limit::of_steps());
     assert!(
         matches!(&evaluated.outcomes[..], [Updated::Applied(replies)]
-            if matches!(&replies[..], [Reply::Error(text)] if text.contains("nothing was changed"))),
+            if matches!(&replies[..], [Reply::Error(text)] if text.contains("nothing that it did is applied"))),
         "{evaluated:?}"
     );
     assert!(!evaluated.is_news);

@@ -17,22 +17,18 @@ use anyhow::{anyhow, bail};
 use self::codes::op_code;
 use self::primitives::{Dialect, RdbInput};
 use super::input::{LOAD_IT, NAME_BYTES_MAX, damaged};
-use crate::cli::transfer::key_copy::{KeyCopy, Scanned, Visit};
+use crate::cli::transfer::key_copy::{KeyCopy, Scanned, SizeLimits, Visit};
 
 /// Visits the keys of a file, or of several that follow each other. A value is skipped as soon as its declared lengths exceed
 /// the limit.
 pub(super) fn read(
     input: &mut dyn BufRead,
-    value_bytes_max: usize,
+    limits: SizeLimits,
     visit: &mut Visit<'_>,
 ) -> anyhow::Result<()> {
     let mut head = Vec::new();
     loop {
-        let next = read_one(
-            &mut head.as_slice().chain(&mut *input),
-            value_bytes_max,
-            visit,
-        )?;
+        let next = read_one(&mut head.as_slice().chain(&mut *input), limits, visit)?;
         if next.is_empty() {
             return Ok(());
         }
@@ -57,7 +53,7 @@ pub(super) fn stream_database(input: &mut dyn BufRead) -> anyhow::Result<u32> {
 /// Reads one RDB file. Returns the bytes that were already read of the next file.
 fn read_one(
     input: &mut dyn BufRead,
-    value_bytes_max: usize,
+    limits: SizeLimits,
     visit: &mut Visit<'_>,
 ) -> anyhow::Result<Vec<u8>> {
     let mut input = RdbInput::open(input)?;
@@ -97,7 +93,7 @@ fn read_one(
                 let key = input.string(NAME_BYTES_MAX)?;
                 let mut copy = KeyCopy::new(database, key.as_deref().unwrap_or_default());
                 copy.expires_at = expires_at.take();
-                let scanned = values::read(code, copy, value_bytes_max, &mut input)?;
+                let scanned = values::read(code, copy, limits, &mut input)?;
                 if key.is_none() {
                     let what = format!("a key in database {database}: its name is too long");
                     visit(Scanned::Unread(what))?;

@@ -6,7 +6,9 @@ use super::packed::Packing;
 use super::primitives::{Dialect, RdbInput};
 use super::streams::{self, STREAM_5};
 use crate::cli::transfer::files::input::damaged;
-use crate::cli::transfer::key_copy::{KeyCopy, PAGE_BYTES, PAGE_ITEMS_MAX, Scanned, Verb};
+use crate::cli::transfer::key_copy::{
+    KeyCopy, PAGE_BYTES, PAGE_ITEMS_MAX, Scanned, SizeLimits, Verb,
+};
 
 /// How a type of the file is laid out.
 #[derive(Clone, Copy)]
@@ -42,15 +44,16 @@ pub(super) const fn is_type(code: u8, dialect: Dialect) -> bool {
 pub(super) fn read(
     code: u8,
     copy: KeyCopy,
-    bytes_max: usize,
+    limits: SizeLimits,
     input: &mut RdbInput<'_>,
 ) -> anyhow::Result<Option<Scanned>> {
     let layout = layout(code, input.dialect).ok_or_else(|| damaged("a type is unknown"))?;
     let other_type = match layout {
-        Layout::Stream => return streams::read(code, copy, bytes_max, input),
+        Layout::Stream => return streams::read(code, copy, limits.collection, input),
         Layout::Array => foreign::skip_array(input).map(|()| "array")?,
         Layout::Module => foreign::skip_module(input).map(|()| "of a module")?,
         _ => {
+            let bytes_max = limits.of(layout.verb());
             let mut value = PartialValue::new(copy, layout.verb(), bytes_max);
             value.read(layout, input)?;
             return Ok(value.finish(bytes_max));

@@ -1,8 +1,11 @@
 //! The replies to commands.
 
+mod rows;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use self::rows::Rows;
 use super::shown::Shown;
 use super::shown_entries::ShownEntries;
 use super::state::held::StepReply;
@@ -66,6 +69,9 @@ pub enum Reply {
     /// Keys with entries of their streams: a map in RESP3, an array of pairs in RESP2.
     #[serde(rename = "Y")]
     Streams(Vec<(Bytes, ShownEntries)>),
+    /// A long array. Other nodes get it as an `Array`.
+    #[serde(rename = "a", skip_deserializing)]
+    Rows(Rows),
 }
 
 /// What scripts can reply in addition, for RESP3.
@@ -121,6 +127,7 @@ impl Reply {
             Self::Bulk(bytes) | Self::Seen(Some((bytes, ..)), _) => bytes.len(),
             Self::Status(text) | Self::Error(text) | Self::Decimal(text) => text.len(),
             Self::Entries(shown) => shown.bytes(),
+            Self::Rows(rows) => rows.bytes(),
             Self::StreamEntries(shown) => shown.bytes(),
             Self::Streams(streams) => streams.iter().map(|(key, of)| key.len() + of.bytes()).sum(),
             Self::Step(reply) => reply.bytes(),
@@ -150,17 +157,19 @@ impl Reply {
             }
             Self::Bulk(_) | Self::Status(_) | Self::Error(_) | Self::Named(_) => self.bytes(),
             Self::Entries(_) | Self::Seen(..) | Self::Typed(_) | Self::Step(_) => self.bytes(),
-            Self::StreamEntries(_) | Self::Streams(_) => self.bytes(),
+            Self::StreamEntries(_) | Self::Rows(_) | Self::Streams(_) => self.bytes(),
         };
         varied + size_of::<Self>()
     }
 
-    /// The entries of streams as the nested arrays of RESP2. Any other reply stays as it is.
+    /// Rows, and the entries of streams, as the nested arrays of RESP2. Any other reply stays as it is.
     #[must_use]
     pub fn with_entries_decoded(self) -> Self {
         let decoded = |shown: ShownEntries| Self::Array(shown.replies().collect());
         if let Self::StreamEntries(shown) = self {
             decoded(shown)
+        } else if let Self::Rows(rows) = self {
+            Self::Array(rows.iter().collect())
         } else if let Self::Streams(streams) = self {
             let pair = |(key, shown)| Self::Array(vec![Self::Bulk(key), decoded(shown)]);
             Self::Array(streams.into_iter().map(pair).collect())

@@ -1,0 +1,29 @@
+//! The limits of commands that depend on memory.
+
+use quorate_core::model::Headroom;
+
+/// The limits that follow the memory of the homes, and of the node that runs the commands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Bounds {
+    /// The size to which a collection may grow; `None`: that of a string.
+    pub collection_bytes: Option<usize>,
+    /// The size to which consumer groups may make a stream grow; `None`: that of a string.
+    pub record_bytes: Option<usize>,
+    /// How much a transaction may read, if that is more than two strings.
+    pub read_bytes: usize,
+    /// How much new data a transaction may have in memory; `None`: the commands are on one key, whose limit is enough.
+    pub written_bytes: Option<usize>,
+    /// What the fullest home of the keys still takes.
+    pub headroom: Headroom,
+}
+
+impl Bounds {
+    /// Only the limit of strings applies, to all values.
+    pub const PLAIN: Self = Self {
+        collection_bytes: None,
+        record_bytes: None,
+        read_bytes: 0,
+        written_bytes: None,
+        headroom: Headroom::UNLIMITED,
+    };
+}

@@ -1,0 +1,146 @@
+//! Counts what the commands of a script or a transaction add, so that it stops at a limit before memory runs out.
+
+use super::sets::SetsJoint;
+use super::{Joint, JointOperation, States};
+use crate::{Context, Reply};
+use quorate_core::model::WriteRole;
+
+impl Joint {
+    /// See [`Update::role`](crate::Update::role).
+    #[must_use]
+    pub fn role(&self) -> Option<WriteRole> {
+        use JointOperation as O;
+        match &self.operation {
+            _ if self.is_read() => None,
+            O::One(update) => update.role(),
+            O::Script(_) | O::Publish(_) | O::Get | O::Exists | O::HllCount | O::Subsequence(_) => {
+                None
+            }
+            O::Delete
+            | O::Rename(_)
+            | O::MoveElement(..)
+            | O::Pop(_)
+            | O::Blocking(_)
+            | O::Streams(_)
+            | O::Sets(SetsJoint::Move(_)) => Some(WriteRole::Consumer),
+            O::Set(_)
+            | O::SetAll(_)
+            | O::Copy(..)
+            | O::HllMerge
+            | O::Sets(_)
+            | O::Ranked(_)
+            | O::Bits(_) => Some(WriteRole::Producer),
+        }
+    }
+
+    /// See [`Update::certain_growth`](crate::Update::certain_growth).
+    #[must_use]
+    pub fn certain_growth(&self) -> usize {
+        if let JointOperation::One(update) = &self.operation {
+            update.certain_growth()
+        } else {
+            0
+        }
+    }
+
+    /// Whether the command takes entries out of a collection.
+    #[must_use]
+    pub fn takes_entries(&self) -> bool {
+        use crate::Update::{Expiry, Key};
+        self.role() == Some(WriteRole::Consumer)
+            && !matches!(
+                self.operation,
+                JointOperation::Delete
+                    | JointOperation::Rename(_)
+                    | JointOperation::One(Key(_) | Expiry(_))
+            )
+    }
+
+    /// Runs the command by `apply`, and counts what it adds.
+    pub(super) fn counted(
+        &self,
+        states: &mut States,
+        context: Context<'_>,
+        apply: impl FnOnce(&mut States) -> Reply,
+    ) -> Reply {
+        let bounds = context.bounds;
+        let is_counted = bounds.written_bytes.is_some() || bounds.headroom.is_limited();
+        let Some(mut role) = self.role().filter(|_| is_counted) else {
+            return apply(states);
+        };
+        let mut keys = self.ring_keys(states.database());
+        keys.sort_unstable();
+        keys.dedup();
+        let before = Vec::from_iter(
+            keys.iter()
+                .map(|key| states.get_stored(key).map_or(0, |state| state.footprint())),
+        );
+        let reply = apply(states);
+        let arguments = if role == WriteRole::Producer && keys.len() == 1 {
+            self.bytes()
+        } else {
+            0
+        };
+        let mut growth = states.growth;
+        if growth.is_working {
+            role = role.min(WriteRole::Worker);
+        }
+        growth.role = growth.role.max(Some(role));
+        for (key, before) in keys.iter().zip(before) {
+            let Some(state) = states.of_mut(key) else {
+                continue;
+            };
+            let added = state.footprint().saturating_sub(before);
+            growth.added += added;
+            growth.freed += before.saturating_sub(state.footprint());
+            growth.fresh = growth.fresh.saturating_sub(state.fresh_bytes);
+            state.add_fresh(added.max(arguments));
+            growth.fresh += state.fresh_bytes;
+        }
+        states.growth = growth;
+        match bounds.written_bytes {
+            Some(bytes_max) if growth.fresh > bytes_max => {
+                Reply::writes_too_much(growth.fresh, bytes_max)
+            }
+            Some(_) | None => reply,
+        }
+    }
+
+    /// Checks that the whole values which the command combines fit into memory, and asks for all that are on other nodes.
+    pub(super) fn gather_operands(
+        &self,
+        states: &mut States,
+        context: Context<'_>,
+    ) -> Result<(), Reply> {
+        use JointOperation as O;
+        let combines = matches!(
+            self.operation,
+            O::Get
+                | O::HllCount
+                | O::HllMerge
+                | O::Bits(_)
+                | O::Ranked(_)
+                | O::Sets(SetsJoint::Combine(..) | SetsJoint::Count(_))
+        );
+        if !combines {
+            return Ok(());
+        }
+        // The first key of a write is its target.
+        let mut sources = Vec::from_iter(self.keys.iter().skip((!self.is_read()).into()));
+        sources.sort_unstable();
+        sources.dedup();
+        context.check_read(
+            sources
+                .iter()
+                .map(|key| states.get(key).map_or(0, |state| state.held_bytes()))
+                .sum(),
+        )?;
+        if sources.len() > FEW_OPERANDS {
+            sources.iter().for_each(|key| drop(states.with_value(key)));
+        }
+        Ok(())
+    }
+}
+
+/// A command with so few operands asks for each when it needs it: it may do without the largest.
+const FEW_OPERANDS: usize = 8;

@@ -1,0 +1,79 @@
+//! The errors of limits that Redis lacks. A script or a transaction that meets one is undone as a whole.
+
+use super::{Context, Limit, Reply};
+
+impl Context<'_> {
+    pub(crate) fn collection_bytes_max(self) -> usize {
+        self.bounds.collection_bytes.unwrap_or(self.value_bytes_max)
+    }
+
+    /// Checks that a command may put together so many bytes of values.
+    pub(crate) fn check_read(self, bytes: usize) -> Result<(), Reply> {
+        let bytes_max = self
+            .bounds
+            .read_bytes
+            .max(self.value_bytes_max.saturating_mul(2));
+        if bytes > bytes_max {
+            return Err(Reply::Error(format!(
+                "{TOO_MUCH} reads more than {bytes_max} bytes (limited by max_memory): ask for less at a time; nothing was changed"
+            )));
+        }
+        Ok(())
+    }
+}
+
+impl Limit {
+    /// The error of a command that has met a limit whose code is not `TOOBIG`.
+    pub(crate) fn exceed(&self, text: impl Into<String>) -> Reply {
+        self.note_exceeded();
+        Reply::Error(text.into())
+    }
+
+    /// Notes the reply to a command that is no script, which may have come from another node.
+    pub(crate) fn on_reply(&self, reply: &Reply) {
+        if matches!(reply, Reply::Error(text) if text.starts_with("TOOBIG ")) {
+            self.note_exceeded();
+        }
+    }
+}
+
+impl Reply {
+    /// The error for a transaction that is not applied because it took too long.
+    pub(crate) fn took_long(limit: &Limit) -> Self {
+        let ms = limit.batch_max().as_millis();
+        Self::Error(format!(
+            "{TOOK_LONG} {ms} ms (four times the limit of a script); nothing was changed: \
+             send fewer commands together"
+        ))
+    }
+
+    /// The error of a transaction that writes at least `bytes`.
+    #[must_use]
+    pub fn writes_too_much(bytes: usize, bytes_max: usize) -> Self {
+        Self::Error(format!(
+            "{TOO_MUCH} writes {bytes} bytes where at most {bytes_max} (max_value_bytes, or limited by max_memory) fit; \
+             nothing was written"
+        ))
+    }
+
+    /// Whether this error of a transaction is about its size or duration, so that each of its commands may still fit.
+    #[must_use]
+    pub fn asks_for_parts(&self) -> bool {
+        let beginnings = [TOO_MUCH, TOO_LONG, TOOK_LONG];
+        matches!(self, Self::Error(text) if beginnings.iter().any(|begin| text.starts_with(begin)))
+    }
+
+    /// Whether a full home has refused the request.
+    #[must_use]
+    pub fn is_out_of_memory(&self) -> bool {
+        matches!(self, Self::Error(text) if text == OUT_OF_MEMORY)
+    }
+}
+
+/// The text of Redis, by which clients know this error.
+pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+/// How the error of a transaction begins that has run out of time.
+pub const TOOK_LONG: &str = "ERR the transaction took longer than";
+pub(crate) const TOO_LONG: &str =
+    "ERR the replies of the transaction are too large; nothing was changed";
+const TOO_MUCH: &str = "TOOBIG the transaction";

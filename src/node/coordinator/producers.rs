@@ -1,0 +1,112 @@
+//! Refuses writes that a full home has no room for, before their values are sent anywhere.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use futures_util::future::{BoxFuture, join_all};
+
+use super::slot::Slot;
+use super::{Action, Coordinator, RequestError};
+use crate::context::NodeContext;
+use quorate_command::{Commands, Update};
+use quorate_core::model::WriteRole;
+use quorate_core::wire::Refusal;
+use quorate_protocol::{QuorumNotMet, Route};
+
+/// A plain write that was admitted. It counts against the headroom of all homes until this is dropped.
+pub(super) struct AdmittedWrite<'a>(&'a NodeContext, usize);
+
+/// Fails the requests that do not fit. What other updates add is known only when they are evaluated.
+pub(super) async fn refuse_unfit<'a>(
+    node: &'a Arc<NodeContext>,
+    slots: &mut [&mut Slot],
+) -> Vec<Option<AdmittedWrite<'a>>> {
+    let mut checks = Vec::new();
+    for slot in slots
+        .iter_mut()
+        .filter(|slot| slot.route().is_some_and(|route| route != Route::Fused))
+    {
+        checks.push(admit(node, slot));
+    }
+    join_all(checks).await
+}
+
+async fn admit<'a>(node: &'a Arc<NodeContext>, slot: &mut Slot) -> Option<AdmittedWrite<'a>> {
+    let key = &slot.request.key;
+    let is_mergeable = node.merging.conflicts.kind_of(key).is_some();
+    let (bytes, replaces) = match &slot.request.action {
+        Action::Set { value, .. } => (value.len(), !is_mergeable),
+        Action::Update(change) if change.role() == Some(WriteRole::Producer) => {
+            let updates = change.updates();
+            let may_free = updates
+                .iter()
+                .any(|update| update.role() == Some(WriteRole::Consumer));
+            let certain = updates
+                .iter()
+                .filter(|_| !may_free)
+                .map(Update::certain_growth)
+                .sum();
+            (
+                if is_mergeable {
+                    change.bytes()
+                } else {
+                    certain
+                },
+                false,
+            )
+        }
+        _ => return None,
+    };
+    if !node.admits(key, bytes, replaces).await {
+        slot.fail(OUT_OF_MEMORY);
+        return None;
+    }
+    replaces.then(|| {
+        node.full_homes
+            .on_the_way
+            .fetch_add(bytes, Ordering::Relaxed);
+        AdmittedWrite(node, bytes)
+    })
+}
+
+/// Refuses a transaction that frees nothing, if one of its pushes does not fit. Then it needs no locks.
+pub(super) async fn check_transaction(
+    node: &Arc<NodeContext>,
+    commands: &Commands,
+) -> Result<(), RequestError> {
+    let may_free = commands
+        .iter()
+        .any(|(_, joint)| joint.script().is_some() || joint.role() == Some(WriteRole::Consumer));
+    if let Some((database, joint)) = commands
+        .iter()
+        .find(|(_, joint)| !may_free && joint.certain_growth() > 0)
+        && let Some(key) = joint.ring_keys(*database).pop()
+        && !node.admits(&key, joint.certain_growth(), false).await
+    {
+        return Err(OUT_OF_MEMORY);
+    }
+    Ok(())
+}
+
+impl Coordinator {
+    /// Whether the members have room for producers that add so many bytes to keys all over the ring.
+    #[must_use]
+    pub fn admits_spread(&self, bytes: usize) -> BoxFuture<'_, bool> {
+        Box::pin(self.0.node.admits_spread(bytes))
+    }
+}
+
+impl Drop for AdmittedWrite<'_> {
+    fn drop(&mut self) {
+        self.0
+            .full_homes
+            .on_the_way
+            .fetch_sub(self.1, Ordering::Relaxed);
+    }
+}
+
+const OUT_OF_MEMORY: RequestError = RequestError::Write(QuorumNotMet {
+    need: 1,
+    got: 0,
+    refusal: Some(Refusal::OutOfMemory),
+});
