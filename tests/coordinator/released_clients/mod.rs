@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use quorate::command::{Change, Reply};
 use quorate::msgpack::decode;
 use quorate::ring::Phase;
-use quorate::wire::{Answer, FrameReader, LENGTH_BYTES, OlderClient, ResponseHeader};
+use quorate::wire::{Answer, FrameReader, LENGTH_BYTES, LeaseMarks, OlderClient, ResponseHeader};
 use serde_json::Value;
 use tokio::time::sleep_until;
 
@@ -20,7 +20,12 @@ use self::exchange::Exchange;
 use super::*;
 
 /// The releases, and the wire versions of their clients.
-const RELEASES: [(&str, u32); 3] = [("c25788b", 12), ("6ac89314", 13), ("74082347", 14)];
+const RELEASES: [(&str, u32); 4] = [
+    ("c25788b", 12),
+    ("6ac89314", 13),
+    ("74082347", 14),
+    ("b036c872", 15),
+];
 /// How many rounds of `tests/upgrade/client.rs` are recorded.
 const ROUNDS: i64 = 2;
 
@@ -105,8 +110,13 @@ fn compare(recorded: &[u8], present: &[u8], place: &str) {
     assert_eq!(recorded[0], present[0], "{place}: fields of the header");
     let mut readers = [recorded, present].map(FrameReader::new);
     let [then, now]: [ResponseHeader<'_>; 2] = readers.each_mut().map(|of| of.read().unwrap());
-    let clock = then.clock;
-    assert_eq!(then, ResponseHeader { clock, ..now }, "{place}");
+    assert_eq!(marks(&then), marks(&now), "{place}");
+    let same_times = ResponseHeader {
+        clock: then.clock,
+        leases: then.leases,
+        ..now
+    };
+    assert_eq!(then, same_times, "{place}");
     for _ in 0..then.count {
         match readers.each_mut().map(|of| of.read().unwrap()) {
             // An empty description means that the client knows it.
@@ -130,6 +140,15 @@ fn compare(recorded: &[u8], present: &[u8], place: &str) {
         // Today's decoder would also take a new field that the client cannot read.
         assert_eq!(answers(recorded), answers(present), "{place}");
     }
+}
+
+/// The marks of a response, without the time that sessions have left: a recording is made in real time.
+fn marks(header: &ResponseHeader<'_>) -> Option<LeaseMarks> {
+    let mut marks = LeaseMarks::decode(header.leases?).unwrap();
+    if let Some(own) = &mut marks.own {
+        own.reports.holders.iter_mut().for_each(|of| of.1 = 0);
+    }
+    Some(marks)
 }
 
 fn first_answer(response: &[u8]) -> Answer<'_> {

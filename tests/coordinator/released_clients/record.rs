@@ -101,6 +101,7 @@ fn listen(ring: &Ring, certs: &Path, recording: &Arc<Mutex<Vec<Exchange>>>) -> V
             listen: node.view.borrow().member(node.tag).unwrap().quic,
             background_port: 0,
             value_bytes_max: 1 << 20,
+            record_bytes_max: 1 << 20,
             memory: Arc::default(),
         };
         let endpoint = Endpoint::bind(&config, &credentials, &env).unwrap();

@@ -26,7 +26,7 @@ use tempfile::TempDir;
 
 use crate::common::{PATIENCE, certificates, connect, eventually, free_ports, json, program};
 
-const RELEASES: [&str; 4] = ["2e90773", "c25788b", "6ac89314", "74082347"];
+const RELEASES: [&str; 5] = ["2e90773", "c25788b", "6ac89314", "74082347", "b036c872"];
 /// Four members, and two proxies that only [`saved`] starts.
 const NODES: [&str; 6] = ["node-0", "node-1", "node-2", "node-3", "node-4", "node-5"];
 const KEYS: usize = 200;

@@ -16,7 +16,8 @@ use crate::common::{
     Cluster, LOAD_TIMEOUT, PATIENCE, connect, eventually, free_ports, program, signal,
 };
 
-const RELEASES: [&str; 2] = [FIRST_RELEASE, "74082347-saved"];
+const RELEASES: [&str; 3] = [FIRST_RELEASE, "74082347-saved", "b036c872-saved"];
+const WITH_STREAMS: &[&str] = RELEASES.split_at(2).1;
 /// It had neither HyperLogLogs nor a lasting `CONFIG SET`.
 const FIRST_RELEASE: &str = "6ac89314-saved";
 
@@ -93,6 +94,11 @@ fn check_values(release: &str, client: &mut Connection) {
         assert_eq!(run(client, "PFCOUNT visitors"), "3");
     }
     assert_eq!(client.lrange("long", 0, -1), Ok(Vec::from_iter(0..LONG)));
+    if WITH_STREAMS.contains(&release) {
+        for (_, read, expected) in STREAMS {
+            assert_eq!(run(client, read), expected, "{read}");
+        }
+    }
     for (_, read, expected) in VALUES {
         assert_eq!(run(client, read), expected, "{read}");
     }
@@ -157,7 +163,14 @@ fn record(release: &str) {
         "CONFIG SET maxmemory-policy volatile-lru",
     );
     let () = client.rpush("long", Vec::from_iter(0..LONG)).unwrap();
-    for line in VALUES.iter().flat_map(|(writes, ..)| writes.split("; ")) {
+    for id in 1..=1_000 {
+        run(client, &format!("XADD events {id}-0 number {id}"));
+    }
+    for line in STREAMS
+        .iter()
+        .chain(&VALUES)
+        .flat_map(|(writes, ..)| writes.split("; "))
+    {
         run(client, line);
     }
     let data = ring.dir.path().join("data");
@@ -237,6 +250,30 @@ const VALUES: [(&str, &str, &str); 12] = [
     ("SELECT 3", "SELECT 3", "OK"),
     ("SET flushed v; FLUSHDB", "GET flushed", "nil"),
     ("SET other v", "KEYS *", "other"),
+];
+/// Like [`VALUES`]. The stream `events` is long enough to be stored in runs.
+const STREAMS: [(&str, &str, &str); 5] = [
+    (
+        "XDEL events 999-0",
+        "XRANGE events 998 +",
+        "998-0 number 998 1000-0 number 1000",
+    ),
+    ("XTRIM events MINID 11", "XLEN events", "989"),
+    (
+        "XGROUP CREATE events g 0; XREADGROUP GROUP g ada COUNT 3 STREAMS events >; XACK events g 12-0; XCLAIM events g bob 0 13-0",
+        "XPENDING events g",
+        "2 11-0 13-0 ada 1 bob 1",
+    ),
+    (
+        "XGROUP CREATE events late 500",
+        "XREADGROUP GROUP late c COUNT 1 STREAMS events >",
+        "events 501-0 number 501",
+    ),
+    (
+        "XADD emptied MAXLEN 0 7-7 f v",
+        "XADD emptied 7-* f v",
+        "7-8",
+    ),
 ];
 const CONFLICTS: &str = "keyspace_conflict=cart:=siblings,likes:=counter";
 /// Enough elements for a list that is stored in runs.
