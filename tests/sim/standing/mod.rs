@@ -40,22 +40,26 @@ const CHANGES: [(&str, &str, &str); 7] = [
 pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<u64, String> {
     run_seed_with(seed, async move || {
         let ring = Box::pin(Deployed::start(seed, 3, breakage, &[])).await;
-        let (change, showing, reply) = CHANGES[usize::try_from(seed).unwrap() % CHANGES.len()];
+        let case = usize::try_from(seed).unwrap();
+        let (change, showing, reply) = CHANGES[case % CHANGES.len()];
+        // Each home has its turn: a read that asks the missing one outlasts its session, and so shows nothing.
+        let writer = case / CHANGES.len() % 3;
+        let home = (writer + 2) % 3;
         ring.settled("SET k old").await;
-        assert_eq!(ring.local(2, "GET k").await.as_deref(), Some("old"));
-        split(&ring.cluster(), &[2], true);
-        let (_, stale) = tokio::join!(ring.must(0, change), async {
+        assert_eq!(ring.local(home, "GET k").await.as_deref(), Some("old"));
+        split(&ring.cluster(), &[home], true);
+        let (_, stale) = tokio::join!(ring.must(writer, change), async {
             sleep(SECOND / 50).await;
             for _ in 0..1_000 {
                 if ring.must(ring.proxies[0], showing).await == reply {
-                    return ring.local(2, "GET k").await;
+                    return ring.local(home, "GET k").await;
                 }
                 sleep(Duration::from_millis(1)).await;
             }
             panic!("`{showing}` has never returned {reply}");
         });
         stale.map_or(Ok(()), |stale| {
-            Err(format!("n2 serves {stale} after `{showing}`"))
+            Err(format!("n{home} serves {stale} after `{showing}`"))
         })
     })?;
     walks::run(seed, breakage)
