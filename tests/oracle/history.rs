@@ -3,10 +3,11 @@
 use std::fmt;
 use std::time::Duration;
 
+use quorate::command::OUT_OF_MEMORY;
 use quorate::model::Millis;
 use quorate::resp::Reply;
 
-use super::model::{Words, show, split};
+use super::model::{Words, parse, show, split};
 
 /// The requests of a round, in the order in which they were sent.
 pub(crate) struct History {
@@ -20,6 +21,8 @@ pub(super) struct Entry {
     pub(super) client: usize,
     pub(super) node: usize,
     pub(super) may_fail: bool,
+    /// Whether its node has limits that the commands of a race can meet.
+    pub(super) has_limits: bool,
     pub(super) request: Request,
     /// The same for all requests of a pipeline.
     pub(super) sent: Moment,
@@ -72,6 +75,20 @@ impl Entry {
     /// Whether it has failed with the promise that it has no effect.
     pub(super) fn is_refused(&self) -> bool {
         matches!(&self.reply, Some(Reply::Error(text)) if text.contains("nothing was changed"))
+    }
+
+    /// Whether a full node or a small limit has refused it as a whole.
+    pub(super) fn has_met_limit(&self) -> bool {
+        let error = match (&self.request, &self.reply) {
+            (Request::Exec(calls), Some(Reply::Array(replies))) if calls.len() == 1 => {
+                replies.first()
+            }
+            (_, reply) => reply.as_ref(),
+        };
+        let mut calls = self.request.calls().iter();
+        self.has_limits
+            && matches!(error, Some(Reply::Error(text)) if text.starts_with("TOOBIG ") || text.starts_with(OUT_OF_MEMORY))
+            && calls.any(|call| parse(&call.meant).is_some_and(|joint| !joint.is_read()))
     }
 }
 

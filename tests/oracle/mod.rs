@@ -35,6 +35,8 @@ pub(crate) struct Tally {
     repeated: u64,
     /// Requests that failed and were allowed to.
     excused: u64,
+    /// Requests that a full node or a small limit has refused.
+    pub(crate) limited: u64,
     /// The names of the commands that were sent.
     names: BTreeSet<String>,
     /// The shortest wrong history, and the shortest with a failed request.
@@ -49,7 +51,9 @@ impl Tally {
         let calls = history.entries.iter().flat_map(|of| of.request.calls());
         self.names.extend(calls.map(|call| call.sent[0].clone()));
         let failures = history.entries.iter().filter(|of| of.result().is_none());
-        let (excused, failed): (Vec<_>, Vec<_>) = failures.partition(|of| of.may_fail);
+        let (excused, failed): (Vec<_>, Vec<_>) =
+            failures.partition(|of| of.may_fail || of.has_met_limit());
+        self.limited += excused.iter().filter(|of| of.has_met_limit()).count() as u64;
         self.excused += excused.len() as u64;
         if let Some(first) = failed.first() {
             self.failed += 1;
@@ -92,6 +96,7 @@ impl std::iter::Sum for Tally {
             total.failed += tally.failed;
             total.repeated += tally.repeated;
             total.excused += tally.excused;
+            total.limited += tally.limited;
             total.names.extend(tally.names);
             for (kept, example) in total.examples.iter_mut().zip(tally.examples) {
                 if let Some(example) = example {
@@ -107,13 +112,14 @@ impl fmt::Display for Tally {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{} rounds: {} wrong, {} with errors, {} with a repeated SET ({} requests, {} excused, {} commands)",
+            "{} rounds: {} wrong, {} with errors, {} with a repeated SET ({} requests, {} excused, {} at a limit, {} commands)",
             self.rounds,
             self.wrong,
             self.failed,
             self.repeated,
             self.requests,
             self.excused,
+            self.limited,
             self.names.len()
         )
     }

@@ -20,6 +20,7 @@ pub(crate) struct Client<S> {
     input: Vec<u8>,
     node: usize,
     may_fail: bool,
+    has_limits: bool,
 }
 
 /// Runs a round, with one client for each of its programs. Each waits for `pause()` before it sends a pipeline. The times
@@ -80,7 +81,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             input: Vec::new(),
             node,
             may_fail,
+            has_limits: false,
         }
+    }
+
+    /// Sets whether writes may get `OOM` or `TOOBIG`.
+    pub(crate) fn at_limits(self, has_limits: bool) -> Self {
+        Self { has_limits, ..self }
     }
 
     async fn load_script(&mut self, program: &[Vec<Request>]) {
@@ -133,6 +140,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
                 client: number,
                 node: self.node,
                 may_fail: self.may_fail,
+                has_limits: self.has_limits,
                 request: request.clone(),
                 sent,
                 ended: log.moment(),

@@ -2,7 +2,7 @@
 //!
 //! - A request that was answered before another was sent comes first. So does the earlier of two requests of a pipeline that
 //!   share a key.
-//! - A request that has failed may take effect at any later time, or never.
+//! - A request that has failed may take effect at any later time, or never. One that has met a limit has no effect.
 //! - `MGET`, `MSET`, `DEL`, `EXISTS` and `WATCH` take one step for each key. In transactions and scripts they do not.
 //! - `EXEC` must abort if a watched key has changed, and must commit if nobody has written to one. It may do either if a key
 //!   was overwritten with what it held, or was created and deleted again.
@@ -71,7 +71,7 @@ fn steps(history: &History, sets: Sets) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     for (number, entry) in history.entries.iter().enumerate() {
         let parts = parts(entry);
-        if entry.is_refused() && parts.len() == 1 {
+        if (entry.is_refused() && parts.len() == 1) || entry.has_met_limit() {
             continue;
         }
         for (action, reply) in parts {
@@ -364,6 +364,7 @@ mod tests {
                 client: words[0].parse().unwrap(),
                 node: 0,
                 may_fail: true,
+                has_limits: false,
                 request: match words[3].as_str() {
                     "WATCH" => Request::Watch(words[4..].to_vec()),
                     "MULTI" => Request::Exec(calls.map(|of| Call::plain(of.to_vec())).collect()),

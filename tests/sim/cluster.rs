@@ -543,6 +543,16 @@ impl Cluster {
         started
     }
 
+    /// Limits the memory of the nodes that run, and of those that start later.
+    pub(crate) fn limit_memory(&mut self, bytes: u64) {
+        self.plan.memory = Some(bytes);
+        for status in (0..self.nodes.len()).filter_map(|node| self.status(node)) {
+            status.replica.memory().set(Some(bytes));
+            // Ends what `is_scarce` pretends.
+            status.replica.memory().on_measured(0, 0);
+        }
+    }
+
     pub(crate) fn settings(&self, number: usize) -> Settings {
         self.plan
             .settings(&self.nodes[number].id, &self.more_settings)

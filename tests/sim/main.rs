@@ -6,6 +6,7 @@
 #![cfg(test)]
 
 mod absences;
+mod backlogs;
 mod breakage;
 mod broken;
 mod bystanders;
@@ -172,6 +173,12 @@ mod sample {
     }
 
     #[test]
+    #[cfg(feature = "scripts")]
+    fn a_seed_of_backlogs_passes() {
+        Family::Backlogs.check(0);
+    }
+
+    #[test]
     fn a_seed_of_leases_passes() {
         Family::Leases.check(0);
     }
@@ -205,6 +212,7 @@ fn one_seed() {
         Family::Images => seeds::show(restarts::run(seed, breakage)),
         Family::StandIns => seeds::show(stand_ins::cases::run(seed, breakage)),
         Family::Splits => seeds::show(stand_ins::splits::run(seed, breakage)),
+        Family::Backlogs => seeds::show(backlogs::run(seed)),
         Family::Stalls => seeds::show(stalls::run(seed)),
         Family::Lifetimes => seeds::show(lifetimes::run(seed)),
         Family::Transfers => seeds::show(transfers::run(seed, breakage)),

@@ -28,7 +28,7 @@ fn racing_commands_take_effect_in_one_order() {
     let tallies = Family::Races.run_all(seeds.clone(), |seed| run(seed, Variant::Usual));
     let total: Tally = tallies.into_iter().sum();
     println!("seeds {seeds:?}, {total}");
-    assert!(total.rounds > 0);
+    assert!(total.rounds > 0 && total.limited > 0);
 }
 
 #[test]
@@ -72,6 +72,8 @@ struct Setting {
     memory: Option<u64>,
     /// Keyspace notifications are on, so writes take other paths.
     notifies: bool,
+    /// A full node may not evict. If memory is not limited, large values can hardly grow instead.
+    has_limits: bool,
 }
 
 impl Setting {
@@ -99,6 +101,7 @@ impl Setting {
             memory: full::memory_of_seed(seed).map(|bytes| bytes * 128),
             stragglers: [0.0, 0.1][draw(2)],
             notifies: draw(5) == 0,
+            has_limits: draw(3) == 0,
         };
         if variant == Variant::Usual {
             return drawn;
@@ -112,6 +115,7 @@ impl Setting {
             think_ms: drawn.think_ms.min(10),
             memory: None,
             notifies: false,
+            has_limits: false,
             ..drawn
         }
     }
@@ -146,7 +150,17 @@ async fn simulate(seed: u64, variant: Variant, setting: Setting, table: Table) -
         has_all_changes: true,
         ..plain_plan()
     };
-    let mut cluster = Cluster::of_run(seed, setting.nodes, plan, variant);
+    let mut cluster = Cluster::new(seed, setting.nodes, plan);
+    if setting.has_limits {
+        // Not both: a node with little memory and a small limit has no room for the input of the longest command.
+        let limit = match setting.memory {
+            Some(_) => "eviction=none",
+            None => "max_value_bytes=12KiB",
+        };
+        cluster.more_settings.push(limit.to_owned());
+    }
+    (0..cluster.nodes.len()).for_each(|node| cluster.start_node(node, &Memory::Nothing));
+    let mut cluster = cluster.with_sidecars(seed, variant == Variant::Usual);
     if variant == Variant::Usual && seed % 4 == 2 {
         cluster.more_settings.push(
             concat!(
@@ -269,7 +283,8 @@ impl World {
             for (node, server) in self.servers_for(round.clients()) {
                 let may_fail = condition == Condition::RingChanges
                     || (condition == Condition::Killed && node == victim);
-                clients.push(Client::new(server.connect().await, node, may_fail));
+                let client = Client::new(server.connect().await, node, may_fail);
+                clients.push(client.at_limits(self.setting.has_limits));
             }
             let pause = || self.up_to(self.setting.think_ms);
             tally.check(&race(round, clients, self.started, pause).await, sets);

@@ -40,10 +40,11 @@ pub(crate) enum Family {
     Standing,
     Finals,
     Lifetimes,
+    Backlogs,
 }
 
 impl Family {
-    const ALL: [Self; 18] = [
+    const ALL: [Self; 19] = [
         Self::Levels,
         Self::Zombies,
         Self::Updates,
@@ -62,6 +63,7 @@ impl Family {
         Self::Standing,
         Self::Finals,
         Self::Lifetimes,
+        Self::Backlogs,
     ];
 
     /// The family that `one_seed` runs.
@@ -130,7 +132,7 @@ impl Family {
             Self::Zombies | Self::Evictions | Self::Merging | Self::Leases => false,
             Self::Updates | Self::Mixed | Self::Transfers => seed % 10 == 9,
             // Connections wait for their server's settings and shutdown in the same way.
-            Self::Stalls | Self::Races | Self::Losses | Self::Images => true,
+            Self::Stalls | Self::Races | Self::Losses | Self::Images | Self::Backlogs => true,
             Self::StandIns | Self::Splits | Self::Standing | Self::Finals | Self::Lifetimes => true,
             // So do native clients for their own.
             Self::Fills => true,
@@ -218,6 +220,7 @@ impl Family {
             Self::Images => crate::restarts::run(seed, breakage).err(),
             Self::Standing => crate::standing::run(seed, breakage).err(),
             Self::Finals => crate::finals::run(seed, breakage).err(),
+            Self::Backlogs => crate::backlogs::run(seed).err(),
             Self::Stalls => stalls::run(seed).err(),
             Self::Lifetimes => crate::lifetimes::run(seed).err(),
             Self::StandIns => crate::stand_ins::cases::run(seed, breakage).err(),

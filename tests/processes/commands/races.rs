@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::env::{Clock, SeededRng, SystemClock};
+use redis::{Commands, Connection};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use crate::commands::replies::Redis;
 use crate::common::{Cluster, PATIENCE, connect, eventually, signal, skipped, suspend};
-use crate::deployed::Deployed;
+use crate::deployed::{Deployed, PROXY};
 use crate::oracle::{Client, History, Mix, Round, Sets, Table, Tally, race};
 
 #[test]
@@ -118,18 +119,42 @@ fn races_have_a_serial_order_when_a_node_is_paused() {
     check(&histories, Sets::MayRepeat);
 }
 
-/// Checks the rounds of each mix.
-fn check(histories: &[(Mix, History)], sets: Sets) {
+#[test]
+#[ignore = "slow: real processes"]
+fn races_on_full_members_with_small_values_have_a_serial_order() {
+    let cluster = Deployed::own(&["max_memory=64MiB", "eviction=none", "max_value_bytes=12KiB"]);
+    let mut races = Races::through(&cluster);
+    races.has_limits = true;
+    let client = &mut cluster.connect(PROXY);
+    let fill = |client: &mut Connection, first: usize| {
+        let is_refused = |key: &usize| client.set(key, "x".repeat(12_000)) != Ok(());
+        (first..).find(is_refused).unwrap()
+    };
+    let full_at = fill(client, 0);
+    let histories = races.run_while(|| {
+        let () = client.del(Vec::from_iter(0..full_at / 2)).unwrap();
+        races.go_on(1);
+        fill(client, full_at);
+        races.go_on(1);
+    });
+    assert!(check(&histories, Sets::MayRepeat) > 0);
+}
+
+/// Checks the rounds of each mix. Returns how many requests have met a limit.
+fn check(histories: &[(Mix, History)], sets: Sets) -> u64 {
+    let mut limited = 0;
     let failures = Mix::ALL.into_iter().filter_map(|mix| {
         let mut tally = Tally::default();
         for (_, history) in histories.iter().filter(|(of, _)| *of == mix) {
             tally.check(history, sets);
         }
         println!("{mix:?}: {tally}");
+        limited += tally.limited;
         tally.verdict().err().map(|why| format!("{mix:?}: {why}"))
     });
     let failures: Vec<_> = failures.collect();
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+    limited
 }
 
 struct Races {
@@ -137,6 +162,7 @@ struct Races {
     addresses: Vec<String>,
     /// The node whose clients may get no reply.
     victim: Option<usize>,
+    has_limits: bool,
     begun: AtomicU64,
     is_over: AtomicBool,
     started: Instant,
@@ -148,6 +174,7 @@ impl Races {
             table,
             addresses,
             victim: None,
+            has_limits: false,
             begun: AtomicU64::new(0),
             is_over: AtomicBool::new(false),
             started: SystemClock.monotonic(),
@@ -209,7 +236,9 @@ impl Races {
             let node = turn % self.addresses.len();
             let may_fail = self.victim == Some(node);
             match TcpStream::connect(&self.addresses[node]).await {
-                Ok(stream) => clients.push(Client::new(stream, node, may_fail)),
+                Ok(stream) => {
+                    clients.push(Client::new(stream, node, may_fail).at_limits(self.has_limits));
+                }
                 Err(error) => assert!(may_fail, "node {node}: {error}"),
             }
         }

@@ -3,6 +3,7 @@
 mod allocated;
 mod commands;
 mod large;
+mod limits;
 mod listings;
 mod pipelines;
 mod round_trips;

@@ -3,6 +3,8 @@
 //! Races between clients, and one case of each family, run with real processes in `tests/processes/commands`.
 
 mod keyspace;
+#[cfg(feature = "scripts")]
+mod limits;
 mod merging;
 mod nodes;
 #[cfg(feature = "scripts")]
