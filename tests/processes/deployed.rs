@@ -41,9 +41,14 @@ impl Deployed {
 
     /// A new cluster, for a test that needs other settings, reads counters or harms nodes.
     pub(crate) fn own(settings: &[&str]) -> Self {
+        Self::other(|| start(settings))
+    }
+
+    /// A cluster of another layout, which also has the default timeouts.
+    pub(crate) fn other(start: impl FnOnce() -> Cluster) -> Self {
         let mut this = Self::wait_for_turn();
         this.cluster.take();
-        *this.cluster = Some(start(settings));
+        *this.cluster = Some(start());
         this
     }
 
@@ -88,6 +93,9 @@ impl Drop for Deployed {
 pub(crate) fn start(settings: &[&str]) -> Cluster {
     let args = [
         "--proxies=2",
+        // What the Helm chart gives a sidecar.
+        "--set-on=node-5:max_memory=204MiB",
+        "--set-on=node-6:max_memory=204MiB",
         "--set-on=node-0:threads=4",
         "--set-on=node-3:threads=4",
         "--set-on=node-6:threads=4",

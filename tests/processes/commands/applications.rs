@@ -138,7 +138,7 @@ fn finish_jobs(jobs: usize) {
 }
 
 /// `probe` is the interpreter, with arguments that make it fail if a library is missing.
-fn has_libraries(probe: [&str; 3], program: &str) -> bool {
+pub(crate) fn has_libraries(probe: [&str; 3], program: &str) -> bool {
     let probed = Command::new(probe[0]).args(&probe[1..]).output();
     let has_all = probed.is_ok_and(|output| output.status.success());
     if !has_all {
@@ -150,7 +150,7 @@ fn has_libraries(probe: [&str; 3], program: &str) -> bool {
     has_all
 }
 
-const PYTHON: &str = concat!(
+pub(crate) const PYTHON: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/target/clients/venv/bin/python"
 );
