@@ -20,6 +20,7 @@ jobs:
       - id: names
         run: |
           version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml | head -n 1)
+          grep -qx "version: $version" deploy/helm/quorate/Chart.yaml
           grep -qx "appVersion: $version" deploy/helm/quorate/Chart.yaml
           [ "$GITHUB_EVENT_NAME" != push ] || [ "$GITHUB_REF_NAME" = "v$version" ]
           echo "version=$version" >>"$GITHUB_OUTPUT"
@@ -38,7 +39,7 @@ jobs:
       options: --init --privileged
     steps:
       - uses: actions/checkout@v4
-      - run: apt-get update && apt-get install -y debootstrap && cargo install --locked cargo-deb --version 3.8.0
+      - run: apt-get update && apt-get install -y debootstrap libarchive-tools && cargo install --locked cargo-deb --version 3.8.0
       - run: deploy/archive && deploy/debian/build dist target/archive
       - run: tests/service/archive target/dist/quorate && tests/service/install target/archive/*.deb
       - uses: actions/upload-artifact@v4
@@ -53,7 +54,9 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
-      - run: tar -xzf "$(deploy/archive)" --strip-components=1 -C "$RUNNER_TEMP"
+      # This runner has bash 3.2, and BSD's tar and sed.
+      - run: deploy/archive
+      - run: tar -xzf target/archive/*.tar.gz --strip-components=1 -C "$RUNNER_TEMP"
       - name: It serves a key
         working-directory: ${{ runner.temp }}
         run: |
