@@ -26,6 +26,9 @@ jobs:
           echo "version=$version" >>"$GITHUB_OUTPUT"
           echo "registry=ghcr.io/${GITHUB_REPOSITORY,,}" >>"$GITHUB_OUTPUT"
 
+  advisories:
+    uses: ./.github/workflows/advisories.yml
+
   linux:
     needs: version
     strategy:
@@ -100,7 +103,7 @@ jobs:
 
   publish:
     if: github.event_name == 'push'
-    needs: [version, linux, macos, image]
+    needs: [version, advisories, linux, macos, image]
     runs-on: ubuntu-latest
     permissions:
       contents: write
