@@ -11,7 +11,8 @@ cluster: quorate
 # What members and proxies take as their zone. The copies of a key go to different zones.
 #   label: the pod's label topology.kubernetes.io/zone, which Kubernetes sets since 1.35. Without it, the host's name.
 #   host:  the host's name.
-#   auto:  `label` if each member has a host of its own (the layout proxy with members.onePerHost), otherwise `host`.
+#   auto:  `label` if you install on Kubernetes 1.35 or later and each member has a host of its own (the layout proxy with
+#          members.onePerHost), otherwise `host`. Upgrades keep that choice. With plain `helm template`, choose yourself.
 zones: auto
 
 image:

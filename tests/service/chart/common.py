@@ -1,6 +1,7 @@
 """What the tests of the Helm chart share."""
 
 import os
+import re
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -15,6 +16,8 @@ Object = dict[str, Any]
 DEPLOY = Path(__file__).resolve().parents[3] / "deploy"
 CHART = DEPLOY / "helm/quorate"
 LAYOUTS = ("proxy", "member")
+ZONE = "topology.kubernetes.io/zone"
+ZONE_FIELD = f"metadata.labels['{ZONE}']"
 PATIENCE_S = 120
 # Nothing else is inherited, so that no command finds the user's own cluster.
 ENVIRONMENT = {"PATH": os.environ["PATH"], "KUBECONFIG": os.devnull}
@@ -62,8 +65,10 @@ def eventually(attempt: Callable[[], object]) -> None:
             time.sleep(0.5)
 
 
-def render(values: str, release: str = "cache", chart: Path = CHART) -> list[Object]:
-    text = run("helm", "template", release, chart, "--namespace=shop", "--kube-version=1.29.0", f"--set={values}")
+def render(values: str, release: str = "cache", chart: Path = CHART, cluster: str = "1.29.0") -> list[Object]:
+    """Renders as Argo CD does for a cluster of that version."""
+    about = (f"--kube-version={cluster}", "--api-versions=apps/v1/StatefulSet")
+    text = run("helm", "template", release, chart, "--namespace=shop", *about, f"--set={values}")
     return [found for found in yaml.safe_load_all(text) if found]
 
 
@@ -83,9 +88,39 @@ def node_container(workload: Object) -> Object:
     return node
 
 
+def config_maps_of(objects: list[Object]) -> dict[str, dict[str, str]]:
+    return {found["metadata"]["name"]: found["data"] for found in of_kind(objects, "ConfigMap")}
+
+
+def expanded(text: str, variables: dict[str, str]) -> str:
+    """Replaces each $(NAME) that is defined, as a kubelet does."""
+    return re.sub(r"\$\((\w+)\)", lambda found: variables.get(found[1], found[0]), text)
+
+
+def imported_variables(container: Object, config_maps: dict[str, dict[str, str]]) -> dict[str, str]:
+    """The variables of `envFrom`, where the last source wins."""
+    variables: dict[str, str] = {}
+    for source in container.get("envFrom", []):
+        reference = source["configMapRef"]
+        if reference["name"] in config_maps or not reference.get("optional"):
+            variables |= config_maps[reference["name"]]
+    return variables
+
+
+def variables_of(container: Object, fields: dict[str, str], config_maps: dict[str, dict[str, str]]) -> dict[str, str]:
+    """The environment that a kubelet gives a container, in a pod with these fields."""
+    variables = imported_variables(container, config_maps)
+    for variable in container["env"]:
+        if "value" in variable:
+            variables[variable["name"]] = expanded(variable["value"], variables)
+        else:
+            variables[variable["name"]] = fields[variable["valueFrom"]["fieldRef"]["fieldPath"]]
+    return variables
+
+
 def volume_files(objects: list[Object], program: str, certs: Path) -> dict[str, dict[str, str]]:
     """The files of each ConfigMap and Secret. Does the work of cert-manager, in the directory `certs`."""
-    files = {found["metadata"]["name"]: found["data"] for found in of_kind(objects, "ConfigMap")}
+    files = config_maps_of(objects)
     run(program, "certs", "init", "--dir", certs)
     for certificate in of_kind(objects, "Certificate"):
         for uri in certificate["spec"].get("uris", []):

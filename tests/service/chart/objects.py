@@ -6,8 +6,11 @@ import shutil
 import socket
 import tempfile
 import tomllib
+import uuid
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from itertools import product
 from pathlib import Path
 
 import yaml
@@ -16,8 +19,10 @@ from common import (
     DEPLOY,
     ENVIRONMENT,
     LAYOUTS,
+    ZONE,
     CommandFailed,
     Object,
+    config_maps_of,
     eventually,
     named,
     node_container,
@@ -25,6 +30,7 @@ from common import (
     render,
     run,
     running,
+    variables_of,
 )
 
 OWN_DEPLOYMENT = """
@@ -53,7 +59,6 @@ OPTIONS = (
 )
 SAFE_TO_EVICT = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
 HOST = "kubernetes.io/hostname"
-ZONE = "topology.kubernetes.io/zone"
 
 
 def kubectl(*arguments: str | Path, stdin: str = "") -> str:
@@ -265,9 +270,9 @@ def check_persistence() -> None:
 
 
 def check_export() -> None:
-    """Its pod is admitted, has a certificate that covers its name, and is no member in either layout."""
+    """Its pod is admitted, has a certificate that covers its node in any Job, and is no member in either layout."""
     values = "export.enabled=true,export.claimName=backups,export.passwordSecret=login,image.pullSecrets={registry}"
-    for layout, release in zip(LAYOUTS, ("cache", "x" * 44), strict=True):
+    for layout, release in product(LAYOUTS, ("x" * 11, "x" * 12, "x" * 44)):
         objects = render(f"layout={layout},{values},certManager.enabled=true", release=release)
         [job] = of_kind(objects, "CronJob")
         template = job["spec"]["jobTemplate"]["spec"]["template"]
@@ -275,7 +280,10 @@ def check_export() -> None:
         [sidecar] = template["spec"]["initContainers"]
         assert sidecar["restartPolicy"] == "Always" and {"name": "QUORATE_ROLE", "value": "proxy"} in sidecar["env"]
         name = job["metadata"]["name"]
-        assert len(f"{name}-29876543-abcde") <= 63
+        for pod in (f"{name}-29876543-abcde", "backup-now-abcde", "x" * 63):
+            fields = defaultdict(str, {"metadata.name": pod, "metadata.uid": str(uuid.uuid4())})
+            node = variables_of(sidecar, fields, config_maps_of(objects))["QUORATE_NODE"]
+            assert node.startswith(f"{name}-") and len(node) <= 63, node
         uris = [uri for found in of_kind(objects, "Certificate") for uri in found["spec"].get("uris", [])]
         assert f"quorate://quorate/node/{name}-*" in uris
         for service in of_kind(objects, "Service"):

@@ -10,25 +10,33 @@ import secrets
 import shutil
 import sys
 import tempfile
+import uuid
 from contextlib import ExitStack
 from pathlib import Path
 
 from common import (
     LAYOUTS,
     PATIENCE_S,
+    ZONE_FIELD,
     Object,
     eventually,
+    expanded,
     named,
     node_container,
     of_kind,
     render,
     run,
     running,
+    variables_of,
     volume_files,
 )
 
 PROGRAM = "/run/program"
 HOSTS = Path("/run/hosts")
+# As in deploy/Dockerfile.
+IMAGE_VARIABLES = {"QUORATE_CONTAINER": "true"}
+# The machine may be busy.
+VALUES = "certManager.enabled=true,settings.request_timeout=3s"
 HTTP_GET = "import sys, urllib.request; urllib.request.urlopen(sys.argv[1], timeout=5)"
 
 
@@ -41,6 +49,8 @@ class Cluster:
         self.work.chmod(0o755)
         self.addresses = (f"{subnet}{number}" for number in range(2, 100))
         self.pods: list[Pod] = []
+        # What Kubernetes labels new pods with. Before 1.35, it does not.
+        self.zone_label = ""
         self.files = volume_files(objects, PROGRAM, self.work / "certs")
 
     def start(self, workload: Object, ordinal: int) -> "Pod":
@@ -60,7 +70,7 @@ class Cluster:
         self.publish()
 
     def publish(self) -> None:
-        service = named(self.objects, "Service")
+        [service] = [found for found in of_kind(self.objects, "Service") if "quic" in str(found["spec"]["ports"])]
         name = "{name}.{namespace}.svc".format(**service["metadata"])
         selected = [pod for pod in self.pods if service["spec"]["selector"].items() <= pod.labels.items()]
         HOSTS.write_text("".join(f"{pod.address} {name}\n" for pod in selected))
@@ -76,7 +86,13 @@ class Pod:
         self.root = cluster.work / self.network
         self.connect()
         self.mount(cluster.files)
-        command = self.inside(PROGRAM, *map(self.relocated, self.container["args"]))
+        # Longer than a zone may be, and different only at the end.
+        host = f"{'long-' * 12}name.{self.network}"
+        fields = {"metadata.name": name, "metadata.uid": str(uuid.uuid4()), "status.podIP": self.address}
+        fields |= {"spec.nodeName": host, ZONE_FIELD: cluster.zone_label}
+        self.variables = IMAGE_VARIABLES | variables_of(self.container, fields, cluster.files)
+        arguments = (self.relocated(expanded(argument, self.variables)) for argument in self.container["args"])
+        command = self.inside(PROGRAM, *arguments)
         self.process = cluster.cleanup.enter_context(running(self.root / f"{name}.log", *command))
 
     def connect(self) -> None:
@@ -106,17 +122,8 @@ class Pod:
         return text
 
     def inside(self, *command: str) -> list[str]:
-        # Longer than a zone may be, and different only at the end.
-        host = f"{'long-' * 12}name.{self.network}"
-        fields = {"metadata.name": self.name, "status.podIP": self.address, "spec.nodeName": host}
-        # As in a cluster that does not label its pods.
-        fields["metadata.labels['topology.kubernetes.io/zone']"] = ""
         variables = {"RESOLV_MULTI": "on", "QUORATE_SOCKET": self.relocated("/var/lib/quorate/admin.sock")}
-        for variable in self.container["env"]:
-            value = variable.get("value") or fields[variable["valueFrom"]["fieldRef"]["fieldPath"]]
-            for name, earlier in variables.items():
-                value = value.replace(f"$({name})", earlier)
-            variables[variable["name"]] = value
+        variables |= self.variables
         user = self.container["securityContext"]
         return [
             *("nsenter", f"--net=/run/netns/{self.network}"),
@@ -162,6 +169,51 @@ def check(cluster: Cluster) -> None:
     eventually(all_are_known)
 
 
+def check_zones(cluster: Cluster, *, takes_label: bool) -> None:
+    """Members start with a zone label, and one more without it."""
+    members = named(cluster.objects, "StatefulSet")
+    cluster.zone_label = "east"
+    labelled = [cluster.start(members, ordinal) for ordinal in range(3)]
+    cluster.zone_label = ""
+    unlabelled = cluster.start(members, 3)
+    for pod in cluster.pods:
+        eventually(pod.probe)
+    nodes = json.loads(unlabelled.quorate("ring", "status", "--json"))["nodes"]
+    zones = {node["id"]: node["zone"] for node in nodes}
+    assert zones[unlabelled.name].startswith("long-"), zones
+    for pod in labelled:
+        assert zones[pod.name].startswith("east" if takes_label else "long-"), zones
+
+
+def check_exports(cluster: Cluster) -> None:
+    """The Jobs of the schedule and those that are created by hand export the keys, also when they overlap."""
+    [stateful_set] = of_kind(cluster.objects, "StatefulSet")
+    members = [cluster.start(stateful_set, ordinal) for ordinal in range(3)]
+    for member in members:
+        eventually(member.probe)
+    members[0].quorate("set", "key", "value")
+    [cron_job] = of_kind(cluster.objects, "CronJob")
+    job = cron_job["spec"]["jobTemplate"]
+
+    def export(pod: Pod) -> None:
+        file = Path(pod.relocated("/var/lib/quorate/export"))
+        eventually(pod.probe)
+        pod.quorate("export", str(file))
+        assert b"value" in file.read_bytes()
+
+    by_hand = Pod(cluster, job, "backup-now-abcde")
+    export(by_hand)
+    scheduled = Pod(cluster, job, f"{cron_job['metadata']['name']}-29876543-abcde")
+    if scheduled.variables["QUORATE_NODE"] != by_hand.variables["QUORATE_NODE"]:
+        export(scheduled)
+    # A crash is the harder case for a successor of the same name.
+    by_hand.process.kill()
+    export(scheduled)
+    scheduled.process.terminate()
+    assert scheduled.process.wait(PATIENCE_S) == 0
+    export(Pod(cluster, job, "x" * 63))
+
+
 def isolate() -> None:
     """Starts this script again in private namespaces, and prepares them for pods."""
     if sys.argv[2:] != ["--isolated"]:
@@ -177,13 +229,23 @@ def isolate() -> None:
 def main() -> None:
     isolate()
     for number, layout in enumerate(LAYOUTS):
-        # The machine may be busy.
-        objects = render(f"layout={layout},certManager.enabled=true,settings.request_timeout=3s")
+        objects = render(f"layout={layout},{VALUES}")
         for family, subnet in {"IPv4": f"10.244.{number}.", "IPv6": f"fd00:244:{number}::"}.items():
             HOSTS.write_text("")
             with ExitStack() as cleanup:
                 check(Cluster(objects, subnet, cleanup))
             print(f"{family}: the pods of the layout `{layout}` serve as one ring", flush=True)
+    for number, (version, takes_label) in enumerate({"1.34.0": False, "1.35.0": True}.items()):
+        with ExitStack() as cleanup:
+            objects = render(VALUES, cluster=version)
+            check_zones(Cluster(objects, f"10.245.{number}.", cleanup), takes_label=takes_label)
+        print(f"installed on {version}, members {'take' if takes_label else 'ignore'} their zone label", flush=True)
+    # The longest name that leaves room for a UID, and the longest of all.
+    for number, release in enumerate(("x" * 11, "x" * 44)):
+        with ExitStack() as cleanup:
+            objects = render(f"{VALUES},export.enabled=true,export.claimName=backups", release=release)
+            check_exports(Cluster(objects, f"10.246.{number}.", cleanup))
+        print(f"a release name of {len(release)} characters: Jobs of any name export the keys", flush=True)
 
 
 if __name__ == "__main__":

@@ -11,7 +11,16 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import yaml
-from common import Object, eventually, named, run, running, volume_files
+from common import (
+    Object,
+    eventually,
+    imported_variables,
+    named,
+    node_container,
+    run,
+    running,
+    volume_files,
+)
 
 HOST = "host"
 GATEWAY = "10.244.0.1"
@@ -67,6 +76,10 @@ class Release:
         # The kubelet would derive the same UID for a pod and its replacement.
         manifest["metadata"] |= {"name": name, "namespace": "shop", "uid": os.urandom(16).hex()}
         manifest["spec"]["volumes"] = [self.on_host(volume) for volume in manifest["spec"]["volumes"]]
+        # A static pod cannot read variables from a ConfigMap.
+        node = node_container({"spec": {"template": manifest}})
+        node["env"][:0] = [{"name": key, "value": value} for key, value in imported_variables(node, self.files).items()]
+        node.pop("envFrom", None)
         (WORK / name).write_text(json.dumps(manifest))
         (WORK / name).rename(MANIFESTS / name)
         return Pod(name)

@@ -21,7 +21,7 @@ quorate/ring: {{ include "quorate.name" . }}
 quorate/role: member
 {{- end }}
 
-{{/* The CronJob. Its pods' names are 15 characters longer, and must not be shortened. */}}
+{{/* The CronJob. The certificates of existing releases contain this name, so it must not change. */}}
 {{- define "quorate.exportName" -}}
 {{- $ring := include "quorate.name" . -}}
 {{- if gt (len $ring) 40 }}{{ $ring = printf "%s-%s" (trunc 31 $ring) (sha256sum $ring | trunc 8) }}{{ end -}}

@@ -27,32 +27,48 @@
 {{- end -}}
 {{- end }}
 
-{{/* The container of a node. Takes `chart` (this chart's context), `role` and optionally `persistence`. */}}
+{{/* The container of a node. Takes `chart` (this chart's context), `role`, and optionally `persistence` and `nodeName`. */}}
 {{- define "quorate.container" -}}
 {{- $values := .chart.Values -}}
 {{- $own := ternary $values.members $values.proxies (eq .role "member") -}}
 name: quorate
 image: "{{ $values.image.repository }}:{{ $values.image.tag | default .chart.Chart.AppVersion }}"
 imagePullPolicy: {{ $values.image.pullPolicy }}
+{{- $zones := include "quorate.zones" .chart }}
+{{- if eq $zones "auto" }}
+# The label overrides `zone`, or else `fallback_zone`, which has no effect beside QUORATE_ZONE. See zones.yaml.
+args: [run, "--set=$(ZONE_LABEL_SETTING)=$(ZONE_LABEL)", --config, /etc/quorate/config/{{ .role }}.toml]
+envFrom:
+  - configMapRef: {name: {{ include "quorate.zonesName" .chart }}-default}
+  - configMapRef: {name: {{ include "quorate.zonesName" .chart }}, optional: true}
+{{- else }}
 args: [run, --config, /etc/quorate/config/{{ .role }}.toml]
+{{- end }}
 env:
+  {{- with .nodeName }}
+  - name: POD_UID
+    valueFrom: {fieldRef: {fieldPath: metadata.uid}}
+  - {name: QUORATE_NODE, value: {{ quote . }}}
+  {{- else }}
   - name: QUORATE_NODE
     valueFrom: {fieldRef: {fieldPath: metadata.name}}
+  {{- end }}
   - name: POD_IP
     valueFrom: {fieldRef: {fieldPath: status.podIP}}
   # The brackets suit IPv4 and IPv6.
   - {name: QUORATE_QUIC_LISTEN, value: "[$(POD_IP)]:7479"}
   # The copies of a key go to different zones.
-  {{- $zones := $values.zones | default "auto" }}
-  {{- $hasOwnHosts := and (eq $values.layout "proxy") $values.members.onePerHost }}
-  {{- if or (eq $zones "label") (and (eq $zones "auto") $hasOwnHosts) }}
+  {{- $host := "spec.nodeName" }}
+  {{- $label := "metadata.labels['topology.kubernetes.io/zone']" }}
   - name: QUORATE_ZONE
-    valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+    valueFrom: {fieldRef: {fieldPath: {{ ternary $label $host (eq $zones "label") | quote }}}}
+  {{- if ne $zones "host" }}
   - name: QUORATE_FALLBACK_ZONE
-    valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
-  {{- else }}
-  - name: QUORATE_ZONE
-    valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+    valueFrom: {fieldRef: {fieldPath: {{ $host }}}}
+  {{- end }}
+  {{- if eq $zones "auto" }}
+  - name: ZONE_LABEL
+    valueFrom: {fieldRef: {fieldPath: {{ quote $label }}}}
   {{- end }}
   - {name: QUORATE_ROLE, value: {{ .role }}}
   - {name: QUORATE_JOIN_ONLY, value: "{{ eq .role "proxy" }}"}

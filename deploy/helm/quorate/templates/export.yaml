@@ -1,5 +1,8 @@
 {{- if (.Values.export).enabled }}
 {{- $node := dict "chart" . "role" "proxy" "name" (include "quorate.exportName" .) }}
+{{- /* The certificate covers only names that begin with the CronJob's, and a Job that is created by hand can have any name.
+A node's name has at most 63 characters, and a UID has 36. Where that does not fit, exports take turns on one name. */}}
+{{- $_ := set $node "nodeName" (print $node.name (ternary "-$(POD_UID)" "-job" (le (len $node.name) 26))) }}
 {{- $sidecar := include "quorate.container" $node | fromYaml }}
 {{- $pod := include "quorate.podSpec" $node | fromYaml }}
 apiVersion: batch/v1
