@@ -16,13 +16,17 @@ COPY tests/skipped tests/skipped
 COPY tests/upgrade/client.rs tests/upgrade/
 # The caches keep the compiled dependencies for the next build.
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
-  cargo build --profile "$PROFILE" --locked --bin quorate && strip -o /quorate "target/$PROFILE/quorate" && mkdir /data
+  cargo build --profile "$PROFILE" --locked --bin quorate && strip -o /quorate "target/$PROFILE/quorate"
+# For the member table, hints and saved data. 65532 is the user of the image, and any user of group 0 may take its place.
+RUN mkdir /data && install -d -o 65532 -g 0 -m 775 /data/quorate
 
 FROM ${BASE_IMAGE}
 COPY --from=build /quorate /usr/bin/quorate
-# For the member table, hints and saved data. 65532 is the user of the image.
-COPY --from=build --chown=65532:65532 /data /var/lib/quorate
+# COPY keeps the owner and mode only of what is inside a directory.
+COPY --from=build /data /var/lib
 ENV RUNTIME_DIRECTORY=/var/lib/quorate
+# Arguments of `docker run` replace CMD, but not this.
+ENV QUORATE_CONTAINER=true
 WORKDIR /var/lib/quorate
 USER 65532:65532
 VOLUME /var/lib/quorate

@@ -95,6 +95,20 @@ jobs:
           exec 3<>/dev/tcp/127.0.0.1/7379
           printf 'SET greeting hello\r\nGET greeting\r\nQUIT\r\n' >&3
           grep -q hello <&3
+      - name: With arguments and as another user, it serves its page and keeps a key
+        run: |
+          docker run --detach --name other --user 1000:0 -e QUORATE_PERSIST=shutdown \
+            -p 127.0.0.1:7380:7379 -p 127.0.0.1:7579:7579 "$IMAGE" run --set max_memory=256MiB
+          request() {
+            for _ in $(seq 100); do docker exec other quorate health --started && break; sleep 0.1; done
+            exec 3<>/dev/tcp/127.0.0.1/7380
+            printf '%s\r\nQUIT\r\n' "$1" >&3
+            grep -q "$2" <&3
+          }
+          request 'SET greeting hello' OK
+          curl --fail --silent --show-error --output /dev/null http://127.0.0.1:7579/
+          docker restart other
+          request 'GET greeting' hello
       - run: docker save -o ${{ matrix.architecture }}.tar "$IMAGE"
       - uses: actions/upload-artifact@v4
         with:
