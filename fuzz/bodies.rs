@@ -461,6 +461,7 @@ pub fn glob(input: &[u8]) {
 fn context(limit: &Limit) -> Context<'_> {
     Context {
         now: NOW,
+        lead: quorate::model::Lead::NONE,
         database: Database::default(),
         value_bytes_max: VALUE_BYTES_MAX,
         bounds: &quorate::command::Bounds::PLAIN,

@@ -37,6 +37,7 @@ use quorate_cluster::sync::transfers::Transfers;
 use quorate_cluster::sync::{SyncTask, head_start};
 use quorate_cluster::workers::clock_probe::ClockProbe;
 use quorate_cluster::workers::evictor::Evictor;
+use quorate_cluster::workers::lead_file::stored_lead;
 use quorate_cluster::workers::notifier::Notifier;
 use quorate_cluster::workers::purger::Purger;
 use quorate_cluster::workers::sweeper::{guard_expiries, sweep};
@@ -182,6 +183,7 @@ pub fn assemble(settings: &Settings, doors: Doors) -> Result<Node, AssembleError
     let machine = doors.env;
     machine.tasks.watchdog().follow_memory(&doors.memory_limit);
     let agreed = AgreedClock::new(Arc::clone(&machine.clock));
+    agreed.set_lead(stored_lead(&*machine.disk));
     let env = Env {
         clock: Arc::clone(&agreed) as Arc<dyn Clock>,
         ..machine
@@ -269,7 +271,8 @@ impl Plan<'_> {
         );
         let status = NodeStatus {
             self_id: settings.node.clone(),
-            started_at: self.node.env.clock.wall(),
+            started_at: self.node.env.clock.civil(),
+            started: self.node.env.clock.monotonic(),
             env: self.node.env.clone(),
             membership: Arc::clone(&self.directory),
             coordinator: gateway.coordinator.clone(),

@@ -240,7 +240,7 @@ impl Service {
         next.reload(fresh);
         // Recorded before the files are read, so that later changes are noticed.
         let trust = TrustFiles::new(&next)?;
-        let read = reread(&next, &self.endpoint, self.status.env.clock.wall())
+        let read = reread(&next, &self.endpoint, self.status.env.clock.civil())
             .and_then(|credentials| Ok((credentials, parts::resp_config(&next)?)));
         // Everything that is likely to fail comes before the first change.
         let (credentials, resp) = read.inspect_err(|error| self.on_bad_files(error))?;
@@ -312,7 +312,7 @@ impl Service {
             info!("certificate files have changed");
             // Independently of each other: an invalid password file must not prevent a revocation
             // from taking effect.
-            let now = self.status.env.clock.wall();
+            let now = self.status.env.clock.civil();
             let peers = reread(&self.settings, &self.endpoint, now)
                 .and_then(|credentials| self.renew(&credentials));
             let clients = parts::resp_config(&self.settings)

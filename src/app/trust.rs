@@ -77,7 +77,7 @@ impl TrustFiles {
         watch: &CertificateWatch,
         credentials: &Credentials,
     ) {
-        let now = status.env.clock.wall();
+        let now = status.env.clock.civil();
         let mut all = BTreeMap::new();
         for (which, until) in watch.ends(credentials, now) {
             let whose = match which {

@@ -11,6 +11,7 @@ use quorate_command::{
     Change, Command, Condition, DataCommand, ExpiryArg, FillCommand, Known, Needs, NewExpiry,
     Reply, SetIf, SetReply, StringUpdate, Update,
 };
+use quorate_core::model::Lead;
 use quorate_core::resp::KeptRequest;
 use quorate_node::coordinator::{Action, Outcome, Request, Together};
 
@@ -232,11 +233,12 @@ impl Client {
             (Outcome::Updated(reply), _) => reply,
             (Outcome::Value(value), Some(Update::String(StringUpdate::Get))) => value.into(),
             (Outcome::Summary(summary), Some(Update::Metadata(question))) => {
-                question.reply(summary.map(Known::from), self.ring_time())
+                question.reply(summary.map(Known::from), self.ring_time(), Lead::NONE)
             }
             (read, Some(question)) => question.answer(
                 read.found().unwrap_or_default(),
                 self.ring_time(),
+                Lead::NONE,
                 env.rng.next_u64(),
             ),
             (_, None) => return Err(Error::unexpected()),

@@ -8,7 +8,7 @@ use super::{
     KeyEvent, KeyUpdate, ListUpdate, MetadataQuery, NewExpiry, Reply, Selection, SetIf, SetReply,
     SetUpdate, SiblingsUpdate, SortedSetUpdate, State, StreamUpdate, StringUpdate, Update, script,
 };
-use quorate_core::model::Millis;
+use quorate_core::model::{Lead, Millis};
 
 /// What a command did to its key.
 #[derive(Debug, Clone, Copy)]
@@ -62,7 +62,7 @@ impl Update {
             is_changed: state.is_changed(),
         };
         state.set_changed(was_changed || effect.is_changed);
-        let mut events = self.events(&reply, effect, context.now);
+        let mut events = self.events(&reply, effect, context.now, context.lead);
         events.extend(reported);
         (reply, events)
     }
@@ -70,7 +70,7 @@ impl Update {
     /// The events that follow from the update's reply alone, for when no home reports them. These never include that a key
     /// is new, or that a collection was emptied.
     #[must_use]
-    pub fn events_of_reply(&self, reply: &Reply, now: Millis) -> Vec<KeyEvent> {
+    pub fn events_of_reply(&self, reply: &Reply, now: Millis, lead: Lead) -> Vec<KeyEvent> {
         let is_empty = matches!(reply, Reply::Nil | Reply::NoArray | Reply::Integer(..=0))
             || matches!(reply, Reply::Array(replies) if replies.is_empty());
         let always_writes = matches!(
@@ -90,18 +90,18 @@ impl Update {
             exists: true,
             is_changed: !self.is_read() && (always_writes || !is_empty),
         };
-        self.events(reply, effect, now)
+        self.events(reply, effect, now, lead)
     }
 
     /// The keyspace events that the update has caused, in the order of Redis.
-    fn events(&self, reply: &Reply, effect: Effect, now: Millis) -> Vec<KeyEvent> {
+    fn events(&self, reply: &Reply, effect: Effect, now: Millis, lead: Lead) -> Vec<KeyEvent> {
         if matches!(reply, Reply::Error(_)) {
             // Several commands on streams fail because the key is missing.
             let is_miss =
                 !effect.existed && matches!(self, Self::Stream(update) if update.looks_up());
             return Vec::from_iter(is_miss.then_some(KeyEvent::KeyMiss));
         }
-        let own = self.own_events(reply, effect, now);
+        let own = self.own_events(reply, effect, now, lead);
         // A string may be written with a TTL that is over already.
         let is_written = own.contains(&KeyEvent::Set);
         let mut events = Vec::new();
@@ -153,7 +153,13 @@ impl Update {
     }
 
     /// The events that are particular to this command.
-    fn own_events(&self, reply: &Reply, effect: Effect, now: Millis) -> &'static [KeyEvent] {
+    fn own_events(
+        &self,
+        reply: &Reply,
+        effect: Effect,
+        now: Millis,
+        lead: Lead,
+    ) -> &'static [KeyEvent] {
         use KeyEvent as E;
         match self {
             // These have their event even if everything stays as it is.
@@ -177,7 +183,7 @@ impl Update {
             Self::Hll(_) => &[E::PfAdd],
             Self::String(update) => of_string(update),
             Self::Hash(update) => of_hash(update),
-            Self::Fields(update) => of_fields(update, now),
+            Self::Fields(update) => of_fields(update, now, lead),
             Self::Set(update) => of_set(update),
             Self::SortedSet(update) => of_sorted_set(update),
             Self::List(update) => of_list(update),
@@ -255,16 +261,16 @@ const fn of_hash(update: &HashUpdate) -> &'static [KeyEvent] {
     }
 }
 
-fn of_fields(update: &FieldsUpdate, now: Millis) -> &'static [KeyEvent] {
+fn of_fields(update: &FieldsUpdate, now: Millis, lead: Lead) -> &'static [KeyEvent] {
     use {FieldsUpdate as U, KeyEvent as E};
     match update {
-        U::Expire(at, ..) | U::Get(Some(NewExpiry::At(at)), _) if at.moment(now) > now => {
+        U::Expire(at, ..) | U::Get(Some(NewExpiry::At(at)), _) if at.moment(now, lead) > now => {
             &[E::HExpire]
         }
         U::Expire(..) | U::Get(Some(NewExpiry::At(_)), _) | U::Take(_) => &[E::HDel],
         U::Persist(_) | U::Get(Some(NewExpiry::Never), _) => &[E::HPersist],
         U::Set(options, _) => match options.expiry {
-            NewExpiry::At(at) if at.moment(now) > now => &[E::HSet, E::HExpire],
+            NewExpiry::At(at) if at.moment(now, lead) > now => &[E::HSet, E::HExpire],
             NewExpiry::At(_) => &[E::HSet, E::HDel],
             NewExpiry::Never | NewExpiry::Keep => &[E::HSet],
         },

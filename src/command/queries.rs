@@ -8,7 +8,7 @@ use super::data::sets::SetUpdate;
 use super::effort::{QUICK_BYTES, SEARCH_BYTES};
 use super::reply::Reply;
 use super::update::Update;
-use quorate_core::model::{Kind, LargeCollection, Millis};
+use quorate_core::model::{Kind, LargeCollection, Lead, Millis};
 
 /// Reads of one key.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -38,6 +38,7 @@ impl Queries {
         &self,
         value: &LargeCollection,
         now: Millis,
+        lead: Lead,
         effort: Effort,
     ) -> Option<Vec<Reply>> {
         let stored = value.entries();
@@ -62,7 +63,7 @@ impl Queries {
                 .checked_sub(SEARCH_BYTES + NAME_EFFORT * read.bytes())?;
             let reply = read
                 .is_read()
-                .then(|| read.answer(value.clone().into(), now, self.seed.wrapping_add(number)))?;
+                .then(|| read.answer(value.clone().into(), now, lead, self.seed.wrapping_add(number)))?;
             if let Some(most) = caller_room.filter(|_| reply.bytes() > room) {
                 return Some(Reply::Error(format!(
                     "TOOBIG the reply has more than {most} bytes (limited by max_memory): ask for less at a time"

@@ -394,6 +394,7 @@ const NOW: Millis = Millis(1_000);
 fn make(state: &mut State, request: &str) -> Reply {
     let context = Context {
         now: NOW,
+        lead: quorate_core::model::Lead::NONE,
         database: Database::default(),
         value_bytes_max: 120,
         bounds: &Bounds::PLAIN,
@@ -408,6 +409,7 @@ fn make(state: &mut State, request: &str) -> Reply {
 fn what_does_not_fit_into_the_target_stays_in_the_source() {
     let context = Context {
         now: NOW,
+        lead: quorate_core::model::Lead::NONE,
         database: Database::default(),
         value_bytes_max: 30,
         bounds: &Bounds::PLAIN,
@@ -445,6 +447,7 @@ fn a_collection_above_a_lowered_limit_can_shrink_but_not_grow() {
     let mut run = |command, value_bytes_max| {
         let context = Context {
             now: NOW,
+            lead: quorate_core::model::Lead::NONE,
             database: Database::default(),
             value_bytes_max,
             bounds: &Bounds::PLAIN,
@@ -529,6 +532,7 @@ fn without_a_clock_scripts_are_refused() {
     let change = Change::of_words(&["EVAL", source, "1", "k"]).unwrap();
     let context = Context {
         now: NOW,
+        lead: quorate_core::model::Lead::NONE,
         database: Database::default(),
         value_bytes_max: 100,
         bounds: &Bounds::PLAIN,

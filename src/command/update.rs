@@ -9,7 +9,7 @@ use super::{
     Host, KeyUpdate, Limit, ListUpdate, MetadataQuery, Reply, Script, SetUpdate, SortedSetUpdate,
     State, StreamUpdate, StringUpdate, script,
 };
-use quorate_core::model::{Database, Millis};
+use quorate_core::model::{Database, Lead, Millis};
 use quorate_core::wire::ROOMY_SINCE;
 
 /// The operation of a command on its key: a read or a change.
@@ -113,7 +113,7 @@ impl Update {
         }
         self.void_placeholder(state);
         let replied = match self {
-            Self::Metadata(query) => Ok(query.reply(state.known(), context.now)),
+            Self::Metadata(query) => Ok(query.reply(state.known(), context.now, context.lead)),
             Self::Key(update) => update.apply(state),
             Self::Expiry(update) => Ok(update.apply(state, context)),
             Self::String(update) => update.apply(state, context),
@@ -155,13 +155,14 @@ impl Update {
 
     /// Executes a read on a value. `seed`: for random entries.
     #[must_use]
-    pub fn answer(&self, mut found: State, now: Millis, seed: u64) -> Reply {
+    pub fn answer(&self, mut found: State, now: Millis, lead: Lead, seed: u64) -> Reply {
         found.decode(now);
         if matches!(self, Self::Hash(HashUpdate::All)) {
             return found.show_fields(now).unwrap_or_else(|error| error);
         }
         let context = Context {
             now,
+            lead,
             database: Database::default(),
             value_bytes_max: ANSWER_BYTES_MAX,
             bounds: &crate::Bounds::PLAIN,
@@ -173,9 +174,10 @@ impl Update {
 
     /// Runs a script that has no key.
     #[must_use]
-    pub fn run(&self, now: Millis, limit: &Limit) -> Reply {
+    pub fn run(&self, now: Millis, lead: Lead, limit: &Limit) -> Reply {
         let context = Context {
             now,
+            lead,
             database: Database::default(),
             value_bytes_max: usize::MAX,
             bounds: &crate::Bounds::PLAIN,

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::Instant;
 
-use quorate_core::model::Millis;
+use quorate_core::model::{Lead, Millis};
 
 /// The time of both clocks.
 #[derive(Debug, Clone, Copy)]
@@ -31,6 +31,21 @@ pub trait Clock: Debug + Send + Sync + 'static {
     /// nodes.
     fn machine_wall(&self) -> Millis {
         self.wall()
+    }
+
+    /// How far [`Self::wall`] is ahead of civil time.
+    fn lead(&self) -> Lead {
+        Lead::NONE
+    }
+
+    /// The time to show to people, and by which certificates are valid.
+    fn civil(&self) -> Millis {
+        self.lead().to_civil(self.wall())
+    }
+
+    /// Like [`Self::civil`], in microseconds.
+    fn civil_micros(&self) -> u64 {
+        self.lead().to_civil_micros(self.wall_micros())
     }
 
     /// The monotonic clock: for deadlines and durations.

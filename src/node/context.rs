@@ -24,7 +24,7 @@ use crate::replica::CollectionLimit;
 use crate::service::ReplicaService;
 use quorate_command::{Bounds, Update};
 use quorate_core::model::{
-    Body, HashedKey, Headroom, KeyHasher, MemoryLimit, Millis, NodeTag, Quorum,
+    Body, HashedKey, Headroom, KeyHasher, Lead, MemoryLimit, Millis, NodeTag, Quorum,
 };
 use quorate_core::ring::View;
 use quorate_env::Env;
@@ -87,6 +87,12 @@ impl NodeContext {
     /// Whether this node must not answer from its own records: see [`ReplicaService::is_barred`].
     pub fn is_barred(&self) -> bool {
         self.service.as_ref().is_some_and(|own| own.is_barred())
+    }
+
+    /// How far the ring's time is ahead of the time that clients mean.
+    #[must_use]
+    pub fn lead(&self) -> Lead {
+        self.env.clock.lead()
     }
 
     /// The context of a node with these records and hints.

@@ -64,6 +64,7 @@ impl Key {
     fn make(&self, change: &Change, state: &mut State) -> Reply {
         let context = Context {
             now: Millis(self.now),
+            lead: quorate::model::Lead::NONE,
             database: Database::default(),
             value_bytes_max: 1 << 30,
             bounds: &quorate::command::Bounds::PLAIN,

@@ -32,6 +32,7 @@ impl Model {
     pub(super) fn run(&mut self, words: &[String], seed: u64) -> Reply {
         let context = Context {
             now: self.now,
+            lead: quorate::model::Lead::NONE,
             database: Database::default(),
             value_bytes_max: VALUE_BYTES_MAX,
             bounds: &command::Bounds::PLAIN,

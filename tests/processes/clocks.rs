@@ -162,6 +162,59 @@ fn a_node_whose_clocks_have_stood_still_shortens_no_ttl() {
     });
 }
 
+/// Regression test: its time stayed ahead for hours, so that `EXAT` deleted keys, and its image was then rejected.
+#[test]
+#[ignore = "slow: real processes"]
+fn a_single_node_follows_its_clock_backwards() {
+    let Some(library) = faketime_library() else {
+        return skipped("a clock that goes back", "libfaketime is not installed");
+    };
+    let mut cluster = Cluster::start(
+        1,
+        &[FEW_PARTITIONS, "persist=shutdown", "n=1", "r=1", "w=1"],
+    );
+    let dir = tempfile::tempdir().unwrap();
+    let offset = dir.path().join("offset");
+    fs::write(&offset, "+0s").unwrap();
+    cluster.end(0);
+    let faked = [
+        ("LD_PRELOAD", &*library),
+        ("FAKETIME_TIMESTAMP_FILE", offset.to_str().unwrap()),
+        ("FAKETIME_CACHE_DURATION", "1"),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+    ];
+    cluster.restart_with(0, &faked);
+    let now_s = || SystemClock.wall().0 / 1_000;
+    let shows = |cluster: &Cluster, ahead_s: u64| {
+        eventually("it shows the time of its machine", PATIENCE, || {
+            cluster.ask(0, &["health", "--ready"]).1 && {
+                let (seconds, _): (u64, u64) =
+                    redis::cmd("TIME").query(&mut cluster.connect(0)).unwrap();
+                seconds.abs_diff(now_s() + ahead_s) < 3
+            }
+        });
+    };
+    shows(&cluster, 0);
+    fs::write(&offset, "+3600s").unwrap();
+    shows(&cluster, 3_600);
+    let () = cluster.connect(0).set_ex("lock", "A", 600).unwrap();
+    fs::write(&offset, "+0s").unwrap();
+    shows(&cluster, 0);
+    let at = now_s() + 300;
+    redis::cmd("SET")
+        .arg(("k", "v", "EXAT", at))
+        .exec(&mut cluster.connect(0))
+        .unwrap();
+    for _ in 0..2 {
+        let client = &mut cluster.connect(0);
+        assert_eq!(client.expire_time("k"), Ok(at));
+        assert!((200..=600).contains(&client.ttl::<_, i64>("lock").unwrap()));
+        cluster.end(0);
+        cluster.restart(0);
+        shows(&cluster, 0);
+    }
+}
+
 /// The TTL of the keys: less than the clock is ahead.
 const LEFT_S: u64 = 41;
 /// Much less than the clock was ahead, but enough for a busy machine.

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::keeper::RingKeeper;
 use quorate_command::{Change, Copied, Limit, Reply};
 use quorate_core::model::{
-    Backoff, Database, Flushes, Kind, Millis, NodeTag, Record, RecordRef, Version,
+    Backoff, Database, Flushes, Kind, Lead, Millis, NodeTag, Record, RecordRef, Version,
 };
 use quorate_core::wire::{Operation, WireProposal, to_wire};
 use quorate_env::Now;
@@ -63,6 +63,7 @@ impl Proposing {
     ) -> Option<Bytes> {
         let clock = &self.node.env.clock;
         let plan = UpdatePlan {
+            lead: Lead::NONE,
             homes: voters.len(),
             need,
             voters: JointVoters::EVERYONE,

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 pub use self::departure::Departure;
 pub use self::former_proxies::FormerProxies;
@@ -58,8 +59,10 @@ use quorate_store::Store;
 pub struct NodeStatus {
     /// This node.
     pub self_id: NodeId,
-    /// When this node started.
+    /// When this node started, in civil time.
     pub started_at: Millis,
+    /// When this node started, by the monotonic clock.
+    pub started: Instant,
     /// The environment, for its clock.
     pub env: Env,
     /// The ring, and what its nodes publish about themselves.
@@ -233,7 +236,7 @@ impl NodeStatus {
     /// How long this node has been up.
     #[must_use]
     pub fn uptime_s(&self) -> u64 {
-        self.env.clock.wall().0.saturating_sub(self.started_at.0) / 1_000
+        (self.env.clock.monotonic() - self.started).as_secs()
     }
 
     /// Keys in the whole ring. Exact if this node is a home of all partitions; otherwise the sum of what all

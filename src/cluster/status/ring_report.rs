@@ -210,7 +210,7 @@ impl RingStatus {
         }
         let leaving = leaving(status);
         let node = status.coordinator.node();
-        let now = status.env.clock.wall();
+        let now = status.env.clock.civil();
         let monotonic = status.env.clock.monotonic();
         let copies = view.members().iter().map(|m| view.homes_held(m.tag)).sum();
         let uptime_s = |load: &Load| now.0.saturating_sub(load.started_at.0) / 1_000;

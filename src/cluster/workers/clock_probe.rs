@@ -14,17 +14,19 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use quorate_core::model::{HlcTime, Millis, NodeTag, lock};
+use super::lead_file::store_leads;
+use quorate_core::model::{HlcTime, Lead, Millis, NodeTag, lock};
 use quorate_core::ring::{Role, View};
 use quorate_core::wire::{Answer, Operation};
 use quorate_env::{Clock, until_tick};
 use quorate_net::{CallError, Lane, Response};
 use quorate_node::clock::agreed_clock::{AgreedClock, MachineTime};
 use quorate_node::clock::clock_verdict::{ClockOffset, Verdict, is_most};
-use quorate_node::clock::correction::KnownClocks;
+use quorate_node::clock::correction::{Correction, KnownClocks};
 use quorate_node::clock::trust::JUMP_MS;
 use quorate_node::context::NodeContext;
 use quorate_node::replica::Replica;
@@ -40,6 +42,8 @@ pub struct ClockProbe {
     verdict: Mutex<Option<Verdict>>,
     /// The offset of the agreed clock that the log has named last, in milliseconds.
     logged_ms: AtomicI64,
+    /// The lead of the agreed clock, for the disk.
+    lead: watch::Sender<Lead>,
 }
 
 /// The clocks of a peer at one moment.
@@ -74,6 +78,7 @@ impl ClockProbe {
         Arc::new(Self {
             node,
             replica,
+            lead: watch::Sender::new(agreed.lead()),
             agreed,
             readings: Mutex::default(),
             unanswered: Mutex::default(),
@@ -84,6 +89,9 @@ impl ClockProbe {
 
     /// Keeps the machine's clock out of the hybrid clock until a time is agreed on. Call it before the node sends anything.
     pub fn distrust_machine(&self) {
+        let env = &self.node.env;
+        env.tasks
+            .spawn(store_leads(self.lead.subscribe(), env.clone()));
         self.replica.clock.trust.unset();
         let view = Arc::clone(&self.node.view.borrow());
         self.correct(&view, false);
@@ -162,7 +170,9 @@ impl ClockProbe {
                 .is_some_and(|read| read.ahead_ms.abs_diff(expected) > STEP_MS)
         });
         let agreed_ms = self.agreed.offset_ms(now).unwrap_or(0);
-        let is_right = |wanted_ms: i64| wanted_ms.abs_diff(agreed_ms) < JUMP_MS;
+        let is_right = |wanted: Correction| {
+            wanted.offset_ms.abs_diff(agreed_ms) < JUMP_MS && wanted.lead_ms == self.lead_ms()
+        };
         let drift_max = self.replica.clock.drift_max_ms();
         let verdict = Verdict::of(
             known.into_values(),
@@ -171,7 +181,7 @@ impl ClockProbe {
             Self::judges(view),
         );
         let is_confirmed = !is_stepped
-            && self.wanted_ms(view, now, true).is_none_or(is_right)
+            && self.wanted(view, now, true).is_none_or(is_right)
             && verdict.refusing == 0
             && self.verdict().is_none_or(|before| before.refusing == 0)
             && self
@@ -239,8 +249,12 @@ impl ClockProbe {
         }
     }
 
-    /// The offset that the agreed clock should have. `is_complete`: no further reply is awaited.
-    fn wanted_ms(&self, view: &View, now: MachineTime, is_complete: bool) -> Option<i64> {
+    fn lead_ms(&self) -> i64 {
+        i64::try_from(self.agreed.lead().ms()).unwrap_or(i64::MAX)
+    }
+
+    /// What the agreed clock should show. `is_complete`: no further reply is awaited.
+    fn wanted(&self, view: &View, now: MachineTime, is_complete: bool) -> Option<Correction> {
         let own = view.member(self.node.self_tag);
         let is_member = own.is_some_and(|own| own.role == Role::Member);
         let members = Self::judges(view);
@@ -248,23 +262,25 @@ impl ClockProbe {
             peers: &Vec::from_iter(self.known_by(now).into_values()),
             is_complete,
             agreed_ms: self.agreed.offset_ms(now),
+            lead_ms: self.lead_ms(),
             is_member,
             is_alone: is_member && members == 1 && !view.waits_for_ring(),
             members,
             drift_max_ms: self.replica.clock.drift_max_ms(),
         };
-        known.correction_ms()
+        known.correction()
     }
 
     /// Corrects the agreed clock, if enough is known.
     fn correct(&self, view: &View, is_complete: bool) {
         let now = self.agreed.machine_time();
-        let Some(wanted_ms) = self.wanted_ms(view, now, is_complete) else {
+        let Some(wanted) = self.wanted(view, now, is_complete) else {
             return;
         };
+        let wanted_ms = wanted.offset_ms;
         let clock = &self.replica.clock;
         let before_ms = self.agreed.offset_ms(now);
-        let moved_ms = wanted_ms.saturating_sub(before_ms.unwrap_or(0));
+        let moved_ms = wanted_ms.saturating_sub(before_ms.unwrap_or_else(|| self.lead_ms()));
         // Peers refuse a clock that is this far ahead, so none has followed it.
         let is_refused = moved_ms < -clock.drift_max_ms() && !self.readings().is_empty();
         if before_ms.is_none() || is_refused {
@@ -272,15 +288,34 @@ impl ClockProbe {
         } else if moved_ms != 0 {
             self.agreed.slew(now, wanted_ms);
         }
+        self.set_lead(Lead::from_ms(wanted.lead_ms.unsigned_abs()));
         clock.trust.set();
+        self.log_correction(wanted_ms.saturating_sub(wanted.lead_ms), moved_ms);
+    }
+
+    fn set_lead(&self, lead: Lead) {
+        self.agreed.set_lead(lead);
+        if self
+            .lead
+            .send_if_modified(|before| std::mem::replace(before, lead) != lead)
+        {
+            info!(
+                lead_ms = lead.ms(),
+                "the machines' clocks are behind the ring's time: TTLs go on as they were, and clients get the machines' time"
+            );
+        }
+    }
+
+    /// `civil_ms`: how far civil time is ahead of this machine's clock.
+    fn log_correction(&self, civil_ms: i64, moved_ms: i64) {
         let error_ms = self.readings().values().map(|of| of.error_ms).max();
         let is_certain =
             |ms: i64| ms.unsigned_abs() > JUMP_MS + 2 * error_ms.unwrap_or(0).unsigned_abs();
-        let since_logged_ms = wanted_ms.saturating_sub(self.logged_ms.load(Ordering::Relaxed));
+        let since_logged_ms = civil_ms.saturating_sub(self.logged_ms.load(Ordering::Relaxed));
         if is_certain(since_logged_ms) || moved_ms.unsigned_abs() > STEP_MS {
-            self.logged_ms.store(wanted_ms, Ordering::Relaxed);
-            let machine_ahead_ms = wanted_ms.saturating_neg();
-            if is_certain(wanted_ms) {
+            self.logged_ms.store(civil_ms, Ordering::Relaxed);
+            let machine_ahead_ms = civil_ms.saturating_neg();
+            if is_certain(civil_ms) {
                 warn!(
                     machine_ahead_ms,
                     moved_ms,

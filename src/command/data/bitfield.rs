@@ -294,6 +294,7 @@ mod tests {
     fn impossible_fields_of_another_node_are_an_error() {
         let context = Context {
             now: quorate_core::model::Millis(0),
+            lead: quorate_core::model::Lead::NONE,
             database: quorate_core::model::Database::default(),
             value_bytes_max: 1_000,
             bounds: &crate::Bounds::PLAIN,

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::lossy;
 use crate::{Call, CommandError, Context, DataCommand, MetadataQuery, Reply, State, TtlFormat};
-use quorate_core::model::Millis;
+use quorate_core::model::{Lead, Millis};
 use quorate_core::resp::integer;
 
 /// An expiry time as sent by the client.
@@ -17,7 +17,7 @@ pub enum ExpiryArg {
     /// In this many milliseconds.
     #[serde(rename = "a")]
     After(i64),
-    /// At this time, in milliseconds since 1970.
+    /// At this civil time, in milliseconds since 1970.
     #[serde(rename = "t")]
     At(i64),
 }
@@ -152,6 +152,7 @@ impl<'a> ExpiryOption<'a> {
     }
 }
 
+/// The expiry at a civil time.
 impl From<Millis> for ExpiryArg {
     fn from(at: Millis) -> Self {
         Self::At(at.0.try_into().unwrap_or(i64::MAX))
@@ -165,15 +166,17 @@ impl From<Duration> for ExpiryArg {
 }
 
 impl ExpiryArg {
-    /// The point in time that this expiry refers to.
+    /// The time of the ring that this expiry refers to.
     #[must_use]
-    pub fn moment(self, now: Millis) -> Millis {
-        let ms = match self {
-            Self::At(ms) => ms,
-            Self::After(ms) => i64::try_from(now.0).unwrap_or(i64::MAX).saturating_add(ms),
-        };
+    pub fn moment(self, now: Millis, lead: Lead) -> Millis {
         // Times before 1970 become 1970: both are in the past.
-        Millis(u64::try_from(ms).unwrap_or(0))
+        let since_1970 = |ms: i64| Millis(u64::try_from(ms).unwrap_or(0));
+        match self {
+            Self::At(ms) => lead.to_ring(since_1970(ms)),
+            Self::After(ms) => {
+                since_1970(i64::try_from(now.0).unwrap_or(i64::MAX).saturating_add(ms))
+            }
+        }
     }
 }
 
@@ -182,7 +185,7 @@ impl ExpiryUpdate {
         let Some(known) = state.known() else {
             return Reply::Integer(0);
         };
-        let result = self.result(known.expires_at, context.now);
+        let result = self.result(known.expires_at, context.now, context.lead);
         if let Some(expires_at) = result {
             state.expire(expires_at, context.now);
         }
@@ -191,11 +194,11 @@ impl ExpiryUpdate {
 
     /// The expiry of a value that had this one before; `None`: a condition is not met.
     #[must_use]
-    pub fn result(self, before: Option<Millis>, now: Millis) -> Option<Option<Millis>> {
+    pub fn result(self, before: Option<Millis>, now: Millis, lead: Lead) -> Option<Option<Millis>> {
         match self {
             Self::Persist => before.map(|_| None),
             Self::Expire(at, condition) => {
-                let at = at.moment(now);
+                let at = at.moment(now, lead);
                 condition.is_met(before, at).then_some(Some(at))
             }
         }

@@ -99,7 +99,7 @@ impl FieldsUpdate {
         let now = context.now;
         match self {
             Self::Expire(at, condition, fields) => each(fields, state, |field, state, before| {
-                let at = at.moment(now);
+                let at = at.moment(now, context.lead);
                 if before.is_some_and(|before| before <= now) {
                     // It was named twice.
                     return -2;
@@ -110,9 +110,9 @@ impl FieldsUpdate {
                 state.expire_field(field, Some(at));
                 if at > now { 1 } else { 2 }
             }),
-            Self::Ttl(format, fields) => {
-                each(fields, state, |_, _, before| format.show(before, now))
-            }
+            Self::Ttl(format, fields) => each(fields, state, |_, _, before| {
+                format.show(before, now, context.lead)
+            }),
             Self::Persist(fields) => each(fields, state, |field, state, before| {
                 if before.is_none() {
                     return -1;
@@ -125,7 +125,7 @@ impl FieldsUpdate {
                 if let Some(expiry) = expiry {
                     for (name, value) in names.iter().zip(&values) {
                         if *value != Reply::Nil && *expiry != NewExpiry::Keep {
-                            state.expire_field(name, moment(*expiry, now));
+                            state.expire_field(name, moment(*expiry, context));
                         }
                     }
                 }
@@ -188,7 +188,7 @@ impl SetFields {
             Ok(Reply::Integer(1))
         })?;
         if self.expiry != NewExpiry::Keep {
-            let at = moment(self.expiry, context.now);
+            let at = moment(self.expiry, context);
             for name in pairs.iter().step_by(2) {
                 state.expire_field(name, at);
             }
@@ -224,9 +224,9 @@ pub(super) fn with_live_fields<'a, N: Iterator<Item = &'a [u8]> + Clone>(
     reply
 }
 
-fn moment(expiry: NewExpiry, now: Millis) -> Option<Millis> {
+fn moment(expiry: NewExpiry, context: Context<'_>) -> Option<Millis> {
     match expiry {
-        NewExpiry::At(at) => Some(at.moment(now)),
+        NewExpiry::At(at) => Some(at.moment(context.now, context.lead)),
         NewExpiry::Never | NewExpiry::Keep => None,
     }
 }
@@ -357,6 +357,7 @@ mod tests {
     fn run(record: &mut Option<Record>, now: u64, command: &str) -> Reply {
         let context = Context {
             now: Millis(now),
+            lead: quorate_core::model::Lead::NONE,
             database: quorate_core::model::Database::default(),
             value_bytes_max: 100_000,
             bounds: &crate::Bounds::PLAIN,

@@ -382,6 +382,7 @@ mod tests {
     fn page(state: &mut State, command: &str) -> (String, Vec<Bytes>) {
         let context = Context {
             now: Millis(0),
+            lead: quorate_core::model::Lead::NONE,
             database: quorate_core::model::Database::default(),
             value_bytes_max: 1 << 20,
             bounds: &crate::Bounds::PLAIN,

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Reply;
 use crate::state::held::StepReply;
-use quorate_core::model::{Kind, Millis, Stamp, Summary};
+use quorate_core::model::{Kind, Lead, Millis, Stamp, Summary};
 
 /// A query that needs only the metadata of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,12 +70,12 @@ impl From<Summary> for Known {
 
 impl TtlFormat {
     /// Converts an expiry to the reply; -1 means that there is none.
-    pub(crate) fn show(self, expires_at: Option<Millis>, now: Millis) -> i64 {
+    pub(crate) fn show(self, expires_at: Option<Millis>, now: Millis, lead: Lead) -> i64 {
         let Some(at) = expires_at else {
             return -1;
         };
         let left = i64::try_from(at.0.saturating_sub(now.0)).unwrap_or(i64::MAX);
-        let at = i64::try_from(at.0).unwrap_or(i64::MAX);
+        let at = i64::try_from(lead.to_civil(at).0).unwrap_or(i64::MAX);
         match self {
             // Rounded to the nearest second, as in Redis.
             Self::Seconds => left.saturating_add(500) / 1_000,
@@ -89,10 +89,12 @@ impl TtlFormat {
 impl MetadataQuery {
     /// The reply. `value` is `None` if there is no value.
     #[must_use]
-    pub fn reply(self, value: Option<Known>, now: Millis) -> Reply {
+    pub fn reply(self, value: Option<Known>, now: Millis, lead: Lead) -> Reply {
         match (self, value) {
             (Self::Ttl(_), None) => Reply::Integer(-2),
-            (Self::Ttl(format), Some(value)) => Reply::Integer(format.show(value.expires_at, now)),
+            (Self::Ttl(format), Some(value)) => {
+                Reply::Integer(format.show(value.expires_at, now, lead))
+            }
             (Self::Type, value) => {
                 let name = value.map_or("none", |value| value.kind.name());
                 Reply::Status(name.to_owned())

@@ -113,7 +113,7 @@ impl SetIf {
         };
         let is_met = self.condition.is_met_by(state)?;
         if is_met {
-            let expires_at = self.expiry.moment(state.known(), context.now);
+            let expires_at = self.expiry.moment(state.known(), context);
             state.write(&self.value, expires_at, context)?;
         }
         Ok(match self.reply {
@@ -126,11 +126,11 @@ impl SetIf {
 }
 
 impl NewExpiry {
-    fn moment(self, before: Option<Known>, now: Millis) -> Option<Millis> {
+    fn moment(self, before: Option<Known>, context: Context<'_>) -> Option<Millis> {
         match self {
             Self::Never => None,
             Self::Keep => before.and_then(|before| before.expires_at),
-            Self::At(expiry) => Some(expiry.moment(now)),
+            Self::At(expiry) => Some(expiry.moment(context.now, context.lead)),
         }
     }
 }
@@ -192,7 +192,7 @@ impl StringUpdate {
             Self::GetExpire(expiry) => {
                 let value = state.string()?;
                 if let Some(held) = state.known() {
-                    let expires_at = expiry.moment(Some(held), context.now);
+                    let expires_at = expiry.moment(Some(held), context);
                     if held.expires_at != expires_at || matches!(expiry, NewExpiry::At(_)) {
                         state.expire(expires_at, context.now);
                     }

@@ -24,6 +24,7 @@ fn id(number: u64) -> FillId {
 fn context(now: u64, limit: &Limit) -> Context<'_> {
     Context {
         now: Millis(now),
+        lead: quorate_core::model::Lead::NONE,
         database: Database::default(),
         value_bytes_max: 200,
         bounds: &crate::Bounds::PLAIN,

@@ -185,6 +185,7 @@ mod tests {
         states.add(keys[0].clone(), None, None, Millis(0));
         let context = Context {
             now: Millis(0),
+            lead: quorate_core::model::Lead::NONE,
             database: states.database(),
             value_bytes_max: usize::MAX,
             bounds: &crate::Bounds::PLAIN,

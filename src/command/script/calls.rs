@@ -165,12 +165,14 @@ impl Calls<'_> {
 
     fn on_server(&mut self, command: ServerCommand<'_>) -> Reply {
         use ServerCommand as C;
-        let Context { now, limit, .. } = self.context;
+        let Context {
+            now, lead, limit, ..
+        } = self.context;
         match command {
             C::Time => {
                 self.time = limit.time(self.time);
                 let now = self.time.unwrap_or_else(|| now.0.saturating_mul(1_000));
-                Reply::time(self.host.next_time(now))
+                Reply::time(self.host.next_time(lead.to_civil_micros(now)))
             }
             C::Help(lines) => {
                 let lines = lines.iter().map(|line| Reply::Status((*line).to_owned()));

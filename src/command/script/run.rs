@@ -218,6 +218,7 @@ mod tests {
     fn eval_on(state: &mut State, words: &[&str]) -> Reply {
         let context = Context {
             now: NOW,
+            lead: quorate_core::model::Lead::NONE,
             database: Database::default(),
             value_bytes_max: 1_000_000,
             bounds: &crate::Bounds::PLAIN,

@@ -14,6 +14,7 @@ use quorate_core::model::{Database, Millis};
 fn eval_with(state: &mut State, limit: &Limit, words: &[&[u8]]) -> Reply {
     let context = Context {
         now: Millis(1_000),
+        lead: quorate_core::model::Lead::NONE,
         database: Database::default(),
         value_bytes_max: 16 << 20,
         bounds: &crate::Bounds::PLAIN,

@@ -230,6 +230,7 @@ mod tests {
     fn a_read_waits_for_one_transaction_only() {
         let context = Context {
             now: Millis(0),
+            lead: quorate_core::model::Lead::NONE,
             database: quorate_core::model::Database::default(),
             value_bytes_max: 100,
             bounds: &crate::Bounds::PLAIN,

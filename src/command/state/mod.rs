@@ -21,7 +21,8 @@ use super::{Held, Known, Limit, Reply, Show, Shown, StepReply, Write};
 use crate::Bounds;
 use quorate_core::model::{
     Body, Collected, Collection, Damaged, Database, Fields, KeyLock, Kind, LARGE_COLLECTION_BYTES,
-    LargeCollection, LockedValue, Millis, Record, Stamp, Summary, Version, difference, own_expiry,
+    LargeCollection, Lead, LockedValue, Millis, Record, Stamp, Summary, Version, difference,
+    own_expiry,
 };
 
 /// The state of a key while commands work on it. Clones share the value.
@@ -49,8 +50,10 @@ pub struct State {
 /// The conditions under which a command is executed.
 #[derive(Debug, Clone, Copy)]
 pub struct Context<'a> {
-    /// The current time.
+    /// The ring's time now.
     pub now: Millis,
+    /// Converts the points in time that clients send or get.
+    pub lead: Lead,
     /// The database of the key.
     pub database: Database,
     /// The maximum size of a string.

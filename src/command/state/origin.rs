@@ -160,6 +160,7 @@ mod tests {
         let mut state = under(Some(&state.record(at(10))), 20);
         let context = Context {
             now: Millis(0),
+            lead: quorate_core::model::Lead::NONE,
             database: Database::default(),
             value_bytes_max: 9,
             bounds: &crate::Bounds::PLAIN,

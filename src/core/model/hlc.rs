@@ -33,6 +33,49 @@ impl Millis {
     }
 }
 
+/// How far the ring's time is ahead of *civil time*, which the machines' clocks show and clients mean.
+///
+/// The ring's time cannot go back. If the machines' clocks do, it stays ahead of them, and each point in time that a client
+/// sends or gets is converted. Usually there is no lead.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Lead(u64);
+
+impl Lead {
+    /// The ring's time is civil time.
+    pub const NONE: Self = Self(0);
+
+    /// A lead of so many milliseconds.
+    #[must_use]
+    pub const fn from_ms(ms: u64) -> Self {
+        Self(ms)
+    }
+
+    /// The lead in milliseconds.
+    #[must_use]
+    pub const fn ms(self) -> u64 {
+        self.0
+    }
+
+    /// The ring's time at a civil time.
+    #[must_use]
+    pub fn to_ring(self, civil: Millis) -> Millis {
+        // Clients get times as signed numbers.
+        Millis(civil.0.saturating_add(self.0).min(i64::MAX.unsigned_abs()))
+    }
+
+    /// The civil time at a time of the ring.
+    #[must_use]
+    pub const fn to_civil(self, ring: Millis) -> Millis {
+        Millis(ring.0.saturating_sub(self.0))
+    }
+
+    /// Like [`Self::to_civil`], in microseconds.
+    #[must_use]
+    pub const fn to_civil_micros(self, ring: u64) -> u64 {
+        ring.saturating_sub(self.0.saturating_mul(1_000))
+    }
+}
+
 /// An interval of 4.096 s of the hybrid logical clock. Anti-entropy compares the digests of an epoch:
 /// what replicas hold of the writes up to its end. Later writes are left out, because under load they
 /// always reach some replicas before others.

@@ -129,7 +129,7 @@ pub(super) async fn sample(status: &NodeStatus, resp: &RespServer) -> TopSample 
         nodes: nodes.collect(),
         cluster: ring.cluster,
         self_id: ring.self_id,
-        at_ms: status.env.clock.wall().0,
+        at_ms: status.env.clock.civil().0,
         hottest: hottest(traffic.into_values().flat_map(|of| of.hottest)),
         largest: largest(large),
     }

@@ -1,8 +1,8 @@
 //! A wall clock that follows the ring's time.
 //!
 //! It advances with the machine's uptime, which includes a suspend, so a step of the machine's wall clock has no effect. A
-//! correction forwards is a step. One backwards makes it run a tenth slower until it is right: the hybrid clock cannot go back,
-//! and nothing would expire while that stood still.
+//! correction forwards is a step. A small one backwards makes it run a tenth slower until it is right: the hybrid clock cannot
+//! go back, and nothing would expire while that stood still. A large one leaves it ahead, by a [`Lead`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use quorate_core::model::Millis;
+use quorate_core::model::{Lead, Millis};
 use quorate_env::Clock;
 
 /// The clocks of a machine, with the wall clock corrected to what most nodes agree on.
@@ -23,6 +23,7 @@ pub struct AgreedClock {
     agreed_base: AtomicU64,
     /// The base of a slower clock, which is shown while it is ahead of the agreed time.
     slewed_base: AtomicU64,
+    lead_ms: AtomicU64,
 }
 
 /// The uptime and the wall clock of the machine, read together.
@@ -50,7 +51,13 @@ impl AgreedClock {
             machine,
             agreed_base: AtomicU64::new(0),
             slewed_base: AtomicU64::new(0),
+            lead_ms: AtomicU64::new(0),
         })
+    }
+
+    /// Sets how far the agreed time is ahead of civil time. Until there is one, the machine's clock is shown with this lead.
+    pub fn set_lead(&self, lead: Lead) {
+        self.lead_ms.store(lead.ms(), Ordering::Relaxed);
     }
 
     /// Steps the clock to `offset_ms` ahead of the machine's wall clock as it was `at` some time.
@@ -119,8 +126,15 @@ impl Clock for AgreedClock {
     }
 
     fn wall_micros(&self) -> u64 {
-        self.shown(micros(self.running_for()))
-            .unwrap_or_else(|| self.machine.wall_micros())
+        self.shown(micros(self.running_for())).unwrap_or_else(|| {
+            self.machine
+                .wall_micros()
+                .saturating_add(self.lead().ms().saturating_mul(1_000))
+        })
+    }
+
+    fn lead(&self) -> Lead {
+        Lead::from_ms(self.lead_ms.load(Ordering::Relaxed))
     }
 
     fn thread_time(&self) -> Option<Duration> {

@@ -9,8 +9,8 @@ use proptest::prelude::*;
 
 use quorate_command::{Change, Limit};
 use quorate_core::model::{
-    Database, HashedKey, HlcTime, KeyHasher, Millis, NodeTag, OwnPromise, PartitionId, Record,
-    RecordRef, Version,
+    Database, HashedKey, HlcTime, KeyHasher, Lead, Millis, NodeTag, OwnPromise, PartitionId,
+    Record, RecordRef, Version,
 };
 use quorate_protocol::{
     JointVoters, Lineage, Promise, Proposed, UpdateAction, UpdateId, UpdateOp, UpdatePlan, Updated,
@@ -20,6 +20,7 @@ use quorate_store::{Accepted, Limits, Promised, PromisedRecord, Proposal, Store}
 
 const HOMES: usize = 3;
 const PLAN: UpdatePlan = UpdatePlan {
+    lead: Lead::NONE,
     homes: HOMES,
     need: 2,
     voters: JointVoters::EVERYONE,

@@ -4,7 +4,7 @@ use crate::consensus::UpdateError;
 use crate::coordinator::batch::beyond_majority;
 use crate::coordinator::{Action, Coordinator, Outcome, Request, RequestError};
 use quorate_command::{Change, KeyEvent, Reply, SetIf, StringUpdate, Update};
-use quorate_core::model::Millis;
+use quorate_core::model::{Lead, Millis};
 use quorate_core::wire::Refusal;
 
 impl Coordinator {
@@ -21,7 +21,7 @@ impl Coordinator {
         action: Action,
         outcome: &mut Outcome,
     ) {
-        for event in take_events(action, outcome, self.0.node.ring_time()) {
+        for event in take_events(action, outcome, self.0.node.ring_time(), self.0.node.lead()) {
             self.0.channels.key_events().note(event, key);
         }
     }
@@ -58,11 +58,11 @@ impl Coordinator {
 }
 
 /// The events of an action. Its outcome becomes what it would have been without notifications.
-fn take_events(action: Action, outcome: &mut Outcome, now: Millis) -> Vec<KeyEvent> {
+fn take_events(action: Action, outcome: &mut Outcome, now: Millis, lead: Lead) -> Vec<KeyEvent> {
     use KeyEvent as E;
     let of_update = |update: &Update, reply: &mut Reply| match update {
         Update::Reporting(_) => reply.take_events(),
-        update => update.events_of_reply(reply, now),
+        update => update.events_of_reply(reply, now, lead),
     };
     match (action, &mut *outcome) {
         (_, Outcome::Value(None) | Outcome::Summary(None)) => vec![E::KeyMiss],

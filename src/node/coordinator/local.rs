@@ -10,7 +10,7 @@ use super::memory_waits::MemoryWaits;
 use crate::replica::{Replica, Written};
 use quorate_command::{Context, Limit, Reply, State, Update};
 use quorate_core::model::{
-    Body, Database, Expiry, HashedKey, Kind, LARGE_COLLECTION_BYTES, LargeCollection, Millis,
+    Body, Database, Expiry, HashedKey, Kind, LARGE_COLLECTION_BYTES, LargeCollection, Lead, Millis,
     Record, RecordRef, Summary, Version, WriteRole,
 };
 use quorate_core::ring::View;
@@ -188,6 +188,7 @@ impl<'a> Local<'a> {
         let headroom = replica.headroom();
         let context = Context {
             now: self.now(),
+            lead: self.lead(),
             database: self.database,
             value_bytes_max: self.inner.node.result_bytes_max(),
             bounds: &self.inner.node.bounds(headroom),
@@ -341,6 +342,12 @@ impl<'a> Local<'a> {
     #[must_use]
     pub fn now(&self) -> Millis {
         self.inner.node.clock.read(self.wall).millis()
+    }
+
+    /// See [`NodeContext::lead`](crate::context::NodeContext::lead).
+    #[must_use]
+    pub fn lead(&self) -> Lead {
+        self.inner.node.lead()
     }
 
     fn pass(&self, version: Version) -> Result<(), Refusal> {

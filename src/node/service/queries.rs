@@ -32,7 +32,8 @@ impl ReplicaService {
                 let now = self.replica.clock.read(wall).millis();
                 (
                     record.summary(),
-                    queries.and_then(|queries| queries.answer(value, now, effort)),
+                    queries
+                        .and_then(|queries| queries.answer(value, now, self.clock.lead(), effort)),
                 )
             }
             _ => (self.large_summary(key)?, None),

@@ -164,9 +164,11 @@ impl Transactions {
             }
             let slices = Arc::clone(&work.slices);
             let notes = Arc::clone(&work.notes);
+            let lead = self.0.node.lead();
             let run = move |limit: &Limit| {
                 let context = Context {
                     now,
+                    lead,
                     database: Database::default(),
                     value_bytes_max,
                     bounds: &bounds,

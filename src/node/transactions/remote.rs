@@ -219,10 +219,12 @@ impl Transactions {
         let remote = remote.clone();
         let value_bytes_max = node.result_bytes_max();
         let bounds = node.bounds(Headroom::UNLIMITED);
+        let lead = node.lead();
         let replay = move |limit: &Limit| {
             // Each call has its own time and seed.
             let context = Context {
                 now: Millis(0),
+                lead,
                 database: Database::default(),
                 value_bytes_max,
                 bounds: &bounds,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::lineage::{UnrecordedReplies, Verdict};
 use super::{Lineage, Promise, Proposed, Updated, Updates};
 use quorate_command::{Bounds, Change, Context, Limit, Reply, State, Step, TOO_LATE};
-use quorate_core::model::{Body, Database, Flushes, Kind, Millis, Record, Version};
+use quorate_core::model::{Body, Database, Flushes, Kind, Lead, Millis, Record, Version};
 use quorate_core::wire::{RESPONSE_VALUES_BYTES_MAX, Refusal, RepliesId};
 
 /// Updates, and the state to apply them to. It needs nothing else, so that slow work can be moved to a thread
@@ -16,6 +16,7 @@ pub struct Evaluation {
     pub(super) on: Promise,
     pub(super) ballot: Version,
     pub(super) now: Millis,
+    pub(super) lead: Lead,
     pub(super) database: Database,
     pub(super) value_bytes_max: usize,
     /// The limits that follow memory. The driver sets them, because they change at any time.
@@ -128,6 +129,7 @@ impl Evaluation {
         let mut lineage = std::mem::take(&mut self.on.lineage);
         let context = Context {
             now: self.now,
+            lead: self.lead,
             database: self.database,
             value_bytes_max: self.value_bytes_max,
             bounds: &self.bounds,

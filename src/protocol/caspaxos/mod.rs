@@ -404,6 +404,7 @@ impl UpdateOp {
             on: on.take()?,
             ballot: self.ballot,
             now: self.now,
+            lead: self.plan.lead,
             database: self.plan.database,
             value_bytes_max: self.plan.value_bytes_max,
             bounds: Bounds::PLAIN,

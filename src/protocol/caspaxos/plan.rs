@@ -2,7 +2,7 @@
 
 use super::votes::Vote;
 use crate::JointVoters;
-use quorate_core::model::Database;
+use quorate_core::model::{Database, Lead};
 
 /// The settings of an [`UpdateOp`](super::UpdateOp), which do not change while it runs.
 #[derive(Debug, Clone, Copy)]
@@ -16,6 +16,8 @@ pub struct UpdatePlan {
     pub voters: JointVoters,
     /// The database of the key.
     pub database: Database,
+    /// See [`quorate_command::Context::lead`].
+    pub lead: Lead,
     /// The longest value that homes accept.
     pub value_bytes_max: usize,
     /// The ring whose homes these are.

@@ -3,7 +3,7 @@
 use super::edit::{StreamEdit, show_id};
 use super::operation::{Claim, Delivered, GroupName, at_most};
 use crate::{Reply, ShownEntries};
-use quorate_core::model::{Collected, EntryId, Millis, PendingEntry, StreamLog};
+use quorate_core::model::{Collected, EntryId, Lead, Millis, PendingEntry, StreamLog};
 
 /// What came of claiming one entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -141,7 +141,9 @@ impl StreamEdit {
         let entry = PendingEntry {
             id,
             consumer: &claim.consumer,
-            delivered_at: claim.delivered.map_or(self.now, |at| at.moment(self.now)),
+            delivered_at: claim
+                .delivered
+                .map_or(self.now, |at| at.moment(self.now, self.lead)),
             deliveries: claim
                 .deliveries
                 .unwrap_or_else(|| deliveries.saturating_add((!claim.shows_only_ids).into())),
@@ -153,10 +155,10 @@ impl StreamEdit {
 
 impl Delivered {
     /// As in Redis, a time that cannot be right counts as now.
-    fn moment(self, now: Millis) -> Millis {
+    fn moment(self, now: Millis, lead: Lead) -> Millis {
         let at = match self {
             Self::Ago(ms) => now.0.checked_sub_signed(ms),
-            Self::At(ms) => u64::try_from(ms).ok(),
+            Self::At(ms) => u64::try_from(ms).ok().map(|ms| lead.to_ring(Millis(ms)).0),
         };
         at.map_or(now, |at| Millis(at).min(now))
     }

@@ -1,12 +1,13 @@
 //! A stream while one command works on it.
 
 use crate::{KeyEvent, Reply};
-use quorate_core::model::{Collected, EntryId, Millis, StreamLog};
+use quorate_core::model::{Collected, EntryId, Lead, Millis, StreamLog};
 
 /// A stream, and what a command has done to it. A command that fails must not have changed it.
 pub(super) struct StreamEdit {
     pub(super) stream: StreamLog,
     pub(super) now: Millis,
+    pub(super) lead: Lead,
     /// The size to which entries may make the stream grow.
     pub(super) value_bytes_max: usize,
     /// The size to which consumer groups may make it grow.

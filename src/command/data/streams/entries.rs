@@ -16,7 +16,7 @@ impl StreamEdit {
         fields: &Packed,
         trim: Option<Trim>,
     ) -> Result<Reply, Reply> {
-        let id = id.after(self.stream.head().last, self.now)?;
+        let id = id.after(self.stream.head().last, self.lead.to_civil(self.now))?;
         // The rest is for pending entries. Without it, nobody could work off a full stream.
         let bytes_max = self.value_bytes_max - self.value_bytes_max / RESERVED_ONE_IN;
         let bytes_max = bytes_max.max(self.stream.bytes());

@@ -143,7 +143,10 @@ impl StreamEdit {
             let rows = shown.map(|entry| {
                 let mut row = vec![show_id(entry.id)];
                 row.extend(consumer.is_none().then(|| Reply::bulk(entry.consumer)));
-                row.extend([entry.delivered_at.0, entry.deliveries].map(Reply::integer));
+                row.extend(
+                    [self.lead.to_civil(entry.delivered_at).0, entry.deliveries]
+                        .map(Reply::integer),
+                );
                 Reply::Array(row)
             });
             [("pel-count", total), ("pending", Rows::reply(rows))]
@@ -151,10 +154,15 @@ impl StreamEdit {
         let consumers = self.stream.consumers(group).map(|(name, times)| {
             let own = [
                 ("name", Reply::bulk(name)),
-                ("seen-time", Reply::integer(times.seen.0)),
+                (
+                    "seen-time",
+                    Reply::integer(self.lead.to_civil(times.seen).0),
+                ),
                 (
                     "active-time",
-                    times.active.map_or(NEVER, |at| Reply::integer(at.0)),
+                    times
+                        .active
+                        .map_or(NEVER, |at| Reply::integer(self.lead.to_civil(at).0)),
                 ),
             ];
             named(own.into_iter().chain(pending_facts(Some(name))))

@@ -24,6 +24,7 @@ impl StreamUpdate {
         let mut edit = StreamEdit {
             stream: state.take()?,
             now: context.now,
+            lead: context.lead,
             value_bytes_max: context.collection_bytes_max(),
             record_bytes_max: context
                 .bounds

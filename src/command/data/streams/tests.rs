@@ -6,6 +6,7 @@ use quorate_core::model::{Database, Millis};
 fn run_at(state: &mut State, now: u64, command: &str) -> Reply {
     let context = Context {
         now: Millis(now),
+        lead: quorate_core::model::Lead::NONE,
         database: Database::default(),
         value_bytes_max: VALUE_BYTES_MAX,
         bounds: &crate::Bounds::PLAIN,

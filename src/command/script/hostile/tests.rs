@@ -33,6 +33,7 @@ fn eval(source: &str, max_ms: u64) -> Reply {
     );
     let context = Context {
         now: Millis(1_000),
+        lead: quorate_core::model::Lead::NONE,
         database: Database::default(),
         value_bytes_max: 1 << 20,
         bounds: &crate::Bounds::PLAIN,

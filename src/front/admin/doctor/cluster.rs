@@ -6,7 +6,7 @@ use super::{Doctor, Finding, Severity, quantity, seconds};
 use quorate_cluster::epoch::keeper::TWO_RINGS_ADVICE;
 use quorate_cluster::membership::{Absence, IncompatiblePeer};
 use quorate_cluster::status::{NotReady, OlderProtocol};
-use quorate_core::model::{NodeId, PartitionId, Quorum};
+use quorate_core::model::{Lead, NodeId, PartitionId, Quorum};
 use quorate_core::ring::{Member, MemberState, Role, View};
 use quorate_net::RefusedConnection;
 use quorate_protocol::{Presence, Standing};
@@ -135,7 +135,7 @@ format!("discovery lists {address}, which is no node of this ring"),
             .status
             .env
             .clock
-            .wall()
+            .civil()
             .0
             .saturating_sub(REFUSED_LATELY_MS);
         let refusals = self.endpoint.refusals().into_iter();
@@ -304,6 +304,14 @@ format!("discovery lists {address}, which is no node of this ring"),
         findings
     }
 
+    /// A remark on the ring's lead, if it has one.
+    fn set_back(&self) -> String {
+        match self.status.env.clock.lead() {
+            Lead::NONE => String::new(),
+            lead => format!("; they were once set back by {}", seconds(lead.ms())),
+        }
+    }
+
     pub(super) fn clocks(&self) -> Vec<Finding> {
         const CHECK: &str = "clocks";
         let view = self.status.coordinator.view();
@@ -373,7 +381,7 @@ format!("discovery lists {address}, which is no node of this ring"),
                 quantity(known.len(), "peer"),
                 seconds(worst)
             );
-            findings.push(Finding::ok(CHECK, found));
+            findings.push(Finding::ok(CHECK, found + &self.set_back()));
         }
         findings
     }

@@ -181,7 +181,7 @@ impl Doctor {
 
     fn certificates(&self) -> Vec<Finding> {
         const CHECK: &str = "certificates";
-        let now = self.status.env.clock.wall();
+        let now = self.status.env.clock.civil();
         let credentials = self.endpoint.credentials();
         let own = &self.status.self_id;
         let mut findings = Vec::new();

@@ -51,7 +51,7 @@ impl Metrics {
             self.resp.denial_metrics(),
             self.resp.memory().metrics(),
             self.certificates
-                .metrics(&credentials, status.env.clock.wall()),
+                .metrics(&credentials, status.env.clock.civil()),
             process::metrics(),
         ];
         let mut registry = Registry::with_prefix("quorate");

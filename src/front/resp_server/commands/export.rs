@@ -11,7 +11,7 @@ use crate::resp_server::Shared;
 use crate::resp_server::replies::replier::Replier;
 use crate::resp_server::state::session::Session;
 use quorate_command::{Command, Cursor, Reply, Rights, State};
-use quorate_core::model::{Kind, Level, Millis};
+use quorate_core::model::{Kind, Lead, Level, Millis};
 use quorate_core::resp::KeptRequest;
 use quorate_core::wire::KeyQuery;
 use quorate_node::coordinator::{Action, Outcome, Request};
@@ -79,7 +79,8 @@ pub(super) async fn send_page(
         } else {
             None
         };
-        out.send(&entry(found, outcome, now)).await;
+        out.send(&entry(found, outcome, now, shared.env.clock.lead()))
+            .await;
         out.output.relieve().await;
         if out.output.closed().is_some() {
             break;
@@ -105,12 +106,12 @@ fn end_where_full(
     Some(end)
 }
 
-fn entry(found: FoundKey, outcome: Option<Outcome>, now: Millis) -> Reply {
+fn entry(found: FoundKey, outcome: Option<Outcome>, now: Millis, lead: Lead) -> Reply {
     let Some((value, expires_at)) = outcome.and_then(|outcome| dumped(found.kind, outcome, now))
     else {
         return Reply::Array(vec![Reply::Bulk(found.key)]);
     };
-    let expires_at = expires_at.and_then(|at| i64::try_from(at.0).ok());
+    let expires_at = expires_at.and_then(|at| i64::try_from(lead.to_civil(at).0).ok());
     Reply::Array(vec![
         Reply::Bulk(found.key),
         Reply::bulk(found.kind.name().as_bytes()),
@@ -141,7 +142,7 @@ fn elements(kind: Kind, state: State, now: Millis) -> Option<Reply> {
         return None;
     };
     let (_, read) = command.update()?;
-    Some(read.answer(state, now, 0)).filter(|reply| !matches!(reply, Reply::Error(_)))
+    Some(read.answer(state, now, Lead::NONE, 0)).filter(|reply| !matches!(reply, Reply::Error(_)))
 }
 
 /// Whether an ordinary command shows all of a value, and the user may run that.

@@ -168,7 +168,7 @@ fn server(shared: &Shared, text: &mut String) {
         "tcp_port:{}",
         shared.config().listen.map_or(0, |addr| addr.port())
     );
-    line!(text, "server_time_usec:{}", shared.env.clock.wall_micros());
+    line!(text, "server_time_usec:{}", shared.env.clock.civil_micros());
     line!(text, "uptime_in_seconds:{uptime}");
     line!(text, "uptime_in_days:{}", uptime / 86_400);
     line!(text, "executable:quorate");

@@ -23,7 +23,7 @@ pub(crate) struct ScriptCalls {
 impl CallObserver for ScriptCalls {
     fn line(&self, database: Database, words: Args<'_>) -> Option<String> {
         let is_monitored = self.channels.is_monitored();
-        is_monitored.then(|| line(words, database, "lua", self.clock.wall()))
+        is_monitored.then(|| line(words, database, "lua", self.clock.civil()))
     }
 
     fn answer(&self, command: ServerCommand<'_>) -> Option<Reply> {
@@ -47,7 +47,7 @@ impl CallObserver for ScriptCalls {
             shared.denials.push(
                 Offence::of_denial(denial, "lua"),
                 &client,
-                self.clock.wall(),
+                self.clock.civil(),
             );
         }
     }

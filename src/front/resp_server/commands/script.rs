@@ -17,10 +17,11 @@ pub(crate) async fn run_keyless(
     until: Instant,
 ) -> Result<Reply, NotRun> {
     let mut pace = Pace::Brief;
+    let lead = env.clock.lead();
     loop {
         let update = Update::Script(script.clone());
         let (reply, paced) = env
-            .run_at(pace, until, move |limit| update.run(now, limit))
+            .run_at(pace, until, move |limit| update.run(now, lead, limit))
             .await?;
         if !paced.limit.is_outgrown() {
             return Ok(reply);

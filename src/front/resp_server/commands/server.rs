@@ -55,7 +55,7 @@ pub(crate) async fn run(command: ServerCommand<'_>, shared: &Shared, mut out: Re
         C::Script(query) => return script::answer(query, shared, out).await,
         C::FunctionFlush => out.encoder().simple("OK"),
         C::Time => replies::encode_reply(
-            &Reply::time(shared.env.clock.wall_micros()),
+            &Reply::time(shared.env.clock.civil_micros()),
             &mut out.encoder(),
         ),
         // Every write was acknowledged by w replicas before its reply was sent.

@@ -4,7 +4,9 @@ use bytes::Bytes;
 
 use crate::resp_server::plan::VALUES_BYTES_MAX;
 use crate::resp_server::replies::retry::Retry;
-use crate::resp_server::replies::{Outcomes, Shape, count_read, encode, encode_reply, one};
+use crate::resp_server::replies::{
+    Outcomes, RingTime, Shape, count_read, encode, encode_reply, one,
+};
 use crate::resp_server::stats::RespStats;
 use quorate_command::{DataCommand, Held, Needs, State, Update, WRONG_TYPE};
 use quorate_core::model::{Kind, LargeCollection, LockedValue, Millis};
@@ -57,7 +59,7 @@ pub(super) fn run_local(
             return Some(true);
         }
         DataCommand::Set { key, value, expiry } if value.len() < LARGE_BYTES => {
-            let expires_at = expiry.map(|expiry| expiry.moment(now));
+            let expires_at = expiry.map(|expiry| expiry.moment(now, local.lead()));
             let outcome = set(local, first(key), value, expires_at, true)?;
             (one(outcome), Shape::Ok)
         }
@@ -84,27 +86,27 @@ pub(super) fn run_local(
         DataCommand::Update { key, ref update } => match update.needs() {
             Needs::Summary(query) => (one(summary(local, key)?), Shape::Known(query)),
             Needs::Value => return answer(local, key, update, now, stats, reply),
-            Needs::Expiry(expiry) => match expiry.map(|expiry| expiry.moment(now)) {
+            Needs::Expiry(expiry) => match expiry.map(|expiry| expiry.moment(now, local.lead())) {
                 // An expiry in the past deletes the key, as in Redis.
                 Some(at) if at <= now => (one(delete(local, key, true)?), Shape::Count),
                 Some(at) => (one(expire(local, key, Some(at))?), Shape::Count),
                 None => (one(expire(local, key, None)?), Shape::Persisted),
             },
             Needs::Consensus => {
-                let updated = local.update(first(key), update)?;
-                let outcome = updated.map_or_else(refused, Outcome::Updated);
-                (one(outcome), Shape::Update)
+                let updated = local.update(first(key), update)?.map(Outcome::Updated);
+                (one(updated.unwrap_or_else(refused)), Shape::Update)
             }
         },
         DataCommand::Set { .. }
         | DataCommand::MSet { .. }
         | DataCommand::Del { .. }
-        | DataCommand::Exists { .. } => return None,
+        | DataCommand::Exists { .. }
+        | DataCommand::Joint(_) => return None,
         // A script would block other connections.
         DataCommand::Script { .. } | DataCommand::NamedScript { .. } => return None,
-        DataCommand::Joint(_) => return None,
     };
-    Some(encode(&outcomes, shape, now, stats, Retry::NEVER, reply).is_none())
+    let time = RingTime::of(now, local.lead());
+    Some(encode(&outcomes, shape, time, stats, Retry::NEVER, reply).is_none())
 }
 
 /// Answers a read of a value, from a copy unless a short part is enough. `None`: the value or the reply is too long.
@@ -128,7 +130,7 @@ fn answer(
         return None;
     }
     if let Some(large) = large.filter(is_quick) {
-        let answer = update.answer(State::from(large), now, local.random());
+        let answer = update.answer(State::from(large), now, local.lead(), local.random());
         if answer.bytes() > LARGE_BYTES {
             return None;
         }
@@ -154,7 +156,7 @@ fn answer(
         })
     })?;
     let is_hit = read.is_some();
-    let answer = update.answer(read.into(), now, local.random());
+    let answer = update.answer(read.into(), now, local.lead(), local.random());
     // The same field may be requested many times. Such a reply must be sent in parts.
     if answer.bytes() > LARGE_BYTES {
         return None;

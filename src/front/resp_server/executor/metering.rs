@@ -243,7 +243,7 @@ impl Executor<'_> {
         });
         let level = counts.iter().find_map(|(_, level, _)| *level);
         let entry = SlowEntry {
-            at_ms: self.shared.env.clock.wall().0,
+            at_ms: self.shared.env.clock.civil().0,
             commands: commands.collect::<Vec<_>>().join(", "),
             level: level.map(|level| level.name().to_owned()),
             client: self.session.client().address().to_owned(),

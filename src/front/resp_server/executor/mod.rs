@@ -249,7 +249,12 @@ impl Executor<'_> {
         self.meter_plain(*kind, &command, bytes);
         let hash = self.prefetched.hash();
         if !self.run_here(*kind, &command, RequestFacts { bytes, hash }) {
-            self.plan.push(*kind, command, self.ring_time());
+            self.plan.push(
+                *kind,
+                command,
+                self.ring_time(),
+                self.shared.env.clock.lead(),
+            );
         }
         true
     }
@@ -540,7 +545,12 @@ impl Executor<'_> {
                 key,
                 update: update @ Update::Set(SetUpdate::Contains(_)),
             } if self.is_mergeable(key) => self.plan.push_merging(kind, key, update),
-            command => self.plan.push(kind, command, self.ring_time()),
+            command => self.plan.push(
+                kind,
+                command,
+                self.ring_time(),
+                self.shared.env.clock.lead(),
+            ),
         }
     }
 

@@ -22,7 +22,7 @@ use super::replies::Shape;
 use super::replies::retry::Retry;
 use super::stats::counters::Counters;
 use quorate_command::{CommandKind, DataCommand, ExpiryArg, Needs, Update};
-use quorate_core::model::{Database, Millis};
+use quorate_core::model::{Database, Lead, Millis};
 use quorate_core::resp::Protocol;
 use quorate_env::{BudgetShare, ByteBudget};
 use quorate_net::LARGE_BYTES;
@@ -257,7 +257,13 @@ impl Plan {
     }
 
     /// Adds a command.
-    pub(super) fn push(&mut self, kind: CommandKind, command: DataCommand<'_>, now: Millis) {
+    pub(super) fn push(
+        &mut self,
+        kind: CommandKind,
+        command: DataCommand<'_>,
+        now: Millis,
+        lead: Lead,
+    ) {
         let first = self.steps.len();
         self.has_writes |= !command.is_read();
         let shape = match command {
@@ -284,10 +290,10 @@ impl Plan {
                     .for_each(|key| _ = self.step(key, Verb::Summary, Shape::Count));
                 Shape::Count
             }
-            DataCommand::Update { key, update } => self.push_update(key, update, now),
+            DataCommand::Update { key, update } => self.push_update(key, update, now, lead),
             // A script without a key has run before.
             DataCommand::Script { key, script } => {
-                self.push_update(key.unwrap_or_default(), Update::Script(script), now)
+                self.push_update(key.unwrap_or_default(), Update::Script(script), now, lead)
             }
             // The names of known scripts were replaced with their sources before.
             // Commands on several keys together have `push_joint`.
@@ -302,7 +308,7 @@ impl Plan {
         self.replies.push(Planned::Command { kind, shape, steps });
     }
 
-    fn push_update(&mut self, key: &[u8], update: Update, now: Millis) -> Shape {
+    fn push_update(&mut self, key: &[u8], update: Update, now: Millis, lead: Lead) -> Shape {
         match update.needs() {
             Needs::Summary(query) => self.step(key, Verb::Summary, Shape::Known(query)),
             Needs::Value => {
@@ -325,7 +331,9 @@ impl Plan {
             }
             Needs::Expiry(expiry) => match expiry {
                 // An expiry in the past deletes the key, as in Redis.
-                Some(at) if at.moment(now) <= now => self.step(key, Verb::Delete, Shape::Count),
+                Some(at) if at.moment(now, lead) <= now => {
+                    self.step(key, Verb::Delete, Shape::Count)
+                }
                 Some(_) => self.step(key, Verb::Expire { expiry }, Shape::Count),
                 None => self.step(key, Verb::Expire { expiry }, Shape::Persisted),
             },
@@ -590,7 +598,7 @@ mod tests {
         for text in ["HGET h a", "HLEN h", "HKEYS h", "HGET i a", "HGET h a"] {
             let request = KeptRequest::of_words(&text.split(' ').collect::<Vec<_>>());
             match Command::parse(request.args()) {
-                Ok(Command::Data(kind, command)) => plan.push(kind, command, Millis(0)),
+                Ok(Command::Data(kind, command)) => plan.push(kind, command, Millis(0), Lead::NONE),
                 other => panic!("{other:?}"),
             }
         }

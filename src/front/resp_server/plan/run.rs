@@ -8,7 +8,7 @@ use crate::resp_server::buffers::output::{BYTES_PER_COMMAND, Closed};
 use crate::resp_server::clients::calls::CallStage;
 use crate::resp_server::replies::retry::Retry;
 use crate::resp_server::replies::{
-    self, Outcomes, Shape, count_read, counts, encode, encode_value,
+    self, Outcomes, RingTime, Shape, count_read, counts, encode, encode_value,
 };
 use crate::resp_server::stats::counters::{FEW_BYTES, Failed};
 use quorate_command::{CommandKind, MetadataQuery, Reply, State};
@@ -87,13 +87,12 @@ impl Run<'_, '_> {
                     outcomes.extend(outcome);
                 }
                 // An earlier command of the pipeline may have set the TTL since the plan began.
-                let now = if matches!(shape, Shape::Known(MetadataQuery::Ttl(_))) {
-                    self.coordinator.node().ring_time()
-                } else {
-                    self.now
-                };
+                let node = self.coordinator.node();
+                let is_ttl = matches!(shape, Shape::Known(MetadataQuery::Ttl(_)));
+                let now = if is_ttl { node.ring_time() } else { self.now };
+                let time = RingTime::of(now, node.lead());
                 let stats = self.counters.stats;
-                encode(&outcomes, shape, now, stats, self.retry, &mut self.reply())
+                encode(&outcomes, shape, time, stats, self.retry, &mut self.reply())
             }
         };
         self.output.calls.current = None;
@@ -143,6 +142,7 @@ impl Run<'_, '_> {
     async fn answer(&mut self, query: usize) -> Option<(usize, RequestError)> {
         let query = &self.queries[query];
         let now = self.coordinator.node().clock.read(self.now).millis();
+        let lead = self.coordinator.node().lead();
         if let Some(Outcome::Failed(error)) = self.last_read {
             self.reply_error(error);
             return Some((0, error));
@@ -184,10 +184,10 @@ impl Run<'_, '_> {
                     let query = query.clone();
                     let tasks = self.coordinator.tasks();
                     Err(Box::pin(
-                        tasks.compute(move || query.answer(found, now, seed)),
+                        tasks.compute(move || query.answer(found, now, lead, seed)),
                     ))
                 }
-                found => Ok(query.answer(found.unwrap_or_default(), now, seed)),
+                found => Ok(query.answer(found.unwrap_or_default(), now, lead, seed)),
             }
         };
         let reply = match answered {

@@ -11,7 +11,7 @@ use self::retry::Retry;
 use crate::resp_server::buffers::output::Output;
 use crate::resp_server::stats::RespStats;
 use quorate_command::{Known, MetadataQuery, Part, Reply, Show, Shown, Typed, WRONG_TYPE};
-use quorate_core::model::{Millis, Summary};
+use quorate_core::model::{Lead, Millis, Summary};
 use quorate_core::resp::{Encoder, Protocol};
 use quorate_node::consensus::UpdateError;
 use quorate_node::coordinator::{Outcome, RequestError};
@@ -30,6 +30,19 @@ macro_rules! plain_outcome {
     };
 }
 pub(crate) use plain_outcome;
+
+/// The time by which TTLs and expiries are shown.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RingTime {
+    now: Millis,
+    lead: Lead,
+}
+
+impl RingTime {
+    pub(crate) const fn of(now: Millis, lead: Lead) -> Self {
+        Self { now, lead }
+    }
+}
 
 /// How outcomes become a reply.
 #[derive(Debug, Clone)]
@@ -53,7 +66,7 @@ pub(crate) enum Shape {
 pub(crate) fn encode(
     outcomes: &[Outcome],
     shape: Shape,
-    now: Millis,
+    time: RingTime,
     stats: &RespStats,
     retry: Retry,
     reply: &mut Encoder<'_>,
@@ -108,7 +121,7 @@ pub(crate) fn encode(
         }
         Shape::Known(query) => {
             let known = looked(outcomes).map(Known::from);
-            encode_reply(&query.reply(known, now), reply);
+            encode_reply(&query.reply(known, time.now, time.lead), reply);
         }
         // Sent in parts, see [`send`].
         Shape::Answer(_) | Shape::AnswerAgain(_) => reply.null(),

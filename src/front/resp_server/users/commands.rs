@@ -27,7 +27,7 @@ impl Executor<'_> {
                 Some(category) => Reply::Array(texts(commands_in(category))),
                 None => Reply::Error(format!("ERR Unknown category '{}'", shown(name))),
             },
-            AclQuery::Log(count) => denials.newest(count, self.shared.env.clock.wall()),
+            AclQuery::Log(count) => denials.newest(count, self.shared.env.clock.civil()),
             AclQuery::LogReset => {
                 denials.clear();
                 Reply::Ok

@@ -60,7 +60,7 @@ impl Executor<'_> {
     }
 
     fn note_offence(&self, offence: Offence) {
-        let now = self.shared.env.clock.wall();
+        let now = self.shared.env.clock.civil();
         self.shared
             .denials
             .push(offence, &self.session.client().line(now), now);

@@ -359,6 +359,7 @@ impl Proposer {
             need,
             voters: homes.voters(),
             database: homes.database(),
+            lead: self.0.node.lead(),
             value_bytes_max: self.0.node.result_bytes_max(),
             ring: homes.ring(),
             is_ordered: true,

@@ -6,6 +6,7 @@ use tokio::time::Instant;
 
 use super::nearest::Distances;
 use crate::clock::trust::JUMP_MS;
+use crate::context::NodeContext;
 use crate::coordinator::slot::{Deferred, Earlier, Slot};
 use crate::coordinator::state_read::StateRead;
 use crate::coordinator::{Action, Inner, Outcome, Request, RequestError};
@@ -13,8 +14,8 @@ use crate::handoff::Owed;
 use crate::peers::joint::{other_homes, voters};
 use quorate_command::{ExpiryArg, Queries, Reply};
 use quorate_core::model::{
-    Body, Expiry, HashedKey, Kind, Level, Millis, NodeTag, PartitionId, Record, Stamp, Summary,
-    Version, majority,
+    Body, Expiry, HashedKey, Kind, Lead, Level, Millis, NodeTag, PartitionId, Record, Stamp,
+    Summary, Version, majority,
 };
 use quorate_core::ring::{Member, MemberState, View};
 use quorate_protocol::{
@@ -247,7 +248,7 @@ impl Item {
         };
         let write = |value, expiry| {
             let version = version();
-            let payload = Payload::new(value, expiry, version, start.moment);
+            let payload = Payload::new(value, expiry, version, start.moment, &shared.node);
             let op = homes.first_write(level, writes, version, &payload);
             Op::Write { op, payload }
         };
@@ -271,7 +272,13 @@ impl Item {
             }
             Action::Expire { expiry } => {
                 let plan = homes.read_plan(level, writes, Want::Summary, now);
-                Op::Expire(ExpireOp::new(&homes, plan, expiry, version()))
+                Op::Expire(ExpireOp::new(
+                    &homes,
+                    plan,
+                    expiry,
+                    version(),
+                    shared.node.lead(),
+                ))
             }
         };
         // More homes may be known in a moment.
@@ -525,6 +532,7 @@ impl Payload {
         expiry: Option<ExpiryArg>,
         version: Version,
         now: Instant,
+        node: &NodeContext,
     ) -> Self {
         let ttl = match expiry {
             Some(ExpiryArg::After(_)) => Some(Ttl {
@@ -535,7 +543,7 @@ impl Payload {
         };
         Self {
             value,
-            expires_at: expiry.map(|expiry| expiry.moment(version.hlc.millis())),
+            expires_at: expiry.map(|expiry| expiry.moment(version.hlc.millis(), node.lead())),
             ttl,
             kind: Kind::String,
             expiry_version: None,
@@ -571,8 +579,14 @@ impl Payload {
 }
 
 impl ExpireOp {
-    fn new(homes: &Homes<'_>, plan: ReadPlan, asked: Option<ExpiryArg>, version: Version) -> Self {
-        let at = asked.map(|expiry| expiry.moment(version.hlc.millis()));
+    fn new(
+        homes: &Homes<'_>,
+        plan: ReadPlan,
+        asked: Option<ExpiryArg>,
+        version: Version,
+        lead: Lead,
+    ) -> Self {
+        let at = asked.map(|expiry| expiry.moment(version.hlc.millis(), lead));
         let plan = ReadPlan {
             // All homes must receive the change.
             voters: Voters::EVERYONE,

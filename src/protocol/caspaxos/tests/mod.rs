@@ -9,9 +9,10 @@ use super::*;
 use crate::{JointVoters, Voters};
 use quorate_command::Update;
 use quorate_command::{Change, Limit, Reply};
-use quorate_core::model::{Body, Database, LineageScope, NodeTag};
+use quorate_core::model::{Body, Database, Lead, LineageScope, NodeTag};
 
 const PLAN: UpdatePlan = UpdatePlan {
+    lead: Lead::NONE,
     homes: 3,
     need: 2,
     voters: JointVoters::EVERYONE,

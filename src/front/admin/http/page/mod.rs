@@ -83,7 +83,7 @@ pub(super) fn status_json(
     let metrics = [resp.stats().metrics(), status.gateway.metrics()].concat();
     json!({
         "started_at_ms": status.started_at.0,
-        "now_ms": status.env.clock.wall().0,
+        "now_ms": status.env.clock.civil().0,
         "verdict": verdict,
         "findings": findings,
         "ring": ring,

@@ -11,7 +11,7 @@ use quorate_command::{
     Change, ExpiryArg, ExpiryUpdate, Held, Reply, SetUpdate, SiblingsUpdate, StringUpdate, Update,
 };
 use quorate_core::model::{
-    Dots, Form, HlcTime, Kind, Mergeable, Millis, Packed, Stamp, Summary, Version,
+    Dots, Form, HlcTime, Kind, Lead, Mergeable, Millis, Packed, Stamp, Summary, Version,
 };
 use quorate_core::resp::integer;
 use quorate_protocol::{Edit, EditLimits, MergeError, Observed, Planned};
@@ -136,16 +136,17 @@ impl Intent {
         now: HlcTime,
     ) -> Result<(Outcome, Option<Planned>), MergeError> {
         let state = &read.state;
+        let lead = self.inner.node.lead();
         let outcome = match self.goal {
             Goal::Edit(mut edit, outcome) => {
                 if let Edit::Put(.., at) | Edit::Reset(_, at) | Edit::Expire(at) = &mut edit {
-                    *at = self.expiry.map(|expiry| expiry.moment(now.millis()));
+                    *at = self.expiry.map(|expiry| expiry.moment(now.millis(), lead));
                 }
                 let plan = edit.plan(read, limits, now)?;
                 return Ok((outcome(plan.result, state), Some(plan)));
             }
             Goal::Expiry(update) => {
-                let edit = expiry_edit(update, state, now.millis());
+                let edit = expiry_edit(update, state, now.millis(), lead);
                 let plan = edit.map(|edit| edit.plan(read, limits, now)).transpose()?;
                 return Ok((Outcome::Updated(plan.is_some().into()), plan));
             }
@@ -173,7 +174,7 @@ impl Intent {
                 kind: held.kind,
             })),
             Goal::Question(question) => {
-                Outcome::Updated(question.answer(plain(state).into(), now.millis(), now.0))
+                Outcome::Updated(question.answer(plain(state).into(), now.millis(), lead, now.0))
             }
             Goal::Siblings => {
                 let context = self.inner.node.merging.context_key(&self.key);
@@ -223,8 +224,8 @@ impl Goal {
 }
 
 /// `None`: there is no value, or a condition is not met.
-fn expiry_edit(update: ExpiryUpdate, state: &Mergeable, now: Millis) -> Option<Edit> {
-    let at = update.result(state.expires_at(), now);
+fn expiry_edit(update: ExpiryUpdate, state: &Mergeable, now: Millis, lead: Lead) -> Option<Edit> {
+    let at = update.result(state.expires_at(), now, lead);
     Some(match at.filter(|_| !state.is_empty())? {
         Some(at) if at <= now => Edit::Clear,
         at => Edit::Expire(at),
