@@ -211,12 +211,11 @@ impl Node {
         if self.settings.on_shutdown == OnShutdown::Leave {
             leave(&self.status, self.settings.leave_timeout).await;
         }
-        if let Some(mut patience) = parts::copy_patience(&self.settings) {
-            patience.sync = patience.sync.min(wait_max);
-            patience.removal = patience.removal.min(wait_max.saturating_sub(patience.sync));
-            self.status.outlast_copies(patience).await;
-        }
-        drop(timeout(wait_max, self.status.drain(true)).await);
+        let mut patience = parts::copy_patience(&self.settings);
+        patience.sync = patience.sync.min(wait_max);
+        patience.removal = patience.removal.min(wait_max.saturating_sub(patience.sync));
+        self.status.outlast_copies(patience).await;
+        drop(timeout(wait_max, self.status.announce_stop()).await);
         drop(timeout(wait_max, self.status.handoff.compact()).await);
         stop_and_persist(&self.status, &self.endpoint, wait_max).await;
     }

@@ -24,7 +24,7 @@ pub use self::files::{
     Unusable, check_certificates, check_discovery_file, check_files, check_other_files,
     file_warnings, has_certificates,
 };
-pub use self::parts::{admin_socket, listen_addresses, tombstone_age};
+pub use self::parts::{admin_socket, copy_patience, listen_addresses, tombstone_age};
 pub use self::service::{Preloaded, Service, Stopped};
 use quorate_cluster::anti_entropy::{self, AntiEntropy, DigestGossip, Responder};
 use quorate_cluster::change::driver::{self, RingChanges};
@@ -286,7 +286,6 @@ impl Plan<'_> {
             settings: parts::shared_settings(settings),
             certificate_until,
             is_stopping: Arc::default(),
-            wants_stop: Arc::default(),
             compared: Arc::default(),
             has_started: watch::Sender::default(),
             joined: Arc::default(),

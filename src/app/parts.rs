@@ -267,15 +267,17 @@ pub(super) fn local_keyspaces(settings: &Settings) -> Keyspaces<bool> {
         .collect()
 }
 
-/// How long a stop waits for the other homes. `None`: the node's copies outlive it.
-pub(super) fn copy_patience(settings: &Settings) -> Option<CopyPatience> {
-    (settings.persist == Persist::Off).then(|| CopyPatience {
+/// How long a stop waits for the other homes.
+#[must_use]
+pub fn copy_patience(settings: &Settings) -> CopyPatience {
+    CopyPatience {
+        persists: settings.persist == Persist::Shutdown,
         sync: settings.leave_timeout,
         removal: settings
             .auto_remove_after()
             .unwrap_or_default()
             .min(REMOVAL_WAIT_MAX),
-    })
+    }
 }
 
 /// A stop does not wait for a removal that takes longer.

@@ -38,6 +38,7 @@ pub(super) async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>) 
         let policy_changed = status.policy.changed();
         publish_load(&status);
         let view = Arc::clone(&ring.borrow_and_update());
+        status.replica.versions.follow_ring(&ring);
         let loads = directory.loads();
         loads
             .values()
@@ -78,6 +79,7 @@ pub(super) async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>) 
             // A node that has joined or restarted may have another version.
             Ok(()) = ring.changed() => {}
             () = policy_changed => {}
+            () = status.replica.survey.addresses_changed.notified() => {}
             () = publish_until_news(&status, changes.as_ref()) => {}
         }
     }

@@ -15,8 +15,8 @@ use super::joined::{Joined, stop_and_persist};
 use super::trust::{TrustFiles, reread};
 use super::{Node, parts};
 use quorate_cluster::image::Saving;
-use quorate_cluster::membership::{Membership, PreparedRing};
-use quorate_cluster::status::{Departure, Mismatch, NodeStatus};
+use quorate_cluster::membership::{Membership, PreparedRing, ServerList};
+use quorate_cluster::status::{Departure, Mismatch, NodeStatus, ShutOut};
 use quorate_config::{MemorySize, OnShutdown, Persist, Settings};
 use quorate_core::model::{MemoryLimit, MemoryUse, Millis};
 use quorate_core::ring::Share;
@@ -183,24 +183,20 @@ impl Service {
 
     /// The node continues the work of another process, so no client must wait for its start.
     pub fn skip_start(&self) {
-        self.status.has_started.send_replace(true);
+        self.status.set_started();
     }
 
     /// How long a stop may take with the present settings.
     #[must_use]
     pub fn stop_time_max(&self) -> Duration {
-        let leaves = self.settings.on_shutdown == OnShutdown::Leave;
         // An image is written, and then synced.
         let steps = if self.settings.persist == Persist::Shutdown {
             10
         } else {
             5
         };
-        let for_copies = match parts::copy_patience(&self.settings) {
-            Some(patience) => patience.sync + patience.removal,
-            None => u32::from(leaves) * self.settings.leave_timeout,
-        };
-        steps * self.settings.shutdown_timeout + for_copies
+        let patience = parts::copy_patience(&self.settings);
+        steps * self.settings.shutdown_timeout + patience.sync + patience.removal
     }
 
     /// The state of the node, in one line.
@@ -377,20 +373,22 @@ impl Service {
         if self.settings.on_shutdown == OnShutdown::Leave {
             leave(&self.status, self.settings.leave_timeout).await;
         }
-        if let Some(mut patience) = parts::copy_patience(&self.settings) {
-            // Both waits share `leave_timeout`.
-            patience.sync = patience.sync.saturating_sub(begun.elapsed());
-            self.status.outlast_copies(patience).await;
-        }
+        let mut patience = parts::copy_patience(&self.settings);
+        // Both waits share `leave_timeout`.
+        patience.sync = patience.sync.saturating_sub(begun.elapsed());
+        self.status.outlast_copies(patience).await;
     }
 
     /// Stops the node: informs the other nodes, accepts no more clients, finishes running requests
     /// and syncs its hints. Waits `wait_max` at most for each of these steps.
     pub async fn stop(self, wait_max: Duration) -> Stopped {
         let status = &self.status;
-        // First the other nodes stop sending requests to this one. Meanwhile its own clients are
-        // still served.
-        drop(timeout(wait_max, status.drain(true)).await);
+        // First the other nodes stop sending requests to this one, and the Sentinels name another. Meanwhile its own clients
+        // are still served.
+        let announced = async {
+            tokio::join!(biased; status.announce_stop(), async { self.resp.announce_primaries() })
+        };
+        drop(timeout(wait_max, announced).await);
         // Now, while no client waits. Later hints are synced below, or when the journal is closed.
         drop(timeout(wait_max, status.handoff.compact()).await);
         let has_successor = self.takeover.is_requested();
@@ -467,6 +465,7 @@ fn announce_users(resp: &RespServer, settings: &Settings, status: &NodeStatus) {
 /// Leaves the ring. Clients are still served meanwhile.
 pub(super) async fn leave(status: &NodeStatus, wait_max: Duration) {
     let deadline = status.env.clock.monotonic() + wait_max;
+    status.intend_stop();
     loop {
         match status.ring_admin().depart().await {
             left @ Departure::Left => return info!("{left}"),
@@ -601,8 +600,12 @@ impl NodeFacts for Facts {
         self.status.self_id.as_str()
     }
 
-    fn is_shut_out(&self) -> bool {
-        self.status.is_shut_out()
+    fn shut_out(&self) -> Option<ShutOut> {
+        self.status.shut_out()
+    }
+
+    fn server_list(&self) -> ServerList {
+        self.status.server_list()
     }
 
     fn is_stopping(&self) -> bool {
@@ -621,6 +624,7 @@ impl NodeFacts for Facts {
             bytes: store.bytes(),
             uptime_s: self.status.uptime_s(),
             is_starting: !*self.status.has_started.borrow(),
+            is_restart: self.status.membership.last_incarnation() > 0,
         }
     }
 

@@ -5,7 +5,7 @@
 //! published theirs since the start.
 //!
 //! Besides, each connection has a version of its own, which counts from before its first request until it ends: see
-//! [`PeerService::on_oldest_connection`](quorate_net::PeerService::on_oldest_connection).
+//! [`PeerService::on_older_peers`](quorate_net::PeerService::on_older_peers).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

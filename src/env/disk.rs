@@ -32,6 +32,11 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// content was as long as the new one, this also works on a full disk, on most file systems.
     fn write(&self, name: &str, content: &[u8]) -> Result<(), DiskError>;
 
+    /// Checks that files can be written, and leaves nothing behind. A full disk passes: its files can mostly be replaced.
+    fn try_write(&self) -> Result<(), DiskError> {
+        Ok(())
+    }
+
     /// Writes a long file that only this user can read, and syncs it. A crash may leave a part of it.
     fn write_long(
         &self,

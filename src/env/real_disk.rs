@@ -28,6 +28,8 @@ pub struct RealDisk {
     /// Each write of a file holds it for reading.
     writing: RwLock<()>,
     is_closed: AtomicBool,
+    /// Held while the file of [`Self::probe`] exists.
+    probing: Mutex<()>,
 }
 
 impl RealDisk {
@@ -42,20 +44,29 @@ impl RealDisk {
             handed_image: Mutex::default(),
             writing: RwLock::default(),
             is_closed: AtomicBool::new(false),
+            probing: Mutex::default(),
         };
         // Otherwise the error would appear only at the first membership change.
-        let written = disk.write(PROBE, PROBE.as_bytes());
-        for probe in [disk.dir.join(PROBE), disk.spare(PROBE)] {
+        if let Some(error) = disk.probe()? {
+            warn!(%error, "the disk is full");
+        }
+        Ok(disk)
+    }
+
+    /// Writes and removes a file. Returns the error of a disk that is only full.
+    fn probe(&self) -> Result<Option<DiskError>, DiskError> {
+        let _alone = lock(&self.probing);
+        let written = self.write(PROBE, PROBE.as_bytes());
+        for probe in [self.dir.join(PROBE), self.spare(PROBE)] {
             // It may not have been created.
             let _removed = fs::remove_file(probe);
         }
         match written {
             Err(error) if matches!(error.cause.kind(), StorageFull | QuotaExceeded) => {
-                warn!(%error, "the disk is full");
+                Ok(Some(error))
             }
-            written => written?,
+            written => written.map(|()| None),
         }
-        Ok(disk)
     }
 
     /// Takes over a journal from another process, which ends `until_closed` when it has closed the journal.
@@ -134,6 +145,10 @@ impl Disk for RealDisk {
             let _reserved = fs::write(&spare, content);
         }
         self.sync_names()
+    }
+
+    fn try_write(&self) -> Result<(), DiskError> {
+        self.probe().map(drop)
     }
 
     fn write_long(

@@ -199,7 +199,10 @@ impl Dialler for ClientEndpoint {
     }
 
     fn report_oldest_to(&self, report: Box<dyn Fn(u32) + Send>) {
-        let report = move |oldest, _no_clients| report(oldest);
+        let report = move |peers: Vec<(NodeTag, u32)>, _no_clients| {
+            let versions = peers.into_iter().map(|(_, wire_version)| wire_version);
+            report(versions.fold(quorate_core::wire::WIRE_VERSION, u32::min));
+        };
         self.versions.report_to(Some(Box::new(report)));
     }
 

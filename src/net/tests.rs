@@ -56,8 +56,10 @@ impl PeerService for Echo {
         Ok(None)
     }
 
-    fn on_oldest_connection(&self, wire_version: u32) {
-        self.1.store(wire_version, Ordering::Relaxed);
+    fn on_older_peers(&self, peers: Vec<(NodeTag, u32)>) {
+        let versions = peers.into_iter().map(|(_, wire_version)| wire_version);
+        let oldest = versions.fold(WIRE_VERSION, u32::min);
+        self.1.store(oldest, Ordering::Relaxed);
     }
 }
 

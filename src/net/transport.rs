@@ -379,9 +379,9 @@ pub trait PeerService: Debug + Send + Sync + 'static {
         None
     }
 
-    /// No connection to a peer has an older wire version than this. It is called before an older connection is used, and must
-    /// not wait.
-    fn on_oldest_connection(&self, _wire_version: u32) {}
+    /// Reports the peers whose connections have an older wire version than this node, each with that version. It is called
+    /// before such a connection is used, and must not wait.
+    fn on_older_peers(&self, _peers: Vec<(NodeTag, u32)>) {}
 
     /// Reports the connected native clients with an older wire version than this node, the oldest first. It is called before
     /// a new such client is served, and must not wait.

@@ -1,14 +1,13 @@
-//! Clients in cluster mode and in Sentinel mode leave a node that is dead or cut off.
+//! Clients in cluster mode leave a node that is dead or cut off.
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use crate::commands::clients::python;
-use crate::common::{
-    Cluster, FEW_PARTITIONS, Node, PATIENCE, connect, eventually, free_ports, skipped,
-};
+use crate::common::{Cluster, Node, connect, skipped};
 use crate::cuts::{cut, in_namespace, run};
+use crate::sentinels::Hosts;
 
 #[test]
 #[ignore = "slow: real processes"]
@@ -34,9 +33,8 @@ fn the_last_word_of_a_sentinel_in_a_minority_is_a_node_of_the_majority() {
     in_namespace(
         "failover::the_last_word_of_a_sentinel_in_a_minority_is_a_node_of_the_majority",
         || {
-            let port = free_ports(5);
-            let cluster = announced_cluster(port);
-            let mut sentinel = connect(&format!("127.0.0.1:{port}"));
+            let Hosts { cluster, sentinels } = Hosts::start(5, &[0, 1, 2, 3, 4], &[]);
+            let mut sentinel = connect(&sentinels[0]);
             let mut subscriber = sentinel.as_pubsub();
             subscriber.subscribe("+switch-master").unwrap();
             cut(&cluster, &[0, 1], &[2, 3, 4]);
@@ -71,7 +69,7 @@ fn clients_leave_a_node_that_nobody_reaches() {
     });
 }
 
-/// All clients begin at the first of five nodes. The fault gets its TCP ports.
+/// All clients begin at the first of five nodes. The fault gets its TCP port.
 #[expect(
     clippy::disallowed_methods,
     reason = "the clients measure how long they fail"
@@ -85,22 +83,16 @@ fn clients_recover(fault: impl FnOnce(&Cluster, &str)) {
     let Some(python) = python().filter(|_| has_others) else {
         return skipped("failover", "no libraries: run tests/clients/install");
     };
-    let first_sentinel = free_ports(5);
-    let cluster = announced_cluster(first_sentinel);
+    let cluster = Hosts::start(5, &[0, 1, 2, 3, 4], &[]).cluster;
     let port = cluster.nodes[0].resp.replace("127.0.0.1:", "");
-    let sentinels = [0, 1, 2]
-        .map(|node| (first_sentinel + node).to_string())
-        .join(" ");
     let python = python.to_str().unwrap();
     let mut clients = [
-        (python, format!("failover.py cluster {port}")),
-        (python, format!("failover.py sentinel {sentinels}")),
-        (python, format!("failover.py jedis {sentinels}")),
+        (python, format!("failover.py {port}")),
         ("ruby", format!("failover.rb {port}")),
         ("php", format!("failover.php {port}")),
     ]
     .map(|(interpreter, line)| (start(interpreter, &line), line));
-    fault(&cluster, &format!("{port},{first_sentinel}"));
+    fault(&cluster, &port);
     std::thread::sleep(Duration::from_secs(7));
     for (client, _) in &mut clients {
         drop(client.stdin.take());
@@ -121,28 +113,6 @@ fn clients_recover(fault: impl FnOnce(&Cluster, &str)) {
         outages.iter().all(|(seconds, _)| *seconds < 5.0),
         "{outages:?}"
     );
-}
-
-/// Five nodes in both modes, of which the first lists the others.
-fn announced_cluster(first_sentinel: u16) -> Cluster {
-    let first_port = free_ports(5);
-    let mut args = vec!["--nodes=5".to_owned(), format!("--resp-port={first_port}")];
-    for node in 0..5 {
-        let on = format!("--set-on=node-{node}");
-        args.push(format!("{on}:sentinel_listen={}", first_sentinel + node));
-        args.push(format!(
-            "{on}:resp_announce=127.0.0.1:{}",
-            first_port + node
-        ));
-    }
-    let args = Vec::from_iter(args.iter().map(String::as_str));
-    let cluster = Cluster::start_dev(5, &args, &[FEW_PARTITIONS, "cluster_mode=emulated"]);
-    eventually("the first node lists the others", PATIENCE, || {
-        let mut nodes = redis::cmd("CLUSTER");
-        let nodes: String = nodes.arg("NODES").query(&mut cluster.connect(0)).unwrap();
-        nodes.lines().count() == 5
-    });
-    cluster
 }
 
 fn start(interpreter: &str, line: &str) -> Child {

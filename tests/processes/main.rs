@@ -67,6 +67,8 @@ mod restarts;
 #[cfg(test)]
 mod ring;
 #[cfg(test)]
+mod sentinels;
+#[cfg(test)]
 mod sequences;
 #[cfg(test)]
 mod setup;

@@ -1,5 +1,9 @@
 //! A clean stop does not take the last good copy.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use quorate::env::{Clock, SystemClock};
 use redis::Commands;
 
 use crate::common::{Cluster, FEW_PARTITIONS, PATIENCE, QUICK_RESTART, eventually, signal};
@@ -66,7 +70,9 @@ fn a_whole_cluster_stops_without_waiting_and_a_second_signal_ends_a_wait() {
         "leave_timeout=100s",
     ];
     let cluster = filled(&settings);
-    (0..3).for_each(|node| cluster.end(node));
+    cluster.end(0);
+    (1..3).for_each(|node| signal(cluster.nodes[node].pid, "-TERM"));
+    (1..3).for_each(|node| cluster.await_end(node));
     assert!(
         !cluster.log(0).contains("last good copies") && cluster.log(2).contains("last good copies")
     );
@@ -85,6 +91,72 @@ fn a_whole_cluster_stops_without_waiting_and_a_second_signal_ends_a_wait() {
             cluster.await_end(node);
         }
     }
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn restarts_that_wait_only_for_each_exit_keep_all_keys() {
+    let mut cluster = filled(&["on_loss=continue", "auto_remove_after=45s"]);
+    eventually("the ring continues", PATIENCE, || {
+        cluster.ring_status(0)["continues"] == true
+    });
+    // The first member is away for a reboot.
+    cluster.end(0);
+    signal(cluster.nodes[1].pid, "-TERM");
+    eventually("it waits", PATIENCE, || {
+        cluster.log(1).contains("the stop waits")
+    });
+    cluster.restart(0);
+    cluster.await_end(1);
+    cluster.restart(1);
+    for node in [2, 0, 1] {
+        cluster.end(node);
+        cluster.restart(node);
+    }
+    eventually("all are ready", PATIENCE, || cluster.settled());
+    assert_all_keys(&cluster, 0);
+    assert!((0..3).all(|node| !cluster.log(node).contains("last good copies")));
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn a_whole_cluster_stops_quickly_under_pipelined_load() {
+    let cluster = Cluster::start_for_load(3, &[FEW_PARTITIONS]);
+    let busy = AtomicUsize::new(0);
+    std::thread::scope(|scope| {
+        for client in 0..6 {
+            let mut connection = cluster.connect(client % 3);
+            let busy = &busy;
+            scope.spawn(move || {
+                let mut pipeline = redis::pipe();
+                for key in 0..100 {
+                    let key = key * 7 % 40;
+                    pipeline
+                        .set(key, 1)
+                        .incr(key + 1, 1)
+                        .get(key + 2)
+                        .del(key + 3);
+                }
+                while pipeline.exec(&mut connection).is_ok()
+                    || redis::ConnectionLike::is_open(&connection)
+                {
+                    busy.fetch_add(1, Ordering::Relaxed);
+                }
+            });
+        }
+        eventually("there is load", PATIENCE, || {
+            busy.load(Ordering::Relaxed) > 30
+        });
+        let begun = SystemClock.monotonic();
+        (0..3).for_each(|node| signal(cluster.nodes[node].pid, "-TERM"));
+        (0..3).for_each(|node| cluster.await_end(node));
+        // For so long, a running node hopes that its peers come back.
+        assert!(
+            begun.elapsed() < Duration::from_secs(5),
+            "{:?}",
+            begun.elapsed()
+        );
+    });
 }
 
 const KEYS: usize = 200;

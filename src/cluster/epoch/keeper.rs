@@ -38,6 +38,8 @@ pub struct RingKeeper {
     confirmations: Mutex<Confirmations>,
     /// The ID of the last ring that this node has given up. Other nodes may still send its epochs.
     forgotten: Mutex<Option<u64>>,
+    /// Why the last epoch that this node has received is not on its disk.
+    unstored: Mutex<Option<String>>,
 }
 
 /// The names of the members, for the log.
@@ -113,6 +115,7 @@ impl RingKeeper {
             ),
             confirmations: Mutex::default(),
             forgotten: Mutex::default(),
+            unstored: Mutex::default(),
             vote: Mutex::new(vote),
             record: watch::Sender::new(record.map(Arc::new)),
             on_gain: OnceLock::new(),
@@ -260,7 +263,9 @@ impl RingKeeper {
         if !is_news {
             return;
         }
-        match self.save(&vote, Some(&record)) {
+        let saved = self.save(&vote, Some(&record));
+        *lock(&self.unstored) = saved.as_ref().err().map(ToString::to_string);
+        match saved {
             Ok(()) => {
                 info!(epoch = record.epoch, phase = ?record.phase, members = record.members.len(), "the ring has a new epoch");
                 let mut confirmations = lock(&self.confirmations);
@@ -277,11 +282,24 @@ impl RingKeeper {
         }
     }
 
+    /// The error of the disk that keeps this node in an old epoch. Peers send the new one again and again.
+    #[must_use]
+    pub fn storing_error(&self) -> Option<String> {
+        lock(&self.unstored).clone()
+    }
+
+    /// Whether there is a [`Self::storing_error`].
+    #[must_use]
+    pub(crate) fn is_behind(&self) -> bool {
+        lock(&self.unstored).is_some()
+    }
+
     /// Forgets the ring and the votes on it, so that this node can join another one. It blocks for the disk.
     pub(crate) fn forget(&self) -> Result<(), DiskError> {
         let mut vote = self.vote_lock();
         self.save(&Vote::default(), None)?;
         *vote = Vote::default();
+        *lock(&self.unstored) = None;
         self.accepted.send_replace(None);
         *lock(&self.forgotten) = self.record.send_replace(None).map(|record| record.ring);
         Ok(())

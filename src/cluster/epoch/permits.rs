@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 
 use super::decide::Proposing;
 use super::keeper::RingKeeper;
-use quorate_core::model::{NodeTag, PartitionId, majority};
+use quorate_core::model::{NodeTag, PartitionId, lock, majority};
 use quorate_core::ring::RingRecord;
-use quorate_core::wire::{Answer, FrameReader, NodeCensus, Operation};
+use quorate_core::wire::{Answer, FrameReader, NodeCensus, Operation, StopIntent};
 use quorate_net::FrameContext;
 use quorate_node::calls::collector::Collector;
 use quorate_node::context::NodeContext;
@@ -120,12 +121,32 @@ pub fn own_census(service: &ReplicaService, keeper: &RingKeeper) -> NodeCensus {
     }
 }
 
+/// The reply of this node to [`Operation::StopCensus`].
+pub fn own_stop_census(service: &ReplicaService, keeper: &RingKeeper) -> (NodeCensus, StopIntent) {
+    let replica = &service.replica;
+    let intent = match *lock(&replica.stop_intent) {
+        StopIntent::Stays if !replica.has_waited(service.clock.monotonic()) => StopIntent::Starts,
+        intent => intent,
+    };
+    (own_census(service, keeper), intent)
+}
+
 /// The reports of those of these peers that reply in time. This node's clock moves past theirs.
 pub(crate) async fn request_census(
     node: &NodeContext,
     peers: &[NodeTag],
     wait_max: Duration,
 ) -> BTreeMap<NodeTag, NodeCensus> {
+    ask_for_census(node, &Operation::Census, peers, wait_max).await
+}
+
+/// Like [`request_census`], for any operation whose answer is [`Answer::Census`].
+pub(crate) async fn ask_for_census<T: DeserializeOwned + Send + 'static>(
+    node: &NodeContext,
+    operation: &Operation<'_>,
+    peers: &[NodeTag],
+    wait_max: Duration,
+) -> BTreeMap<NodeTag, T> {
     let now = node.env.clock.now();
     let (collector, mut replies) = Collector::new(peers.len(), |response| {
         Ok(match response.answers.read()? {
@@ -134,7 +155,7 @@ pub(crate) async fn request_census(
         })
     });
     let mut operations = node.frame(now.wall);
-    operations.push(&Operation::Census);
+    operations.push(operation);
     for &peer in peers {
         collector.call(node, peer, &operations, now.monotonic + wait_max);
     }

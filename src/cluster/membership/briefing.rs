@@ -7,9 +7,11 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteBuf, Bytes as ByteSlice};
+use tokio::time::Instant;
 
 use crate::membership::published::{Details, Load};
 use crate::membership::roster::Candidate;
+use crate::membership::servers::ServerList;
 use quorate_core::model::{Millis, NodeId, NodeTag};
 use quorate_core::msgpack::{decode, encode_named};
 use quorate_core::ring::{LossState, Member, Phase, epoch_of};
@@ -65,6 +67,9 @@ pub struct AttachedProxy {
     /// How far the clock of the proxy's machine was ahead of the clock of the member that lists it, in milliseconds.
     #[serde(skip)]
     pub clock_ahead_ms: Option<i64>,
+    /// When the member that lists the proxy got this report.
+    #[serde(skip)]
+    pub(crate) checked_in: Option<Instant>,
 }
 
 /// A load that is encoded together with its details.
@@ -110,6 +115,8 @@ pub struct Outline {
     pub(crate) background_port: Option<u16>,
     /// Some publishers may not be connected to the node yet.
     pub(crate) is_arriving: bool,
+    #[serde(default)]
+    pub(crate) servers: ServerList,
 }
 
 /// The nodes that are connected to a member.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::briefing::{AttachedProxy, Outline};
-use super::{Absence, Birth, Candidate, IncompatiblePeer, Load, Seeds, Wanted};
+use super::{Absence, Birth, Candidate, IncompatiblePeer, Load, Seeds, ServerList, Wanted};
 use crate::anti_entropy::DigestGossip;
 use crate::epoch::keeper::RingKeeper;
 use quorate_core::model::{Millis, NodeId, NodeTag};
@@ -167,6 +167,9 @@ pub trait ProxySide: Send + Sync {
 
     /// The ring as a member has outlined it.
     fn outline(&self) -> Option<Arc<Outline>>;
+
+    /// The nodes that clients can reach, as the members that reply have listed them.
+    fn server_list(&self) -> ServerList;
 }
 
 /// Resolves when something has been published.

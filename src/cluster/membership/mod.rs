@@ -45,6 +45,7 @@ mod quiet;
 mod roster;
 mod rounds;
 mod seeds;
+mod servers;
 mod table_file;
 #[cfg(test)]
 mod tests;
@@ -95,6 +96,7 @@ pub use self::published::{Details, Load, Shared};
 pub use self::roster::{Absence, Candidate, IncompatiblePeer, Wanted};
 use self::roster::{Gossiped, Refused, Roster, Todo};
 use self::rounds::Rounds;
+pub use self::servers::{ListedServer, ServerList};
 pub use self::table_file::OtherCopies;
 use self::table_file::{TABLE_FILE, TableFile, check_copies};
 pub use self::views::PreparedRing;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use quorate_core::model::{CollectionSizes, Millis, NodeId, NodeTag};
 use quorate_core::ring::{MemberEntry, RingParams};
-use quorate_core::wire::{OlderClient, WIRE_VERSION, WIRE_VERSION_OLDEST};
+use quorate_core::wire::{ClientAddresses, OlderClient, WIRE_VERSION, WIRE_VERSION_OLDEST};
 use quorate_net::CertificateEnd;
 use quorate_protocol::Overrides;
 
@@ -139,7 +139,7 @@ pub struct Details {
     /// There are more older clients than gossip has room for.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_more_clients: bool,
-    /// Whether the member is due to stop, but still serves until other homes have synced.
+    /// Whether the member is due to stop. It may still serve until the other homes can do without it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub wants_stop: bool,
     /// How large the node lets collections be. Release 0.3.0 does not publish that.
@@ -151,6 +151,12 @@ pub struct Details {
     /// Whether the node is close to its memory limit, and cannot evict.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_nearly_full: bool,
+    /// Where clients in cluster or Sentinel mode reach the node. Release 0.3.0 reports that only in surveys.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub addresses: Option<ClientAddresses>,
+    /// Whether the node stays in an old epoch, because it cannot write to its disk.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub cannot_store: bool,
 }
 
 /// The nodes that act by this version of the ring, and are not syncing.
@@ -261,8 +267,14 @@ pub(super) fn details_text(details: &Details) -> String {
     let mut details = details.clone();
     loop {
         let text = serde_json::to_string(&details).unwrap_or_default();
-        if text.len() <= ENTRY_BYTES_MAX || details.older_clients.is_empty() {
+        if text.len() <= ENTRY_BYTES_MAX {
             return text;
+        }
+        if details.older_clients.is_empty() {
+            match details.addresses.take() {
+                Some(_) => continue,
+                None => return text,
+            }
         }
         details
             .older_clients
@@ -295,6 +307,7 @@ impl Load {
             || self.key_events != other.key_events
             || self.details.is_nearly_full != other.details.is_nearly_full
             || self.details.overrides != other.details.overrides
+            || self.details.addresses != other.details.addresses
     }
 
     /// Whether proxies must learn at once of something that is different in `other`.

@@ -76,5 +76,6 @@ fn outline(status: &NodeStatus) -> Outline {
         proxy_rules: status.proxy_rules(),
         background_port: directory.background_port(),
         is_arriving: *node.neighbours.is_arriving.borrow(),
+        servers: status.server_list(),
     }
 }

@@ -226,9 +226,16 @@ impl ProxyHost {
         let own_clock = status.env.clock.machine_wall();
         let proxy = AttachedProxy {
             clock_ahead_ms: check_in.clock.map(|clock| clock.ahead_of(own_clock)),
+            checked_in: Some(status.env.clock.monotonic()),
             ..check_in.proxy.clone()
         };
-        lock(&status.proxies).insert(from, Arc::new(proxy));
+        let offer =
+            |of: &AttachedProxy| (of.load.0.details.addresses.clone(), of.load.0.is_stopping);
+        let offered = offer(&proxy);
+        let before = lock(&status.proxies).insert(from, Arc::new(proxy));
+        if before.is_some_and(|before| offer(&before) != offered) {
+            self.wake.notify_one();
+        }
         self.coordinator()
             .broadcast()
             .channels

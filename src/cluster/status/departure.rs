@@ -60,6 +60,7 @@ impl RingAdmin<'_> {
             if status.is_stopping.load(Ordering::Relaxed) {
                 // It was drained. The other nodes must send it requests again to get its data.
                 status.drain(false).await;
+                status.intend_stop();
             }
             if nodes
                 .iter()

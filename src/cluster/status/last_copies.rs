@@ -1,6 +1,6 @@
-//! Delays a clean stop while it would take one of the last good copies of some keys.
+//! Delays a clean stop while the ring needs this node's copies: [`OtherCopies`] decides, and this asks the other members.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -9,19 +9,31 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::NodeStatus;
-use crate::epoch::permits::request_census;
+use crate::epoch::permits::{ask_for_census, request_census};
+use quorate_core::model::{NodeTag, lock};
+use quorate_core::wire::{NodeCensus, Operation, STOP_CENSUS_SINCE, StopIntent};
 use quorate_protocol::{OtherCopies, StopRisk};
 
 /// How long a stop waits for the other homes.
 #[derive(Debug, Clone, Copy)]
 pub struct CopyPatience {
-    /// How long a stop waits for homes that are syncing.
+    /// How long a stop waits for homes that are down or syncing.
     pub sync: Duration,
-    /// How much longer a stop waits for the ring to remove a home that is down.
+    /// How much longer a stop waits for a ring that continues to remove a home that is down.
     pub removal: Duration,
+    /// Whether the node leaves an image.
+    pub persists: bool,
 }
 
 impl NodeStatus {
+    /// Lets other members know that this one will stop, although it does not ask for its turn yet.
+    pub fn intend_stop(&self) {
+        let mut intent = lock(&self.replica.stop_intent);
+        if *intent == StopIntent::Stays {
+            *intent = StopIntent::Waits;
+        }
+    }
+
     /// Waits until the other homes can do without this node's copies, if waiting helps. Warns if it has to give up. Requests are
     /// served meanwhile.
     pub fn outlast_copies(&self, patience: CopyPatience) -> BoxFuture<'_, ()> {
@@ -31,17 +43,20 @@ impl NodeStatus {
             let mut wait_max = patience.sync;
             let mut logged = StopRisk::None;
             loop {
-                let (risk, partitions) = self.stop_risk().await;
+                *lock(&self.replica.stop_intent) = StopIntent::Goes;
+                let asked = clock.monotonic();
+                let (risk, partitions) = self.stop_risk(patience.persists).await;
                 let cause = match risk {
                     StopRisk::None => return,
                     StopRisk::Lasting => {
                         return warn!(partitions, "{GIVES_UP}: other homes are down or stop too");
                     }
                     StopRisk::UntilSynced => "other homes are still syncing",
-                    StopRisk::UntilRemoved => {
+                    StopRisk::UntilBack if self.coordinator.view().continues() => {
                         wait_max = patience.sync + patience.removal;
                         "a home is down, and is not removed from the ring yet"
                     }
+                    StopRisk::UntilBack => "another home is down or stops",
                 };
                 if clock.monotonic() >= begun + wait_max {
                     return warn!(partitions, "{GIVES_UP}: {cause} (leave_timeout)");
@@ -51,20 +66,37 @@ impl NodeStatus {
                         partitions,
                         "the stop waits, because {cause}; a second signal ends the wait"
                     );
-                    self.wants_stop.store(true, Ordering::Relaxed);
                 }
+                // Members that have asked each other at the same time must not do so again.
+                let spread = (POLL + (clock.monotonic() - asked)).mul_f64(self.env.rng.fraction());
                 if self.is_stopping.load(Ordering::Relaxed) {
                     // It was drained. The other nodes must send it requests again to get its data.
                     self.drain(false).await;
                 }
-                sleep(POLL).await;
+                *lock(&self.replica.stop_intent) = StopIntent::Waits;
+                sleep(POLL + spread).await;
             }
         })
     }
 
-    async fn stop_risk(&self) -> (StopRisk, usize) {
-        let node = self.coordinator.node();
-        let own = node.self_tag;
+    /// Announces the stop for good. If too few homes are left from then on, requests fail at once: nothing that comes back
+    /// is worth keeping the node alive for.
+    pub fn announce_stop(&self) -> BoxFuture<'_, ()> {
+        let status = self.clone();
+        self.env.tasks.spawn(async move {
+            let mut views = status.membership.view();
+            while status.partitions_without_quorum() == 0 {
+                if views.changed().await.is_err() {
+                    return;
+                }
+            }
+            status.coordinator.node().contacts.expect_no_news();
+        });
+        self.drain(true)
+    }
+
+    async fn stop_risk(&self, persists: bool) -> (StopRisk, usize) {
+        let own = self.self_id.tag();
         let view = self.coordinator.view();
         let others = view.members().iter().map(|member| member.tag);
         let others = Vec::from_iter(others.filter(|tag| *tag != own && view.homes_held(*tag) > 0));
@@ -72,22 +104,48 @@ impl NodeStatus {
             return (StopRisk::None, 0);
         }
         // Also those that seem to be down: gossip is slower than a restart.
-        let present = request_census(node, &others, node.timeout / 2).await;
-        let loads = self.membership.loads().into_iter();
-        let announced = loads.filter(|(_, load)| load.is_stopping || load.details.wants_stop);
-        let absences = self.membership.absences().into_iter();
-        let stopped = absences.filter(|(_, absence)| absence.is_stopping);
-        let stopping = announced.map(|(id, _)| id).chain(stopped.map(|(id, _)| id));
+        let present = self.ask_intents(&others).await;
         let copies = OtherCopies {
             own,
-            view: &view,
+            view: &self.coordinator.view(),
             present: &present,
-            stopping: &BTreeSet::from_iter(stopping.map(|id| id.tag())),
+            stopping: &self.stopping_members(),
+            persists,
         };
         let partitions = view.params().partitions.all();
         let held =
             partitions.filter(|of| view.homes(*of).contains(&own) && self.replica.is_complete(*of));
         copies.risk(held)
+    }
+
+    async fn ask_intents(&self, peers: &[NodeTag]) -> BTreeMap<NodeTag, (NodeCensus, StopIntent)> {
+        let node = self.coordinator.node();
+        let wait_max = node.timeout / 2;
+        if node.versions.all_know(STOP_CENSUS_SINCE) {
+            return ask_for_census(node, &Operation::StopCensus, peers, wait_max).await;
+        }
+        let replies = request_census(node, peers, wait_max).await.into_iter();
+        let stopping = self.stopping_members();
+        let with_intent = |(peer, census): (NodeTag, NodeCensus)| {
+            // A node without data has restarted, whatever its last run has announced.
+            let goes = stopping.contains(&peer) && census.sources.iter().any(|bits| *bits != 0);
+            let intent = if goes {
+                StopIntent::Goes
+            } else {
+                StopIntent::Stays
+            };
+            (peer, (census, intent))
+        };
+        replies.map(with_intent).collect()
+    }
+
+    fn stopping_members(&self) -> BTreeSet<NodeTag> {
+        let loads = self.membership.loads().into_iter();
+        let announced = loads.filter(|(_, load)| load.is_stopping || load.details.wants_stop);
+        let absences = self.membership.absences().into_iter();
+        let stopped = absences.filter(|(_, absence)| absence.is_stopping);
+        let stopping = announced.map(|(id, _)| id).chain(stopped.map(|(id, _)| id));
+        stopping.map(|id| id.tag()).collect()
     }
 }
 

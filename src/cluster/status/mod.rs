@@ -1,5 +1,6 @@
 //! The status of a node and of the ring as this node sees it, for operators and tools.
 
+mod client_addresses;
 mod departure;
 mod former_proxies;
 pub(crate) mod key_owners;
@@ -30,7 +31,7 @@ pub use self::partition_counts::PartitionCensus;
 use self::partition_counts::PartitionCounts;
 pub use self::protocols::{OlderProtocol, Speaker};
 pub use self::proxy_list::ProxyList;
-pub use self::readiness::NotReady;
+pub use self::readiness::{NotReady, ShutOut};
 pub use self::ring_admin::RingAdmin;
 pub use self::ring_report::{NodeRow, NodeState, RefusedRow, RingStatus};
 pub use self::settings::Mismatch;
@@ -45,6 +46,7 @@ use quorate_core::model::{
     Database, HlcTime, KeyHasher, Millis, NodeId, NodeTag, PartitionId, Version, lock,
 };
 use quorate_core::ring::{Member, Phase, View};
+use quorate_core::wire::StopIntent;
 use quorate_env::Env;
 use quorate_net::CertificateEnd;
 use quorate_node::coordinator::Coordinator;
@@ -91,8 +93,6 @@ pub struct NodeStatus {
     pub certificate_until: watch::Receiver<Option<CertificateEnd>>,
     /// Whether the node is being stopped.
     pub is_stopping: Arc<AtomicBool>,
-    /// See [`Details::wants_stop`].
-    pub wants_stop: Arc<AtomicBool>,
     /// See [`Self::finish_start`].
     pub has_started: watch::Sender<bool>,
     /// See [`Self::has_joined`].
@@ -125,6 +125,7 @@ impl NodeStatus {
         let certificate = *self.certificate_until.borrow();
         let ring = self.coordinator.view().version();
         let keeper = self.membership.keeper();
+        let wants_stop = *lock(&self.replica.stop_intent) != StopIntent::Stays;
         Load {
             keys: self.store.keys(),
             bytes: self.store.bytes(),
@@ -151,7 +152,9 @@ impl NodeStatus {
                 largest_percent: Some(self.replica.measure_values() / 5 * 5)
                     .filter(|percent| *percent >= NEAR_LIMIT_PERCENT),
                 is_nearly_full: self.replica.headroom().is_limited(),
-                wants_stop: self.wants_stop.load(Ordering::Relaxed),
+                wants_stop,
+                addresses: self.replica.survey.addresses(),
+                cannot_store: keeper.as_ref().is_some_and(|keeper| keeper.is_behind()),
                 serving: self
                     .coordinator
                     .node()
@@ -322,6 +325,11 @@ impl NodeStatus {
     pub fn drain(&self, is_stopping: bool) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.is_stopping.store(is_stopping, Ordering::Relaxed);
+            *lock(&self.replica.stop_intent) = if is_stopping {
+                StopIntent::Goes
+            } else {
+                StopIntent::Stays
+            };
             let proposer = self.coordinator.updater().proposer();
             proposer.set_stopping(is_stopping);
             if let Some(leases) = self.coordinator.node().leases() {

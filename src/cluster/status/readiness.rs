@@ -30,6 +30,9 @@ pub enum NotReady {
     /// The node's hybrid clock is too far ahead of the wall clock.
     #[error("the hybrid clock is wrong: {0}")]
     ClockWrong(ClockDrift),
+    /// The ring has a new epoch, by which the node may act only once it is on its disk.
+    #[error("the node cannot store the new epoch of the ring on its disk (data_dir): {0}")]
+    Disk(String),
     /// The node is a proxy, and the members refuse it for the given reason.
     #[error("the members refuse this node: {0}")]
     Refused(String),
@@ -84,6 +87,15 @@ pub enum NotReady {
     },
 }
 
+/// What a node cannot serve, although other nodes may.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ShutOut {
+    /// Requests that need a quorum. Those at level `one` still work.
+    FromQuorums,
+    /// All requests.
+    Wholly,
+}
+
 impl NodeStatus {
     /// Waits until commands on all keys succeed, so that the application can start. The wait is limited, because an
     /// application must also start while the other nodes are down.
@@ -94,8 +106,14 @@ impl NodeStatus {
             while !self.serves() && self.env.clock.monotonic() < deadline {
                 let _elapsed = tokio::time::timeout(START_POLL, view.changed()).await;
             }
-            self.has_started.send_replace(true);
+            self.set_started();
         })
+    }
+
+    /// From now on, clients need not wait for this node's start.
+    pub fn set_started(&self) {
+        self.has_started.send_replace(true);
+        self.replica.survey.addresses_changed.notify_one();
     }
 
     /// Whether a rollout may go on to the next node. Once that is so, it stays so for as long as the process runs.
@@ -251,23 +269,34 @@ impl NodeStatus {
 
     /// Whether this node cannot serve for a reason that other nodes may not have, so that its clients should go to them.
     #[must_use]
-    pub fn is_shut_out(&self) -> bool {
+    pub fn shut_out(&self) -> Option<ShutOut> {
+        let view = self.coordinator.view();
+        let by_homes = || {
+            let is_home = view.homes_held(self.self_id.tag()) > 0;
+            let has_copies = is_home || view.members().iter().any(|member| member.reachable);
+            if has_copies && !view.continues() {
+                ShutOut::FromQuorums
+            } else {
+                ShutOut::Wholly
+            }
+        };
         match self.readiness() {
+            Err(NotReady::Alone { .. }) => Some(by_homes()),
             Err(
-                NotReady::Alone { .. }
-                | NotReady::CutOff
+                NotReady::CutOff
                 | NotReady::Refused(_)
+                | NotReady::Disk(_)
                 | NotReady::ClockRefused { .. }
                 | NotReady::ClockWrong(_),
-            ) => true,
+            ) => Some(ShutOut::Wholly),
             Err(NotReady::NoQuorum { .. }) => {
-                let view = self.coordinator.view();
                 let holders = || {
                     view.members()
                         .iter()
                         .filter(|member| view.homes_held(member.tag) > 0)
                 };
-                2 * holders().filter(|member| member.reachable).count() < holders().count()
+                let reachable = holders().filter(|member| member.reachable).count();
+                (2 * reachable < holders().count()).then(by_homes)
             }
             Ok(())
             | Err(
@@ -278,7 +307,7 @@ impl NodeStatus {
                 | NotReady::NoVoter
                 | NotReady::Joining
                 | NotReady::Syncing { .. },
-            ) => false,
+            ) => None,
         }
     }
 
@@ -291,6 +320,10 @@ impl NodeStatus {
         }
         if let Some(drift) = self.replica.clock.ahead(self.env.clock.wall()) {
             return Err(NotReady::ClockWrong(drift));
+        }
+        let keeper = self.membership.keeper();
+        if let Some(error) = keeper.and_then(|keeper| keeper.storing_error()) {
+            return Err(NotReady::Disk(error));
         }
         if let Some(why) = self.birth_wait() {
             return Err(NotReady::Unborn(why));

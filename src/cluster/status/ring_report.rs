@@ -279,7 +279,7 @@ impl RingStatus {
             continues: view.continues(),
             refused: refused(status),
             waiting: waiting_to_join(status, &view),
-            older: OlderProtocol::all(status, &[]),
+            older: OlderProtocol::all(status, proxies, &[]),
         }
     }
 }

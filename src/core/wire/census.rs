@@ -1,4 +1,4 @@
-//! What a node reports when its ring may have to give something up.
+//! What a node reports when its ring may have to give something up, or when another member wants to stop.
 
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +23,25 @@ pub struct NodeCensus {
     /// The node's complete replicas hold all acknowledged writes by themselves, without the replicas of other nodes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_proven: bool,
+}
+
+/// Whether a member means to go on. It follows the [`NodeCensus`] in the reply to
+/// [`Operation::StopCensus`](super::Operation::StopCensus).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StopIntent {
+    /// The member has just started, and does not vote on updates yet.
+    #[serde(rename = "n")]
+    Starts,
+    /// The member was not told to stop.
+    #[default]
+    #[serde(rename = "s")]
+    Stays,
+    /// The member wants to stop, but will ask the others again before it does.
+    #[serde(rename = "w")]
+    Waits,
+    /// The member may stop without asking again.
+    #[serde(rename = "g")]
+    Goes,
 }
 
 impl NodeCensus {

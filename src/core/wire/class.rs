@@ -113,7 +113,8 @@ impl<'a> Operation<'a> {
             Self::List(_) => keyless(open | C::SCANS | C::ALONE),
             Self::Touch(_) | Self::Settled(_) => keyless(open | C::ALONE),
             Self::Report(_) | Self::Watch(_) | Self::Lease(_) => keyless(C::ALONE),
-            Self::Census | Self::Proxy(_) | Self::Gather(_) => keyless(C::ALONE),
+            Self::Census | Self::StopCensus => keyless(C::ALONE),
+            Self::Proxy(_) | Self::Gather(_) => keyless(C::ALONE),
             Self::AwaitRecalls(_)
             | Self::AwaitCopies(_)
             | Self::Publish(..)

@@ -29,7 +29,7 @@ mod version_14;
 mod version_15;
 mod watch;
 
-pub use census::NodeCensus;
+pub use census::{NodeCensus, StopIntent};
 pub use class::{OperationClass, OperationRole};
 pub use client::{LogPosition, WireRelay};
 pub use comparison::WireComparison;
@@ -74,8 +74,8 @@ use crate::model::{
 /// Nodes of different versions are in one ring if each is at least the [`WIRE_VERSION_OLDEST`] of the other, so that a
 /// cluster can be upgraded node by node. `frames_stay_the_same` fails when the encoding changes.
 ///
-/// All new operations, answers and fields of a release share one version, and are sent only when all nodes
-/// know it. Structs are encoded as arrays, so a new field comes last, and is left out while it has its default. Only a
+/// All new operations, answers and fields of a release share one version, and are sent only when all members
+/// know it. A proxy gets only what it has asked for. Structs are encoded as arrays, so a new field comes last, and is left out while it has its default. Only a
 /// change that cannot wait for that raises the oldest version too. A field of the JSON in gossip needs no new version, if it
 /// has a default and earlier nodes can do without it.
 pub const WIRE_VERSION: u32 = 16;
@@ -98,6 +98,10 @@ pub const STANDING_SINCE: u32 = 14;
 
 /// The first version whose collections grow with memory, and whose scripts may have more than 64 KiB.
 pub const ROOMY_SINCE: u32 = 16;
+/// The first version whose members take turns to stop.
+pub const STOP_CENSUS_SINCE: u32 = 16;
+/// The first version whose nodes publish their [`ClientAddresses`].
+pub const ADDRESSES_SINCE: u32 = 16;
 
 /// The maximum size of all values in one response frame, in bytes. For further values the replica
 /// replies with summaries. Many large values are then fetched a few at a time, so that the size of
@@ -373,6 +377,9 @@ pub enum Operation<'a> {
     /// Report a [`NodeCensus`]. This is the only operation in its frame. Since wire version 13.
     #[serde(rename = "K")]
     Census,
+    /// Like `Census`, for a member that wants to stop: report a [`StopIntent`] too. Since [`STOP_CENSUS_SINCE`].
+    #[serde(rename = "Ks")]
+    StopCensus,
     /// Report statistics. This is the only operation in its frame. Since wire version 13.
     #[serde(rename = "sv")]
     Survey(SurveyTopic),

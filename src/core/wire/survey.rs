@@ -56,6 +56,16 @@ pub struct ClientAddresses {
     pub serves: bool,
 }
 
+impl ClientAddresses {
+    /// Whether some clients of this node could use the other one with the same settings.
+    #[must_use]
+    pub const fn is_like(&self, other: &Self) -> bool {
+        let share_mode = (self.is_cluster && other.is_cluster)
+            || (self.sentinel.is_some() && other.sentinel.is_some());
+        share_mode && self.has_tls == other.has_tls
+    }
+}
+
 /// A connection that has a name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamedClient {

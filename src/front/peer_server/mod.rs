@@ -29,7 +29,7 @@ pub use self::large::TAKING_BYTES_MAX;
 use self::load::FrameLoad;
 use quorate_cluster::anti_entropy::Responder;
 use quorate_cluster::epoch::keeper::ring_ballot;
-use quorate_cluster::epoch::permits::own_census;
+use quorate_cluster::epoch::permits::{own_census, own_stop_census};
 use quorate_cluster::image::Restart;
 use quorate_cluster::membership::Directory;
 use quorate_cluster::proxies::ProxyHost;
@@ -681,9 +681,15 @@ impl PeerServer {
                 );
                 true
             }
-            Operation::Census if let Some(keeper) = self.directory.keeper() => {
+            Operation::Census | Operation::StopCensus
+                if let Some(keeper) = self.directory.keeper() =>
+            {
                 let mut census = Vec::new();
-                encode(&own_census(&self.service, &keeper), &mut census);
+                if matches!(operation, Operation::StopCensus) {
+                    encode(&own_stop_census(&self.service, &keeper), &mut census);
+                } else {
+                    encode(&own_census(&self.service, &keeper), &mut census);
+                }
                 encode(&Answer::Census(ByteSlice::new(&census)), out);
                 true
             }
@@ -717,11 +723,9 @@ impl PeerService for PeerServer {
         self.host.is_in_own_zone(peer)
     }
 
-    fn on_oldest_connection(&self, wire_version: u32) {
-        self.service
-            .replica
-            .versions
-            .set_oldest_connection(wire_version);
+    fn on_older_peers(&self, peers: Vec<(NodeTag, u32)>) {
+        let versions = &self.service.replica.versions;
+        versions.set_older_peers(peers, &self.service.view);
     }
 
     fn on_older_clients(&self, clients: Vec<OlderClient>) {

@@ -98,6 +98,8 @@ use self::stats::slowlog::SlowLog;
 pub use self::stats::slowlog::{SLOW_LOG_BYTES_MAX, SlowEntry, SlowRules};
 use super::listen::places::{Places, Source};
 use super::listen::unix::bind_unix;
+use quorate_cluster::membership::ServerList;
+use quorate_cluster::status::ShutOut;
 use quorate_command::{User, Users};
 use quorate_core::model::{MemoryAccount, MemoryLimit, MemoryUse};
 use quorate_core::resp::Limits;
@@ -194,8 +196,10 @@ pub trait NodeFacts: fmt::Debug + Send + Sync + 'static {
     fn policy(&self) -> &RingPolicy;
     /// The name of this node.
     fn name(&self) -> &str;
-    /// Whether this node cannot serve, while others may.
-    fn is_shut_out(&self) -> bool;
+    /// What this node cannot serve, while others may.
+    fn shut_out(&self) -> Option<ShutOut>;
+    /// The nodes that clients in cluster or Sentinel mode can reach.
+    fn server_list(&self) -> ServerList;
     /// Whether this node has announced that it is about to stop.
     fn is_stopping(&self) -> bool;
 
@@ -222,6 +226,8 @@ pub struct LocalFacts {
     pub uptime_s: u64,
     /// Commands may still fail because the node has just started.
     pub is_starting: bool,
+    /// The node has run before.
+    pub is_restart: bool,
 }
 
 /// The RESP server; it runs until the tasks of its environment end.
@@ -394,6 +400,11 @@ impl RespServer {
             };
             timeout(wait_max, closed).await.is_ok()
         })
+    }
+
+    /// Tells clients in Sentinel mode at once if they should move, as when this node has announced its stop.
+    pub fn announce_primaries(&self) {
+        self.0.check_discovery();
     }
 
     /// Like [`Self::drain`], but for another process that takes over: it gets the connections that are returned.
@@ -658,7 +669,7 @@ impl Shared {
                 None => shared.clients.register(ends.peer, ends.local, now),
             };
             if ends.reached.is_sentinel {
-                shared.discovery.on_sentinel_client(client.id);
+                shared.on_sentinel_client(client.id, ends.peer_ip, &ends.reached);
             }
             let open = OpenConnection {
                 shared: Arc::clone(&shared),

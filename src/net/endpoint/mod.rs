@@ -167,8 +167,8 @@ impl Endpoint {
         {
             return;
         }
-        let report = move |oldest, clients| {
-            service.on_oldest_connection(oldest);
+        let report = move |peers, clients| {
+            service.on_older_peers(peers);
             service.on_older_clients(clients);
         };
         self.0.versions.report_to(Some(Box::new(report)));

@@ -13,8 +13,8 @@ use quorate_core::wire::{OlderClient, WIRE_VERSION};
 #[derive(Clone, Default)]
 pub(crate) struct ConnectedVersions(Arc<Mutex<State>>);
 
-/// Gets the oldest version of all connections to peers, and the older native clients.
-type VersionReport = Box<dyn Fn(u32, Vec<OlderClient>) + Send>;
+/// Gets the older peers with their versions, and the older native clients.
+type VersionReport = Box<dyn Fn(Vec<(NodeTag, u32)>, Vec<OlderClient>) + Send>;
 
 #[derive(Default)]
 struct State {
@@ -74,18 +74,18 @@ impl ConnectedVersions {
     fn change(&self, change: impl FnOnce(&mut State)) {
         let mut state = lock(&self.0);
         change(&mut state);
-        let mut oldest = WIRE_VERSION;
+        let mut peers = Vec::new();
         let mut clients = BTreeSet::new();
         for older in &state.older {
             match older {
                 Older::Peer(peer, _) if state.of_other_rings.contains(peer) => {}
-                Older::Peer(_, wire_version) => oldest = oldest.min(*wire_version),
+                Older::Peer(peer, wire_version) => peers.push((*peer, *wire_version)),
                 Older::Client(client) => _ = clients.insert(client),
             }
         }
         // Reported while the lock is held, so that an older state never replaces a newer one.
         if let Some(report) = &state.report {
-            report(oldest, clients.into_iter().cloned().collect());
+            report(peers, clients.into_iter().cloned().collect());
         }
     }
 }

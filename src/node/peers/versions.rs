@@ -1,18 +1,25 @@
-//! Which version of the wire format all nodes can read.
+//! Which version of the wire format all members can read.
+//!
+//! Proxies do not count. They hold no data, and get only replies to their own requests, which say what they can take.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
 
-use quorate_core::model::lock;
+use tokio::sync::watch;
+
+use quorate_core::model::{NodeTag, lock};
+use quorate_core::ring::View;
 use quorate_core::wire::{
     FILL_SINCE, LEASES_SINCE, OlderClient, ROOMY_SINCE, WIRE_VERSION, WIRE_VERSION_OLDEST,
 };
 
-/// The oldest versions among the other nodes.
+/// The oldest versions among the other members, and among the native clients.
 #[derive(Debug)]
 pub struct WireVersions {
     oldest_peer: AtomicU32,
     oldest_connection: AtomicU32,
+    /// The peers whose open connections have an older version.
+    older_peers: Mutex<Vec<(NodeTag, u32)>>,
     oldest_client: AtomicU32,
     older_clients: Mutex<Vec<OlderClient>>,
     own: AtomicU32,
@@ -23,6 +30,7 @@ impl Default for WireVersions {
         Self {
             oldest_peer: WIRE_VERSION.into(),
             oldest_connection: WIRE_VERSION.into(),
+            older_peers: Mutex::default(),
             oldest_client: WIRE_VERSION.into(),
             older_clients: Mutex::default(),
             own: WIRE_VERSION.into(),
@@ -31,7 +39,7 @@ impl Default for WireVersions {
 }
 
 impl WireVersions {
-    /// The least version of the messages of all nodes. Until all of them are upgraded, some values cannot be written.
+    /// The least version of the messages of all members. Until all of them are upgraded, some values cannot be written.
     #[must_use]
     pub fn oldest(&self) -> u32 {
         let published = self.oldest_peer.load(Ordering::Relaxed);
@@ -42,6 +50,24 @@ impl WireVersions {
     pub fn set_oldest_connection(&self, wire_version: u32) {
         self.oldest_connection
             .store(wire_version, Ordering::Relaxed);
+    }
+
+    /// Sets the peers whose open connections have an older version.
+    pub fn set_older_peers(&self, peers: Vec<(NodeTag, u32)>, view: &watch::Receiver<Arc<View>>) {
+        *lock(&self.older_peers) = peers;
+        self.follow_ring(view);
+    }
+
+    /// Counts the connections of the present members. Until there is a ring, any peer may be one.
+    pub fn follow_ring(&self, view: &watch::Receiver<Arc<View>>) {
+        // Locked first, so that an older state never replaces a newer one.
+        let peers = lock(&self.older_peers);
+        let view = Arc::clone(&view.borrow());
+        let members = peers
+            .iter()
+            .filter(|(peer, _)| view.epoch().is_none() || view.member(*peer).is_some());
+        let versions = members.map(|(_, wire_version)| *wire_version);
+        self.set_oldest_connection(versions.fold(WIRE_VERSION, u32::min));
     }
 
     /// Sets what the other nodes have published.
@@ -72,10 +98,16 @@ impl WireVersions {
         self.own.load(Ordering::Relaxed)
     }
 
-    /// Whether all nodes know the messages about long collections: see [`ROOMY_SINCE`].
+    /// Whether all members know the messages of this version.
+    #[must_use]
+    pub fn all_know(&self, wire_version: u32) -> bool {
+        self.oldest().min(self.own()) >= wire_version
+    }
+
+    /// Whether all members know the messages about long collections: see [`ROOMY_SINCE`].
     #[must_use]
     pub fn is_roomy(&self) -> bool {
-        self.oldest().min(self.own()) >= ROOMY_SINCE
+        self.all_know(ROOMY_SINCE)
     }
 
     /// Makes this node publish an older version.
@@ -84,7 +116,7 @@ impl WireVersions {
         self.own.store(wire_version, Ordering::Relaxed);
     }
 
-    /// The least version among all nodes and the connected native clients.
+    /// The least version among all members and the connected native clients.
     #[must_use]
     pub fn oldest_caller(&self) -> u32 {
         self.oldest()

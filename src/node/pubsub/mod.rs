@@ -225,6 +225,36 @@ impl Channels {
         sent.count()
     }
 
+    /// Delivers a short message to one client. Returns whether it has subscribed to the channel, or to a pattern for it.
+    pub fn publish_to(&self, client: u64, channel: &Bytes, text: &Bytes, now: Instant) -> bool {
+        let listeners = self.listeners();
+        let Some(subscribed) = listeners.clients.get(&client) else {
+            return false;
+        };
+        let Some(mailbox) = &subscribed.mailbox else {
+            return false;
+        };
+        let (message, room) = Message::new(channel.clone(), text.clone(), &self.waiting);
+        let matches = |pattern: &&Bytes| {
+            listeners
+                .compiled
+                .get(*pattern)
+                .is_some_and(|of| of.matches(channel))
+        };
+        let matched = subscribed.patterns.iter().filter(matches);
+        let deliveries =
+            matched.map(|pattern| Delivery::Matched(pattern.clone(), Arc::clone(&message)));
+        let named = subscribed
+            .channels
+            .contains(channel)
+            .then(|| Delivery::Message(Arc::clone(&message)));
+        let sent = named
+            .into_iter()
+            .chain(deliveries)
+            .map(|delivery| mailbox.send(delivery, room, Some(now)));
+        sent.filter(|is_sent| *is_sent).count() > 0
+    }
+
     /// How many clients of this node would receive a message.
     pub(crate) fn receivers(&self, message: &Published) -> usize {
         self.mailboxes(message.kind, &message.channel).len()

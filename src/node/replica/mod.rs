@@ -15,8 +15,8 @@ pub mod survey;
 mod sync_state;
 mod unlocks;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -42,8 +42,8 @@ use quorate_core::model::{
     Database, Expiry, HashedKey, Hlc, HlcTime, KeyLock, Kind, MemoryLimit, Millis, OwnPromise,
     PartitionId, Prior, Record, RecordRef, Stamp, Summary, Version,
 };
-use quorate_core::wire::Refusal;
 pub use quorate_core::wire::differences::Differences;
+use quorate_core::wire::{Refusal, StopIntent};
 use quorate_env::{Now, give_way};
 use quorate_protocol::MissedExpiry;
 use quorate_store::{
@@ -68,6 +68,8 @@ pub struct Replica {
     pub survey: SurveySources,
     /// How large collections may be.
     pub collections: Arc<CollectionLimit>,
+    /// Whether this node means to go on, as it tells members that want to stop.
+    pub stop_intent: Mutex<StopIntent>,
 
     pub(crate) store: Arc<Store>,
     value_bytes_max: usize,
@@ -111,6 +113,7 @@ impl Replica {
             collections: Arc::new(CollectionLimit::new(value_bytes_max)),
             seals: Seals::new(sync_state.is_complete.len()),
             versions: Arc::default(),
+            stop_intent: Mutex::default(),
             flushes: Arc::new(KnownFlushes::new(
                 Arc::clone(&store.flushes),
                 Arc::clone(&clock),

@@ -43,7 +43,17 @@ pub struct SurveySources {
     pub traffic: OnceLock<Weak<dyn TrafficSource>>,
     /// The encoded addresses of the attached proxies, and when they had been collected. Each proxy may ask for them all the time.
     pub proxy_addresses: tokio::sync::Mutex<Option<(Instant, SurveyReports)>>,
+    /// Wakes the publisher when [`Self::addresses`] may have changed.
+    pub addresses_changed: tokio::sync::Notify,
     scans: Rationed<Scan>,
+}
+
+impl SurveySources {
+    /// See [`TrafficSource::addresses`].
+    #[must_use]
+    pub fn addresses(&self) -> Option<ClientAddresses> {
+        self.traffic.get()?.upgrade()?.addresses()
+    }
 }
 
 #[derive(Debug, Default)]

@@ -111,7 +111,12 @@ fn commands_and_metrics_know_a_proxy_while_it_runs_and_after_it_has_gone() {
     });
     assert_eq!(cluster.ring_status(0)["nodes"][PROXY]["state"], "down");
     let (text, is_well) = cluster.doctor(0);
-    assert!(!is_well && text.contains("without a goodbye"), "{text}");
+    assert!(is_well && text.contains("without a goodbye"), "{text}");
+    eventually("the page shows a healthy ring", PATIENCE, || {
+        let page = http_get(&cluster.nodes[0].http, "/status.json").unwrap();
+        assert!(!page.contains("Degraded"), "{page}");
+        page.contains("a proxy is away")
+    });
     assert_nothing_to_do(&cluster);
     eventually("all have forgotten it", PATIENCE, || {
         (0..PROXY).all(|member| reachable(&cluster, member).is_none())

@@ -13,6 +13,7 @@ use crate::idle::subscriptions_count_at_once;
 use crate::leases::{call, until_local};
 
 const PREVIOUS_RELEASE: &str = "b036c872";
+const WHOLE_COLLECTIONS: &str = "its own commands on the whole of a collection";
 
 #[test]
 #[ignore = "needs the programs of earlier releases"]
@@ -21,8 +22,8 @@ fn native_clients_of_each_release_run_updates_and_are_named() {
     for (release, protocol, off) in [
         ("c25788b", 12, "local reads in the whole ring"),
         ("6ac89314", 13, "local reads of newly written keys"),
-        ("74082347", 14, "nothing"),
-        ("b036c872", 15, "nothing"),
+        ("74082347", 14, WHOLE_COLLECTIONS),
+        ("b036c872", 15, WHOLE_COLLECTIONS),
     ] {
         let Some(mut client) = released(release, "upgrade-client") else {
             return;
@@ -92,7 +93,11 @@ fn a_node_of_the_previous_release_is_named() {
     assert_eq!(older(&cluster, 0), json!([]));
     replace(&mut cluster, 2, &mut previous);
     eventually("it is back", PATIENCE, || cluster.settled());
-    is_named(&cluster, 0, "node-2 speaks the older protocol 15");
+    is_named(
+        &cluster,
+        0,
+        "node-2 speaks the older protocol 15; off because of that: collections above 16 MiB in the whole ring",
+    );
     assert_eq!(older(&cluster, 1)[0]["id"], "node-2");
     leases_and_fills_work(&cluster);
 }
@@ -156,6 +161,12 @@ fn a_ring_with_proxies_upgrades_members_first() {
         load.go_on(50);
     }
     eventually("all are connected", PATIENCE, || cluster.settled());
+    is_named(
+        &cluster,
+        0,
+        "node-3 speaks the older protocol 15; off because of that: its own commands",
+    );
+    long_lists_work(&cluster, 4);
     subscriptions_count_at_once(&cluster, 3, 4, 0..10);
     subscriptions_count_at_once(&cluster, 4, 3, 10..20);
     assert_eq!(load.finish().1, [""; 0]);
@@ -186,8 +197,8 @@ fn a_loss_is_given_up_beside_a_node_of_the_previous_release() {
     assert_eq!(cluster.connect(2).incr("count", 5), Ok(5));
     let loss = |cluster: &Cluster| cluster.metric(2, "quorate_ring_loss_epoch");
     let before = loss(&cluster);
-    cluster.end(0);
-    cluster.end(1);
+    cluster.kill(0);
+    cluster.kill(1);
     cluster.restart(0);
     cluster.restart(1);
     eventually("the loss is given up", PATIENCE, || {
@@ -199,6 +210,16 @@ fn a_loss_is_given_up_beside_a_node_of_the_previous_release() {
 }
 
 /// Each node reads locally, tracks a key that the next one changes, and fills an entry that the next one reads.
+/// Lists grow beyond the limit of the previous release.
+fn long_lists_work(cluster: &Cluster, node: usize) {
+    let mut client = cluster.connect(node);
+    let job = "x".repeat(1 << 20);
+    for length in 1..=20 {
+        assert_eq!(client.rpush("long", &job), Ok(length));
+    }
+    assert_eq!(cluster.connect(0).del("long"), Ok(1));
+}
+
 fn leases_and_fills_work(cluster: &Cluster) {
     for node in 0..cluster.nodes.len() {
         let (key, mut other) = (

@@ -537,8 +537,14 @@ impl State {
     fn report_oldest(&self) {
         let versions = self.peers.values().map(|peer| peer.wire_version);
         let oldest = versions.min().unwrap();
+        let all = self
+            .peers
+            .iter()
+            .map(|(tag, peer)| (*tag, peer.wire_version));
+        let older =
+            Vec::from_iter(all.filter(|(_, version)| *version < quorate::wire::WIRE_VERSION));
         for peer in self.peers.values() {
-            peer.service.on_oldest_connection(oldest);
+            peer.service.on_older_peers(older.clone());
         }
         for report in self.version_reports.values() {
             report(oldest);

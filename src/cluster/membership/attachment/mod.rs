@@ -24,6 +24,7 @@ use super::{
 use crate::anti_entropy::DigestGossip;
 use crate::membership::briefing::{AttachedProxy, Outline, WholeLoad};
 use crate::membership::directory::ProxySide;
+use crate::membership::servers::ServerList;
 use quorate_core::digest::DigestSet;
 use quorate_core::model::{NodeId, NodeTag, lock};
 use quorate_core::ring::{Member, MemberEntry, MemberState, MemberTable, Share, View};
@@ -43,6 +44,7 @@ struct AttachmentState {
     own: Mutex<(MemberEntry, Load)>,
     /// The member table from this proxy's last run.
     remembered: MemberTable,
+    last_incarnation: u64,
     table_file: TableFile,
     sightings: Mutex<Sightings>,
     /// The task that checks in with each node, and what wakes it. Locked after `sightings`.
@@ -66,6 +68,7 @@ impl Attachment {
             &read_table(&*env.disk, &params)?.unwrap_or_default(),
             env.clock.wall(),
         );
+        let last_incarnation = remembered.get(&config.id).map_or(0, |own| own.incarnation);
         let own = own_entry(&config, next_incarnation(env, &config.id, &remembered));
         let table_file = TableFile::new(Arc::clone(&env.disk), params.clone());
         remembered.merge_entry(own.clone());
@@ -84,6 +87,7 @@ impl Attachment {
             config,
             dialler,
             remembered,
+            last_incarnation,
             table_file,
             followers: Mutex::default(),
             check_ins: AtomicU64::new(0),
@@ -116,6 +120,7 @@ impl ProxySide for Attachment {
             node: entry.to_member(true),
             load: WholeLoad(load.clone()),
             clock_ahead_ms: None,
+            checked_in: None,
         }
     }
 
@@ -131,6 +136,12 @@ impl ProxySide for Attachment {
 
     fn outline(&self) -> Option<Arc<Outline>> {
         lock(&self.0.sightings).adopted.clone()
+    }
+
+    fn server_list(&self) -> ServerList {
+        let sightings = lock(&self.0.sightings);
+        let lists = sightings.witnesses().map(|outline| &outline.servers);
+        ServerList::merged(&Vec::from_iter(lists))
     }
 }
 
@@ -151,6 +162,10 @@ impl Directory for Attachment {
         lock(&self.0.own).0.incarnation
     }
 
+    fn last_incarnation(&self) -> u64 {
+        self.0.last_incarnation
+    }
+
     /// Always true: a proxy holds no data, so it has acknowledged nothing in an earlier run.
     fn is_first_start(&self) -> bool {
         true
@@ -158,7 +173,8 @@ impl Directory for Attachment {
 
     fn publish_load(&self, load: Load) {
         let mut own = lock(&self.0.own);
-        let is_urgent = load.details.overrides != own.1.details.overrides;
+        let is_urgent = load.details.overrides != own.1.details.overrides
+            || load.details.addresses != own.1.details.addresses;
         own.1 = Load {
             is_stopping: own.1.is_stopping,
             ..load

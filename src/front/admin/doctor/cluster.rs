@@ -37,7 +37,7 @@ impl Doctor {
                      there. It is forgotten after some minutes, or with `quorate ring remove {}`",
                     member.id
                 );
-                findings.push(Finding::problem(CHECK, found, advice));
+                findings.push(Finding::warning(CHECK, found, advice));
                 continue;
             }
             let advice = format!(
@@ -144,7 +144,8 @@ format!("discovery lists {address}, which is no node of this ring"),
 
     /// The nodes and native clients with an older protocol, including the nodes that were refused for it.
     pub(crate) fn older_protocols(&self) -> Vec<OlderProtocol> {
-        OlderProtocol::all(&self.status, &self.refused_lately())
+        let proxies = self.status.listed_proxies();
+        OlderProtocol::all(&self.status, &proxies, &self.refused_lately())
     }
 
     pub(super) fn protocols(&self) -> Vec<Finding> {

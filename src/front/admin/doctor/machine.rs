@@ -1,6 +1,7 @@
 //! The checks of what this node gets from its machine: disk, limits, ports, memory and CPU time.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::io::Errno;
@@ -11,10 +12,52 @@ use super::{Doctor, Finding, LATELY_MS, quantity, seconds, size};
 use quorate_env::{LONG_DELAY, LongDelay, available_bytes, resident_bytes};
 
 impl Doctor {
-    pub(super) fn disk(&self) -> Vec<Finding> {
+    /// Whether this node can write to its data directory, and which other members cannot.
+    pub(super) async fn writable_disks(&self) -> Vec<Finding> {
+        const CHECK: &str = "disk";
+        const EFFECT: &str =
+            "until then it cannot follow a change of the ring, and the change waits for it";
+        let status = &self.status;
+        let mut findings = Vec::new();
+        if let Some(keeper) = status.membership.keeper() {
+            let disk = Arc::clone(&status.env.disk);
+            let tried = timeout(
+                WRITE_MAX,
+                status.env.tasks.offload(move || disk.try_write()),
+            )
+            .await;
+            let error = match tried {
+                Ok(written) => written
+                    .ok()
+                    .and_then(Result::err)
+                    .map(|error| error.to_string()),
+                Err(_) => Some(format!("no answer within {} s", WRITE_MAX.as_secs())),
+            };
+            if let Some(error) = keeper.storing_error().or(error) {
+                let dir = self.config.data_dir.display();
+                let found = format!("cannot write to {dir} (data_dir): {error}");
+                let advice =
+                    format!("make it writable for this node, or replace the disk; {EFFECT}");
+                findings.push(Finding::problem(CHECK, found, advice));
+            }
+        }
+        for member in self.others().iter().filter(|member| member.reachable) {
+            if self
+                .load_of(member)
+                .is_some_and(|load| load.details.cannot_store)
+            {
+                let found = format!("{} cannot write to its disk (data_dir)", member.id);
+                let advice = format!("run `quorate doctor` there, or stop and remove it; {EFFECT}");
+                findings.push(Finding::problem(CHECK, found, advice));
+            }
+        }
+        findings
+    }
+
+    /// Adds the checks of hints and of free space to what [`Self::writable_disks`] has found.
+    pub(super) fn disk(&self, mut findings: Vec<Finding>) -> Vec<Finding> {
         const CHECK: &str = "disk";
         let dir = self.config.data_dir.display();
-        let mut findings = Vec::new();
         if let Some(error) = self.status.handoff.journal_health().error {
             let found = format!("cannot write hints to disk: {error}");
             let advice = format!(
@@ -261,6 +304,7 @@ const FREE_BYTES_MIN: u64 = 16 * 1024 * 1024;
 const FILES_BESIDE_CLIENTS: u64 = 200;
 /// A cache that keeps keys for less time than this is hardly of use.
 const SHORT_STAY: Duration = Duration::from_secs(10);
+const WRITE_MAX: Duration = Duration::from_secs(2);
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 
 #[cfg(test)]

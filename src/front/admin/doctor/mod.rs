@@ -141,7 +141,7 @@ impl Doctor {
         findings.extend(self.reloads.findings());
         findings.extend(self.clocks());
         findings.extend(self.certificates());
-        findings.extend(self.disk());
+        findings.extend(self.disk(self.writable_disks().await));
         findings.extend(self.image());
         findings.extend(self.limits());
         findings.extend(self.ports().await);

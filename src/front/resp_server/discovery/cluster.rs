@@ -2,13 +2,15 @@
 
 use crc::{CRC_16_XMODEM, Crc};
 
-use super::{Server, named, text, verbatim};
+use super::fellows::following;
+use super::{Offer, Server, named, text, verbatim};
 use crate::resp_server::Shared;
 use crate::resp_server::executor::Executor;
-use quorate_command::{ClusterQuery, Command, CommandError, Reply, keys_in};
-use quorate_core::model::lock;
+use crate::resp_server::state::levels::level_of;
+use quorate_cluster::status::ShutOut;
+use quorate_command::{ClusterQuery, Command, CommandError, DataCommand, Needs, Reply, keys_in};
+use quorate_core::model::Level;
 use quorate_core::resp::Args;
-use quorate_core::wire::ClientAddresses;
 
 /// The only shard.
 struct Shard {
@@ -19,39 +21,75 @@ struct Shard {
 impl Shared {
     /// Where clients in cluster mode are sent while this node cannot serve. It changes every second: some may be dead.
     pub(super) fn refuge(&self) -> Option<Server> {
-        let mut refuges = self.refuges();
-        (!refuges.is_empty()).then(|| refuges.swap_remove(0))
+        self.refuges().into_iter().next()
     }
 
+    /// The other nodes in cluster mode, if clients should leave this one.
     fn refuges(&self) -> Vec<Server> {
-        let config = self.config();
-        if !config.topology.is_cluster || !self.discovery.is_shut_out() {
-            return Vec::new();
-        }
-        let suits = |of: &ClientAddresses| of.is_cluster && of.has_tls == config.tls.is_some();
-        let mut refuges =
-            lock(&self.discovery.fellows).refuges(self.coordinator.node().self_tag, suits);
+        let offer = self.discovery.offer();
+        let mut refuges = self.fellows(&offer);
+        refuges.retain(|_| offer.is_leaving && self.config().topology.is_cluster);
         let second = usize::try_from(self.env.clock.wall().0 / 1_000).unwrap_or(0);
         let first = second.checked_rem(refuges.len()).unwrap_or(0);
         refuges.rotate_left(first);
-        refuges.into_iter().map(Server::of).collect()
+        refuges
+    }
+
+    fn fellows(&self, offer: &Offer) -> Vec<Server> {
+        let of_cluster = offer
+            .others
+            .iter()
+            .filter(|(_, server)| server.addresses.is_cluster);
+        let listed = following(
+            of_cluster.cloned().collect(),
+            self.coordinator.node().self_tag,
+        );
+        listed.iter().map(Server::of).collect()
     }
 }
 
 impl Executor<'_> {
-    /// Replaces a command on keys with a redirection, if there is a node to go to.
+    /// Replaces a command on keys with a redirection, if this node cannot serve it and there is a node to go to.
     #[cold]
     pub(crate) fn redirect(&self, command: &mut Result<Command<'_>, CommandError>, args: Args<'_>) {
-        if command.is_ok()
+        if let Ok(parsed) = command
             && self.session.is_logged_in()
             && self.peer_ip.is_some()
-            && let Some(slot) = keys_in(args)
-                .ok()
-                .and_then(|keys| Some(slot_of(keys.first()?)))
+            && let Ok(keys) = keys_in(args)
+            && let Some(first) = keys.first()
+            && !self.serves_alone(parsed, &keys)
             && let Some(Server { host, port, .. }) = self.shared.refuge()
         {
-            *command = Err(CommandError::Moved(slot, format!("{host}:{port}")));
+            *command = Err(CommandError::Moved(
+                slot_of(first),
+                format!("{host}:{port}"),
+            ));
         }
+    }
+
+    /// Whether a command needs no quorum, and this node serves such commands.
+    fn serves_alone(&self, command: &Command<'_>, keys: &[&[u8]]) -> bool {
+        let Command::Data(_, command) = command else {
+            return false;
+        };
+        let is_plain = match command {
+            DataCommand::Get { .. }
+            | DataCommand::Set { .. }
+            | DataCommand::MGet { .. }
+            | DataCommand::MSet { .. }
+            | DataCommand::Del { .. }
+            | DataCommand::Exists { .. } => true,
+            DataCommand::Update { update, .. } => update.needs() != Needs::Consensus,
+            DataCommand::Joint(_)
+            | DataCommand::Script { .. }
+            | DataCommand::NamedScript { .. } => false,
+        };
+        let is_at_one = |key: &&[u8]| {
+            level_of(command, self.session.levels().of(key, &self.config.levels)) == Level::One
+        };
+        is_plain
+            && keys.iter().all(is_at_one)
+            && self.shared.facts.shut_out() == Some(ShutOut::FromQuorums)
     }
 
     pub(super) fn answer_cluster(&self, query: ClusterQuery<'_>) -> Reply {
@@ -96,10 +134,9 @@ impl Executor<'_> {
                 replicas: refuges.collect(),
             };
         }
-        let fellows = self.shared.fellows(|of| of.is_cluster);
         Shard {
             primary: self.own_server(),
-            replicas: fellows.into_iter().map(Server::of).collect(),
+            replicas: self.shared.fellows(&self.shared.discovery.offer()),
         }
     }
 }

@@ -1,179 +1,238 @@
-//! What a node knows of the other nodes that clients can reach, and whether it sends its own clients to them.
+//! What a node knows of the other nodes that clients can reach, and whether it sends its own clients to them. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
+use tokio::time::Instant;
+
+use quorate_cluster::membership::ListedServer;
+use quorate_cluster::status::ShutOut;
 use quorate_core::model::NodeTag;
-use quorate_core::wire::ClientAddresses;
 
-/// Another node that clients can reach.
-pub(super) type Fellow = (NodeTag, ClientAddresses);
+/// A node that clients can reach.
+pub(super) type Fellow = (NodeTag, ListedServer);
 
-/// The results of the surveys so far.
+/// The other nodes, and this node's own state.
 #[derive(Debug, Default)]
 pub(super) struct Fellows {
-    /// The nodes that served in the last survey, or have reported in the present one that they serve.
-    serving: BTreeMap<NodeTag, ClientAddresses>,
-    /// The nodes that have reported in the present survey that they serve.
-    confirmed: BTreeSet<NodeTag>,
-    /// The nodes that served when this one last heard of them.
-    remembered: BTreeMap<NodeTag, ClientAddresses>,
-    /// How many surveys in a row each remembered node has missed while this node served.
-    missed: BTreeMap<NodeTag, u32>,
+    /// The nodes that serve.
+    serving: BTreeMap<NodeTag, ListedServer>,
+    /// The nodes that served until they fell silent, and when that was. It may be this node that is cut off.
+    silent: BTreeMap<NodeTag, (ListedServer, Instant)>,
+    /// Until then the silent nodes count as serving: this node is shut out, or has not met them again yet.
+    doubts_until: Option<Instant>,
+    is_in_doubt: bool,
+    /// Whether any other node was ever listed.
+    has_known_any: bool,
+    shut_out: Option<ShutOut>,
     /// In how many checks in a row this node was shut out.
     failed_checks: u32,
+    /// What the ports of some nodes have answered since this node was shut out.
+    knocks: Option<BTreeMap<NodeTag, Knock>>,
+}
+
+/// The result of connecting to a node's port for clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Knock {
+    Accepted,
+    /// The machine runs, but the node does not.
+    Refused,
+    Unanswered,
 }
 
 impl Fellows {
-    /// A node has answered the present survey.
-    pub(super) fn on_report(&mut self, node: NodeTag, addresses: ClientAddresses) {
-        if addresses.serves {
-            self.confirmed.insert(node);
-            self.missed.insert(node, 0);
-            self.remembered.insert(node, addresses.clone());
-            self.serving.insert(node, addresses);
+    /// This node has checked itself, and has listed the other nodes.
+    pub(super) fn on_check(
+        &mut self,
+        mut listed: BTreeMap<NodeTag, ListedServer>,
+        shut_out: Option<ShutOut>,
+        now: Instant,
+    ) {
+        self.shut_out = shut_out;
+        if shut_out.is_some() {
+            self.failed_checks = self.failed_checks.saturating_add(1);
+            self.doubts_until = Some(now + DOUBT);
         } else {
-            self.remembered.remove(&node);
-            self.missed.remove(&node);
+            self.failed_checks = 0;
         }
+        self.is_in_doubt = self.doubts_until.is_some_and(|until| now < until);
+        self.has_known_any |= !listed.is_empty();
+        for (node, server) in std::mem::take(&mut self.serving) {
+            self.silent.insert(node, (server, now));
+        }
+        self.silent.retain(|node, (_, since)| {
+            !listed.contains_key(node) && (self.is_in_doubt || now < *since + REMEMBERED_FOR)
+        });
+        if !self.is_in_doubt {
+            self.knocks = None;
+        }
+        listed.retain(|_, server| server.addresses.serves);
+        self.serving = listed;
     }
 
-    /// The survey is over. Returns the nodes that served before, and no longer do.
-    pub(super) fn on_survey_end(&mut self) -> Vec<Fellow> {
-        let confirmed = std::mem::take(&mut self.confirmed);
-        let lost = self
-            .serving
-            .extract_if(.., |node, _| !confirmed.contains(node))
-            .collect();
-        if !self.is_shut_out() {
-            self.missed.retain(|node, missed| {
-                *missed += u32::from(!confirmed.contains(node));
-                *missed <= MISSED_MAX
-            });
-            self.remembered
-                .retain(|node, _| self.missed.contains_key(node));
-        }
-        lost
-    }
-
-    /// This node has checked itself. Returns whether that has changed [`Self::is_shut_out`].
-    pub(super) fn on_check(&mut self, is_shut_out: bool) -> bool {
-        let before = self.is_shut_out();
-        self.failed_checks = if is_shut_out {
-            self.failed_checks.saturating_add(1)
-        } else {
-            0
-        };
-        if self.is_shut_out() && !before {
-            self.serving.clear();
-        }
-        self.is_shut_out() != before
-    }
-
-    /// Whether this node sends its clients away.
+    /// Whether this node has been shut out for long enough to act on it.
     pub(super) const fn is_shut_out(&self) -> bool {
         self.failed_checks >= FAILED_CHECKS_MIN
     }
 
-    /// Some of the nodes that are known to serve. Each node lists those that follow it, so that clients spread.
-    pub(super) fn serving(
-        &self,
-        own: NodeTag,
-        suits: impl Fn(&ClientAddresses) -> bool,
-    ) -> Vec<Fellow> {
-        following(&self.serving, own, |_, of| suits(of))
+    /// The nodes whose ports should be tried, to tell whether they are dead or this node is cut off.
+    pub(super) fn to_knock_at(&self, own: NodeTag) -> Vec<Fellow> {
+        let silent = self.silent.iter().map(|(node, (server, _))| (node, server));
+        let all = self.serving.iter().chain(silent);
+        let all = all.filter(|_| self.shut_out.is_some());
+        following(
+            all.map(|(node, server)| (*node, server.clone())).collect(),
+            own,
+        )
     }
 
-    /// Where to send clients: to nodes that are known to serve, or else to those that did last.
-    pub(super) fn refuges(
-        &self,
-        own: NodeTag,
-        suits: impl Fn(&ClientAddresses) -> bool,
-    ) -> Vec<Fellow> {
-        let serving = self.serving(own, &suits);
-        if serving.is_empty() {
-            let suitable = self.remembered.iter().filter(|(_, of)| suits(of));
-            let fewest = suitable.filter_map(|(node, _)| self.missed.get(node)).min();
-            following(&self.remembered, own, |node, of| {
-                suits(of) && self.missed.get(&node) == fewest
-            })
-        } else {
-            serving
+    pub(super) fn on_knocks(&mut self, knocks: BTreeMap<NodeTag, Knock>) {
+        self.knocks = Some(knocks);
+    }
+
+    /// The nodes to which clients may be sent.
+    pub(super) fn others(&self) -> Vec<Fellow> {
+        let silent = self.silent.iter().map(|(node, (server, _))| (node, server));
+        let doubted = silent
+            .filter(|(node, _)| self.is_in_doubt && self.knock(**node) != Some(Knock::Refused));
+        let all = self.serving.iter().chain(doubted);
+        all.map(|(node, server)| (*node, server.clone())).collect()
+    }
+
+    /// Whether clients are better off with another node. `has_level_one`: the settings ask for requests that need no quorum.
+    pub(super) fn sends_away(&self, has_level_one: bool) -> bool {
+        if !self.is_shut_out() {
+            return false;
         }
+        let others = self.others();
+        if others
+            .iter()
+            .any(|(node, _)| self.knock(*node) == Some(Knock::Accepted))
+        {
+            return true;
+        }
+        if self.knocks.is_none() && !others.is_empty() {
+            return false;
+        }
+        let are_all_dead = self.has_known_any && others.is_empty();
+        self.shut_out == Some(ShutOut::Wholly) || !(are_all_dead || has_level_one)
+    }
+
+    fn knock(&self, node: NodeTag) -> Option<Knock> {
+        self.knocks.as_ref()?.get(&node).copied()
     }
 }
 
-fn following(
-    all: &BTreeMap<NodeTag, ClientAddresses>,
-    own: NodeTag,
-    suits: impl Fn(NodeTag, &ClientAddresses) -> bool,
-) -> Vec<Fellow> {
-    let suitable = all
-        .range(own..)
-        .chain(all.range(..own))
-        .filter(|(node, addresses)| suits(**node, addresses));
-    suitable
-        .take(LISTED_MAX)
-        .map(|(node, addresses)| (*node, addresses.clone()))
-        .collect()
+/// The few nodes that follow this one by their tags, so that the clients of different nodes spread.
+pub(super) fn following(mut all: Vec<Fellow>, own: NodeTag) -> Vec<Fellow> {
+    all.sort_by_key(|(node, _)| node.0.wrapping_sub(own.0));
+    all.truncate(LISTED_MAX);
+    all
 }
 
 /// The most other nodes that are listed to a client. Some clients connect to every one of them.
 pub(super) const LISTED_MAX: usize = 8;
-/// How many surveys in a row a node may miss before it is forgotten. A node that is cut off misses the others in a few
-/// surveys before it notices that.
-const MISSED_MAX: u32 = 8;
+/// A node that is cut off misses one peer after the other, and knows within this time that the fault is its own.
+const REMEMBERED_FOR: Duration = Duration::from_secs(5);
+/// When a split ends, a node meets all its peers again within this time.
+const DOUBT: Duration = Duration::from_secs(3);
 /// How many checks in a row must fail before this node sends its clients away. A connection to a peer that is restored
 /// at once must not cost the clients theirs.
 const FAILED_CHECKS_MIN: u32 = 3;
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
+    use quorate_core::wire::ClientAddresses;
+    use quorate_env::{Clock, SystemClock};
 
-    fn survey(fellows: &mut Fellows, reports: &[(u64, bool)]) -> Vec<u64> {
-        for &(node, serves) in reports {
-            let resp = (format!("node-{node}"), 7379);
-            fellows.on_report(
-                NodeTag(node),
-                ClientAddresses {
-                    resp,
-                    sentinel: None,
-                    is_cluster: true,
-                    has_tls: false,
-                    serves,
-                },
-            );
+    pub(crate) fn server(node: u64, host: &str, serves: bool) -> Fellow {
+        let addresses = ClientAddresses {
+            resp: (host.to_owned(), 7379),
+            sentinel: None,
+            is_cluster: true,
+            has_tls: false,
+            serves,
+        };
+        let server = ListedServer {
+            addresses,
+            machine: None,
+            is_proxy: false,
+        };
+        (NodeTag(node), server)
+    }
+
+    /// Checks five times a second.
+    struct Checks(Fellows, Instant);
+
+    impl Checks {
+        fn run(
+            &mut self,
+            seconds: u32,
+            listed: &[(u64, bool)],
+            shut_out: Option<ShutOut>,
+        ) -> Vec<u64> {
+            for _ in 0..5 * seconds {
+                self.1 += Duration::from_millis(200);
+                let listed = listed
+                    .iter()
+                    .map(|&(node, serves)| server(node, "host", serves));
+                self.0.on_check(listed.collect(), shut_out, self.1);
+            }
+            self.0.others().iter().map(|(node, _)| node.0).collect()
         }
-        numbers(&fellows.on_survey_end())
-    }
 
-    fn numbers(fellows: &[Fellow]) -> Vec<u64> {
-        fellows.iter().map(|(node, _)| node.0).collect()
-    }
-
-    #[test]
-    fn a_node_is_lost_once_when_it_is_silent_or_stops_serving() {
-        let mut fellows = Fellows::default();
-        assert!(survey(&mut fellows, &[(1, true), (2, true), (7, true)]).is_empty());
-        assert_eq!(numbers(&fellows.serving(NodeTag(5), |_| true)), [7, 1, 2]);
-        assert_eq!(survey(&mut fellows, &[(1, false), (7, true)]), [1, 2]);
-        assert!(survey(&mut fellows, &[(1, false), (7, true)]).is_empty());
+        fn of_three() -> Self {
+            let mut checks = Self(Fellows::default(), SystemClock.monotonic());
+            assert_eq!(
+                checks.run(1, &[(1, true), (2, true), (3, true)], None),
+                [1, 2, 3]
+            );
+            checks
+        }
     }
 
     #[test]
     fn a_node_that_is_cut_off_remembers_where_to_send_clients() {
-        let mut fellows = Fellows::default();
-        survey(&mut fellows, &[(1, true), (2, true), (3, true)]);
+        let mut checks = Checks::of_three();
         // The last one has died before. The first one is on the same side of the split, and notices it later.
-        survey(&mut fellows, &[(1, true), (2, true)]);
-        survey(&mut fellows, &[(1, true)]);
-        survey(&mut fellows, &[(1, false)]);
+        assert_eq!(checks.run(6, &[(1, true), (2, true)], None), [1, 2]);
+        assert_eq!(checks.run(1, &[(1, true)], None), [1]);
         assert_eq!(
-            [true; 4].map(|failed| fellows.on_check(failed)),
-            [false, false, true, false]
+            checks.run(60, &[(1, false)], Some(ShutOut::FromQuorums)),
+            [2]
         );
-        assert!(fellows.serving(NodeTag(0), |_| true).is_empty());
-        assert_eq!(numbers(&fellows.refuges(NodeTag(0), |_| true)), [2]);
-        assert!(fellows.on_check(false) && !fellows.is_shut_out());
+        assert_eq!(
+            checks.run(1, &[(1, true)], None),
+            [1, 2],
+            "it has not met all again yet"
+        );
+        assert!(!checks.0.is_shut_out());
+        assert_eq!(checks.run(3, &[(1, true)], None), [1]);
+    }
+
+    #[test]
+    fn a_node_keeps_its_clients_if_it_serves_some_and_knows_of_no_better_one() {
+        use Knock::{Accepted, Refused, Unanswered};
+        use ShutOut::{FromQuorums, Wholly};
+        for (knock, shut_out, by_default, with_level_one) in [
+            (Accepted, FromQuorums, true, true),
+            (Unanswered, FromQuorums, true, false),
+            (Refused, FromQuorums, false, false),
+            (Unanswered, Wholly, true, true),
+            (Refused, Wholly, true, true),
+        ] {
+            let mut checks = Checks::of_three();
+            checks.run(1, &[], Some(shut_out));
+            let fellows = &mut checks.0;
+            assert!(!fellows.sends_away(false), "it has not knocked yet");
+            let nodes = fellows.to_knock_at(NodeTag(0));
+            fellows.on_knocks(nodes.iter().map(|(node, _)| (*node, knock)).collect());
+            assert_eq!(
+                [false, true].map(|has_level_one| fellows.sends_away(has_level_one)),
+                [by_default, with_level_one],
+                "{knock:?} {shut_out:?}"
+            );
+        }
     }
 }

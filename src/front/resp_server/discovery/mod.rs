@@ -1,182 +1,107 @@
 //! Serves clients that look for their server, as in Redis Cluster or through a Sentinel.
 //!
-//! A node names itself as the primary, and lists other nodes that clients can reach, so that they have somewhere to go when it
-//! dies. If it cannot serve, it sends them there. Nothing here runs unless one of the two modes is on.
+//! In cluster mode a node names itself as the primary. A Sentinel names the node that all Sentinels [choose](choice) for the
+//! client. Both list other nodes, so that clients have somewhere to go. A node that cannot serve sends them there, if it knows
+//! of a better one. Nothing here runs unless one of the two modes is on.
 
+mod choice;
 mod cluster;
 mod fellows;
 pub(super) mod sentinel;
+mod switches;
+mod watch;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
-use tracing::{info, warn};
+use tokio::time::timeout;
 
 use self::fellows::{Fellow, Fellows};
+use self::switches::Follower;
 use super::Shared;
 use super::executor::Executor;
-use quorate_command::{ClusterQuery, Reply, TopologyQuery, Typed, script_name};
+use quorate_cluster::membership::ListedServer;
+use quorate_command::{Reply, TopologyQuery, Typed, script_name};
 use quorate_core::model::{MemoryLimit, NodeTag, lock};
 use quorate_core::text::HostPort;
-use quorate_core::wire::{ClientAddresses, SurveyTopic};
+use quorate_core::wire::ClientAddresses;
 use quorate_node::pubsub::Channels;
-use quorate_node::ring_wide::RingSurvey;
 
 /// The state of cluster mode and Sentinel mode.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Discovery {
     fellows: Mutex<Fellows>,
-    /// Mirrors [`Fellows::is_shut_out`], so that each command can read it without the lock.
+    /// The result of the last check.
+    offer: tokio::sync::watch::Sender<Arc<Offer>>,
+    /// Mirrors [`Fellows::is_shut_out`].
     is_shut_out: AtomicBool,
-    /// When the last survey ended.
-    surveyed: watch::Sender<Option<Instant>>,
-    survey_wanted: Notify,
+    /// Mirrors [`Fellows::sends_away`], so that each command can read it without the lock.
+    sends_away: AtomicBool,
+    /// Whether some nodes do not publish their addresses.
+    has_older: AtomicBool,
+    /// What the nodes have reported in the last survey, while there are such nodes.
+    older: Mutex<BTreeMap<NodeTag, ListedServer>>,
     /// The Sentinel's own channels. Applications' messages do not reach them.
     channels: Channels,
-    /// The IDs of the Sentinel's connections.
-    sentinel_clients: Mutex<BTreeSet<u64>>,
+    /// The Sentinel's connections, by their IDs.
+    followers: Mutex<BTreeMap<u64, Follower>>,
     /// The primaries that clients have asked the Sentinel for.
     primaries: Mutex<BTreeSet<String>>,
+}
+
+/// The nodes that this node offers to clients.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Offer {
+    /// This node. `None`: the clients of other nodes cannot reach it, so it lists no others either.
+    own: Option<Fellow>,
+    others: Vec<Fellow>,
+    /// Whether this node has heard of the others since its start.
+    is_informed: bool,
+    is_starting: bool,
+    /// Whether clients should leave this node: it stops, or it sends them away.
+    is_leaving: bool,
 }
 
 impl Discovery {
     pub(super) fn new(memory: &Arc<MemoryLimit>) -> Self {
         Self {
-            fellows: Mutex::default(),
-            is_shut_out: AtomicBool::new(false),
-            surveyed: watch::Sender::new(None),
-            survey_wanted: Notify::new(),
             channels: Channels::new(memory),
-            sentinel_clients: Mutex::default(),
-            primaries: Mutex::default(),
+            ..Self::default()
         }
     }
 
-    /// Whether this node sends its clients away.
+    /// Whether this node sends its clients away, because it cannot serve.
     #[inline]
-    pub(super) fn is_shut_out(&self) -> bool {
-        self.is_shut_out.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn on_sentinel_client(&self, client: u64) {
-        lock(&self.sentinel_clients).insert(client);
+    pub(super) fn sends_away(&self) -> bool {
+        self.sends_away.load(Ordering::Relaxed)
     }
 
     /// A connection has ended.
     pub(super) fn forget(&self, client: u64) {
-        if lock(&self.sentinel_clients).remove(&client) {
+        if lock(&self.followers).remove(&client).is_some() {
             self.channels.forget(client);
         }
+    }
+
+    fn offer(&self) -> Arc<Offer> {
+        Arc::clone(&self.offer.borrow())
     }
 }
 
 impl Shared {
-    /// Watches this node and the others whenever cluster mode or Sentinel mode is on.
-    pub(super) async fn run_discovery(self: Arc<Self>) {
-        let mut config = self.config.subscribe();
-        while config
-            .wait_for(|config| config.topology.has_discovery())
-            .await
-            .is_ok()
-        {
-            tokio::select! {
-                biased;
-                () = self.drained() => return,
-                () = async { drop(config.wait_for(|config| !config.topology.has_discovery()).await) } => {}
-                () = self.check_self() => {}
-                () = Box::pin(self.survey_fellows()) => {}
-            }
-            *lock(&self.discovery.fellows) = Fellows::default();
-            self.discovery.is_shut_out.store(false, Ordering::Relaxed);
-        }
-    }
-
-    async fn check_self(&self) {
-        let mut named = None;
-        loop {
-            sleep(CHECK_INTERVAL).await;
-            named = self.announce_refuge(named);
-            let is_shut_out = !self.facts.local().is_starting && self.facts.is_shut_out();
-            if !lock(&self.discovery.fellows).on_check(is_shut_out) {
-                continue;
-            }
-            self.discovery
-                .is_shut_out
-                .store(is_shut_out, Ordering::Relaxed);
-            self.discovery.survey_wanted.notify_one();
-            if is_shut_out {
-                self.send_clients_away();
-            } else {
-                info!("this node serves clients in cluster and Sentinel mode again");
-                self.announce_switch(None);
-            }
-        }
-    }
-
-    /// Closes the TCP connections for commands. Their clients then ask again where to go.
-    fn send_clients_away(&self) {
-        if self.config().topology.sentinel.is_none() && self.refuge().is_none() {
-            return;
-        }
-        warn!(
-            "this node cannot serve, and sends clients in cluster and Sentinel mode to other nodes"
-        );
-        let of_sentinel = lock(&self.discovery.sentinel_clients).clone();
-        for client in self.clients.all() {
-            if client.local_address().is_some() && !of_sentinel.contains(&client.id) {
-                client.kill();
-            }
-        }
-    }
-
-    async fn survey_fellows(&self) {
-        let discovery = &self.discovery;
-        let own = self.coordinator.node().self_tag;
-        loop {
-            if self.public_addresses().is_some() {
-                let mut reports =
-                    RingSurvey(&self.coordinator).survey::<ClientAddresses>(SurveyTopic::Addresses);
-                while let Some((node, report)) = reports.next().await {
-                    if let Some(addresses) = report.filter(|_| node != own) {
-                        lock(&discovery.fellows).on_report(node, addresses);
-                    }
-                }
-            }
-            let lost = lock(&discovery.fellows).on_survey_end();
-            discovery
-                .surveyed
-                .send_replace(Some(self.env.clock.monotonic()));
-            let of_sentinels = lost.iter().filter(|(_, of)| of.sentinel.is_some());
-            of_sentinels
-                .take(fellows::LISTED_MAX)
-                .for_each(|(_, of)| self.announce_switch(Some(of)));
-            sleep(SURVEY_PAUSE).await;
-            // A Sentinel's subscribers wait for news, whereas other clients ask.
-            if discovery.channels.totals().1 == 0 {
-                let _elapsed = timeout(IDLE_PAUSE, discovery.survey_wanted.notified()).await;
-            }
-        }
-    }
-
-    /// Waits briefly for a survey, if the answer to this query lists other nodes and the last survey is old.
-    pub(super) async fn refresh_fellows(&self, query: TopologyQuery<'_>) {
+    /// Waits briefly for this node's start, if a query asks for nodes: most clients keep the first answer for good.
+    pub(super) async fn await_offer(&self, query: TopologyQuery<'_>) {
+        use quorate_command::ClusterQuery as C;
         let lists_none = matches!(
             query,
-            TopologyQuery::Role
-                | TopologyQuery::Cluster(ClusterQuery::Routing | ClusterQuery::KeySlot(_))
+            TopologyQuery::Role | TopologyQuery::Cluster(C::Routing | C::KeySlot(_))
         );
-        let mut surveyed = self.discovery.surveyed.subscribe();
-        let now = self.env.clock.monotonic();
-        let is_recent = surveyed.borrow().is_some_and(|at| now < at + SURVEY_PAUSE);
-        if !lists_none && !is_recent && self.public_addresses().is_some() {
-            self.discovery.survey_wanted.notify_one();
-            // A dead node makes a survey take long. The others have answered by then.
-            let _elapsed = timeout(SURVEY_WAIT_MAX, surveyed.changed()).await;
+        if !lists_none && self.public_addresses().is_some() {
+            let mut offers = self.discovery.offer.subscribe();
+            let is_settled = offers.wait_for(|offer| offer.is_informed && !offer.is_starting);
+            drop(timeout(START_WAIT_MAX, is_settled).await);
         }
     }
 
@@ -187,7 +112,7 @@ impl Shared {
         let pair = |address: HostPort| (address.host, address.port);
         let is_unfit = self.facts.local().is_starting
             || self.facts.is_stopping()
-            || self.discovery.is_shut_out();
+            || self.discovery.is_shut_out.load(Ordering::Relaxed);
         Some(ClientAddresses {
             resp: pair(topology.public_address(self.listening_on?)?),
             sentinel: topology.public_sentinel().map(pair),
@@ -195,13 +120,6 @@ impl Shared {
             has_tls: config.tls.is_some(),
             serves: !is_unfit,
         })
-    }
-
-    /// The other nodes that serve clients with the same settings as this one's, and for which `has_mode` holds.
-    fn fellows(&self, has_mode: impl Fn(&ClientAddresses) -> bool) -> Vec<Fellow> {
-        let has_tls = self.config().tls.is_some();
-        let own = self.coordinator.node().self_tag;
-        lock(&self.discovery.fellows).serving(own, |of| of.has_tls == has_tls && has_mode(of))
     }
 }
 
@@ -222,7 +140,7 @@ impl Executor<'_> {
             ]),
             // A Sentinel's client checks this before it uses a connection.
             TopologyQuery::Role
-                if self.shared.discovery.is_shut_out()
+                if self.shared.discovery.sends_away()
                     && self.config.topology.sentinel.is_some() =>
             {
                 Reply::Array(vec![
@@ -287,11 +205,11 @@ struct Server {
 }
 
 impl Server {
-    fn of(fellow: Fellow) -> Self {
-        let (node, addresses) = fellow;
-        let (host, port) = addresses.resp;
+    fn of(fellow: &Fellow) -> Self {
+        let (node, server) = fellow;
+        let (host, port) = server.addresses.resp.clone();
         Self {
-            id: id_of(node),
+            id: id_of(*node),
             host,
             port,
         }
@@ -320,12 +238,8 @@ fn named(fields: impl IntoIterator<Item = (&'static str, Reply)>) -> Reply {
     )
 }
 
-const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-const SURVEY_PAUSE: Duration = Duration::from_millis(500);
-/// The additional pause between surveys while no client asks for other nodes.
-const IDLE_PAUSE: Duration = Duration::from_secs(10);
-/// How long a query waits for a survey: well below the timeouts that clients have.
-const SURVEY_WAIT_MAX: Duration = Duration::from_millis(100);
+/// How long a query waits for this node's start: less than the timeouts that clients have.
+const START_WAIT_MAX: Duration = Duration::from_millis(400);
 /// The error for `CLUSTER` when cluster mode is off. Clients recognise a single server by the beginning of this text,
 /// and of [`NO_SENTINEL`].
 const NO_CLUSTER: &str =

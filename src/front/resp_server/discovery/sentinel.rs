@@ -1,81 +1,20 @@
-//! Answers as a Sentinel that names its own node as the primary, and other nodes as replicas and as fellow Sentinels.
+//! Answers as a Sentinel that names one node as a client's primary, and others as replicas and as fellow Sentinels.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-use bytes::Bytes;
-
+use super::fellows::{Fellow, LISTED_MAX};
+use super::switches::Origin;
 use super::{Server, id_of, named, text, verbatim};
 use crate::resp_server::Shared;
 use crate::resp_server::executor::Executor;
-use crate::resp_server::state::listening::Subscriber;
 use quorate_command::{
     Command, CommandError, CommandKind, REDIS_VERSION, Reply, SentinelQuery, SessionCommand,
     TopologyQuery,
 };
-use quorate_core::model::{ChannelKind, NodeTag, lock};
-use quorate_core::wire::ClientAddresses;
+use quorate_core::model::lock;
 
 impl Shared {
-    /// A client, with the channels that it may subscribe to.
-    pub(crate) fn subscriber(&self, client: u64, is_of_sentinel: bool) -> Subscriber<'_> {
-        if !is_of_sentinel {
-            return Subscriber::new(client, self.coordinator.broadcast());
-        }
-        // From now on, the loss of another node is news.
-        self.discovery.survey_wanted.notify_one();
-        Subscriber {
-            client,
-            channels: &self.discovery.channels,
-            broadcast: None,
-        }
-    }
-
-    /// Tells subscribers that this node is their primary, in place of one that is `lost`.
-    pub(super) fn announce_switch(&self, lost: Option<&ClientAddresses>) {
-        // A node that is cut off misses all others, and may not have noticed that yet.
-        let Some(own) = self
-            .public_addresses()
-            .filter(|own| own.serves && !self.facts.is_shut_out())
-        else {
-            return;
-        };
-        self.publish_switch(lost.unwrap_or(&own), &own);
-    }
-
-    /// While this node is shut out, tells subscribers of another primary, unless that is the one `named` before. Returns it.
-    /// This node may have named itself when it lost the others, and a client obeys the last message of any Sentinel.
-    pub(super) fn announce_refuge(&self, named: Option<NodeTag>) -> Option<NodeTag> {
-        if !self.discovery.is_shut_out() {
-            return None;
-        }
-        let own = self.public_addresses()?;
-        let suits = |of: &ClientAddresses| of.sentinel.is_some() && of.has_tls == own.has_tls;
-        let refuges =
-            lock(&self.discovery.fellows).refuges(self.coordinator.node().self_tag, suits);
-        if refuges.iter().any(|(node, _)| Some(*node) == named) {
-            return named;
-        }
-        let (node, refuge) = refuges.first()?;
-        self.publish_switch(&own, refuge);
-        Some(*node)
-    }
-
-    fn publish_switch(&self, old: &ClientAddresses, new: &ClientAddresses) {
-        let (old_host, old_port) = &old.resp;
-        let (host, port) = &new.resp;
-        for name in self.primaries() {
-            let message = Bytes::from(format!("{name} {old_host} {old_port} {host} {port}"));
-            let channel = Bytes::from_static(b"+switch-master");
-            self.discovery.channels.publish(
-                ChannelKind::Channel,
-                &channel,
-                &message,
-                self.env.clock.monotonic(),
-            );
-        }
-    }
-
     /// The names of the primaries: the configured ones, and those that clients have asked for.
     pub(super) fn primaries(&self) -> BTreeSet<String> {
         let config = self.config();
@@ -125,12 +64,12 @@ impl Executor<'_> {
                 Reply::Array(shard.sentinels.iter().map(described).collect())
             }
             SentinelQuery::MyId => text(self.own_server().id),
-            SentinelQuery::CkQuorum if self.shared.discovery.is_shut_out() => {
+            SentinelQuery::CkQuorum if self.shared.facts.shut_out().is_some() => {
                 Reply::error("NOQUORUM this node cannot serve: see `quorate doctor`")
             }
             SentinelQuery::CkQuorum => Reply::Status("OK no failover is needed".to_owned()),
             SentinelQuery::Other => Reply::error(
-                "ERR this Sentinel is emulated, and only names its own node: see `quorate ring`",
+                "ERR this Sentinel is emulated, and only names nodes: see `quorate ring`",
             ),
         }
     }
@@ -158,24 +97,30 @@ impl Executor<'_> {
     }
 
     fn monitored(&self) -> Monitored {
-        let fellows = self.shared.fellows(|of| of.sentinel.is_some());
-        let sentinels = fellows.iter().filter_map(|(node, addresses)| {
-            let (host, port) = addresses.sentinel.clone()?;
-            Some(Server {
-                id: id_of(*node),
-                host,
-                port,
-            })
-        });
-        let sentinels = sentinels.collect();
-        let mut others = fellows.into_iter().map(Server::of);
-        let is_shut_out = self.shared.discovery.is_shut_out();
-        let other = is_shut_out.then(|| others.next()).flatten();
+        let origin = self.shared.on_asked(self.session.client().id);
+        let offer = self.shared.discovery.offer();
+        let mut nodes = offer.ranked(origin);
+        nodes.truncate(1 + LISTED_MAX);
+        let own = self.shared.coordinator.node().self_tag;
+        let sentinel = |fellow: &&Fellow| {
+            let (node, server) = fellow;
+            let (host, port) = server.addresses.sentinel.clone().filter(|_| *node != own)?;
+            let id = id_of(*node);
+            Some(Server { id, host, port })
+        };
+        // Where no other Sentinel has to agree, the node is named by the address at which the client has found it.
+        let is_alone = offer.others.is_empty() || origin == Origin::Here;
+        let primary = nodes.first().filter(|(node, _)| *node != own || !is_alone);
         Monitored {
-            is_down: is_shut_out && other.is_none(),
-            primary: other.unwrap_or_else(|| self.own_server()),
-            replicas: others.collect(),
-            sentinels,
+            is_down: offer.is_unsure(origin)
+                || (nodes.is_empty() && self.shared.discovery.sends_away()),
+            primary: primary.map_or_else(|| self.own_server(), |fellow| Server::of(fellow)),
+            replicas: nodes
+                .iter()
+                .skip(1)
+                .map(|fellow| Server::of(fellow))
+                .collect(),
+            sentinels: nodes.iter().filter_map(sentinel).take(LISTED_MAX).collect(),
         }
     }
 }
@@ -183,7 +128,7 @@ impl Executor<'_> {
 /// What the Sentinel claims to monitor, under any name.
 struct Monitored {
     primary: Server,
-    /// This node cannot serve, and knows none that can.
+    /// This node knows of no node that serves, or has just started and does not know the others yet.
     is_down: bool,
     replicas: Vec<Server>,
     sentinels: Vec<Server>,

@@ -60,7 +60,7 @@ impl Executor<'_> {
                 self.replier().send(&reply).await
             }
             C::Topology(query) => {
-                shared.refresh_fellows(query).await;
+                shared.await_offer(query).await;
                 let reply = self.answer_topology(query);
                 self.replier().send(&reply).await
             }

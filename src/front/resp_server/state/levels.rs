@@ -41,6 +41,13 @@ impl LevelRules {
         self.keyspaces.of(key)
     }
 
+    /// Whether some requests of clients over TCP are at level `one` without asking for it.
+    pub(crate) fn has_level_one(&self) -> bool {
+        let all = self.keyspaces.iter().map(|(_, levels)| levels);
+        all.chain([self.tcp])
+            .any(|levels| levels.read == Level::One || levels.write == Level::One)
+    }
+
     /// Whether other nodes may stand in for the home nodes of a key.
     pub(crate) fn is_sloppy(&self, key: &[u8]) -> bool {
         self.sloppy_keyspaces.of(key).unwrap_or(self.sloppy)

@@ -30,7 +30,7 @@ impl Executor<'_> {
         }
         if self.reached.is_sentinel {
             as_sentinel(command);
-        } else if self.shared.discovery.is_shut_out() {
+        } else if self.shared.discovery.sends_away() {
             self.redirect(command, args);
         }
     }

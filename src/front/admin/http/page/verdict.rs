@@ -21,11 +21,16 @@ impl RingVerdict {
         let count = |state| ring.nodes.iter().filter(|node| node.state == state).count();
         let all = ring.nodes.len();
         let up = count(NodeState::Up) + count(NodeState::Syncing);
+        // Proxies are for machines that come and go, and the ring does not need them.
+        let is_degraded = ring.nodes.iter().any(|node| {
+            node.role != "proxy" && !matches!(node.state, NodeState::Up | NodeState::Syncing)
+        });
         let (severity, title) = match not_ready {
             Some(
                 NotReady::Alone { .. }
                 | NotReady::CutOff
                 | NotReady::Refused(_)
+                | NotReady::Disk(_)
                 | NotReady::ClockRefused { .. }
                 | NotReady::ClockWrong(_),
             ) => (Severity::Problem, "Outage: requests fail"),
@@ -39,7 +44,7 @@ impl RingVerdict {
             Some(NotReady::NoVoter | NotReady::Joining | NotReady::Syncing { .. }) => {
                 (Severity::Warning, "This node is not ready yet")
             }
-            None if up < all => (Severity::Warning, "Degraded, but serving all keys"),
+            None if is_degraded => (Severity::Warning, "Degraded, but serving all keys"),
             None if findings
                 .iter()
                 .any(|finding| finding.severity == Severity::Problem) =>
@@ -52,6 +57,7 @@ impl RingVerdict {
             None if count(NodeState::Syncing) > 0 => {
                 (Severity::Warning, "Serving all keys while nodes sync")
             }
+            None if up < all => (Severity::Ok, "Serving all keys; a proxy is away"),
             None => (Severity::Ok, "Healthy: serving all keys"),
         };
         let nodes = match (all - up, all) {
