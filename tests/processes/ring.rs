@@ -146,6 +146,35 @@ fn the_ring_changes_without_a_failed_request() {
 
 #[test]
 #[ignore = "slow: real processes"]
+fn a_member_whose_disk_takes_no_writes_is_named_and_is_not_ready_during_a_change() {
+    let mut cluster = Cluster::start(3, &[FEW_PARTITIONS]);
+    // Permissions would not stop root.
+    let data = cluster.nodes[1].config.with_file_name("data");
+    let aside = data.with_file_name("aside");
+    std::fs::rename(&data, &aside).unwrap();
+    std::fs::write(&data, "").unwrap();
+    let names = |cluster: &Cluster, node: usize, what: &str| {
+        let (text, is_well) = cluster.doctor(node);
+        !is_well
+            && Vec::from_iter(text.split_whitespace())
+                .join(" ")
+                .contains(what)
+    };
+    assert!(names(&cluster, 1, "cannot write to"));
+    assert!(cluster.ask(1, &["health", "--ready"]).1);
+    cluster.join(1);
+    eventually("another member names it", PATIENCE, || {
+        names(&cluster, 0, "node-1 cannot write to its disk")
+    });
+    let (text, is_ready) = cluster.ask(1, &["health", "--ready"]);
+    assert!(!is_ready && text.contains("disk"), "{text}");
+    std::fs::remove_file(&data).unwrap();
+    std::fs::rename(&aside, &data).unwrap();
+    eventually("the join has ended", PATIENCE, || cluster.settled());
+}
+
+#[test]
+#[ignore = "slow: real processes"]
 fn nodes_that_vanish_leave_the_ring() {
     let settings = ["on_shutdown=leave", "auto_remove_after=2s"];
     let mut cluster = Cluster::start(4, &settings);

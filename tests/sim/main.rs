@@ -25,6 +25,7 @@ mod fleet;
 mod leases;
 mod lifetimes;
 mod losses;
+mod machines;
 mod merging;
 mod mixed;
 mod native;
@@ -49,6 +50,7 @@ mod seeds;
 mod stalls;
 mod stand_ins;
 mod standing;
+mod stops;
 mod streams;
 mod traces;
 mod transfers;
@@ -214,6 +216,7 @@ fn one_seed() {
         Family::Splits => seeds::show(stand_ins::splits::run(seed, breakage)),
         Family::Backlogs => seeds::show(backlogs::run(seed)),
         Family::Stalls => seeds::show(stalls::run(seed)),
+        Family::Stops => seeds::show(stops::run(seed)),
         Family::Lifetimes => seeds::show(lifetimes::run(seed)),
         Family::Transfers => seeds::show(transfers::run(seed, breakage)),
     }

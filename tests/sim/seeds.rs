@@ -41,10 +41,11 @@ pub(crate) enum Family {
     Finals,
     Lifetimes,
     Backlogs,
+    Stops,
 }
 
 impl Family {
-    const ALL: [Self; 19] = [
+    const ALL: [Self; 20] = [
         Self::Levels,
         Self::Zombies,
         Self::Updates,
@@ -64,6 +65,7 @@ impl Family {
         Self::Finals,
         Self::Lifetimes,
         Self::Backlogs,
+        Self::Stops,
     ];
 
     /// The family that `one_seed` runs.
@@ -135,7 +137,7 @@ impl Family {
             Self::Stalls | Self::Races | Self::Losses | Self::Images | Self::Backlogs => true,
             Self::StandIns | Self::Splits | Self::Standing | Self::Finals | Self::Lifetimes => true,
             // So do native clients for their own.
-            Self::Fills => true,
+            Self::Fills | Self::Stops => true,
         };
         has_gossip
             || (variant.breakage().is_none() && crate::world::sidecars::are_in(seed))
@@ -222,6 +224,7 @@ impl Family {
             Self::Finals => crate::finals::run(seed, breakage).err(),
             Self::Backlogs => crate::backlogs::run(seed).err(),
             Self::Stalls => stalls::run(seed).err(),
+            Self::Stops => crate::stops::run(seed).err(),
             Self::Lifetimes => crate::lifetimes::run(seed).err(),
             Self::StandIns => crate::stand_ins::cases::run(seed, breakage).err(),
             Self::Splits => crate::stand_ins::splits::run(seed, breakage).err(),
