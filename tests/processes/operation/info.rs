@@ -244,3 +244,43 @@ fn tools_find_the_fields_and_filters_that_they_ask_for() {
         kill.arg(&["KILL", "MAXAGE", "1"]).query(node) == Ok(1)
     });
 }
+
+#[test]
+#[ignore = "slow: real processes"]
+fn the_list_of_clients_shows_their_last_command_and_idle_time() {
+    use crate::commands::users::call;
+    for nodes in [1, 3] {
+        let cluster = Cluster::start(nodes, &[FEW_PARTITIONS, LOAD_TIMEOUT]);
+        let [busy, observer] = &mut [0, 0].map(|node| cluster.connect(node));
+        let id: u64 = redis::cmd("CLIENT").arg("ID").query(busy).unwrap();
+        let mut shown = |name: &str| {
+            let list = ("LIST", "ID", id);
+            let line: String = redis::cmd("CLIENT").arg(list).query(observer).unwrap();
+            let mut fields = line.split(' ').filter_map(|field| field.split_once('='));
+            fields.find(|field| field.0 == name).unwrap().1.to_owned()
+        };
+        for (request, command, multi) in [
+            ("SET k 1", "set", "-1"),
+            ("GET k", "get", "-1"),
+            ("INCR k", "incr", "-1"),
+            ("MGET k j", "mget", "-1"),
+            ("RENAME k j", "rename", "-1"),
+            ("CLIENT GETNAME", "client|getname", "-1"),
+            ("MULTI", "multi", "0"),
+            ("GET k", "get", "1"),
+            ("NOSUCH", "NULL", "1"),
+            ("EXEC", "exec", "-1"),
+        ] {
+            call(busy, request);
+            assert_eq!([shown("cmd"), shown("multi")], [command, multi]);
+        }
+        // A wait in a blocking command ends with its reply.
+        for request in ["GET k", "SET k 1", "BLPOP none 3"] {
+            eventually("the client is idle", PATIENCE, || {
+                shown("idle").parse::<u64>().unwrap() >= 2
+            });
+            call(busy, request);
+            assert!(shown("idle").parse::<u64>().unwrap() < 2, "{request}");
+        }
+    }
+}

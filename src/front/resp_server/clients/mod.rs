@@ -2,6 +2,7 @@
 
 pub(crate) mod calls;
 pub(crate) mod invalidations;
+mod progress;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -12,8 +13,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use self::invalidations::InvalidationQueue;
+use self::progress::ClientProgress;
 use quorate_command::{
-    ClientFilter, ClientType, DEFAULT_USER, KillFilter, TrackingMode, TrackingOptions,
+    CallName, ClientFilter, ClientType, DEFAULT_USER, KillFilter, TrackingMode, TrackingOptions,
 };
 use quorate_core::model::{Database, Millis, lock};
 use quorate_core::resp::{Protocol, integer};
@@ -55,6 +57,7 @@ pub(crate) struct Client {
     /// Ends the connection's blocking pop. Sending `true` ends it with an error.
     unblock: Mutex<Option<oneshot::Sender<bool>>>,
     pub(crate) invalidations: InvalidationQueue,
+    pub(crate) progress: ClientProgress,
 }
 
 /// What identifies a connection, also in another process.
@@ -76,10 +79,7 @@ struct Details {
     library_version: String,
     /// The name of the user. `None`: the client is not logged in.
     user: Option<String>,
-    last_command: &'static str,
-    last_at: Millis,
     protocol: Protocol,
-    in_transaction: Option<usize>,
     database: Database,
     subscriptions: Subscriptions,
     is_monitor: bool,
@@ -123,10 +123,7 @@ impl Clients {
             library,
             library_version,
             user: None,
-            last_command: "NULL",
-            last_at: now,
             protocol: Protocol::Resp2,
-            in_transaction: None,
             database: Database::default(),
             subscriptions: Subscriptions::default(),
             is_monitor: false,
@@ -144,7 +141,9 @@ impl Clients {
             details: Mutex::new(details),
             unblock: Mutex::default(),
             invalidations: InvalidationQueue::default(),
+            progress: ClientProgress::default(),
         });
+        client.progress.on_input(now);
         let mut open = lock(&self.open);
         open.insert(id, Arc::clone(&client));
         client
@@ -453,12 +452,11 @@ impl Client {
         }
     }
 
-    /// Records the last command of the client; called once per batch, not once per command.
-    pub(crate) fn note(&self, command: &'static str, in_transaction: Option<usize>, now: Millis) {
-        let mut details = self.details();
-        details.last_command = command;
-        details.last_at = now;
-        details.in_transaction = in_transaction;
+    /// Whether the client waits in a blocking command.
+    pub(crate) fn is_blocked(&self) -> bool {
+        lock(&self.unblock)
+            .as_ref()
+            .is_some_and(|sender| !sender.is_closed())
     }
 
     /// The line of `CLIENT INFO`, in the order of Redis 7.
@@ -466,9 +464,9 @@ impl Client {
         let details = self.details().clone();
         let mut line = String::new();
         let seconds = |since: Millis| now.0.saturating_sub(since.0) / 1_000;
-        let multi = details
-            .in_transaction
-            .map_or(-1, |n| i64::try_from(n).unwrap_or(i64::MAX));
+        let queued = self.progress.queued();
+        let multi = queued.map_or(-1, |n| i64::try_from(n).unwrap_or(i64::MAX));
+        let command = self.progress.command().map(CallName::text);
         let protocol = match details.protocol {
             Protocol::Resp2 => 2,
             Protocol::Resp3 => 3,
@@ -484,18 +482,14 @@ impl Client {
             self.local,
             details.name,
             seconds(self.since),
-            seconds(details.last_at),
-            details.flags(
-                lock(&self.unblock)
-                    .as_ref()
-                    .is_some_and(|sender| !sender.is_closed())
-            ),
+            seconds(self.progress.active_at()),
+            details.flags(queued.is_some(), self.is_blocked()),
             details.database.number(),
             details.subscriptions.channels,
             details.subscriptions.patterns,
             details.subscriptions.shards,
             self.input_bytes.load(Ordering::Relaxed),
-            details.last_command,
+            command.as_deref().unwrap_or("NULL"),
             details.user(),
             self.redirect(),
             details.library,
@@ -517,11 +511,11 @@ impl Details {
 
     /// The flags of Redis: it monitors, has subscriptions, is in a transaction, is blocked, tracks keys, redirects to a closed
     /// connection, tracks prefixes; or none of these.
-    fn flags(&self, is_blocked: bool) -> String {
+    fn flags(&self, is_in_transaction: bool, is_blocked: bool) -> String {
         let flags = [
             ('O', self.is_monitor),
             ('P', self.subscriptions.any()),
-            ('x', self.in_transaction.is_some()),
+            ('x', is_in_transaction),
             ('b', is_blocked),
             ('t', self.tracking.is_some()),
             ('R', self.is_redirect_broken),

@@ -39,7 +39,6 @@ impl Executor<'_> {
         let reply = match command {
             _ if !self.plans_barriers() => return false,
             _ if let Some(message) = message_of(command, BYTES_MAX) => {
-                self.session.note(command.kind(), self.now);
                 self.plan.push_message(command.kind(), message);
                 return true;
             }

@@ -35,7 +35,7 @@ impl Executor<'_> {
     pub(super) async fn run_blocking(&mut self, kind: CommandKind, command: Blocking<'_>) -> Next {
         let shared = self.shared;
         let clock = &self.shared.env.clock;
-        if !self.begin_alone(kind, super::WORK_OF_UPDATES).await {
+        if !self.begin_alone(super::WORK_OF_UPDATES).await {
             return Next::Close;
         }
         let begun = clock.monotonic();

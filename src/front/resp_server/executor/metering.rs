@@ -83,6 +83,7 @@ impl Executor<'_> {
         bytes: usize,
     ) {
         self.output.calls.on_call(kind.into());
+        self.session.client().progress.on_command(Some(kind.into()));
         if let DataCommand::Get { key }
         | DataCommand::Set { key, .. }
         | DataCommand::Update { key, .. } = *command
@@ -98,6 +99,7 @@ impl Executor<'_> {
         if let Some(name) = *NAME {
             self.output.calls.on_call(name);
         }
+        self.session.client().progress.on_command(*NAME);
         self.meter_key(key, true, bytes);
     }
 
@@ -117,6 +119,7 @@ impl Executor<'_> {
             Err(error) => (CallName::of(request.args), !error.discards_transaction()),
         };
         self.output.calls.current = name.map(CallStage::Received);
+        self.session.client().progress.on_command(name);
         if !self.session.is_queueing() {
             self.metering.named_scripts = [0; 2];
         }

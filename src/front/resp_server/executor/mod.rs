@@ -146,6 +146,7 @@ impl Executor<'_> {
     pub(super) fn begin(&mut self) -> Now {
         let now = self.shared.env.clock.now();
         self.now = now.wall;
+        self.session.client().progress.on_input(now.wall);
         self.begun = Some(now);
         self.polled = self.output.polled();
         self.meter_input(now.monotonic);
@@ -319,15 +320,11 @@ impl Executor<'_> {
         {
             self.session.note_queued_write();
         }
-        let kind = command.as_ref().ok().map(Command::kind);
         let dispatch = self.next_step(command, request);
         self.meter_dispatch(&dispatch, is_call, request.bytes);
-        match dispatch {
+        let next = match dispatch {
             Dispatch::Run(command) => self.run(command, request.bytes).await,
             Dispatch::Simple(text) => {
-                if let Some(kind) = kind {
-                    self.session.note(kind, self.now);
-                }
                 self.reply_in_order(text).await;
                 Next::Go
             }
@@ -336,12 +333,10 @@ impl Executor<'_> {
                 Next::Go
             }
             // Boxed because the future is large and rarely needed.
-            Dispatch::Transaction(queue) => {
-                let next = Box::pin(self.run_transaction(&queue)).await;
-                self.session.note(CommandKind::Exec, self.now);
-                next
-            }
-        }
+            Dispatch::Transaction(queue) => Box::pin(self.run_transaction(&queue)).await,
+        };
+        self.session.publish_transaction();
+        next
     }
 
     /// Runs a command of so many bytes, or adds it to the plan.
@@ -366,21 +361,21 @@ impl Executor<'_> {
             }
             _ if self.plan_keyless(&command) => self.flush_if_full().await,
             Command::Fill(kind, command) => {
-                if !self.begin_alone(kind, WORK_OF_UPDATES).await {
+                if !self.begin_alone(WORK_OF_UPDATES).await {
                     return Next::Close;
                 }
                 let is_ok = Box::pin(self.run_fill(command)).await;
                 self.count(kind, is_ok);
             }
             Command::Ring(kind, command) => {
-                if !self.begin_alone(kind, WORK_OF_OTHERS).await {
+                if !self.begin_alone(WORK_OF_OTHERS).await {
                     return Next::Close;
                 }
                 let is_ok = Box::pin(self.run_ring(command)).await;
                 self.count(kind, is_ok);
             }
             Command::Server(kind, command) => {
-                if !self.begin_alone(kind, WORK_OF_OTHERS).await {
+                if !self.begin_alone(WORK_OF_OTHERS).await {
                     return Next::Close;
                 }
                 self.publish_earlier_calls();
@@ -388,7 +383,7 @@ impl Executor<'_> {
                 self.count(kind, is_ok);
             }
             Command::Session(kind, command) => {
-                if !self.begin_alone(kind, work_of(&command)).await {
+                if !self.begin_alone(work_of(&command)).await {
                     return Next::Close;
                 }
                 let (is_ok, next) = Box::pin(self.run_session(command)).await;
@@ -451,7 +446,7 @@ impl Executor<'_> {
 
     /// `OBJECT IDLETIME` and `FREQ`. They do not read the key, which would count as a use.
     async fn run_usage(&mut self, kind: CommandKind, key: &[u8], query: ObjectQuery) {
-        if !self.begin_alone(kind, WORK_OF_OTHERS).await {
+        if !self.begin_alone(WORK_OF_OTHERS).await {
             return;
         }
         let stored = self.session.database().key(key);
@@ -474,10 +469,9 @@ impl Executor<'_> {
 
     /// Prepares for a command that runs outside the plan: earlier commands run and get their replies first. Returns
     /// whether it is still to be run.
-    async fn begin_alone(&mut self, kind: CommandKind, work: usize) -> bool {
+    async fn begin_alone(&mut self, work: usize) -> bool {
         self.flush().await;
         self.output.spend(work);
-        self.session.note(kind, self.shared.env.clock.wall());
         self.output.closed().is_none() || self.is_ordered
     }
 

@@ -8,7 +8,6 @@ use quorate_core::resp::Received;
 impl Executor<'_> {
     /// Runs `CLIENT REPLY`, without waiting for earlier commands.
     pub(super) async fn set_replies(&mut self, kind: CommandKind, replies: Replies) {
-        self.session.note(kind, self.now);
         self.session.set_replies(replies);
         self.count(kind, true);
         if replies == Replies::On {

@@ -13,7 +13,7 @@ use quorate_command::{
     Command, CommandError, CommandKind, DEFAULT_USER, FillCommand, Replies, Rights, SessionCommand,
     Users,
 };
-use quorate_core::model::{Database, Level, Levels, Millis};
+use quorate_core::model::{Database, Level, Levels};
 use quorate_core::resp::{Args, Protocol, Received, RequestQueue};
 use quorate_node::transactions::WatchedKey;
 
@@ -329,10 +329,10 @@ impl Session {
         }
     }
 
-    /// Records the last command of the client.
-    pub(crate) fn note(&self, kind: CommandKind, now: Millis) {
+    /// Shows the state of the transaction to other clients.
+    pub(crate) fn publish_transaction(&self) {
         let queued = self.queue.as_ref().map(|queue| queue.requests.len());
-        self.client.note(kind.name(), queued, now);
+        self.client.progress.set_transaction(queued);
     }
 
     /// Sets the levels of the following requests; `None`: unchanged.

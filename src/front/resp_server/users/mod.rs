@@ -11,7 +11,9 @@ use super::state::acl_log::Offence;
 use super::state::login::{Attempt, Login};
 use super::state::session::LoginError;
 use super::{Password, Shared};
-use quorate_command::{Command, CommandError, CommandKind, DEFAULT_USER, Denial, Rights, Users};
+use quorate_command::{
+    CallName, Command, CommandError, CommandKind, DEFAULT_USER, Denial, Rights, Users,
+};
 use quorate_core::model::ChannelKind;
 use quorate_core::resp::{Args, KeptRequest};
 
@@ -45,6 +47,9 @@ impl Executor<'_> {
         match rights.check_parsed(command, args) {
             Ok(()) => rights.confine(command),
             Err(denial) => {
+                // The log shows the client with this command.
+                let progress = &self.session.client().progress;
+                progress.on_command(CallName::of(args));
                 self.note_denial(&denial);
                 *command = Err(CommandError::Denied(denial));
             }
@@ -53,9 +58,6 @@ impl Executor<'_> {
 
     #[cold]
     pub(super) fn note_denial(&self, denial: &Denial) {
-        if let Some(kind) = CommandKind::of(denial.command.as_bytes()) {
-            self.session.note(kind, self.now);
-        }
         self.note_offence(Offence::of_denial(denial, self.context()));
     }
 
