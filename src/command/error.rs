@@ -73,6 +73,9 @@ pub enum CommandError {
     /// A timeout below zero.
     #[error("ERR timeout is negative")]
     NegativeTimeout,
+    /// `WAITAOF` with a number of local files that cannot be waited for.
+    #[error("ERR {0}")]
+    WaitAof(&'static str),
     /// An unsupported version of RESP.
     #[error("NOPROTO unsupported protocol version")]
     Protocol,
@@ -350,6 +353,7 @@ impl CommandError {
             | Self::TimeoutNumber
             | Self::SubcommandOrArity { .. }
             | Self::NegativeTimeout
+            | Self::WaitAof(_)
             | Self::Protocol
             | Self::ProtocolNumber
             | Self::HelloOption(_)

@@ -49,6 +49,7 @@ mod update;
 mod tests;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -340,6 +341,11 @@ pub enum ServerCommand<'a> {
     Time,
     /// `WAIT`
     Wait,
+    /// `WAITAOF`. No node has an append-only file, so a wait for one can only time out.
+    WaitAof {
+        /// How long the client waits; `None`: without end.
+        timeout: Option<Duration>,
+    },
     /// The text for `CLIENT HELP` and similar commands.
     Help(&'static [&'static str]),
 }

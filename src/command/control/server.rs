@@ -1,5 +1,7 @@
 //! Commands on this node and on databases.
 
+use std::time::Duration;
+
 use crate::error::CONFIG_PATTERNS_MAX;
 use crate::glob::Pattern;
 use crate::{Args, Call, CommandError, RingCommand, ServerCommand, SessionCommand};
@@ -149,11 +151,30 @@ pub(crate) const fn time(_: Call<'_>) -> Parsed<'_> {
 /// `WAIT replicas timeout`
 pub(crate) fn wait(call: Call<'_>) -> Parsed<'_> {
     call.integer(1)?;
-    match integer(call.word(2)) {
-        None => Err(CommandError::TimeoutNumber),
-        Some(..0) => Err(CommandError::NegativeTimeout),
-        Some(_) => Ok(ServerCommand::Wait),
+    timeout_ms(call.word(2))?;
+    Ok(ServerCommand::Wait)
+}
+
+/// `WAITAOF local replicas timeout`
+pub(crate) fn wait_for_fsync(call: Call<'_>) -> Parsed<'_> {
+    let local = call.integer(1)?;
+    if !(0..=1).contains(&local) {
+        return Err(CommandError::WaitAof(NOT_ZERO_OR_ONE));
     }
+    let replicas = call.count(2)?;
+    let timeout = match timeout_ms(call.word(3))? {
+        FSYNC_TIMEOUT_MS_MAX.. => return Err(CommandError::BlockingTimeout("out of range")),
+        _ if local == 1 => return Err(CommandError::WaitAof(NO_APPEND_ONLY)),
+        _ if replicas == Some(0) => Some(Duration::ZERO),
+        0 => None,
+        ms => Some(Duration::from_millis(ms)),
+    };
+    Ok(ServerCommand::WaitAof { timeout })
+}
+
+fn timeout_ms(word: &[u8]) -> Result<u64, CommandError> {
+    let ms = integer(word).ok_or(CommandError::TimeoutNumber)?;
+    u64::try_from(ms).map_err(|_negative| CommandError::NegativeTimeout)
 }
 
 /// `MONITOR`
@@ -174,6 +195,11 @@ pub(crate) fn flush<'a>(call: Call<'a>, is_all: bool) -> Result<RingCommand<'a>,
     }
 }
 
+const NOT_ZERO_OR_ONE: &str = "value is out of range, value must between 0 and 1";
+const NO_APPEND_ONLY: &str =
+    "WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
+/// Redis refuses a timeout that overflows when the time since 1970 is added, which is below 2^41 ms.
+const FSYNC_TIMEOUT_MS_MAX: u64 = (1 << 63) - (1 << 41);
 const NO_REWRITE: &str = "the configuration is a file of yours";
 /// How many entries `SLOWLOG GET` returns by default, as in Redis.
 const SLOW_ENTRIES: usize = 10;

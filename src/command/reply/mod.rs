@@ -212,6 +212,12 @@ impl Reply {
     pub fn integer(number: impl TryInto<i64>) -> Self {
         Self::Integer(number.try_into().unwrap_or(i64::MAX))
     }
+
+    /// The reply to `WAITAOF`: neither this node nor another has synced a write to disk.
+    #[must_use]
+    pub fn no_fsyncs() -> Self {
+        Self::Array(vec![Self::Integer(0); 2])
+    }
 }
 
 impl From<bool> for Reply {

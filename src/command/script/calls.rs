@@ -181,6 +181,8 @@ impl Calls<'_> {
             C::Command(_) | C::Info { .. } | C::SlowLog(_) | C::MemoryStats => limit
                 .answer(command)
                 .unwrap_or_else(|| Reply::error(NO_SERVER)),
+            C::Wait => limit.answer(command).unwrap_or(Reply::Integer(0)),
+            C::WaitAof { .. } => Reply::no_fsyncs(),
             C::ConfigGet { .. }
             | C::ConfigSet { .. }
             | C::ConfigResetStat
@@ -188,8 +190,7 @@ impl Calls<'_> {
             | C::LatencyReset
             | C::LatencyDoctor
             | C::Script(_)
-            | C::FunctionFlush
-            | C::Wait => Reply::error(NOT_ALLOWED),
+            | C::FunctionFlush => Reply::error(NOT_ALLOWED),
         }
     }
 

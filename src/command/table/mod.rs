@@ -835,7 +835,10 @@ commands! {
     Time "time" 1 few (0 0 0) [loading stale fast] [fast]
         server "2.6.0" "O(1)" "Returns the time of the server."
         => Server server::time();
-    Wait "wait" 3 few (0 0 0) [noscript] [slow connection]
+    Wait "wait" 3 few (0 0 0) [] [slow connection]
         generic "3.0.0" "O(1)" "Returns how many other nodes acknowledged the writes before."
         => Server server::wait();
+    WaitAof "waitaof" 4 few (0 0 0) [blocking] [slow blocking connection]
+        generic "7.2.0" "O(1)" "Returns that no write was synced to an append-only file: there is none."
+        => Server server::wait_for_fsync();
 }

@@ -16,7 +16,7 @@ const REFUSED: &[(&[&str], &str)] = &[
     (&["SWAPDB"], "databases are prefixes of keys in one ring"),
     (&["DEBUG"], "it would stop a node that others count on"),
     (
-        &["SAVE", "BGSAVE", "BGREWRITEAOF", "LASTSAVE", "WAITAOF"],
+        &["SAVE", "BGSAVE", "BGREWRITEAOF", "LASTSAVE"],
         "back up with `quorate export`; the setting `persist` keeps data across restarts",
     ),
     (&["SYNC", "PSYNC", "REPLCONF"], "`quorate export` writes a file that Redis can load"),

@@ -5,6 +5,7 @@ mod line;
 mod streams;
 
 use std::fmt;
+use std::future::{pending, ready};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -45,6 +46,8 @@ pub enum BlockedWait<'a> {
     Pop(PopWait<'a>),
     /// A read of streams.
     Read(ReadWait),
+    /// A wait for something that never happens here, such as the sync of an append-only file.
+    Unserved,
 }
 
 /// A place in the lines. If it is dropped without [`BlockedWait::leave`], an element may be lost.
@@ -202,6 +205,7 @@ impl BlockedWait<'_> {
         match self {
             Self::Pop(wait) => Box::pin(wait.served()),
             Self::Read(wait) => Box::pin(wait.served()),
+            Self::Unserved => Box::pin(pending()),
         }
     }
 
@@ -216,6 +220,7 @@ impl BlockedWait<'_> {
         match self {
             Self::Pop(wait) => Box::pin(wait.leave(is_timeout)),
             Self::Read(wait) => Box::pin(wait.leave()),
+            Self::Unserved => Box::pin(ready(Ok(None))),
         }
     }
 }

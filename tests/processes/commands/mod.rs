@@ -15,6 +15,7 @@ mod long_scripts;
 pub(crate) mod merging;
 pub(crate) mod notifications;
 pub(crate) mod pipelines;
+mod probes;
 pub(crate) mod queues;
 pub(crate) mod races;
 pub(crate) mod replies;

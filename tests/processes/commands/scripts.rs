@@ -114,13 +114,13 @@ fn scripts_may_call_what_redis_lets_them_call() {
         let Some(kind) = quorate::command::CommandKind::of(words[0].as_bytes()) else {
             continue;
         };
-        // Redis 7.0 refuses blocking pops, which later versions and Valkey allow.
+        // Redis 7.0 refuses blocking pops and `WAIT`, which later versions and Valkey allow.
         let is_pop = kind.is_write() && kind.facts().flags.contains(&"blocking");
         words.resize(arity.unsigned_abs().try_into().unwrap(), "1");
         let [theirs, ours] = both
             .each_mut()
             .map(|side| call::<String>(side, ("EVAL", source, 0, &words)));
-        if theirs.contains("not allowed") && !is_pop {
+        if theirs.contains("not allowed") && !is_pop && name != "wait" {
             assert_ne!(ours, "", "{name}");
         } else {
             assert!(!ours.contains("not allowed"), "{name}");

@@ -8,13 +8,13 @@ use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, SCRIPT_TIMEOUT, eventually,
 use crate::deployed::{Deployed, MEMBER, OTHER_PROXY, PROXY};
 
 /// Shows what it receives as text, with spaces for line ends and without the lengths of strings.
-struct Client {
+pub(super) struct Client {
     stream: BufReader<TcpStream>,
     pushes: Vec<String>,
 }
 
 impl Client {
-    fn new(address: &str, setup: &[&str]) -> Self {
+    pub(super) fn new(address: &str, setup: &[&str]) -> Self {
         let stream = TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         stream.set_nodelay(true).unwrap();
@@ -36,19 +36,19 @@ impl Client {
         )
     }
 
-    fn call(&mut self, command: &str) -> String {
+    pub(super) fn call(&mut self, command: &str) -> String {
         self.send(command);
         self.reply()
     }
 
-    fn send(&mut self, command: &str) {
+    pub(super) fn send(&mut self, command: &str) {
         self.stream
             .get_mut()
             .write_all(format!("{command}\r\n").as_bytes())
             .unwrap();
     }
 
-    fn reply(&mut self) -> String {
+    pub(super) fn reply(&mut self) -> String {
         loop {
             let frame = self.frame();
             if !frame.starts_with('>') && !frame.starts_with("*3 message") {

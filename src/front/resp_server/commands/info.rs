@@ -175,6 +175,11 @@ fn server(shared: &Shared, text: &mut String) {
 }
 
 fn clients(shared: &Shared, text: &mut String) {
+    let clients = shared.clients.all();
+    let awaiting_fsync = clients.iter().filter(|client| {
+        client.is_blocked() && client.progress.command() == Some(CommandKind::WaitAof.into())
+    });
+    let blocked = shared.gateway.pops.waiters() + awaiting_fsync.count();
     line!(
         text,
         "connected_clients:{}",
@@ -184,7 +189,7 @@ fn clients(shared: &Shared, text: &mut String) {
     line!(
         text,
         "blocked_clients:{}",
-        shared.gateway.fills.stats().waiters() + shared.gateway.pops.waiters() as u64
+        shared.gateway.fills.stats().waiters() + blocked as u64
     );
     line!(text, "tracking_clients:{}", shared.clients.tracking().len());
     line!(text, "pubsub_clients:{}", shared.channels.totals().1);

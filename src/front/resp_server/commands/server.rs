@@ -58,11 +58,8 @@ pub(crate) async fn run(command: ServerCommand<'_>, shared: &Shared, mut out: Re
             &Reply::time(shared.env.clock.civil_micros()),
             &mut out.encoder(),
         ),
-        // Every write was acknowledged by w replicas before its reply was sent.
-        C::Wait => {
-            let w = shared.coordinator.node().quorum.w();
-            out.encoder().integer(i64::from(w) - 1);
-        }
+        C::Wait => return out.send(&acknowledgements(shared)).await,
+        C::WaitAof { .. } => return out.send(&Reply::no_fsyncs()).await,
         C::Help(lines) => {
             let mut reply = out.encoder();
             reply.array(lines.len());
@@ -70,6 +67,11 @@ pub(crate) async fn run(command: ServerCommand<'_>, shared: &Shared, mut out: Re
         }
     }
     true
+}
+
+/// The reply to `WAIT`. Every write is acknowledged by w replicas before its reply is sent.
+pub(super) fn acknowledgements(shared: &Shared) -> Reply {
+    Reply::Integer(i64::from(shared.coordinator.node().quorum.w()) - 1)
 }
 
 /// Why `CONFIG SET` changes nothing. The text is the error reply, as in Redis.

@@ -1,9 +1,10 @@
 //! A connection that waits in a blocking command.
 
-use std::future::{pending, poll_fn};
+use std::future::{pending, poll_fn, ready};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::time::{Instant, sleep_until};
 
 use super::Executor;
@@ -17,6 +18,17 @@ use quorate_node::coordinator::RequestError;
 pub(super) enum Blocking<'a> {
     Pop(&'a BlockingPop),
     Read(&'a StreamsRead),
+    /// `WAITAOF`, with its timeout.
+    Fsync(Option<Duration>),
+}
+
+impl Blocking<'_> {
+    fn timeout_reply(self) -> Reply {
+        match self {
+            Self::Pop(_) | Self::Read(_) => Reply::NoArray,
+            Self::Fsync(_) => Reply::no_fsyncs(),
+        }
+    }
 }
 
 /// Why a wait ends without an element.
@@ -51,6 +63,10 @@ impl Executor<'_> {
                 read.timeout(),
                 pops.begin_read(database, read, &mut last_ids),
             ),
+            Blocking::Fsync(timeout) => {
+                let waiting = PopProgress::Waiting(BlockedWait::Unserved);
+                (timeout, ready(Ok(waiting)).boxed())
+            }
         };
         let end = timeout.and_then(|timeout| begun.checked_add(timeout.saturating_sub(waited)));
         let result = match beginning.await {
@@ -64,7 +80,7 @@ impl Executor<'_> {
                         "UNBLOCKED client unblocked via CLIENT UNBLOCK",
                     )),
                     Err(Interruption::Timeout | Interruption::Unblocked { .. }) => {
-                        Ok(Reply::NoArray)
+                        Ok(command.timeout_reply())
                     }
                     Err(Interruption::Gone) => return Next::Close,
                     Err(Interruption::Again) => {

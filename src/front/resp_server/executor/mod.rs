@@ -18,6 +18,7 @@ use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use tokio::sync::watch;
 use tracing::warn;
@@ -46,7 +47,8 @@ use super::tracking::state::{Tracking, read_level};
 use super::{Config, Shared};
 use quorate_command::{
     ClientCommand, Command, CommandError, CommandKind, DataCommand, FillCommand, Joint, KeyUpdate,
-    Needs, ObjectQuery, Replies, Reply, RingCommand, Script, SessionCommand, SetUpdate, Update,
+    Needs, ObjectQuery, Replies, Reply, RingCommand, Script, ServerCommand, SessionCommand,
+    SetUpdate, Update,
 };
 use quorate_core::model::{EntryId, Millis};
 use quorate_core::resp::{Args, Encoder, KeptRequest, Limits, ProtocolError, Received};
@@ -354,6 +356,11 @@ impl Executor<'_> {
             {
                 self.track(self.session.database(), kind, command);
                 return Box::pin(self.run_blocking(kind, Blocking::Read(read))).await;
+            }
+            Command::Server(kind, ServerCommand::WaitAof { timeout })
+                if !self.is_ordered && timeout != Some(Duration::ZERO) =>
+            {
+                return Box::pin(self.run_blocking(kind, Blocking::Fsync(timeout))).await;
             }
             Command::Data(kind, command) => self.run_on_keys(kind, command, bytes).await,
             Command::Session(kind, SessionCommand::Client(ClientCommand::Reply(replies))) => {
