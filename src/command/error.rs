@@ -142,7 +142,18 @@ pub enum CommandError {
     /// Options of `CLIENT TRACKING` that cannot be combined.
     #[error("ERR {0}")]
     Tracking(&'static str),
-    /// A command of Redis that Quorate does not support, with the reason.
+    /// A command of Redis that Quorate does not support. The text begins like that of [`Self::Unknown`], by which clients
+    /// know that they must do without a feature.
+    #[error("ERR unknown command '{sent}': {name} is not for Quorate: {why}")]
+    Lacking {
+        /// The name as the client has spelt it.
+        sent: String,
+        /// The name in upper case.
+        name: &'static str,
+        /// The reason, or what to use instead.
+        why: &'static str,
+    },
+    /// A subcommand of Redis that Quorate does not support, with the reason.
     #[error("ERR {0} is not for Quorate: {1}")]
     Refused(&'static str, &'static str),
     /// A decrement that cannot be negated.
@@ -265,7 +276,8 @@ impl CommandError {
     pub(super) fn unknown(args: Args<'_>) -> Self {
         let name = args.word(0);
         if let Some((name, why)) = refused(name) {
-            return Self::Refused(name, why);
+            let sent = lossy(args.word(0));
+            return Self::Lacking { sent, name, why };
         }
         let mut shown = String::new();
         for arg in args.from(1).iter() {
@@ -329,6 +341,7 @@ impl CommandError {
             | Self::Pattern(_)
             | Self::Channel
             | Self::TooManyPicks
+            | Self::Lacking { .. }
             | Self::Refused(..) => true,
             Self::Syntax
             | Self::Stream(_)

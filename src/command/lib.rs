@@ -337,6 +337,8 @@ pub enum ServerCommand<'a> {
     Script(ScriptQuery<'a>),
     /// `FUNCTION FLUSH`
     FunctionFlush,
+    /// `MODULE LIST`: always empty.
+    ModuleList,
     /// `TIME`
     Time,
     /// `WAIT`

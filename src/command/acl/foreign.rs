@@ -23,7 +23,7 @@ fn is_among(names: &str, name: &str) -> bool {
     names.split(' ').any(|known| known == name)
 }
 
-const COMMANDS: &str = "clusterscan commandlog digest hotkeys lolwut module pfdebug pfselftest sflush trimslots vadd vcard \
+const COMMANDS: &str = "clusterscan commandlog digest hotkeys lolwut pfdebug pfselftest sflush trimslots vadd vcard \
     vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim xackdel xcfgset xdelex";
 const SUBCOMMANDS: &str = "client|import-source cluster|cancelslotmigrations cluster|flushslot cluster|getslotmigrations \
     cluster|migrateslots cluster|migration cluster|slot-stats cluster|syncslots script|show sentinel|config sentinel|debug \

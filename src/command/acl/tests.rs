@@ -67,9 +67,11 @@ fn a_rule_that_is_not_understood_is_an_error() {
 #[test]
 fn rules_may_name_commands_that_only_redis_has() {
     assert!(
-        user("on nopass sanitize-payload ~* &* alldbs +@all -debug -module|list -module -@geo")
-            .rights
-            .are_unlimited()
+        user(
+            "on nopass sanitize-payload ~* &* alldbs +@all -debug -commandlog|get -commandlog -@geo"
+        )
+        .rights
+        .are_unlimited()
     );
 }
 

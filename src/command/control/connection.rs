@@ -27,7 +27,7 @@ pub enum ClientCommand<'a> {
     Info,
     /// `CLIENT LIST`
     List(ClientFilter<'a>),
-    /// `CLIENT NO-EVICT`, `CLIENT NO-TOUCH`: accepted, without effect.
+    /// `CLIENT CAPA`, `CLIENT NO-EVICT`, `CLIENT NO-TOUCH`: accepted, without effect.
     NoEffect,
     /// `CLIENT KILL`
     Kill(KillFilter<'a>),
@@ -216,6 +216,7 @@ pub(crate) fn client(call: Call<'_>) -> Parsed<'_> {
             b"ON" | b"OFF" => C::NoEffect,
             _ => return Err(CommandError::Syntax),
         },
+        (b"CAPA", 3..) => C::NoEffect,
         (b"KILL", 3) => C::Kill(KillFilter {
             address: call.args.get(2),
             is_old: true,
@@ -242,7 +243,7 @@ pub(crate) fn client(call: Call<'_>) -> Parsed<'_> {
             C::Tracking(tracking::parse(call)?)
         }
         (b"ID" | b"SETNAME" | b"GETNAME" | b"SETINFO" | b"INFO" | b"NO-EVICT" | b"NO-TOUCH", _)
-        | (b"KILL" | b"PAUSE" | b"UNPAUSE" | b"UNBLOCK" | b"REPLY", _) => {
+        | (b"KILL" | b"PAUSE" | b"UNPAUSE" | b"UNBLOCK" | b"REPLY" | b"CAPA", _) => {
             return Err(call.subcommand_arity());
         }
         _ => return Err(call.unknown_subcommand()),

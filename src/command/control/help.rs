@@ -39,6 +39,8 @@ const HELP: &[(CommandKind, &[&str])] = &[
             "CLIENT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
             "CACHING (YES|NO)",
             "    Track the keys of the next command in OPTIN mode, or do not in OPTOUT mode.",
+            "CAPA <capability> [<capability> ...]",
+            "    Accepted, has no effect.",
             "GETREDIR",
             "    Return the ID of the connection that gets the invalidations of this one.",
             "GETNAME",
@@ -135,6 +137,16 @@ const HELP: &[(CommandKind, &[&str])] = &[
             "    Return memory in bytes used by <key> and its value.",
             "HELP",
             "    Prints this help.",
+        ],
+    ),
+    (
+        CommandKind::Module,
+        &[
+            "MODULE <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+            "LIST",
+            "    Return an empty list: modules cannot be loaded.",
+            "HELP",
+            "    Print this help.",
         ],
     ),
     (

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::error::lossy;
 use crate::joint::{JointOperation, keys_from};
 use crate::{
     Args, Call, CommandError, DataCommand, SCRIPT_SOURCE_BYTES_MAX, Script, ServerCommand,
@@ -101,11 +102,16 @@ pub(crate) fn script(call: Call<'_>) -> Result<ServerCommand<'_>, CommandError> 
     Ok(ServerCommand::Script(query))
 }
 
-/// `FUNCTION FLUSH`, which has nothing to do: functions are not supported.
+/// `FUNCTION FLUSH`, which has nothing to do: functions are not supported. `FUNCTION LIST` fails too, because applications
+/// take any list as a sign that they can load functions.
 pub(crate) fn function(call: Call<'_>) -> Result<ServerCommand<'_>, CommandError> {
     match (call.upper(1).as_slice(), call.len()) {
         (b"FLUSH", 2 | 3) => Ok(ServerCommand::FunctionFlush),
-        _ => Err(CommandError::Refused("FUNCTION", NO_FUNCTIONS)),
+        _ => Err(CommandError::Lacking {
+            sent: lossy(call.word(0)),
+            name: "FUNCTION",
+            why: NO_FUNCTIONS,
+        }),
     }
 }
 

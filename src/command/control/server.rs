@@ -143,6 +143,15 @@ pub(crate) fn latency(call: Call<'_>) -> Parsed<'_> {
     }
 }
 
+/// `MODULE LIST`
+pub(crate) fn module(call: Call<'_>) -> Parsed<'_> {
+    match (call.upper(1).as_slice(), call.len()) {
+        (b"LIST", 2) => Ok(ServerCommand::ModuleList),
+        (b"LIST", _) => Err(call.subcommand_arity()),
+        _ => Err(call.unknown_subcommand()),
+    }
+}
+
 /// `TIME`
 pub(crate) const fn time(_: Call<'_>) -> Parsed<'_> {
     Ok(ServerCommand::Time)

@@ -189,6 +189,7 @@ impl Calls<'_> {
             | C::LatencyEvents
             | C::LatencyReset
             | C::LatencyDoctor
+            | C::ModuleList
             | C::Script(_)
             | C::FunctionFlush => Reply::error(NOT_ALLOWED),
         }

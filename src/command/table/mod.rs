@@ -826,6 +826,9 @@ commands! {
     Latency "latency" -2 few (0 0 0) [] [slow]
         server "2.8.13" "O(1)" "Refers to the metrics: latency events are not recorded."
         => Server server::latency();
+    Module "module" -2 few (0 0 0) [] [slow]
+        server "4.0.0" "O(1)" "Lists the modules, of which there are none."
+        => Server server::module();
     Monitor "monitor" 1 few (0 0 0) [admin noscript loading stale] [admin slow dangerous]
         server "1.0.0" "O(1)" "Shows the commands that clients of this node send."
         => Session server::monitor();

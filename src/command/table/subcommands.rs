@@ -89,6 +89,8 @@ const ROWS: &[(CommandKind, &str, &str)] = &[
     (CommandKind::Latency, ADMIN, "doctor graph histogram history latest reset"),
     (CommandKind::Memory, "slow", "doctor help malloc-stats purge stats"),
     (CommandKind::Memory, "read slow", "usage"),
+    (CommandKind::Module, "slow", "help"),
+    (CommandKind::Module, ADMIN, "list load loadex unload"),
     (CommandKind::Object, "keyspace slow", "help"),
     (CommandKind::Object, "keyspace read slow", "encoding freq idletime refcount"),
     (CommandKind::PubSub, "slow", "help"),

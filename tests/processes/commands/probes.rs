@@ -11,6 +11,46 @@ use crate::deployed::{Deployed, MEMBER, PROXY};
 
 #[test]
 #[ignore = "slow: real processes"]
+fn probes_get_replies_that_their_clients_accept() {
+    let ring = Deployed::shared();
+    let alone = Cluster::start(1, &[]);
+    let mut wrong = Vec::new();
+    for node in [&alone.nodes[0], &ring.nodes[MEMBER], &ring.nodes[PROXY]] {
+        let mut client = Client::new(&node.resp, &[]);
+        for (probe, sender, accepted) in PROBES {
+            let reply = client.call(probe);
+            if !accepted.iter().any(|start| reply.starts_with(start)) {
+                wrong.push(format!("{sender}: {probe}: {reply}"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn every_command_of_valkey_exists_or_is_unknown_in_its_words() {
+    let Some(valkey) = Redis::valkey(&[]) else {
+        return skipped("refused commands", "run tests/clients/install");
+    };
+    let alone = Cluster::start(1, &[]);
+    let mut ours = Client::new(&alone.nodes[0].resp, &[]);
+    let names = Client::new(&valkey.address, &[]).call("COMMAND LIST");
+    let mut lacking = 0;
+    for name in names.split(' ').skip(1).filter(|name| !name.contains('|')) {
+        if ours.call(&format!("COMMAND INFO {name}")) == "*1 $-1" {
+            let reply = ours.call(name);
+            let start = format!("-ERR unknown command '{name}'");
+            assert!(reply.starts_with(&start), "{reply}");
+            lacking += 1;
+        }
+    }
+    assert!(lacking > 10, "{lacking}");
+    assert!(ours.call("BGSAVE").contains("`quorate export`"));
+}
+
+#[test]
+#[ignore = "slow: real processes"]
 fn waitaof_replies_as_a_redis_without_that_file() {
     let Some(valkey) = Redis::valkey(&[]) else {
         return skipped("WAITAOF", "run tests/clients/install");
@@ -66,6 +106,40 @@ fn wait_for_replicas(address: &str) {
         other.call(&format!("CLIENT LIST ID {id}")).is_empty()
     });
 }
+
+const ANY_ERROR: &str = "-ERR ";
+const UNKNOWN: &str = "-ERR unknown command";
+
+/// A probe, who sends it, and the beginnings of the replies with which that client goes on. The clients do not run here: the
+/// rows follow their sources. All probes are sent on one connection, which uses RESP3 after `HELLO 3`.
+#[rustfmt::skip]
+const PROBES: &[(&str, &str, &[&str])] = &[
+    ("WAIT 0 0", "Redisson, before a lock", &[":"]),
+    ("WAITAOF 0 0 0", "Redisson, before a lock", &["*2 :0 :0"]),
+    ("SORT_RO none", "Redisson, which falls back to SORT", &["*0", UNKNOWN]),
+    ("EVALSHA_RO ffffffffffffffffffffffffffffffffffffffff 0", "Redisson", &["-NOSCRIPT", UNKNOWN]),
+    ("CLIENT SETINFO LIB-NAME jedis", "Jedis, go-redis, rueidis, redis-rs", &["+OK"]),
+    ("CONFIG GET timeout", "StackExchange.Redis", &["*2 timeout "]),
+    ("CONFIG GET replica-read-only", "StackExchange.Redis", &["*"]),
+    ("CONFIG GET databases", "StackExchange.Redis, RedisInsight", &["*2 databases 16"]),
+    ("SENTINEL MASTERS", "StackExchange.Redis and RedisInsight, to tell a Sentinel", &[ANY_ERROR]),
+    ("CLUSTER INFO", "RedisInsight, to tell a cluster", &[ANY_ERROR]),
+    ("CONFIG GET notify-keyspace-events", "Spring Session", &["*2 notify-keyspace-events"]),
+    ("CONFIG GET maxclients", "Datadog", &["*2 maxclients "]),
+    ("CONFIG GET *", "redis_exporter", &["*"]),
+    ("LATENCY LATEST", "redis_exporter", &["*"]),
+    ("LATENCY HISTOGRAM", "redis_exporter", &["*", ANY_ERROR]),
+    ("COMMANDLOG LEN slow", "redis_exporter", &[":", ANY_ERROR]),
+    ("MODULE LIST", "RedisInsight, Redis OM, RedisVL", &["*0"]),
+    ("COMMAND INFO json.get", "RedisInsight, to find modules", &["*1 $-1"]),
+    ("FUNCTION LIST", "applications that choose between FCALL and EVAL", &["-ERR unknown command 'FUNCTION'"]),
+    ("HELLO 3", "Lettuce, redis-client, ioredis, rueidis", &["%7 server redis"]),
+    ("CLIENT MAINT_NOTIFICATIONS ON", "go-redis, node-redis, redis-py", &["-ERR unknown subcommand"]),
+    ("CLIENT TRACKING ON OPTIN", "rueidis", &["+OK"]),
+    ("CLIENT NO-TOUCH ON", "rueidis", &["+OK"]),
+    ("CLIENT NO-EVICT ON", "rueidis", &["+OK"]),
+    ("CLIENT CAPA redirect", "rueidis", &["+OK"]),
+];
 
 const WAITS: &str = "WAITAOF 0 0 0;SET k v;WAITAOF 0 0 100000;WAITAOF 0 1 20;WAITAOF 0 3000000000 1;WAITAOF;WAITAOF 0 0;\
     WAITAOF 0 0 0 0;WAITAOF 1 0 0;WAITAOF 1 1 1;WAITAOF 2 0 0;WAITAOF -1 0 0;WAITAOF x x x;WAITAOF 0 -1 0;WAITAOF 0 x 0;\

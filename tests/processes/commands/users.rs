@@ -342,4 +342,4 @@ const SPECIAL: &str = "set b v get;set b get;set b v nx;bitfield b get u8 0;bitf
     xread streams a 0;xread count 1 streams a b 0 0;xread streams b 0;xreadgroup group g c streams a >;xreadgroup group a a streams b >";
 /// Also those that would change the users of Redis.
 const UNKNOWN_HERE: &str = "acl|load acl|save latency|graph latency|histogram memory|doctor \
-    memory|malloc-stats memory|purge script|debug";
+    memory|malloc-stats memory|purge module|load module|loadex module|unload script|debug";

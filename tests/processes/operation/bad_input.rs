@@ -76,7 +76,8 @@ fn protocol_errors_are_reported_and_do_not_affect_other_clients() {
         (b"GET \"\"\r\n", "$-1\r\n"),
         (
             b"DUMP a\r\n",
-            "-ERR DUMP is not for Quorate: copy keys with `quorate import` and `quorate export`\r\n",
+            "-ERR unknown command 'DUMP': DUMP is not for Quorate: copy keys with `quorate import` and \
+            `quorate export`\r\n",
         ),
         (b"*-1\r\nPING\r\n", "+PONG\r\n"),
     ] {

@@ -49,7 +49,7 @@ pub(crate) async fn run(command: ServerCommand<'_>, shared: &Shared, mut out: Re
         }
         C::SlowLog(query) => return out.send(&shared.slow.answer(query)).await,
         C::MemoryStats => return out.send(&shared.memory_stats()).await,
-        C::LatencyEvents => out.encoder().array(0),
+        C::LatencyEvents | C::ModuleList => out.encoder().array(0),
         C::LatencyReset => out.encoder().integer(0),
         C::LatencyDoctor => out.encoder().verbatim(LATENCY_DOCTOR),
         C::Script(query) => return script::answer(query, shared, out).await,

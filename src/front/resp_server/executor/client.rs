@@ -102,7 +102,7 @@ pub(super) async fn run(command: ClientCommand<'_>, executor: &mut Executor<'_>)
             out.output.release();
             true
         }
-        // There is no client eviction as in Redis, and there are no idle times of keys.
+        // There is no client eviction as in Redis, no idle time of keys, and no replica that would redirect a client.
         ClientCommand::NoEffect => out.simple("OK"),
         ClientCommand::Kill(filter) => return kill(&filter, client.id, shared, out),
         ClientCommand::Pause { ms, is_of_all } => {
