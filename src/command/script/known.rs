@@ -64,6 +64,12 @@ impl KnownScripts {
         name
     }
 
+    /// How many scripts are known, and the bytes of their sources.
+    #[must_use]
+    pub fn totals(&self) -> (usize, usize) {
+        (self.sources.len(), self.bytes)
+    }
+
     /// All sources, the least recently used one first.
     pub fn sources(&self) -> impl Iterator<Item = &Bytes> {
         self.sources.iter().map(|(_, source)| source)

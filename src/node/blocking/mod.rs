@@ -179,6 +179,15 @@ impl Pops {
         keys
     }
 
+    /// How many different keys blocking commands wait for. Takes time linear in their number.
+    #[must_use]
+    pub fn awaited_key_count(&self) -> usize {
+        let waiters = lock(&self.waiters);
+        let has_pop = |key: &&Bytes| waiters.waits_since(key).is_some();
+        let of_reads = lock(&self.streams.awaited);
+        waiters.keys().filter(has_pop).count() + of_reads.keys().filter(|key| !has_pop(key)).count()
+    }
+
     /// The memory for waiters that reads of streams have not taken. It shrinks only while `waiters` is locked.
     fn room_beside_reads(&self) -> usize {
         let memory = self.coordinator.memory();

@@ -26,6 +26,8 @@ pub(super) struct StreamWaiters {
     count: AtomicUsize,
     bytes: AtomicUsize,
     turns: Mutex<BTreeMap<KeysAndGroup, Arc<tokio::sync::Mutex<()>>>>,
+    /// How many reads wait for each key.
+    pub(super) awaited: Mutex<BTreeMap<Bytes, usize>>,
 }
 
 type KeysAndGroup = (Vec<Bytes>, Bytes);
@@ -146,6 +148,10 @@ impl Waiter {
         pops.streams.bytes.fetch_add(bytes, Ordering::Relaxed);
         drop(waiting_pops);
         pops.streams.count.fetch_add(1, Ordering::Relaxed);
+        let mut awaited = lock(&pops.streams.awaited);
+        for key in &keys {
+            *awaited.entry(key.clone()).or_default() += 1;
+        }
         Ok(Self {
             pops: pops.clone(),
             database,
@@ -234,6 +240,13 @@ impl Drop for Waiter {
         let bytes = Waiters::bytes_alone(&self.keys);
         waiters.bytes.fetch_sub(bytes, Ordering::Relaxed);
         waiters.count.fetch_sub(1, Ordering::Relaxed);
+        let mut awaited = lock(&waiters.awaited);
+        for key in &self.keys {
+            match awaited.get_mut(key) {
+                Some(reads @ 2..) => *reads -= 1,
+                _ => _ = awaited.remove(key),
+            }
+        }
     }
 }
 

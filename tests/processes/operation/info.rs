@@ -284,3 +284,98 @@ fn the_list_of_clients_shows_their_last_command_and_idle_time() {
         }
     }
 }
+
+#[test]
+#[ignore = "slow: real processes"]
+fn gauges_of_clients_and_scripts_move_as_in_valkey() {
+    let valkey = Redis::valkey(&[]);
+    let cluster = Cluster::start(3, &[FEW_PARTITIONS, LOAD_TIMEOUT, SCRIPT_TIMEOUT]);
+    let control = valkey.as_ref().map(|valkey| &valkey.address);
+    for address in control.into_iter().chain([&cluster.nodes[0].resp]) {
+        let open = |requests: &str| {
+            let mut stream = TcpStream::connect(address).unwrap();
+            let lines = requests.replace(';', "\r\n") + "\r\n";
+            stream.write_all(lines.as_bytes()).unwrap();
+            stream
+        };
+        let reaches = |name: &str, value: &str| {
+            eventually(&format!("{name} is {value}"), PATIENCE, || {
+                field(&info(address, "default"), name) == value
+            });
+        };
+        let mut waiters = Vec::new();
+        let steps = [
+            ("BLPOP a b 0", "2"),
+            ("BZPOPMIN b c 0", "3"),
+            ("XREAD BLOCK 0 STREAMS c d d 0 0 0", "4"),
+            (
+                "XGROUP CREATE e g 0 MKSTREAM;XREADGROUP GROUP g w BLOCK 0 STREAMS e >",
+                "5",
+            ),
+            ("XREAD BLOCK 0 STREAMS d e 0 0", "5"),
+        ];
+        for (requests, keys) in steps {
+            waiters.push(open(requests));
+            reaches("blocked_clients", &waiters.len().to_string());
+            reaches("total_blocking_keys", keys);
+        }
+        for (_, keys) in steps.into_iter().rev() {
+            reaches("total_blocking_keys", keys);
+            waiters.pop();
+            reaches("blocked_clients", &waiters.len().to_string());
+        }
+        reaches("total_blocking_keys", "0");
+        let mut watcher =
+            open("WATCH a b;EVAL 'return 1' 0;SCRIPT LOAD 'return 2';EVAL 'return 2' 0");
+        reaches("watching_clients", "1");
+        reaches("number_of_cached_scripts", "2");
+        watcher
+            .write_all(b"SCRIPT FLUSH\r\nMULTI\r\nEXEC\r\n")
+            .unwrap();
+        reaches("watching_clients", "0");
+        reaches("number_of_cached_scripts", "0");
+    }
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn info_shows_the_rates_of_bytes_and_what_memory_is_used_for() {
+    let cluster = Cluster::start(1, &[SCRIPT_TIMEOUT]);
+    let address = &cluster.nodes[0].resp;
+    let mut client = cluster.connect(0);
+    let number = |name: &str| {
+        field(&info(address, "default"), name)
+            .parse::<f64>()
+            .unwrap()
+    };
+    let value = "v".repeat(1 << 20);
+    eventually("input has a rate", PATIENCE, || {
+        let () = client.set("k", &value).unwrap();
+        number("instantaneous_input_kbps") > 500.0
+    });
+    assert!(number("instantaneous_output_kbps") < number("instantaneous_input_kbps"));
+    eventually("only output has a rate", PATIENCE, || {
+        let _value: String = client.get("k").unwrap();
+        number("instantaneous_output_kbps") > 500.0 && number("instantaneous_input_kbps") < 100.0
+    });
+    let mut unfinished = TcpStream::connect(address).unwrap();
+    write!(unfinished, "*2\r\n$4\r\nECHO\r\n$2000000\r\n{value}").unwrap();
+    eventually("the input counts", PATIENCE, || {
+        number("mem_clients_normal") > 1e6
+    });
+    let script = ("LOAD", "return 1");
+    redis::cmd("SCRIPT").arg(script).exec(&mut client).unwrap();
+    let text = info(address, "memory");
+    assert_eq!(field(&text, "used_memory_scripts"), "8");
+    let [used, resident, excess, ratio, system] = [
+        "used_memory",
+        "used_memory_rss",
+        "mem_fragmentation_bytes",
+        "mem_fragmentation_ratio",
+        "total_system_memory",
+    ]
+    .map(|name| field(&text, name).parse::<f64>().unwrap());
+    assert!((used + excess - resident).abs() < 1.0, "{text}");
+    assert!((resident / used - ratio).abs() < 0.01, "{text}");
+    assert!(system > resident, "{text}");
+}

@@ -1,6 +1,6 @@
 //! What a connection has done last. Only the connection writes it, so each change is a plain store.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use quorate_command::CallName;
 use quorate_core::model::Millis;
@@ -14,6 +14,7 @@ pub(crate) struct ClientProgress {
     command: OptionalCount,
     /// How many commands an open `MULTI` has queued.
     queued: OptionalCount,
+    is_watching: AtomicBool,
 }
 
 /// A number plus one, or 0 for none.
@@ -31,8 +32,9 @@ impl ClientProgress {
         self.command.set(name.map(CallName::index));
     }
 
-    pub(crate) fn set_transaction(&self, queued: Option<usize>) {
+    pub(crate) fn set_transaction(&self, queued: Option<usize>, is_watching: bool) {
         self.queued.set(queued);
+        self.is_watching.store(is_watching, Ordering::Relaxed);
     }
 
     pub(crate) fn active_at(&self) -> Millis {
@@ -45,6 +47,10 @@ impl ClientProgress {
 
     pub(crate) fn queued(&self) -> Option<usize> {
         self.queued.get()
+    }
+
+    pub(crate) fn is_watching(&self) -> bool {
+        self.is_watching.load(Ordering::Relaxed)
     }
 }
 

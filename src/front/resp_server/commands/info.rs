@@ -7,9 +7,9 @@ use crate::resp_server::Shared;
 use crate::resp_server::plan::VALUES_BYTES_MAX;
 use crate::resp_server::stats::{DENIAL_REASONS, slowlog};
 use quorate_command::{CallCounts, CallName, CommandKind, Pattern, REDIS_VERSION, script_name};
-use quorate_core::model::{Database, EvictionPolicy, KeyCounts};
+use quorate_core::model::{Database, EvictionPolicy, KeyCounts, MemoryUse};
 use quorate_core::resp::Args;
-use quorate_env::{CpuTime, peak_resident_bytes, resident_bytes};
+use quorate_env::{CpuTime, available_bytes, peak_resident_bytes, resident_bytes};
 use quorate_node::pubsub::{MAILBOX_BYTES_MAX, MAILBOX_SOFT_BYTES, MAILBOX_SOFT_MAX};
 use quorate_node::ring_wide::RingSurvey;
 use quorate_node::watching::Watching;
@@ -193,6 +193,10 @@ fn clients(shared: &Shared, text: &mut String) {
     );
     line!(text, "tracking_clients:{}", shared.clients.tracking().len());
     line!(text, "pubsub_clients:{}", shared.channels.totals().1);
+    let watching = clients.iter().filter(|of| of.progress.is_watching());
+    line!(text, "watching_clients:{}", watching.count());
+    let awaited = shared.gateway.pops.awaited_key_count();
+    line!(text, "total_blocking_keys:{awaited}");
 }
 
 fn memory(shared: &Shared, text: &mut String) {
@@ -200,15 +204,15 @@ fn memory(shared: &Shared, text: &mut String) {
     let limit = memory_limit(shared);
     // As in Redis, this is what is compared with the limit.
     let used = shared.facts.memory_limit().used(records);
-    let resident = resident_bytes();
-    let seen = used.max(peak_resident_bytes().max(resident).unwrap_or(0));
+    let resident = resident_bytes().unwrap_or(used);
+    let seen = used.max(resident).max(peak_resident_bytes().unwrap_or(0));
     let peak = shared
         .surveys
         .memory_peak
         .fetch_max(seen, Ordering::Relaxed)
         .max(seen);
     size("used_memory", used, text);
-    size("used_memory_rss", resident.unwrap_or(used), text);
+    size("used_memory_rss", resident, text);
     size("used_memory_peak", peak, text);
     line!(
         text,
@@ -221,9 +225,21 @@ fn memory(shared: &Shared, text: &mut String) {
         used.saturating_sub(records)
     );
     line!(text, "used_memory_dataset:{records}");
+    if let Some(bytes) = available_bytes() {
+        size("total_system_memory", bytes, text);
+    }
+    let (scripts, script_bytes) = shared.scripts.totals();
+    line!(text, "number_of_cached_scripts:{scripts}");
+    size("used_memory_scripts", script_bytes as u64, text);
     size("maxmemory", limit, text);
     line!(text, "maxmemory_policy:{}", memory_policy(shared));
-    for (of, bytes) in shared.recent_memory_account().uses {
+    line!(text, "mem_fragmentation_ratio:{:.2}", ratio(resident, used));
+    let excess = i128::from(resident) - i128::from(used);
+    line!(text, "mem_fragmentation_bytes:{excess}");
+    let account = shared.recent_memory_account();
+    let of_clients = account.of(MemoryUse::Commands) + account.of(MemoryUse::Replies);
+    line!(text, "mem_clients_normal:{of_clients}");
+    for (of, bytes) in account.uses {
         line!(text, "mem_quorate_{}:{bytes}", of.name());
     }
 }
@@ -259,13 +275,19 @@ fn stats(shared: &Shared, text: &mut String) {
     let stats = &shared.stats;
     let count = |counter| stats.since_reset(counter);
     let accepted = count(&stats.connections_accepted);
-    let rate = shared.present_traffic().commands_per_second();
+    let recent = shared.present_traffic();
+    let rate = recent.commands_per_second();
+    let input_kib = recent.per_second(|totals| totals.input_bytes) / 1024.0;
+    let output_kib = recent.per_second(|totals| totals.output_bytes) / 1024.0;
+    drop(recent);
     line!(text, "total_connections_received:{accepted}");
     line!(text, "total_commands_processed:{}", stats.calls.total());
     line!(text, "instantaneous_ops_per_sec:{}", rate.floor());
+    line!(text, "total_net_input_bytes:{}", count(&stats.net.input));
+    line!(text, "total_net_output_bytes:{}", count(&stats.net.output));
+    line!(text, "instantaneous_input_kbps:{input_kib:.2}");
+    line!(text, "instantaneous_output_kbps:{output_kib:.2}");
     for (name, counter) in [
-        ("total_net_input_bytes", &stats.net.input),
-        ("total_net_output_bytes", &stats.net.output),
         ("rejected_connections", &stats.connections_refused),
         ("expired_keys", &stats.expired),
         ("evicted_keys", &stats.evicted),

@@ -54,6 +54,8 @@ impl Shared {
             commands: self.stats.calls.total(),
             hits: self.stats.hits.load(Ordering::Relaxed),
             misses: self.stats.misses.load(Ordering::Relaxed),
+            input_bytes: self.stats.net.input.load(Ordering::Relaxed),
+            output_bytes: self.stats.net.output.load(Ordering::Relaxed),
         });
     }
 

@@ -76,6 +76,11 @@ impl Scripts {
         self.known().sources().cloned().collect()
     }
 
+    /// See [`KnownScripts::totals`].
+    pub(crate) fn totals(&self) -> (usize, usize) {
+        self.known().totals()
+    }
+
     /// Stores what another process has checked.
     pub(crate) fn restore(&self, sources: &[Bytes]) {
         for source in sources {

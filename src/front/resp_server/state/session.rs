@@ -332,7 +332,9 @@ impl Session {
     /// Shows the state of the transaction to other clients.
     pub(crate) fn publish_transaction(&self) {
         let queued = self.queue.as_ref().map(|queue| queue.requests.len());
-        self.client.progress.set_transaction(queued);
+        self.client
+            .progress
+            .set_transaction(queued, !self.watched.is_empty());
     }
 
     /// Sets the levels of the following requests; `None`: unchanged.

@@ -37,6 +37,8 @@ pub(crate) struct TrafficTotals {
     pub(crate) commands: u64,
     pub(crate) hits: u64,
     pub(crate) misses: u64,
+    pub(crate) input_bytes: u64,
+    pub(crate) output_bytes: u64,
 }
 
 impl RecentTraffic {
@@ -98,7 +100,11 @@ impl RecentTraffic {
 #[expect(clippy::cast_precision_loss, reason = "counts of a short window")]
 impl RecentState {
     pub(crate) fn commands_per_second(&self) -> f64 {
-        (self.growth(|totals| totals.commands) * TICKS_PER_SECOND) as f64 / WINDOW_TICKS as f64
+        self.per_second(|totals| totals.commands)
+    }
+
+    pub(crate) fn per_second(&self, counter: impl Fn(&TrafficTotals) -> u64) -> f64 {
+        (self.growth(counter) * TICKS_PER_SECOND) as f64 / WINDOW_TICKS as f64
     }
 
     pub(crate) fn hit_ratio(&self) -> Option<f64> {
