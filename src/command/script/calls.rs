@@ -78,6 +78,14 @@ impl Calls<'_> {
         }))
     }
 
+    /// The microseconds since 1970, for `TIME` and `os.clock`. A script that runs again gets the same readings.
+    pub(super) fn read_clock(&mut self) -> u64 {
+        let Context { now, limit, .. } = self.context;
+        self.time = limit.time(self.time);
+        let now = self.time.unwrap_or_else(|| now.0.saturating_mul(1_000));
+        self.host.next_time(self.context.lead.to_civil_micros(now))
+    }
+
     fn command(&mut self, args: Args<'_>) -> Result<Reply, Ended> {
         let is_write = |kind: CommandKind| {
             kind.is_write() || matches!(kind, CommandKind::Publish | CommandKind::SPublish)
@@ -165,15 +173,9 @@ impl Calls<'_> {
 
     fn on_server(&mut self, command: ServerCommand<'_>) -> Reply {
         use ServerCommand as C;
-        let Context {
-            now, lead, limit, ..
-        } = self.context;
+        let limit = self.context.limit;
         match command {
-            C::Time => {
-                self.time = limit.time(self.time);
-                let now = self.time.unwrap_or_else(|| now.0.saturating_mul(1_000));
-                Reply::time(self.host.next_time(lead.to_civil_micros(now)))
-            }
+            C::Time => Reply::time(self.read_clock()),
             C::Help(lines) => {
                 let lines = lines.iter().map(|line| Reply::Status((*line).to_owned()));
                 Reply::Array(lines.collect())

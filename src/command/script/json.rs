@@ -8,15 +8,24 @@ use std::rc::Rc;
 use mlua::{Error, Lua, MultiValue, Result, Table, Value};
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 
+use super::json_settings::{JsonSetting, JsonSettings};
 use super::library::{Args, type_name};
 use super::limit::Ended;
 use super::meter::Meter;
 use crate::number::general;
 
 /// The table `cjson`.
-pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
+pub(super) fn library(lua: &Lua, meter: &Rc<Meter>, settings: &Rc<JsonSettings>) -> Result<Table> {
     let library = lua.create_table()?;
+    settings.install(lua, &library)?;
     let own = Rc::clone(meter);
+    let new = lua.create_function(move |lua, ()| {
+        own.spend(STEPS_A_LIBRARY).map_err(Error::external)?;
+        self::library(lua, &own, &Rc::default())
+    })?;
+    library.raw_set("new", new)?;
+    let own = Rc::clone(meter);
+    let chosen = Rc::clone(settings);
     let encode = lua.create_function(move |lua, mut args: MultiValue| {
         if args.len() != 1 {
             return Err(Error::runtime(
@@ -25,10 +34,11 @@ pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
         }
         let value = args.pop_front().unwrap_or(Value::Nil);
         let mut out = Vec::new();
-        write(&value, Nesting::default(), &mut out, &own)?;
+        write(&value, Nesting::default(), &mut out, &own, &chosen)?;
         lua.create_string(&out)
     })?;
     let own = Rc::clone(meter);
+    let chosen = Rc::clone(settings);
     let decode = lua.create_function(move |lua, args: MultiValue| {
         if args.len() != 1 {
             return Err(Error::runtime(
@@ -38,6 +48,13 @@ pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
         let text = Args::new(lua, &args, "decode").text(0)?;
         let text = text.as_bytes();
         own.spend_bytes(text.len()).map_err(Error::external)?;
+        let depth_max = chosen.of(JsonSetting::DecodeDepth);
+        if depth_max <= DECODED_DEPTH_MAX && depth_of(&text) > depth_max {
+            return Err(Error::runtime(format!(
+                "Found too many nested data structures ({})",
+                depth_max + 1
+            )));
+        }
         let failed = RefCell::new(None);
         let decode = Decode {
             lua,
@@ -49,7 +66,7 @@ pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
         let value = value.and_then(|value| json.end().map(|()| value));
         value.map_err(|error| {
             failed.take().unwrap_or_else(|| {
-                if (DECODED_DEPTH_MAX + 1..=REDIS_DEPTH_MAX).contains(&depth_of(&text)) {
+                if (DECODED_DEPTH_MAX + 1..=depth_max).contains(&depth_of(&text)) {
                     Error::external(own.end(Ended::Depth))
                 } else {
                     Error::runtime(format!("Expected value: {error}"))
@@ -193,7 +210,19 @@ impl Nesting {
     }
 }
 
-fn write(value: &Value, depth: Nesting, out: &mut Vec<u8>, meter: &Meter) -> Result<()> {
+fn write(
+    value: &Value,
+    depth: Nesting,
+    out: &mut Vec<u8>,
+    meter: &Meter,
+    settings: &JsonSettings,
+) -> Result<()> {
+    if value.is_table() && depth.depth >= settings.of(JsonSetting::EncodeDepth) {
+        return Err(Error::runtime(format!(
+            "Cannot serialise, excessive nesting ({})",
+            depth.depth + 1
+        )));
+    }
     let depth = depth.within(value, meter)?;
     meter.spend(STEPS_AN_ITEM).map_err(Error::external)?;
     match value {
@@ -201,21 +230,21 @@ fn write(value: &Value, depth: Nesting, out: &mut Vec<u8>, meter: &Meter) -> Res
         Value::Boolean(is) => out.extend_from_slice(if *is { b"true" } else { b"false" }),
         // Numbers in Lua 5.1 are floats.
         #[expect(clippy::cast_precision_loss, reason = "as in Redis")]
-        Value::Integer(number) => write_number(*number as f64, out)?,
-        Value::Number(number) => write_number(*number, out)?,
+        Value::Integer(number) => write_number(*number as f64, out, settings)?,
+        Value::Number(number) => write_number(*number, out, settings)?,
         Value::String(text) => write_text(&text.as_bytes(), out, meter)?,
-        Value::Table(table) => match array_length(table, meter)? {
+        Value::Table(table) => match array_length(table, meter, settings)? {
             Some(length) => {
                 out.push(b'[');
                 for place in 1..=length {
                     if place > 1 {
                         out.push(b',');
                     }
-                    write(&table.raw_get(place)?, depth, out, meter)?;
+                    write(&table.raw_get(place)?, depth, out, meter, settings)?;
                 }
                 out.push(b']');
             }
-            None => write_fields(table, depth, out, meter)?,
+            None => write_fields(table, depth, out, meter, settings)?,
         },
         other => {
             let what = type_name(other);
@@ -230,7 +259,13 @@ fn write(value: &Value, depth: Nesting, out: &mut Vec<u8>, meter: &Meter) -> Res
     Ok(())
 }
 
-fn write_fields(table: &Table, depth: Nesting, out: &mut Vec<u8>, meter: &Meter) -> Result<()> {
+fn write_fields(
+    table: &Table,
+    depth: Nesting,
+    out: &mut Vec<u8>,
+    meter: &Meter,
+    settings: &JsonSettings,
+) -> Result<()> {
     out.push(b'{');
     let mut is_first = true;
     for pair in table.pairs::<Value, Value>() {
@@ -243,7 +278,7 @@ fn write_fields(table: &Table, depth: Nesting, out: &mut Vec<u8>, meter: &Meter)
             Value::String(text) => write_text(&text.as_bytes(), out, meter)?,
             Value::Integer(_) | Value::Number(_) => {
                 out.push(b'"');
-                write(&name, depth, out, meter)?;
+                write(&name, depth, out, meter, settings)?;
                 out.push(b'"');
             }
             _ => {
@@ -253,14 +288,14 @@ fn write_fields(table: &Table, depth: Nesting, out: &mut Vec<u8>, meter: &Meter)
             }
         }
         out.push(b':');
-        write(&field, depth, out, meter)?;
+        write(&field, depth, out, meter, settings)?;
     }
     out.push(b'}');
     Ok(())
 }
 
 /// The length of a table if it is an array by the rules of cjson; `None` if it is an object.
-fn array_length(table: &Table, meter: &Meter) -> Result<Option<i64>> {
+fn array_length(table: &Table, meter: &Meter, settings: &JsonSettings) -> Result<Option<i64>> {
     let mut length = 0_i64;
     let mut items = 0_i64;
     for pair in table.pairs::<Value, Value>() {
@@ -277,7 +312,12 @@ fn array_length(table: &Table, meter: &Meter) -> Result<Option<i64>> {
         length = length.max(place);
         items += 1;
     }
-    if length > SPARSE_SAFE && length > items.saturating_mul(SPARSE_RATIO) {
+    let [safe, ratio] = [JsonSetting::SparseSafe, JsonSetting::SparseRatio]
+        .map(|setting| (settings.of(setting) as u64).cast_signed());
+    if ratio > 0 && length > safe && length > items.saturating_mul(ratio) {
+        if settings.of(JsonSetting::SparseConvert) == 1 {
+            return Ok(None);
+        }
         return Err(Error::runtime(
             "Cannot serialise table: excessively sparse array",
         ));
@@ -309,24 +349,25 @@ fn write_text(text: &[u8], out: &mut Vec<u8>, meter: &Meter) -> Result<()> {
     Ok(())
 }
 
-/// Writes a number as `%.14g` does.
-fn write_number(number: f64, out: &mut Vec<u8>) -> Result<()> {
-    if !number.is_finite() {
-        return Err(Error::runtime(
-            "Cannot serialise number: must not be NaN or Inf",
-        ));
+/// Writes a number as `%g` does.
+fn write_number(number: f64, out: &mut Vec<u8>, settings: &JsonSettings) -> Result<()> {
+    match settings.of(JsonSetting::InvalidNumbers) {
+        0 if !number.is_finite() => {
+            return Err(Error::runtime(
+                "Cannot serialise number: must not be NaN or Inf",
+            ));
+        }
+        2 if !number.is_finite() => out.extend_from_slice(b"null"),
+        _ if number.is_nan() => out.extend_from_slice(b"nan"),
+        _ => out.extend_from_slice(general(number, settings.of(JsonSetting::Precision)).as_bytes()),
     }
-    out.extend_from_slice(general(number, 14).as_bytes());
     Ok(())
 }
 
 const DEPTH_MAX: usize = 100;
 /// The limit of `serde_json`.
 const DECODED_DEPTH_MAX: usize = 127;
-/// Deeper JSON is an error in Redis too, which a script can catch.
-const REDIS_DEPTH_MAX: usize = 1_000;
 /// Creating an item costs more than a step of a script.
 const STEPS_AN_ITEM: u64 = 4;
-/// The defaults of cjson.
-const SPARSE_SAFE: i64 = 10;
-const SPARSE_RATIO: i64 = 2;
+/// The cost of `cjson.new`. Its functions also take a little memory outside Lua's, less than they take within.
+const STEPS_A_LIBRARY: u64 = 1_000;

@@ -1,7 +1,8 @@
 //! The sandboxed virtual machines in which scripts run.
 //!
 //! To create one, or to compile a script, takes longer than most scripts run. So each thread keeps a machine with the scripts
-//! that it has compiled. A script cannot affect the next: all that they share is read-only, as `prelude.lua` sees to.
+//! that it has compiled. A script cannot affect the next: all that they share is read-only, as `prelude.lua` sees to,
+//! or is reset.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -14,6 +15,7 @@ use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, StdLib, Table, Value,
 
 use super::convert::shown;
 use super::fault::{ERROR_BYTES_MAX, Raised, placed, root, without_prelude};
+use super::json_settings::JsonSettings;
 use super::limit::MEMORY_MAX;
 use super::meter::Meter;
 use super::shebang::{Program, compile};
@@ -22,8 +24,9 @@ use super::{bit, json, library, msgpack, redis, structs};
 pub(super) struct Machine {
     pub(super) lua: Lua,
     pub(super) meter: Rc<Meter>,
-    /// Calls a script with its `KEYS`, its `ARGV` and the functions that call commands.
+    /// Calls a script with its `KEYS`, its `ARGV` and the functions that need its node.
     pub(super) main: Function,
+    json_settings: Rc<JsonSettings>,
     /// The globals of all scripts.
     environment: Table,
     /// Sources with their functions, the most recently used one last.
@@ -39,6 +42,7 @@ impl Machine {
     pub(super) fn take(meter: &Meter) -> mlua::Result<Box<Self>> {
         let machine = KEPT.take().map_or_else(Self::new, Ok)?;
         machine.meter.renew(meter);
+        machine.json_settings.reset();
         Ok(machine)
     }
 
@@ -92,7 +96,8 @@ impl Machine {
         let lua = Lua::new_with(libraries, LuaOptions::default())?;
         let globals = lua.globals();
         globals.raw_set("redis", redis::library(&lua, &meter)?)?;
-        globals.raw_set("cjson", json::library(&lua, &meter)?)?;
+        let json_settings = Rc::default();
+        globals.raw_set("cjson", json::library(&lua, &meter, &json_settings)?)?;
         globals.raw_set("cmsgpack", msgpack::library(&lua, &meter)?)?;
         globals.raw_set("bit", bit::library(&lua, &meter)?)?;
         globals.raw_set("struct", structs::library(&lua, &meter)?)?;
@@ -111,6 +116,7 @@ impl Machine {
             lua,
             meter,
             main,
+            json_settings,
             environment,
             compiled: Vec::new(),
         }))

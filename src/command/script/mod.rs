@@ -24,6 +24,8 @@ mod fault;
 mod hostile;
 #[cfg(feature = "scripts")]
 mod json;
+#[cfg(feature = "scripts")]
+mod json_settings;
 mod known;
 #[cfg(feature = "scripts")]
 mod library;

@@ -53,6 +53,8 @@ string.gmatch = function(...)
   end
 end
 
+string.gfind = string.gmatch
+
 -- The replacement function is called from Lua and not from Rust, so that nested calls do not use the stack
 -- of the thread.
 local function gsub_by(text, pattern, by, times)
@@ -245,6 +247,29 @@ for _, name in ipairs({"assert", "error", "getmetatable", "ipairs", "next", "pai
   shown[name] = _G[name]
 end
 shown.unpack = unpack
+shown.rawset = function(...)
+  local count, list, key, value = select("#", ...), ...
+  check(list, "table", 1, "rawset", count)
+  if count < 3 then error("bad argument #" .. count + 1 .. " to 'rawset' (value expected)", 2) end
+  if sealed[list] then error(READ_ONLY, 2) end
+  return rawset(list, key, value)
+end
+-- The memory limit relies on the collector, so its settings stay as they are, and it takes its own steps. These options only
+-- return a result.
+local IGNORED = {stop = 0, restart = 0, setpause = 200, setstepmul = 200, step = true}
+local collect = collectgarbage
+shown.collectgarbage = function(option)
+  if option == nil then option = "collect" end
+  check(option, "string", 1, "collectgarbage")
+  if IGNORED[option] then return IGNORED[option] end
+  if option == "count" then return collect("count") end
+  if option ~= "collect" then
+    error("bad argument #1 to 'collectgarbage' (invalid option '" .. option .. "')", 2)
+  end
+  spend(collect("count") * 1024 * 8)
+  return collect("collect")
+end
+shown.gcinfo = gcinfo
 -- As in Redis, if an error is a table, `pcall` returns its text and `xpcall` returns the table.
 local function plain(is_ok, ...)
   if is_ok then return true, ... end
@@ -274,6 +299,8 @@ end
 for _, name in ipairs({"string", "table", "math", "cjson", "cmsgpack", "bit", "struct", "redis"}) do
   shown[name] = closed(_G[name])
 end
+local os = {}
+shown.os = closed(os)
 strings.__metatable = closed({})
 shown.server, shown._G = shown.redis, closed(shown)
 setmetatable(shown, {__index = function(_, name)
@@ -281,9 +308,9 @@ setmetatable(shown, {__index = function(_, name)
 end})
 local redis = redis
 -- The globals of scripts, and the function that runs one.
-return shown._G, function(script, keys, args, call, protected_call, allows)
+return shown._G, function(script, keys, args, call, protected_call, allows, clock)
   depth = 0
-  shown.KEYS, shown.ARGV = keys, args
+  shown.KEYS, shown.ARGV, os.clock = keys, args, clock
   redis.call, redis.pcall, redis.acl_check_cmd = call, protected_call, allows
   local value
   local is_ok, why = pcall(function() value = script() end)

@@ -41,6 +41,9 @@ pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     redis.raw_set("set_repl", lua.create_function(set_repl)?)?;
     let replicate = |_: &Lua, _: MultiValue| Ok(true);
     redis.raw_set("replicate_commands", lua.create_function(replicate)?)?;
+    // There is no debugger, and these do nothing without one.
+    redis.raw_set("breakpoint", lua.create_function(|_, ()| Ok(false))?)?;
+    redis.raw_set("debug", lua.create_function(|_, ()| Ok(()))?)?;
     let own = Rc::clone(meter);
     let sha1hex = lua.create_function(move |lua, mut args: MultiValue| {
         let (1, Some(value)) = (args.len(), args.pop_front()) else {

@@ -1,11 +1,12 @@
 //! Runs Lua 5.1 scripts on the state of their key.
 //!
 //! Scripts have the same environment as in Redis: `KEYS`, `ARGV`, `redis.call`, tables, strings, numbers and JSON.
-//! They have no access to files, to other keys, or to any clock except `TIME`. Their steps, time, memory and reply
+//! They have no access to files, to other keys, or to any clock except that of `TIME`. Their steps, time, memory and reply
 //! are limited, and nothing that a script changes is there for the next one.
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use mlua::{Error, Function, MultiValue, Value};
@@ -198,9 +199,12 @@ fn call(
                 || redis::raise(lua, "ERR Invalid command passed to redis.acl_check_cmd()");
             calls.borrow().allows(words)?.ok_or_else(no_command)
         })?;
+        let clock = scope.create_function(|_, ()| {
+            Ok(Duration::from_micros(calls.borrow_mut().read_clock()).as_secs_f64())
+        })?;
         let keys = sequence(lua, keys.iter(), meter)?;
         let args = sequence(lua, args.iter(), meter)?;
-        let value: Value = main.call((function, keys, args, call, pcall, allows))?;
+        let value: Value = main.call((function, keys, args, call, pcall, allows, clock))?;
         to_reply(&value, DEPTH_MAX, context, meter)
     })
 }
@@ -376,22 +380,20 @@ mod tests {
     }
 
     #[test]
+    #[expect(clippy::too_many_lines, reason = "a table")]
     fn scripts_cannot_harm_others() {
         for (source, part) in [
             (
                 "x = 1",
                 "ERR user_script:1: Attempt to modify a readonly table script: ",
             ),
-            ("return os.time()", "nonexistent global variable 'os'"),
+            ("return os.time()", "attempt to call field 'time'"),
             ("return io", "nonexistent global variable 'io'"),
             (
                 "return loadstring('return 1')",
                 "nonexistent global variable 'loadstring'",
             ),
-            (
-                "rawset(string, 'format', 1)",
-                "nonexistent global variable 'rawset'",
-            ),
+            ("rawset(string, 'format', 1)", "readonly table"),
             ("string.format = nil", "readonly table"),
             ("setmetatable(string, {})", "protected metatable"),
             ("getmetatable('').__index = nil", "readonly table"),
@@ -415,6 +417,20 @@ mod tests {
             (
                 "local t = {} while true do t[#t + 1] = ('x'):rep(100000) .. #t end",
                 "memory",
+            ),
+            (
+                "collectgarbage('stop') local t = {} while true do t[#t + 1] = ('x'):rep(100000) .. #t end",
+                "memory",
+            ),
+            ("while true do collectgarbage() end", "steps"),
+            ("while true do cjson.new() end", "steps"),
+            (
+                "cjson.encode_sparse_array(false, 0) return cjson.encode({[2^50] = 1})",
+                "the script took more",
+            ),
+            (
+                "cjson.encode_max_depth(1e9) local t = {} t[1] = t return cjson.encode(t)",
+                "excessive depth",
             ),
             (
                 "local function f() return f() + 1 end return f()",
@@ -451,12 +467,13 @@ mod tests {
 
     #[test]
     fn a_script_sees_nothing_of_an_earlier_one() {
-        let tables = "_G string table math cjson cmsgpack bit struct redis server getmetatable('')";
+        let tables =
+            "_G os string table math cjson cmsgpack bit struct redis server getmetatable('')";
         let view = tables
             .split(' ')
             .map(|table| format!("tostring(next({table})), "));
         let view = format!(
-            "return {{{}#KEYS, #ARGV, type(next(ARGV, 2)), type(redis.call('get', KEYS[1])), ('x'):rep(2)}}",
+            "return {{{}#KEYS, #ARGV, type(next(ARGV, 2)), type(redis.call('get', KEYS[1])), cjson.encode(1/3), ('x'):rep(2)}}",
             view.collect::<String>()
         );
         let before = eval(&view);
@@ -465,6 +482,7 @@ mod tests {
             "table.insert($, 1)",
             "table.insert($, 1, 1)",
             "$.x = 1",
+            "rawset($, 1, 1)",
             "setmetatable($, {})",
         ];
         let tamper = tamper
@@ -473,12 +491,23 @@ mod tests {
         let others = [
             "table.insert(KEYS, 1) ARGV.x = 1",
             "redis.setresp(3)",
+            "cjson.encode_number_precision(3)",
+            "cjson.encode_number_precision(3) while true do end",
             "redis.setresp(3) while true do end",
             "redis.setresp(3) redis.call('get', 'undeclared')",
         ];
         for source in tamper.chain(others.map(str::to_owned)) {
             eval(&source);
             assert_eq!(eval(&view), before, "{source}");
+        }
+    }
+
+    #[test]
+    fn no_script_can_stop_the_collector() {
+        let litter = "for i = 1, 1000 do local garbage = ('x'):rep(100000) .. i end return 1";
+        for option in ["'stop'", "'setpause', 1e9", "'setstepmul', 1"] {
+            let source = format!("collectgarbage({option}) {litter}");
+            assert_eq!(eval(&source), Reply::Integer(1), "{option}");
         }
     }
 

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use quorate::env::{Clock, SystemClock};
 use redis::{RedisResult, Value};
 
 use crate::commands::replies::Redis;
 use crate::common::{Cluster, LONG_TIMEOUT, SCRIPT_TIMEOUT, skipped};
-use crate::deployed::Deployed;
+use crate::deployed::{Deployed, MEMBER, PROXY};
 
 fn run<T: redis::FromRedisValue>(connection: &mut redis::Connection, source: &str) -> T {
     let reply: RedisResult<T> = redis::cmd("EVAL").arg(source).arg(0).query(connection);
@@ -144,3 +145,101 @@ fn commands_take_thousands_of_keys_and_over_a_million_arguments() {
     let union = ("ZUNION", keys.len(), &keys, "WEIGHTS", &keys, "WITHSCORES");
     assert_eq!(call::<Vec<String>>(connection, union), ["m", "1499"]);
 }
+
+#[test]
+#[ignore = "slow: real processes"]
+fn scripts_have_the_functions_of_valkey() {
+    let Some(valkey) = Redis::valkey(&[]) else {
+        return skipped("functions of scripts", "run tests/clients/install");
+    };
+    let cluster = Deployed::shared();
+    let mut theirs = crate::common::connect(&valkey.address);
+    let mut ours = cluster.connect(PROXY);
+    let functions: Vec<String> = run(&mut theirs, FUNCTIONS);
+    assert!(functions.len() > 100, "{functions:?}");
+    let lacking = functions.iter().filter(|name| {
+        let source = format!("return pcall(function() assert({name}) end)");
+        run::<Value>(&mut ours, &source) == Value::Nil
+    });
+    // They load code, or escape the count of steps.
+    let is_unsafe = |name: &str| {
+        ["load", "string.dump", "coroutine.", "__"]
+            .iter()
+            .any(|start| name.starts_with(start))
+    };
+    let lacking = Vec::from_iter(lacking.filter(|name| !is_unsafe(name)));
+    assert!(lacking.is_empty(), "{lacking:?}");
+    for body in USES {
+        // In Valkey the settings of `cjson` itself would last.
+        let source = format!(
+            "local j = cjson.new() local all = {{pcall(function() {body} end)}} \
+             for i, each in ipairs(all) do all[i] = tostring(each) end return all"
+        );
+        let expected: Vec<String> = run(&mut theirs, &source);
+        assert_eq!(run::<Vec<String>>(&mut ours, &source), expected, "{body}");
+    }
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn the_clock_of_scripts_runs_and_their_settings_end_with_them() {
+    let cluster = Deployed::shared();
+    for mut connection in [MEMBER, PROXY].map(|node| cluster.connect(node)) {
+        let begun = SystemClock.monotonic();
+        let spin = "local start = os.clock() while os.clock() - start < 0.02 do end return 1";
+        assert_eq!(call::<i64>(&mut connection, ("EVAL", spin, 1, "k")), 1);
+        assert!((SystemClock.monotonic() - begun).as_millis() >= 19);
+        // The script runs again for a key that it has not named, and must then choose the same one.
+        let derived = "return redis.call('incr', string.format('%.6f', os.clock()))";
+        assert_eq!(run::<i64>(&mut connection, derived), 1);
+        let encode = "return cjson.encode({[20] = 1/3})";
+        let set = "cjson.encode_sparse_array(true) cjson.encode_number_precision(2)";
+        let text: String = run(&mut connection, &format!("{set} {encode}"));
+        assert_eq!(text, r#"{"20":0.33}"#);
+        let error = redis::cmd("EVAL").arg((encode, 0)).exec(&mut connection);
+        assert!(error.unwrap_err().to_string().contains("sparse"));
+    }
+}
+
+/// Lists the global functions, and those in global tables.
+const FUNCTIONS: &str = "local names = {}
+    for name, value in pairs(_G) do
+      if type(value) == 'function' then names[#names + 1] = name end
+      for member, inner in pairs(type(value) == 'table' and name ~= '_G' and value or {}) do
+        if type(inner) == 'function' then names[#names + 1] = name .. '.' .. member end
+      end
+    end
+    return names";
+
+const USES: &[&str] = &[
+    "return j.encode_sparse_array()",
+    "return j.encode_sparse_array('on', '3', 4.5)",
+    "return j.encode_sparse_array(nil, nil, 0)",
+    "j.encode_sparse_array(1)",
+    "j.encode_sparse_array({})",
+    "j.encode_sparse_array(nil, -1)",
+    "j.encode_sparse_array(nil, 2, 10, 4)",
+    "j.encode({[11] = 1})",
+    "j.encode_sparse_array(true) return j.encode({[11] = 1}), j.encode({[10] = 1})",
+    "j.encode_sparse_array(false, 0) return j.encode({[12] = 1})",
+    "j.encode_sparse_array(true, 3, 1) return j.encode({[3] = 1}), j.encode({[4] = 1})",
+    "return j.encode_number_precision(3), j.encode({math.pi, 12345}), cjson.encode(math.pi)",
+    "j.encode_number_precision(15)",
+    "j.encode_number_precision('x')",
+    "return j.encode_keep_buffer(), j.encode_keep_buffer(false), j.decode_invalid_numbers()",
+    "return j.encode_max_depth(), j.encode_max_depth(2), j.encode({{1}})",
+    "j.encode_max_depth(2) j.encode({a = {{1}}})",
+    "return j.decode_max_depth(2), j.decode('[[7]]')[1][1], (pcall(j.decode, '[[[7]]]'))",
+    "j.encode(1/0)",
+    "return j.encode_invalid_numbers(true), j.encode({0/0, 1/0, -1/0})",
+    "return j.encode_invalid_numbers('null'), j.encode({0/0, 1/0, 1})",
+    "return collectgarbage(), collectgarbage('collect'), type(collectgarbage('step')), gcinfo() > 0",
+    "return collectgarbage('stop'), collectgarbage('restart'), collectgarbage('setpause', 200)",
+    "collectgarbage('x')",
+    "local s = ('x'):rep(1e6) local with = collectgarbage('count') s = nil collectgarbage() \
+     return with - collectgarbage('count') > 900",
+    "local t = setmetatable({}, {__newindex = error}) return rawset(t, 'a', 1) == t, t.a",
+    "rawset({}, 1)",
+    "return (pcall(rawset, string, 'len', 1)), (pcall(rawset, _G, 'x', 1))",
+    "return ('a b'):gfind('%a')(), redis.breakpoint(), select('#', redis.debug('x'))",
+];
