@@ -103,7 +103,7 @@ pub(super) fn membership_config(settings: &Settings) -> Result<membership::Confi
         zone: zone(settings),
         weight: settings.weight,
         quic: settings.quic_advertise(),
-        resp: shown(settings.resp_listen),
+        resp: shown(settings.resp_listen.public()),
         http: shown(settings.http_listen),
         seeds: settings.seeds.iter().map(ToString::to_string).collect(),
         birth: settings.birth.clone(),
@@ -179,7 +179,7 @@ pub(super) fn resp_config(settings: &Settings) -> anyhow::Result<resp_server::Co
     }
     let config = resp_server::Config {
         users: Arc::new(users),
-        listen: settings.resp_listen,
+        listen: settings.resp_listen.public_first(),
         is_protected_mode: settings.protected_mode,
         socket: settings.resp_socket.clone(),
         tls: settings
@@ -354,13 +354,14 @@ pub(super) fn resp_certificate_end(settings: &Settings) -> Option<CertificateEnd
 }
 
 pub(super) fn doctor_config(settings: &Settings) -> doctor::Config {
-    let listens = [
-        ("resp_listen", settings.resp_listen),
+    let resp = settings.resp_listen.all().iter();
+    let others = [
         ("sentinel_listen", settings.sentinel_listen),
         ("http_listen", settings.http_listen),
     ];
-    let listens = listens
-        .into_iter()
+    let listens = resp
+        .map(|addr| ("resp_listen", Some(*addr)))
+        .chain(others)
         .filter_map(|(key, addr)| Some((key, addr.filter(|addr| addr.port() != 0)?)));
     doctor::Config {
         data_dir: settings.data_dir.clone(),
@@ -381,20 +382,25 @@ pub(super) fn shared_settings(settings: &Settings) -> Shared {
 }
 
 /// The addresses on which a node listens, each with its configuration key. The admin socket is not among them.
+/// The first one for TCP or a Unix socket is the best for Redis clients on this machine.
 #[must_use]
 pub fn listen_addresses(settings: &Settings) -> Vec<(&'static str, ListenAddress)> {
     use ListenAddress::{Tcp, Udp, Unix};
     let background = u16::try_from(settings.quic_background_port).ok();
     let background = background.map(|port| SocketAddr::new(settings.quic_listen.ip(), port));
-    let all = [
+    let quic = [
         ("quic_listen", Some(Udp(settings.quic_listen))),
         ("quic_background_port", background.map(Udp)),
-        ("resp_listen", settings.resp_listen.map(Tcp)),
+    ];
+    let resp = settings.resp_listen.local_first().into_iter();
+    let others = [
         ("sentinel_listen", settings.sentinel_listen.map(Tcp)),
         ("resp_socket", settings.resp_socket.clone().map(Unix)),
         ("http_listen", settings.http_listen.map(Tcp)),
     ];
-    all.into_iter()
+    quic.into_iter()
+        .chain(resp.map(|address| ("resp_listen", Some(Tcp(address)))))
+        .chain(others)
         .filter_map(|(key, address)| Some((key, address?)))
         .collect()
 }

@@ -144,7 +144,7 @@ impl Service {
         info!(
             node = %settings.node,
             cluster = settings.cluster,
-            resp_listen = settings.resp_listen.map(display),
+            resp_listen = settings.resp_listen.local().map(|_| display(&settings.resp_listen)),
             resp_socket = settings.resp_socket.as_ref().map(|path| display(path.display())),
             page = settings.http_listen.map(|at| display(format!("http://{at}/"))),
             admin_socket = %parts::admin_socket(settings).display(),
@@ -570,7 +570,7 @@ impl Node {
         });
         async move {
             let config = resp_server::Config {
-                listen: None,
+                listen: Vec::new(),
                 socket: None,
                 ..config?
             };

@@ -546,7 +546,7 @@ fn cluster_node(Running { planned, child }: &Running) -> ClusterNode {
     ClusterNode {
         id: planned.id.to_string(),
         pid: child.id().unwrap_or(0),
-        resp: shown(settings.resp_listen),
+        resp: shown(settings.resp_listen.local()),
         quic: settings.quic_listen.to_string(),
         http: shown(settings.http_listen),
         socket: settings.admin_socket(None),

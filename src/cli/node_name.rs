@@ -105,7 +105,7 @@ impl NodeName {
             return Ok(tcp(format!("127.0.0.1:{}", self.port.unwrap_or(RESP_PORT))));
         };
         let has_tls = settings.is_some_and(|settings| settings.resp_tls().is_some());
-        // Those for Redis clients are listed first.
+        // Those for Redis clients are listed first, and loopback first among them.
         let first = addresses.into_iter().find_map(|address| match address {
             ListenAddress::Tcp(address) => Some(ClientAddress::Tcp {
                 address: on_this_machine(address).to_string(),

@@ -114,7 +114,7 @@ pub(super) fn socket_of_config(config: &Path) -> Result<PathBuf, NoReply> {
     let loaded = read_settings(Some(config), Vec::new());
     let mut sockets = Vec::from_iter(loaded.ok().map(|it| it.settings.admin_socket(None)));
     if let Some(alone) = single_node_settings(config) {
-        let port = alone.resp_listen.map_or(0, |at| at.port());
+        let port = alone.resp_listen.local().map_or(0, |at| at.port());
         // Unless the file names a socket, it is in a temporary directory.
         let named =
             Some(alone.admin_socket(Some(Path::new("")))).filter(|at| at != Path::new(SOCKET_FILE));

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use super::keyspaces::PrefixRule;
+use super::listen_list::ListenList;
 use super::problem::{Fault, Place, Problem, Warning};
 use super::rules::COMMAND_VALUES;
 use super::settings::Draft;
@@ -33,7 +34,10 @@ pub(super) fn across_keys(draft: &Draft, given: &Given, problems: &mut Vec<Probl
     let quorum = check.quorum();
     check.loss_policy(quorum);
     check.tls_pair();
-    check.protected_mode("resp_listen", check.draft.resp_listen.flatten());
+    check.protected_mode(
+        "resp_listen",
+        draft.resp_listen.as_ref().and_then(ListenList::public),
+    );
     check.sentinel();
     check.advertised_address();
     check.distinct_listeners();
@@ -237,37 +241,39 @@ impl Checker<'_> {
 
     fn sentinel(&mut self) {
         let (Some(Some(sentinel)), Some(resp)) =
-            (self.draft.sentinel_listen, self.draft.resp_listen)
+            (self.draft.sentinel_listen, &self.draft.resp_listen)
         else {
             return;
         };
         self.protected_mode("sentinel_listen", Some(sentinel));
-        let (reason, advice) =
-            if resp.is_none_or(|resp| resp.ip().is_loopback() && !sentinel.ip().is_loopback()) {
-                (
-                    "its clients could not reach the address that it names",
-                    "a resp_listen on the same network",
-                )
-            } else if sentinel.port() != 0
-                && [resp, self.draft.http_listen.flatten()].contains(&Some(sentinel))
-            {
-                (
-                    "resp_listen or http_listen has the same address",
-                    "another port",
-                )
-            } else {
-                return;
-            };
+        let (reason, advice) = if resp
+            .public()
+            .is_none_or(|resp| resp.ip().is_loopback() && !sentinel.ip().is_loopback())
+        {
+            (
+                "its clients could not reach the address that it names",
+                "a resp_listen on the same network",
+            )
+        } else if sentinel.port() != 0
+            && (resp.all().contains(&sentinel) || self.draft.http_listen == Some(Some(sentinel)))
+        {
+            (
+                "resp_listen or http_listen has the same address",
+                "another port",
+            )
+        } else {
+            return;
+        };
         self.refuse("sentinel_listen", reason.to_owned(), |_| advice.to_owned());
     }
 
     fn distinct_listeners(&mut self) {
-        let (Some(Some(resp)), Some(Some(http))) = (self.draft.resp_listen, self.draft.http_listen)
+        let (Some(resp), Some(Some(http))) = (&self.draft.resp_listen, self.draft.http_listen)
         else {
             return;
         };
         // With port 0 the system chooses a different port for each.
-        if resp == http && resp.port() != 0 {
+        if resp.all().contains(&http) && http.port() != 0 {
             let reason = "resp_listen has the same address".to_owned();
             self.refuse("http_listen", reason, |_| "another port".to_owned());
         }

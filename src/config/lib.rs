@@ -9,6 +9,7 @@ mod addresses;
 mod check;
 mod key;
 mod keyspaces;
+mod listen_list;
 mod load;
 mod log_filter;
 mod problem;
@@ -22,6 +23,7 @@ mod tests;
 mod value;
 
 pub use keyspaces::PrefixRule;
+pub use listen_list::ListenList;
 pub use load::Checked;
 pub use log_filter::LogFilter;
 pub use problem::{ConfigErrors, Fault, Place, Problem, Warning};

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::key::{COMPARED, Key, Section, is_reloadable};
 use super::keyspaces::PrefixRule;
+use super::listen_list::ListenList;
 use super::log_filter::LogFilter;
 use super::problem::Problem;
 use super::rules;
@@ -186,17 +187,17 @@ settings! {
     }
 
     "Redis clients (RESP)" {
-        /// The TCP address for Redis clients. Empty: no TCP. An address that other machines can
-        /// reach requires a password and TLS (protected mode).
-        pub resp_listen: Option<SocketAddr> = "127.0.0.1:7379", like "127.0.0.1:6379";
+        /// The TCP address for Redis clients, or a list of up to 16. Empty: no TCP. An address that other
+        /// machines can reach requires a password and TLS (protected mode), which then apply to all of them.
+        pub resp_listen: ListenList = "127.0.0.1:7379", like "127.0.0.1:6379";
 
         /// false: `resp_listen` and `sentinel_listen` may be open to other machines without a password
         /// or TLS, and the node only warns. Anyone who can reach it can then read and change all keys.
         pub protected_mode: bool = true, like false;
 
         /// The address at which clients in cluster or Sentinel mode are told to reach this node, for
-        /// example a published port. Empty: `resp_listen`. A node on a loopback address is named to
-        /// the clients of other nodes only if this is set.
+        /// example a published port. Empty: the first address of `resp_listen` that other machines can reach.
+        /// A node that has only loopback addresses is named to the clients of other nodes only if this is set.
         pub resp_announce: Option<HostPort> = "", like "cache-1.example:7379";
 
         /// The Unix socket for Redis clients on this machine. Empty: no socket.

@@ -250,10 +250,8 @@ fn check_ports(earlier: &[BundlePlan], plans: &[BundlePlan]) -> anyhow::Result<(
             .loopback()
             .is_none()
             .then_some(&machine.address.host);
-        for address in [checked.settings.resp_listen, checked.settings.http_listen]
-            .into_iter()
-            .flatten()
-        {
+        let resp = checked.settings.resp_listen.all().iter().copied();
+        for address in resp.chain(checked.settings.http_listen) {
             if let Some(other) = taken.insert((host, address), machine)
                 && address.port() != 0
             {

@@ -135,11 +135,12 @@ fn print_bundles(
         machine, checked, ..
     } in plans
     {
-        let shown = |address: Option<SocketAddr>| {
-            address.map_or_else(|| "off".to_owned(), |at| at.to_string())
+        let shown = |addresses: &[SocketAddr]| match addresses {
+            [] => "off".to_owned(),
+            _ => Vec::from_iter(addresses.iter().map(ToString::to_string)).join(" and "),
         };
-        let resp = shown(checked.settings.resp_listen);
-        let http = shown(checked.settings.http_listen);
+        let resp = shown(checked.settings.resp_listen.all());
+        let http = shown(checked.settings.http_listen.as_slice());
         writeln!(
             out,
             "  {}  peers {} (UDP), Redis clients {resp}, ring page {http}",

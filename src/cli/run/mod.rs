@@ -102,7 +102,7 @@ impl RunArgs {
         sign_of_cluster(sources).or_else(take_over).or_else(bundle)
     }
 
-    /// Reads the configuration. `--port` replaces the port of `resp_listen`, which `load` finds.
+    /// Reads the configuration. `--port` replaces the ports of `resp_listen`, which `load` finds.
     fn sources(
         &self,
         load: impl FnOnce(Sources) -> Result<Checked, ConfigErrors>,
@@ -117,10 +117,9 @@ impl RunArgs {
         }
         if let Some(port) = self.port {
             let listen = load(sources.clone())?.settings.resp_listen;
-            let ip = listen.map_or_else(|| Ipv4Addr::LOCALHOST.into(), |at| at.ip());
             sources
                 .set
-                .push(format!("resp_listen={}", SocketAddr::new(ip, port)));
+                .push(format!("resp_listen={}", listen.with_port(port)));
         }
         Ok(sources)
     }

@@ -33,13 +33,13 @@ impl Standalone {
     /// Listens first, so that early clients wait instead of being refused.
     pub(super) fn prepare(sources: &Sources) -> anyhow::Result<Self> {
         let wanted = load_single(sources.clone(), &[])?.settings;
-        let resp = wanted.resp_listen.map(|address| {
+        let resp = wanted.resp_listen.all().iter().map(|address| {
             TcpListener::bind(address).map_err(|cause| {
                 anyhow!("cannot listen on {address}: {cause}; choose another port with --port")
             })
         });
-        let resp = resp.transpose()?;
-        let port = wanted.resp_listen.map_or(0, |address| address.port());
+        let resp = resp.collect::<anyhow::Result<Vec<_>>>()?;
+        let port = wanted.resp_listen.local().map_or(0, |at| at.port());
         let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
         // Any port at a fixed distance from a chosen one may be the one that is chosen for the next node.
         let http =
@@ -117,7 +117,7 @@ pub(super) fn announce(settings: &Settings) {
             settings.data_dir.display()
         ),
     };
-    let resp = |at: SocketAddr| format!("  Redis clients  {at}    redis-cli -p {}\n", at.port());
+    let resp = |at: &SocketAddr| format!("  Redis clients  {at}    redis-cli -p {}\n", at.port());
     let page = |at: SocketAddr| format!("  ring page      http://{at}/\n");
     // The node also serves if nobody reads this.
     drop(writeln!(
@@ -125,7 +125,7 @@ pub(super) fn announce(settings: &Settings) {
         "One node without a cluster. Its keys {keys}.\n{}{}  \
          more nodes     `quorate dev` on this machine, `quorate init` for several\n\
          ready",
-        settings.resp_listen.map(resp).unwrap_or_default(),
+        String::from_iter(settings.resp_listen.all().iter().map(resp)),
         settings.http_listen.map(page).unwrap_or_default(),
     ));
 }

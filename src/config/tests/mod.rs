@@ -419,6 +419,16 @@ fn protected_mode_requires_a_password_and_tls() {
 }
 
 #[test]
+fn a_sentinel_for_other_machines_needs_one_address_for_them() {
+    let with = |list: &str| {
+        format!("protected_mode = false\nsentinel_listen = \"10.0.0.5\"\nresp_listen = {list}")
+    };
+    assert!(load(&with(r#"["127.0.0.1", "10.0.0.5"]"#)).is_ok());
+    assert!(problem(&with(r#"["127.0.0.1", "::1"]"#)).contains("could not reach"));
+    assert!(problem(&with(r#"["10.0.0.5", "10.0.0.5:26379"]"#)).contains("same address"));
+}
+
+#[test]
 fn a_certificate_or_key_alone_is_refused() {
     let found = problem("resp_tls_cert = \"c\"");
     assert!(

@@ -237,8 +237,8 @@ pub fn receive_connections(
 /// The state of a connection is never like this. It also arrives without a socket if this process has too many files.
 const BEGIN: &[u8] = b"\0begin";
 const SEND_MAX: Duration = Duration::from_secs(1);
-/// RESP over TCP and Unix sockets, the Sentinel, and HTTP.
-const SOCKETS_MAX: usize = 4;
+/// The longest list in `resp_listen`, the Unix socket, the Sentinel, and HTTP.
+const SOCKETS_MAX: usize = 16 + 3;
 
 #[cfg(target_os = "linux")]
 const RECEIVE_FLAGS: RecvFlags = RecvFlags::CMSG_CLOEXEC;

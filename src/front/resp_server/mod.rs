@@ -116,13 +116,13 @@ use quorate_store::{EvictionReport, HitEstimate};
 /// Settings of the RESP server.
 #[derive(Clone)]
 pub struct Config {
-    /// The TCP address to listen on; `None`: no TCP.
-    pub listen: Option<SocketAddr>,
+    /// The TCP addresses to listen on. The first is the one that clients are told.
+    pub listen: Vec<SocketAddr>,
     /// Whether an address that other machines can reach needs TLS and passwords.
     pub is_protected_mode: bool,
     /// The path of the Unix socket; `None`: none.
     pub socket: Option<PathBuf>,
-    /// TLS for the TCP address.
+    /// TLS for all TCP addresses.
     pub tls: Option<Arc<ServerConfig>>,
     /// The users and their rights.
     pub users: Arc<Users>,
@@ -268,7 +268,7 @@ struct Shared {
     pause: Pause,
     closing: Arc<Closing>,
     moving: Moving,
-    /// The TCP address that the server listens on, with the port that the system has chosen.
+    /// The TCP address that clients are told, with the port that the system has chosen.
     listening_on: Option<SocketAddr>,
     discovery: Discovery,
 }
@@ -487,12 +487,10 @@ impl Config {
 
     /// The TCP addresses to listen on, each with the name of its setting and whether it is the Sentinel's.
     fn addresses(&self) -> impl Iterator<Item = (&'static str, SocketAddr, bool)> + use<> {
-        [
-            ("resp_listen", self.listen, false),
-            ("sentinel_listen", self.topology.sentinel, true),
-        ]
-        .into_iter()
-        .filter_map(|(setting, addr, is_sentinel)| Some((setting, addr?, is_sentinel)))
+        let resp = self.listen.clone().into_iter();
+        let sentinel = self.topology.sentinel;
+        resp.map(|addr| ("resp_listen", addr, false))
+            .chain(sentinel.map(|addr| ("sentinel_listen", addr, true)))
     }
 
     fn listen_unix(&self, listeners: &Listeners) -> Result<Option<UnixListener>, RespServerError> {

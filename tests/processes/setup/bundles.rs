@@ -235,7 +235,7 @@ fn a_bundle_has_only_its_own_key_and_needs_no_names() {
     };
     let (second, added) = (load("b"), load("d"));
     assert_eq!(
-        (second.resp_listen.unwrap().port(), second.birth.len()),
+        (second.resp_listen.all()[0].port(), second.birth.len()),
         (7380, 3)
     );
     assert_eq!(

@@ -1,5 +1,6 @@
 //! The first steps of a user: `quorate run` without a configuration, and `quorate init`.
 
+mod addresses;
 mod bundles;
 mod first_steps;
 mod guides;

@@ -166,7 +166,7 @@ fn server(shared: &Shared, text: &mut String) {
     line!(
         text,
         "tcp_port:{}",
-        shared.config().listen.map_or(0, |addr| addr.port())
+        shared.config().listen.first().map_or(0, |addr| addr.port())
     );
     line!(text, "server_time_usec:{}", shared.env.clock.civil_micros());
     line!(text, "uptime_in_seconds:{uptime}");
