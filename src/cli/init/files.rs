@@ -9,6 +9,7 @@ use super::AUTHORITY_DIR;
 use super::inventory::{BundlePlan, Inventory};
 use crate::app::bundle::{CONFIG_FILE, CRL_FILE};
 use crate::cli::private_dir::PrivateDir;
+use quorate_config::Sources;
 use quorate_core::model::{Millis, NodeId};
 use quorate_core::text::read_text;
 use quorate_net::{CertificateAuthority, Identity, Role};
@@ -58,8 +59,9 @@ impl ClusterDir {
             "{} was not written by `quorate init`: choose another --dir",
             certs.display()
         );
-        let inventory = serde_json::from_str(&read(&file)?)
+        let mut inventory: Inventory = serde_json::from_str(&read(&file)?)
             .with_context(|| format!("cannot read {}", file.display()))?;
+        inventory.read_zones(|name| config_in(&dir.join(name.as_str())));
         let authority = CertificateAuthority::load(&certs)?;
         ensure!(
             cluster.is_none_or(|name| name == authority.cluster()),
@@ -176,6 +178,16 @@ impl ClusterDir {
 
 /// A rename of a file: the old path and the new one.
 type Move = (PathBuf, PathBuf);
+
+/// The configuration file of a bundle, without the environment: that is not the one of its machine.
+fn config_in(bundle: &Path) -> Option<Sources> {
+    let path = bundle.join(CONFIG_FILE);
+    let text = read(&path).ok()?;
+    Some(Sources {
+        file: Some((path, text)),
+        ..Sources::default()
+    })
+}
 
 fn exists(path: &Path) -> bool {
     path.symlink_metadata().is_ok()

@@ -6,9 +6,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use anyhow::{Context, bail, ensure};
 use serde::{Deserialize, Serialize};
 
-use super::machine::Machine;
+use super::machine::{Machine, MachineArg};
+use super::zones::{Zones, abridged};
 use quorate_config::{Checked, Settings, Sources};
 use quorate_core::model::NodeId;
+use quorate_core::ring::Role;
 
 /// What `quorate init` remembers for the machines that are added later.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -17,6 +19,9 @@ pub(super) struct Inventory {
     /// The names of the machines that were given with `--proxy`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     proxies: BTreeSet<NodeId>,
+    /// Apart from `machines`, so that earlier releases can read those.
+    #[serde(default, skip_serializing_if = "Zones::is_empty")]
+    zones: Zones,
     /// The `--set` of the first call, and the ring-wide ones of later calls.
     set: Vec<String>,
 }
@@ -29,6 +34,8 @@ pub(super) struct BundlePlan {
     pub(super) config: String,
     /// What the bundle's configuration file means, apart from names, paths and `quic_listen`.
     pub(super) checked: Checked,
+    /// Whether the zone of the machine was chosen for it, and is no default. The choice may be to have none.
+    has_own_zone: bool,
 }
 
 impl Inventory {
@@ -44,17 +51,32 @@ impl Inventory {
     }
 
     /// Makes proxies of machines that are about to be added. One that has its bundle keeps its role.
-    pub(super) fn mark_proxies(&mut self, machines: &[Machine]) {
-        let new = machines.iter().filter(|of| !self.machines.contains(of));
+    pub(super) fn mark_proxies(&mut self, args: &[MachineArg]) {
+        let new = args
+            .iter()
+            .map(|arg| &arg.machine)
+            .filter(|of| !self.machines.contains(of));
         self.proxies.extend(new.map(|of| of.name.clone()));
     }
 
-    /// Forgets the roles of machines that are removed and not replaced.
-    pub(super) fn forget_proxies(&mut self, names: &[NodeId]) {
-        self.proxies.retain(|name| !names.contains(name));
+    /// Takes the zones from the configurations in the bundles, as far as those are still there.
+    pub(super) fn read_zones(&mut self, config_of: impl Fn(&NodeId) -> Option<Sources>) {
+        for Machine { name, .. } in &self.machines {
+            if let Some(config) = config_of(name) {
+                self.zones.on_bundle(name, &config);
+            }
+        }
     }
 
-    /// Forgets machines.
+    /// Forgets the roles and zones of machines that are removed and not replaced.
+    pub(super) fn forget(&mut self, names: &[NodeId]) {
+        for name in names {
+            self.proxies.remove(name);
+            self.zones.set(name, "");
+        }
+    }
+
+    /// Takes machines off the list. Their roles and zones stay, for those that replace them.
     pub(super) fn remove(&mut self, names: &[NodeId]) -> anyhow::Result<()> {
         for name in names {
             let place = self
@@ -72,22 +94,11 @@ impl Inventory {
     /// Adds the machines that it does not have yet, and plans their bundles.
     pub(super) fn add(
         &mut self,
-        machines: &[Machine],
+        args: &[MachineArg],
         set: &[String],
     ) -> anyhow::Result<Vec<BundlePlan>> {
         let before = self.machines.len();
-        for machine in machines {
-            if !self.machines[..before].contains(machine) {
-                ensure!(
-                    self.machines.len() < MACHINES_MAX,
-                    "at most {MACHINES_MAX} machines are supported"
-                );
-                self.machines
-                    .iter()
-                    .try_for_each(|other| machine.check_beside(other))?;
-                self.machines.push(machine.clone());
-            }
-        }
+        let zones = self.append(args, given_in(set, "zone").as_deref())?;
         ensure!(
             self.machines.len() > before,
             "these machines have their bundles already, and nothing is overwritten"
@@ -107,15 +118,20 @@ impl Inventory {
         if let Some(key) = OWN_KEYS.iter().find(|key| given.given(key).is_some()) {
             bail!("--set cannot change {key}: it follows from NAME=ADDRESS and --cluster");
         }
+        let plans = (before..).zip(&zones);
         let plans =
-            (before..self.machines.len()).map(|place| self.plan(place, before == 0, &given));
+            plans.map(|(place, zone)| self.plan(place, before == 0, &given, zone.as_deref()));
         let plans = plans.collect::<anyhow::Result<Vec<_>>>()?;
+        for plan in &plans {
+            self.zones
+                .set(&plan.machine.name, &plan.checked.settings.zone);
+        }
 
         let first = Sources {
             set: self.set.clone(),
             ..Sources::default()
         };
-        let earlier = (0..before).map(|place| self.plan(place, true, &first));
+        let earlier = (0..before).map(|place| self.plan(place, true, &first, None));
         let earlier = earlier.collect::<anyhow::Result<Vec<_>>>()?;
         check_ports(&earlier, &plans)?;
         let settings = &plans[0].checked.settings;
@@ -137,7 +153,77 @@ impl Inventory {
         Ok(plans)
     }
 
-    fn plan(&self, place: usize, is_founder: bool, given: &Sources) -> anyhow::Result<BundlePlan> {
+    /// What may be wrong with the zones of the machines that were just added.
+    pub(super) fn zone_warnings(&self, plans: &[BundlePlan]) -> Vec<String> {
+        let members = Vec::from_iter(self.members().map(|member| &member.name));
+        let mut warnings = Vec::new();
+        for plan in plans.iter().filter(|plan| !plan.has_own_zone) {
+            let name = &plan.machine.name;
+            let settings = &plan.checked.settings;
+            let risk = match settings.role {
+                Role::Member => "the loss of its real zone could take two copies of a key",
+                Role::Proxy => "its reads could leave its real zone without need",
+            };
+            warnings.extend(self.zones.doubt(settings, &members).map(|doubt| {
+                format!("{name} {doubt}: {risk}. Before you copy its bundle, set `zone` in its quorate.toml")
+            }));
+        }
+        let is_new = |name: &NodeId| plans.iter().any(|plan| plan.machine.name == *name);
+        let (new, old): (Vec<_>, Vec<_>) = members.into_iter().partition(|name| is_new(name));
+        let has_zone = |name: &&NodeId| self.zones.of(name).is_some();
+        if new.iter().any(has_zone) && !old.is_empty() && !old.iter().any(has_zone) {
+            warnings.push(format!(
+                "the bundles of {} have no zone here. If they have none on their machines either, the first member with a zone \
+                 must hold all data: see docs/design/ring.md#weights-and-zones",
+                abridged(&Vec::from_iter(old.iter().map(|name| name.as_str())))
+            ));
+        }
+        warnings
+    }
+
+    /// Appends the machines that are not on the list. Returns the zone that was chosen for each: beside its address, for the
+    /// whole call, or for the machine that it replaces.
+    fn append(
+        &mut self,
+        args: &[MachineArg],
+        zone_of_call: Option<&str>,
+    ) -> anyhow::Result<Vec<Option<String>>> {
+        let before = self.machines.len();
+        let mut zones = Vec::new();
+        for MachineArg { machine, zone } in args {
+            let zone = zone.as_deref();
+            let known = self.zones.of(&machine.name);
+            if self.machines[..before].contains(machine) {
+                ensure!(
+                    zone.is_none_or(|zone| zone == known.unwrap_or_default()),
+                    "{} has its bundle already, and nothing is overwritten: set `zone` in its quorate.toml, here and on its \
+                     machine",
+                    machine.name
+                );
+                continue;
+            }
+            ensure!(
+                self.machines.len() < MACHINES_MAX,
+                "at most {MACHINES_MAX} machines are supported"
+            );
+            self.machines
+                .iter()
+                .try_for_each(|other| machine.check_beside(other))?;
+            self.machines.push(machine.clone());
+            zones.push(zone.or(zone_of_call).or(known).map(str::to_owned));
+        }
+        Ok(zones)
+    }
+
+    fn plan(
+        &self,
+        place: usize,
+        is_founder: bool,
+        given: &Sources,
+        zone: Option<&str>,
+    ) -> anyhow::Result<BundlePlan> {
+        let mut given = given.clone();
+        given.set.extend(zone.map(|zone| format!("zone={zone}")));
         let machine = &self.machines[place];
         // A host name may resolve only on its own machine, so it is not looked up here.
         let quic = SocketAddr::new(machine.ip().unwrap_or(EXAMPLE_IP), machine.address.port);
@@ -169,6 +255,7 @@ impl Inventory {
             machine: machine.clone(),
             config,
             checked,
+            has_own_zone: zone.is_some(),
         })
     }
 
@@ -232,11 +319,16 @@ impl Inventory {
 
 /// Whether a `--set` has a key that should be the same on all machines.
 fn is_ring_wide(set: &str) -> bool {
-    let given = Sources {
-        set: vec![set.to_owned()],
+    Settings::ring_wide().any(|key| given_in(&[set.to_owned()], key).is_some())
+}
+
+/// The value that these `--set` give a key.
+fn given_in(set: &[String], key: &str) -> Option<String> {
+    let sources = Sources {
+        set: set.to_vec(),
         ..Sources::default()
     };
-    Settings::ring_wide().any(|key| given.given(key).is_some())
+    sources.given(key)
 }
 
 /// Checks that no two nodes of one machine have the same TCP address.

@@ -1,4 +1,4 @@
-//! One `NAME=ADDRESS` of `quorate init`.
+//! One `NAME=ADDRESS[,zone=ZONE]` of `quorate init`.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
@@ -82,6 +82,39 @@ impl TryFrom<String> for Machine {
 impl From<Machine> for String {
     fn from(machine: Machine) -> Self {
         machine.to_string()
+    }
+}
+
+/// A machine as it is written on the command line.
+#[derive(Debug, Clone)]
+pub(super) struct MachineArg {
+    pub(super) machine: Machine,
+    /// `None`: not given. Empty: the machine is to have no zone.
+    pub(super) zone: Option<String>,
+}
+
+impl FromStr for MachineArg {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> anyhow::Result<Self> {
+        let Some((machine, option)) = text.split_once(',') else {
+            return Ok(Self {
+                machine: text.parse()?,
+                zone: None,
+            });
+        };
+        let zone = option.trim_start().strip_prefix("zone=").context(
+            "only a zone can follow a comma, as in cache-1=10.0.0.5,zone=a: separate machines with spaces",
+        )?;
+        let zone = zone.trim();
+        ensure!(
+            zone.is_empty() || zone.parse::<NodeId>().is_ok(),
+            "a zone has up to 63 of a-z A-Z 0-9 . _ -"
+        );
+        Ok(Self {
+            machine: machine.parse()?,
+            zone: Some(zone.to_owned()),
+        })
     }
 }
 

@@ -3,6 +3,7 @@
 mod files;
 mod inventory;
 mod machine;
+mod zones;
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -13,7 +14,7 @@ use clap::Args;
 
 use self::files::ClusterDir;
 use self::inventory::BundlePlan;
-use self::machine::Machine;
+use self::machine::{Machine, MachineArg};
 use super::dev::shell_word;
 use super::flags;
 use super::sockets::CLUSTER_DIR;
@@ -28,6 +29,7 @@ use quorate_net::utc_text;
     --dir.\n\nExamples:\n  \
     quorate init cache-1=10.0.0.5 cache-2=10.0.0.6 cache-3=10.0.0.7\n  \
     quorate init cache-4=10.0.0.8\n  \
+    quorate init cache-1=10.0.0.5,zone=a cache-2=10.0.0.6,zone=b cache-3=10.0.0.7,zone=c\n  \
     quorate init --proxy app-1=10.0.1.5 --proxy app-2=10.0.1.6\n  \
     quorate init --replace cache-3=10.0.0.9\n  \
     quorate init --remove cache-2\n  \
@@ -35,15 +37,15 @@ use quorate_net::utc_text;
 )]
 pub struct InitArgs {
     /// The name of each node, and the IP address or host name at which the others reach it, with its UDP port if that is
-    /// not 7479
+    /// not 7479. To give it a zone, write NAME=ADDRESS,zone=ZONE, also for --proxy and --replace
     #[arg(value_name = "NAME=ADDRESS", required_unless_present_any = ["proxy", "replace", "remove"])]
-    machines: Vec<Machine>,
+    machines: Vec<MachineArg>,
     /// A machine whose node is a proxy, which serves its application but holds no data; can be repeated
     #[arg(long, value_name = "NAME=ADDRESS")]
-    proxy: Vec<Machine>,
-    /// Write a new bundle for a machine that the cluster has, at its new address; can be repeated
+    proxy: Vec<MachineArg>,
+    /// Write a new bundle for a machine that the cluster has, at its new address; can be repeated. It keeps its zone
     #[arg(long, value_name = "NAME=ADDRESS")]
-    replace: Vec<Machine>,
+    replace: Vec<MachineArg>,
     /// Forget a machine, so that later bundles do not name it; can be repeated. The ring itself does not change
     #[arg(long, value_name = "NAME")]
     remove: Vec<NodeId>,
@@ -65,11 +67,11 @@ pub struct InitArgs {
 /// Runs the subcommand.
 pub fn run(args: &InitArgs, now: Millis, out: &mut dyn Write) -> anyhow::Result<()> {
     let mut cluster = ClusterDir::open(&args.dir, args.cluster.as_deref(), now)?;
-    let replaced = Vec::from_iter(args.replace.iter().map(|machine| machine.name.clone()));
+    let replaced = Vec::from_iter(args.replace.iter().map(|arg| arg.machine.name.clone()));
     cluster
         .inventory
         .remove(&[&args.remove[..], &replaced].concat())?;
-    cluster.inventory.forget_proxies(&args.remove);
+    cluster.inventory.forget(&args.remove);
     cluster.inventory.mark_proxies(&args.proxy);
     let machines = [&args.replace[..], &args.machines, &args.proxy].concat();
     let plans = if machines.is_empty() {
@@ -141,9 +143,13 @@ fn print_bundles(
         };
         let resp = shown(checked.settings.resp_listen.all());
         let http = shown(checked.settings.http_listen.as_slice());
+        let zone = match checked.settings.zone.as_str() {
+            "" => String::new(),
+            zone => format!(", zone {zone}"),
+        };
         writeln!(
             out,
-            "  {}  peers {} (UDP), Redis clients {resp}, ring page {http}",
+            "  {}  peers {} (UDP), Redis clients {resp}, ring page {http}{zone}",
             machine.name, machine.address
         )?;
     }
@@ -151,6 +157,9 @@ fn print_bundles(
 
     let checked = &plans[0].checked;
     for warning in &checked.warnings {
+        writeln!(out, "warning: {warning}")?;
+    }
+    for warning in cluster.inventory.zone_warnings(plans) {
         writeln!(out, "warning: {warning}")?;
     }
     let quorum = checked.settings.quorum();

@@ -5,6 +5,7 @@ mod bundles;
 mod first_steps;
 mod guides;
 mod standalone;
+mod zones;
 
 use std::fs;
 use std::net::TcpStream;

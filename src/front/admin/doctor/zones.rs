@@ -4,13 +4,34 @@ use std::collections::BTreeMap;
 
 use super::{Doctor, Finding};
 use quorate_core::model::majority;
-use quorate_core::ring::{Member, Phase, View};
+use quorate_core::ring::{Member, Phase, Role, View};
 
 impl Doctor {
     pub(super) fn zones(&self) -> Vec<Finding> {
         let view = self.status.coordinator.view();
-        Vec::from_iter(vital_zones(&view).into_iter().chain(uneven_zones(&view)))
+        let findings = [missing_zones, vital_zones, uneven_zones].map(|check| check(&view));
+        findings.into_iter().flatten().collect()
     }
+}
+
+/// Names the members without a zone, if others have one.
+fn missing_zones(view: &View) -> Option<Finding> {
+    let members = view.members().iter().filter(|of| of.role == Role::Member);
+    let (without, with): (Vec<_>, Vec<_>) = members.partition(|member| member.zone.is_empty());
+    if without.is_empty() || with.is_empty() {
+        return None;
+    }
+    let named = without.iter().take(NAMED_MAX).map(|of| of.id.as_str());
+    let named = Vec::from_iter(named).join(", ");
+    let who = match without.len() {
+        1 => format!("{named} has"),
+        count if count <= NAMED_MAX => format!("{named} have"),
+        count => format!("{named} and {} more have", count - NAMED_MAX),
+    };
+    let found = format!("{who} no zone, while other members have one");
+    let advice = "set `zone` in the configuration of each, and reload it; until then they count as a zone of their own, \
+                  so the loss of one real zone can take two copies of a key, and requests for it fail";
+    Some(Finding::warning("zones", found, advice))
 }
 
 /// Names the zones without which some keys have no majority, although they would have one without any single member.
@@ -80,6 +101,7 @@ fn uneven_zones(view: &View) -> Option<Finding> {
 
 /// Where partitions are few, a node may hold nearly so many more than its share without zones too.
 const SPARE_PARTITIONS: u64 = 16;
+const NAMED_MAX: usize = 5;
 
 #[cfg(test)]
 mod tests {
@@ -87,20 +109,35 @@ mod tests {
     use crate::admin::doctor::Severity;
     use quorate_core::ring::{Partitions, RingParams};
 
+    fn ring_in(zones: &str) -> View {
+        let params = RingParams {
+            cluster: "blue".to_owned(),
+            partitions: Partitions::new(16).unwrap(),
+            n: 3,
+        };
+        let members = zones.split(',').enumerate().map(|(number, zone)| Member {
+            zone: zone.to_owned(),
+            ..Member::new(format!("n{number}").parse().unwrap())
+        });
+        View::new(params, members.collect())
+    }
+
+    #[test]
+    fn members_without_a_zone_are_named_if_others_have_one() {
+        let found = |zones: &str| missing_zones(&ring_in(zones)).map(|finding| finding.found);
+        assert_eq!([found("a,b,c"), found(",,")], [None, None]);
+        for (zones, start) in [
+            ("a,b,c,", "n3 has no zone"),
+            (",a,", "n0, n2 have no zone"),
+            ("a,,,,,,,", "n1, n2, n3, n4, n5 and 2 more have no zone"),
+        ] {
+            assert!(found(zones).unwrap().starts_with(start), "{zones}");
+        }
+    }
+
     #[test]
     fn zones_that_hold_a_majority_are_named() {
-        let found = |zones: &str| {
-            let params = RingParams {
-                cluster: "blue".to_owned(),
-                partitions: Partitions::new(16).unwrap(),
-                n: 3,
-            };
-            let members = zones.split(',').enumerate().map(|(number, zone)| Member {
-                zone: zone.to_owned(),
-                ..Member::new(format!("n{number}").parse().unwrap())
-            });
-            vital_zones(&View::new(params, members.collect())).map(|finding| finding.found)
-        };
+        let found = |zones: &str| vital_zones(&ring_in(zones)).map(|finding| finding.found);
         for harmless in ["a,b,c", "a,a,b,b,c,c", ",,", "a", "a,b"] {
             assert_eq!(found(harmless), None, "{harmless}");
         }
