@@ -21,7 +21,7 @@ use quorate_front::admin::doctor;
 use quorate_front::listen::address::ListenAddress;
 use quorate_front::resp_server::{self, LevelRules, Password, SlowRules};
 use quorate_net::{
-    self as net, CertificateEnd, CredentialFiles, Credentials, load_chain, load_key,
+    self as net, CertificateEnd, CredentialFiles, Credentials, TlsError, load_chain, load_key,
 };
 use quorate_node::handoff;
 use quorate_node::policy::ConfiguredPolicy;
@@ -57,9 +57,21 @@ pub(super) fn credential_files(settings: &Settings) -> anyhow::Result<Credential
 }
 
 /// Reads the files and checks that they belong to this node.
+///
+/// A solitary node shows its certificate to no Redis client, so it takes an expired one: the files are checked for the last
+/// moment at which they were valid. Whoever connects over QUIC still refuses it.
 pub(super) fn credentials(settings: &Settings, now: Millis) -> anyhow::Result<Credentials> {
     let files = credential_files(settings)?;
-    let credentials = Credentials::load(&files, now)?;
+    let mut moment = now;
+    let credentials = loop {
+        match Credentials::load(&files, moment) {
+            // Once for each expired certificate of the chain, at most.
+            Err(TlsError::Expired { not_after, .. }) if settings.is_solitary() => {
+                moment = not_after;
+            }
+            loaded => break loaded?,
+        }
+    };
     own_credentials(settings, &credentials, &files.cert)
 }
 
@@ -366,6 +378,7 @@ pub(super) fn doctor_config(settings: &Settings) -> doctor::Config {
     doctor::Config {
         data_dir: settings.data_dir.clone(),
         hint_bytes_max: settings.hint_max_bytes.0,
+        is_solitary: settings.is_solitary(),
         listens: listens.collect::<Vec<(&str, SocketAddr)>>(),
     }
 }

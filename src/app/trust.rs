@@ -12,7 +12,7 @@ use super::parts;
 use quorate_cluster::status::NodeStatus;
 use quorate_config::Settings;
 use quorate_core::model::{Millis, NodeId};
-use quorate_front::admin::certificates::{CertificateWatch, ending, ignored};
+use quorate_front::admin::certificates::{CertificateWatch, OPTIONAL_RENEWAL, ending, ignored};
 use quorate_net::{CertificateEnd, Credentials, Endpoint};
 
 /// The watched files, and the last warnings about them.
@@ -22,6 +22,8 @@ pub(super) struct TrustFiles {
     seen: Vec<Option<Trace>>,
     /// Whether the files were changed recently: the change may not be complete yet.
     changing: bool,
+    /// Whether the node is configured as a whole cluster.
+    is_solitary: bool,
     /// The last warning about each certificate.
     warned: BTreeMap<String, String>,
     /// Changes when peers may have published other certificates.
@@ -47,6 +49,7 @@ impl TrustFiles {
             seen: paths.iter().map(trace).collect(),
             paths,
             changing: false,
+            is_solitary: settings.is_solitary(),
             warned: BTreeMap::new(),
             changes: None,
             peers: Vec::new(),
@@ -82,7 +85,7 @@ impl TrustFiles {
         for (which, until) in watch.ends(credentials, now) {
             let whose = match which {
                 "ca" => "an authority in ca_file".to_owned(),
-                "resp" => "the certificate for Redis clients (resp_tls_cert)".to_owned(),
+                "resp" => FOR_REDIS_CLIENTS.to_owned(),
                 _ => format!("the certificate of this node, {},", status.self_id),
             };
             all.insert(whose, until);
@@ -110,7 +113,10 @@ impl TrustFiles {
             };
             // The text contains the number of days, so it changes every day.
             if self.warned.get(whose) != Some(&text) {
-                if end.until < now {
+                let is_alone = self.is_solitary && status.coordinator.view().members().len() <= 1;
+                if is_alone && whose != FOR_REDIS_CLIENTS {
+                    warn!("{text}; {OPTIONAL_RENEWAL}");
+                } else if end.until < now {
                     error!("{text}: new connections with it are refused; renew it");
                 } else {
                     warn!("{text}; renew it");
@@ -162,3 +168,5 @@ fn trace(path: &PathBuf) -> Option<Trace> {
         found.mtime_nsec(),
     ))
 }
+
+const FOR_REDIS_CLIENTS: &str = "the certificate for Redis clients (resp_tls_cert)";

@@ -410,6 +410,17 @@ impl Settings {
         self.quorum
     }
 
+    /// Whether this node is a whole cluster: it keeps the only copy of each key, and looks for no other node.
+    #[must_use]
+    pub fn is_solitary(&self) -> bool {
+        let seeks_others = !self.seeds.is_empty()
+            || !self.discovery.is_empty()
+            || self.discovery_file.is_some()
+            || self.join_only
+            || self.role == Role::Proxy;
+        self.quorum.n() == 1 && !seeks_others
+    }
+
     /// The address at which other nodes reach this one. Its port is 0 if the system chooses the
     /// port of `quic_listen` and `quic_advertise` is not set.
     #[must_use]

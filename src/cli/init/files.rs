@@ -86,7 +86,7 @@ impl ClusterDir {
         &self,
         plans: &[BundlePlan],
         replaced: &[NodeId],
-        days: u32,
+        days: Option<u32>,
         now: Millis,
     ) -> anyhow::Result<WrittenBundles> {
         fs::create_dir_all(&self.dir)
@@ -110,10 +110,9 @@ impl ClusterDir {
         let mut bundles = Vec::new();
         let mut moves = Vec::new();
         let mut until = now;
-        for BundlePlan {
-            machine, config, ..
-        } in plans
-        {
+        for plan in plans {
+            let machine = &plan.machine;
+            let days = days.unwrap_or_else(|| default_days(plan));
             let identity =
                 Identity::new(self.authority.cluster(), Role::Node, machine.name.clone())?;
             let issued = self.authority.issue(&identity, &[], days, now)?;
@@ -121,7 +120,7 @@ impl ClusterDir {
             let bundle = PrivateDir::create(&self.dir, UNFINISHED)?;
             bundle.write_certificates(&self.authority, &issued)?;
             bundle.write(CRL_FILE, &revocations)?;
-            bundle.write(CONFIG_FILE, config)?;
+            bundle.write(CONFIG_FILE, &plan.config)?;
             moves.push((
                 bundle.path().to_owned(),
                 self.dir.join(machine.name.as_str()),
@@ -176,6 +175,15 @@ impl ClusterDir {
     }
 }
 
+/// How long the certificate in a bundle lasts. A solitary node has no peers that would check it.
+fn default_days(plan: &BundlePlan) -> u32 {
+    if plan.checked.settings.is_solitary() {
+        AUTHORITY_DAYS
+    } else {
+        NODE_DAYS
+    }
+}
+
 /// A rename of a file: the old path and the new one.
 type Move = (PathBuf, PathBuf);
 
@@ -215,4 +223,5 @@ const INVENTORY_FILE: &str = "machines.json";
 const UNFINISHED: &str = ".unfinished-";
 const REPLACEMENTS_MAX: u32 = 1_000;
 const AUTHORITY_DAYS: u32 = 3650;
+const NODE_DAYS: u32 = 365;
 const FILE_BYTES_MAX: u64 = 1 << 20;

@@ -59,9 +59,9 @@ pub struct InitArgs {
     /// machines that are added later
     #[arg(long = "set", value_name = "KEY=VALUE")]
     set: Vec<String>,
-    /// Days until the certificates of the nodes expire
-    #[arg(long, default_value_t = 365, value_parser = flags::days)]
-    days: u32,
+    /// Days until the certificates of the nodes expire [default: 365; for a cluster of one machine, 3650]
+    #[arg(long, value_parser = flags::days)]
+    days: Option<u32>,
 }
 
 /// Runs the subcommand.

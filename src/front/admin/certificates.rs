@@ -129,6 +129,10 @@ pub fn ending(whose: &str, end: CertificateEnd, now: Millis) -> Option<String> {
     }
 }
 
+/// The advice for the certificate of a node that is its whole cluster, and for that of its authority.
+pub const OPTIONAL_RENEWAL: &str = "a single node serves Redis clients without it; only native clients, `--connect` and \
+                                    further nodes need it renewed: docs/security.md#renew";
+
 /// What is ignored in the files, and what to do about it.
 #[must_use]
 pub fn ignored(credentials: &Credentials, now: Millis) -> Vec<(&'static str, &'static str)> {

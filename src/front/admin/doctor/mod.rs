@@ -18,15 +18,15 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub use self::reloads::ReloadWatch;
-use super::certificates::{CertificateWatch, ending, ignored};
+use super::certificates::{CertificateWatch, OPTIONAL_RENEWAL, ending, ignored};
 use crate::resp_server::RespServer;
 use quorate_cluster::image::REJECTED;
 use quorate_cluster::membership::Load;
 use quorate_cluster::status::NodeStatus;
-use quorate_core::model::{NodeId, lock};
+use quorate_core::model::{Millis, NodeId, lock};
 use quorate_core::ring::Member;
 use quorate_env::SchedulerWatch;
-use quorate_net::{Endpoint, Identity};
+use quorate_net::{Credentials, Endpoint, Identity};
 
 /// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -70,6 +70,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// How much disk space the node's hints may take.
     pub hint_bytes_max: u64,
+    /// Whether the node is configured as a whole cluster, and so starts with an expired certificate.
+    pub is_solitary: bool,
     /// TCP addresses that the node listens on, with their configuration keys.
     pub listens: Vec<(&'static str, SocketAddr)>,
 }
@@ -183,32 +185,7 @@ impl Doctor {
         const CHECK: &str = "certificates";
         let now = self.status.env.clock.civil();
         let credentials = self.endpoint.credentials();
-        let own = &self.status.self_id;
-        let mut findings = Vec::new();
-        for (which, until) in self.certificates.ends(&credentials, now) {
-            let (whose, advice) = match which {
-                "ca" => (
-                    "an authority in ca_file".to_owned(),
-                    "replace the authority in three steps: docs/security.md#replace-the-authority"
-                        .to_owned(),
-                ),
-                "resp" => (
-                    "the certificate for Redis clients (resp_tls_cert)".to_owned(),
-                    "renew it: the node loads the new file automatically".to_owned(),
-                ),
-                _ => (
-                    format!("the certificate of this node, {own}, or its chain (cert_file)"),
-                    format!(
-                        "`{}` where the authority is, and copy \
-                         certificate and key here: the node loads them automatically",
-                        renewal(own, Some(credentials.identity()))
-                    ),
-                ),
-            };
-            if let Some(found) = ending(&whose, until, now) {
-                findings.push(Finding::problem(CHECK, found, advice));
-            }
-        }
+        let mut findings = self.own_expiries(&credentials, now);
         for member in self.others() {
             let until = self
                 .load_of(&member)
@@ -240,6 +217,43 @@ impl Doctor {
         if findings.is_empty() {
             let found = format!("none expires soon, {} revoked", revocations.len());
             findings.push(Finding::ok(CHECK, found));
+        }
+        findings
+    }
+
+    /// The certificates of this node that have expired or are due for renewal.
+    fn own_expiries(&self, credentials: &Credentials, now: Millis) -> Vec<Finding> {
+        const CHECK: &str = "certificates";
+        let own = &self.status.self_id;
+        let is_alone = self.config.is_solitary && self.others().is_empty();
+        let mut findings = Vec::new();
+        for (which, until) in self.certificates.ends(credentials, now) {
+            let (whose, advice) = match which {
+                "ca" => (
+                    "an authority in ca_file".to_owned(),
+                    "replace the authority in three steps: docs/security.md#replace-the-authority"
+                        .to_owned(),
+                ),
+                "resp" => (
+                    "the certificate for Redis clients (resp_tls_cert)".to_owned(),
+                    "renew it: the node loads the new file automatically".to_owned(),
+                ),
+                _ => (
+                    format!("the certificate of this node, {own}, or its chain (cert_file)"),
+                    format!(
+                        "`{}` where the authority is, and copy \
+                         certificate and key here: the node loads them automatically",
+                        renewal(own, Some(credentials.identity()))
+                    ),
+                ),
+            };
+            findings.extend(ending(&whose, until, now).map(|found| {
+                if is_alone && which != "resp" {
+                    Finding::warning(CHECK, found, OPTIONAL_RENEWAL)
+                } else {
+                    Finding::problem(CHECK, found, advice)
+                }
+            }));
         }
         findings
     }
