@@ -343,7 +343,7 @@ fn read_text(path: &Path) -> Result<String, ConfigErrors> {
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Variables of our own programs that are not keys, without the prefix.
-const OTHER_VARIABLES: [&str; 2] = ["BENCH_PASSWORD", "SOCKET"];
+const OTHER_VARIABLES: [&str; 3] = ["BENCH_PASSWORD", "CONTAINER", "SOCKET"];
 /// The additional prefix of the simulator's variables.
 const SIMULATOR_VARIABLES: &str = "SIM_";
 

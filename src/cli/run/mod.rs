@@ -1,6 +1,7 @@
 //! `quorate run`: one node in the foreground, as systemd and containers expect it.
 
 mod activation;
+mod container;
 mod log;
 mod log_lines;
 mod log_targets;
@@ -37,7 +38,7 @@ use quorate_env::{
 };
 
 /// Arguments of `run`.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 #[command(
     after_help = "Unless a setting belongs to a cluster (names, certificates, seeds, n), it serves a single node on 127.0.0.1 at once.\n\n\
     Exit codes: 0 after SIGTERM or SIGINT; 78 if the configuration or a file that it refers \
@@ -72,12 +73,22 @@ pub struct RunArgs {
     #[arg(long)]
     take_over: bool,
     /// Run as the image does: with the configuration or bundle in /etc/quorate, if there is one. A single node listens on all
-    /// addresses, with `protected_mode` off.
+    /// addresses, for Redis clients and for its ring page, with `protected_mode` off. The image sets `QUORATE_CONTAINER=true`,
+    /// which does the same.
     #[arg(long)]
     container: bool,
 }
 
 impl RunArgs {
+    /// Adds what the environment asks for.
+    fn with_environment(&self) -> Result<Self, ConfigErrors> {
+        let is_implied = container::is_implied(&read_sources(None, self.set.clone())?)?;
+        Ok(Self {
+            container: self.container || is_implied,
+            ..self.clone()
+        })
+    }
+
     fn path(&self) -> Option<&Path> {
         let mounted = || {
             let file = Path::new(SERVICE_CONFIG);
@@ -147,7 +158,10 @@ impl<'a> Launch<'a> {
         let activation = Activation::from_systemd();
         let kind = match args.sign_of_cluster(&read_sources(args.path(), args.set.clone())?) {
             Some(sign) => NodeKind::OfCluster(sign),
-            None => NodeKind::Single(Standalone::prepare(&args.single_sources()?)?),
+            None => NodeKind::Single(Standalone::prepare(
+                &args.single_sources()?,
+                args.container,
+            )?),
         };
         Ok(Self {
             args,
@@ -211,6 +225,7 @@ pub struct Logged;
 
 /// Runs a node until SIGTERM or SIGINT.
 pub fn run(args: &RunArgs) -> anyhow::Result<()> {
+    let args = &args.with_environment()?;
     let launch = Launch::new(args)?;
     let (settings, warnings) = launch.load()?;
     // Before this process, perhaps of another user, touches the files of the service.

@@ -31,7 +31,7 @@ pub(super) struct Standalone {
 
 impl Standalone {
     /// Listens first, so that early clients wait instead of being refused.
-    pub(super) fn prepare(sources: &Sources) -> anyhow::Result<Self> {
+    pub(super) fn prepare(sources: &Sources, is_container: bool) -> anyhow::Result<Self> {
         let wanted = load_single(sources.clone(), &[])?.settings;
         let resp = wanted.resp_listen.all().iter().map(|address| {
             TcpListener::bind(address).map_err(|cause| {
@@ -40,10 +40,7 @@ impl Standalone {
         });
         let resp = resp.collect::<anyhow::Result<Vec<_>>>()?;
         let port = wanted.resp_listen.local().map_or(0, |at| at.port());
-        let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
-        // Any port at a fixed distance from a chosen one may be the one that is chosen for the next node.
-        let http =
-            bind(if port == RESP_PORT { HTTP_PORT } else { 0 }).or_else(|_in_use| bind(0))?;
+        let http = listen_for_page(port, is_container)?;
 
         remove_abandoned();
         let dir = create_dir(port)?;
@@ -128,6 +125,19 @@ pub(super) fn announce(settings: &Settings) {
         String::from_iter(settings.resp_listen.all().iter().map(resp)),
         settings.http_listen.map(page).unwrap_or_default(),
     ));
+}
+
+/// The default socket for HTTP, beside this port for Redis clients.
+fn listen_for_page(resp_port: u16, is_container: bool) -> io::Result<TcpListener> {
+    let (ip, port) = if is_container {
+        (Ipv4Addr::UNSPECIFIED, HTTP_PORT)
+    } else if resp_port == RESP_PORT {
+        (Ipv4Addr::LOCALHOST, HTTP_PORT)
+    } else {
+        // Any port at a fixed distance from a chosen one may be the one that is chosen for the next node.
+        (Ipv4Addr::LOCALHOST, 0)
+    };
+    TcpListener::bind((ip, port)).or_else(|_in_use| TcpListener::bind((ip, 0)))
 }
 
 fn create_dir(port: u16) -> anyhow::Result<PrivateDir> {

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod bundles;
+mod container;
 mod expiry;
 mod first_steps;
 mod guides;
