@@ -48,6 +48,19 @@ pub fn load_settings(mut sources: Sources) -> Result<Checked, ConfigErrors> {
     })
 }
 
+/// The admin socket of the node that has this file or bundle. The file may lack settings that the node gets from `--set`, if
+/// it names the socket or `data_dir`.
+#[must_use]
+pub fn admin_socket_in(path: &Path) -> Option<PathBuf> {
+    let mut sources = read_sources(Some(path), Vec::new()).ok()?;
+    if let Ok(checked) = load_settings(sources.clone()) {
+        return Some(checked.settings.admin_socket(None));
+    }
+    imply_files(&mut sources);
+    let named = |key| sources.given(key).map(PathBuf::from);
+    named("admin_socket").or_else(|| Some(named("data_dir")?.join("admin.sock")))
+}
+
 /// Whether a directory has the certificate or the key of a node, under the names of a bundle.
 #[must_use]
 pub fn is_bundle(dir: &Path) -> bool {

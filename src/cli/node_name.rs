@@ -10,7 +10,7 @@ use super::sockets::{
     DEV_DIR, NoReply, SOCKET_VARIABLE, addresses_at, default_sockets, first_live, socket_of_config,
     socket_of_listener, socket_of_port,
 };
-use crate::app::bundle::read_settings;
+use crate::app::bundle::{read_settings, read_sources};
 use crate::app::listen_addresses;
 use crate::app::single::single_node_settings;
 use quorate_core::text::{HostPort, RESP_PORT};
@@ -85,7 +85,6 @@ impl NodeName {
             Some(settings) => Ok(settings),
             None => read_settings(Some(file), Vec::new()).map(|checked| checked.settings),
         };
-        let settings = self.config.as_deref().map(read).transpose()?;
         // A node that runs knows better than its file, which `run --port` overrides.
         let running = match (&self.socket, &self.config, self.port) {
             (Some(socket), ..) => Some(
@@ -97,14 +96,23 @@ impl NodeName {
             (.., Some(port)) => socket_of_port(port).ok().and_then(|at| addresses_at(&at)),
             (None, None, None) => None,
         };
-        let configured = settings.as_ref().map(|settings| {
-            let all = listen_addresses(settings).into_iter();
-            all.map(|(_, address)| address).collect()
-        });
-        let Some(addresses) = running.or(configured) else {
-            return Ok(tcp(format!("127.0.0.1:{}", self.port.unwrap_or(RESP_PORT))));
+        let addresses = match (running, &self.config) {
+            (Some(running), _) => running,
+            (None, Some(config)) => {
+                let all = listen_addresses(&read(config)?).into_iter();
+                all.map(|(_, address)| address).collect()
+            }
+            (None, None) => {
+                return Ok(tcp(format!("127.0.0.1:{}", self.port.unwrap_or(RESP_PORT))));
+            }
         };
-        let has_tls = settings.is_some_and(|settings| settings.resp_tls().is_some());
+        let sources = self
+            .config
+            .as_deref()
+            .map(|file| read_sources(Some(file), Vec::new()));
+        let has_tls = sources
+            .transpose()?
+            .is_some_and(|sources| sources.given("resp_tls_cert").is_some());
         // Those for Redis clients are listed first, and loopback first among them.
         let first = addresses.into_iter().find_map(|address| match address {
             ListenAddress::Tcp(address) => Some(ClientAddress::Tcp {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-use crate::app::bundle::{CONFIG_FILE, DATA_DIR, is_bundle, read_settings};
+use crate::app::bundle::{CONFIG_FILE, DATA_DIR, admin_socket_in, is_bundle};
 use crate::app::single::single_node_settings;
 use quorate_core::text::RESP_PORT;
 use quorate_front::admin::{self, AdminReply, AdminRequest};
@@ -41,7 +41,9 @@ pub(super) enum NoReply {
     #[error("the node at {0} does not reply: its process may be suspended (SIGSTOP) or overloaded")]
     Silent(PathBuf),
     /// The node's socket is not known, because the named configuration file cannot be loaded.
-    #[error("the socket of the node is not known, because {0} cannot be used")]
+    #[error(
+        "the socket of the node is not known, because {0} cannot be used: `quorate config check` shows why"
+    )]
     UnknownSocket(PathBuf),
 }
 
@@ -80,7 +82,7 @@ pub(super) fn first_live(sockets: Vec<PathBuf>) -> Result<PathBuf, NoReply> {
 }
 
 /// The sockets to try if none is named: those of the test cluster in `dev_dir`, those of this user's bundles beside it
-/// and of nodes without a configuration, that of a service, and that in the default `data_dir`.
+/// and of nodes without a configuration, that of a service, and those in the default `data_dir` and in one beside `dev_dir`.
 pub(super) fn default_sockets(dev_dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dev_dir).into_iter().flatten().flatten();
     let sockets = entries.map(|entry| entry.path().join(SOCKET_FILE));
@@ -106,13 +108,21 @@ fn real_sockets(dir: &Path) -> Vec<PathBuf> {
     // Last, so that they take the place of no other node. Most of these bundles run elsewhere.
     let of_init = bundle_sockets(&dir.join(CLUSTER_DIR)).into_iter();
     sockets.extend(of_init.filter(|socket| socket.exists()));
+    // A node without a bundle may have its `data_dir` here.
+    let mut others = Vec::from_iter(
+        entries(dir)
+            .filter(|dir| is_own(dir))
+            .map(|dir| dir.join(SOCKET_FILE)),
+    );
+    others.retain(|socket| socket.exists() && !is_of_dev(socket) && !sockets.contains(socket));
+    others.sort();
+    sockets.extend(others);
     sockets
 }
 
 /// The socket of the running node that has this configuration file.
 pub(super) fn socket_of_config(config: &Path) -> Result<PathBuf, NoReply> {
-    let loaded = read_settings(Some(config), Vec::new());
-    let mut sockets = Vec::from_iter(loaded.ok().map(|it| it.settings.admin_socket(None)));
+    let mut sockets = Vec::from_iter(admin_socket_in(config));
     if let Some(alone) = single_node_settings(config) {
         let port = alone.resp_listen.local().map_or(0, |at| at.port());
         // Unless the file names a socket, it is in a temporary directory.

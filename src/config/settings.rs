@@ -353,7 +353,7 @@ settings! {
 
         /// How much processor time one script (EVAL) may take. A script that takes longer is stopped
         /// with an error, and none of its changes are applied. Only its own keys wait for it.
-        pub script_timeout: Duration = "5s", like "100ms", within "1ms" to "10s";
+        pub script_timeout: Duration = "5s", like "10s", within "1ms" to "10s";
 
         /// Which keyspace events are published, in the letters of Redis's notify-keyspace-events.
         /// Empty: none.

@@ -165,6 +165,11 @@ impl ServerLogin {
                     "its certificate is signed by an authority that is not known here: name that with --ca-file for a node, \
                      or with --source-ca-file for the source of an import ({error})"
                 )
+            } else if error.to_string().contains("CaUsedAsEndEntity") {
+                "its certificate is that of an authority (CA:TRUE), as plain `openssl req -x509` makes it, and cannot stand for \
+                 a server: give the server one that is made with `-addext basicConstraints=CA:FALSE` and `-addext \
+                 subjectAltName=...`, as in docs/security.md#a-password-with-tls"
+                    .to_owned()
             } else {
                 error.to_string()
             };

@@ -243,6 +243,12 @@ fn values_out_of_range_are_reported_with_the_range() {
 }
 
 #[test]
+fn a_script_timeout_above_the_limit_gets_the_limit_as_advice() {
+    let found = problem("script_timeout = \"30s\"");
+    assert!(found.ends_with("script_timeout = \"10s\""), "{found}");
+}
+
+#[test]
 fn syntax_errors_are_reported_with_line_and_column() {
     let found = problem("n = 3\nr = \n");
     assert!(found.starts_with("quorate.toml:3:"), "{found}");

@@ -200,6 +200,41 @@ fn a_single_machine_serves_at_once_and_restarts() {
     }
 }
 
+/// As the guide's `proxy.toml`, which leaves the name and the address to `--set`.
+#[test]
+#[ignore = "slow: real processes"]
+fn a_node_is_found_although_its_file_is_incomplete() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let port = free_ports(1);
+    for step in ["init --cluster blue", "issue --node-prefix web-"] {
+        expect(&mut command(dir, &format!("certs {step}")), 0, "");
+    }
+    let files =
+        "ca_file = 'certs/ca.pem'\ncert_file = 'certs/web-.pem'\nkey_file = 'certs/web-.key'";
+    let config = format!("{files}\nn = 1\nhttp_listen = ''\ndata_dir = 'web-data'");
+    fs::write(dir.join("web.toml"), config).unwrap();
+    let run = format!(
+        "run web.toml --port {port} --set node=web-1 --set quic_listen={}",
+        port + 100
+    );
+    let node = Started::new(&mut command(dir, &run));
+    assert_serves_at_once(&format!("127.0.0.1:{port}"));
+    eventually("it is found by its file", PATIENCE, || {
+        let health = command(dir, "health --config web.toml").output();
+        health.unwrap().status.success()
+    });
+    let report = command(dir, "doctor --json").output().unwrap().stdout;
+    assert!(
+        String::from_utf8(report)
+            .unwrap()
+            .contains("\"self\":\"web-1\"")
+    );
+    let export = "export keys.resp --match c --config web.toml";
+    expect(&mut command(dir, export), 0, "exported 1 keys");
+    node.stop();
+}
+
 #[test]
 fn a_bundle_has_only_its_own_key_and_needs_no_names() {
     let temporary = tempfile::tempdir().unwrap();

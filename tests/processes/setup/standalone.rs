@@ -109,6 +109,25 @@ fn settings_apply_on_top_of_the_defaults() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
+fn a_source_with_the_certificate_of_an_authority_is_explained() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let port = free_ports(2);
+    expect(&mut command(dir, "certs init --cluster blue"), 0, "");
+    let tls = "--set resp_tls_cert=certs/ca.pem --set resp_tls_key=certs/ca.key";
+    let mut source = Started::new(&mut command(dir, &format!("run --port {port} {tls}")));
+    let mut lines = BufReader::new(source.0.stdout.take().unwrap()).lines();
+    assert!(lines.any(|line| line.unwrap() == "ready"));
+    let _target = start(dir, port + 1);
+    let import = format!(
+        "import rediss://127.0.0.1:{port} --source-ca-file certs/ca.pem --port {}",
+        port + 1
+    );
+    expect(&mut command(dir, &import), 1, "basicConstraints=CA:FALSE");
+}
+
+#[test]
 fn a_partial_configuration_is_refused() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path();
