@@ -120,8 +120,15 @@ class Machine:
         return name
 
     def configure(self, bundle, settings):
-        with Path(self.home, bundle, "quorate.toml").open("a") as file:
-            file.write(settings)
+        """Sets keys in a configuration. Lines that set them already are removed."""
+        file = Path(self.home, bundle, "quorate.toml")
+        keys = tuple(f"{key} = " for key in re.findall(r"^(\w+) *=", settings, re.MULTILINE))
+        kept = (line for line in file.read_text().splitlines(keepends=True) if not line.startswith(keys))
+        file.write_text("".join(kept) + settings)
+
+    def fetch(self, url):
+        program = "import sys, urllib.request as web; print(web.build_opener(web.ProxyHandler({})).open(sys.argv[1]).read().decode())"
+        return self.run(f"{sys.executable} -c '{program}' {url}")
 
     def dev(self, options=""):
         return self.start(f"quorate dev {options}").wait_for("\nready\n")

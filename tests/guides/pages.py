@@ -25,7 +25,8 @@ class Block:
 class Page:
     def __init__(self, path):
         self.name, self.blocks, heading = path.stem, [], ""
-        for number, part in enumerate(path.read_text(encoding="utf-8").split("```")):
+        self.text = path.read_text(encoding="utf-8")
+        for number, part in enumerate(self.text.split("```")):
             if number % 2:
                 self.blocks.append(Block(heading, *part.split("\n", 1)))
             else:
@@ -38,6 +39,12 @@ class Page:
         for block in blocks:
             block.is_used = True
         return blocks
+
+    def quoted(self, start):
+        """The first `code` in a sentence or a table that begins like this."""
+        found = re.search(f"`({re.escape(start)}[^`]*)`", self.text)
+        assert found, f"{self.name}.md does not say {start!r}"
+        return found[1]
 
 
 def guides():

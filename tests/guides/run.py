@@ -10,6 +10,7 @@ import time
 from pathlib import Path
 
 import scenarios
+from combined import combined
 from machines import Network
 from pages import guides
 
@@ -22,6 +23,8 @@ ELSEWHERE = {
     "Python": "tests/clients/fills.py runs it",
     "Node": "tests/clients/fills.mjs runs it",
 }
+# The scenarios that belong to no single page. They get all pages.
+OTHERS = {"container": scenarios.container, "combined": combined}
 TOOLS = "ip", "nsenter", "node", "openssl", "redis-cli", "redis-server", "unshare"
 # All processes end with this one, and nothing outside is reachable.
 UNSHARE = ["unshare", "--map-root-user", "--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child"]
@@ -52,11 +55,17 @@ def prepare(directory, program):
         subprocess.run(["mount", *mount.split()], check=True)
 
 
+def follow(page, network, args):
+    getattr(scenarios, page.name.replace("-", "_"))(page, network, args)
+    unused = [block for block in page.blocks if not block.is_used and block.heading not in ELSEWHERE]
+    assert not unused, f"no scenario runs {unused}"
+
+
 def main():
     pages = {name: page for name, page in guides().items() if name not in ELSEWHERE}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", type=os.path.abspath)
-    parser.add_argument("guides", nargs="*", default=list(pages), help="default: all")
+    parser.add_argument("guides", nargs="*", default=[*pages, "container"], help="default: all but `combined`")
     parser.add_argument("--rust", type=os.path.abspath, help="the program of the process tests, which has the blocks of Rust")
     parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
     args = parser.parse_args()
@@ -68,9 +77,10 @@ def main():
         begun = time.monotonic()
         # A short path, because that of a socket is limited.
         with Network(args.inside / str(number)) as network:
-            getattr(scenarios, name.replace("-", "_"))(pages[name], network, args)
-        unused = [block for block in pages[name].blocks if not block.is_used and block.heading not in ELSEWHERE]
-        assert not unused, f"no scenario runs {unused}"
+            if name in OTHERS:
+                OTHERS[name](guides(), network, args)
+            else:
+                follow(pages[name], network, args)
         print(f"ok in {time.monotonic() - begun:.0f} s", flush=True)
 
 

@@ -8,6 +8,7 @@ import sys
 
 from machines import eventually
 from pages import ROOT, assert_shows
+from service import Service
 
 MEMBERS = {"cache-1": "10.0.0.5", "cache-2": "10.0.0.6", "cache-3": "10.0.0.7"}
 HOSTS = {"old-cache": "10.0.2.1", "shard-1": "10.0.2.2", "shard-2": "10.0.2.3"}
@@ -102,13 +103,13 @@ assert cache.get("kept") == b"1"
 def cluster(page, network, _args):
     """A single machine becomes a cluster with zones, which then gets proxies of both kinds."""
     admin = network.machine()
-    [init], [zone], [mistakes] = map(page.under, ["Start a cluster", "Spread it over zones", "Change settings"])
+    [init], [zones], [mistakes] = map(page.under, ["Start a cluster", "Spread it over zones", "Change settings"])
     admin.write("bad.toml", '# Two mistakes.\nresp_lisen = "127.0.0.1:7379"\nn = 3\nr = 4\n')
     admin.follow(mistakes, code=78)
     admin.follow(init)
+    admin.run("rm -r quorate-cluster")
+    admin.follow(zones)
     machines = distribute(network, admin)
-    for letter, (name, machine) in zip("abc", machines.items(), strict=True):
-        machine.configure(name, zone.text.replace("zone-a", f"zone-{letter}"))
     first, service = machines["cache-1"], Service(machines["cache-1"])
     single, grow = page.under("Begin with one machine")
     service.follow(single)
@@ -119,7 +120,7 @@ def cluster(page, network, _args):
         machines[name].start(f"quorate run {name}")
     service.follow(grow)
     assert machines["cache-3"].run("redis-cli -p 7379 get greeting") == "hello"
-    assert "zone-c" in first.run("quorate ring status --wide --config cache-1")
+    assert [node["zone"] for node in json.loads(service.ask("ring status --json"))["nodes"]] == ["a", "b", "c"]
 
     named, certificate, settings, shared = page.under("Add proxies")
     app, web = network.machine("10.0.1.5"), network.machine("10.0.1.6")
@@ -130,31 +131,11 @@ def cluster(page, network, _args):
     admin.follow(certificate, prefix="cd quorate-cluster && ")
     admin.run(f"cp -p quorate-cluster/certs/{{ca.pem,web-.pem,web-.key}} {web.home}")
     web.write("proxy.toml", settings.text)
-    [(run, _)] = shared.commands()
+    run, check = (line for line, _ in shared.commands())
     web.start(run)
-    web.until("redis-cli -p 7379 -e get greeting")
+    web.until(check)
+    assert json.loads(web.attempt("quorate doctor --json")[1])["self"] == "web-1"
     assert [proxy.run("redis-cli -p 7379 get greeting") for proxy in (app, web)] == ["hello"] * 2
-
-
-class Service:
-    """Does for `sudo` lines what they would do, but without root. tests/service/guest runs them under a real systemd."""
-
-    def __init__(self, machine):
-        self.machine, self.bundle, self.node = machine, None, None
-
-    def follow(self, block):
-        for line, _ in block.commands():
-            self.follow_line(line)
-
-    def follow_line(self, line):
-        if installed := re.fullmatch(r"sudo install .* (\S+)/\*\.\* /etc/quorate/", line):
-            self.bundle = installed[1]
-        elif line.startswith("sudo systemctl stop quorate"):
-            self.node.interrupt()
-        elif re.fullmatch("sudo systemctl (start|enable --now) quorate", line):
-            self.node = start({self.bundle: self.machine})[self.bundle]
-        else:
-            self.machine.run(line)
 
 
 def coming_from_redis(page, network, _args):
@@ -181,7 +162,8 @@ def coming_from_redis(page, network, _args):
     assert machine.run(f"redis-cli -p 7380 mget {keys}").split() == values
 
     machine.redis()
-    [export], [backups] = page.under("Export"), page.under("Regular backups")
+    # combined.py uses the backups' login.
+    [export], [backups, _user, _login] = page.under("Export"), page.under("Regular backups")
     machine.follow(export)
     assert machine.run(f"redis-cli mget {keys}").split() == values
     machine.follow(backups)
@@ -219,7 +201,8 @@ def security(page, network, _args):
     admin.run(INIT)
     machines = distribute(network, admin)
     first, second = machines["cache-1"], machines["cache-2"]
-    files, settings, ping = page.under("A password with TLS")
+    # combined.py installs the files of services, here and below.
+    files, _install, settings, ping = page.under("A password with TLS")
     first.follow(files, "secret\n")
     first.run("cp -p resp.* cache-1")
     first.configure("cache-1", settings.text)
@@ -231,14 +214,13 @@ def security(page, network, _args):
     shop = "redis-cli --no-auth-warning -u redis://shop:new-password@127.0.0.1:7379"
     assert second.run(f"{shop} set shop:1 x") == "OK" and "NOPERM" in second.run(f"{shop} set prices:1 x")
 
-    [issue], [renew], [revoke] = map(page.under, ["Certificates", "Renew", "Revoke"])
+    [issue], [renew, _], [revoke, _] = map(page.under, ["Certificates", "Renew", "Revoke"])
     assert "ops" in admin.follow(issue, prefix="cd quorate-cluster && ")
     before = (first.home / "cache-1/node.pem").read_text()
     admin.follow(renew, prefix="cd quorate-cluster && ")
     assert (first.home / "cache-1/node.pem").read_text() != before
     admin.follow(revoke, prefix="cd quorate-cluster && ")
-    for name in ["cache-1", "cache-2"]:
-        admin.run(f"scp -p quorate-cluster/certs/ca.crl {MEMBERS[name]}:{name}/")
+    admin.run("scp -p quorate-cluster/certs/ca.crl 10.0.0.6:cache-2/")
     eventually(lambda: "cache-3" in second.attempt("quorate doctor --config cache-2 | grep PROBLEM")[1], "cache-3 is shut out")
 
 
@@ -272,11 +254,22 @@ def upgrades(page, network, _args):
 
 def monitoring(page, network, _args):
     machine = network.machine()
+    # combined.py runs the job.
+    settings, _job = page.under("Alerts")
+    check_settings(machine, settings)
     machine.dev()
     [screen] = page.under("Hot and large keys")
     titles = re.findall(r"^(?:dev via|Nodes|Hottest keys|Largest keys)", screen.text, re.MULTILINE)
     assert len(titles) == 4
     assert_shows(machine.run("quorate top"), "\n".join(titles))
+
+
+def container(_pages, network, _args):
+    """Both ports that the guide publishes answer, also if arguments replace the command of the image."""
+    inside, outside = network.machine("10.0.0.5"), network.machine()
+    inside.start("env QUORATE_CONTAINER=true quorate run --set max_memory=256MiB").wait_for("\nready\n")
+    assert outside.run("redis-cli -h 10.0.0.5 -p 7379 incr visits") == "1"
+    assert "One node is up" in outside.fetch("http://10.0.0.5:7579/")
 
 
 def benchmarks(page, network, _args):
@@ -297,7 +290,7 @@ def rust_client(page, network, args):
         assert " ".join(block.text.split()) in " ".join(source), f"copy the block under {heading} to guides.rs"
         if not args.rust:
             return print(f"without --rust, the block under {heading} is not run", file=sys.stderr)
-        assert "1 passed" in machine.run(f"GUIDE_HEADING='{heading}' {args.rust} --ignored setup::guides::")
+        assert "1 passed" in machine.run(f"GUIDE_HEADING='{heading}' {args.rust} --ignored setup::guides::the_blocks")
 
     admin = network.machine("10.0.0.2")
     # tests/packaged/run builds a program with the dependency.

@@ -19,6 +19,17 @@ fn the_blocks_of_all_guides_work() {
             _ => panic!("there is no function for the block under {heading:?}"),
         };
     }
+    follow(&[]);
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn the_recipes_of_the_guides_combine_on_one_cluster() {
+    follow(&["combined"]);
+}
+
+/// Runs these scenarios, or by default one for each guide.
+fn follow(scenarios: &[&str]) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let python = root.join("target/clients/venv/bin/python");
     if !python.exists() {
@@ -30,6 +41,7 @@ fn the_blocks_of_all_guides_work() {
     let output = Command::new(python)
         .arg(root.join("tests/guides/run.py"))
         .arg(program().get_program())
+        .args(scenarios)
         .arg("--rust")
         .arg(env::current_exe().unwrap())
         .output()
