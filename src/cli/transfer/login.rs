@@ -160,6 +160,8 @@ impl ServerLogin {
                 || error.to_string().contains("corrupt message");
             let why = if has_tls && is_unanswered {
                 format!("it does not answer with TLS, so try redis:// ({error})")
+            } else if !has_tls && error.to_string().contains(TLS_ALERT) {
+                "it answers with TLS: for a node, name its authority with --ca-file; or write rediss://".to_owned()
             } else if error.to_string().contains("UnknownIssuer") {
                 format!(
                     "its certificate is signed by an authority that is not known here: name that with --ca-file for a node, \
@@ -218,6 +220,8 @@ fn text_of(path: &Path) -> anyhow::Result<String> {
 
 const INVALID_URL: &str = "the URL is invalid: write redis://[USER:PASSWORD@]HOST[:PORT], or rediss:// for TLS, and \
     percent-encode special characters in the password";
+/// How the client library reports the first byte of a TLS alert, where it expects a reply.
+const TLS_ALERT: &str = "Unexpected `21`";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const FILE_BYTES_MAX: u64 = 4 << 20;

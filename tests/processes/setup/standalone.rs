@@ -110,7 +110,7 @@ fn settings_apply_on_top_of_the_defaults() {
 
 #[test]
 #[ignore = "slow: real processes"]
-fn a_source_with_the_certificate_of_an_authority_is_explained() {
+fn tls_that_is_unexpected_or_has_the_certificate_of_an_authority_is_explained() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path();
     let port = free_ports(2);
@@ -125,6 +125,8 @@ fn a_source_with_the_certificate_of_an_authority_is_explained() {
         port + 1
     );
     expect(&mut command(dir, &import), 1, "basicConstraints=CA:FALSE");
+    let export = format!("export keys.resp --port {port}");
+    expect(&mut command(dir, &export), 1, "it answers with TLS");
 }
 
 #[test]
