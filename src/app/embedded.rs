@@ -215,7 +215,7 @@ impl Node {
         patience.sync = patience.sync.min(wait_max);
         patience.removal = patience.removal.min(wait_max.saturating_sub(patience.sync));
         self.status.outlast_copies(patience).await;
-        drop(timeout(wait_max, self.status.announce_stop()).await);
+        drop(timeout(wait_max, self.status.drain(true)).await);
         drop(timeout(wait_max, self.status.handoff.compact()).await);
         stop_and_persist(&self.status, &self.endpoint, wait_max).await;
     }

@@ -386,7 +386,7 @@ impl Service {
         // First the other nodes stop sending requests to this one, and the Sentinels name another. Meanwhile its own clients
         // are still served.
         let announced = async {
-            tokio::join!(biased; status.announce_stop(), async { self.resp.announce_primaries() })
+            tokio::join!(biased; status.drain(true), async { self.resp.announce_primaries() })
         };
         drop(timeout(wait_max, announced).await);
         // Now, while no client waits. Later hints are synced below, or when the journal is closed.
@@ -423,13 +423,30 @@ impl Service {
         self.takeover.close_listeners();
         let (is_drained, moved) = match self.takeover.is_requested() {
             true => self.resp.move_clients(wait_max).await,
-            false => (self.resp.drain(wait_max).await, Vec::new()),
+            false => (self.finish_requests(wait_max).await, Vec::new()),
         };
         if !is_drained {
             warn!("stopped before all requests were finished (shutdown_timeout)");
         }
         debug!("all clients are disconnected");
         moved
+    }
+
+    /// Returns false if `wait_max` was too short. When the other nodes stop too, a long pipeline would fail one command after
+    /// the other, each after a wait. So it then gets only the time of one request.
+    async fn finish_requests(&self, wait_max: Duration) -> bool {
+        let hopeless = async {
+            self.status.until_quorum_is_lost().await;
+            sleep(self.settings.request_timeout).await;
+        };
+        tokio::select! {
+            biased;
+            is_drained = self.resp.drain(wait_max) => is_drained,
+            () = hopeless => {
+                info!("closing the remaining connections: their requests find no quorum");
+                true
+            }
+        }
     }
 }
 

@@ -1,7 +1,6 @@
 //! What a node has learned about its peers from its own requests: how fast they are, and since when they are silent.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -21,8 +20,6 @@ pub struct Contacts<T> {
     peers: Mutex<BTreeMap<NodeTag, Peer<T>>>,
     /// When the ring, or the reachability of its members, last changed.
     view_changed: Mutex<Option<T>>,
-    /// See [`Self::expect_no_news`].
-    is_final: AtomicBool,
 }
 
 impl<T> Default for Contacts<T> {
@@ -30,7 +27,6 @@ impl<T> Default for Contacts<T> {
         Self {
             peers: Mutex::default(),
             view_changed: Mutex::default(),
-            is_final: AtomicBool::new(false),
         }
     }
 }
@@ -96,16 +92,7 @@ impl<T: TimePoint> Contacts<T> {
 
     /// Whether the ring or the reachability of its members changed so recently that more nodes may be reachable in a moment.
     pub fn is_settling(&self, now: T) -> bool {
-        lock(&self.view_changed).is_some_and(|at| self.is_news(at, now))
-    }
-
-    /// From now on, no request waits for a peer that may be back in a moment.
-    pub fn expect_no_news(&self) {
-        self.is_final.store(true, Ordering::Relaxed);
-    }
-
-    fn is_news(&self, since: T, now: T) -> bool {
-        now < since + NEWS_FOR && !self.is_final.load(Ordering::Relaxed)
+        lock(&self.view_changed).is_some_and(|at| now < at + NEWS_FOR)
     }
 
     /// A home has failed as a proposer.
@@ -172,7 +159,7 @@ impl<T: TimePoint> Contacts<T> {
         let known = peer.unreachable.filter(|known| now < known.last + NEWS_FOR);
         let since = known.map_or(now, |known| known.since);
         peer.unreachable = Some(Unreachable { since, last: now });
-        self.is_news(since, now)
+        now - since < NEWS_FOR
     }
 
     /// Peers that have not replied to a request for longer than they usually take. They are probably

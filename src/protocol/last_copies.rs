@@ -19,7 +19,7 @@ pub struct OtherCopies<'a> {
     pub own: NodeTag,
     /// The member's view of the ring.
     pub view: &'a View,
-    /// The replies of the other members.
+    /// The replies of the other members, and of the nodes that are about to join.
     pub present: &'a BTreeMap<NodeTag, (NodeCensus, StopIntent)>,
     /// The members whose last word in gossip was that they stop.
     pub stopping: &'a BTreeSet<NodeTag>,
@@ -69,12 +69,11 @@ impl OtherCopies<'_> {
     }
 
     fn does_any_go_on(&self) -> bool {
+        let mut intents = self.present.values().map(|(_, intent)| intent);
         let members = self.view.members().iter().map(|member| member.tag);
-        let mut homes = members.filter(|tag| *tag != self.own && self.view.homes_held(*tag) > 0);
-        homes.any(|home| match self.present.get(&home) {
-            Some((_, intent)) => matches!(intent, StopIntent::Starts | StopIntent::Stays),
-            None => self.is_only_slow(home),
-        })
+        let mut silent = members.filter(|tag| *tag != self.own && !self.present.contains_key(tag));
+        intents.any(|intent| matches!(intent, StopIntent::Starts | StopIntent::Stays))
+            || silent.any(|member| self.view.homes_held(member) > 0 && self.is_only_slow(member))
     }
 
     fn is_only_slow(&self, home: NodeTag) -> bool {

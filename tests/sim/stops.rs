@@ -2,6 +2,9 @@
 //!
 //! A seed chooses an order in which two or three members go down and start again, the time between these steps, and the
 //! settings. That schedule runs once for each way to choose between a stop and a kill for its members.
+//!
+//! No kill may keep more keys than a stop in its place. But if all members are told to stop, they do not wait for each other,
+//! whereas they cannot know at once that a killed one is gone. Such a run need only be as good as killing all of them.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -96,11 +99,13 @@ struct Run<'a> {
     ring: Deployed,
     schedule: &'a Schedule,
     killed: &'a [usize],
-    /// Whether each member runs, and was not told to stop.
-    goes_on: [Cell<bool>; 3],
+    /// Since when each member runs, unless it was told to stop.
+    goes_on: [Cell<Option<Instant>>; 3],
     /// Since when no member goes on.
     all_stop_since: Cell<Option<Instant>>,
-    /// A stop has waited for as long as it may, or with no member left to go on.
+    /// At some time no member went on, or only one that had not connected to the others yet.
+    has_stopped_all: Cell<bool>,
+    /// A stop has waited for as long as it may.
     has_given_up: Cell<bool>,
     violation: Cell<Option<String>>,
 }
@@ -130,26 +135,32 @@ impl Run<'_> {
 
     fn start(&self, member: usize) {
         self.ring.cluster_mut().start_node(member, &Memory::Kept);
-        self.goes_on[member].set(true);
+        self.goes_on[member].set(Some(now()));
         self.all_stop_since.set(None);
     }
 
     async fn take_down(&self, member: usize) {
-        self.goes_on[member].set(false);
-        if !self.goes_on.iter().any(Cell::get) {
+        self.goes_on[member].set(None);
+        let longest = self.goes_on.iter().filter_map(Cell::get).min();
+        if longest.is_none() {
             self.all_stop_since.set(Some(now()));
         }
+        if longest.is_none_or(|since| now() < since + CONNECTED_WITHIN) {
+            self.has_stopped_all.set(true);
+        }
         if self.killed.contains(&member) {
-            return self.ring.cluster_mut().crash(member);
+            self.ring.cluster_mut().crash(member);
+            // Otherwise a kill would win only because the next start is earlier.
+            return sleep(GOODBYE).await;
         }
         let status = self.ring.cluster().status(member).unwrap().clone();
         let patience = copy_patience(&self.ring.cluster().settings(member));
         let begun = now();
         status.outlast_copies(patience).await;
         let waited = now() - begun;
-        let is_last = !self.goes_on.iter().any(Cell::get);
-        self.has_given_up
-            .set(self.has_given_up.get() || is_last || waited >= patience.sync);
+        if waited >= patience.sync {
+            self.has_given_up.set(true);
+        }
         if waited > patience.sync + patience.removal + QUICK {
             self.violation
                 .set(Some(format!("n{member} has waited for {waited:?}")));
@@ -163,7 +174,7 @@ impl Run<'_> {
                 "n{member} has waited although no member goes on"
             )));
         }
-        status.announce_stop().await;
+        status.drain(true).await;
         if self.schedule.persists {
             self.ring.cluster_mut().kill(member);
         } else {
@@ -184,8 +195,13 @@ impl Run<'_> {
     }
 }
 
-/// How many keys outlive a schedule in which these members are killed, and the others are stopped.
-async fn kept_keys(seed: u64, schedule: &Schedule, killed: &[usize]) -> Result<usize, String> {
+struct Outcome {
+    kept: usize,
+    has_stopped_all: bool,
+}
+
+/// Runs a schedule in which these members are killed, and the others are stopped.
+async fn kept_keys(seed: u64, schedule: &Schedule, killed: &[usize]) -> Result<Outcome, String> {
     let settings = [
         (schedule.continues, "on_loss=continue"),
         (schedule.continues, "auto_remove_after=20s"),
@@ -198,17 +214,20 @@ async fn kept_keys(seed: u64, schedule: &Schedule, killed: &[usize]) -> Result<u
     );
     // With such a seed, all nodes have this release and only these settings.
     let ring = Box::pin(Deployed::start(28 * seed, 3, None, &settings)).await;
+    let started = now();
     let keys = Vec::from_iter((0..KEYS).map(|key| format!("k{key}")));
     let sets = Vec::from_iter(keys.iter().map(|key| format!("SET {key} v")));
     assert_eq!(ring.send(0, &sets.join(";")).await, "OK");
     ring.until(|cluster| cluster.view().continues() == schedule.continues && cluster.has_agreed())
         .await?;
     sleep(SECOND).await;
+    let first_epoch = ring.cluster().view().epoch();
     let run = Run {
         ring,
         schedule,
         killed,
-        goes_on: [true; 3].map(Cell::new),
+        goes_on: [Some(started); 3].map(Cell::new),
+        has_stopped_all: false.into(),
         all_stop_since: None.into(),
         has_given_up: false.into(),
         violation: None.into(),
@@ -233,20 +252,24 @@ async fn kept_keys(seed: u64, schedule: &Schedule, killed: &[usize]) -> Result<u
     if let Some(violation) = run.violation.take() {
         return Err(violation);
     }
-    if killed.is_empty() && !run.has_given_up.get() {
+    if killed.is_empty() && !run.has_given_up.get() && !run.has_stopped_all.get() {
         if kept < KEYS {
             return Err(format!(
                 "{kept} of {KEYS} keys are left, although no stop had to give up"
             ));
         }
-        // Members with images do not wait for one that is down.
-        if let Some(error) = failed.filter(|_| !schedule.persists) {
+        // Members with images do not wait for one that is down, and a ring of two needs both.
+        let has_shrunk = ring.cluster().view().epoch() != first_epoch;
+        if let Some(error) = failed.filter(|_| !schedule.persists && !has_shrunk) {
             return Err(format!(
                 "an update has failed, although no stop had to give up: {error}"
             ));
         }
     }
-    Ok(kept)
+    Ok(Outcome {
+        kept,
+        has_stopped_all: run.has_stopped_all.get(),
+    })
 }
 
 /// Returns how many keys were kept, by the set of the members that were killed.
@@ -260,21 +283,20 @@ pub(crate) fn run(seed: u64) -> Result<Vec<usize>, String> {
                 .map(|bit| members[bit]),
         )
     };
-    let mut kept = Vec::new();
+    let mut outcomes = Vec::new();
     for set in 0..1 << members.len() {
         let killed = killed_in(set);
-        let ran = {
-            let killed = killed.clone();
-            run_seed_with(seed, async move || {
-                Box::pin(kept_keys(seed, &Schedule::of(seed), &killed)).await
-            })
-        };
-        kept.push(ran.map_err(|why| format!("{why}; killed: {killed:?}; {schedule:?}"))?);
+        let simulate = async move || Box::pin(kept_keys(seed, &Schedule::of(seed), &killed)).await;
+        let failed = |why| format!("{why}; killed: {:?}; {schedule:?}", killed_in(set));
+        outcomes.push(run_seed_with(seed, simulate).map_err(failed)?);
     }
-    for crashed in 0..kept.len() {
-        // One of its kills becomes a stop.
-        let stopped = (0..members.len()).map(|bit| crashed & !(1 << bit));
-        if let Some(worse) = stopped.into_iter().find(|set| kept[*set] < kept[crashed]) {
+    let kept = Vec::from_iter(outcomes.iter().map(|outcome| outcome.kept));
+    let all = kept.len() - 1;
+    for crashed in 0..=all {
+        // Some of its kills become stops.
+        let stopped = (0..crashed).filter(|set| set & !crashed == 0);
+        let mut compared = stopped.filter(|set| crashed == all || !outcomes[*set].has_stopped_all);
+        if let Some(worse) = compared.find(|set| kept[*set] < kept[crashed]) {
             return Err(format!(
                 "{} keys are left if {:?} are killed, but {} if only {:?} are; {schedule:?}",
                 kept[crashed],
@@ -326,6 +348,9 @@ fn in_no_order_and_at_no_spacing_is_a_stop_worse_than_a_kill() {
 const ORDERS: u64 = 18;
 /// The longest is more than `auto_remove_after`. After these, seeds mix them.
 const PAUSES_MS: [u64; 5] = [0, 400, 2_000, 10_000, 25_000];
+/// How long a stop announces itself: two rounds of gossip.
+const GOODBYE: Duration = Duration::from_millis(600);
+const CONNECTED_WITHIN: Duration = Duration::from_millis(200);
 const KEYS: usize = 40;
 /// A stop that does not wait takes no longer.
 const QUICK: Duration = Duration::from_secs(3);

@@ -11,6 +11,7 @@ use tracing::{info, warn};
 use super::NodeStatus;
 use crate::epoch::permits::{ask_for_census, request_census};
 use quorate_core::model::{NodeTag, lock};
+use quorate_core::ring::{MemberState, Role};
 use quorate_core::wire::{NodeCensus, Operation, STOP_CENSUS_SINCE, StopIntent};
 use quorate_protocol::{OtherCopies, StopRisk};
 
@@ -79,32 +80,32 @@ impl NodeStatus {
         })
     }
 
-    /// Announces the stop for good. If too few homes are left from then on, requests fail at once: nothing that comes back
-    /// is worth keeping the node alive for.
-    pub fn announce_stop(&self) -> BoxFuture<'_, ()> {
-        let status = self.clone();
-        self.env.tasks.spawn(async move {
-            let mut views = status.membership.view();
-            while status.partitions_without_quorum() == 0 {
-                if views.changed().await.is_err() {
-                    return;
-                }
-            }
-            status.coordinator.node().contacts.expect_no_news();
-        });
-        self.drain(true)
-    }
-
     async fn stop_risk(&self, persists: bool) -> (StopRisk, usize) {
         let own = self.self_id.tag();
         let view = self.coordinator.view();
         let others = view.members().iter().map(|member| member.tag);
-        let others = Vec::from_iter(others.filter(|tag| *tag != own && view.homes_held(*tag) > 0));
+        let mut others =
+            BTreeSet::from_iter(others.filter(|tag| *tag != own && view.homes_held(*tag) > 0));
         if self.store.keys() == 0 || others.is_empty() || view.params().n == 1 {
             return (StopRisk::None, 0);
         }
+        // A member that was removed while it was down may be back, and shows that the cluster goes on.
+        let nodes = self
+            .membership
+            .candidates()
+            .into_iter()
+            .filter(|node| node.is_reachable);
+        let staying = nodes.filter(|node| {
+            node.entry.role == Role::Member
+                && (node.entry.state != MemberState::Left || node.entry.is_lost())
+        });
+        others.extend(
+            staying
+                .map(|node| node.entry.id.tag())
+                .filter(|tag| *tag != own),
+        );
         // Also those that seem to be down: gossip is slower than a restart.
-        let present = self.ask_intents(&others).await;
+        let present = self.ask_intents(&Vec::from_iter(others)).await;
         let copies = OtherCopies {
             own,
             view: &self.coordinator.view(),

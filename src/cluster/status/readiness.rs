@@ -169,6 +169,19 @@ impl NodeStatus {
         view.params().partitions.all().filter(is_short).count()
     }
 
+    /// Resolves when some partition has too few reachable homes.
+    pub fn until_quorum_is_lost(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut views = self.membership.view();
+            while self.partitions_without_quorum() == 0 {
+                if views.changed().await.is_err() {
+                    // This ring never changes.
+                    std::future::pending::<()>().await;
+                }
+            }
+        })
+    }
+
     /// Checks that no partition lacks voters because one home is down and another syncs.
     pub fn check_voters(&self) -> Result<(), NotReady> {
         let view = self.coordinator.view();
