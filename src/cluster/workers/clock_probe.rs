@@ -424,6 +424,10 @@ impl ClockProbe {
         let replica = Arc::clone(&self.replica);
         let read = move |response: &mut Response<'_>| {
             replica.clock.note(response.clock, clock.wall());
+            // After a step forwards, older readings would make this node refuse its own writes.
+            replica
+                .clock
+                .note_peer(peer, response.clock, clock.monotonic());
             let now = clock.running_for();
             Ok(match response.answers.read()? {
                 Answer::Clock(machine, agreed) => Some(Reading::new(
