@@ -79,7 +79,9 @@ impl Executor<'_> {
             | DataCommand::MSet { .. }
             | DataCommand::Del { .. }
             | DataCommand::Exists { .. } => true,
-            DataCommand::Update { update, .. } => update.needs() != Needs::Consensus,
+            DataCommand::Update { key, update } => {
+                update.needs() != Needs::Consensus || self.is_mergeable(key)
+            }
             DataCommand::Joint(_)
             | DataCommand::Script { .. }
             | DataCommand::NamedScript { .. } => false,

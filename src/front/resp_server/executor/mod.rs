@@ -556,7 +556,7 @@ impl Executor<'_> {
     }
 
     /// Whether the value of a key is mergeable. That is the same in all databases.
-    pub(super) fn is_mergeable(&self, key: &[u8]) -> bool {
+    pub(crate) fn is_mergeable(&self, key: &[u8]) -> bool {
         self.shared
             .coordinator
             .is_mergeable(&self.session.database().key(key))
