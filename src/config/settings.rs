@@ -167,8 +167,8 @@ settings! {
         pub on_shutdown: OnShutdown = "stay", like "leave";
 
         /// How long a stop waits until the other nodes have copied this node's data: with
-        /// `on_shutdown = "leave"`, or because other homes are still syncing. After that the node
-        /// warns, and stops all the same.
+        /// `on_shutdown = "leave"`, or because other homes are down or still syncing. After that the
+        /// node warns, and stops all the same.
         pub leave_timeout: Duration = "30s", like "10m", within "0s" to "1d";
 
         /// A node that cannot be reached for this long is removed from the ring. "0s": never. Only for
@@ -196,8 +196,9 @@ settings! {
         pub protected_mode: bool = true, like false;
 
         /// The address at which clients in cluster or Sentinel mode are told to reach this node, for
-        /// example a published port. Empty: the first address of `resp_listen` that other machines can reach.
-        /// A node that has only loopback addresses is named to the clients of other nodes only if this is set.
+        /// example a published port. Empty: the first address of `resp_listen` that other machines can
+        /// reach. A node that has only loopback addresses is named to the clients of other nodes only if
+        /// this is set.
         pub resp_announce: Option<HostPort> = "", like "cache-1.example:7379";
 
         /// The Unix socket for Redis clients on this machine. Empty: no socket.
@@ -225,8 +226,8 @@ settings! {
         /// a Redis Cluster. Other nodes that clients can reach are its replicas.
         pub cluster_mode: ClusterMode = "off", like "emulated";
 
-        /// The TCP address at which this node answers as a Sentinel that names it as the primary, with
-        /// the logins and TLS of `resp_listen`. Empty: none.
+        /// The TCP address at which this node answers as a Sentinel, with the logins and TLS of
+        /// `resp_listen`. It names the node on a client's host as its primary. Empty: none.
         pub sentinel_listen: Option<SocketAddr> = "", like "127.0.0.1:26379";
 
         /// The address at which clients are told to reach that Sentinel. Empty: the host of
