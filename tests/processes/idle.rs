@@ -112,8 +112,8 @@ fn proxies_exchange_messages_through_members_and_a_dead_one_is_shown_as_down() {
         (0..4).all(|node| cluster.reachable(node) == [true, true, true, true, false])
     });
     let (report, is_healthy) = cluster.doctor(0);
-    assert!(!is_healthy && report.contains("node-4 at"), "{report}");
-    assert_eq!(report.matches("PROBLEM").count(), 1, "{report}");
+    assert!(is_healthy && report.contains("node-4 at"), "{report}");
+    assert_eq!(report.matches("warning nodes").count(), 1, "{report}");
     // A proxy does not depend on other proxies.
     let (report, is_healthy) = cluster.doctor(3);
     assert!(is_healthy && !report.contains("node-4"), "{report}");
