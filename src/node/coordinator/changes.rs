@@ -5,26 +5,25 @@ use bytes::Bytes;
 use super::request::{Action, Barrier, Outcome, Request};
 use crate::consensus::UpdateError;
 use quorate_command::{
-    Change, Commands, Condition, ExpireCondition, ExpiryUpdate, Joint, KeyUpdate, MetadataQuery,
-    Reply, SetIf, StringUpdate, Update,
+    Change, Commands, Condition, ExpireCondition, ExpiryArg, ExpiryUpdate, Joint, KeyUpdate,
+    MetadataQuery, Reply, SetIf, StringUpdate, Update,
 };
-use quorate_core::model::{Database, Kind, Stamp, Summary};
+use quorate_core::model::{Database, Kind, Lead, Millis, Stamp, Summary};
 use quorate_core::wire::Refusal;
 
 /// The change that carries out an action alone. A TTL stays relative, so that it counts from when the homes have replied.
-pub(super) fn change_of(action: &Action) -> Change {
+pub(super) fn change_of(action: &Action, lead: Lead) -> Change {
+    let fixed = |expiry: &Option<ExpiryArg>| expiry.map(|at| at.moment(Millis(0), lead));
     match action {
         Action::Set {
-            expiry: Some(_), ..
+            expiry: Some(ExpiryArg::After(_)),
+            ..
         }
-        | Action::Expire { expiry: Some(_) } => {
-            update_of(action).map_or(Change::Read, Change::Update)
-        }
-        Action::Set {
-            value,
-            expiry: None,
-        } => Change::Set(value.clone(), None),
-        Action::Expire { expiry: None } => Change::Expire(None),
+        | Action::Expire {
+            expiry: Some(ExpiryArg::After(_)),
+        } => update_of(action).map_or(Change::Read, Change::Update),
+        Action::Set { value, expiry } => Change::Set(value.clone(), fixed(expiry)),
+        Action::Expire { expiry } => Change::Expire(fixed(expiry)),
         Action::Delete => Change::Delete,
         Action::Update(change) => change.clone(),
         // A delta or a barrier never becomes an update.

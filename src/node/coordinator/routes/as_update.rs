@@ -202,7 +202,7 @@ impl AsUpdate<'_> {
         } else if matches!(self.request.action, Action::Summary) {
             Change::ReadUpTo(0, None)
         } else {
-            change_of(&self.request.action)
+            change_of(&self.request.action, self.shared.node.lead())
         }
     }
 

@@ -9,6 +9,7 @@ use crate::coordinator::changes::{change_of, outcome_of};
 use crate::coordinator::request::{Action, RequestError};
 use crate::coordinator::slot::{Next, Slot, refuse_all};
 use quorate_command::{Change, Reply, StepReply};
+use quorate_core::model::Lead;
 use quorate_protocol::Route;
 
 /// Submits all updates at once, and waits for their replies. Returns their turn, for scripts that go on as transactions.
@@ -29,9 +30,10 @@ pub(in crate::coordinator) async fn run(
         None
     };
     let submit = |slot: &mut &mut Slot| {
-        shared
-            .updater
-            .submit(&slot.request.key, take_change(&mut slot.request.action))
+        shared.updater.submit(
+            &slot.request.key,
+            take_change(&mut slot.request.action, shared.node.lead()),
+        )
     };
     let all_pending: SmallVec<[_; 2]> = slots.iter_mut().map(submit).collect();
     for (slot, pending) in slots.iter_mut().zip(all_pending) {
@@ -69,12 +71,12 @@ pub(super) async fn admit(
 }
 
 /// The change that carries out an action. That of an update is moved out, because no later route needs it.
-fn take_change(action: &mut Action) -> Change {
+fn take_change(action: &mut Action, lead: Lead) -> Change {
     match action {
         Action::Update(Change::Update(update)) if update.script().is_some() => {
             Change::TryScript(update.clone())
         }
         Action::Update(change) => std::mem::replace(change, Change::Read),
-        action => change_of(action),
+        action => change_of(action, lead),
     }
 }
