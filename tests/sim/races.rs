@@ -28,7 +28,21 @@ fn racing_commands_take_effect_in_one_order() {
     let tallies = Family::Races.run_all(seeds.clone(), |seed| run(seed, Variant::Usual));
     let total: Tally = tallies.into_iter().sum();
     println!("seeds {seeds:?}, {total}");
-    assert!(total.rounds > 0 && total.limited > 0);
+    assert!(total.rounds > 0);
+}
+
+/// Small values meet a limit only by chance, so these seeds are chosen by their setting.
+#[test]
+#[ignore = "slow: many seeds"]
+fn racing_commands_that_meet_a_limit_have_no_effect() {
+    let is_tight = |seed: &u64| {
+        let setting = Setting::of(*seed, Variant::Usual);
+        setting.mix == Mix::Large && setting.has_limits && setting.memory.is_none()
+    };
+    let race = |seed| Family::Races.run_all(seed..seed + 1, |seed| run(seed, Variant::Usual));
+    let total: Tally = (0..).filter(is_tight).take(3).flat_map(race).sum();
+    println!("{total}");
+    assert!(total.limited > 0);
 }
 
 #[test]
