@@ -35,6 +35,7 @@ mod joint;
 mod key_event;
 mod number;
 mod queries;
+pub mod rdb;
 mod refusals;
 mod reply;
 mod roles;

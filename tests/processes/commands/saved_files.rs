@@ -294,6 +294,43 @@ fn unusual_but_good_files_are_imported() {
     assert_eq!(node.hlen("many"), Ok(40_000));
 }
 
+/// Regression test: the hashes that the release candidates of Redis 7.4 saved were called damaged.
+#[test]
+#[ignore = "slow: real processes"]
+fn hashes_with_the_first_format_of_field_expiry_are_imported_as_redis_loads_them() {
+    const AT: u64 = 9_000_000_000_000;
+    let file = [
+        &b"REDIS0012\xfe\0\x16\x05table\x02\x81"[..],
+        &AT.to_be_bytes(),
+        b"\x01a\x011\0\x01b\x012",
+        b"\x17\x06packed\x1d\x1d\0\0\0\x06\0\x81a\x02\x01\x01\xf4",
+        &AT.to_le_bytes(),
+        b"\x09\x81b\x02\x02\x01\0\x01\xff\xff\0\0\0\0\0\0\0\0",
+    ]
+    .concat();
+    let check = |server: &mut Connection| {
+        for key in ["table", "packed"] {
+            let times: Vec<i64> = run(server, &format!("HPEXPIRETIME {key} FIELDS 2 a b"));
+            assert_eq!(times, [AT.cast_signed(), -1], "{key}");
+            assert_eq!(server.hmget(key, &["a", "b"]), Ok((1, 2)), "{key}");
+        }
+    };
+    let (_dir, path) = temporary("dump.rdb");
+    fs::write(&path, &file).unwrap();
+    let cluster = Cluster::start(1, &[FEW_PARTITIONS]);
+    assert!(succeeds(&cluster, 0, &format!("import {path}")).contains("imported 2 keys"));
+    check(&mut cluster.connect(0));
+
+    let debug = ["--enable-debug-command", "yes"];
+    let Some(server) = Redis::installed("redis-8/bin/redis-server", &debug) else {
+        return skipped("early hashes in Redis 8", "that server needs micromamba");
+    };
+    let control = &mut connect(&server.address);
+    fs::write(save(control), &file).unwrap();
+    run::<()>(control, "DEBUG RELOAD NOSAVE");
+    check(control);
+}
+
 #[test]
 #[ignore = "slow: real processes"]
 fn a_truncated_or_damaged_rdb_file_is_refused_before_anything_is_written() {

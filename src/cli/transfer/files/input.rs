@@ -28,10 +28,6 @@ impl<'a, C: Checksum> CheckedInput<'a, C> {
         Ok(bytes)
     }
 
-    pub(super) fn byte(&mut self) -> anyhow::Result<u8> {
-        self.array().map(|[byte]| byte)
-    }
-
     pub(super) fn bytes(&mut self, count: u64) -> anyhow::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         self.pass(count, |part| bytes.extend_from_slice(part))?;

@@ -1,23 +1,17 @@
-//! RDB files of Redis and Valkey.
-//!
-//! They are read here, because no crate limits the size of values, keeps the expiry of hash fields, verifies the redundant
-//! lengths and the checksum, and knows Valkey 9.
+//! RDB files of Redis and Valkey: their header, records and checksum. [`quorate_command::rdb`] reads the values.
 
-mod codes;
-mod foreign;
-mod packed;
-mod primitives;
-mod streams;
-mod values;
+mod copies;
+mod file;
+mod op_code;
 
 use std::io::{BufRead, Read};
 
 use anyhow::{anyhow, bail};
 
-use self::codes::op_code;
-use self::primitives::{Dialect, RdbInput};
+use self::file::RdbFile;
 use super::input::{LOAD_IT, NAME_BYTES_MAX, damaged};
 use crate::cli::transfer::key_copy::{KeyCopy, Scanned, SizeLimits, Visit};
+use quorate_command::rdb::{Dialect, ValueType};
 
 /// Visits the keys of a file, or of several that follow each other. A value is skipped as soon as its declared lengths exceed
 /// the limit.
@@ -39,7 +33,7 @@ pub(super) fn read(
 /// Reads the header of a snapshot for a replica. A primary selects a database before its first write, but a replica passes
 /// on the stream of its own primary as it is.
 pub(super) fn stream_database(input: &mut dyn BufRead) -> anyhow::Result<u32> {
-    let mut input = RdbInput::open(input)?;
+    let mut input = RdbFile::open(input)?.input;
     while input.byte()? == op_code::AUX {
         let name = input.string(AUX_BYTES_MAX)?.unwrap_or_default();
         let value = input.string(AUX_BYTES_MAX)?.unwrap_or_default();
@@ -56,13 +50,14 @@ fn read_one(
     limits: SizeLimits,
     visit: &mut Visit<'_>,
 ) -> anyhow::Result<Vec<u8>> {
-    let mut input = RdbInput::open(input)?;
+    let mut file = RdbFile::open(input)?;
+    let input = &mut file.input;
     let mut database = 0;
     let mut expires_at = None;
     loop {
         let code = input.byte()?;
         match code {
-            op_code::EOF => return finish(input),
+            op_code::EOF => return finish(file),
             op_code::SELECTDB => database = u32::try_from(input.length()?).map_err(damaged)?,
             op_code::EXPIRETIME_MS => expires_at = Some(input.time()?.unwrap_or(0)),
             op_code::EXPIRETIME => expires_at = Some(input.seconds()? * 1000),
@@ -77,23 +72,25 @@ fn read_one(
                     visit(Scanned::Unread(LATER_WRITES.to_owned()))?;
                 }
             }
-            op_code::MODULE_AUX => foreign::skip_module(&mut input)?,
+            op_code::MODULE_AUX => input.skip_module()?,
             op_code::FUNCTION2 => {
                 input.skip_string()?;
                 visit(Scanned::Unread(FUNCTIONS.to_owned()))?;
             }
-            op_code::KEY_META if input.dialect == Dialect::Valkey => {
+            op_code::KEY_META if input.dialect() == Dialect::Valkey => {
                 bail!(
                     "it was saved during a migration of slots, and has only some of their keys: save it again afterwards"
                 )
             }
-            op_code::KEY_META => foreign::skip_metadata(&mut input)?,
-            _ if !values::is_type(code, input.dialect) => return Err(unknown(code, &input)),
+            op_code::KEY_META => input.skip_metadata()?,
             _ => {
+                let Some(value_type) = ValueType::of(code, input.dialect()) else {
+                    return Err(unknown(code, &file));
+                };
                 let key = input.string(NAME_BYTES_MAX)?;
                 let mut copy = KeyCopy::new(database, key.as_deref().unwrap_or_default());
                 copy.expires_at = expires_at.take();
-                let scanned = values::read(code, copy, limits, &mut input)?;
+                let scanned = copies::read(value_type, copy, limits, input)?;
                 if key.is_none() {
                     let what = format!("a key in database {database}: its name is too long");
                     visit(Scanned::Unread(what))?;
@@ -105,8 +102,8 @@ fn read_one(
     }
 }
 
-fn finish(input: RdbInput<'_>) -> anyhow::Result<Vec<u8>> {
-    let rest = input.finish()?;
+fn finish(file: RdbFile<'_>) -> anyhow::Result<Vec<u8>> {
+    let rest = file.finish()?;
     // `redis-cli --rdb -` leaves the mark with which a replica finds the end.
     let marked = rest.split_at_checked(MARK_BYTES);
     let marked = marked.filter(|(mark, _)| mark.iter().all(u8::is_ascii_hexdigit));
@@ -121,8 +118,8 @@ fn finish(input: RdbInput<'_>) -> anyhow::Result<Vec<u8>> {
     }
 }
 
-fn unknown(code: u8, input: &RdbInput<'_>) -> anyhow::Error {
-    if input.is_newer {
+fn unknown(code: u8, file: &RdbFile<'_>) -> anyhow::Error {
+    if file.is_newer {
         anyhow!(
             "it comes from a newer server, and has a record of the unknown type {code}: {LOAD_IT}"
         )

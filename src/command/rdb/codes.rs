@@ -1,20 +1,4 @@
-//! The numbers that stand for things in an RDB file.
-
-/// Records that are no keys.
-pub(super) mod op_code {
-    pub(in super::super) const KEY_META: u8 = 243;
-    pub(in super::super) const SLOT_INFO: u8 = 244;
-    pub(in super::super) const FUNCTION2: u8 = 245;
-    pub(in super::super) const MODULE_AUX: u8 = 247;
-    pub(in super::super) const IDLE: u8 = 248;
-    pub(in super::super) const FREQ: u8 = 249;
-    pub(in super::super) const AUX: u8 = 250;
-    pub(in super::super) const RESIZEDB: u8 = 251;
-    pub(in super::super) const EXPIRETIME_MS: u8 = 252;
-    pub(in super::super) const EXPIRETIME: u8 = 253;
-    pub(in super::super) const SELECTDB: u8 = 254;
-    pub(in super::super) const EOF: u8 = 255;
-}
+//! The numbers that stand for things in a value of the RDB format.
 
 /// The types of values, each with its encoding. From 22 on, Redis and Valkey differ.
 pub(super) mod types {
@@ -38,9 +22,15 @@ pub(super) mod types {
     pub(in super::super) const STREAM_LIST_PACKS_2: u8 = 19;
     pub(in super::super) const SET_LIST_PACK: u8 = 20;
     pub(in super::super) const STREAM_LIST_PACKS_3: u8 = 21;
+    /// A hash with field expiries, in Valkey.
+    pub(in super::super) const HASH_2: u8 = 22;
+    pub(in super::super) const HASH_METADATA_PRE_GA: u8 = 22;
+    pub(in super::super) const HASH_LIST_PACK_EX_PRE_GA: u8 = 23;
     pub(in super::super) const HASH_METADATA: u8 = 24;
     pub(in super::super) const HASH_LIST_PACK_EX: u8 = 25;
     pub(in super::super) const STREAM_LIST_PACKS_4: u8 = 26;
+    pub(in super::super) const STREAM_LIST_PACKS_5: u8 = 27;
+    pub(in super::super) const ARRAY: u8 = 28;
 }
 
 /// The fields of a module's value.
@@ -59,4 +49,10 @@ pub(super) mod encoding {
     pub(in super::super) const INT16: u64 = 1;
     pub(in super::super) const INT32: u64 = 2;
     pub(in super::super) const LZF: u64 = 3;
+}
+
+/// The flags of an entry of a stream.
+pub(super) mod entry_flag {
+    pub(in super::super) const IS_DELETED: i64 = 1;
+    pub(in super::super) const HAS_SAME_NAMES: i64 = 2;
 }
