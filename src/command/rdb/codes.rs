@@ -1,5 +1,8 @@
 //! The numbers that stand for things in a value of the RDB format.
 
+/// Precedes a value to which modules of Redis have attached something.
+pub(super) const KEY_META: u8 = 243;
+
 /// The types of values, each with its encoding. From 22 on, Redis and Valkey differ.
 pub(super) mod types {
     pub(in super::super) const STRING: u8 = 0;

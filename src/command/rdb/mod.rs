@@ -4,6 +4,8 @@
 //! one packed block at a time. It checks the format, and leaves the meaning to the sink: pieces may repeat or contradict
 //! each other.
 //!
+//! [`dump`] and [`restore`] convert between stored values and the payloads of the commands of these names.
+//!
 //! The format is read here, because no crate limits the size of values, keeps the expiry of hash fields, verifies the
 //! redundant lengths, and knows Valkey 9.
 
@@ -12,6 +14,7 @@ mod codes;
 mod error;
 mod foreign;
 mod packed;
+mod payload;
 mod piece;
 mod primitives;
 mod reader;
@@ -21,6 +24,7 @@ mod values;
 
 pub use self::block::EntryFields;
 pub use self::error::RdbError;
+pub use self::payload::{PayloadError, RestoreTerms, dump, restore, seal};
 pub use self::piece::{Piece, PieceSink, StreamCounters, StreamPiece, ValueEnd};
 pub use self::primitives::{Dialect, RdbInput, RdbSource};
 pub use self::value_type::ValueType;

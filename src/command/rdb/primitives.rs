@@ -37,6 +37,11 @@ pub trait RdbSource {
     /// Passes over the next bytes.
     fn skip_bytes(&mut self, count: u64) -> Result<(), Self::Error>;
 
+    /// Called before a compressed string is unpacked to so many bytes. A source can limit their sum.
+    fn admit_unpacking(&mut self, _bytes: usize) -> Result<(), Self::Error> {
+        Ok(())
+    }
+
     /// The error for bytes that break the format.
     fn damaged(why: RdbError) -> Self::Error;
 }
@@ -158,13 +163,14 @@ impl<S: RdbSource> RdbInput<S> {
             return self.skip(stored).map(|()| None);
         }
         let packed = self.source.read_bytes(stored)?;
-        let value = usize::try_from(length)
-            .ok()
-            .filter(|_| length <= stored * LZF_RATIO_MAX);
-        match value.map(|length| lzf::decompress(&packed, length)) {
-            Some(Ok(value)) if value.len() as u64 == length => Ok(Some(value)),
-            _ => Err(S::damaged(RdbError::CompressedLength)),
-        }
+        let wrong = || S::damaged(RdbError::CompressedLength);
+        let is_possible = length <= stored * LZF_RATIO_MAX;
+        let length = usize::try_from(length).ok().filter(|_| is_possible);
+        let length = length.ok_or_else(wrong)?;
+        self.source.admit_unpacking(length)?;
+        let value = lzf::decompress(&packed, length).ok();
+        let value = value.filter(|value| value.len() == length);
+        value.map(Some).ok_or_else(wrong)
     }
 }
 
