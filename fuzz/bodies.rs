@@ -11,7 +11,10 @@ use bytes::{Bytes, BytesMut};
 use quorate::app::{Doors, Memory, assemble};
 use quorate::cluster::image::{Image, RecordSet};
 use quorate::cluster::membership;
-use quorate::command::{Change, Command, Context, Limit, Pattern, Rights, State, User, Users};
+use quorate::command::rdb::{self, RestoreTerms};
+use quorate::command::{
+    Change, Command, Context, Limit, Pattern, Reply, Rights, State, User, Users,
+};
 use quorate::config::{Settings, Sources};
 use quorate::env::{Env, MemoryDisk, SeededRng, SystemClock, Tasks};
 use quorate::model::{
@@ -47,7 +50,48 @@ pub const TARGETS: &[Target] = &[
     ("image", image),
     ("acl_file", acl_file),
     ("saved_keys", saved_keys),
+    ("payload", payload),
 ];
+
+/// A payload for `RESTORE`, also with its checksum put right. What is restored must be a value that commands can read, and
+/// must survive a dump.
+pub fn payload(input: &[u8]) {
+    let limit = Limit::of_steps();
+    let terms = RestoreTerms::from(context(&limit));
+    drop(rdb::restore(input, terms));
+    let Some((value, &[low, high, ..])) = input.split_last_chunk::<10>() else {
+        return;
+    };
+    let sealed = rdb::seal(value.to_vec(), u16::from_le_bytes([low, high]));
+    let Ok(Some(held)) = rdb::restore(&sealed, terms) else {
+        return;
+    };
+    assert!(held.value.len() <= VALUE_BYTES_MAX, "over the limit");
+    let dumped = rdb::dump(&held, NOW, terms.lead).expect("a whole value");
+    let again = rdb::restore(&dumped, terms).expect("our own payload");
+    let again = again.expect("fields that have not expired");
+    if held.kind == Kind::Stream {
+        // The first dump drops the times at which consumers were active.
+        let second = rdb::dump(&again, NOW, terms.lead);
+        assert_eq!(second, Some(dumped), "a dump has changed it");
+    } else {
+        assert_eq!(again, held, "a dump has changed it");
+    }
+    let read = match held.kind {
+        Kind::List => "LRANGE key 0 -1",
+        Kind::Set => "SMEMBERS key",
+        Kind::SortedSet => "ZRANGE key 0 -1 WITHSCORES",
+        Kind::Hash | Kind::TimedHash => "HGETALL key",
+        Kind::Stream => "XINFO STREAM key FULL COUNT 0",
+        _ => "GET key",
+    };
+    let record = Record {
+        kind: held.kind,
+        ..Record::value(Version::default(), None, held.value)
+    };
+    let reply = Change::of(read).make(&mut State::of(Some(&record), NOW), context(&limit));
+    assert!(!matches!(reply, Reply::Error(_)), "{read}: {reply:?}");
+}
 
 /// A file for `quorate import`. A low limit must skip values, but lose no key.
 pub fn saved_keys(input: &[u8]) {

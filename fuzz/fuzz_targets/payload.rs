@@ -1,0 +1,5 @@
+//! See `bodies.rs`.
+
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|input: &[u8]| quorate_fuzz::payload(input));
