@@ -63,6 +63,7 @@ spec:
       annotations:
         prometheus.io/scrape: "true"
         prometheus.io/port: "7579"
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: quorate-tmp
     spec:
       serviceAccountName: app
       automountServiceAccountToken: false
@@ -153,6 +154,7 @@ spec:
             - {name: quorate-certs, mountPath: /etc/quorate/certs, readOnly: true}
             - {name: quorate-data, mountPath: /var/lib/quorate}
             - {name: quorate-run, mountPath: /run/quorate}
+            - {name: quorate-tmp, mountPath: /tmp}
       containers:
         - name: app
           # The application, which connects to 127.0.0.1:7379 with any Redis client.
@@ -172,6 +174,9 @@ spec:
           secret: {secretName: quorate-certs, defaultMode: 0400}
         - name: quorate-run
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
+        # For the temporary files of import, export and verify. On disk, because they can be larger than the pod's memory.
+        - name: quorate-tmp
+          emptyDir: {}
   # For the member table and hints. The data itself is in memory.
   volumeClaimTemplates:
     - metadata:

@@ -136,6 +136,38 @@ export:
   # For `quorate export`, such as [--user=backup, "--match=session:*"].
   extraArgs: []
 
+# Jobs that copy the keys of a running Redis or Valkey, and compare them. You start them with `kubectl create job`:
+# see docs/kubernetes.md#import-from-redis. Their pods have a proxy of their own, which needs a certificate.
+import:
+  # A URL without a password, such as redis://old-cache:6379 or rediss://USER@old-cache:6380. Empty: no such Jobs.
+  source: ""
+  # A Secret whose key `password` is that of the source. Empty: none.
+  sourcePasswordSecret: ""
+  # A Secret whose key `ca.crt` is the authority of the source's certificate. Empty: the public authorities.
+  sourceCaSecret: ""
+  # The import goes on to apply the source's writes, until you attach to it and press Ctrl-C.
+  follow: false
+  # A Secret whose key `password` the Jobs log in to Quorate with. Empty: none.
+  passwordSecret: ""
+  # For both commands, such as [--user=admin, "--match=session:*"].
+  extraArgs: []
+  # For `quorate import` alone, such as [--delete-extra] with `follow`.
+  importArgs: []
+  # For `quorate verify` alone, such as [--repair].
+  verifyArgs: []
+
+# A Job that imports a backup. You start it with `kubectl create job`: see docs/kubernetes.md#restore-a-backup.
+# It uses the same certificate as the Jobs of `import`.
+restore:
+  # An export or an RDB file on the volume, such as quorate-20270104T030000Z.resp.zst. Empty: no such Job.
+  file: ""
+  # The PersistentVolumeClaim. Empty: export.claimName.
+  claimName: ""
+  # A Secret whose key `password` the Job logs in with. Empty: none.
+  passwordSecret: ""
+  # For `quorate import`, such as [--user=admin, "--match=session:*"].
+  extraArgs: []
+
 # Without cert-manager, create the Secrets yourself: `helm install` prints the commands.
 certManager:
   enabled: false

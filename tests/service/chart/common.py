@@ -121,11 +121,13 @@ def variables_of(container: Object, fields: dict[str, str], config_maps: dict[st
 def volume_files(objects: list[Object], program: str, certs: Path) -> dict[str, dict[str, str]]:
     """The files of each ConfigMap and Secret. Does the work of cert-manager, in the directory `certs`."""
     files = config_maps_of(objects)
-    run(program, "certs", "init", "--dir", certs)
+    if not certs.exists():
+        run(program, "certs", "init", "--dir", certs)
     for certificate in of_kind(objects, "Certificate"):
         for uri in certificate["spec"].get("uris", []):
             prefix = uri.rpartition("/")[2].removesuffix("*")
-            assert f"{uri}," in run(program, "certs", "issue", "--dir", certs, "--node-prefix", prefix)
+            if not (certs / f"{prefix}.pem").exists():
+                assert f"{uri}," in run(program, "certs", "issue", "--dir", certs, "--node-prefix", prefix)
             names = {"ca.crt": "ca.pem", "tls.crt": f"{prefix}.pem", "tls.key": f"{prefix}.key"}
             files[certificate["spec"]["secretName"]] = {key: (certs / name).read_text() for key, name in names.items()}
     return files

@@ -132,6 +132,9 @@ def check_values() -> None:
         "layout=member,members.persistence.enabled=true": "needs the layout proxy",
         "layout=both": "layout",
         "export.enabled=true": "export.claimName",
+        "restore.file=cache.resp": "restore.claimName",
+        "import.source=old-cache:6379": "source",
+        "import.source=redis://:secret@old-cache": "sourcePasswordSecret",
         "members.replica=5": "replica",
         "members.resources.limits.memory=1Gi": "limits",
         "settings.discovery=other": "the chart sets this",
@@ -212,9 +215,9 @@ def check_sidecar_added(deployment: Object) -> None:
     pod = deployment["spec"]["template"]["spec"]
     assert [container["name"] for container in pod["initContainers"]] == ["quorate", "migrate"], pod
     assert node_container(deployment)["restartPolicy"] == "Always"
-    assert len(pod["volumes"]) == 4 and pod["securityContext"]["fsGroup"] == 1000, pod
+    assert len(pod["volumes"]) == 5 and pod["securityContext"]["fsGroup"] == 1000, pod
     annotations = deployment["spec"]["template"]["metadata"]["annotations"]
-    assert annotations["prometheus.io/port"] == "80" and annotations[SAFE_TO_EVICT] == "quorate-data,scratch"
+    assert annotations["prometheus.io/port"] == "80" and annotations[SAFE_TO_EVICT] == "quorate-data,quorate-tmp,scratch"
 
 
 def check_layout(layout: str, family: str) -> None:
@@ -262,6 +265,7 @@ def check_persistence() -> None:
     member, proxy = node_container(members), node_container(application)
     mounts = sorted(mount["name"] for mount in member["volumeMounts"])
     assert mounts == sorted(volume["name"] for volume in [*pod["volumes"], claim["metadata"]])
+    assert members["spec"]["template"]["metadata"]["annotations"][SAFE_TO_EVICT] == "quorate-tmp"
     assert pod["terminationGracePeriodSeconds"] == 500
     persist = {"name": "QUORATE_PERSIST", "value": "shutdown"}
     assert persist in member["env"] and "lifecycle" not in member
@@ -288,6 +292,32 @@ def check_export() -> None:
         assert f"quorate://quorate/node/{name}-*" in uris
         for service in of_kind(objects, "Service"):
             assert not service["spec"]["selector"].items() <= template["metadata"]["labels"].items()
+
+
+def check_manual_jobs() -> None:
+    """They start only by hand and once, are admitted, have a certificate, and only the source's reach other servers."""
+    values = (
+        "import.source=rediss://user@old:6380,import.follow=true,import.sourcePasswordSecret=old,import.sourceCaSecret=ca,"
+        "import.passwordSecret=login,restore.file=cache.resp,restore.claimName=backups,networkPolicy.enabled=true"
+    )
+    objects = render(f"{values},certManager.enabled=true", release="x" * 44)
+    jobs, policies = of_kind(objects, "CronJob"), of_kind(objects, "NetworkPolicy")
+    templates = [job["spec"]["jobTemplate"]["spec"]["template"] for job in jobs]
+    pods = [{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "pod"}, "spec": t["spec"]} for t in templates]
+    dry_run([*jobs, *policies, *pods])
+    assert all(job["spec"]["suspend"] and job["spec"]["jobTemplate"]["spec"]["backoffLimit"] == 0 for job in jobs)
+    fields = defaultdict(str, {"metadata.uid": str(uuid.uuid4())})
+    sidecars = [template["spec"]["initContainers"][0] for template in templates]
+    nodes = {variables_of(sidecar, fields, config_maps_of(objects))["QUORATE_NODE"] for sidecar in sidecars}
+    uris = [uri for found in of_kind(objects, "Certificate") for uri in found["spec"].get("uris", [])]
+    [prefix] = [uri.rpartition("/")[2].removesuffix("*") for uri in uris if "/import-" in uri]
+    assert len(nodes) == 3 and all(node.startswith(prefix) and len(node) <= 63 for node in nodes), nodes
+    [outward] = [found["spec"] for found in policies if found["spec"]["egress"] == [{"ports": [{"protocol": "TCP"}]}]]
+    [match] = outward["podSelector"]["matchExpressions"]
+    for template in templates:
+        labels, [main] = template["metadata"]["labels"], template["spec"]["containers"]
+        assert outward["podSelector"]["matchLabels"].items() <= labels.items()
+        assert (labels[match["key"]] in match["values"]) == ("://" in main["args"][1]), labels
 
 
 def check_prometheus_operator() -> None:
@@ -360,6 +390,7 @@ def main() -> None:
             check_as_dependency(Path(work, "parent"))
             check_persistence()
             check_export()
+            check_manual_jobs()
             check_plain_manifests()
             if family == "IPv4":
                 check_placement()

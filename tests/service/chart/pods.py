@@ -6,6 +6,7 @@ differ, and a hosts file stands in for DNS. All of it happens in private namespa
 
 import json
 import os
+import re
 import secrets
 import shutil
 import sys
@@ -117,13 +118,12 @@ class Pod:
                 (directory / name).chmod(source.get("defaultMode", 0o644))
 
     def relocated(self, text: str) -> str:
-        for mount in self.container["volumeMounts"]:
-            text = text.replace(mount["mountPath"], f"{self.root}{mount['mountPath']}")
-        return text
+        paths = "|".join(re.escape(mount["mountPath"]) for mount in self.container["volumeMounts"])
+        return re.sub(paths, lambda found: f"{self.root}{found[0]}", text)
 
     def inside(self, *command: str) -> list[str]:
         variables = {"RESOLV_MULTI": "on", "QUORATE_SOCKET": self.relocated("/var/lib/quorate/admin.sock")}
-        variables |= self.variables
+        variables |= {name: self.relocated(value) for name, value in self.variables.items()}
         user = self.container["securityContext"]
         return [
             *("nsenter", f"--net=/run/netns/{self.network}"),

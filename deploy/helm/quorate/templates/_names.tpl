@@ -21,17 +21,28 @@ quorate/ring: {{ include "quorate.name" . }}
 quorate/role: member
 {{- end }}
 
-{{/* The CronJob. The certificates of existing releases contain this name, so it must not change. */}}
-{{- define "quorate.exportName" -}}
+{{/* The ring in the names of CronJobs, which have at most 52 characters. */}}
+{{- define "quorate.shortName" -}}
 {{- $ring := include "quorate.name" . -}}
 {{- if gt (len $ring) 40 }}{{ $ring = printf "%s-%s" (trunc 31 $ring) (sha256sum $ring | trunc 8) }}{{ end -}}
-export-{{ $ring }}
+{{ $ring }}
 {{- end }}
 
-{{/* The names of the StatefulSet, the CronJob and the Deployments, as a JSON list. Each has one certificate for all its pods. */}}
+{{/* The CronJob for backups. The certificates of existing releases contain this name, so it must not change. */}}
+{{- define "quorate.exportName" -}}
+export-{{ include "quorate.shortName" . }}
+{{- end }}
+
+{{/* The Jobs that import, verify and restore, which share a certificate. */}}
+{{- define "quorate.importName" -}}
+import-{{ include "quorate.shortName" . }}
+{{- end }}
+
+{{/* The names of the StatefulSet, the Jobs and the Deployments, as a JSON list. Each has one certificate for all its pods. */}}
 {{- define "quorate.workloads" -}}
 {{- $names := ternary (list (include "quorate.name" .)) list (eq .Values.layout "proxy") -}}
 {{- if (.Values.export).enabled }}{{ $names = append $names (include "quorate.exportName" .) }}{{ end -}}
+{{- if or (.Values.import).source (.Values.restore).file }}{{ $names = append $names (include "quorate.importName" .) }}{{ end -}}
 {{- range .Values.applications -}}
 {{- if has .name $names }}{{ fail (printf "applications: the name %s is used twice" .name) }}{{ end -}}
 {{- $names = append $names .name -}}

@@ -114,6 +114,7 @@ volumeMounts:
   - {name: quorate-config, mountPath: /etc/quorate/config, readOnly: true}
   - {name: quorate-certs, mountPath: /etc/quorate/certs, readOnly: true}
   - {name: quorate-data, mountPath: /var/lib/quorate}
+  - {name: quorate-tmp, mountPath: /tmp}
   {{- if $values.aclSecret }}
   - {name: quorate-acl, mountPath: /etc/quorate/acl, readOnly: true}
   {{- end }}
@@ -135,6 +136,9 @@ volumes:
   - name: quorate-data
     emptyDir: {}
   {{- end }}
+  # For the temporary files of import, export and verify. On disk, because they can be larger than the pod's memory.
+  - name: quorate-tmp
+    emptyDir: {}
 {{- with .chart.Values.image.pullSecrets }}
 imagePullSecrets:
   {{- range . }}

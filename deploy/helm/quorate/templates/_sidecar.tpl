@@ -1,7 +1,7 @@
 {{/* The strategic merge patch that adds the sidecar to a Deployment. Takes `chart` (this chart's context) and `name`. */}}
 {{- define "quorate.patch" -}}
 {{- $node := dict "chart" .chart "name" .name "role" .chart.Values.layout -}}
-{{- $volumes := list "quorate-data" -}}
+{{- $volumes := list "quorate-data" "quorate-tmp" -}}
 {{- range .chart.Values.applications -}}
 {{- if eq .name $.name }}{{ $volumes = concat $volumes (.safeToEvictVolumes | default list) }}{{ end -}}
 {{- end -}}

@@ -21,7 +21,7 @@ spec:
         {{- include "quorate.memberLabels" . | nindent 8 }}
       annotations:
         quorate/config: {{ include "quorate.config" $node | sha256sum | quote }}
-        {{- $annotations := ternary dict (dict (include "quorate.safeToEvict" .) "quorate-data") (hasKey $node "persistence") }}
+        {{- $annotations := dict (include "quorate.safeToEvict" .) (ternary "quorate-tmp" "quorate-data,quorate-tmp" (hasKey $node "persistence")) }}
         {{- range $key, $value := mergeOverwrite $annotations (.Values.members.podAnnotations | default dict) }}
         {{ quote $key }}: {{ quote $value }}
         {{- end }}

@@ -28,4 +28,23 @@ spec:
     - ports:
         - {port: 53, protocol: UDP}
         - {port: 53, protocol: TCP}
+{{- if (.Values.import).source }}
+---
+# To any address and port, because a Sentinel or a node of a Redis Cluster names other servers.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ include "quorate.importName" . }}
+  namespace: {{ $.Release.Namespace | quote }}
+  labels: {{- include "quorate.labels" $ | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels: {quorate/ring: {{ include "quorate.name" . }}}
+    matchExpressions:
+      - {key: quorate/role, operator: In, values: [import, verify]}
+  policyTypes: [Egress]
+  egress:
+    - ports:
+        - {protocol: TCP}
+{{- end }}
 {{- end }}
