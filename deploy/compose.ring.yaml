@@ -4,6 +4,8 @@
 #   docker build -f deploy/Dockerfile -t quorate .
 #   docker compose -f deploy/compose.ring.yaml run --rm init    # once: writes the bundles to a volume
 #   docker compose -f deploy/compose.ring.yaml up
+#
+# To import, export or restore keys, see docs/getting-started.md#move-keys-with-compose.
 name: quorate-ring
 
 x-container: &container
@@ -11,6 +13,9 @@ x-container: &container
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
+  environment:
+    # For import, export and verify. The image's volume is on disk, and /tmp is read-only.
+    TMPDIR: /var/lib/quorate
 
 x-member: &member
   <<: *container
@@ -54,6 +59,15 @@ services:
     volumes:
       - {type: volume, source: bundles, target: /etc/quorate, read_only: true, volume: {subpath: quorate-cluster/cache-3}}
       - cache-3:/var/lib/quorate
+  # For `docker compose run --rm tool import ...`. It reaches cache-1 at 127.0.0.1:7379.
+  tool:
+    <<: *container
+    profiles: [tool]
+    network_mode: service:cache-1
+    # The first process of a container would ignore Ctrl-C.
+    init: true
+    healthcheck: {disable: true}
+    command: [--help]
 
 volumes:
   bundles:

@@ -9,6 +9,8 @@
 # 127.0.0.1:7379 with any Redis client, as with a sidecar.
 #
 # A mounted file does not follow its replacement: restart a node after you renew its certificate.
+#
+# To import, export or restore keys, see docs/getting-started.md#move-keys-with-compose.
 name: quorate
 
 # An idle container owns each network, as in a pod, so that an application keeps it when its node restarts.
@@ -45,6 +47,8 @@ x-environment: &environment
   QUORATE_SEEDS: cache-1:7479,cache-2:7479,cache-3:7479
   QUORATE_BIRTH: cache-1,cache-2,cache-3
   QUORATE_HTTP_LISTEN: 0.0.0.0:7579
+  # For import, export and verify. The image's volume is on disk, and /tmp is read-only.
+  TMPDIR: /var/lib/quorate
 
 services:
   host-1:
@@ -96,6 +100,21 @@ services:
       - ../certs/cache-3.pem:/etc/quorate/certs/node.pem:ro
       - ../certs/cache-3.key:/etc/quorate/certs/node.key:ro
       - cache-3:/var/lib/quorate
+  # For `docker compose run --rm tool import ...`. It reaches cache-1 at 127.0.0.1:7379.
+  tool:
+    image: quorate
+    pull_policy: never
+    profiles: [tool]
+    network_mode: service:host-1
+    # The first process of a container would ignore Ctrl-C.
+    init: true
+    healthcheck: {disable: true}
+    read_only: true
+    cap_drop: [ALL]
+    security_opt: ["no-new-privileges:true"]
+    environment:
+      TMPDIR: /var/lib/quorate
+    command: [--help]
 
 volumes:
   cache-1:
