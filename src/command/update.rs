@@ -252,7 +252,8 @@ impl Update {
 
             Self::Siblings(update) => update.wire_version(),
             Self::Script(script) if script.source.len() > SHORT_SOURCE_BYTES_MAX => ROOMY_SINCE,
-            Self::Script(_) | Self::Fill(_) | Self::Hll(_) | Self::Stream(_) => 15,
+            Self::Script(_) | Self::Fill(_) | Self::Hll(_) => 15,
+            Self::Stream(update) => update.wire_version(),
             Self::Reporting(update) => update.wire_version(),
         }
     }

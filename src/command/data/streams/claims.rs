@@ -120,7 +120,8 @@ impl StreamEdit {
     }
 
     fn claim_one(&mut self, group: &[u8], claim: &Claim, id: EntryId) -> Result<Claimed, Reply> {
-        if self.stream.find(id).is_none() {
+        let may_be_deleted = claim.takes_deleted && id <= self.stream.head().last;
+        if !may_be_deleted && self.stream.find(id).is_none() {
             self.stream.remove_pending(group, id);
             return Ok(Claimed::Gone);
         }

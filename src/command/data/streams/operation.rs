@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use quorate_core::model::{EntryId, Packed};
+use quorate_core::wire::ROOMY_SINCE;
 
 /// An operation on a stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -186,6 +187,9 @@ pub(crate) struct Claim {
     pub(crate) shows_only_ids: bool,
     /// The group has read at least up to this ID.
     pub(crate) last: EntryId,
+    /// `DELETED`: an entry that no longer exists is claimed too. Only so can a full stream be restored.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) takes_deleted: bool,
 }
 
 /// When claimed entries count as delivered.
@@ -233,6 +237,15 @@ impl StreamUpdate {
                 | S::Groups
                 | S::Group(_, G::Check | G::Summary | G::Pending(..) | G::Consumers)
         )
+    }
+
+    pub(crate) const fn wire_version(&self) -> u32 {
+        match &*self.operation {
+            StreamOperation::Group(_, GroupOperation::Claim(claim, _)) if claim.takes_deleted => {
+                ROOMY_SINCE
+            }
+            _ => 15,
+        }
     }
 
     /// Whether the update is an `XADD`.

@@ -81,7 +81,7 @@ pub(crate) fn pending(call: Call<'_>) -> Parsed<'_> {
     )
 }
 
-/// `XCLAIM key group consumer ms id... [IDLE ms] [TIME ms] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]`
+/// `XCLAIM key group consumer ms id... [IDLE ms] [TIME ms] [RETRYCOUNT count] [FORCE] [JUSTID] [DELETED] [LASTID id]`
 pub(crate) fn claim(call: Call<'_>) -> Parsed<'_> {
     let mut claim = claimant(call, "ERR Invalid min-idle-time argument for XCLAIM")?;
     let ids = call.args.from(5).iter();
@@ -91,6 +91,7 @@ pub(crate) fn claim(call: Call<'_>) -> Parsed<'_> {
         let number = |error| call.integer(place + 1).or(Err(CommandError::Stream(error)));
         match call.upper(place).as_slice() {
             b"FORCE" => claim.is_forced = true,
+            b"DELETED" if claim.is_forced && claim.shows_only_ids => claim.takes_deleted = true,
             b"JUSTID" => claim.shows_only_ids = true,
             b"IDLE" if places.next().is_some() => {
                 let ms = number("ERR Invalid IDLE option argument for XCLAIM")?;
