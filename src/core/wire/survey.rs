@@ -19,7 +19,8 @@ pub enum SurveyTopic {
     /// A list of the hashes of hot keys, each with its recent requests.
     #[serde(rename = "f")]
     Frequencies,
-    /// How many keys the node has evicted.
+    /// How many keys the node has evicted. Since version 16 a second value follows: a number that differs with each start, and
+    /// whether the node has all its partitions.
     #[serde(rename = "e")]
     Evictions,
     /// A [`ClientAddresses`], if clients on other machines can reach the node.

@@ -40,7 +40,12 @@ async fn report(topic: SurveyTopic, service: &ReplicaService, tasks: &Tasks) -> 
     match topic {
         SurveyTopic::Traffic => encode(&source()?.traffic(), &mut out),
         SurveyTopic::Frequencies => encode(&source()?.frequencies(), &mut out),
-        SurveyTopic::Evictions => encode(&source()?.evictions(), &mut out),
+        SurveyTopic::Evictions => {
+            let holding = source()?.holding();
+            encode(&holding.evicted, &mut out);
+            // Earlier releases read only the first value.
+            encode(&(holding.start, holding.is_complete), &mut out);
+        }
         SurveyTopic::Addresses => encode(&source()?.addresses()?, &mut out),
         SurveyTopic::NamedClients => encode(&source()?.named_clients(), &mut out),
         SurveyTopic::Keyspace | SurveyTopic::Largest if service.is_barred() => return None,

@@ -81,6 +81,7 @@ use self::connection::closing::Closing;
 use self::connection::ending::CLOSES_AFTER;
 use self::connection::moved::{Moved, Moving};
 use self::discovery::Discovery;
+pub use self::discovery::cluster::slot_of;
 pub use self::plan::OWN_PLAN_BYTES;
 use self::state::acl_log::DenialLog;
 use self::state::levels::Door;

@@ -23,14 +23,25 @@ pub trait TrafficSource: Debug + Send + Sync {
     /// The hashes of the clients' hot keys, each with its recent requests.
     fn frequencies(&self) -> Vec<(u64, f64)>;
 
-    /// How many keys the node has evicted to make room for the clients' writes.
-    fn evictions(&self) -> u64;
+    /// What may have become of the keys that the clients have written to the node.
+    fn holding(&self) -> Holding;
 
     /// Where clients reach the node. `None`: the node is not offered to the clients of other nodes.
     fn addresses(&self) -> Option<ClientAddresses>;
 
     /// The node's clients that have a name, up to a limit.
     fn named_clients(&self) -> Vec<NamedClient>;
+}
+
+/// The facts from which others see whether a member has lost keys.
+#[derive(Debug, Clone, Copy)]
+pub struct Holding {
+    /// How many keys the member has evicted since its start.
+    pub evicted: u64,
+    /// A number that differs with each start.
+    pub start: u64,
+    /// Whether none of its partitions is syncing.
+    pub is_complete: bool,
 }
 
 /// Encoded reports, each with its node.

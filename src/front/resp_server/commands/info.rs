@@ -420,9 +420,7 @@ pub(super) async fn text_for_transfers(shared: &Shared) -> String {
     let mut text = String::new();
     line!(text, "quorate_version:{}", env!("CARGO_PKG_VERSION"));
     transfer_facts(shared, &mut text);
-    let evicted = shared.ring_evictions().await;
-    line!(text, "ring_evicted_keys:{evicted}");
-    text
+    text + &super::holders::text(shared).await
 }
 
 fn transfer_facts(shared: &Shared, text: &mut String) {

@@ -2,6 +2,7 @@
 
 pub(crate) mod command_info;
 mod export;
+mod holders;
 pub(crate) mod info;
 pub(crate) mod keys;
 pub(crate) mod memory;

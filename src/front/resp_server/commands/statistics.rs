@@ -14,7 +14,7 @@ use crate::resp_server::{RespServer, Shared};
 use quorate_core::model::{Database, KeyLabel, Metric, TOP_KEYS};
 use quorate_core::wire::{ClientAddresses, NamedClient, NodeTraffic, SurveyTopic};
 use quorate_env::Rationed;
-use quorate_node::replica::survey::TrafficSource;
+use quorate_node::replica::survey::{Holding, TrafficSource};
 use quorate_node::ring_wide::RingKeys;
 use quorate_node::ring_wide::RingSurvey;
 use quorate_store::Inventory;
@@ -88,16 +88,6 @@ impl Shared {
             .await
     }
 
-    /// How many keys the members have evicted.
-    pub(super) async fn ring_evictions(&self) -> u64 {
-        let mut sum = self.evictions();
-        let mut replies = RingSurvey(&self.coordinator).survey::<u64>(SurveyTopic::Evictions);
-        while let Some((_, evicted)) = replies.next().await {
-            sum = sum.saturating_add(evicted.unwrap_or(0));
-        }
-        sum
-    }
-
     /// For `OBJECT FREQ`: a logarithmic count of a key's recent requests on all nodes, up to 255. 0 if there were few.
     #[expect(
         clippy::cast_possible_truncation,
@@ -150,8 +140,8 @@ impl TrafficSource for Shared {
         self.present_traffic().sketch.frequencies()
     }
 
-    fn evictions(&self) -> u64 {
-        self.facts.evictions().evicted
+    fn holding(&self) -> Holding {
+        self.own_holding()
     }
 
     fn addresses(&self) -> Option<ClientAddresses> {

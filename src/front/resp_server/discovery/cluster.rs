@@ -227,7 +227,8 @@ impl Shard {
 }
 
 /// The Redis Cluster slot of a key. If the first pair of braces encloses any text, only that text is hashed.
-fn slot_of(key: &[u8]) -> u16 {
+#[must_use]
+pub fn slot_of(key: &[u8]) -> u16 {
     static CRC: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
     let rest = key
         .splitn(2, |byte| *byte == b'{')

@@ -5,7 +5,7 @@
 //! of a better one. Nothing here runs unless one of the two modes is on.
 
 mod choice;
-mod cluster;
+pub(super) mod cluster;
 mod fellows;
 pub(super) mod sentinel;
 mod switches;
