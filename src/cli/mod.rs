@@ -98,6 +98,8 @@ enum Command {
     Del(kv::DelArgs),
     /// Copy keys from a running Redis or Valkey, an RDB file or an export into the cluster.
     Import(transfer::ImportArgs),
+    /// Compare the keys of a running Redis or Valkey with those of the cluster.
+    Verify(transfer::VerifyArgs),
     /// Write the keys of the whole cluster to a file that Quorate and Redis can load.
     Export(transfer::ExportArgs),
     /// Print a completion script for a shell.
@@ -186,6 +188,7 @@ pub fn main() -> ExitCode {
         Command::Set(args) => kv::set(&args, out),
         Command::Del(args) => kv::del(&args, out),
         Command::Import(args) => transfer::import(&args, out),
+        Command::Verify(args) => transfer::verify(&args, out),
         Command::Export(args) => transfer::export(&args, out),
     };
     let Err(error) = done else {

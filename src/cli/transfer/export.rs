@@ -12,6 +12,8 @@ use super::files::{Compression, Destination, ExportWriter, is_standard_output};
 use super::key_copy::{Scanned, SizeLimits, quoted};
 use super::login::NodeAccess;
 use super::progress::TransferProgress;
+use super::ring_watch::RingWatch;
+use super::scope::Scope;
 use super::source::LiveSource;
 use quorate_core::text::Escaping;
 use quorate_env::{Clock, SystemClock};
@@ -70,12 +72,18 @@ pub fn export(args: &ExportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         TransferProgress::new(out)
     };
     // Not as an I/O error: a closed pipe would end the program as a success.
-    write_file(args, &file, compression, &mut progress)
+    let evicted = write_file(args, &file, compression, &mut progress)
         .map_err(|error| anyhow!("cannot export to {name}: {error:#}"))?;
     if let Some(keep) = args.keep {
         backups::on_success(&file, keep.into(), SystemClock.wall())?;
     }
-    Ok(progress.finish(&format!("exported {} keys to {name}", progress.copied))?)
+    progress.finish(&format!("exported {} keys to {name}", progress.copied))?;
+    if evicted > 0 {
+        progress.print(&format!(
+            "warning: the cluster is full, and its nodes have evicted keys {evicted} times meanwhile; the export may lack those keys"
+        ))?;
+    }
+    Ok(())
 }
 
 /// Why the name of the file suggests another format than it gets.
@@ -96,25 +104,25 @@ fn false_promise(file: &Path, compression: Option<Compression>) -> Option<&'stat
     }
 }
 
+/// Returns how many evictions there were meanwhile.
 fn write_file(
     args: &ExportArgs,
     path: &Path,
     compression: Option<Compression>,
     progress: &mut TransferProgress<'_>,
-) -> anyhow::Result<()> {
-    let source = LiveSource::connect(&args.node.login()?, None)?;
+) -> anyhow::Result<u64> {
+    let scope = Scope::new(args.pattern.as_encoded_bytes(), None)?;
+    let login = args.node.login()?;
+    let source = LiveSource::connect(&login, None)?;
+    let mut ring = RingWatch::begin(&login, &scope)?;
     let mut file = ExportWriter::new(Destination::create(path, compression)?)?;
-    progress.begin(if args.pattern == "*" {
-        source.keys()
-    } else {
-        0
-    });
+    progress.begin(source.keys(&scope));
     source.read(
-        args.pattern.as_encoded_bytes(),
+        &scope,
         SizeLimits::equal(usize::MAX),
         &mut |scanned| match scanned {
             Scanned::Copy(copy) => file.add(&copy).map(|()| progress.on_copied()),
-            Scanned::Computed => {
+            Scanned::Computed(_) => {
                 progress.computed += 1;
                 Ok(())
             }
@@ -126,5 +134,7 @@ fn write_file(
             } => bail!("{}: {reason}", quoted(database, &key)),
         },
     )?;
-    file.finish()?.finish()
+    ring.look()?;
+    file.finish()?.finish()?;
+    Ok(ring.history.evicted)
 }

@@ -1,6 +1,5 @@
 //! `quorate import`: copies keys from a running Redis, an RDB file or an export into the cluster.
 
-use std::ffi::OsString;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
@@ -9,14 +8,14 @@ use clap::Args;
 use clap::error::ErrorKind;
 
 use super::files::SavedKeys;
-use super::follow::{Scope, follow};
+use super::follow::{Extras, follow};
 use super::key_copy::{Scanned, SizeLimits, Visit};
-use super::login::{NodeAccess, ServerLogin};
+use super::login::NodeAccess;
 use super::progress::TransferProgress;
-use super::server::RespClient;
-use super::source::LiveSource;
-use super::target::ImportTarget;
-use quorate_command::Pattern;
+use super::ring_watch::RingWatch;
+use super::scope::Scope;
+use super::source_args::SourceArgs;
+use super::target::{ImportTarget, connect_to_node};
 
 /// Arguments of `import`.
 #[derive(Debug, Args)]
@@ -35,33 +34,16 @@ pub struct ImportArgs {
     /// `-` for such a file on standard input.
     #[arg(required = true)]
     source: Vec<PathBuf>,
-    /// Only keys that match this pattern, as in SCAN.
-    #[arg(long = "match", value_name = "PATTERN", default_value = "*")]
-    pattern: OsString,
-    /// A file with the source's password. Other users of this machine can see one in the URL.
-    #[arg(long, value_name = "FILE")]
-    source_password_file: Option<PathBuf>,
-    /// The authority of the source's TLS certificate, PEM. Default: those of the system.
-    #[arg(long, value_name = "FILE")]
-    source_ca_file: Option<PathBuf>,
-    /// The name of the primary, if the source is a Sentinel that monitors several.
-    #[arg(long, value_name = "NAME")]
-    primary: Option<String>,
+    #[command(flatten)]
+    from: SourceArgs,
     /// Join the source as a replica, and apply its writes until SIGINT. Then catch up, and exit with 0 if nothing is missing.
     #[arg(long)]
     follow: bool,
+    /// With --follow: delete the keys of the cluster that the source does not have, such as those of an earlier run.
+    #[arg(long, requires = "follow")]
+    delete_extra: bool,
     #[command(flatten)]
     node: NodeAccess,
-}
-
-impl ImportArgs {
-    fn source_login(&self, url: &str) -> anyhow::Result<ServerLogin> {
-        ServerLogin::new(
-            url,
-            self.source_password_file.as_deref(),
-            self.source_ca_file.as_deref(),
-        )
-    }
 }
 
 /// Runs the subcommand.
@@ -76,34 +58,57 @@ pub fn import(args: &ImportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         let message = "--follow needs the URL of a running server\n";
         return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message).into());
     }
-    let pattern = Pattern::new(args.pattern.as_encoded_bytes())?;
-    let node = RespClient::connect(&args.node.login()?)?;
-    // With the addresses swapped, it would overwrite the original.
-    ensure!(
-        node.is_quorate(),
-        "{} is not a Quorate node; nothing was written",
-        node.name
-    );
-    if let Some(url) = url.as_ref().filter(|_| args.follow) {
-        let login = args.source_login(url)?;
-        let source = LiveSource::connect(&login, args.primary.as_deref())?;
-        let scope = Scope::new(args.pattern.as_encoded_bytes(), login.database)?;
-        return follow(source, scope, node, out);
-    }
-    let evicted = node.evictions();
+    let scope = args.from.scope(None)?;
+    let node = connect_to_node(&args.node)?;
+    let (source, scope) = match url {
+        Some(url) => args
+            .from
+            .connect(&url)
+            .map(|(source, scope)| (Some(source), scope))?,
+        None => (None, scope),
+    };
+    let source = match source {
+        Some(source) if args.follow => {
+            let extras = if args.delete_extra {
+                Extras::Delete
+            } else {
+                Extras::Keep
+            };
+            return follow(source, scope, extras, node, out);
+        }
+        source => source,
+    };
+    let limits = node.size_limits();
+    let (files, total) = match &source {
+        Some(source) => (Vec::new(), source.keys(&scope)),
+        None => checked_files(&args.source, &scope, limits)?,
+    };
+    let mut ring = RingWatch::begin(&node.login, &scope)?;
     let mut target = ImportTarget::new(node, TransferProgress::new(out));
-    match url {
-        Some(url) => from_server(args, &url, &mut target)?,
-        None => from_files(&args.source, &pattern, &mut target)?,
-    }
-    target.flush().context(INCOMPLETE)?;
-    target.node.refresh_info()?;
+    target.progress.begin(total);
+    let mut load = |scanned| {
+        ring.look_if_due();
+        target.add(scanned)
+    };
+    let loaded = match source {
+        Some(source) => source.read(&scope, limits, &mut load),
+        None => files.iter().try_for_each(|file| {
+            file.read(limits, &mut |scanned| match scanned.key() {
+                Some(key) if !scope.has(&key) => Ok(()),
+                Some(_) | None => load(scanned),
+            })
+        }),
+    };
+    let evicted = loaded
+        .and_then(|()| target.flush())
+        .and_then(|()| ring.finish())
+        .context(INCOMPLETE)?;
     let progress = &mut target.progress;
     progress.finish(&format!(
         "imported {} keys, {} skipped, {} already expired",
         progress.copied, progress.skipped, progress.expired
     ))?;
-    if target.node.evictions() > evicted {
+    if evicted > 0 {
         progress.print(
             "warning: the cluster is full and has evicted keys; raise max_memory to keep them all",
         )?;
@@ -111,51 +116,21 @@ pub fn import(args: &ImportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn from_server(args: &ImportArgs, url: &str, target: &mut ImportTarget<'_>) -> anyhow::Result<()> {
-    let login = args.source_login(url)?;
-    let source = LiveSource::connect(&login, args.primary.as_deref())?;
-    let total = if args.pattern == "*" {
-        source.keys()
-    } else {
-        0
-    };
-    target.progress.begin(total);
-    let limit = target.node.size_limits();
-    source
-        .read(args.pattern.as_encoded_bytes(), limit, &mut |scanned| {
-            target.add(scanned)
-        })
-        .context(INCOMPLETE)
-}
-
-/// Checks all files before it writes a key.
-fn from_files(
+/// Checks all files before a key is written. Also returns how many of their keys are wanted.
+fn checked_files(
     paths: &[PathBuf],
-    pattern: &Pattern,
-    target: &mut ImportTarget<'_>,
-) -> anyhow::Result<()> {
-    let limit = target.node.size_limits();
-    let is_wanted = |scanned: &Scanned| scanned.key().is_none_or(|key| pattern.matches(key));
+    scope: &Scope,
+    limits: SizeLimits,
+) -> anyhow::Result<(Vec<SavedKeys>, u64)> {
     let mut total = 0;
     let mut count = |scanned: Scanned| {
-        total += u64::from(scanned.key().is_some() && is_wanted(&scanned));
+        total += u64::from(scanned.key().is_some_and(|key| scope.has(&key)));
         Ok(())
     };
     let files = paths
         .iter()
-        .map(|path| checked_file(path, limit, &mut count));
-    let files = files.collect::<anyhow::Result<Vec<_>>>()?;
-    target.progress.begin(total);
-    let mut load = |scanned| {
-        if is_wanted(&scanned) {
-            target.add(scanned)?;
-        }
-        Ok(())
-    };
-    let loaded = files
-        .iter()
-        .try_for_each(|file| file.read(limit, &mut load));
-    loaded.context(INCOMPLETE)
+        .map(|path| checked_file(path, limits, &mut count));
+    Ok((files.collect::<anyhow::Result<_>>()?, total))
 }
 
 /// Opens a file, and reads it to its end.
@@ -177,4 +152,4 @@ fn checked_file(
     Ok(file)
 }
 
-const INCOMPLETE: &str = "the import is incomplete, and is safe to run again";
+pub(super) const INCOMPLETE: &str = "the import is incomplete, and is safe to run again";

@@ -1,6 +1,9 @@
 //! A key on its way from a source to a target, as the commands that create it.
 
-use std::io::Write;
+use std::io;
+
+use super::argument_list::{ArgumentList, Arguments, frame, framed_bytes};
+use super::scope::Key;
 
 /// The sizes up to which a ring takes values.
 #[derive(Debug, Clone, Copy)]
@@ -18,11 +21,12 @@ impl SizeLimits {
     }
 
     /// The limit of a value that this command writes.
-    pub(super) fn of(self, verb: Verb) -> usize {
-        if verb == Verb::Set {
-            self.string
-        } else {
-            self.collection
+    pub(super) const fn of(self, verb: Verb) -> usize {
+        match verb {
+            Verb::Set => self.string,
+            // Its groups may make a stream grow further. The node refuses what does not fit.
+            Verb::AddEntry => self.collection.saturating_mul(2),
+            _ => self.collection,
         }
     }
 }
@@ -31,7 +35,7 @@ impl SizeLimits {
 pub(super) enum Scanned {
     Copy(KeyCopy),
     /// An entry of `QUORATE FETCH`. A copy would miss its invalidations, and its application computes it again.
-    Computed,
+    Computed(Key),
     /// Something other than one key was left out: what, and why.
     Unread(String),
     /// A place that could not be searched, and may be empty: which, and why.
@@ -44,11 +48,13 @@ pub(super) enum Scanned {
 }
 
 impl Scanned {
-    /// The name of the key, if it is about one.
-    pub(super) fn key(&self) -> Option<&[u8]> {
+    /// The key, if it is about one with a value to copy.
+    pub(super) fn key(&self) -> Option<Key> {
         match self {
-            Self::Copy(KeyCopy { key, .. }) | Self::Skipped { key, .. } => Some(key),
-            Self::Computed | Self::Unread(_) | Self::Unsearched(_) => None,
+            Self::Copy(KeyCopy { database, key, .. }) | Self::Skipped { database, key, .. } => {
+                Some(Key::new(*database, key))
+            }
+            Self::Computed(_) | Self::Unread(_) | Self::Unsearched(_) => None,
         }
     }
 }
@@ -62,16 +68,8 @@ pub(super) struct KeyCopy {
     pub(super) key: Vec<u8>,
     /// Unix time in milliseconds.
     pub(super) expires_at: Option<u64>,
-    /// When the first of the key's hash fields expires.
-    pub(super) field_expires_at: Option<u64>,
-    pub(super) commands: Vec<(Verb, Arguments)>,
-}
-
-/// The words of a command after its key. A long key is not held once for each of many commands.
-pub(super) struct Arguments {
-    count: usize,
-    /// The arguments, encoded as RESP.
-    encoded: Vec<u8>,
+    /// In the order of their verbs.
+    commands: Vec<(Verb, ArgumentList)>,
 }
 
 impl KeyCopy {
@@ -80,7 +78,6 @@ impl KeyCopy {
             database,
             key: key.to_vec(),
             expires_at: None,
-            field_expires_at: None,
             commands: Vec::new(),
         }
     }
@@ -94,20 +91,44 @@ impl KeyCopy {
 
     /// Adds a command with these arguments after the key.
     pub(super) fn push(&mut self, verb: Verb, args: &[&[u8]]) {
-        let arguments = Arguments {
-            count: args.len(),
-            encoded: framed(Vec::new(), args),
-        };
-        self.commands.push((verb, arguments));
+        let place = self.place_of(verb).unwrap_or_else(|place| {
+            self.commands.insert(place, (verb, ArgumentList::default()));
+            place
+        });
+        self.commands[place].1.push(args);
+    }
+
+    /// Removes the commands of one kind, and returns them.
+    pub(super) fn take(&mut self, verb: Verb) -> ArgumentList {
+        let taken = self.place_of(verb).map(|place| self.commands.remove(place));
+        taken.map(|(_, list)| list).unwrap_or_default()
+    }
+
+    pub(super) fn has(&self, verb: Verb) -> bool {
+        self.place_of(verb).is_ok()
+    }
+
+    /// All commands, in the order in which they have to run.
+    pub(super) fn commands(&self) -> impl Iterator<Item = io::Result<(Verb, Arguments<'_>)>> {
+        let lists = self.commands.iter();
+        lists.flat_map(|(verb, list)| list.iter().map(|arguments| Ok((*verb, arguments?))))
+    }
+
+    pub(super) fn commands_of(
+        &self,
+        verb: Verb,
+    ) -> impl Iterator<Item = io::Result<Arguments<'_>>> {
+        let places = self.place_of(verb).into_iter();
+        places.flat_map(|place| self.commands[place].1.iter())
     }
 
     /// Encodes one of the key's commands as RESP.
-    pub(super) fn encode(&self, command: &(Verb, Arguments)) -> Vec<u8> {
-        let (verb, arguments) = command;
+    pub(super) fn encode(&self, verb: Verb, arguments: &Arguments<'_>) -> Vec<u8> {
         let mut words = Vec::from_iter(verb.name().split(' ').map(str::as_bytes));
         words.push(&self.key);
-        let header = format!("*{}\r\n", arguments.count + words.len()).into_bytes();
-        let mut command = framed(header, &words);
+        let mut command = format!("*{}\r\n", arguments.count + words.len()).into_bytes();
+        command.reserve_exact(framed_bytes(&words) + arguments.encoded.len());
+        frame(&words, &mut command);
         command.extend_from_slice(&arguments.encoded);
         command
     }
@@ -142,7 +163,6 @@ impl KeyCopy {
     }
 
     pub(super) fn expire_field(&mut self, name: &[u8], at: u64) {
-        self.field_expires_at = Some(self.field_expires_at.map_or(at, |first| first.min(at)));
         let at = at.to_string();
         self.push(Verb::ExpireFields, &[at.as_bytes(), b"FIELDS", b"1", name]);
     }
@@ -155,7 +175,6 @@ impl KeyCopy {
                 self.push(Verb::Expire, &[at.to_string().as_bytes()]);
             }
         }
-        self.commands.sort_by_key(|(verb, _)| *verb);
         Some(Scanned::Copy(self))
     }
 
@@ -170,7 +189,7 @@ impl KeyCopy {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        let arguments = self.commands.iter().map(|(_, of)| of.encoded.len());
+        let arguments = self.commands.iter().map(|(_, list)| list.bytes());
         self.key.len() + arguments.sum::<usize>()
     }
 
@@ -181,10 +200,36 @@ impl KeyCopy {
             reason,
         }
     }
+
+    fn place_of(&self, verb: Verb) -> Result<usize, usize> {
+        self.commands.binary_search_by_key(&verb, |(own, _)| *own)
+    }
+}
+
+/// How many items to ask for, so that a page has about [`PAGE_BYTES`].
+pub(super) struct PageLength(usize);
+
+impl Default for PageLength {
+    /// Few, because the size of the items is not known yet.
+    fn default() -> Self {
+        Self(8)
+    }
+}
+
+impl PageLength {
+    pub(super) const fn items(&self) -> usize {
+        self.0
+    }
+
+    /// A request for so many items has returned so many bytes.
+    pub(super) fn on_page(&mut self, items: usize, bytes: usize) {
+        let fitting = items.saturating_mul(PAGE_BYTES) / bytes.max(1);
+        self.0 = fitting.clamp(1, PAGE_ITEMS_MAX.min(items * 8));
+    }
 }
 
 /// The commands that create keys, in the order in which one key needs them.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Verb {
     Delete,
     Set,
@@ -204,25 +249,27 @@ pub(super) enum Verb {
 }
 
 impl Verb {
+    pub(super) const ALL: [Self; 15] = [
+        Self::Delete,
+        Self::Set,
+        Self::SetFields,
+        Self::AddMembers,
+        Self::AddScores,
+        Self::Push,
+        Self::AddEntry,
+        Self::AddGroup,
+        Self::AddConsumer,
+        Self::Claim,
+        Self::DeleteEntry,
+        Self::TrimEntries,
+        Self::SetLastId,
+        Self::ExpireFields,
+        Self::Expire,
+    ];
+
     pub(super) fn parse(name: &[u8]) -> Option<Self> {
-        let all = [
-            Self::Delete,
-            Self::Set,
-            Self::SetFields,
-            Self::AddMembers,
-            Self::AddScores,
-            Self::Push,
-            Self::AddEntry,
-            Self::AddGroup,
-            Self::AddConsumer,
-            Self::Claim,
-            Self::DeleteEntry,
-            Self::TrimEntries,
-            Self::SetLastId,
-            Self::ExpireFields,
-            Self::Expire,
-        ];
-        all.into_iter().find(|verb| verb.name().as_bytes() == name)
+        let mut all = Self::ALL.into_iter();
+        all.find(|verb| verb.name().as_bytes() == name)
     }
 
     /// How many words one element of the verb's collection has.
@@ -234,7 +281,7 @@ impl Verb {
         }
     }
 
-    const fn name(self) -> &'static str {
+    pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Delete => "DEL",
             Self::Set => "SET",
@@ -257,23 +304,9 @@ impl Verb {
 
 /// A command as RESP.
 pub(super) fn encoded(words: &[&[u8]]) -> Vec<u8> {
-    framed(format!("*{}\r\n", words.len()).into_bytes(), words)
-}
-
-/// Appends words to the beginning of a command.
-fn framed(mut command: Vec<u8>, words: &[&[u8]]) -> Vec<u8> {
-    let overhead = |length: usize| length.max(1).ilog10() as usize + "$0\r\n\r\n".len();
-    command.reserve_exact(
-        words
-            .iter()
-            .map(|word| overhead(word.len()) + word.len())
-            .sum(),
-    );
-    for word in words {
-        write!(command, "${}\r\n", word.len()).expect("a vector grows");
-        command.extend_from_slice(word);
-        command.extend_from_slice(b"\r\n");
-    }
+    let mut command = format!("*{}\r\n", words.len()).into_bytes();
+    command.reserve_exact(framed_bytes(words));
+    frame(words, &mut command);
     command
 }
 

@@ -64,6 +64,8 @@ pub(super) struct ServerLogin {
     authority: Option<String>,
     /// The database that the URL names.
     pub(super) database: Option<u32>,
+    /// Whether a server that does not answer is given up soon.
+    is_impatient: bool,
 }
 
 impl ServerLogin {
@@ -95,6 +97,7 @@ impl ServerLogin {
             info: info.set_redis_settings(settings),
             authority: ca_file.map(text_of).transpose()?,
             database,
+            is_impatient: false,
         })
     }
 
@@ -124,6 +127,22 @@ impl ServerLogin {
             info: self.info.clone().set_addr(address),
             ..self.clone()
         })
+    }
+
+    /// These credentials, at the address of another login.
+    pub(super) fn beside(&self, other: &Self) -> Self {
+        Self {
+            info: self.info.clone().set_addr(other.info.addr().clone()),
+            ..self.clone()
+        }
+    }
+
+    /// The login for questions that are short, and are asked again or of another server.
+    pub(super) fn impatient(&self) -> Self {
+        Self {
+            is_impatient: true,
+            ..self.clone()
+        }
     }
 
     /// The address, for messages.
@@ -193,9 +212,14 @@ impl ServerLogin {
             }
             None => Client::open(self.info.clone())?,
         };
-        let connection = client.get_connection_with_timeout(CONNECT_TIMEOUT)?;
-        connection.set_read_timeout(Some(REPLY_TIMEOUT))?;
-        connection.set_write_timeout(Some(REPLY_TIMEOUT))?;
+        let [connecting, replying] = if self.is_impatient {
+            [IMPATIENT_TIMEOUT; 2]
+        } else {
+            [CONNECT_TIMEOUT, REPLY_TIMEOUT]
+        };
+        let connection = client.get_connection_with_timeout(connecting)?;
+        connection.set_read_timeout(Some(replying))?;
+        connection.set_write_timeout(Some(replying))?;
         Ok(connection)
     }
 }
@@ -224,4 +248,5 @@ const INVALID_URL: &str = "the URL is invalid: write redis://[USER:PASSWORD@]HOS
 const TLS_ALERT: &str = "Unexpected `21`";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+const IMPATIENT_TIMEOUT: Duration = Duration::from_secs(3);
 const FILE_BYTES_MAX: u64 = 4 << 20;

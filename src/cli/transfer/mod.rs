@@ -1,24 +1,33 @@
-//! `quorate import` and `quorate export`: copy keys between servers and files. Both are ordinary Redis clients, and know
-//! nothing of the ring. They hold one batch of keys at a time, or one large value.
+//! `quorate import`, `export` and `verify`: copy and compare keys between servers and files. All are ordinary Redis clients,
+//! and know nothing of the ring. They hold one batch of keys at a time. A large value waits in a temporary file.
 
+mod argument_list;
 mod backups;
 mod completeness;
 mod export;
 mod files;
+mod fingerprint;
 mod follow;
 mod import;
 mod key_copy;
 mod login;
 mod progress;
 mod raw_connection;
-mod sentinel;
+mod ring_history;
+mod ring_watch;
+mod scope;
 mod server;
 mod source;
+mod source_args;
 mod stream_copy;
+mod stream_pages;
 mod target;
+mod topology;
 mod values;
+mod verify;
 
 pub use export::{ExportArgs, export};
 #[cfg(feature = "testing")]
 pub use files::count_keys;
 pub use import::{ImportArgs, import};
+pub use verify::{VerifyArgs, verify};

@@ -45,8 +45,12 @@ impl<'a> TransferProgress<'a> {
 
     pub(super) fn on_copied(&mut self) {
         self.copied += 1;
-        self.bar
-            .set_position(self.copied + self.skipped + self.expired + self.computed);
+        self.show(self.copied + self.skipped + self.expired + self.computed);
+    }
+
+    /// Moves the bar to so many keys.
+    pub(super) fn show(&self, keys: u64) {
+        self.bar.set_position(keys);
     }
 
     pub(super) fn on_skipped(

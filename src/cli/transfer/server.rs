@@ -1,5 +1,6 @@
 //! A connection to Redis or to a node.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
@@ -7,6 +8,7 @@ use redis::{FromRedisValue, Value};
 use thiserror::Error;
 use tokio::time::Instant;
 
+use super::fingerprint::Precision;
 use super::key_copy::{BATCH_KEYS, SizeLimits, encoded};
 use super::login::ServerLogin;
 use quorate_core::model::Backoff;
@@ -26,6 +28,8 @@ pub(super) struct RespClient {
     pub(super) has_export: bool,
     /// Whether this user may run transactions; `None` until one is needed.
     has_transactions: Option<bool>,
+    /// Whether the server has each command that was asked for.
+    known: BTreeMap<&'static [u8], bool>,
     database: u32,
 }
 
@@ -40,6 +44,7 @@ impl RespClient {
             info: String::new(),
             has_export: false,
             has_transactions: None,
+            known: BTreeMap::new(),
             database: 0,
         };
         client.refresh_info()?;
@@ -72,6 +77,7 @@ impl RespClient {
     pub(super) fn reopen(&mut self) -> anyhow::Result<()> {
         self.connection = self.login.connect()?;
         self.connections += 1;
+        self.known.clear();
         self.used_at = SystemClock.monotonic();
         let database = std::mem::take(&mut self.database);
         self.set_level()?;
@@ -154,7 +160,12 @@ impl RespClient {
     }
 
     pub(super) fn refresh_info(&mut self) -> anyhow::Result<()> {
-        let own = parsed::<String>(self.call(&[b"QUORATE", b"INFO"])?);
+        // Redis counts each unknown command as an error.
+        let own = if self.info.is_empty() || self.is_quorate() {
+            parsed::<String>(self.call(&[b"QUORATE", b"INFO"])?)
+        } else {
+            Err(anyhow!("it is no Quorate node"))
+        };
         self.has_export = own.is_ok();
         self.info = match (self.query::<String>(&[b"INFO"]), own) {
             (Ok(info), own) => info + &own.unwrap_or_default(),
@@ -198,9 +209,38 @@ impl RespClient {
     }
 
     /// Whether the server has a command that takes arguments.
-    pub(super) fn knows(&mut self, name: &[u8]) -> anyhow::Result<bool> {
+    pub(super) fn knows(&mut self, name: &'static [u8]) -> anyhow::Result<bool> {
+        if let Some(is_known) = self.known.get(name) {
+            return Ok(*is_known);
+        }
         let refusal = ServerRefusal::of(&self.call(&[name])?);
-        Ok(refusal.is_none_or(|refusal| !refusal.text.contains("unknown command")))
+        let is_known = refusal.is_none_or(|refusal| !refusal.text.contains("unknown command"));
+        self.known.insert(name, is_known);
+        Ok(is_known)
+    }
+
+    pub(super) fn precision(&mut self) -> anyhow::Result<Precision> {
+        Ok(if self.knows(b"PEXPIRETIME")? {
+            Precision::Exact
+        } else {
+            Precision::Rough
+        })
+    }
+
+    /// A page of the names of a database's keys. `cursor` is `None` before the first page and after the last one.
+    pub(super) fn scan(
+        &mut self,
+        database: u32,
+        cursor: &mut Option<Vec<u8>>,
+        options: &[&[u8]],
+    ) -> anyhow::Result<Vec<Vec<u8>>> {
+        self.select(database)?;
+        let count = BATCH_KEYS.to_string();
+        let from = cursor.take().unwrap_or_else(|| b"0".to_vec());
+        let words = [&[b"SCAN", &from[..], b"COUNT", count.as_bytes()], options].concat();
+        let (next, names): (Vec<u8>, _) = self.query(&words)?;
+        *cursor = Some(next).filter(|next| next != b"0");
+        Ok(names)
     }
 
     /// Whether the server's `INFO` names all databases that have keys. The `INFO` of earlier Quorate releases does not tell
@@ -220,12 +260,6 @@ impl RespClient {
 
     pub(super) fn info_number(&self, field: &str) -> Option<usize> {
         self.info_text(field)?.parse().ok()
-    }
-
-    /// How many keys the ring has evicted. A node of an earlier release knows only its own.
-    pub(super) fn evictions(&self) -> Option<usize> {
-        self.info_number("ring_evicted_keys")
-            .or_else(|| self.info_number("evicted_keys"))
     }
 
     pub(super) fn size_limits(&self) -> SizeLimits {
@@ -268,6 +302,13 @@ pub(super) struct ServerRefusal {
 }
 
 impl ServerRefusal {
+    pub(super) fn new(code: &str, text: &str) -> Self {
+        Self {
+            code: code.to_owned(),
+            text: text.to_owned(),
+        }
+    }
+
     pub(super) fn of(reply: &Value) -> Option<Self> {
         let Value::ServerError(error) = reply else {
             return None;
@@ -278,8 +319,17 @@ impl ServerRefusal {
         })
     }
 
+    pub(super) fn is_too_big(&self) -> bool {
+        self.code == "TOOBIG"
+    }
+
     pub(super) fn is_denial(&self) -> bool {
         self.code == "NOPERM"
+    }
+
+    /// Whether a server of the source says that it is not, or no longer, the one to ask.
+    pub(super) fn is_of_failover(&self) -> bool {
+        matches!(&*self.code, "MOVED" | "ASK" | "CLUSTERDOWN" | "MASTERDOWN")
     }
 
     pub(super) fn is_temporary(&self) -> bool {

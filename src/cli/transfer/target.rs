@@ -2,22 +2,39 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
+use redis::Value;
 
 use super::key_copy::{BATCH_BYTES, BATCH_KEYS, DATABASES, KeyCopy, Scanned, Verb, quoted};
+use super::login::NodeAccess;
 use super::progress::TransferProgress;
+use super::scope::Key;
 use super::server::{RespClient, ServerRefusal, with_retries};
+use super::stream_copy::{claimed_ids, drop_placeholders};
 use quorate_env::{Clock, SystemClock};
 
 /// The cluster that an import writes to.
 pub(super) struct ImportTarget<'a> {
     pub(super) node: RespClient,
     pub(super) progress: TransferProgress<'a>,
-    has_siblings: bool,
+    /// A `SET` of a mergeable key would add a sibling.
+    pub(super) has_siblings: bool,
     database: u32,
     /// By key: a scan may return a key twice, and the commands of two copies must not mix.
     batch: BTreeMap<Vec<u8>, KeyCopy>,
     batch_bytes: usize,
+}
+
+/// Connects to the node that is to be written to.
+pub(super) fn connect_to_node(access: &NodeAccess) -> anyhow::Result<RespClient> {
+    let node = RespClient::connect(&access.login()?)?;
+    // With the addresses swapped, it would overwrite the original.
+    ensure!(
+        node.is_quorate(),
+        "{} is not a Quorate node; nothing was written",
+        node.name
+    );
+    Ok(node)
 }
 
 impl<'a> ImportTarget<'a> {
@@ -35,7 +52,7 @@ impl<'a> ImportTarget<'a> {
     pub(super) fn add(&mut self, scanned: Scanned) -> anyhow::Result<()> {
         let mut copy = match scanned {
             Scanned::Copy(copy) => copy,
-            Scanned::Computed => {
+            Scanned::Computed(_) => {
                 self.progress.computed += 1;
                 return Ok(());
             }
@@ -62,7 +79,7 @@ impl<'a> ImportTarget<'a> {
             self.database = copy.database;
         }
         // `SET` replaces no sibling, so each run would add one.
-        if self.has_siblings && !deletes_first(&copy) {
+        if self.has_siblings && !copy.has(Verb::Delete) {
             copy.push(Verb::Delete, &[]);
         }
         self.batch_bytes += copy.bytes();
@@ -71,6 +88,15 @@ impl<'a> ImportTarget<'a> {
             self.flush()?;
         }
         Ok(())
+    }
+
+    /// Deletes these keys, and writes everything that was added before.
+    pub(super) fn delete(&mut self, mut keys: Vec<Key>) -> anyhow::Result<()> {
+        keys.sort_unstable();
+        for key in keys.iter().filter(|key| key.database < DATABASES) {
+            self.add(Scanned::Copy(KeyCopy::deleted(key.database, &key.name)))?;
+        }
+        self.flush()
     }
 
     /// Forgets the keys that were not written yet.
@@ -90,29 +116,15 @@ impl<'a> ImportTarget<'a> {
 
     /// Leaves the keys in `pending` that have to be written again, from their first command on.
     fn write(&mut self, pending: &mut Vec<KeyCopy>) -> anyhow::Result<()> {
-        let mut commands = Vec::new();
-        for (place, copy) in pending.iter().enumerate() {
-            commands.extend(
-                copy.commands
-                    .iter()
-                    .map(|command| (command.0, place, command)),
-            );
-        }
-        // A node runs commands of one kind at the same time, and different kinds one after the other.
-        commands.sort_by_key(|(verb, ..)| *verb);
-        let mut refusals = BTreeMap::new();
-        let mut commands = commands.into_iter().peekable();
-        while commands.peek().is_some() {
-            let mut places = Vec::new();
-            let mut encoded = Vec::new();
-            let mut bytes = 0;
-            while let Some((_, place, command)) = commands.next_if(|_| bytes < 2 * BATCH_BYTES) {
-                places.push(place);
-                bytes += encoded.push_mut(pending[place].encode(command)).len();
-            }
-            for (place, reply) in places.into_iter().zip(self.node.pipeline(&encoded)?) {
-                if let Some(refusal) = ServerRefusal::of(&reply) {
-                    refusals.entry(place).or_insert(refusal);
+        let mut refusals = self.send(pending)?;
+        for (place, copy) in pending.iter_mut().enumerate() {
+            let is_too_big = refusals.get(&place).is_some_and(ServerRefusal::is_too_big);
+            if is_too_big && drop_placeholders(copy)? {
+                match self.send(std::slice::from_ref(copy))?.remove(&0) {
+                    // A node of an earlier release cannot do without them.
+                    Some(refusal) if refusal.code == "ERR" => {}
+                    Some(refusal) => drop(refusals.insert(place, refusal)),
+                    None => drop(refusals.remove(&place)),
                 }
             }
         }
@@ -122,7 +134,7 @@ impl<'a> ImportTarget<'a> {
                 self.progress.on_copied();
                 continue;
             };
-            if !refusal.is_temporary() && deletes_first(&copy) {
+            if !refusal.is_temporary() && copy.has(Verb::Delete) {
                 self.remove_part(&copy)?;
             }
             if is_about_key(&refusal) {
@@ -135,6 +147,30 @@ impl<'a> ImportTarget<'a> {
             }
         }
         result
+    }
+
+    /// Sends the commands of these keys once. Returns the first refusal of each, by its place.
+    pub(super) fn send(&mut self, copies: &[KeyCopy]) -> anyhow::Result<Refusals> {
+        let mut refusals = Refusals::new();
+        let mut pipeline = Pipeline::default();
+        // A node runs commands of one kind at the same time, and different kinds one after the other.
+        for verb in Verb::ALL {
+            for (place, copy) in copies.iter().enumerate() {
+                for arguments in copy.commands_of(verb) {
+                    if refusals.contains_key(&place) {
+                        break;
+                    }
+                    let arguments = arguments?;
+                    let claims = (verb == Verb::Claim).then(|| claimed_ids(&arguments).count());
+                    pipeline.push(place, copy.encode(verb, &arguments), claims);
+                    if pipeline.bytes >= 2 * BATCH_BYTES {
+                        std::mem::take(&mut pipeline).send(&mut self.node, &mut refusals)?;
+                    }
+                }
+            }
+        }
+        pipeline.send(&mut self.node, &mut refusals)?;
+        Ok(refusals)
     }
 
     /// Part of a collection would pass for all of it.
@@ -152,8 +188,40 @@ impl<'a> ImportTarget<'a> {
     }
 }
 
-fn deletes_first(copy: &KeyCopy) -> bool {
-    copy.commands.iter().any(|(verb, _)| *verb == Verb::Delete)
+type Refusals = BTreeMap<usize, ServerRefusal>;
+
+/// Commands that are sent together.
+#[derive(Default)]
+struct Pipeline {
+    commands: Vec<Vec<u8>>,
+    /// For each command, the place of its key, and how many entries it has to claim.
+    purposes: Vec<(usize, Option<usize>)>,
+    bytes: usize,
+}
+
+impl Pipeline {
+    fn push(&mut self, place: usize, command: Vec<u8>, claims: Option<usize>) {
+        self.bytes += command.len();
+        self.commands.push(command);
+        self.purposes.push((place, claims));
+    }
+
+    fn send(self, node: &mut RespClient, refusals: &mut Refusals) -> anyhow::Result<()> {
+        let replies = node.pipeline(&self.commands)?;
+        for ((place, claims), reply) in self.purposes.into_iter().zip(replies) {
+            let refusal = match (&reply, claims) {
+                // A node of 0.3.0 passes over an entry for which it has no room.
+                (Value::Array(claimed), Some(claims)) if claimed.len() < claims => Some(
+                    ServerRefusal::new("TOOBIG", "there is no room for all pending entries"),
+                ),
+                _ => ServerRefusal::of(&reply),
+            };
+            if let Some(refusal) = refusal {
+                refusals.entry(place).or_insert(refusal);
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Whether the key or its value is the reason, so that other keys can still be written.

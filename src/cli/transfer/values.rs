@@ -2,13 +2,16 @@
 
 use anyhow::{Context, bail, ensure};
 use redis::Value;
+use thiserror::Error;
 
+use super::fingerprint::Fingerprint;
 use super::key_copy::{
-    BATCH_BYTES, BATCH_KEYS, KeyCopy, PAGE_BYTES, PAGE_ITEMS_MAX, Scanned, SizeLimits, Verb, Visit,
-    encoded, quoted,
+    BATCH_BYTES, BATCH_KEYS, KeyCopy, PAGE_BYTES, PAGE_ITEMS_MAX, PageLength, Scanned, SizeLimits,
+    Verb, Visit, encoded, quoted,
 };
+use super::scope::Key;
 use super::server::{RespClient, ServerRefusal, parsed, with_retries};
-use super::stream_copy::{ENTRY_BYTES_MIN, StreamCopy};
+use super::stream_pages::{StreamPages, StreamRead};
 use quorate_core::model::Kind;
 use quorate_core::text::excerpt;
 use quorate_env::{Clock, SystemClock};
@@ -34,6 +37,17 @@ struct Shape {
     scan: Option<&'static [u8]>,
     verb: Verb,
 }
+
+/// The size of a collection.
+struct Extent {
+    items: usize,
+    bytes: usize,
+}
+
+/// A key has to be read again from its start.
+#[derive(Debug, Error)]
+#[error("the key was replaced while it was read")]
+struct Replaced;
 
 /// The siblings of a string, or the elements of a collection as the server lists them.
 type Items = Vec<Vec<u8>>;
@@ -131,7 +145,9 @@ impl<'a> ValueReader<'a> {
         for ((key, name), size) in keys.into_iter().zip(names).zip(sizes) {
             match (Shape::named(&name), size) {
                 _ if name == "none" => {}
-                _ if name == Kind::Cached.name() => visit(Scanned::Computed)?,
+                _ if name == Kind::Cached.name() => {
+                    visit(Scanned::Computed(Key::new(self.database, &key)))?
+                }
                 (Some(shape), Some(bytes)) if bytes <= PAGE_BYTES => {
                     batch.push((key, shape));
                     batch_bytes += bytes;
@@ -219,6 +235,7 @@ impl<'a> ValueReader<'a> {
         for _ in 0..TYPE_CHANGES_MAX {
             match with_retries(|| self.try_read_alone(key)) {
                 Err(error) if error.downcast_ref().is_some_and(has_new_type) => {}
+                Err(error) if error.is::<Replaced>() => {}
                 Err(error) if error.downcast_ref().is_some_and(ServerRefusal::is_denial) => {
                     return Ok(Some(
                         KeyCopy::new(self.database, key).skipped(error.to_string()),
@@ -236,15 +253,15 @@ impl<'a> ValueReader<'a> {
             }
         }
         Ok(Some(
-            KeyCopy::new(self.database, key).skipped("its type keeps changing".to_owned()),
+            KeyCopy::new(self.database, key).skipped("it keeps being replaced".to_owned()),
         ))
     }
 
     fn try_read_alone(&mut self, key: &[u8]) -> anyhow::Result<Option<Scanned>> {
-        let mut copy = KeyCopy::new(self.database, key);
+        let copy = KeyCopy::new(self.database, key);
         let name: String = parsed(self.server.call(&[b"TYPE", key])?)?;
         if name == Kind::Cached.name() {
-            return Ok(Some(Scanned::Computed));
+            return Ok(Some(Scanned::Computed(Key::new(self.database, key))));
         }
         if name == Kind::Stream.name() {
             return self.read_stream(copy);
@@ -253,29 +270,60 @@ impl<'a> ValueReader<'a> {
             return Ok((name != "none").then(|| copy.of_other_type(&excerpt(&name))));
         };
         let length: usize = parsed(self.server.call(&[shape.length, key])?)?;
-        let is_paged = shape.verb != Verb::Set;
-        let is_watched = is_paged && self.server.call(&[b"WATCH", key])? == Value::Okay;
-        let connection = self.server.connections;
         let bytes_max = self.limits.of(shape.verb);
-        let fits = length <= bytes_max && (!is_paged || self.read_pages(&mut copy, shape)?);
-        let unchanged = if is_watched {
-            self.expiry_if_unchanged(key)?
+        if length > bytes_max {
+            Ok(Some(copy.too_large(bytes_max)))
+        } else if shape.verb == Verb::Set {
+            self.read_at_once(key, shape)
         } else {
-            None
-        };
-        if !fits {
-            return Ok(Some(copy.too_large(bytes_max)));
+            self.read_collection(key, shape)
         }
-        // Pages of a changing collection may not fit together. One reply always does, but takes more memory.
-        let [whole, expiry] = match unchanged {
-            Some(expiry) if self.server.connections == connection => [Value::Nil, expiry],
-            _ => {
-                copy.commands.clear();
-                let reads = [self.read_with_expiry(key, shape)];
-                self.server.read_pairs(&reads)?.remove(0)
+    }
+
+    /// Pages of a changing collection may not fit together. One reply always does, but a long one would block the server.
+    fn read_collection(&mut self, key: &[u8], shape: &Shape) -> anyhow::Result<Option<Scanned>> {
+        let mut previous = None;
+        for _ in 0..LIST_READS_MAX {
+            let mut copy = KeyCopy::new(self.database, key);
+            let is_watched = self.server.call(&[b"WATCH", key])? == Value::Okay;
+            let connection = self.server.connections;
+            let extent = self.read_pages(&mut copy, shape)?;
+            let is_unchanged = is_watched && self.end_watch()?;
+            let Some(extent) = extent else {
+                return Ok(Some(copy.too_large(self.limits.collection)));
+            };
+            if is_unchanged && self.server.connections == connection {
+                return self.with_expiry(copy);
             }
-        };
+            let is_list = shape.scan.is_none();
+            let items_max = match (self.server.is_quorate(), is_list) {
+                // A node serves others while it sends a long reply.
+                (true, true) => return self.read_at_once(key, shape),
+                (true, false) => usize::MAX,
+                (false, true) => AT_ONCE_ELEMENTS_MAX,
+                (false, false) => AT_ONCE_SCANNED_MAX,
+            };
+            if extent.items <= items_max && extent.bytes <= AT_ONCE_BYTES_MAX {
+                drop(copy);
+                return self.read_at_once(key, shape);
+            }
+            // A scan returns every element that is there all the time. The pages of a list shift.
+            let print = Some(Fingerprint::of(&copy)?);
+            if !is_list || std::mem::replace(&mut previous, print) == print {
+                return self.with_expiry(copy);
+            }
+        }
+        let reason = "the list keeps changing, and is too long to be read at once without blocking the server";
+        Ok(Some(
+            KeyCopy::new(self.database, key).skipped(reason.to_owned()),
+        ))
+    }
+
+    fn read_at_once(&mut self, key: &[u8], shape: &Shape) -> anyhow::Result<Option<Scanned>> {
+        let reads = [self.read_with_expiry(key, shape)];
+        let [whole, expiry] = self.server.read_pairs(&reads)?.remove(0);
         let whole = items_of(whole)?;
+        let mut copy = KeyCopy::new(self.database, key);
         if !self.set_expiry(&mut copy, parsed(expiry)?) {
             return Ok(None);
         }
@@ -283,47 +331,46 @@ impl<'a> ValueReader<'a> {
         Ok(copy.finish())
     }
 
-    /// Reads a stream in one reply, because its pending entries must fit its entries.
     fn read_stream(&mut self, mut copy: KeyCopy) -> anyhow::Result<Option<Scanned>> {
-        let key = &copy.key[..];
-        let length: usize = parsed(self.server.call(&[b"XLEN", key])?)?;
-        let usage = self
-            .server
-            .pipeline(&[encoded(&[b"MEMORY", b"USAGE", key])])?
-            .pop();
-        // Redis takes several times as much for pending entries.
-        let usage = usage
-            .and_then(|usage| parsed::<usize>(usage).ok())
-            .unwrap_or(0)
-            / 8;
-        // The reply blocks the server, and takes many times its size here. So it is limited like a string.
-        if usage.max(length.saturating_mul(ENTRY_BYTES_MIN)) > self.limits.string {
-            return Ok(Some(copy.too_large(self.limits.string)));
-        }
-        let reads = [[
-            encoded(&[b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"]),
-            encoded(&[self.expiry_command(), key]),
-        ]];
-        let [info, expiry] = self.server.read_pairs(&reads)?.remove(0);
-        if !self.set_expiry(&mut copy, parsed(expiry)?) {
-            return Ok(None);
-        }
-        match ServerRefusal::of(&info) {
-            // Redis 5 cannot show all of a stream, and a small proxy no long one.
-            Some(refusal) if matches!(&*refusal.code, "ERR" | "TOOBIG") => {
-                Ok(Some(copy.skipped(refusal.to_string())))
+        let bytes_max = self.limits.of(Verb::AddEntry);
+        let is_unreadable = |refusal: &ServerRefusal| refusal.code == "ERR" || refusal.is_too_big();
+        let read = match StreamPages::new(self.server, self.database, &copy.key, bytes_max).read() {
+            Err(error) if error.downcast_ref().is_some_and(is_unreadable) => {
+                return Ok(Some(copy.skipped(error.to_string())));
             }
-            Some(refusal) => bail!(refusal),
-            None => Ok(StreamCopy::of_info(info)?.finish(copy)),
+            read => read?,
+        };
+        match read {
+            StreamRead::Whole(stream) if self.read_expiry(&mut copy)? => {
+                Ok(stream.finish(copy.expires_at)?)
+            }
+            StreamRead::Whole(_) => Ok(None),
+            StreamRead::TooLarge => Ok(Some(copy.too_large(self.limits.collection))),
+            StreamRead::Interrupted => bail!(Replaced),
         }
     }
 
-    /// Returns whether the collection fits. Otherwise it stops at the limit.
-    fn read_pages(&mut self, copy: &mut KeyCopy, shape: &Shape) -> anyhow::Result<bool> {
+    fn with_expiry(&mut self, mut copy: KeyCopy) -> anyhow::Result<Option<Scanned>> {
+        Ok(self
+            .read_expiry(&mut copy)?
+            .then(|| copy.finish())
+            .flatten())
+    }
+
+    /// Returns whether the key still exists.
+    fn read_expiry(&mut self, copy: &mut KeyCopy) -> anyhow::Result<bool> {
+        let command = [self.expiry_command(), &copy.key];
+        let expiry = with_retries(|| parsed(self.server.call(&command)?))?;
+        Ok(self.set_expiry(copy, expiry))
+    }
+
+    /// `None`: it has stopped, because the collection is too large.
+    fn read_pages(&mut self, copy: &mut KeyCopy, shape: &Shape) -> anyhow::Result<Option<Extent>> {
         let mut cursor = 0u64;
-        let mut count = PAGE_ITEMS_FIRST;
-        let mut bytes = 0;
+        let mut length = PageLength::default();
+        let mut extent = Extent { items: 0, bytes: 0 };
         loop {
+            let count = length.items();
             let from = cursor.to_string();
             let items: Items;
             if let Some(scan) = shape.scan {
@@ -351,30 +398,24 @@ impl<'a> ValueReader<'a> {
                 .iter()
                 .step_by(if shape.verb == Verb::AddScores { 2 } else { 1 });
             let page_bytes: usize = stored.map(|item| item.len() + 1).sum();
-            bytes += page_bytes;
-            if bytes > self.limits.collection {
-                return Ok(false);
+            extent.bytes += page_bytes;
+            extent.items += items.len();
+            if extent.bytes > self.limits.collection {
+                return Ok(None);
             }
             self.add(copy, shape, items)?;
             if cursor == 0 {
-                return Ok(true);
+                return Ok(Some(extent));
             }
-            count = (count.saturating_mul(PAGE_BYTES) / page_bytes.max(1))
-                .clamp(1, PAGE_ITEMS_MAX.min(count * 8));
+            length.on_page(count, page_bytes);
         }
     }
 
-    /// Ends a `WATCH`.
-    fn expiry_if_unchanged(&mut self, key: &[u8]) -> anyhow::Result<Option<Value>> {
-        let commands = [
-            encoded(&[b"MULTI"]),
-            encoded(&[self.expiry_command(), key]),
-            encoded(&[b"EXEC"]),
-        ];
-        Ok(match self.server.pipeline(&commands)?.pop() {
-            Some(Value::Array(mut replies)) => replies.pop(),
-            _ => None,
-        })
+    /// Returns whether the watched key is unchanged.
+    fn end_watch(&mut self) -> anyhow::Result<bool> {
+        let commands = [&b"MULTI"[..], b"EXEC"].map(|name| encoded(&[name]));
+        let reply = self.server.pipeline(&commands)?.pop();
+        Ok(matches!(reply, Some(Value::Array(_))))
     }
 
     fn read_with_expiry(&self, key: &[u8], shape: &Shape) -> [Vec<u8>; 2] {
@@ -498,6 +539,10 @@ static SHAPES: [Shape; 5] = [
 const MISSING: i64 = -2;
 /// The assumed size of an element of a collection.
 const ELEMENT_BYTES: usize = 1 << 10;
-/// Few, because the size of the elements is not known yet.
-const PAGE_ITEMS_FIRST: usize = 8;
+/// The most of a collection that is read in one reply: elements of a list, words of another type, and bytes. Redis needs
+/// some tens of milliseconds for each.
+const AT_ONCE_ELEMENTS_MAX: usize = 500_000;
+const AT_ONCE_SCANNED_MAX: usize = 100_000;
+const AT_ONCE_BYTES_MAX: usize = 16 << 20;
+const LIST_READS_MAX: usize = 3;
 const TYPE_CHANGES_MAX: usize = 32;

@@ -34,9 +34,11 @@ impl<W: Write> ExportWriter<W> {
         if self.database.replace(copy.database) != Some(copy.database) {
             self.write(&encoded(&[b"SELECT", copy.database.to_string().as_bytes()]))?;
         }
-        copy.commands
-            .iter()
-            .try_for_each(|command| self.write(&copy.encode(command)))
+        for command in copy.commands() {
+            let (verb, arguments) = command?;
+            self.write(&copy.encode(verb, &arguments))?;
+        }
+        Ok(())
     }
 
     pub(in crate::cli::transfer) fn finish(mut self) -> anyhow::Result<W> {
@@ -93,6 +95,9 @@ pub(super) fn read(
             bytes_max: limits.of(verb),
             room: Some(limits.of(verb)),
         });
+        if verb == Verb::AddEntry && !partial.copy.has(verb) {
+            partial.room = partial.room.map(|_| limits.of(verb));
+        }
         partial.read_command(verb, count, &mut words)?;
     }
 }
@@ -144,7 +149,7 @@ impl PartialKey {
             }
         }
         if self.room.is_none() {
-            self.copy.commands = Vec::new();
+            self.copy = KeyCopy::new(self.copy.database, &self.copy.key);
             return Ok(());
         }
         let args = Vec::from_iter(args.iter().map(Vec::as_slice));

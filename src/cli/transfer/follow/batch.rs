@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use redis::Value;
 
-use super::Key;
 use super::repairs::{RepairState, Repairs};
 use super::stream::StreamWrite;
 use crate::cli::transfer::key_copy::{BATCH_BYTES, BATCH_KEYS, encoded};
+use crate::cli::transfer::scope::Key;
 use crate::cli::transfer::server::{RespClient, ServerRefusal};
 use quorate_env::{Clock, SystemClock};
 
@@ -127,4 +127,4 @@ fn exchange(commands: &[Command], node: &mut RespClient) -> anyhow::Result<Vec<V
 }
 
 /// How far the cluster's clock may be ahead of this machine's.
-const CLOCKS_APART_MS: u64 = 500;
+pub(super) const CLOCKS_APART_MS: u64 = 500;

@@ -1,69 +1,25 @@
-//! Tells the keys that the import has written from the cluster's other keys.
+//! Many names of keys in little memory.
 
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
-use std::sync::Mutex;
 
-use anyhow::ensure;
+use crate::cli::transfer::scope::Key;
 
-use super::{Key, Scope};
-use crate::cli::transfer::key_copy::DATABASES;
-use crate::cli::transfer::server::RespClient;
-use quorate_core::model::lock;
-
-/// The hashes of the keys that the cluster had before the import, and that it has not replaced. The source lacks these keys,
-/// so its commands must not build on them.
-pub(super) struct OtherKeys(Mutex<BTreeSet<u64>>);
-
-impl OtherKeys {
-    pub(super) fn in_cluster(node: &mut RespClient, scope: &Scope) -> anyhow::Result<Self> {
-        let mut hashes = BTreeSet::new();
-        for database in (0..DATABASES).filter(|database| scope.has_database(*database)) {
-            node.select(database)?;
-            let mut cursor = b"0".to_vec();
-            loop {
-                let names: Vec<Vec<u8>>;
-                (cursor, names) = node.query(&[
-                    b"SCAN",
-                    &cursor,
-                    b"MATCH",
-                    &scope.pattern_text,
-                    b"COUNT",
-                    b"1000",
-                ])?;
-                hashes.extend(names.into_iter().map(|name| Key { database, name }.hash()));
-                ensure!(
-                    hashes.len() <= OTHER_KEYS_MAX,
-                    "the cluster already has more than {OTHER_KEYS_MAX} keys: empty it, or name the source's keys with --match"
-                );
-                if cursor == b"0" {
-                    break;
-                }
-            }
-        }
-        Ok(Self(Mutex::new(hashes)))
-    }
-
-    /// The import is about to write a key. Returns whether it was one of these.
-    pub(super) fn take(&self, key: &Key) -> bool {
-        let mut hashes = lock(&self.0);
-        !hashes.is_empty() && hashes.remove(&key.hash())
-    }
-
-    pub(super) fn count(&self) -> usize {
-        lock(&self.0).len()
-    }
-}
-
-/// The names of the keys that were written, in a temporary file. A flush of the source deletes only these.
-pub(super) struct WrittenKeys {
+/// Names in a temporary file.
+pub(super) struct KeyFile {
     file: BufWriter<File>,
     /// The hashes of some that are in the file, so that a busy key is not added again and again.
     recent: Vec<u64>,
 }
 
-impl WrittenKeys {
+/// A set whose names are in a file, and whose hashes are in memory.
+pub(super) struct KeySet {
+    names: KeyFile,
+    hashes: BTreeSet<u64>,
+}
+
+impl KeyFile {
     pub(super) fn new() -> io::Result<Self> {
         Ok(Self {
             file: BufWriter::new(tempfile::tempfile()?),
@@ -105,12 +61,62 @@ impl WrittenKeys {
     }
 }
 
+impl KeySet {
+    pub(super) fn new() -> io::Result<Self> {
+        Ok(Self {
+            names: KeyFile::new()?,
+            hashes: BTreeSet::new(),
+        })
+    }
+
+    pub(super) fn insert(&mut self, key: &Key) -> io::Result<()> {
+        if self.hashes.insert(key.hash()) {
+            self.names.add(key)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the key was in the set.
+    pub(super) fn remove(&mut self, key: &Key) -> bool {
+        !self.hashes.is_empty() && self.hashes.remove(&key.hash())
+    }
+
+    pub(super) fn contains(&self, key: &Key) -> bool {
+        self.hashes.contains(&key.hash())
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.hashes.len() > SET_KEYS_MAX
+    }
+
+    /// Visits each key at least once, in batches of one database.
+    pub(super) fn visit(
+        &mut self,
+        batch_max: usize,
+        mut visit: impl FnMut(&[Key]) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let mut batch = Vec::<Key>::new();
+        self.names.visit(|key| {
+            let is_elsewhere = batch.first().is_some_and(|of| of.database != key.database);
+            if is_elsewhere || batch.len() >= batch_max {
+                visit(&std::mem::take(&mut batch))?;
+            }
+            batch.extend(self.hashes.contains(&key.hash()).then_some(key));
+            Ok(())
+        })?;
+        if batch.is_empty() {
+            return Ok(());
+        }
+        visit(&batch)
+    }
+}
+
 fn number(input: &mut impl Read) -> io::Result<u32> {
     let mut bytes = [0; 4];
     input.read_exact(&mut bytes)?;
     Ok(u32::from_le_bytes(bytes))
 }
 
-/// The most keys from before the import that are tracked: about 70 MB of memory.
-const OTHER_KEYS_MAX: usize = 5_000_000;
+/// About 70 MB of memory.
+const SET_KEYS_MAX: usize = 5_000_000;
 const RECENT_MAX: usize = 1 << 20;

@@ -2,16 +2,16 @@
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use tokio::time::Instant;
 
+use super::job::{Fatal, Job};
 use super::spool::Spool;
-use super::{Fatal, Job};
 use crate::cli::transfer::files::SavedKeys;
 use crate::cli::transfer::key_copy::encoded;
 use crate::cli::transfer::login::ServerLogin;
@@ -22,7 +22,12 @@ use quorate_env::{Clock, SystemClock};
 
 /// The connection to one primary, which is opened again when it breaks.
 pub(super) struct Link {
-    pub(super) primary: ServerLogin,
+    primary: Mutex<ServerLogin>,
+    /// Whether the connection is to a former primary.
+    has_moved: AtomicBool,
+    /// How often a primary has continued the stream in a new history.
+    branches: AtomicU64,
+    is_shutting_down: AtomicBool,
     /// The ID of the primary's history, and its stream since the last snapshot.
     present: Mutex<Option<(String, Arc<Spool>)>>,
     broken_since: Mutex<Option<Instant>>,
@@ -37,16 +42,47 @@ pub(super) struct Session {
 }
 
 impl Link {
-    pub(super) fn new(primary: ServerLogin) -> (Arc<Self>, Receiver<Session>) {
+    pub(super) fn new(primary: &ServerLogin) -> (Self, Receiver<Session>) {
         let (sessions, received) = sync_channel(1);
         let link = Self {
-            primary,
+            primary: Mutex::new(primary.clone()),
+            has_moved: AtomicBool::new(false),
+            branches: AtomicU64::new(0),
+            is_shutting_down: AtomicBool::new(false),
             present: Mutex::default(),
             broken_since: Mutex::default(),
             wants_snapshot: AtomicBool::new(false),
             sessions,
         };
-        (Arc::new(link), received)
+        (link, received)
+    }
+
+    pub(super) fn primary(&self) -> ServerLogin {
+        lock(&self.primary).clone()
+    }
+
+    /// Asks another server to continue the stream.
+    pub(super) fn move_to(&self, primary: &ServerLogin) {
+        *lock(&self.primary) = primary.clone();
+        *lock(&self.broken_since) = Some(SystemClock.monotonic());
+        self.has_moved.store(true, Ordering::SeqCst);
+    }
+
+    /// It grows before the first byte of a new history is in the stream.
+    pub(super) fn branches(&self) -> u64 {
+        self.branches.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn set_shutting_down(&self, is_shutting_down: bool) {
+        self.is_shutting_down
+            .store(is_shutting_down, Ordering::Relaxed);
+    }
+
+    /// `FAILOVER` hands over to the first replica that acknowledges the primary's exact offset, so this stays one byte
+    /// behind. `WAIT` is still answered, because its own request moves the offset on. Only a shutdown waits for the last byte.
+    fn acknowledged(&self, stream: &Spool) -> u64 {
+        let is_exact = self.is_shutting_down.load(Ordering::Relaxed);
+        (stream.applied().saturating_sub((!is_exact).into())).max(NO_OFFSET)
     }
 
     /// Gives up the present stream, and asks the primary for a new snapshot.
@@ -60,11 +96,10 @@ impl Link {
         lock(&self.broken_since).is_some()
     }
 
-    /// Whether offsets of the history with this ID are those of the stream.
-    pub(super) fn follows(&self, history: &str, stream: &Arc<Spool>) -> bool {
-        lock(&self.present)
-            .as_ref()
-            .is_some_and(|(id, own)| id == history && Arc::ptr_eq(own, stream))
+    /// The stream, if its offsets are those of the history with this ID.
+    pub(super) fn stream_of(&self, history: &str) -> Option<Arc<Spool>> {
+        let present = lock(&self.present).clone();
+        present.and_then(|(id, stream)| (id == history).then_some(stream))
     }
 
     /// See [`Spool::oldest_unapplied`].
@@ -83,12 +118,14 @@ impl Link {
             let Err(error) = self.receive(job) else {
                 continue;
             };
-            if error.is::<Fatal>() {
+            if self.has_moved.load(Ordering::SeqCst) {
+                continue;
+            } else if error.is::<Fatal>() {
                 return error;
             }
             let is_news = !self.is_broken();
             let since = *lock(&self.broken_since).get_or_insert_with(|| SystemClock.monotonic());
-            let error = error.context(format!("lost the connection to {}", self.primary.name()));
+            let error = error.context(format!("lost the connection to {}", self.primary().name()));
             if since.elapsed() >= job.outage_max() {
                 return error;
             }
@@ -107,18 +144,24 @@ impl Link {
 
     /// Uses one connection. It ends without an error if a new snapshot is wanted.
     fn receive(&self, job: &Job) -> anyhow::Result<()> {
-        let mut primary = Primary::log_in(&self.primary)?;
+        self.has_moved.store(false, Ordering::SeqCst);
+        let login = self.primary();
+        let mut primary = Primary::log_in(&login, &self.has_moved)?;
         let present = lock(&self.present).clone();
         let (id, next) = present.as_ref().map_or_else(
             || ("?", "-1".to_owned()),
             |(id, stream)| (id, (stream.received() + 1).to_string()),
         );
-        let reply = primary.call(&encoded(&[b"PSYNC", id.as_bytes(), next.as_bytes()]))?;
+        primary.send(&encoded(&[b"PSYNC", id.as_bytes(), next.as_bytes()]))?;
+        primary.acknowledge(NO_OFFSET)?;
+        let reply = primary.line()?;
         let stream = match (&Vec::from_iter(reply.split(' '))[..], present) {
             (["+CONTINUE", new_id @ ..], Some((id, stream))) => {
-                let id = new_id.first().map_or(id, |id| (*id).to_owned());
-                *lock(&self.present) = Some((id, Arc::clone(&stream)));
-                job.say(&format!("resumed following {}", self.primary.name()));
+                if let Some(new_id) = new_id.first().filter(|new_id| **new_id != id) {
+                    self.branches.fetch_add(1, Ordering::SeqCst);
+                    *lock(&self.present) = Some(((*new_id).to_owned(), Arc::clone(&stream)));
+                }
+                job.say(&format!("resumed following {}", login.name()));
                 stream
             }
             (["+FULLRESYNC", id, offset], _) => {
@@ -134,32 +177,62 @@ impl Link {
                     snapshot,
                     stream: Arc::clone(&stream),
                 };
-                // It fails only if the other thread has caught up and ended.
+                // It fails only if the other thread has.
                 drop(self.sessions.send(session));
                 stream
             }
-            (["-NOMASTERLINK" | "-LOADING" | "-BUSY", ..], _) => bail!("{}", excerpt(&reply)),
-            _ => bail!(Fatal(format!(
-                "{} refuses replication ({}): --follow needs a Redis or Valkey whose user has +psync +replconf +info. Most managed \
-                 services do not allow that; stop the writes, and import without --follow",
-                self.primary.name(),
-                excerpt(reply.trim_start_matches('-'))
-            ))),
+            (["-NOMASTERLINK" | "-LOADING" | "-BUSY" | "-MASTERDOWN", ..], _) => {
+                bail!("{}", excerpt(&reply))
+            }
+            _ => return Err(refusal(&login.name(), &reply)),
         };
         *lock(&self.broken_since) = None;
-        primary.stream_into(&stream, &self.wants_snapshot)
+        self.stream_into(&stream, &mut primary)
+    }
+
+    /// Passes on the stream of writes, and acknowledges what is applied. It ends without an error if a new snapshot is wanted.
+    fn stream_into(&self, stream: &Spool, primary: &mut Primary<'_>) -> anyhow::Result<()> {
+        let mut acknowledged_at = None::<Instant>;
+        while !self.wants_snapshot.load(Ordering::Relaxed) {
+            if acknowledged_at.is_none_or(|at| at.elapsed() >= POLL) {
+                primary.acknowledge(self.acknowledged(stream))?;
+                acknowledged_at = Some(SystemClock.monotonic());
+            }
+            if stream.is_full() {
+                std::thread::park_timeout(POLL);
+                primary.heard_at = SystemClock.monotonic();
+                continue;
+            }
+            let arrived = primary.arrived()?;
+            let count = arrived.len();
+            if count > 0 {
+                stream.append(arrived).map_err(no_room)?;
+            }
+            primary.input.consume(count);
+        }
+        Ok(())
     }
 }
 
+pub(super) fn refusal(server: &str, reply: &str) -> anyhow::Error {
+    anyhow!(Fatal(format!(
+        "{server} refuses replication ({}): --follow needs a Redis or Valkey whose user has +psync +replconf +info. Most managed \
+         services do not allow that; import without --follow, stop the writes, and run `quorate verify --repair --delete-extra`",
+        excerpt(reply.trim_start_matches('-'))
+    )))
+}
+
 /// One connection to a primary.
-struct Primary {
+struct Primary<'a> {
+    has_moved: &'a AtomicBool,
     input: BufReader<Box<dyn RawConnection>>,
     heard_at: Instant,
 }
 
-impl Primary {
-    fn log_in(login: &ServerLogin) -> anyhow::Result<Self> {
+impl<'a> Primary<'a> {
+    fn log_in(login: &ServerLogin, has_moved: &'a AtomicBool) -> anyhow::Result<Self> {
         let mut primary = Self {
+            has_moved,
             input: BufReader::with_capacity(BUFFER_BYTES, login.connect_raw(POLL)?),
             heard_at: SystemClock.monotonic(),
         };
@@ -181,11 +254,7 @@ impl Primary {
             b"psync2",
         ]))?;
         if reply.starts_with("-NOPERM") {
-            bail!(Fatal(format!(
-                "{} refuses replication ({}): its user needs +psync +replconf +info",
-                login.name(),
-                excerpt(reply.trim_start_matches('-'))
-            )));
+            return Err(refusal(&login.name(), &reply));
         }
         // Valkey writes the expiry of hash fields only for a replica that can read it. Redis refuses this option.
         primary.call(&encoded(&[b"REPLCONF", b"version", b"9.1.0"]))?;
@@ -195,6 +264,11 @@ impl Primary {
     fn send(&mut self, command: &[u8]) -> io::Result<()> {
         self.input.get_mut().write_all(command)?;
         self.input.get_mut().flush()
+    }
+
+    fn acknowledge(&mut self, offset: u64) -> io::Result<()> {
+        let offset = offset.to_string();
+        self.send(&encoded(&[b"REPLCONF", b"ACK", offset.as_bytes()]))
     }
 
     fn call(&mut self, command: &[u8]) -> anyhow::Result<String> {
@@ -246,35 +320,12 @@ impl Primary {
         Ok(file)
     }
 
-    /// Passes on the stream of writes, and acknowledges what is applied. It ends without an error when `stops` is set.
-    fn stream_into(&mut self, stream: &Spool, stops: &AtomicBool) -> anyhow::Result<()> {
-        let mut acknowledged_at = None::<Instant>;
-        while !stops.load(Ordering::Relaxed) {
-            if acknowledged_at.is_none_or(|at| at.elapsed() >= POLL) {
-                self.send(&encoded(&[
-                    b"REPLCONF",
-                    b"ACK",
-                    stream.applied().to_string().as_bytes(),
-                ]))?;
-                acknowledged_at = Some(SystemClock.monotonic());
-            }
-            if stream.is_full() {
-                std::thread::park_timeout(POLL);
-                self.heard_at = SystemClock.monotonic();
-                continue;
-            }
-            let arrived = self.arrived()?;
-            let count = arrived.len();
-            if count > 0 {
-                stream.append(arrived).map_err(no_room)?;
-            }
-            self.input.consume(count);
-        }
-        Ok(())
-    }
-
     /// What has arrived. It is empty if nothing has within [`POLL`].
     fn arrived(&mut self) -> anyhow::Result<&[u8]> {
+        ensure!(
+            !self.has_moved.load(Ordering::SeqCst),
+            "it is no longer the primary"
+        );
         match self.input.fill_buf().map(<[u8]>::len) {
             Ok(0) => bail!("it has closed the connection"),
             Ok(_) => self.heard_at = SystemClock.monotonic(),
@@ -296,13 +347,16 @@ impl Primary {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
-fn no_room(error: io::Error) -> anyhow::Error {
+pub(super) fn no_room(error: io::Error) -> anyhow::Error {
     anyhow!(Fatal(format!(
         "cannot store what the source sends in {} (TMPDIR): {error}",
         std::env::temp_dir().display()
     )))
 }
 
+/// No stream ever ends here, since its first command has several bytes. A replica that has acknowledged nothing counts as
+/// being at 0, where the stream of a new primary does end.
+const NO_OFFSET: u64 = 1;
 const POLL: Duration = Duration::from_millis(100);
 /// A primary sends a `PING` every ten seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(30);

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Key;
+use crate::cli::transfer::scope::Key;
 
 /// The keys for which commands are not simply applied.
 #[derive(Debug, Default)]
@@ -20,9 +20,33 @@ pub(super) enum RepairState {
     /// The key has yet to be copied.
     Wanted,
     /// The key was read from the source between these two offsets of the stream.
-    Copied { before: u64, after: u64 },
+    Copied {
+        before: u64,
+        after: u64,
+        is_large: bool,
+    },
+    /// The key is large, and has changed while it was read. To try again at once would keep the source busy.
+    Deferred,
     /// The cluster cannot hold the key.
     Refused,
+    /// The key takes commands, but its expiry has yet to be copied.
+    ExpiryWanted,
+    /// Its expiry was read from the source before this offset.
+    ExpiryCopied { after: u64 },
+}
+
+impl RepairState {
+    const fn is_wanted(self) -> bool {
+        matches!(self, Self::Wanted | Self::ExpiryWanted)
+    }
+
+    /// The offset before which something was read from the source.
+    pub(super) const fn read_before(self) -> Option<u64> {
+        match self {
+            Self::Copied { after, .. } | Self::ExpiryCopied { after } => Some(after),
+            Self::Wanted | Self::Deferred | Self::Refused | Self::ExpiryWanted => None,
+        }
+    }
 }
 
 impl Repairs {
@@ -31,8 +55,8 @@ impl Repairs {
     pub(super) fn admits(&mut self, keys: &[Key], end: u64, replaces: bool) -> bool {
         let is_ahead = |key| match self.keys.get(key) {
             Some(RepairState::Copied { after, .. }) => end <= *after,
-            Some(RepairState::Wanted | RepairState::Refused) => true,
-            None => false,
+            Some(RepairState::Wanted | RepairState::Deferred | RepairState::Refused) => true,
+            Some(RepairState::ExpiryWanted | RepairState::ExpiryCopied { .. }) | None => false,
         };
         if !keys.iter().any(is_ahead) {
             return true;
@@ -47,42 +71,46 @@ impl Repairs {
         match self.keys.get(key) {
             Some(RepairState::Copied { before, .. }) if end <= *before => {}
             // To read it again after each write could take long.
-            Some(RepairState::Refused) if !replaces => {}
-            Some(_) | None => _ = self.set(key.clone(), RepairState::Wanted),
+            Some(RepairState::Deferred | RepairState::Refused) if !replaces => {}
+            Some(RepairState::Copied {
+                is_large: true,
+                after,
+                ..
+            }) if !replaces && end <= *after => self.set(key.clone(), RepairState::Deferred),
+            Some(_) | None => self.set(key.clone(), RepairState::Wanted),
         }
     }
 
-    /// Returns the key's former state.
-    pub(super) fn set(&mut self, key: Key, state: RepairState) -> Option<RepairState> {
+    pub(super) fn set(&mut self, key: Key, state: RepairState) {
         let bytes = cost(&key);
         let former = self.keys.insert(key, state);
         self.bytes += if former.is_none() { bytes } else { 0 };
-        self.wanted = self.wanted + usize::from(state == RepairState::Wanted)
-            - usize::from(former == Some(RepairState::Wanted));
-        former
+        self.wanted = self.wanted + usize::from(state.is_wanted())
+            - usize::from(former.is_some_and(RepairState::is_wanted));
     }
 
     /// All keys for which this holds are to be copied.
     pub(super) fn want_again(&mut self, is_meant: impl Fn(RepairState) -> bool) {
-        for state in self
-            .keys
-            .values_mut()
-            .filter(|state| **state != RepairState::Wanted && is_meant(**state))
-        {
+        for state in self.keys.values_mut().filter(|state| is_meant(**state)) {
+            self.wanted += usize::from(!state.is_wanted());
             *state = RepairState::Wanted;
-            self.wanted += 1;
         }
     }
 
     /// Forgets the copies that the stream has passed.
     pub(super) fn retire(&mut self, applied: u64) {
         self.keys.retain(|key, state| {
-            let is_passed = matches!(state, RepairState::Copied { after, .. } if *after <= applied);
+            let is_passed = state.read_before().is_some_and(|after| after <= applied);
             self.bytes -= if is_passed { cost(key) } else { 0 };
             !is_passed
         });
     }
 
+    pub(super) fn is_refused(&self, key: &Key) -> bool {
+        self.keys.get(key) == Some(&RepairState::Refused)
+    }
+
+    /// How many keys or expiries have to be copied.
     pub(super) const fn wanted(&self) -> usize {
         self.wanted
     }
@@ -120,6 +148,7 @@ mod tests {
                 RepairState::Copied {
                     before: 10,
                     after: 20,
+                    is_large: false,
                 },
             );
             repairs
@@ -142,6 +171,22 @@ mod tests {
         assert_eq!(repairs.keys_in(RepairState::Wanted), keys[1..]);
         repairs.retire(20);
         assert_eq!(repairs.bytes(), cost(&keys[1]));
+    }
+
+    #[test]
+    fn a_large_key_that_changes_while_it_is_read_has_to_wait() {
+        let keys = [Key::new(0, b"a")];
+        let mut repairs = Repairs::default();
+        let copied = RepairState::Copied {
+            before: 10,
+            after: 20,
+            is_large: true,
+        };
+        repairs.set(keys[0].clone(), copied);
+        assert!(!repairs.admits(&keys, 15, false) && !repairs.admits(&keys, 30, false));
+        repairs.retire(30);
+        assert_eq!(repairs.wanted(), 0);
+        assert_eq!(repairs.keys_in(RepairState::Deferred), keys);
     }
 
     #[test]

@@ -1,131 +1,179 @@
 //! Writes the snapshot and the stream of one primary to the cluster.
 
 use std::io::ErrorKind;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::Receiver;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use tokio::time::Instant;
 
-use super::batch::WriteBatch;
+use super::batch::{CLOCKS_APART_MS, WriteBatch};
 use super::copier::Copier;
-use super::effect::{Effect, ExpiryChange};
-use super::link::{Link, Session};
+use super::effect::{Effect, Replay};
+use super::expiries::ExpiryChange;
+use super::job::{Job, Lag, Outcome, Track};
+use super::known_keys::KeyFile;
+use super::link::{Session, no_room};
 use super::repairs::RepairState;
 use super::spool::Spool;
 use super::stream::{StreamCommands, StreamWrite};
-use super::{Job, Key, LATE_MAX, Lag, REPAIRS_BYTES_MAX};
+use super::{LATE_MAX, REPAIRS_BYTES_MAX};
+use crate::cli::transfer::scope::Key;
+use crate::cli::transfer::source::SLOTS_HAVE_MOVED;
 use quorate_core::model::lock;
 use quorate_env::{Clock, SystemClock};
 
 /// The work for one primary.
 pub(super) struct Shard<'a> {
     job: &'a Job,
-    link: &'a Link,
-    lag: &'a Mutex<Lag>,
+    track: &'a Track,
     copier: Copier<'a>,
     batch: WriteBatch,
     /// Since when keys wait to be copied, and before which time that does not happen.
     wanted_since: Option<Instant>,
     next_copy: Instant,
+    deferred_until: Instant,
+    /// Whether an expiry was ever copied. It may come too late for a key that is renamed.
+    has_copied_expiries: bool,
     /// How many snapshots were needed since the stream was last applied to its end.
     snapshots: u32,
-}
-
-/// Why a stream is no longer read.
-enum End {
-    CaughtUp,
-    NeedsSnapshot,
+    /// The counts of the job and of the link, as far as they are dealt with.
+    losses: u64,
+    branches: u64,
 }
 
 impl Shard<'_> {
-    /// Follows the primary until the user ends that. Returns how many keys and other items are missing.
+    /// Follows the primary. It returns only with an error.
     pub(super) fn run(
         job: &Job,
-        link: &Link,
+        track: &Track,
         sessions: &Receiver<Session>,
-        lag: &Mutex<Lag>,
-    ) -> anyhow::Result<u64> {
+        replaced: KeyFile,
+    ) -> anyhow::Result<Outcome> {
         let mut out = job;
+        let now = SystemClock.monotonic();
         let mut shard = Shard {
             job,
-            link,
-            lag,
-            copier: Copier::new(job, &link.primary, &mut out)?,
+            track,
+            copier: Copier::new(job, &track.link, replaced, &mut out)?,
             batch: WriteBatch::default(),
             wanted_since: None,
-            next_copy: SystemClock.monotonic(),
+            next_copy: now,
+            deferred_until: now,
+            has_copied_expiries: false,
             snapshots: 0,
+            losses: 0,
+            branches: 0,
         };
         loop {
-            let session = sessions.recv()?;
-            shard.snapshots += 1;
+            let Session { snapshot, stream } = sessions.recv()?;
+            let losses = job.losses.load(Ordering::SeqCst);
+            let is_for_loss = std::mem::replace(&mut shard.losses, losses) != losses;
+            shard.snapshots += u32::from(!is_for_loss);
             ensure!(
                 shard.snapshots <= SNAPSHOTS_MAX,
                 "it cannot keep up with {}: raise repl-backlog-size and client-output-buffer-limit there, or import with --match in parts",
-                link.primary.name()
+                track.link.primary().name()
             );
-            *lock(lag) = Lag::CopyingSnapshot;
+            *lock(&track.lag) = Lag::CopyingSnapshot;
             shard.batch = WriteBatch::default();
-            let Session { snapshot, stream } = session;
+            shard.await_late_writes();
             shard.copier.load(&snapshot)?;
             let database = snapshot.stream_database()?;
             drop(snapshot);
-            match shard.apply(&stream, database)? {
-                End::CaughtUp => return Ok(shard.copier.missing()),
-                End::NeedsSnapshot => link.restart(&stream),
-            }
-            job.say(&format!("{} has to be copied again", link.primary.name()));
-            *lock(lag) = Lag::AwaitingSnapshot;
+            shard.apply(&stream, database)?;
+            *lock(&track.lag) = Lag::AwaitingSnapshot;
+            track.link.restart(&stream);
+            let name = track.link.primary().name();
+            job.say(&format!("{name} has to be copied again"));
         }
     }
 
-    /// `database`: the one that is selected at the start of the stream.
-    fn apply(&mut self, stream: &Arc<Spool>, database: u32) -> anyhow::Result<End> {
+    /// Returns when a new snapshot is needed. `database`: the one that is selected at the start of the stream.
+    fn apply(&mut self, stream: &Arc<Spool>, database: u32) -> anyhow::Result<()> {
         let mut commands = StreamCommands::new(&**stream, stream.applied(), database);
-        let mut goal = None;
-        while !stream.is_closed() {
-            if goal.is_none() && self.job.is_ending.load(Ordering::Relaxed) {
-                let (history, offset) = self.copier.position()?;
-                // A source that has restarted begins a new history, which the link is about to notice.
-                goal = self.link.follows(&history, stream).then_some(offset);
+        loop {
+            // The goal first: one that was set after a loss must not be met with the keys from before it.
+            let goal = lock(&self.track.goal).clone();
+            if stream.is_closed() || self.job.losses.load(Ordering::SeqCst) != self.losses {
+                return Ok(());
             }
-            if goal.is_some_and(|goal| commands.offset() >= goal) {
-                self.copier
-                    .repairs
-                    .want_again(|state| state == RepairState::Refused);
-                self.copier.copy_wanted(self.next_copy)?;
-                return Ok(End::CaughtUp);
-            }
-            let mut wait = IDLE_WAIT;
-            while !self.batch.is_full()
-                && (commands.has_input() || stream.await_input(std::mem::take(&mut wait)))
+            if let Some((attempt, goal)) = goal
+                && let Some(present) = self.track.link.stream_of(&goal.history)
+                && Arc::ptr_eq(&present, stream)
+                && commands.offset() >= goal.offset
             {
-                let group = match commands.next_group() {
-                    Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
-                        return Ok(End::NeedsSnapshot);
-                    }
-                    group => group?,
-                };
-                if !self.add(group)? {
-                    return Ok(End::NeedsSnapshot);
-                }
-                wait = Duration::ZERO;
+                self.settle(attempt)?;
+                continue;
+            }
+            if !self.fill_batch(stream, &mut commands)? {
+                return Ok(());
             }
             let is_at_end = !self.batch.is_full();
             self.send_batch()?;
             stream.on_applied(commands.offset());
-            if is_at_end && !self.link.is_broken() {
+            if is_at_end && !self.track.link.is_broken() {
                 self.snapshots = 0;
-                self.copier
-                    .expiries
-                    .on_caught_up(SystemClock.wall().0.saturating_sub(DELAY_MAX_MS));
+                let time = SystemClock.wall().0.saturating_sub(DELAY_MAX_MS);
+                self.copier.ledger.expiries.on_caught_up(time);
             }
             self.repair(commands.offset())?;
         }
-        Ok(End::NeedsSnapshot)
+    }
+
+    /// Takes the commands that have arrived. Returns `false` if a new snapshot is needed.
+    fn fill_batch(
+        &mut self,
+        stream: &Spool,
+        commands: &mut StreamCommands<&Spool>,
+    ) -> anyhow::Result<bool> {
+        let mut wait = IDLE_WAIT;
+        while !self.batch.is_full()
+            && (commands.has_input() || stream.await_input(std::mem::take(&mut wait)))
+        {
+            let group = match commands.next_group() {
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(false),
+                group => group?,
+            };
+            self.notice_failover();
+            if !self.add(group)? {
+                return Ok(false);
+            }
+            wait = Duration::ZERO;
+        }
+        Ok(true)
+    }
+
+    /// Does what was put off, once the stream has reached a goal. Then it writes no more, so that the import can end.
+    fn settle(&mut self, attempt: u32) -> anyhow::Result<()> {
+        if lock(&self.track.reached).is_some_and(|(reached, _)| reached == attempt) {
+            std::thread::park_timeout(IDLE_WAIT);
+            return Ok(());
+        }
+        self.notice_failover();
+        self.copier
+            .repairs
+            .want_again(|state| matches!(state, RepairState::Deferred | RepairState::Refused));
+        self.copy_wanted()?;
+        self.copier.align_groups()?;
+        self.copy_wanted()?;
+        if self.copier.repairs.wanted() == 0 {
+            *lock(&self.track.reached) = Some((attempt, self.copier.missing()));
+        } else {
+            self.next_copy = SystemClock.monotonic() + COPY_PAUSE;
+        }
+        Ok(())
+    }
+
+    /// What was read from the former primary may contain writes that the new one has never had.
+    fn notice_failover(&mut self) {
+        let branches = self.track.link.branches();
+        if std::mem::replace(&mut self.branches, branches) != branches {
+            let repairs = &mut self.copier.repairs;
+            repairs.want_again(|state| state.read_before().is_some());
+        }
     }
 
     /// Takes a command or a transaction. Returns `false` if only a new snapshot can show its effect.
@@ -134,9 +182,10 @@ impl Shard<'_> {
             .writes
             .fetch_add(group.len() as u64, Ordering::Relaxed);
         self.batch.begin_group();
-        for write in group {
-            match Effect::of(&write) {
-                Effect::Replay(keys, expiry) => self.replay(write, keys, expiry)?,
+        let now = SystemClock.wall().0;
+        for mut write in group {
+            match Effect::of(&mut write, now) {
+                Effect::Replay(replay) => self.replay(&write, replay, now)?,
                 Effect::Copy(keys) => self.miss(&keys, write.end, true),
                 Effect::Unknown => {
                     let keys = self.copier.keys_of(&write)?;
@@ -144,32 +193,67 @@ impl Shard<'_> {
                 }
                 Effect::Flush(database) => {
                     self.send_batch()?;
+                    self.await_late_writes();
                     self.copier.delete_written(database)?;
                 }
                 Effect::Resync => return Ok(false),
+                Effect::Reshard => bail!(SLOTS_HAVE_MOVED),
             }
         }
         Ok(true)
     }
 
-    fn replay(
-        &mut self,
-        write: StreamWrite,
-        keys: Vec<Key>,
-        expiry: ExpiryChange,
-    ) -> anyhow::Result<()> {
+    fn replay(&mut self, write: &StreamWrite, replay: Replay, now: u64) -> anyhow::Result<()> {
+        let Replay { keys, expiry, .. } = &replay;
         let replaces = matches!(expiry, ExpiryChange::Replaced(_));
-        let others = keys
-            .iter()
-            .filter(|key| self.job.other_keys.take(key))
-            .count();
-        if (others > 0 && !replaces) || !keys.iter().all(|key| self.copier.can_replay(key)) {
-            self.miss(&keys, write.end, replaces);
-        } else if self.copier.repairs.admits(&keys, write.end, replaces) {
-            keys.iter()
-                .try_for_each(|key| self.copier.written.add(key))?;
-            let doubtful_from = self.copier.expiries.on_command(&keys, expiry);
-            self.batch.push(&write, keys, doubtful_from);
+        let mut has_extra = false;
+        for key in keys.iter().filter(|key| self.job.take_extra(key)) {
+            has_extra = true;
+            self.copier.ledger.written.add(key).map_err(no_room)?;
+        }
+        if (has_extra && !replaces) || !keys.iter().all(|key| self.copier.can_replay(key)) {
+            self.miss(keys, write.end, replaces);
+            return Ok(());
+        }
+        // A batch keeps the order only within each database.
+        let spans_databases = keys.iter().any(|key| key.database != write.database);
+        if spans_databases {
+            self.send_batch()?;
+        }
+        if !self.copier.repairs.admits(keys, write.end, replaces) {
+            return Ok(());
+        }
+        self.note(write, &replay, now)?;
+        let doubtful_from = self.copier.ledger.expiries.on_command(keys, expiry);
+        self.batch.push(write, replay.keys, doubtful_from);
+        if spans_databases {
+            self.send_batch()?;
+        }
+        Ok(())
+    }
+
+    /// Records what a command that is about to be sent leaves to be done.
+    fn note(&mut self, write: &StreamWrite, replay: &Replay, now: u64) -> anyhow::Result<()> {
+        let ledger = &mut self.copier.ledger;
+        let is_inherited = replay.expiry == ExpiryChange::Inherited;
+        for key in &replay.keys {
+            ledger.written.add(key).map_err(no_room)?;
+            if write.is("XGROUP") || (is_inherited && ledger.with_groups.contains(&replay.keys[0]))
+            {
+                ledger.set_groups(key, true)?;
+            } else if matches!(replay.expiry, ExpiryChange::Replaced(_)) {
+                ledger.set_groups(key, false)?;
+            }
+            let may_have_lost_expiry = matches!(replay.expiry, ExpiryChange::OfFields(_))
+                && (ledger.expiries).may_have_run_empty(key, now + CLOCKS_APART_MS);
+            if replay.is_relative
+                || may_have_lost_expiry
+                || (is_inherited && self.has_copied_expiries)
+            {
+                self.has_copied_expiries = true;
+                let repairs = &mut self.copier.repairs;
+                repairs.set(key.clone(), RepairState::ExpiryWanted);
+            }
         }
         Ok(())
     }
@@ -194,25 +278,48 @@ impl Shard<'_> {
         Ok(())
     }
 
+    fn copy_wanted(&mut self) -> anyhow::Result<()> {
+        if self.copier.repairs.wanted() == 0 {
+            return Ok(());
+        }
+        self.await_late_writes();
+        self.copier.copy_wanted()
+    }
+
+    fn await_late_writes(&self) {
+        while let Some(wait) = self
+            .next_copy
+            .checked_duration_since(SystemClock.monotonic())
+        {
+            std::thread::park_timeout(wait);
+        }
+    }
+
     /// Copies the keys that need it, if that is due.
     fn repair(&mut self, applied: u64) -> anyhow::Result<()> {
         let now = SystemClock.monotonic();
+        self.notice_failover();
+        if now >= self.deferred_until {
+            self.deferred_until = now + DEFERRED_FOR;
+            let repairs = &mut self.copier.repairs;
+            repairs.want_again(|state| state == RepairState::Deferred);
+        }
         let is_crowded = self.copier.repairs.bytes() >= REPAIRS_BYTES_MAX;
         if now >= self.next_copy || is_crowded {
-            self.copier.copy_wanted(self.next_copy)?;
+            self.copy_wanted()?;
             self.copier.repairs.retire(applied);
             // The stream gets at least half of the time.
             self.next_copy = SystemClock.monotonic() + now.elapsed().max(COPY_PAUSE);
             if self.copier.repairs.bytes() >= REPAIRS_BYTES_MAX {
                 bail!(
                     "too many keys of {} are skipped or have to be copied again: import it with --match in parts",
-                    self.link.primary.name()
+                    self.track.link.primary().name()
                 );
             }
         }
         self.wanted_since =
             (self.copier.repairs.wanted() > 0).then(|| self.wanted_since.unwrap_or(now));
-        *lock(self.lag) = Lag::Behind(
+        *lock(&self.track.lag) = Lag::Behind(
             self.wanted_since
                 .map_or(Duration::ZERO, |since| since.elapsed()),
         );
@@ -222,6 +329,7 @@ impl Shard<'_> {
 
 const IDLE_WAIT: Duration = Duration::from_millis(50);
 const COPY_PAUSE: Duration = Duration::from_millis(100);
+const DEFERRED_FOR: Duration = Duration::from_secs(30);
 /// How long a command may be on its way from the source, if the link seems healthy.
 const DELAY_MAX_MS: u64 = 60_000;
 const SNAPSHOTS_MAX: u32 = 5;

@@ -25,6 +25,17 @@ impl StreamWrite {
     pub(super) fn bytes(&self) -> usize {
         self.words.iter().map(|word| word.len() + WORD_BYTES).sum()
     }
+
+    /// A command in database 2.
+    #[cfg(test)]
+    pub(super) fn of(command: &str) -> Self {
+        Self {
+            database: 2,
+            words: command.split(' ').map(Vec::from).collect(),
+            is_cut: false,
+            end: 0,
+        }
+    }
 }
 
 /// Reads a stream.

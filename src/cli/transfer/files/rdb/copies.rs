@@ -1,13 +1,10 @@
 //! Turns the values of an RDB file into the commands that create them.
 
-use std::borrow::Cow;
-use std::collections::BTreeMap;
-
 use super::file::FileInput;
 use crate::cli::transfer::key_copy::{
     KeyCopy, PAGE_BYTES, PAGE_ITEMS_MAX, Scanned, SizeLimits, Verb,
 };
-use crate::cli::transfer::stream_copy::{GroupCopy, StreamCopy, Unacknowledged};
+use crate::cli::transfer::stream_copy::{Counters, Delivery, StreamCopy};
 use quorate_command::rdb::{Piece, StreamPiece, ValueEnd, ValueType};
 use quorate_core::model::{EntryId, Kind};
 
@@ -22,6 +19,10 @@ pub(super) fn read(
         Some(Kind::String) => limits.of(Verb::Set),
         _ => limits.collection,
     };
+    let input_max = match value_type.kind() {
+        Some(Kind::Stream) => limits.of(Verb::AddEntry),
+        _ => bytes_max,
+    };
     let mut value = PartialValue {
         copy,
         verb: Verb::Set,
@@ -29,12 +30,12 @@ pub(super) fn read(
         page_bytes: 0,
         stream: None,
     };
-    let end = input.value(value_type, bytes_max, &mut |piece| {
+    let end = input.value(value_type, input_max, &mut |piece| {
         value.take(piece);
         Ok(())
     })?;
     Ok(match end {
-        ValueEnd::Whole => value.finish(),
+        ValueEnd::Whole => value.finish()?,
         ValueEnd::TooLarge => Some(value.copy.too_large(bytes_max)),
         ValueEnd::Foreign(name) => Some(value.copy.of_other_type(name)),
     })
@@ -50,11 +51,19 @@ struct PartialValue {
     stream: Option<PartialStream>,
 }
 
-#[derive(Default)]
 struct PartialStream {
     copy: StreamCopy,
-    /// The pending entries of the last group that have no consumer yet.
-    pending: BTreeMap<EntryId, Unacknowledged>,
+    /// The pending entries of the last group, in the order of their IDs. The file names their consumers afterwards.
+    pending: Vec<Pending>,
+    consumer: Vec<u8>,
+}
+
+/// It is kept small, because a group may have millions.
+struct Pending {
+    id: EntryId,
+    /// [`CLAIMED`] once it has a consumer.
+    delivered_at: u64,
+    deliveries: u64,
 }
 
 impl PartialValue {
@@ -76,7 +85,14 @@ impl PartialValue {
                 }
                 self.add(Verb::SetFields, &[name, value]);
             }
-            Piece::Stream(piece) => self.stream.get_or_insert_default().take(piece),
+            Piece::Stream(piece) => {
+                let stream = self.stream.get_or_insert_with(|| PartialStream {
+                    copy: StreamCopy::new(KeyCopy::new(self.copy.database, &self.copy.key)),
+                    pending: Vec::new(),
+                    consumer: Vec::new(),
+                });
+                stream.take(piece);
+            }
         }
     }
 
@@ -96,65 +112,72 @@ impl PartialValue {
         self.page_bytes = 0;
     }
 
-    fn finish(mut self) -> Option<Scanned> {
+    fn finish(mut self) -> anyhow::Result<Option<Scanned>> {
         if let Some(mut stream) = self.stream {
             stream.end_group();
-            return stream.copy.finish(self.copy);
+            return Ok(stream.copy.finish(self.copy.expires_at)?);
         }
         self.end_page();
-        self.copy.finish()
+        Ok(self.copy.finish())
     }
 }
 
 impl PartialStream {
     fn take(&mut self, piece: StreamPiece<'_>) {
         match piece {
-            StreamPiece::Entry { id, fields } => {
-                let fields = fields.map(Cow::into_owned).collect();
-                self.copy.entries.insert(id, fields);
-            }
+            StreamPiece::Entry { id, fields } => self.copy.add_entry(id, &Vec::from_iter(fields)),
             StreamPiece::Counters(counters) => {
-                self.copy.last = counters.last;
-                self.copy.last_deleted = counters.last_deleted;
-                self.copy.added = counters.added;
+                self.copy.counters = Counters {
+                    last: counters.last,
+                    added: counters.added,
+                    last_deleted: counters.last_deleted,
+                };
             }
             StreamPiece::Group { name, last, read } => {
                 self.end_group();
-                self.copy.groups.push(GroupCopy {
-                    name: name.to_vec(),
-                    last,
-                    read,
-                    consumers: Vec::new(),
-                });
+                self.copy.add_group(name, last, read);
             }
             StreamPiece::Pending {
                 id,
                 delivered_at,
                 deliveries,
-            } => {
-                self.pending.insert(id, (id, delivered_at, deliveries));
+            } => self.pending.push(Pending {
+                id,
+                delivered_at,
+                deliveries,
+            }),
+            StreamPiece::Consumer { name, .. } => {
+                name.clone_into(&mut self.consumer);
+                self.copy.add_consumer(name);
             }
-            StreamPiece::Consumer { name, .. } => self.add_consumer(name, Vec::new()),
             StreamPiece::Owned(id) => {
-                let group = self.copy.groups.last_mut();
-                if let Some((_, own)) = group.and_then(|group| group.consumers.last_mut()) {
-                    own.extend(self.pending.remove(&id));
+                if let Ok(place) = self.pending.binary_search_by_key(&id, |entry| entry.id) {
+                    self.claim(place);
                 }
             }
         }
     }
 
-    /// Redis 8.8 keeps rejected entries without a consumer. They must not be lost, so they get one without a name.
+    /// Claims the pending entries that no consumer owns.
     fn end_group(&mut self) {
-        let rejected = std::mem::take(&mut self.pending);
-        if !rejected.is_empty() {
-            self.add_consumer(b"", rejected.into_values().collect());
-        }
+        self.consumer.clear();
+        (0..self.pending.len()).for_each(|place| self.claim(place));
+        self.pending = Vec::new();
     }
 
-    fn add_consumer(&mut self, name: &[u8], pending: Vec<Unacknowledged>) {
-        if let Some(group) = self.copy.groups.last_mut() {
-            group.consumers.push((name.to_vec(), pending));
+    fn claim(&mut self, place: usize) {
+        let entry = &mut self.pending[place];
+        let at = std::mem::replace(&mut entry.delivered_at, CLAIMED);
+        if at != CLAIMED {
+            let delivery = Delivery {
+                consumer: self.consumer.clone(),
+                at,
+                count: entry.deliveries,
+            };
+            self.copy.add_pending(entry.id, delivery);
         }
     }
 }
+
+/// No file has this time: its times are signed.
+const CLAIMED: u64 = u64::MAX;
