@@ -237,7 +237,7 @@ impl Update {
 
     /// The oldest supported wire version that has this operation. Nodes of earlier versions cannot read it.
     #[must_use]
-    pub(crate) const fn wire_version(&self) -> u32 {
+    pub const fn wire_version(&self) -> u32 {
         match self {
             Self::Metadata(query) => query.wire_version(),
             Self::Key(update) => update.wire_version(),

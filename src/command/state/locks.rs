@@ -115,9 +115,13 @@ impl Step {
     }
 
     /// The oldest supported wire version that has this step.
-    pub(crate) const fn wire_version(&self) -> u32 {
+    pub(crate) fn wire_version(&self) -> u32 {
         match self {
-            Self::Evaluate(calls) if calls.room.is_some() => ROOMY_SINCE,
+            Self::Evaluate(calls) => {
+                let own = calls.room.map_or(15, |_| ROOMY_SINCE);
+                let of_updates = calls.updates().map(|update| update.wire_version());
+                of_updates.fold(own, u32::max)
+            }
             Self::LockUpTo(..)
             | Self::Lock(_)
             | Self::Unlock(..)
@@ -125,7 +129,6 @@ impl Step {
             | Self::Abort(..)
             | Self::Finish(_)
             | Self::Inspect(..)
-            | Self::Evaluate(_)
             | Self::UnlockAndShow(..)
             | Self::Replay(_) => 15,
         }

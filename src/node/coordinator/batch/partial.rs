@@ -21,17 +21,20 @@ use quorate_protocol::{ReadOp, ReadReply};
 impl PartialRead {
     /// Takes the reads out of an action. `None`: where it needs a record, it gets all of it.
     pub(super) fn of(start: &Start<'_>, action: &mut Action) -> Option<Box<Self>> {
+        let node = &start.shared.node;
+        // A home of the previous release cannot evaluate a read that it does not know.
+        let needs_whole =
+            |read: &Update| read.reads_all() || read.wire_version() > node.versions.oldest();
         let reads = match action {
             Action::Query(reads)
                 if reads.iter().map(Update::bytes).sum::<usize>() < LARGE_BYTES
-                    && !reads.iter().any(Update::reads_all) =>
+                    && !reads.iter().any(needs_whole) =>
             {
                 std::mem::take(reads)
             }
             Action::Summary if !start.takes_large => Vec::new(),
             _ => return None,
         };
-        let node = &start.shared.node;
         let seed = if reads.iter().any(Update::is_random) {
             node.env.rng.next_u64()
         } else {
