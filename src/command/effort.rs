@@ -2,10 +2,12 @@
 
 use super::data::bits::BitsUpdate;
 use super::data::collections::span;
+use super::data::geo::GeoUpdate;
 use super::data::hashes::HashUpdate;
 use super::data::keys::ScanPage;
 use super::data::lists::ListUpdate;
 use super::data::sets::SetUpdate;
+use super::data::sort::SortUpdate;
 use super::data::sorted_sets::SortedSetUpdate;
 use super::data::streams::StreamUpdate;
 use super::data::strings::{StringUpdate, byte_range};
@@ -65,6 +67,8 @@ impl Update {
             Self::SortedSet(update) => in_sorted_set(update, value),
             Self::List(update) => in_list(update, value.count()),
             Self::Stream(update) => in_stream(update, value),
+            Self::Geo(update) => in_places(update, value),
+            Self::Sort(update) => in_sorted(update, value.count()),
             Self::Script(_) | Self::Siblings(_) | Self::Hll(_) | Self::Fill(_) => ALL,
         };
         match touched {
@@ -163,6 +167,22 @@ fn in_sorted_set(update: &SortedSetUpdate, value: &Collection) -> Touched {
     }
 }
 
+fn in_places(update: &GeoUpdate, value: &Collection) -> Touched {
+    let (Some(search), Collection::SortedSet(set)) = (update.search(), value) else {
+        return NAMED;
+    };
+    let each = value.mean_bytes() + DISTANCE_BYTES;
+    Touched::Added(search.examined_in(set).saturating_mul(each))
+}
+
+fn in_sorted(update: &SortUpdate, length: usize) -> Touched {
+    if update.comparison.is_some() {
+        Touched::Scattered(length as u64)
+    } else {
+        Touched::Adjacent(update.page(length).len())
+    }
+}
+
 fn in_list(update: &ListUpdate, length: usize) -> Touched {
     use ListUpdate as L;
     match update {
@@ -200,5 +220,7 @@ const NAMED: Touched = Touched::Adjacent(0);
 pub(super) const QUICK_BYTES: usize = 128 * 1024;
 /// The effort of finding one entry.
 pub(super) const SEARCH_BYTES: usize = 256;
+/// The effort of measuring the distance to one place.
+const DISTANCE_BYTES: usize = 64;
 /// The number of pages of a string that can be copied in a fraction of a millisecond.
 const PAGES_AT_ONCE: usize = 128;

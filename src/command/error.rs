@@ -254,6 +254,21 @@ pub enum CommandError {
     /// A database that does not exist.
     #[error("ERR DB index is out of range")]
     Database,
+    /// A longitude and a latitude that are not on the map.
+    #[error("ERR invalid longitude,latitude pair {0}")]
+    Position(String),
+    /// A search for places that lacks one of these options; with the command as the client has spelt it.
+    #[error("ERR exactly one of {0} can be specified for {1}")]
+    ExactlyOne(&'static str, String),
+    /// A search for places that should store more than their scores.
+    #[error("ERR {0} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")]
+    StoredColumns(&'static str),
+    /// `SORT` with a pattern in this option, by a user who may not read all keys.
+    #[error("ERR {0} option of SORT denied due to insufficient ACL permissions.")]
+    SortDenied(&'static str),
+    /// A wrong argument that only one command can have, with the whole text.
+    #[error("{0}")]
+    Fixed(&'static str),
     /// A wrong argument of a command on streams, with the whole text.
     #[error("{0}")]
     Stream(&'static str),
@@ -345,6 +360,11 @@ impl CommandError {
             | Self::Refused(..) => true,
             Self::Syntax
             | Self::Stream(_)
+            | Self::Position(_)
+            | Self::ExactlyOne(..)
+            | Self::StoredColumns(_)
+            | Self::SortDenied(_)
+            | Self::Fixed(_)
             | Self::ClaimOption(_)
             | Self::OnlyForGroups(_)
             | Self::NotForGroups(_)

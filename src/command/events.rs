@@ -181,6 +181,7 @@ impl Update {
             Self::Expiry(ExpiryUpdate::Persist) => &[E::Persist],
             Self::Bits(_) => &[E::SetBit],
             Self::Hll(_) => &[E::PfAdd],
+            Self::Geo(_) => &[E::ZAdd],
             Self::String(update) => of_string(update),
             Self::Hash(update) => of_hash(update),
             Self::Fields(update) => of_fields(update, now, lead),
@@ -190,6 +191,7 @@ impl Update {
             // An update of a stream reports its events itself.
             Self::Expiry(ExpiryUpdate::Expire(..)) | Self::Stream(_) => &[],
             Self::Metadata(_) | Self::Fill(_) | Self::Script(_) | Self::Reporting(_) => &[],
+            Self::Sort(_) => &[],
         }
     }
 }

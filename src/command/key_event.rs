@@ -35,6 +35,9 @@ events! {
     b't': XAdd "xadd", XTrim "xtrim", XDel "xdel", XSetId "xsetid", XGroupCreate "xgroup-create",
         XGroupSetId "xgroup-setid", XGroupDestroy "xgroup-destroy", XGroupCreateConsumer "xgroup-createconsumer",
         XGroupDelConsumer "xgroup-delconsumer";
+    b'z': GeoSearchStore "geosearchstore", GeoRadiusStore "georadiusstore";
+    b'l': SortStore "sortstore";
+    b'g': MoveFrom "move_from", MoveTo "move_to";
 }
 
 impl KeyEvent {

@@ -77,6 +77,7 @@ pub use self::data::bits::{BitRange, BitsUpdate, PositionRange};
 pub use self::data::collections::Picked;
 pub use self::data::expiry::{ExpireCondition, ExpiryArg, ExpiryUpdate, Only};
 pub use self::data::field_expiry::{FieldsUpdate, SetFields};
+pub use self::data::geo::GeoUpdate;
 pub use self::data::hashes::{HashSetReply, HashUpdate};
 pub use self::data::hyperloglog::HllUpdate;
 pub use self::data::keys::{Condition, KeyUpdate, KeysQuery, ObjectQuery, ScanPage};
@@ -84,6 +85,7 @@ pub use self::data::lists::{Beside, End, ListUpdate, Wanted};
 pub use self::data::metadata::{Known, MetadataQuery, TtlFormat};
 pub use self::data::sets::SetUpdate;
 pub use self::data::siblings::SiblingsUpdate;
+pub use self::data::sort::SortUpdate;
 pub use self::data::sorted_sets::{
     AddOptions, NameBound, Page, ScoreBound, Selection, SortedSetUpdate,
 };

@@ -7,12 +7,25 @@ impl Context<'_> {
         self.bounds.collection_bytes.unwrap_or(self.value_bytes_max)
     }
 
+    fn read_bytes_max(self) -> usize {
+        let two_strings = self.value_bytes_max.saturating_mul(2);
+        self.bounds.read_bytes.max(two_strings)
+    }
+
+    /// Checks the size of a reply that can be several times as long as its value.
+    pub(crate) fn check_reply(self, bytes: usize) -> Result<(), Reply> {
+        let bytes_max = self.read_bytes_max();
+        if bytes > bytes_max {
+            return Err(Reply::Error(format!(
+                "TOOBIG the reply has more than {bytes_max} bytes (limited by max_memory): ask for less at a time"
+            )));
+        }
+        Ok(())
+    }
+
     /// Checks that a command may put together so many bytes of values.
     pub(crate) fn check_read(self, bytes: usize) -> Result<(), Reply> {
-        let bytes_max = self
-            .bounds
-            .read_bytes
-            .max(self.value_bytes_max.saturating_mul(2));
+        let bytes_max = self.read_bytes_max();
         if bytes > bytes_max {
             return Err(Reply::Error(format!(
                 "{TOO_MUCH} reads more than {bytes_max} bytes (limited by max_memory): ask for less at a time; nothing was changed"

@@ -22,8 +22,8 @@ impl Update {
             _ if self.is_read() => return None,
             Self::Script(_) => return None,
             Self::Reporting(update) => return update.role(),
-            Self::Metadata(_) | Self::Key(_) | Self::Expiry(_) => false,
-            Self::Bits(_) | Self::Hll(_) => true,
+            Self::Metadata(_) | Self::Key(_) | Self::Expiry(_) | Self::Sort(_) => false,
+            Self::Bits(_) | Self::Hll(_) | Self::Geo(_) => true,
             Self::String(update) => !matches!(
                 update,
                 S::GetDelete | S::GetExpire(_) | S::GetExpireWrong(_)

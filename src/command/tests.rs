@@ -215,7 +215,7 @@ fn updates_are_parsed() {
     ] {
         assert_eq!(parse(line.as_bytes()), Err(expected.to_owned()), "{line}");
     }
-    for refused in ["dump a", "sort a", "geoadd s 1 1 m", "config rewrite"] {
+    for refused in ["swapdb 0 1", "fcall f 0", "config rewrite"] {
         let error = parse(refused.as_bytes()).unwrap_err();
         assert!(error.contains("is not for Quorate: "), "{refused}: {error}");
     }

@@ -5,12 +5,12 @@ use serde::{Deserialize, Serialize};
 use super::data::siblings::{NO_SIBLINGS, SiblingsUpdate};
 use super::error::SHORT_SOURCE_BYTES_MAX;
 use super::{
-    BitsUpdate, Context, ExpiryArg, ExpiryUpdate, FieldsUpdate, FillUpdate, HashUpdate, HllUpdate,
-    Host, KeyUpdate, Limit, ListUpdate, MetadataQuery, Reply, Script, SetUpdate, SortedSetUpdate,
-    State, StreamUpdate, StringUpdate, script,
+    BitsUpdate, Context, ExpiryArg, ExpiryUpdate, FieldsUpdate, FillUpdate, GeoUpdate, HashUpdate,
+    HllUpdate, Host, KeyUpdate, Limit, ListUpdate, MetadataQuery, Reply, Script, SetUpdate,
+    SortUpdate, SortedSetUpdate, State, StreamUpdate, StringUpdate, script,
 };
 use quorate_core::model::{Database, Lead, Millis};
-use quorate_core::wire::ROOMY_SINCE;
+use quorate_core::wire::{GEO_SORT_DUMP_SINCE, ROOMY_SINCE};
 
 /// The operation of a command on its key: a read or a change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,6 +51,12 @@ pub enum Update {
     /// An operation on a HyperLogLog.
     #[serde(rename = "y")]
     Hll(HllUpdate),
+    /// An operation on the places in a sorted set.
+    #[serde(rename = "g")]
+    Geo(GeoUpdate),
+    /// A read of the elements of a list, a set or a sorted set, in some order.
+    #[serde(rename = "o")]
+    Sort(SortUpdate),
     /// A script on the key.
     #[serde(rename = "l")]
     Script(Script),
@@ -103,6 +109,8 @@ from_groups!(
     Stream(StreamUpdate),
     Siblings(SiblingsUpdate),
     Hll(HllUpdate),
+    Geo(GeoUpdate),
+    Sort(SortUpdate),
 );
 
 impl Update {
@@ -125,6 +133,8 @@ impl Update {
             Self::List(update) => update.apply(state, context),
             Self::Stream(update) => update.apply(state, context),
             Self::Hll(update) => update.apply(state, context),
+            Self::Geo(update) => update.apply(state, context),
+            Self::Sort(update) => update.apply(state),
             Self::Siblings(_) => Err(Reply::error(NO_SIBLINGS)),
             Self::Fill(update) => update.apply(state, context),
             Self::Script(script) => Ok(script::run_on_one(
@@ -210,6 +220,8 @@ impl Update {
             | Self::List(_)
             | Self::Stream(_)
             | Self::Hll(_)
+            | Self::Geo(_)
+            | Self::Sort(_)
             | Self::Script(_) => Needs::Consensus,
         }
     }
@@ -218,7 +230,8 @@ impl Update {
     #[must_use]
     pub const fn is_read(&self) -> bool {
         match self {
-            Self::Metadata(_) => true,
+            Self::Metadata(_) | Self::Sort(_) => true,
+            Self::Geo(update) => update.is_read(),
             Self::Siblings(update) => matches!(update, SiblingsUpdate::Get),
             Self::Key(update) => update.is_read(),
             Self::Fill(_) | Self::Expiry(_) | Self::Script(_) => false,
@@ -249,7 +262,7 @@ impl Update {
             Self::Set(update) => update.wire_version(),
             Self::SortedSet(update) => update.wire_version(),
             Self::List(update) => update.wire_version(),
-
+            Self::Geo(_) | Self::Sort(_) => GEO_SORT_DUMP_SINCE,
             Self::Siblings(update) => update.wire_version(),
             Self::Script(script) if script.source.len() > SHORT_SOURCE_BYTES_MAX => ROOMY_SINCE,
             Self::Script(_) | Self::Fill(_) | Self::Hll(_) => 15,
@@ -302,7 +315,8 @@ impl Update {
             Self::Stream(update) => update.replies_value(),
             Self::Reporting(update) => update.replies_value(),
             Self::Hash(update) => update.is_read(),
-            Self::Fields(_) | Self::Siblings(_) => true,
+            Self::Geo(update) => update.is_read(),
+            Self::Fields(_) | Self::Siblings(_) | Self::Sort(_) => true,
             Self::List(
                 ListUpdate::Push(..)
                 | ListUpdate::Trim(..)
@@ -326,7 +340,8 @@ impl Update {
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
-            Self::Metadata(_) | Self::Expiry(_) => 0,
+            Self::Metadata(_) | Self::Expiry(_) | Self::Sort(_) => 0,
+            Self::Geo(update) => update.bytes(),
             Self::Bits(update) => update.bytes(),
             Self::Key(update) => update.bytes(),
             Self::String(update) => update.bytes(),
@@ -354,12 +369,17 @@ impl Update {
             Self::Reporting(update) => update.is_slow(held_bytes),
             Self::Siblings(_) => false,
             Self::Hll(update) => update.bytes().saturating_mul(CHANGED_BYTES) > SLOW_ENTRIES_BYTES,
+            Self::Sort(_) => bytes.saturating_mul(CHANGED_BYTES) > SLOW_ENTRIES_BYTES,
+            Self::Geo(update) if update.search().is_some() => {
+                bytes.saturating_mul(MEASURED_BYTES) > SLOW_ENTRIES_BYTES
+            }
             // These look at all entries, and each change of one copies some of its neighbours.
             Self::Hash(_)
             | Self::Set(_)
             | Self::SortedSet(_)
             | Self::List(_)
             | Self::Fields(_)
+            | Self::Geo(_)
             | Self::Stream(_) => {
                 bytes.saturating_add(self.bytes().saturating_mul(CHANGED_BYTES))
                     > SLOW_ENTRIES_BYTES
@@ -400,7 +420,9 @@ pub(super) const REPLIES_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub(super) const SLOW_BYTES: usize = 2 * 1024 * 1024;
 /// The size of a collection whose entries can be found in a millisecond.
 const SLOW_ENTRIES_BYTES: usize = 512 * 1024;
-/// Changing one entry takes as long as finding this many entries.
+/// Changing or sorting one entry takes as long as finding this many entries.
 const CHANGED_BYTES: usize = 32;
+/// Measuring the distance to one place takes as long as finding this many entries.
+const MEASURED_BYTES: usize = 8;
 /// The most that a random selection of entries may have.
 const ANSWER_BYTES_MAX: usize = 32 * 1024 * 1024;

@@ -91,7 +91,11 @@ fn has_keys(facts: &CommandFacts) -> bool {
 
 fn row(facts: &CommandFacts) -> Row {
     let name = facts.name.to_ascii_uppercase();
-    let group = facts.group.replace("bitmap", "string");
+    let group = match facts.group {
+        "bitmap" => "string",
+        "geo" => "sorted_set",
+        group => group,
+    };
     let value_type = TYPES.iter().position(|(name, _)| *name == group);
     let shapes = if name.ends_with("SCAN") {
         // Only a server knows other cursors.
@@ -106,11 +110,10 @@ fn row(facts: &CommandFacts) -> Row {
     };
     let templates = shapes.iter().map(|shape| format!("{name} {shape}"));
     let filler = TYPES[value_type.unwrap_or(0)].1;
-    let templates: Vec<_> = if group == "stream" {
-        let own = STREAM_FORMS
-            .iter()
-            .filter(|form| form.split(' ').next() == Some(&name));
-        own.map(|form| (*form).to_owned()).collect()
+    let forms = STREAM_FORMS.iter().chain(OWN_FORMS);
+    let own = Vec::from_iter(forms.filter(|form| form.split(' ').next() == Some(&name)));
+    let templates: Vec<_> = if group == "stream" || !own.is_empty() {
+        own.into_iter().map(|form| (*form).to_owned()).collect()
     } else {
         templates
             .filter(|template| is_well_formed(template) && is_useful(template, filler))
@@ -219,6 +222,25 @@ const STREAM_FORMS: &[&str] = &[
     "XCLAIM $k g $n 0 1-0 1-1",
     "XAUTOCLAIM $k g $n 0 0 COUNT $n",
     "XINFO GROUPS $k",
+];
+
+/// The forms of other commands whose shapes no second command has.
+const OWN_FORMS: &[&str] = &[
+    "GEOADD $k $n $n $n",
+    "GEOADD $k NX $n $n $n",
+    "GEODIST $k $n $n km",
+    "GEOHASH $k $n",
+    "GEOPOS $k $n",
+    "GEOSEARCH $k FROMLONLAT $n $n BYRADIUS 200 km WITHDIST",
+    "GEOSEARCHSTORE $k $k FROMLONLAT $n $n BYBOX 300 300 km",
+    "GEORADIUS $k $n $n 200 km STORE $k",
+    "GEORADIUS_RO $k $n $n 200 km",
+    "GEORADIUSBYMEMBER $k $n 1 m STORE $k",
+    "GEORADIUSBYMEMBER_RO $k $n 1 m",
+    "MOVE $k $n",
+    "SORT $k DESC",
+    "SORT $k ALPHA LIMIT 0 $n STORE $k",
+    "SORT_RO $k ALPHA",
 ];
 
 /// These wait for about as long as a push takes.

@@ -3,8 +3,12 @@
 //! This is Quorate's own evaluator, without a store, a network or a running clock. The same races against redis-server show
 //! that it gives the replies of Redis.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use quorate::command::{self, Command, CommandKind, Context, Host, Joint, Limit, Part, States};
+use quorate::command::{
+    self, Command, CommandKind, Context, Host, Joint, Limit, Part, State, States,
+};
 use quorate::model::{ChannelKind, Database, Millis};
 use quorate::resp::{KeptRequest, Reply};
 
@@ -25,6 +29,8 @@ impl Model {
         for key in keys {
             states.add(Bytes::from(key.clone()), None, None, now);
         }
+        // `MOVE` finds keys in other databases.
+        states.set_source(Arc::new(|_| Some(State::default())), keys.iter());
         Self { states, now }
     }
 

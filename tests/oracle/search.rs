@@ -199,6 +199,8 @@ struct World {
 struct Facts {
     /// Of the keys that exist.
     contents: BTreeMap<String, String>,
+    /// The `MOVE` commands whose targets exist.
+    moves: BTreeSet<Words>,
     /// By client and key.
     watches: BTreeMap<(usize, String), Watched>,
     /// By request: how many parts of an [`Action::Count`] were taken, and their sum.
@@ -291,6 +293,9 @@ impl World {
         if is_read(words) {
             return;
         }
+        if words[0] == "MOVE" && *reply == Reply::Integer(1) {
+            self.facts.moves.insert(words.clone());
+        }
         for key in keys.iter().filter(|key| words.contains(key)) {
             let contents = self.model.contents(key);
             let is_changed = self.facts.contents.remove(key) != contents;
@@ -312,9 +317,10 @@ fn may_write(words: &Words, reply: &Reply, key: &str) -> bool {
     let is_zero = *reply == Reply::Integer(0);
     let is_target = match words[0].as_str() {
         "COPY" | "BITOP" => words[2] == key,
+        "SORT" | "GEORADIUS" | "GEORADIUSBYMEMBER" => words[words.len() - 1] == key,
         name if name.ends_with("STORE") => words[1] == key,
         name if name.ends_with("NX") || name.contains("EXPIRE") => !is_zero,
-        "PERSIST" | "SADD" | "SREM" | "HDEL" | "ZREM" | "LREM" => !is_zero,
+        "MOVE" | "PERSIST" | "SADD" | "SREM" | "HDEL" | "ZREM" | "LREM" => !is_zero,
         _ => true,
     };
     is_target && !matches!(reply, Reply::Null | Reply::Error(_))

@@ -12,9 +12,9 @@ pub fn key_flags(kind: CommandKind, args: Args<'_>) -> [&'static str; 2] {
     use CommandKind as K;
     let all = match kind {
         K::BitOp | K::SDiffStore | K::SInterStore | K::SUnionStore | K::ZDiffStore | K::ZInterStore | K::ZRangeStore
-        | K::ZUnionStore => return ["OW update", "RO access"],
+        | K::ZUnionStore | K::GeoSearchStore => return ["OW update", "RO access"],
         K::BLMove | K::BRPopLPush | K::LMove | K::RPopLPush | K::SMove => return ["RW access delete", "RW insert"],
-        K::Copy => return ["RO access", "OW update"],
+        K::Copy | K::GeoRadius | K::GeoRadiusByMember | K::Sort => return ["RO access", "OW update"],
         K::PfMerge => return ["RW access insert", "RO access"],
         K::Rename => return ["RW access delete", "OW update"],
         K::RenameNx => return ["RW access delete", "OW insert"],

@@ -67,8 +67,8 @@ pub(super) fn accesses(kind: CommandKind, args: Args<'_>) -> (KeyAccess, KeyAcce
     let has_word = |from, word: &[u8]| args.from(from).iter().any(|own| own.eq_ignore_ascii_case(word));
     let all = match kind {
         K::BitOp | K::SDiffStore | K::SInterStore | K::SUnionStore | K::ZDiffStore | K::ZInterStore | K::ZRangeStore
-        | K::ZUnionStore => return (A::WRITE, A::READ),
-        K::Copy => return (A::READ, A::WRITE),
+        | K::ZUnionStore | K::GeoSearchStore => return (A::WRITE, A::READ),
+        K::Copy | K::GeoRadius | K::GeoRadiusByMember | K::Sort => return (A::READ, A::WRITE),
         K::BLMove | K::BRPopLPush | K::LMove | K::Rename | K::RenameNx | K::RPopLPush | K::SMove => return (A::BOTH, A::WRITE),
         K::PfMerge => return (A::BOTH, A::READ),
 
@@ -81,7 +81,8 @@ pub(super) fn accesses(kind: CommandKind, args: Args<'_>) -> (KeyAccess, KeyAcce
         | K::HMSet | K::HPersist | K::HPExpire | K::HPExpireAt | K::HSet | K::HSetEx | K::HSetNx | K::LInsert | K::LPush
         | K::LPushX | K::LRem | K::LSet | K::LTrim | K::MSet | K::MSetEx | K::MSetNx | K::Persist | K::PExpire
         | K::PExpireAt | K::PfAdd | K::PSetEx | K::RPush | K::RPushX | K::SAdd | K::SetEx | K::SetNx | K::SetRange | K::SRem
-        | K::Unlink | K::ZAdd | K::ZRem | K::ZRemRangeByLex | K::ZRemRangeByRank | K::ZRemRangeByScore => A::WRITE,
+        | K::Unlink | K::ZAdd | K::ZRem | K::ZRemRangeByLex | K::ZRemRangeByRank | K::ZRemRangeByScore
+        | K::GeoAdd => A::WRITE,
 
         K::Set => A::new(has_word(3, b"get"), true),
         K::BitField => A::new(true, !only_gets_fields(args)),

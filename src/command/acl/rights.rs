@@ -108,11 +108,22 @@ impl Rights {
         kind.map_or(Ok(()), |kind| self.check(kind, args))
     }
 
-    /// If the command is a script, limits it to these rights.
-    pub fn confine(&self, parsed: &mut Result<Command<'_>, CommandError>) {
-        let Ok(Command::Data(_, command)) = parsed else {
+    /// Applies these rights to the keys that a command finds only while it runs. A script carries the rights along. A `SORT`
+    /// with patterns becomes an error, unless a selector allows both the request and reads of all keys.
+    pub fn confine(&self, parsed: &mut Result<Command<'_>, CommandError>, args: Args<'_>) {
+        let Ok(Command::Data(kind, command)) = parsed else {
             return;
         };
+        if let DataCommand::Joint(joint) = command
+            && let JointOperation::Sort(sort) = &joint.operation
+            && let Some(option) = sort.first_pattern
+        {
+            let allows = |of: &Selector| of.reads_all_keys() && of.denies(*kind, args).is_none();
+            if !self.0.selectors.iter().any(allows) {
+                *parsed = Err(CommandError::SortDenied(option));
+            }
+            return;
+        }
         if let DataCommand::Script { script, .. }
         | DataCommand::NamedScript { script, .. }
         | DataCommand::Joint(crate::Joint {

@@ -78,6 +78,13 @@ impl Selector {
         matches!((&self.keys, &self.channels), (Names::All, Names::All)) && self.commands.has_all()
     }
 
+    pub(super) fn reads_all_keys(&self) -> bool {
+        match &self.keys {
+            Names::All => true,
+            Names::Matching(rules) => rules.iter().any(|of| of.text == "*" && of.access.reads),
+        }
+    }
+
     /// The first part of a request that this selector denies, and the position of that word in the request.
     pub(super) fn denies(&self, kind: CommandKind, args: Args<'_>) -> Option<(Denied, usize)> {
         // An export lists the names of all keys, as `SCAN` does.

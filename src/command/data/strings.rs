@@ -476,7 +476,7 @@ const NUMBER_BYTES_MAX: usize = 5 * 1024 + 1;
 const TIMES_MAX: usize = 1024 * 1024;
 pub(super) const NO_INTEGER: &str = "ERR value is not an integer or out of range";
 pub(crate) const OVERFLOW: &str = "ERR increment or decrement would overflow";
-pub(super) const NO_FLOAT: &str = "ERR value is not a valid float";
+pub(crate) const NO_FLOAT: &str = "ERR value is not a valid float";
 pub(super) const INFINITE: &str = "ERR increment would produce NaN or Infinity";
 
 #[cfg(test)]

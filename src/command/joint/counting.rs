@@ -18,6 +18,7 @@ impl Joint {
             }
             O::Delete
             | O::Rename(_)
+            | O::Move(_)
             | O::MoveElement(..)
             | O::Pop(_)
             | O::Blocking(_)
@@ -29,6 +30,8 @@ impl Joint {
             | O::HllMerge
             | O::Sets(_)
             | O::Ranked(_)
+            | O::StorePlaces(..)
+            | O::Sort(_)
             | O::Bits(_) => Some(WriteRole::Producer),
         }
     }
@@ -52,6 +55,7 @@ impl Joint {
                 self.operation,
                 JointOperation::Delete
                     | JointOperation::Rename(_)
+                    | JointOperation::Move(_)
                     | JointOperation::One(Key(_) | Expiry(_))
             )
     }

@@ -22,12 +22,15 @@ impl Joint {
                 false
             }
             O::One(update) | O::Pop(update) => on_each(update),
+            O::StorePlaces(search, _) => self.reads_quickly(&search.clone().into(), states),
+            // Its lookups of other keys check their effort themselves.
+            O::Sort(sort) => self.reads_quickly(&sort.source_read().into(), states),
             // They take the same time on values of any size.
             O::Set(_) | O::SetAll(_) | O::Delete | O::Exists | O::MoveElement(..) => {
                 self.held_bytes(states);
                 true
             }
-            O::Get | O::Rename(_) | O::Copy(..) | O::Blocking(_) | O::Streams(_) => {
+            O::Get | O::Rename(_) | O::Copy(..) | O::Move(_) | O::Blocking(_) | O::Streams(_) => {
                 self.held_bytes(states) <= QUICK_BYTES
             }
             O::HllCount
@@ -37,6 +40,13 @@ impl Joint {
             | O::Bits(_)
             | O::Subsequence(_) => self.held_bytes(states) <= COMBINED_BYTES_MAX,
         }
+    }
+
+    /// Whether a read of the command's last key takes less than a millisecond.
+    fn reads_quickly(&self, read: &Update, states: &mut States) -> bool {
+        self.held_bytes(states);
+        let source = self.keys.last().and_then(|key| states.get(key).ok());
+        source.is_none_or(|state| read.is_quick_in(state))
     }
 
     /// The size of the command's values that are on this node. States that are found on demand are there afterwards.

@@ -83,6 +83,9 @@ impl Before {
                 of.stored(event, first, &keys[1..]);
             }
             O::Ranked(RankedJoint::StoreRange(..)) => of.stored(E::ZRangeStore, first, &keys[1..]),
+            O::StorePlaces(_, event) => of.stored(*event, first, &keys[1..]),
+            O::Sort(sort) if sort.is_stored => of.stored(E::SortStore, first, &keys[1..]),
+            O::Sort(_) => of.read(keys),
             O::Bits(_) => of.stored(E::Set, first, &keys[1..]),
             O::Delete => keys.iter().for_each(|key| of.changed(&[], key)),
             O::Set(_) => of.written(NewExpiry::Never, keys),
@@ -91,10 +94,9 @@ impl Before {
             O::Copy(..) if is_done => of.host.note(&[E::New, E::CopyTo], last),
             O::Copy(..) => of.read(&keys[..1]),
             O::Rename(_) if is_done && first != last => {
-                of.host.note(&[E::New], last);
-                of.host.note(&[E::RenameFrom], first);
-                of.host.note(&[E::RenameTo], last);
+                of.moved([E::RenameFrom, E::RenameTo], first, last);
             }
+            O::Move(_) if is_done => of.moved([E::MoveFrom, E::MoveTo], first, last),
             O::MoveElement(from, to) if is_done => {
                 let (push, pop) = of_list(&ListUpdate::Move(*from, *to)).split_at(1);
                 of.changed(push, last);
@@ -107,7 +109,7 @@ impl Before {
                     of.changed(&[E::SAdd], last);
                 }
             }
-            O::Publish(_) | O::SetAll(_) | O::Rename(_) => {}
+            O::Publish(_) | O::SetAll(_) | O::Rename(_) | O::Move(_) => {}
             O::MoveElement(..) | O::Sets(SetsJoint::Move(_)) => {}
         }
     }
@@ -127,6 +129,13 @@ impl Comparison<'_> {
     fn written(&mut self, expiry: NewExpiry, keys: &[Bytes]) {
         keys.iter()
             .for_each(|key| self.changed(of_write(expiry), key));
+    }
+
+    /// Notes that a value has gone to another key, which always counts as new.
+    fn moved(&mut self, [left, arrived]: [KeyEvent; 2], source: &Bytes, target: &Bytes) {
+        self.host.note(&[KeyEvent::New], target);
+        self.host.note(&[left], source);
+        self.host.note(&[arrived], target);
     }
 
     /// An empty result deletes the target.

@@ -120,9 +120,7 @@ pub(super) fn copy_in(
     let into = database.map_or(Ok(own), Database::try_from);
     let into = into.map_err(|_none| Reply::error("ERR DB index is out of range"))?;
     if from == to && into == own {
-        return Err(Reply::error(
-            "ERR source and destination objects are the same",
-        ));
+        return Err(Reply::error(SAME_KEY));
     }
     let Some(held) = states.with_value(from)?.whole() else {
         return Ok(Reply::Integer(0));
@@ -133,6 +131,29 @@ pub(super) fn copy_in(
         target.set(Some(held));
     }
     Ok(is_copied.into())
+}
+
+pub(super) fn move_in(key: &[u8], into: Database, states: &mut States) -> Replied {
+    if into == states.database() {
+        return Err(Reply::error(SAME_KEY));
+    }
+    let is_free = states.get_in(into, key)?.is_missing();
+    if states.get(key)?.is_missing() || !is_free {
+        return Ok(Reply::Integer(0));
+    }
+    let held = states.with_value(key)?.whole();
+    states.get_in(into, key)?.set(held);
+    states.get(key)?.set(None);
+    Ok(Reply::Integer(1))
+}
+
+/// `MOVE key number`
+pub(crate) fn move_to(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+    let number = call.integer(2)?;
+    i32::try_from(number).map_err(|_long| CommandError::NotAnInt)?;
+    let into = Database::try_from(number).map_err(|_none| CommandError::Database)?;
+    call.key(1)?;
+    Ok(JointOperation::Move(into).on(vec![call.bytes(1); 2]))
 }
 
 /// `RENAME key key`, `RENAMENX`
@@ -234,3 +255,5 @@ fn set_all<'a>(
     };
     Ok(JointOperation::SetAll(set).on(keys))
 }
+
+const SAME_KEY: &str = "ERR source and destination objects are the same";

@@ -15,6 +15,7 @@ pub(super) mod operands;
 pub(super) mod pop;
 pub(super) mod sets;
 mod single;
+pub(super) mod sort;
 pub(super) mod sorted_sets;
 mod states;
 pub(super) mod streams;
@@ -28,12 +29,14 @@ use self::bits::BitsJoint;
 use self::events::Before;
 use self::keys::SetAll;
 use self::sets::SetsJoint;
+use self::sort::SortJoint;
 use self::sorted_sets::RankedJoint;
 use self::subsequence::Subsequence;
 use super::script;
 use super::update::REPLIES_BYTES_MAX;
 use super::{
-    Call, CommandError, Context, DataCommand, End, Host, ListUpdate, Pace, Reply, Script, Update,
+    Call, CommandError, Context, DataCommand, End, GeoUpdate, Host, KeyEvent, ListUpdate, Pace,
+    Reply, Script, Update,
 };
 use crate::refusals::{OUT_OF_MEMORY, TOO_LONG};
 use quorate_core::model::{Database, Kind, Packed, Published};
@@ -65,6 +68,8 @@ pub(super) enum JointOperation {
     Rename(bool),
     /// `COPY`: to another database, if there is one; whether an existing value is replaced.
     Copy(Option<i64>, bool),
+    /// `MOVE` to this database. The command has its key twice: as the source, and as the target.
+    Move(Database),
     /// `LMOVE`, `RPOPLPUSH`
     MoveElement(End, End),
     /// `LMPOP`, `ZMPOP`, with the operation on the first key that has a value.
@@ -81,6 +86,10 @@ pub(super) enum JointOperation {
     Sets(SetsJoint),
     /// On sorted sets.
     Ranked(RankedJoint),
+    /// A search for places in the second key, whose result the first key gets with this event.
+    StorePlaces(GeoUpdate, KeyEvent),
+    /// `SORT` with patterns or `STORE`
+    Sort(Box<SortJoint>),
     /// `BITOP`
     Bits(BitsJoint),
     /// `LCS`
@@ -137,6 +146,7 @@ impl Joint {
     pub fn ring_keys(&self, database: Database) -> Vec<Bytes> {
         let into = match self.operation {
             JointOperation::Copy(Some(into), _) => Database::try_from(into).unwrap_or(database),
+            JointOperation::Move(into) => into,
             JointOperation::One(_)
             | JointOperation::Get
             | JointOperation::Set(_)
@@ -154,6 +164,8 @@ impl Joint {
             | JointOperation::Publish(_)
             | JointOperation::Sets(_)
             | JointOperation::Ranked(_)
+            | JointOperation::StorePlaces(..)
+            | JointOperation::Sort(_)
             | JointOperation::Bits(_)
             | JointOperation::Subsequence(_)
             | JointOperation::Script(_) => database,
@@ -188,6 +200,9 @@ impl Joint {
             | JointOperation::Publish(_)
             | JointOperation::Sets(_)
             | JointOperation::Ranked(_)
+            | JointOperation::StorePlaces(..)
+            | JointOperation::Sort(_)
+            | JointOperation::Move(_)
             | JointOperation::Bits(_)
             | JointOperation::Subsequence(_) => false,
         };
@@ -216,6 +231,9 @@ impl Joint {
             | JointOperation::Publish(_)
             | JointOperation::Sets(_)
             | JointOperation::Ranked(_)
+            | JointOperation::StorePlaces(..)
+            | JointOperation::Sort(_)
+            | JointOperation::Move(_)
             | JointOperation::Bits(_)
             | JointOperation::Subsequence(_)
             | JointOperation::Script(_) => return None,
@@ -248,9 +266,19 @@ impl Joint {
             | JointOperation::Publish(_)
             | JointOperation::Sets(_)
             | JointOperation::Ranked(_)
+            | JointOperation::StorePlaces(..)
+            | JointOperation::Sort(_)
+            | JointOperation::Move(_)
             | JointOperation::Bits(_)
             | JointOperation::Subsequence(_) => None,
         }
+    }
+
+    /// Whether the command may use keys that are not among its arguments, as scripts and the patterns of `SORT` do.
+    #[must_use]
+    pub fn finds_keys(&self) -> bool {
+        self.script().is_some()
+            || matches!(&self.operation, JointOperation::Sort(sort) if sort.finds_keys())
     }
 
     /// Returns the command with this source for its script, in place of the script's SHA-1 name.
@@ -276,6 +304,7 @@ impl Joint {
             JointOperation::Ranked(joint) => joint.is_read(),
             JointOperation::Script(script) => script.is_read_only,
             JointOperation::Streams(read) => read.is_read(),
+            JointOperation::Sort(sort) => !sort.is_stored,
             JointOperation::Set(_)
             | JointOperation::Delete
             | JointOperation::SetAll(_)
@@ -286,6 +315,8 @@ impl Joint {
             | JointOperation::Blocking(_)
             | JointOperation::HllMerge
             | JointOperation::Publish(_)
+            | JointOperation::StorePlaces(..)
+            | JointOperation::Move(_)
             | JointOperation::Bits(_) => false,
         }
     }
@@ -316,6 +347,8 @@ impl Joint {
                 values.iter().map(Bytes::len).sum()
             }
             JointOperation::Script(script) => script.bytes(),
+            JointOperation::StorePlaces(search, _) => search.bytes(),
+            JointOperation::Sort(sort) => sort.bytes(),
             JointOperation::Get
             | JointOperation::Delete
             | JointOperation::Exists
@@ -330,6 +363,7 @@ impl Joint {
             | JointOperation::Publish(_)
             | JointOperation::Sets(_)
             | JointOperation::Ranked(_)
+            | JointOperation::Move(_)
             | JointOperation::Bits(_)
             | JointOperation::Subsequence(_) => 0,
         }
@@ -393,6 +427,11 @@ impl Joint {
             JointOperation::Copy(database, replaces) => {
                 keys::copy_in(self.key(0), self.key(1), *database, *replaces, states)
             }
+            JointOperation::Move(into) => keys::move_in(self.key(0), *into, states),
+            JointOperation::StorePlaces(search, _) => {
+                sorted_sets::store_read(&self.keys, search.clone(), states, context)
+            }
+            JointOperation::Sort(sort) => sort.apply(&self.keys, states, host, context),
             JointOperation::MoveElement(from, to) => self.move_element(*from, *to, states, context),
             JointOperation::Sets(joint) => joint.apply(&self.keys, states, context),
             JointOperation::Ranked(joint) => joint.apply(&self.keys, states, context),

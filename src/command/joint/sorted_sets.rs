@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::super::number::float;
 use super::super::shown::{Show, Shown};
-use super::super::{Call, CommandError, Context, DataCommand, Page, Reply, Selection};
+use super::super::{Call, CommandError, Context, DataCommand, Page, Reply, Selection, Update};
 use super::operands::Candidates;
 use super::operands::Combined;
 use super::sets::counted;
@@ -139,21 +139,27 @@ impl RankedJoint {
                 }))
             }
             Self::StoreRange(selection, page) => {
-                let source = keys.get(1).map_or(&[][..], |key| key);
-                let Reply::Entries(shown) = states.apply(
-                    source,
-                    SortedSetUpdate::Range(selection.clone(), *page),
-                    context,
-                )?
-                else {
-                    return Ok(Reply::Integer(0));
-                };
-                let found = shown.entries();
-                let found = found.filter_map(|(name, score)| Some((name, Score::decode(score)?)));
-                store(keys, Ranking::of_members(found), states, context)
+                let range = SortedSetUpdate::Range(selection.clone(), *page);
+                store_read(keys, range, states, context)
             }
         }
     }
+}
+
+/// Stores under the first key the members and scores that a read of the second key returns.
+pub(super) fn store_read(
+    keys: &[Bytes],
+    read: impl Into<Update>,
+    states: &mut States,
+    context: Context<'_>,
+) -> Result<Reply, Reply> {
+    let source = keys.get(1).map_or(&[][..], |key| key);
+    let Reply::Entries(shown) = states.apply(source, read, context)? else {
+        return Ok(Reply::Integer(0));
+    };
+    let found = shown.entries();
+    let found = found.filter_map(|(name, score)| Some((name, Score::decode(score)?)));
+    store(keys, Ranking::of_members(found), states, context)
 }
 
 /// Stores a result under the first key.

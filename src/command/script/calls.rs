@@ -91,7 +91,7 @@ impl Calls<'_> {
             kind.is_write() || matches!(kind, CommandKind::Publish | CommandKind::SPublish)
         };
         let may_not = self.is_read_only && CommandKind::of(args.word(0)).is_some_and(is_write);
-        let parsed = Command::parse(args);
+        let mut parsed = Command::parse(args);
         if let Some(Err(denial)) = self
             .rights
             .as_ref()
@@ -99,6 +99,9 @@ impl Calls<'_> {
         {
             self.context.limit.on_denial(&denial);
             return Ok(Reply::Error(format!("ERR ACL failure in script: {denial}")));
+        }
+        if let Some(rights) = &self.rights {
+            rights.confine(&mut parsed, args);
         }
         if parsed.is_ok() {
             self.context.limit.on_call(self.states.database(), args);

@@ -78,7 +78,9 @@ impl CommandKind {
         };
         // The one that gets the result, if there are others.
         let target = (facts.numkeys.is_some() && facts.first_key > 0).then_some(1);
-        target.into_iter().chain(places.step_by(step))
+        let of_options = super::targets::places(self, args);
+        let fixed = target.into_iter().chain(places.step_by(step));
+        fixed.chain(of_options)
     }
 
     /// The maximum number of arguments that the command accepts.
@@ -123,7 +125,7 @@ pub fn keys_in(args: Args<'_>) -> Result<Vec<&[u8]>, CommandError> {
 
 /// More than the keys of the largest transaction, each with a weight.
 const WIDE_ARGS_MAX: usize = 100_000;
-const NAME_BYTES_MAX: usize = 16;
+const NAME_BYTES_MAX: usize = 20;
 
 const NO_COMMAND: &str = "Invalid command specified";
 const NO_KEYS: &str = "The command has no key arguments";

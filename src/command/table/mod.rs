@@ -6,6 +6,7 @@
 pub(crate) mod kind;
 pub(crate) mod refused;
 pub(crate) mod subcommands;
+mod targets;
 
 use super::control::scripting::{self, Access};
 use super::control::{acl, connection, pubsub, server, topology, transactions};
@@ -14,7 +15,7 @@ use super::data::hashes::{self, HashSetReply};
 use super::data::lists::{self, End};
 use super::data::sorted_sets::{self, By};
 use super::data::streams::{self, parse_groups};
-use super::data::{bits, field_expiry, hyperloglog, keys, sets, strings};
+use super::data::{bits, field_expiry, geo, hyperloglog, keys, sets, strings};
 use super::joint::operands::Combined;
 use super::{Call, Command, CommandError, TtlFormat, joint};
 use quorate_core::model::{ChannelKind, Kind};
@@ -563,6 +564,38 @@ commands! {
         sorted_set "2.0.0" "O(N) where N is the size of all sets" "Stores the members of all sorted sets."
         => Data joint::sorted_sets::combine(Combined::Union, true);
 
+    // Places
+    GeoAdd "geoadd" -5 list (1 1 1) [write denyoom] [write geo slow]
+        geo "3.2.0" "O(log(N)) for each place" "Adds places to a sorted set, or moves them."
+        => Data geo::parse::add();
+    GeoDist "geodist" -4 few (1 1 1) [readonly] [read geo slow]
+        geo "3.2.0" "O(log(N))" "Returns the distance between two places."
+        => Data geo::parse::distance();
+    GeoHash "geohash" -2 list (1 1 1) [readonly] [read geo slow]
+        geo "3.2.0" "O(log(N)) for each place" "Returns the geohashes of some places."
+        => Data geo::parse::hashes();
+    GeoPos "geopos" -2 list (1 1 1) [readonly] [read geo slow]
+        geo "3.2.0" "O(log(N)) for each place" "Returns the longitudes and latitudes of some places."
+        => Data geo::parse::positions();
+    GeoRadius "georadius" -6 few (1 1 1) [write denyoom movablekeys] [write geo slow]
+        geo "3.2.0" "O(log(N)+M) for M places in and near the area" "Returns or stores the places around a point."
+        => Data geo::parse::around_position(true);
+    GeoRadiusByMember "georadiusbymember" -5 few (1 1 1) [write denyoom movablekeys] [write geo slow]
+        geo "3.2.0" "O(log(N)+M) for M places in and near the area" "Returns or stores the places around another one."
+        => Data geo::parse::around_member(true);
+    GeoRadiusByMemberRo "georadiusbymember_ro" -5 few (1 1 1) [readonly] [read geo slow]
+        geo "3.2.10" "O(log(N)+M) for M places in and near the area" "Returns the places around another one."
+        => Data geo::parse::around_member(false);
+    GeoRadiusRo "georadius_ro" -6 few (1 1 1) [readonly] [read geo slow]
+        geo "3.2.10" "O(log(N)+M) for M places in and near the area" "Returns the places around a point."
+        => Data geo::parse::around_position(false);
+    GeoSearch "geosearch" -7 few (1 1 1) [readonly] [read geo slow]
+        geo "6.2.0" "O(log(N)+M) for M places in and near the area" "Returns the places in a circle or a box."
+        => Data geo::parse::search();
+    GeoSearchStore "geosearchstore" -8 few (1 2 1) [write denyoom] [write geo slow]
+        geo "6.2.0" "O(log(N)+M) for M places in and near the area" "Stores the places in a circle or a box."
+        => Data geo::parse::search_and_store();
+
     // Streams
     XAck "xack" -4 wide (1 1 1) [write fast] [write stream fast]
         stream "5.0.0" "O(log(N)) for each ID" "Acknowledges entries for a consumer group."
@@ -632,6 +665,9 @@ commands! {
     Memory "memory" -2 few (0 0 0) [] [slow]
         server "4.0.0" "O(1)" "Estimates how much memory a key takes, or what this node uses its memory for."
         => key_or_node keys::memory();
+    Move "move" 3 few (1 1 1) [write fast] [keyspace write fast]
+        generic "1.0.0" "O(N) where N is the size of the value" "Moves a key to another database."
+        => Data joint::keys::move_to();
     Object "object" -2 few (0 0 0) [] [slow]
         generic "2.2.3" "O(1)" "Describes how a value is kept."
         => Data keys::object();
@@ -647,6 +683,12 @@ commands! {
     Scan "scan" -2 few (0 0 0) [readonly] [keyspace read slow]
         generic "2.8.0" "O(1) for a page" "Returns the keys of the whole ring, a page at a time."
         => Ring keys::scan();
+    Sort "sort" -2 few (1 1 1) [write denyoom movablekeys] [write set sortedset list slow dangerous]
+        generic "1.0.0" "O(N*log(N)) where N is the number of elements" "Returns or stores the sorted elements of a list, a set or a sorted set."
+        => Data joint::sort::sort(true);
+    SortRo "sort_ro" -2 few (1 1 1) [readonly movablekeys] [read set sortedset list slow dangerous]
+        generic "7.0.0" "O(N*log(N)) where N is the number of elements" "Returns the sorted elements of a list, a set or a sorted set."
+        => Data joint::sort::sort(false);
     Touch "touch" -2 many (1 -1 1) [readonly fast] [keyspace read fast]
         generic "3.2.1" "O(N) where N is the number of keys" "Counts the keys that exist."
         => Data keys::exists();

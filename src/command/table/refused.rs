@@ -12,7 +12,6 @@ pub(crate) fn refused(name: &[u8]) -> Option<(&'static str, &'static str)> {
 #[rustfmt::skip]
 const REFUSED: &[(&[&str], &str)] = &[
     (&["DUMP", "RESTORE", "RESTORE-ASKING", "MIGRATE"], "copy keys with `quorate import` and `quorate export`"),
-    (&["MOVE"], "read the value and set it in the other database"),
     (&["SWAPDB"], "databases are prefixes of keys in one ring"),
     (&["DEBUG"], "it would stop a node that others count on"),
     (
@@ -22,13 +21,5 @@ const REFUSED: &[(&[&str], &str)] = &[
     (&["SYNC", "PSYNC", "REPLCONF"], "`quorate export` writes a file that Redis can load"),
     (&["SHUTDOWN"], "stop it with SIGTERM, as `systemctl stop quorate` does"),
     (&["REPLICAOF", "SLAVEOF", "FAILOVER"], "every node takes writes, none is a primary; copy from Redis with `quorate import`"),
-    (
-        &[
-            "GEOADD", "GEODIST", "GEOHASH", "GEOPOS", "GEOSEARCH", "GEOSEARCHSTORE", "GEORADIUS", "GEORADIUS_RO",
-            "GEORADIUSBYMEMBER", "GEORADIUSBYMEMBER_RO",
-        ],
-        "there are no geospatial indexes; keep geohashes in a sorted set",
-    ),
     (&["FCALL", "FCALL_RO"], "send scripts with EVAL"),
-    (&["SORT", "SORT_RO"], "sort in the application, or use a sorted set"),
 ];

@@ -102,6 +102,8 @@ pub const ROOMY_SINCE: u32 = 16;
 pub const STOP_CENSUS_SINCE: u32 = 16;
 /// The first version whose nodes publish their [`ClientAddresses`].
 pub const ADDRESSES_SINCE: u32 = 16;
+/// The first version that has the operations of the geo commands, `SORT`, `DUMP` and `RESTORE`.
+pub const GEO_SORT_DUMP_SINCE: u32 = 16;
 
 /// The maximum size of all values in one response frame, in bytes. For further values the replica
 /// replies with summaries. Many large values are then fetched a few at a time, so that the size of

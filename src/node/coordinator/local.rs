@@ -261,7 +261,11 @@ impl<'a> Local<'a> {
     ) -> Option<Reply> {
         if !matches!(
             update,
-            Update::Hash(_) | Update::Set(_) | Update::SortedSet(_) | Update::List(_)
+            Update::Hash(_)
+                | Update::Set(_)
+                | Update::SortedSet(_)
+                | Update::Geo(_)
+                | Update::List(_)
         ) {
             return None;
         }

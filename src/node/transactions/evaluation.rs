@@ -33,7 +33,7 @@ pub(super) enum Effect {
 /// The states on which a transaction runs.
 #[derive(Clone, Copy)]
 pub(super) enum Basis<'a> {
-    /// The work's own keys among these states, and the listed ones if it has a script. Any other key is guessed.
+    /// The work's own keys among these states, and the listed ones if it finds keys. Any other key is guessed.
     Known(&'a States, &'a [Bytes]),
     /// The states in the store of a node that is alone.
     Stored(&'a States),
@@ -87,7 +87,7 @@ impl Transactions {
     ) -> Result<Trial, UpdateError> {
         let mut states = Box::new(match basis {
             Basis::Stored(states) => states.clone(),
-            Basis::Known(all, _) if !work.has_script => all.part(work.keys.keys().cloned(), now),
+            Basis::Known(all, _) if !work.finds_keys => all.part(work.keys.keys().cloned(), now),
             Basis::Known(all, shared) => {
                 let mut states = all.part(work.keys.keys().chain(shared).cloned(), now);
                 states.set_guess(self.guess(work));

@@ -307,7 +307,7 @@ impl CommitGroup<'_> {
             let now = self
                 .asked_at
                 .unwrap_or_else(|| transactions.0.updater.expiry_time());
-            let shared = if ticket.work.has_script {
+            let shared = if ticket.work.finds_keys {
                 locks.shared()
             } else {
                 Vec::new()

@@ -70,7 +70,7 @@ impl Lacks {
 impl Work {
     /// Whether the scripts wait for the answers of homes, because they do not get far with replies that are made up.
     pub(super) const fn awaits_answers(&self) -> bool {
-        self.has_script && self.lacking_runs >= RUNS_GUESSING
+        self.finds_keys && self.lacking_runs >= RUNS_GUESSING
     }
 }
 

@@ -31,7 +31,8 @@ pub(crate) struct Work {
     pub(super) pace: Pace,
     /// Declared keys that its script has never used. They are locked only if it does.
     pub(super) unused: BTreeSet<Bytes>,
-    pub(super) has_script: bool,
+    /// Whether a command may use keys that it does not name.
+    pub(super) finds_keys: bool,
     /// The random seed. It is the same for all evaluations, so that random choices lead a script to the same keys.
     pub(super) seed: u64,
     /// How often the transaction has found undeclared keys, and how many it found last.
@@ -99,9 +100,9 @@ impl Work {
         messenger: Arc<dyn Messenger>,
     ) -> Self {
         let joints = || commands.iter().map(|(_, joint)| joint);
-        let has_script = joints().any(|joint| joint.script().is_some());
-        // A script may read any key.
-        let least = if has_script {
+        let finds_keys = joints().any(|joint| joint.finds_keys());
+        // Such a command may read any key.
+        let least = if finds_keys {
             Need::Value
         } else {
             Need::Version
@@ -126,7 +127,7 @@ impl Work {
             is_read: joints().all(|joint| joint.is_read()),
             pace: if is_long { Pace::Pooled } else { Pace::Brief },
             unused: BTreeSet::new(),
-            has_script,
+            finds_keys,
             seed,
             reruns: 0,
             found_last: 0,

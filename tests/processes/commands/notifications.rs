@@ -238,6 +238,8 @@ fn assert_same_events(redis: &Redis, commands: &str) {
         for command in commands.split('|') {
             let name = command.split(' ').next().unwrap();
             let filled = match CommandKind::of(name.as_bytes()).unwrap().facts().group {
+                _ if name.starts_with("SORT") => "RPUSH a x|RPUSH b x y",
+                "geo" => "GEOADD a 1 1 x|GEOADD b 1 1 x 2 2 y",
                 "hash" => "HSET a x 1|HSET b x 1 y 2",
                 "list" => "RPUSH a x|RPUSH b x y",
                 "set" => "SADD a x|SADD b x y",
@@ -366,7 +368,11 @@ const COMMANDS: &str = "\
     ZRANGESTORE a c 0 1|DEL a b a c|UNLINK a|EXISTS a c|TOUCH a|TYPE a|RENAME a b|RENAME a a|RENAMENX a b|\
     RENAMENX a c|COPY a b|COPY a b REPLACE|COPY a c DB 1 REPLACE|OBJECT ENCODING a|MEMORY USAGE a|EXPIRE a 900|\
     EXPIRE a 900 NX|PEXPIRE a 0|EXPIREAT a 1 LT|PEXPIREAT a 99999999999999|PERSIST a|PERSIST b|TTL a|PTTL a|\
-    EXPIRETIME a|PEXPIRETIME a|PFADD a x|PFADD c x|PFCOUNT a|PFCOUNT a c|PFMERGE a b|PFMERGE c a";
+    EXPIRETIME a|PEXPIRETIME a|PFADD a x|PFADD c x|PFCOUNT a|PFCOUNT a c|PFMERGE a b|PFMERGE c a|GEOADD a 1 1 x|GEOADD a 2 2 x|GEODIST a x x|\
+    GEOHASH a x|GEOPOS a x|GEOSEARCH a FROMMEMBER x BYRADIUS 1 m|GEOSEARCHSTORE c a FROMMEMBER x BYRADIUS 1 m|\
+    GEORADIUS a 1 1 1 km STORE b|GEORADIUS a 9 9 1 km STORE b|GEORADIUS_RO a 1 1 1 m|GEORADIUSBYMEMBER b x 1 m STOREDIST a|\
+    GEORADIUSBYMEMBER_RO a x 1 m|SORT a ALPHA STORE c|SORT c STORE a|SORT b BY w* GET o*->f STORE a|SORT_RO a ALPHA|\
+    SORT_RO a BY w*|MOVE a 2|MOVE b 1";
 
 const BLOCKING: &str = "\
     BLPOP c a 0.01|BRPOP b 0.01|BLMOVE a c LEFT RIGHT 0.01|BRPOPLPUSH b a 0.01|BLMPOP 0.01 2 c a LEFT|\

@@ -116,7 +116,7 @@ const UNKNOWN: &str = "-ERR unknown command";
 const PROBES: &[(&str, &str, &[&str])] = &[
     ("WAIT 0 0", "Redisson, before a lock", &[":"]),
     ("WAITAOF 0 0 0", "Redisson, before a lock", &["*2 :0 :0"]),
-    ("SORT_RO none", "Redisson, which falls back to SORT", &["*0", UNKNOWN]),
+    ("SORT_RO none", "Redisson", &["*0"]),
     ("EVALSHA_RO ffffffffffffffffffffffffffffffffffffffff 0", "Redisson", &["-NOSCRIPT", UNKNOWN]),
     ("CLIENT SETINFO LIB-NAME jedis", "Jedis, go-redis, rueidis, redis-rs", &["+OK"]),
     ("CONFIG GET timeout", "StackExchange.Redis", &["*2 timeout "]),

@@ -50,8 +50,9 @@ fn every_command_is_allowed_and_denied_as_in_redis() {
                 {
                     *connection = log_in(address, &format!("u{user}"));
                 }
-                (reply.contains("NOPERM") && reply.contains("permissions")).then(|| {
-                    ["' command", "key", "channel"]
+                let is_denied = reply.contains("NOPERM") || reply.contains("SORT denied");
+                (is_denied && reply.contains("permissions")).then(|| {
+                    ["' command", "key", "channel", "BY option", "GET option"]
                         .into_iter()
                         .find(|word| reply.contains(word))
                 })
@@ -71,7 +72,7 @@ fn every_command_is_allowed_and_denied_as_in_redis() {
 #[test]
 #[ignore = "slow: real processes"]
 fn rights_hold_in_transactions_and_in_scripts_on_any_node() {
-    let file = saved("user shop on >pw ~shop:* &shop +@all -@dangerous -del");
+    let file = saved("user shop on >pw ~shop:* &shop +@all -@dangerous -del +sort");
     let mut cluster = start(3, &file);
     // A proxy leaves the scripts of a busy key to its homes, which know no user `blog`.
     let other = saved("user blog on >pw ~shop:* &shop +@all -@dangerous -del");
@@ -105,6 +106,18 @@ fn rights_hold_in_transactions_and_in_scripts_on_any_node() {
     expect(&mut admin, "GET shop:count", "400");
     let mut shop = log_in(&cluster.nodes[1].resp, "shop");
     try_scripts(&mut shop);
+    for request in [
+        "RPUSH shop:ids et;SORT shop:ids ALPHA GET secr*",
+        "MULTI;SORT shop:ids ALPHA GET secr*;INCR shop:n;EXEC",
+        "EVAL return(redis.call('sort',KEYS[1],'alpha','get','secr*')) 1 shop:ids",
+    ] {
+        expect(&mut shop, request, "GET option of SORT denied");
+    }
+    expect(
+        &mut shop,
+        "SORT shop:ids ALPHA STORE by STORE secret",
+        "NOPERM",
+    );
     expect(&mut shop, "QUORATE FETCH shop:page TAGS 1 shop:all", "miss");
     expect(
         &mut shop,
@@ -205,6 +218,7 @@ fn try_scripts(shop: &mut Connection) {
             "'get','secret'",
             "'set','secret',1",
             "'copy','secret','shop:a'",
+            "'georadius','shop:a',1,1,1,'m','store','secret'",
             "'flushall'",
             "'publish','blog',1",
         ] {
@@ -267,6 +281,9 @@ fn request(facts: &CommandFacts, first: &str, second: &str) -> String {
         _ if name == "xread" => format!("xread streams {first} {second} x x"),
         _ if name == "xreadgroup" => format!("xreadgroup group g c streams {first} {second} x x"),
         _ if name == "auth" => "auth x y z".to_owned(),
+        _ if name.starts_with("sort") => format!("{name} {first} alpha store {second}"),
+        _ if name == "georadius" => format!("{name} {first} 1 1 1 m store {second}"),
+        _ if name == "georadiusbymember" => format!("{name} {first} x 1 m storedist {second}"),
         (true, 0) if facts.group != "scripting" => format!("{name} 2 {first} {second} left"),
         (true, _) => format!("{name} {first} 2 {second} a"),
         (false, _) => {
@@ -326,20 +343,23 @@ pub(crate) fn expect(connection: &mut Connection, requests: &str, part: &str) {
     );
 }
 
-const RULES: [&str; 9] = [
+const RULES: [&str; 11] = [
     "",
     "+@all",
     "+@all ~a* &a*",
     "+@all %R~a %W~b &b",
     "+@all ~[^b] %R~b",
     "+@all ~a %W~b",
+    "+@all %R~* %W~b",
+    "+@all ~a (+sort %R~*)",
     "+@all %R~? %W~a %R~b %W~b",
     "+@read ~a (+@write ~b) (+@pubsub &a)",
     "allkeys +@fast -select +select|1 +client -client|id +config|get +command -command|count +get|a -@string",
 ];
 const SPECIAL: &str = "set b v get;set b get;set b v nx;bitfield b get u8 0;bitfield b set u8 0 1;bitfield b overflow sat get u8 0;\
     bitfield b get u8;select 1;select 0;psubscribe a*;psubscribe a?;subscribe a b;get;client nothing;zunion 9 b;eval x 9 b;\
-    xread streams a 0;xread count 1 streams a b 0 0;xread streams b 0;xreadgroup group g c streams a >;xreadgroup group a a streams b >";
+    xread streams a 0;xread count 1 streams a b 0 0;xread streams b 0;xreadgroup group g c streams a >;xreadgroup group a a streams b >;\
+    sort a by w*;sort a by nosort;sort_ro a get #;sort a get o* by w*;sort a by w* store a;sort a by store get b";
 /// Also those that would change the users of Redis.
 const UNKNOWN_HERE: &str = "acl|load acl|save latency|graph latency|histogram memory|doctor \
     memory|malloc-stats memory|purge module|load module|loadex module|unload script|debug";

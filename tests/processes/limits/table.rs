@@ -27,7 +27,7 @@ enum Crossing {
 
 use Crossing::{Each, Other, Repeat, Script, Wide};
 
-const CROSSINGS: [(&str, Crossing); 38] = [
+const CROSSINGS: [(&str, Crossing); 40] = [
     (
         "key",
         Script("redis.pcall('set', string.rep('k', 65537), 1)"),
@@ -41,6 +41,7 @@ const CROSSINGS: [(&str, Crossing); 38] = [
     ("mergeable value", Repeat(&["SADD tags:a %#500000"])),
     ("siblings", Repeat(&["QUORATE SSET cart:a  %"])),
     ("reply from another node", Repeat(&["LRANGE list 0 -1"])),
+    ("places in a reply", Other(many_places)),
     ("`KEYS`", Repeat(&["SET long%#60000 v", "KEYS long*"])),
     (
         "random entries",
@@ -56,6 +57,7 @@ const CROSSINGS: [(&str, Crossing); 38] = [
     ("keys of a `MULTI`", Other(wide_transaction)),
     ("watched keys", Wide("WATCH", "%", 32_769)),
     ("keys of a script", Wide("EVAL return 32769", "%", 32_769)),
+    ("keys of `SORT`", Other(many_weights)),
     (
         "bytes written together",
         Script("for i = 1, 9 do redis.pcall('setbit', 'bits' .. i, 8000000, 1) end"),
@@ -207,6 +209,25 @@ fn error_of(client: &mut Connection, words: &str) -> Option<String> {
 fn wide(beginning: &str, argument: &str, count: usize) -> String {
     let arguments = (0..count).map(|number| argument.replace('%', &number.to_string()));
     format!("{beginning} {}", Vec::from_iter(arguments).join(" "))
+}
+
+fn many_places(cluster: &Cluster) -> String {
+    // The proxy has no room for such long names.
+    let client = &mut cluster.connect(MEMBER);
+    repeat(client, 0..3, "GEOADD places 1 1 %#11200000");
+    repeat(client, 0..1, "MULTI");
+    repeat(client, 0..1, "GEOADD places 1 1 short");
+    repeat(client, 0..1, "GEORADIUS places 1 1 1 km WITHDIST");
+    let error = error_of(client, "EXEC");
+    assert_eq!(must::<usize>(client, "ZCARD places"), 3);
+    repeat(client, 0..1, "DEL places");
+    error.unwrap_or_default()
+}
+
+fn many_weights(cluster: &Cluster) -> String {
+    let client = &mut cluster.connect(PROXY);
+    must::<usize>(client, &wide("RPUSH ids", "%", 32_768));
+    error_of(client, "SORT ids BY weight:* STORE ids").unwrap_or_default()
 }
 
 fn open(cluster: &Cluster, request: &[u8]) -> TcpStream {

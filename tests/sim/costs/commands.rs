@@ -17,6 +17,7 @@ use crate::oracle::Table;
 const EXCEPTIONS: &[(&str, &[usize], &str)] = &[
     ("RENAME", &[0], "the value moves to other homes"),
     ("COPY", &[0], "the value moves to other homes"),
+    ("MOVE", &[0], "the value moves to other homes"),
     (
         "LTRIM $k $n",
         &[0],
@@ -84,6 +85,12 @@ const MORE: &[(&str, Option<usize>)] = &[
     ("LTRIM $k 1 -1", Some(2)),
     ("ZRANGESTORE $k $k 0 5", Some(4)),
     ("ZRANGE $k 10 20 BYSCORE", Some(4)),
+    (
+        "GEOSEARCH $k FROMMEMBER m000300-abc BYRADIUS 9 km COUNT 10",
+        Some(4),
+    ),
+    ("SORT $k BY nosort DESC LIMIT 5 3", Some(4)),
+    ("SORT $k BY nosort LIMIT 5 3 GET w* STORE $k", Some(2)),
     ("XADD $k MINID ~ 0-1 1-* f $v", Some(6)),
     ("XTRIM $k MINID 0-5", Some(6)),
     ("XPENDING $k g - + $n old", Some(6)),

@@ -43,6 +43,15 @@ pub(crate) enum Compared {
 }
 
 impl AddOptions {
+    /// The options without `GT` and `LT`. `must_exist`: `XX` if true, `NX` if false.
+    pub(crate) fn uncompared(must_exist: Option<bool>, counts_changed: bool) -> Self {
+        Self {
+            only: must_exist.map(|must| if must { Existing::Yes } else { Existing::No }),
+            compared: None,
+            counts_changed,
+        }
+    }
+
     fn allows(self, before: Option<Score>, score: Score) -> bool {
         match (self.only, before) {
             (Some(Existing::No), Some(_)) | (Some(Existing::Yes), None) => return false,
@@ -67,9 +76,20 @@ impl AddOptions {
         while let (Some(score), Some(member)) = (parts.next(), parts.next()) {
             scored.push((parsed(score)?, member));
         }
+        self.add_scored(scored, pairs.bytes(), state, context)
+    }
+
+    /// Adds members whose names have at most `bytes` together.
+    pub(crate) fn add_scored(
+        self,
+        scored: Vec<(Score, &[u8])>,
+        bytes: usize,
+        state: &mut State,
+        context: Context<'_>,
+    ) -> Result<Reply, Reply> {
         change(
             state,
-            pairs.bytes() + SCORE_BYTES * scored.len(),
+            bytes + SCORE_BYTES * scored.len(),
             context,
             |set: &mut Ranking| {
                 let mut added = 0;

@@ -194,6 +194,12 @@ impl Ranking {
         self.runs.number(place)
     }
 
+    /// The members from this rank on, with their scores.
+    pub fn members_from(&self, rank: usize) -> impl Iterator<Item = (&[u8], Score)> {
+        let entries = self.runs.iter_from(self.runs.place(rank));
+        entries.map(|entry| (entry.0, score_of(entry)))
+    }
+
     /// The member with this rank.
     #[must_use]
     #[cfg(test)]

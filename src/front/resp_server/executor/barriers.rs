@@ -137,12 +137,7 @@ impl Executor<'_> {
                     CommandKind::Object | CommandKind::EvalSha | CommandKind::EvalShaRo,
                     _,
                 ) => return None,
-                Command::Data(_, command) => self
-                    .shared
-                    .scripts
-                    .prepare(command.joint()?, &self.shared.env.tasks)
-                    .await
-                    .ok()?,
+                Command::Data(_, command) => self.prepare(command.joint()?).await.ok()?,
                 command => Joint::of_message(message_of(&command, BYTES_MAX)?),
             };
             uses = uses.checked_sub(joint.uses().max(1))?;

@@ -110,8 +110,7 @@ pub(super) async fn watch(
 impl Executor<'_> {
     /// Runs a command on several keys.
     pub(crate) async fn run_joint(&mut self, kind: CommandKind, joint: Joint) {
-        let Shared { scripts, env, .. } = self.shared;
-        let joint = match scripts.prepare(joint, &env.tasks).await {
+        let joint = match self.prepare(joint).await {
             Ok(joint) => joint,
             Err(error) => {
                 self.shared.stats.count(kind, false);
@@ -119,6 +118,15 @@ impl Executor<'_> {
             }
         };
         self.run_prepared(kind, joint).await;
+    }
+
+    /// Makes a command ready to run: a script needs its source, and `SORT` the rule of cluster mode.
+    pub(super) async fn prepare(&self, mut joint: Joint) -> Result<Joint, NotRun> {
+        if self.config.topology.is_cluster {
+            joint.keep_to_slot();
+        }
+        let Shared { scripts, env, .. } = self.shared;
+        scripts.prepare(joint, &env.tasks).await
     }
 
     /// Runs a command on several keys whose script, if it has one, is known by its source.
@@ -397,7 +405,6 @@ impl Executor<'_> {
             part.requests = reader.remaining();
             return (part, commands);
         }
-        let Shared { scripts, env, .. } = self.shared;
         let mut uses = 0;
         let mut all_bytes = 0;
         let mut database = self.session.database();
@@ -417,7 +424,7 @@ impl Executor<'_> {
                     }
                     self.track(database, kind, &command);
                     let joint = match command.joint() {
-                        Some(joint) => scripts.prepare(joint, &env.tasks).await,
+                        Some(joint) => self.prepare(joint).await,
                         None => Err(NotRun::Unknown),
                     };
                     part.refused

@@ -76,7 +76,7 @@ impl Queue {
                     .check_parsed(&command, args)
                     .map_err(CommandError::Denied)?;
             }
-            rights.confine(&mut command);
+            rights.confine(&mut command, args);
         }
         command
     }

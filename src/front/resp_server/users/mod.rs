@@ -45,7 +45,7 @@ impl Executor<'_> {
         args: Args<'_>,
     ) {
         match rights.check_parsed(command, args) {
-            Ok(()) => rights.confine(command),
+            Ok(()) => rights.confine(command, args),
             Err(denial) => {
                 // The log shows the client with this command.
                 let progress = &self.session.client().progress;

@@ -1,0 +1,134 @@
+//! Commands on places: the members of a sorted set whose scores encode a longitude and a latitude.
+
+mod area;
+mod cell;
+mod encoding;
+pub(crate) mod parse;
+mod point;
+mod search;
+#[cfg(test)]
+mod tests;
+mod walk;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use self::encoding::{geohash, point_of, score_of};
+use self::point::{LengthUnit, Point};
+use self::search::GeoSearch;
+use super::collections::read;
+use super::sorted_sets::AddOptions;
+use crate::{Context, Reply, Rows, State};
+use quorate_core::model::{Packed, Ranking};
+
+/// An operation on places.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GeoUpdate(Box<GeoOperation>);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+enum GeoOperation {
+    /// `GEOADD`: a longitude, a latitude and a name for each place.
+    #[serde(rename = "a")]
+    Add(AddOptions, Packed),
+    /// `GEODIST`
+    #[serde(rename = "d")]
+    Distance([Bytes; 2], LengthUnit),
+    /// `GEOHASH`
+    #[serde(rename = "h")]
+    Hashes(Packed),
+    /// `GEOPOS`
+    #[serde(rename = "p")]
+    Positions(Packed),
+    /// `GEOSEARCH`, `GEORADIUS` and similar commands
+    #[serde(rename = "s")]
+    Search(GeoSearch),
+}
+
+impl From<GeoOperation> for GeoUpdate {
+    fn from(operation: GeoOperation) -> Self {
+        Self(Box::new(operation))
+    }
+}
+
+impl GeoUpdate {
+    pub(crate) const fn is_read(&self) -> bool {
+        !matches!(*self.0, GeoOperation::Add(..))
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        match &*self.0 {
+            GeoOperation::Add(_, words)
+            | GeoOperation::Hashes(words)
+            | GeoOperation::Positions(words) => words.bytes(),
+            GeoOperation::Distance([from, to], _) => from.len() + to.len(),
+            GeoOperation::Search(search) => search.bytes(),
+        }
+    }
+
+    /// The search, if the operation is one. All others touch only the places that they name.
+    pub(crate) const fn search(&self) -> Option<&GeoSearch> {
+        if let GeoOperation::Search(search) = &*self.0 {
+            Some(search)
+        } else {
+            None
+        }
+    }
+
+    pub(crate) fn apply(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
+        match &*self.0 {
+            GeoOperation::Add(options, words) => add(*options, words, state, context),
+            GeoOperation::Distance([from, to], unit) => read(state, |set: &mut Ranking| {
+                let both = position(set, from).zip(position(set, to));
+                both.map_or(Reply::Nil, |(from, to)| unit.reply(from.meters_to(to)))
+            }),
+            GeoOperation::Hashes(names) => describe(names, state, context, |point| {
+                point.map_or(Reply::Nil, |point| Reply::bulk(&geohash(point)))
+            }),
+            GeoOperation::Positions(names) => describe(names, state, context, |point| {
+                point.map_or(Reply::NoArray, Point::reply)
+            }),
+            GeoOperation::Search(search) => read(state, |set: &mut Ranking| {
+                search.reply(set, context).unwrap_or_else(|error| error)
+            }),
+        }
+    }
+}
+
+/// Adds places. Nothing is changed if one of them is wrong.
+fn add(
+    options: AddOptions,
+    words: &Packed,
+    state: &mut State,
+    context: Context<'_>,
+) -> Result<Reply, Reply> {
+    let mut parts = words.iter();
+    let mut scored = Vec::new();
+    while let (Some(longitude), Some(latitude), Some(name)) =
+        (parts.next(), parts.next(), parts.next())
+    {
+        let point = Point::parse(longitude, latitude);
+        let point = point.map_err(|error| Reply::Error(error.to_string()))?;
+        scored.push((score_of(point), name));
+    }
+    options.add_scored(scored, words.bytes(), state, context)
+}
+
+/// Replies with a row for each of the named places.
+fn describe(
+    names: &Packed,
+    state: &mut State,
+    context: Context<'_>,
+    row: impl Fn(Option<Point>) -> Reply,
+) -> Result<Reply, Reply> {
+    context.check_reply(names.iter().count().saturating_mul(POSITION_BYTES))?;
+    read(state, |set: &mut Ranking| {
+        Rows::reply(names.iter().map(|name| row(position(set, name))))
+    })
+}
+
+fn position(set: &mut Ranking, name: &[u8]) -> Option<Point> {
+    set.score(name).map(point_of)
+}
+
+/// About the length of a longitude and a latitude in a reply.
+const POSITION_BYTES: usize = 56;

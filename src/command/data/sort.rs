@@ -1,0 +1,120 @@
+//! Sorts the elements of a list, a set or a sorted set: `SORT` as far as it needs no other key.
+
+use std::cmp::Ordering;
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use super::collections::read;
+use crate::{Reply, Show, Shown, State};
+use quorate_core::model::{Collected, Elements, Form, Kind, Members, Ranking};
+
+/// A read of elements in some order.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SortUpdate {
+    /// What is compared. `None`: the elements keep their order, which for a set is that of their bytes.
+    pub(crate) comparison: Option<Comparison>,
+    pub(crate) is_descending: bool,
+    /// How many elements are left out at the beginning.
+    pub(crate) skipped: u64,
+    /// The most elements to return.
+    pub(crate) count: Option<u64>,
+}
+
+/// How weights are compared.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Comparison {
+    #[serde(rename = "n")]
+    Numbers,
+    /// `ALPHA`
+    #[serde(rename = "b")]
+    Bytes,
+}
+
+/// An element, and what it is sorted by. `None`: a key that should hold the weight is missing.
+pub(crate) type Weighted<'a> = (&'a [u8], Option<&'a [u8]>);
+
+impl SortUpdate {
+    pub(crate) fn apply(&self, state: &mut State) -> Result<Reply, Reply> {
+        let kind = state.known().map(|known| known.kind);
+        if kind == Some(Kind::Set) {
+            read(state, |set: &mut Members| self.reply(set))
+        } else if kind == Some(Kind::SortedSet) {
+            read(state, |set: &mut Ranking| self.reply(set))
+        } else {
+            read(state, |list: &mut Elements| self.reply(list))
+        }
+    }
+
+    /// The positions of the elements that are returned, among so many sorted ones.
+    pub(crate) fn page(&self, total: usize) -> Range<usize> {
+        let within = |position: u64| usize::try_from(position).unwrap_or(total).min(total);
+        let end = self.skipped.saturating_add(self.count.unwrap_or(u64::MAX));
+        within(self.skipped)..within(end)
+    }
+
+    /// The page of the elements in the order of their weights. It takes O(n log n) time.
+    pub(crate) fn sorted<'a, W: Iterator<Item = Weighted<'a>>>(
+        &self,
+        weighted: W,
+    ) -> Result<Shown, Reply> {
+        if self.comparison == Some(Comparison::Bytes) {
+            return Ok(self.arranged(weighted.collect(), |a, b| a.1.cmp(&b.1)));
+        }
+        let numbers = weighted.map(|(element, weight)| {
+            let number = weight.map_or(Some(0.0), number);
+            Ok((element, number.ok_or_else(|| Reply::error(NO_NUMBER))?))
+        });
+        let numbers = numbers.collect::<Result<_, Reply>>()?;
+        Ok(self.arranged(numbers, |a, b| {
+            a.1.total_cmp(&b.1).then_with(|| a.0.cmp(b.0))
+        }))
+    }
+
+    fn reply<C: Collected>(&self, collection: &C) -> Reply {
+        if self.comparison.is_some() {
+            let weighted = collection.entries().map(|(name, _)| (name, Some(name)));
+            return self
+                .sorted(weighted)
+                .map_or_else(|error| error, Reply::Entries);
+        }
+        let page = self.page(collection.len());
+        let shown = |from| {
+            let entries = collection.slice(from, page.len());
+            Shown::new(C::FORM, entries, page.len(), Show::Names)
+        };
+        Reply::Entries(if self.is_descending {
+            shown(collection.len() - page.end).reversed()
+        } else {
+            shown(page.start)
+        })
+    }
+
+    fn arranged<W>(
+        &self,
+        mut all: Vec<(&[u8], W)>,
+        compare: impl Fn(&(&[u8], W), &(&[u8], W)) -> Ordering,
+    ) -> Shown {
+        if self.is_descending {
+            all.sort_by(|a, b| compare(b, a));
+        } else {
+            all.sort_by(compare);
+        }
+        let page = all[self.page(all.len())].iter();
+        let names = page.map(|(element, _)| (*element, &[][..]));
+        Shown::of(Form::Names, names, Show::Names)
+    }
+}
+
+/// Parses a weight. As in Valkey, it ends at a zero byte, and one that a float cannot hold is refused.
+fn number(weight: &[u8]) -> Option<f64> {
+    let text = str::from_utf8(weight.split(|byte| *byte == 0).next()?).ok()?;
+    let number: f64 = text.parse().ok()?;
+    let digits = text.split(['e', 'E']).next()?;
+    let is_lost = (number == 0.0 || number.is_infinite())
+        && digits.contains(|digit| matches!(digit, '1'..='9'));
+    // The sum turns -0 into 0.
+    (!number.is_nan() && !is_lost).then_some(number + 0.0)
+}
+
+const NO_NUMBER: &str = "ERR One or more scores can't be converted into double";
