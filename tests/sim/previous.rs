@@ -13,7 +13,9 @@ use serde::Serialize;
 use serde::de::IgnoredAny;
 
 use crate::broken::parse;
+use crate::bystanders::with_ring;
 use crate::cluster::{Cluster, Memory, Node};
+use crate::costs::repeated;
 use crate::merging::plain_plan;
 use crate::run::run_seed;
 
@@ -115,6 +117,28 @@ fn a_ring_names_its_older_node_and_speaks_its_protocol_until_it_is_upgraded() {
             );
             cluster.kill(1);
             cluster.start_node(1, &Memory::Kept);
+        }
+    });
+}
+
+#[test]
+fn commands_that_older_homes_lack_work_through_a_newer_node() {
+    const SEED: u64 = 5;
+    assert!(is_in(SEED));
+    with_ring(SEED, 4, &[], async |ring| {
+        let is_newer = |node: &usize| !runs_it(&ring.cluster().nodes[*node]);
+        // So many places that they stay on their homes.
+        let places = repeated("1 1.# place#", 0..600, " ");
+        for node in (0..ring.spare).filter(is_newer) {
+            for (commands, reply) in [
+                (&*format!("DEL g;GEOADD g {places}"), "600"),
+                ("GEORADIUS g 1 0 200 km COUNT 1", "place000000"),
+                ("GEORADIUS g 1 0 200 km COUNT 2 STORE d", "2"),
+                ("SORT g ALPHA DESC LIMIT 0 1", "place000599"),
+                ("SORT g BY w* LIMIT 0 3 STORE d", "3"),
+            ] {
+                assert_eq!(ring.must(node, commands).await, reply, "{commands:.40}");
+            }
         }
     });
 }

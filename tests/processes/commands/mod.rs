@@ -1,11 +1,13 @@
 //! What applications see: the replies to commands, alone and in races.
 
 pub(crate) mod applications;
+mod beside_valkey;
 mod busy_sources;
 pub(crate) mod clients;
 pub(crate) mod discovery;
 pub(crate) mod fills;
 mod following;
+mod geo;
 pub(crate) mod hyperloglog;
 pub(crate) mod idioms;
 pub(crate) mod isolation;
@@ -21,6 +23,7 @@ pub(crate) mod races;
 pub(crate) mod replies;
 pub(crate) mod saved_files;
 pub(crate) mod scripts;
+mod sort;
 mod streams;
 pub(crate) mod tracking;
 pub(crate) mod transactions;

@@ -6,7 +6,10 @@ mod keyspace;
 #[cfg(feature = "scripts")]
 mod limits;
 mod merging;
+mod moves;
 mod nodes;
 #[cfg(feature = "scripts")]
 mod scripts;
+#[cfg(feature = "scripts")]
+mod sort;
 mod transactions;
