@@ -6,6 +6,7 @@ use super::data::geo::GeoUpdate;
 use super::data::hashes::HashUpdate;
 use super::data::keys::ScanPage;
 use super::data::lists::ListUpdate;
+use super::data::payloads::PayloadUpdate;
 use super::data::sets::SetUpdate;
 use super::data::sort::SortUpdate;
 use super::data::sorted_sets::SortedSetUpdate;
@@ -69,6 +70,8 @@ impl Update {
             Self::Stream(update) => in_stream(update, value),
             Self::Geo(update) => in_places(update, value),
             Self::Sort(update) => in_sorted(update, value.count()),
+            Self::Payload(PayloadUpdate::Restore(_)) => NAMED,
+            Self::Payload(PayloadUpdate::Dump) => ALL,
             Self::Script(_) | Self::Siblings(_) | Self::Hll(_) | Self::Fill(_) => ALL,
         };
         match touched {

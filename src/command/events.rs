@@ -182,6 +182,10 @@ impl Update {
             Self::Bits(_) => &[E::SetBit],
             Self::Hll(_) => &[E::PfAdd],
             Self::Geo(_) => &[E::ZAdd],
+            Self::Payload(_) if !effect.exists => &[],
+            // A value that replaces another one counts as a new key.
+            Self::Payload(_) if effect.existed => &[E::New, E::Restore],
+            Self::Payload(_) => &[E::Restore],
             Self::String(update) => of_string(update),
             Self::Hash(update) => of_hash(update),
             Self::Fields(update) => of_fields(update, now, lead),

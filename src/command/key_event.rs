@@ -37,7 +37,7 @@ events! {
         XGroupDelConsumer "xgroup-delconsumer";
     b'z': GeoSearchStore "geosearchstore", GeoRadiusStore "georadiusstore";
     b'l': SortStore "sortstore";
-    b'g': MoveFrom "move_from", MoveTo "move_to";
+    b'g': MoveFrom "move_from", MoveTo "move_to", Restore "restore";
 }
 
 impl KeyEvent {

@@ -83,6 +83,7 @@ pub use self::data::hyperloglog::HllUpdate;
 pub use self::data::keys::{Condition, KeyUpdate, KeysQuery, ObjectQuery, ScanPage};
 pub use self::data::lists::{Beside, End, ListUpdate, Wanted};
 pub use self::data::metadata::{Known, MetadataQuery, TtlFormat};
+pub use self::data::payloads::{PayloadUpdate, Restore};
 pub use self::data::sets::SetUpdate;
 pub use self::data::siblings::SiblingsUpdate;
 pub use self::data::sort::SortUpdate;

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::data::hashes::HashUpdate;
 use super::data::lists::ListUpdate;
+use super::data::payloads::PayloadUpdate;
 use super::data::sets::SetUpdate;
 use super::effort::{QUICK_BYTES, SEARCH_BYTES};
 use super::reply::Reply;
@@ -85,6 +86,7 @@ impl Update {
             Self::Hash(HashUpdate::All)
                 | Self::Set(SetUpdate::Members)
                 | Self::List(ListUpdate::Range(0, -1))
+                | Self::Payload(PayloadUpdate::Dump)
         )
     }
 }

@@ -23,7 +23,7 @@ impl Update {
             Self::Script(_) => return None,
             Self::Reporting(update) => return update.role(),
             Self::Metadata(_) | Self::Key(_) | Self::Expiry(_) | Self::Sort(_) => false,
-            Self::Bits(_) | Self::Hll(_) | Self::Geo(_) => true,
+            Self::Bits(_) | Self::Hll(_) | Self::Geo(_) | Self::Payload(_) => true,
             Self::String(update) => !matches!(
                 update,
                 S::GetDelete | S::GetExpire(_) | S::GetExpireWrong(_)

@@ -6,8 +6,8 @@ use super::data::siblings::{NO_SIBLINGS, SiblingsUpdate};
 use super::error::SHORT_SOURCE_BYTES_MAX;
 use super::{
     BitsUpdate, Context, ExpiryArg, ExpiryUpdate, FieldsUpdate, FillUpdate, GeoUpdate, HashUpdate,
-    HllUpdate, Host, KeyUpdate, Limit, ListUpdate, MetadataQuery, Reply, Script, SetUpdate,
-    SortUpdate, SortedSetUpdate, State, StreamUpdate, StringUpdate, script,
+    HllUpdate, Host, KeyUpdate, Limit, ListUpdate, MetadataQuery, PayloadUpdate, Reply, Script,
+    SetUpdate, SortUpdate, SortedSetUpdate, State, StreamUpdate, StringUpdate, script,
 };
 use quorate_core::model::{Database, Lead, Millis};
 use quorate_core::wire::{GEO_SORT_DUMP_SINCE, ROOMY_SINCE};
@@ -57,6 +57,9 @@ pub enum Update {
     /// A read of the elements of a list, a set or a sorted set, in some order.
     #[serde(rename = "o")]
     Sort(SortUpdate),
+    /// An operation on a whole value in the format of Redis.
+    #[serde(rename = "p")]
+    Payload(PayloadUpdate),
     /// A script on the key.
     #[serde(rename = "l")]
     Script(Script),
@@ -111,6 +114,7 @@ from_groups!(
     Hll(HllUpdate),
     Geo(GeoUpdate),
     Sort(SortUpdate),
+    Payload(PayloadUpdate),
 );
 
 impl Update {
@@ -135,6 +139,7 @@ impl Update {
             Self::Hll(update) => update.apply(state, context),
             Self::Geo(update) => update.apply(state, context),
             Self::Sort(update) => update.apply(state),
+            Self::Payload(update) => update.apply(state, context),
             Self::Siblings(_) => Err(Reply::error(NO_SIBLINGS)),
             Self::Fill(update) => update.apply(state, context),
             Self::Script(script) => Ok(script::run_on_one(
@@ -222,6 +227,7 @@ impl Update {
             | Self::Hll(_)
             | Self::Geo(_)
             | Self::Sort(_)
+            | Self::Payload(_)
             | Self::Script(_) => Needs::Consensus,
         }
     }
@@ -232,6 +238,7 @@ impl Update {
         match self {
             Self::Metadata(_) | Self::Sort(_) => true,
             Self::Geo(update) => update.is_read(),
+            Self::Payload(update) => update.is_read(),
             Self::Siblings(update) => matches!(update, SiblingsUpdate::Get),
             Self::Key(update) => update.is_read(),
             Self::Fill(_) | Self::Expiry(_) | Self::Script(_) => false,
@@ -262,7 +269,7 @@ impl Update {
             Self::Set(update) => update.wire_version(),
             Self::SortedSet(update) => update.wire_version(),
             Self::List(update) => update.wire_version(),
-            Self::Geo(_) | Self::Sort(_) => GEO_SORT_DUMP_SINCE,
+            Self::Geo(_) | Self::Sort(_) | Self::Payload(_) => GEO_SORT_DUMP_SINCE,
             Self::Siblings(update) => update.wire_version(),
             Self::Script(script) if script.source.len() > SHORT_SOURCE_BYTES_MAX => ROOMY_SINCE,
             Self::Script(_) | Self::Fill(_) | Self::Hll(_) => 15,
@@ -316,6 +323,7 @@ impl Update {
             Self::Reporting(update) => update.replies_value(),
             Self::Hash(update) => update.is_read(),
             Self::Geo(update) => update.is_read(),
+            Self::Payload(update) => update.is_read(),
             Self::Fields(_) | Self::Siblings(_) | Self::Sort(_) => true,
             Self::List(
                 ListUpdate::Push(..)
@@ -342,6 +350,7 @@ impl Update {
         match self {
             Self::Metadata(_) | Self::Expiry(_) | Self::Sort(_) => 0,
             Self::Geo(update) => update.bytes(),
+            Self::Payload(update) => update.bytes(),
             Self::Bits(update) => update.bytes(),
             Self::Key(update) => update.bytes(),
             Self::String(update) => update.bytes(),
@@ -384,7 +393,13 @@ impl Update {
                 bytes.saturating_add(self.bytes().saturating_mul(CHANGED_BYTES))
                     > SLOW_ENTRIES_BYTES
             }
-            Self::Key(KeyUpdate::Object(_)) => bytes > SLOW_ENTRIES_BYTES,
+            Self::Key(KeyUpdate::Object(_)) | Self::Payload(PayloadUpdate::Dump) => {
+                bytes > SLOW_ENTRIES_BYTES
+            }
+            Self::Payload(update) => {
+                update.bytes().saturating_mul(RESTORED_BYTES) > SLOW_ENTRIES_BYTES
+                    || bytes > SLOW_BYTES
+            }
             Self::Metadata(_)
             | Self::Key(_)
             | Self::Expiry(_)
@@ -424,5 +439,7 @@ const SLOW_ENTRIES_BYTES: usize = 512 * 1024;
 const CHANGED_BYTES: usize = 32;
 /// Measuring the distance to one place takes as long as finding this many entries.
 const MEASURED_BYTES: usize = 8;
+/// Restoring one byte of a payload, which may be compressed, takes as long as finding this many bytes of entries.
+const RESTORED_BYTES: usize = 256;
 /// The most that a random selection of entries may have.
 const ANSWER_BYTES_MAX: usize = 32 * 1024 * 1024;

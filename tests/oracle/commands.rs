@@ -238,6 +238,11 @@ const OWN_FORMS: &[&str] = &[
     "GEORADIUSBYMEMBER $k $n 1 m STORE $k",
     "GEORADIUSBYMEMBER_RO $k $n 1 m",
     "MOVE $k $n",
+    // A string, a hash and a list, whose checksums happen to be text.
+    "RESTORE $k 0 \0\x049572\x06\0w}->ZPuW",
+    "RESTORE $k 0 \x04\x01\x011\x0522794\x06\0pFmonIvu REPLACE",
+    "RESTORE $k $tms \x01\x02\x011\x046565\x06\0O-)r2:), REPLACE",
+    "RESTORE $k $tams \0\x049572\x06\0w}->ZPuW REPLACE ABSTTL",
     "SORT $k DESC",
     "SORT $k ALPHA LIMIT 0 $n STORE $k",
     "SORT_RO $k ALPHA",

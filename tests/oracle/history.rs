@@ -144,7 +144,7 @@ impl fmt::Display for Entry {
 fn is_failure(reply: &Reply) -> bool {
     match reply {
         Reply::Error(text) => {
-            let answers = ["ERR ", "WRONGTYPE ", "NOGROUP ", "BUSYGROUP "];
+            let answers = ["ERR ", "WRONGTYPE ", "NOGROUP ", "BUSYGROUP ", "BUSYKEY "];
             !answers.iter().any(|prefix| text.starts_with(prefix))
         }
         Reply::Array(replies) => replies.iter().any(is_failure),

@@ -3,6 +3,7 @@
 //! This is Quorate's own evaluator, without a store, a network or a running clock. The same races against redis-server show
 //! that it gives the replies of Redis.
 
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -35,7 +36,7 @@ impl Model {
     }
 
     /// Runs a valid command. `seed` decides what a command such as `SPOP` chooses.
-    pub(super) fn run(&mut self, words: &[String], seed: u64) -> Reply {
+    pub(super) fn run<W: AsRef<[u8]> + Debug>(&mut self, words: &[W], seed: u64) -> Reply {
         let context = Context {
             now: self.now,
             lead: quorate::model::Lead::NONE,
@@ -88,7 +89,7 @@ pub(super) fn split(line: &str) -> Words {
 }
 
 /// `None`: it is not a valid command on keys.
-pub(super) fn parse(words: &[String]) -> Option<Joint> {
+pub(super) fn parse<W: AsRef<[u8]>>(words: &[W]) -> Option<Joint> {
     match Command::parse(KeptRequest::of_words(words).args()).ok()? {
         Command::Data(_, command) => command.joint(),
         Command::Fill(..) | Command::Ring(..) | Command::Session(..) | Command::Server(..) => None,
@@ -129,12 +130,29 @@ pub(super) fn is_alike(name: &str, expected: &Reply, got: &Reply) -> bool {
             let mut pairs = expected.iter().zip(&got);
             expected.len() == got.len() && pairs.all(|(one, other)| is_alike(name, one, other))
         }
+        // Servers encode the same value in different ways.
+        (Reply::Bulk(expected), Reply::Bulk(got)) if name == "DUMP" => {
+            let [expected, got] = [expected, got].map(|payload| reads_of_payload(payload));
+            let mut pairs = expected.iter().zip(&got);
+            pairs.all(|((name, one), (_, other))| is_alike(name, one, other))
+        }
         // Redis keeps the last count in the header of a HyperLogLog.
         (Reply::Bulk(expected), Reply::Bulk(got)) if expected.starts_with(b"HYLL") => {
             expected.get(16..) == got.get(16..)
         }
         _ => expected == got,
     }
+}
+
+/// Restores a payload. Returns the names and the replies of the commands that read its type and its value.
+fn reads_of_payload(payload: &[u8]) -> Vec<(String, Reply)> {
+    let mut model = Model::new(&split("k"), Millis(0));
+    let restored = model.run(&[&b"RESTORE"[..], b"k", b"0", payload], 0);
+    let kind = model.run(&split("TYPE k"), 0);
+    let reads = reads_of("k", &kind).into_iter();
+    let replies = reads.map(|words| (words[0].clone(), model.run(&words, 0)));
+    let first = [("RESTORE".to_owned(), restored), ("TYPE".to_owned(), kind)];
+    first.into_iter().chain(replies).collect()
 }
 
 pub(super) fn show(reply: &Reply) -> String {

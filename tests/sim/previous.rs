@@ -136,6 +136,11 @@ fn commands_that_older_homes_lack_work_through_a_newer_node() {
                 ("GEORADIUS g 1 0 200 km COUNT 2 STORE d", "2"),
                 ("SORT g ALPHA DESC LIMIT 0 1", "place000599"),
                 ("SORT g BY w* LIMIT 0 3 STORE d", "3"),
+                (
+                    "RESTORE d 0 \0\x049572\x06\0w}->ZPuW REPLACE;DUMP g;GET d",
+                    "9572",
+                ),
+                ("MULTI;DUMP g;INCR d;EXEC;GET d", "9573"),
             ] {
                 assert_eq!(ring.must(node, commands).await, reply, "{commands:.40}");
             }

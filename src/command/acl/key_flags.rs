@@ -28,7 +28,7 @@ pub fn key_flags(kind: CommandKind, args: Args<'_>) -> [&'static str; 2] {
         | K::RPop | K::SPop | K::ZMPop | K::ZPopMax | K::ZPopMin => "RW access delete",
         K::Append | K::HSetNx | K::LInsert | K::LPush | K::LPushX | K::PfAdd | K::RPush | K::RPushX | K::SAdd => "RW insert",
         K::MSetNx | K::SetNx => "OW insert",
-        K::MSet | K::MSetEx | K::PSetEx | K::SetEx => "OW update",
+        K::MSet | K::MSetEx | K::PSetEx | K::Restore | K::SetEx => "OW update",
         K::Set if !accesses(kind, args).0.reads => "OW update",
         K::PfCount => "RW access",
         _ => {

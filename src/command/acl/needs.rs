@@ -82,7 +82,7 @@ pub(super) fn accesses(kind: CommandKind, args: Args<'_>) -> (KeyAccess, KeyAcce
         | K::LPushX | K::LRem | K::LSet | K::LTrim | K::MSet | K::MSetEx | K::MSetNx | K::Persist | K::PExpire
         | K::PExpireAt | K::PfAdd | K::PSetEx | K::RPush | K::RPushX | K::SAdd | K::SetEx | K::SetNx | K::SetRange | K::SRem
         | K::Unlink | K::ZAdd | K::ZRem | K::ZRemRangeByLex | K::ZRemRangeByRank | K::ZRemRangeByScore
-        | K::GeoAdd => A::WRITE,
+        | K::GeoAdd | K::Restore => A::WRITE,
 
         K::Set => A::new(has_word(3, b"get"), true),
         K::BitField => A::new(true, !only_gets_fields(args)),

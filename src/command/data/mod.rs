@@ -11,6 +11,7 @@ pub(crate) mod hyperloglog;
 pub(crate) mod keys;
 pub(crate) mod lists;
 pub(crate) mod metadata;
+pub(crate) mod payloads;
 pub(crate) mod sets;
 pub(crate) mod siblings;
 pub(crate) mod sort;

@@ -432,6 +432,8 @@ const fn needs_content(update: &Update) -> bool {
         set.condition.compares() || update.replies_value()
     } else if let Update::Key(KeyUpdate::Delete(condition)) = update {
         condition.compares()
+    } else if let Update::Payload(update) = update {
+        update.is_read()
     } else {
         !matches!(update, Update::Metadata(_) | Update::Reporting(_))
     }

@@ -15,7 +15,7 @@ use super::data::hashes::{self, HashSetReply};
 use super::data::lists::{self, End};
 use super::data::sorted_sets::{self, By};
 use super::data::streams::{self, parse_groups};
-use super::data::{bits, field_expiry, geo, hyperloglog, keys, sets, strings};
+use super::data::{bits, field_expiry, geo, hyperloglog, keys, payloads, sets, strings};
 use super::joint::operands::Combined;
 use super::{Call, Command, CommandError, TtlFormat, joint};
 use quorate_core::model::{ChannelKind, Kind};
@@ -656,6 +656,9 @@ commands! {
     DelIfEq "delifeq" 3 few (1 1 1) [write fast] [write string fast]
         string "9.0.0" "O(1)" "Deletes a key if it has this value."
         => Data keys::delete_if_equal();
+    Dump "dump" 2 few (1 1 1) [readonly] [keyspace read slow]
+        generic "2.6.0" "O(N) where N is the size of the value" "Returns a value in the format of Redis, for RESTORE."
+        => Data payloads::dump();
     Exists "exists" -2 many (1 -1 1) [readonly fast] [keyspace read fast]
         generic "1.0.0" "O(N) where N is the number of keys" "Counts the keys that exist."
         => Data keys::exists();
@@ -680,6 +683,9 @@ commands! {
     RenameNx "renamenx" 3 few (1 2 1) [write fast] [keyspace write fast]
         generic "1.0.0" "O(1)" "Renames a key if the new name is free."
         => Data joint::keys::rename(true);
+    Restore "restore" -4 few (1 1 1) [write denyoom] [keyspace write slow dangerous]
+        generic "2.6.0" "O(N*log(N)) where N is the size of the value" "Creates a key from the reply to DUMP."
+        => Data payloads::restore();
     Scan "scan" -2 few (0 0 0) [readonly] [keyspace read slow]
         generic "2.8.0" "O(1) for a page" "Returns the keys of the whole ring, a page at a time."
         => Ring keys::scan();

@@ -11,7 +11,7 @@ pub(crate) fn refused(name: &[u8]) -> Option<(&'static str, &'static str)> {
 /// Names, and why they are not supported.
 #[rustfmt::skip]
 const REFUSED: &[(&[&str], &str)] = &[
-    (&["DUMP", "RESTORE", "RESTORE-ASKING", "MIGRATE"], "copy keys with `quorate import` and `quorate export`"),
+    (&["RESTORE-ASKING", "MIGRATE"], "copy keys with DUMP and RESTORE, or with `quorate import` and `quorate export`"),
     (&["SWAPDB"], "databases are prefixes of keys in one ring"),
     (&["DEBUG"], "it would stop a node that others count on"),
     (

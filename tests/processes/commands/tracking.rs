@@ -113,6 +113,7 @@ const DIALOGUES: &[&str] = &[
     "!HSET @h f 1; !SADD @s 1; CLIENT TRACKING ON; HGETALL @h; SUNION @s @t; !HDEL @h f; !SADD @t 2; !SADD @s 2",
     "!RPUSH @l 1; CLIENT TRACKING ON; LRANGE @l 0 -1; ZCARD @z; !RENAME @l @z",
     "!SET @a 1; CLIENT TRACKING ON; GET @a; !MOVE @a 1; SELECT 2; GET @a; !SELECT 1; !MOVE @a 2",
+    r#"CLIENT TRACKING ON; DUMP @a; !RESTORE @a 0 "\x00\x049572\x06\x00w}->ZPuW""#,
     "!RPUSH @l 1; CLIENT TRACKING ON; SORT @l; !RPUSH @l 2; SORT_RO @l BY @w*; !SET @w1 1; !RPUSH @l 3; GEOPOS @g a; !GEOADD @g 1 1 a",
     "CLIENT TRACKING ON; INCR @a; GETEX @a; !SET @a 5; GET @a; SET @a 6; GET @a | SET @a 7 | GET @a; !SET @a 8",
     "CLIENT TRACKING ON; SELECT 3; GET @a; !SELECT 3; !SET @a 1",

@@ -75,9 +75,8 @@ fn protocol_errors_are_reported_and_do_not_affect_other_clients() {
         ),
         (b"GET \"\"\r\n", "$-1\r\n"),
         (
-            b"DUMP a\r\n",
-            "-ERR unknown command 'DUMP': DUMP is not for Quorate: copy keys with `quorate import` and \
-            `quorate export`\r\n",
+            b"FCALL f 0\r\n",
+            "-ERR unknown command 'FCALL': FCALL is not for Quorate: send scripts with EVAL\r\n",
         ),
         (b"*-1\r\nPING\r\n", "+PONG\r\n"),
     ] {

@@ -324,6 +324,7 @@ impl Bench {
                     "-ERR syntax",
                     "-ERR The ID",
                     "-BUSYGROUP",
+                    "-BUSYKEY",
                     "-WRONGTYPE"
                 ]
                 .iter()

@@ -110,7 +110,7 @@ fn a_command_with_bad_arguments_is_queued_and_its_error_is_in_its_place() {
             assert_eq!(client.get::<_, i64>("a").unwrap(), 2);
         }
         // An unknown command or a wrong number of arguments discards the transaction.
-        for bad in ["NOSUCH a", "GET", "HSET a f", "CLIENT NOSUCH", "DUMP a"] {
+        for bad in ["NOSUCH a", "GET", "HSET a f", "CLIENT NOSUCH", "SWAPDB 0 1"] {
             client.run::<redis::Value>("MULTI").unwrap();
             queued(&mut client, "INCR a");
             assert!(client.run::<redis::Value>(bad).is_err(), "{bad}");
