@@ -5,6 +5,7 @@ mod beside_valkey;
 mod busy_sources;
 pub(crate) mod clients;
 pub(crate) mod discovery;
+mod dumps;
 pub(crate) mod fills;
 mod following;
 mod geo;

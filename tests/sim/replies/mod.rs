@@ -2,6 +2,7 @@
 //!
 //! Races between clients, and one case of each family, run with real processes in `tests/processes/commands`.
 
+mod dumps;
 mod keyspace;
 #[cfg(feature = "scripts")]
 mod limits;
