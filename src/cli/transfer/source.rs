@@ -31,7 +31,9 @@ impl LiveSource {
     pub(super) fn connect(login: &ServerLogin, primary: Option<&str>) -> anyhow::Result<Self> {
         let mut topology = Topology::find(login, primary)?;
         let primaries = topology.primaries(Poll::First)?;
-        let servers = primaries.iter().map(|of| Server::connect(&of.login));
+        let servers = primaries
+            .iter()
+            .map(|primary| Server::connect(&primary.login));
         Ok(Self {
             servers: servers.collect::<anyhow::Result<_>>()?,
             topology,
@@ -41,7 +43,10 @@ impl LiveSource {
 
     /// About how many keys there are. 0: that is not known.
     pub(super) fn keys(&self, scope: &Scope) -> u64 {
-        let all = self.servers.iter().flat_map(|of| key_counts(&of.client));
+        let all = self
+            .servers
+            .iter()
+            .flat_map(|server| key_counts(&server.client));
         let wanted =
             all.filter(|(database, _)| scope.has_database(*database) && scope.pattern_text == b"*");
         wanted.fold(0, |sum, (_, keys)| sum.saturating_add(keys))

@@ -116,7 +116,9 @@ impl Topology {
         for informant in &self.informants[1..] {
             let asked = RespClient::connect(informant).and_then(|mut other| self.ask(&mut other));
             let Ok(opinion) = asked else { continue };
-            let ids = |of: &Opinion| Vec::from_iter(of.primaries.iter().map(|one| one.id.clone()));
+            let ids = |opinion: &Opinion| {
+                Vec::from_iter(opinion.primaries.iter().map(|one| one.id.clone()))
+            };
             is_failing_over |= opinion.is_failing_over
                 || (matches!(self.kind, Kind::Cluster) && ids(&opinion) != ids(&newest));
             if opinion.epoch > newest.epoch {
@@ -271,7 +273,9 @@ fn address_in(fields: &Fields) -> Option<HostPort> {
 
 fn only_primary(sentinel: &mut RespClient) -> anyhow::Result<String> {
     let primaries: Vec<Fields> = sentinel.query(&[b"SENTINEL", b"MASTERS"])?;
-    let names = primaries.into_iter().filter_map(|mut of| of.remove("name"));
+    let names = primaries
+        .into_iter()
+        .filter_map(|mut fields| fields.remove("name"));
     match &Vec::from_iter(names)[..] {
         [only] => Ok(only.clone()),
         [] => bail!("{} is a Sentinel that monitors nothing", sentinel.name),

@@ -146,7 +146,7 @@ impl<'a> ValueReader<'a> {
             match (Shape::named(&name), size) {
                 _ if name == "none" => {}
                 _ if name == Kind::Cached.name() => {
-                    visit(Scanned::Computed(Key::new(self.database, &key)))?
+                    visit(Scanned::Computed(Key::new(self.database, &key)))?;
                 }
                 (Some(shape), Some(bytes)) if bytes <= PAGE_BYTES => {
                     batch.push((key, shape));

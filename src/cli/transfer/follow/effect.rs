@@ -50,7 +50,8 @@ impl Effect {
             return Self::transfer(first, database_at(write, 2), write.word(1));
         } else if write.is_cut {
             let facts = kind.map(CommandKind::facts);
-            let has_one_key = facts.is_some_and(|of| (of.first_key, of.last_key) == (1, 1));
+            let has_one_key =
+                facts.is_some_and(|facts| (facts.first_key, facts.last_key) == (1, 1));
             return if has_one_key && write.words.len() > 1 {
                 Self::Copy(vec![first])
             } else {

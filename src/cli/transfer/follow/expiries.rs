@@ -114,10 +114,15 @@ impl Expiries {
     /// A command is sent. Returns the time from which its effect may be wrong.
     pub(super) fn on_command(&mut self, keys: &[Key], change: &ExpiryChange) -> Option<u64> {
         let entries = Vec::from_iter(keys.iter().map(Entries::of));
-        let earliest = entries.iter().filter_map(|of| self.get(of.key)).min();
+        let earliest = entries
+            .iter()
+            .filter_map(|entries| self.get(entries.key))
+            .min();
         let of_fields = match (change, &entries[..]) {
             (ExpiryChange::Replaced(at), _) => {
-                entries.iter().for_each(|of| self.replace(of, *at, None));
+                entries
+                    .iter()
+                    .for_each(|entries| self.replace(entries, *at, None));
                 return None;
             }
             (ExpiryChange::OfKey(at), [only]) => {

@@ -39,7 +39,10 @@ pub(super) fn sort(
             for (name, is_replaced) in names.into_iter().zip(is_replaced) {
                 let key = Key { database, name };
                 if is_replaced {
-                    let owner = source.primaries.iter().position(|of| of.holds(&key.name));
+                    let owner = source
+                        .primaries
+                        .iter()
+                        .position(|primary| primary.holds(&key.name));
                     replaced[owner.unwrap_or(0)].add(&key)
                 } else {
                     extra_keys.insert(&key)

@@ -124,7 +124,8 @@ impl Job {
         } else if let Some(doubt) = &*lock(&self.doubt) {
             return format!("waiting ({doubt})");
         }
-        let lag_of = |of: &Track| (*lock(&of.lag)).max(Lag::Behind(of.link.oldest_unapplied()));
+        let lag_of =
+            |track: &Track| (*lock(&track.lag)).max(Lag::Behind(track.link.oldest_unapplied()));
         match self.tracks.iter().map(lag_of).max() {
             Some(Lag::Behind(time)) => format!("following, lag {:.1} s", time.as_secs_f64()),
             Some(Lag::CopyingSnapshot) => "copying the snapshot".to_owned(),

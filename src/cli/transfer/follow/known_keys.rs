@@ -97,7 +97,9 @@ impl KeySet {
     ) -> anyhow::Result<()> {
         let mut batch = Vec::<Key>::new();
         self.names.visit(|key| {
-            let is_elsewhere = batch.first().is_some_and(|of| of.database != key.database);
+            let is_elsewhere = batch
+                .first()
+                .is_some_and(|first| first.database != key.database);
             if is_elsewhere || batch.len() >= batch_max {
                 visit(&std::mem::take(&mut batch))?;
             }

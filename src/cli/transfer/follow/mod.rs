@@ -56,7 +56,10 @@ pub(super) fn follow(
     out: &mut dyn Write,
 ) -> anyhow::Result<()> {
     let (events, received) = mpsc::channel(EVENTS_MAX);
-    let links = source.primaries.iter().map(|of| Link::new(&of.login));
+    let links = source
+        .primaries
+        .iter()
+        .map(|primary| Link::new(&primary.login));
     let (links, sessions): (Vec<_>, Vec<_>) = links.unzip();
     let job = Arc::new(Job {
         scope,

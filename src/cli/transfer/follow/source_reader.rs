@@ -32,7 +32,10 @@ impl<'a> SourceReader<'a> {
 
     pub(super) fn server(&mut self) -> anyhow::Result<&mut RespClient> {
         let login = self.link.primary();
-        let kept = self.connection.take().filter(|of| of.name == login.name());
+        let kept = self
+            .connection
+            .take()
+            .filter(|server| server.name == login.name());
         let server = kept.map_or_else(|| RespClient::connect(&login), Ok)?;
         Ok(self.connection.insert(server))
     }

@@ -150,7 +150,7 @@ impl<'a> Supervisor<'a> {
             let has_new_address = self.job.tracks[place].link.is_broken()
                 && primary.login.name() != former.login.name();
             if primary.id != former.id || has_new_address {
-                let [new, old] = [&primary, former].map(|of| of.login.name());
+                let [new, old] = [&primary, former].map(|server| server.login.name());
                 self.job.say(&format!("{new} has taken over from {old}"));
                 self.job.tracks[place].link.move_to(&primary.login);
                 self.probes[place] = Probe::default();
@@ -220,19 +220,23 @@ impl Probe {
     fn with_all_writes(&mut self, track: &Track, since: Instant) -> anyhow::Result<Standing> {
         let login = track.link.primary().impatient();
         let first = self.check(track)?;
-        let Some(upstream) = &first.upstream else {
+        if first.upstream.is_none() {
             return Ok(first);
-        };
+        }
         let origin = origin_of(&first, &login);
         let waited = since.elapsed().as_secs();
         let now = self.check(track)?;
         let is_at_rest = self.last.replace(now.position.clone()).as_ref() == Some(&now.position);
+        let silent_for = now
+            .upstream
+            .as_ref()
+            .and_then(|upstream| upstream.silent_for);
         let has_all = match origin {
             Some(origin) => {
                 origin.history == now.position.history && origin.offset <= now.position.offset
             }
             // Its primary sends a `PING` every ten seconds, behind all earlier writes.
-            None => is_at_rest && upstream.silent_for.is_some_and(|silent| silent < waited),
+            None => is_at_rest && silent_for.is_some_and(|silent| silent + 1 < waited),
         };
         ensure!(
             has_all,

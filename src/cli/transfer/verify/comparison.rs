@@ -124,7 +124,8 @@ impl<'a, 'out> Comparison<'a, 'out> {
         let mut batch = Vec::<Suspect>::new();
         let fits = |batch: &[Suspect], next: &Suspect| {
             let first = batch.first();
-            batch.len() < BATCH_KEYS && first.is_none_or(|of| of.key.database == next.key.database)
+            batch.len() < BATCH_KEYS
+                && first.is_none_or(|first| first.key.database == next.key.database)
         };
         while let Some((due, suspect)) = self.suspects.pop_front_if(|(_, next)| fits(&batch, next))
         {
@@ -187,13 +188,17 @@ impl<'a, 'out> Comparison<'a, 'out> {
         let (extra, others): (Vec<_>, Vec<_>) = repairs
             .iter()
             .partition(|(_, difference)| *difference == Difference::Extra);
-        let names = Vec::from_iter(others.iter().map(|(of, _)| of.key.name.clone()));
+        let names = Vec::from_iter(others.iter().map(|(suspect, _)| suspect.key.name.clone()));
         self.source
             .read_keys(database, &names, self.limits, &mut |scanned| {
                 self.target.add(scanned)
             })?;
-        self.target
-            .delete(extra.iter().map(|(of, _)| of.key.clone()).collect())?;
+        self.target.delete(
+            extra
+                .iter()
+                .map(|(suspect, _)| suspect.key.clone())
+                .collect(),
+        )?;
         let refused = self.target.progress.refused.replace(Vec::new());
         let refused = refused.into_iter().flatten();
         let mut refused = BTreeMap::from_iter(refused.map(|(_, name, reason)| (name, reason)));

@@ -240,11 +240,12 @@ impl StreamUpdate {
     }
 
     pub(crate) const fn wire_version(&self) -> u32 {
-        match &*self.operation {
-            StreamOperation::Group(_, GroupOperation::Claim(claim, _)) if claim.takes_deleted => {
-                ROOMY_SINCE
-            }
-            _ => 15,
+        if let StreamOperation::Group(_, GroupOperation::Claim(claim, _)) = &*self.operation
+            && claim.takes_deleted
+        {
+            ROOMY_SINCE
+        } else {
+            15
         }
     }
 
