@@ -1,4 +1,4 @@
-"""Time and peak memory of `quorate import` and `export`, for some keys and for ten times as many.
+"""Time and peak memory of `quorate import`, `verify` and `export`: for some keys, ten times as many, and long values.
 
 Needs redis-py and redis-server. Usage: transfer.py target/release/quorate
 """
@@ -20,6 +20,11 @@ for i = 1, ARGV[1] do
   else redis.call('SET', 'key:' .. i, string.rep('x', 100), 'EX', 3600) end
 end"""
 ONE_LIST = "for i = 1, ARGV[1] do redis.call('RPUSH', 'list', string.rep('x', 100)) end"
+# A group has read all entries, and acknowledged two thirds.
+ONE_STREAM = """
+for i = 1, ARGV[1] do redis.call('XADD', 'stream', i, 'job', string.rep('x', 200)) end
+redis.call('XGROUP', 'CREATE', 'stream', 'workers', math.floor(ARGV[1] * 2 / 3))
+redis.call('XREADGROUP', 'GROUP', 'workers', 'one', 'STREAMS', 'stream', '>')"""
 
 
 @contextlib.contextmanager
@@ -59,15 +64,17 @@ def main() -> None:
         ("keys", MIXED_KEYS, args.keys),
         ("keys", MIXED_KEYS, 10 * args.keys),
         ("elements in one list", ONE_LIST, 100_000),
-        ("elements in one list, above max_value_bytes", ONE_LIST, 1_000_000),
+        ("elements in one list", ONE_LIST, 1_000_000),
+        ("entries in one stream of 100 MiB", ONE_STREAM, 460_000),
     ]
     with tempfile.TemporaryDirectory() as work, redis_server(Path(work, "redis")) as source:
         steps = [
             ("from Redis", "import", f"unix://{work}/redis"),
+            ("verify", "verify", f"unix://{work}/redis"),
             ("to a file", "export", f"{work}/export"),
             ("from the file", "import", f"{work}/export"),
         ]
-        with cluster(args, 3, 1024) as ring:
+        with cluster(args, 3, 2048) as ring:
             for what, script, count in loads:
                 source.flushall()
                 source.eval(script, 0, count)

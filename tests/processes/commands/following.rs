@@ -1,16 +1,14 @@
 //! `quorate import --follow`, with real servers as its sources.
 
-use std::fs::File;
-use std::process::Child;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use redis::{Connection, InfoDict, Value};
-use tempfile::NamedTempFile;
+use redis::{Connection, Value};
 
+use super::moving::{Follower, number};
 use super::replies::Redis;
 use super::transfer::{NO_REDIS, contents, fails, fill, run};
 use crate::common::{
-    Cluster, FEW_PARTITIONS, LONG_TIMEOUT, PATIENCE, connect, eventually, program, signal, skipped,
+    Cluster, FEW_PARTITIONS, LONG_TIMEOUT, PATIENCE, connect, eventually, signal, skipped,
 };
 
 #[test]
@@ -40,7 +38,7 @@ fn a_new_snapshot_removes_what_was_deleted_meanwhile() {
     let cluster = Cluster::start(1, &[LONG_TIMEOUT, FEW_PARTITIONS]);
     let source = &mut connect(&redis.address);
     run::<()>(source, "MSET stays 1 goes 1");
-    let follower = Follower::start(&redis, &cluster);
+    let follower = Follower::start(&redis, &cluster, &[]);
     follower.await_text("following");
     signal(follower.process.id(), "-STOP");
     for line in ["CLIENT KILL TYPE replica", "DEL goes", "INCR stays"] {
@@ -69,7 +67,7 @@ fn what_cannot_be_copied_is_listed_and_fails_the_import() {
     };
     let cluster = Cluster::start(1, &["max_value_bytes=1MiB", LONG_TIMEOUT, FEW_PARTITIONS]);
     let source = &mut connect(&redis.address);
-    let follower = Follower::start(&redis, &cluster);
+    let follower = Follower::start(&redis, &cluster, &[]);
     follower.await_text("following");
     for line in [
         "SET long a",
@@ -122,7 +120,7 @@ fn follow_mixed_writes(redis: &Redis) {
                 written.load(Ordering::Relaxed) > enough
             });
         };
-        let follower = Follower::start(redis, &cluster);
+        let follower = Follower::start(redis, &cluster, &[]);
         follower.await_text("following");
         write_more();
         assert_eq!(run::<u64>(source, "CLIENT KILL TYPE replica"), 1);
@@ -180,59 +178,11 @@ fn write_until(source: &mut Connection, written: &AtomicU64, is_over: &AtomicBoo
     }
 }
 
-fn number(server: &mut Connection, field: &str) -> u64 {
-    run::<InfoDict>(server, "INFO").get(field).expect(field)
-}
-
 struct Ends<'a>(&'a AtomicBool);
 
 impl Drop for Ends<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
-    }
-}
-
-struct Follower {
-    process: Child,
-    output: NamedTempFile,
-}
-
-impl Follower {
-    fn start(source: &Redis, cluster: &Cluster) -> Self {
-        let output = NamedTempFile::new().unwrap();
-        let file = File::create(&output).unwrap();
-        let process = program()
-            .args(["import", &format!("redis://{}", source.address), "--follow"])
-            .args(["--node", &cluster.nodes[0].resp])
-            .stdout(file.try_clone().unwrap())
-            .stderr(file)
-            .spawn()
-            .unwrap();
-        Self { process, output }
-    }
-
-    fn text(&self) -> String {
-        std::fs::read_to_string(&self.output).unwrap()
-    }
-
-    fn await_text(&self, part: &str) {
-        eventually(part, PATIENCE, || self.text().contains(part));
-    }
-
-    /// Its output, and whether it has succeeded.
-    fn finish(mut self) -> (String, bool) {
-        signal(self.process.id(), "-INT");
-        eventually("it ends", 3 * PATIENCE, || {
-            self.process.try_wait().unwrap().is_some()
-        });
-        (self.text(), self.process.wait().unwrap().success())
-    }
-}
-
-impl Drop for Follower {
-    fn drop(&mut self) {
-        drop(self.process.kill());
-        drop(self.process.wait());
     }
 }
 
@@ -244,7 +194,7 @@ const SOURCE: &[&str] = &[
 ];
 
 /// Most of them have another effect if they are applied twice, or not at all.
-const WRITES: &[&str] = &[
+pub(super) const WRITES: &[&str] = &[
     "INCR count@",
     "INCRBYFLOAT float@ 0.25",
     "SET text@ value@ EX 5000",

@@ -16,6 +16,7 @@ pub(crate) mod keyspace;
 pub(crate) mod large;
 mod long_scripts;
 pub(crate) mod merging;
+mod moving;
 pub(crate) mod notifications;
 pub(crate) mod pipelines;
 mod probes;

@@ -724,7 +724,7 @@ pub(super) fn run<T: FromRedisValue>(server: &mut Connection, line: &str) -> T {
         .expect(line)
 }
 
-fn transfer(cluster: &Cluster, node: usize, line: &str) -> (String, bool) {
+pub(super) fn transfer(cluster: &Cluster, node: usize, line: &str) -> (String, bool) {
     let output = quorate(&Vec::from_iter(
         line.split(' ').chain(["--node", &cluster.nodes[node].resp]),
     ));

@@ -243,6 +243,12 @@ mod tests {
             ("COPY k l REPLACE DB 5", Effect::transfer(key(), 5, b"l")),
             ("SET k v UNHEARD", Effect::Copy(vec![key()])),
             ("RESTORE k 0 payload", Effect::Copy(vec![key()])),
+            ("SORT l BY w* STORE k", Effect::Copy(vec![key()])),
+            ("GEORADIUS l 1 1 5 km STORE k", Effect::Copy(vec![key()])),
+            (
+                "GEOSEARCHSTORE k l FROMMEMBER m BYRADIUS 5 km",
+                Effect::Copy(vec![key()]),
+            ),
             ("JSON.SET k . 1", Effect::Unknown),
             ("FLUSHDB ASYNC", Effect::Flush(Some(2))),
         ] {
