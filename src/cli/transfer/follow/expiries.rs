@@ -60,7 +60,7 @@ struct Entries {
     key: u64,
     /// For the first expiry that any field has had since the key was copied.
     first_field: u64,
-    /// The same for the fields that came from another key, and have no entries of their own.
+    /// For the first expiry of the fields that came from another key, and have no entries of their own.
     inherited_field: u64,
 }
 

@@ -29,7 +29,7 @@ pub(super) struct Standing {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Upstream {
     pub(super) address: HostPort,
-    /// For how many whole seconds the replica has heard nothing. `None`: the link is down.
+    /// For how many whole seconds the replica has received nothing. `None`: the link is down.
     pub(super) silent_for: Option<u64>,
 }
 

@@ -229,7 +229,7 @@ impl<'a, 'out> Comparison<'a, 'out> {
         })
     }
 
-    /// Those of these keys that the cluster lacks, or cannot have.
+    /// Finds the keys that the cluster lacks, or cannot have.
     fn absent(
         &mut self,
         database: u32,

@@ -39,7 +39,7 @@ impl Follower {
         Self { process, output }
     }
 
-    /// The same, once it has copied the snapshot.
+    /// Starts a follower, and waits until it has copied the snapshot.
     fn following(source: &Redis, cluster: &Cluster, args: &[&str]) -> Self {
         let follower = Self::start(source, cluster, args);
         follower.await_text("following, lag");
