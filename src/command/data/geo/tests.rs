@@ -12,7 +12,7 @@ use quorate_core::model::{Ranking, Score};
 
 fn ranking(points: impl Iterator<Item = Point>) -> Ranking {
     let named = Vec::from_iter(points.zip(0_u32..).map(|(at, n)| (n.to_be_bytes(), at)));
-    Ranking::of_members(named.iter().map(|(name, at)| (&name[..], score_of(at))))
+    Ranking::of_members(named.iter().map(|(name, at)| (&name[..], score_of(*at))))
 }
 
 fn names<'a>(found: &[Hit<'a>]) -> Vec<&'a [u8]> {
