@@ -151,6 +151,15 @@ def coming_from_redis(page, network, _args):
     [block] = page.under("Import")
     machine.follow(block)
 
+    old.run("redis-cli -n 16 del archive")
+    for redis_cli in "redis-cli -h old-cache", "redis-cli -p 7379":
+        machine.run(redis_cli, "xadd jobs 1 job a\nxgroup create jobs workers 0\nxreadgroup group workers w streams jobs >\n")
+    machine.run("redis-cli -p 7379", "xack jobs workers 1\nset session:17 old\n")
+    [block] = page.under("Verify")
+    machine.follow(block, code=1)
+    machine.run(page.quoted("quorate verify URL").replace("URL", "redis://old-cache"))
+    machine.run("quorate verify redis://old-cache")
+
     for name in ["shard-1", "shard-2"]:
         shard = network.machine(HOSTS[name]).redis("--cluster-enabled yes")
         shard.run("redis-cli cluster addslotsrange 0 16383")
@@ -158,7 +167,6 @@ def coming_from_redis(page, network, _args):
     [block] = page.under("Import from shard files or a backup")
     machine.follow(block)
 
-    old.run("redis-cli -n 16 del archive")
     [[(line, _)]] = (block.commands() for block in page.under("Move in while Redis is in use"))
     follower = machine.start(line).wait_for("following")
     old.run("redis-cli set late write")
@@ -184,6 +192,9 @@ def commands(page, network, _args):
     entry, *replies = machine.run("redis-cli -p 7380", streams.text).split()
     # The ID in the guide is an example, so nothing is acknowledged.
     assert replies == ["OK", "events", entry, "kind", "signup", "0"]
+    [places] = page.under("Places")
+    added, *found = machine.run("redis-cli -p 7381", places.text).split()
+    assert added == "2" and found[::2] == ["berlin", "munich"]
 
 
 def caching(page, network, _args):
