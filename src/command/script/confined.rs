@@ -73,7 +73,8 @@ fn after_own_key<'a>(arguments: &'a [&'a [u8]], alias: Option<&[u8]>) -> Option<
         [b",", ..] => facts.last_key == 1,
         _ => false,
     };
-    let is_on_key = facts.first_key == 1 && facts.numkeys.is_none() && facts.group != "pubsub";
+    let finds_others = facts.flags.contains(&"movablekeys") || kind == CommandKind::Move;
+    let is_on_key = facts.first_key == 1 && !finds_others && facts.group != "pubsub";
     (is_on_key && has_one_key).then_some(rest)
 }
 
@@ -105,6 +106,10 @@ mod tests {
             "redis.call('get', KEYS[1] .. ':a')",
             "redis.call('del', KEYS[1], 'b')",
             "redis.call('zunionstore', KEYS[1], 1, 'b')",
+            "redis.call('sort_ro', KEYS[1], 'by', 'w*')",
+            "redis.call('sort', KEYS[1], 'store', 'b')",
+            "redis.call('georadius', KEYS[1], 1, 1, 1, 'm', 'store', 'b')",
+            "redis.call('move', KEYS[1], 1)",
             "redis.call('publish', KEYS[1], 1)",
             "redis.call('spublish', KEYS[1], 1)",
             "redis.call('keys', KEYS[1])",
