@@ -19,7 +19,7 @@ pub(super) struct StreamCopy {
     /// Whether the present group has the consumer without a name.
     has_nameless: bool,
     /// Pending entries that one command can claim together, and their IDs.
-    claim: Option<(Delivery, Vec<EntryId>)>,
+    claim: Option<(PendingDelivery, Vec<EntryId>)>,
 }
 
 /// What a stream knows besides its entries and groups.
@@ -33,7 +33,7 @@ pub(super) struct Counters {
 
 /// To whom, when and how often a pending entry was delivered.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Delivery {
+pub(super) struct PendingDelivery {
     /// Empty for an entry that `XNACK` of Redis 8.8 has released. It must not be lost, so it gets a consumer without a name.
     pub(super) consumer: Vec<u8>,
     /// Unix time in milliseconds.
@@ -77,7 +77,7 @@ impl StreamCopy {
         }
     }
 
-    pub(super) fn add_pending(&mut self, id: EntryId, delivery: Delivery) {
+    pub(super) fn add_pending(&mut self, id: EntryId, delivery: PendingDelivery) {
         match &mut self.claim {
             Some((same, ids)) if *same == delivery && ids.len() < CLAIMED_MAX => ids.push(id),
             Some(_) | None => {
@@ -114,7 +114,7 @@ impl StreamCopy {
             return;
         };
         let ids = String::from_iter(ids.iter().map(|id| format!("{id} ")));
-        let Delivery { at, count, .. } = delivery;
+        let PendingDelivery { at, count, .. } = delivery;
         let words = format!("0 {ids}TIME {at} RETRYCOUNT {count} FORCE JUSTID");
         let names = [&self.group[..], &delivery.consumer];
         self.copy
@@ -238,7 +238,7 @@ mod tests {
         stream.counters.last = id(7);
         stream.add_group(b"g", id(6), None);
         for ms in [1, 2, 3, 6] {
-            let delivery = Delivery {
+            let delivery = PendingDelivery {
                 consumer: b"c".to_vec(),
                 at: 9,
                 count: 1,

@@ -10,7 +10,7 @@ use redis::{FromRedisValue, Value};
 
 use super::key_copy::{KeyCopy, PAGE_BYTES, PageLength, encoded};
 use super::server::{RespClient, ServerRefusal, parsed, with_retries};
-use super::stream_copy::{Counters, Delivery, ENTRY_BYTES_MIN, StreamCopy};
+use super::stream_copy::{Counters, ENTRY_BYTES_MIN, PendingDelivery, StreamCopy};
 use quorate_core::model::EntryId;
 use quorate_env::{Clock, SystemClock};
 
@@ -219,7 +219,7 @@ impl<'a> StreamPages<'a> {
             let consumer = consumer.unwrap_or_default();
             page.add(entry_id(&id)?, 2 * (ENTRY_BYTES_MIN + consumer.len()));
             let at = delivered_at(time);
-            let delivery = Delivery {
+            let delivery = PendingDelivery {
                 consumer,
                 at,
                 count,

@@ -11,7 +11,7 @@ use quorate_core::resp::{KeptRequest, integer};
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Effect {
     /// The cluster runs the command too.
-    Replay(Replay),
+    Replay(Replayable),
     /// The listed keys are copied from the source, instead of replaying the command.
     Copy(Vec<Key>),
     /// One database is emptied, or all.
@@ -26,7 +26,7 @@ pub(super) enum Effect {
 
 /// A command that the cluster can repeat.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Replay {
+pub(super) struct Replayable {
     pub(super) keys: Vec<Key>,
     pub(super) expiry: ExpiryChange,
     /// Whether it has a TTL that counts from now, as before Redis 7. That is too long by the lag.
@@ -75,7 +75,7 @@ impl Effect {
     }
 
     fn transfer(from: Key, database: u32, name: &[u8]) -> Self {
-        Self::Replay(Replay {
+        Self::Replay(Replayable {
             keys: vec![from, Key::new(database, name)],
             expiry: ExpiryChange::Inherited,
             is_relative: false,
@@ -102,7 +102,7 @@ impl Effect {
         let timing = timing_of(kind, write);
         let expiry = timing.and_then(|timing| change_of(kind, write, timing, now));
         match expiry {
-            Some(expiry) => Self::Replay(Replay {
+            Some(expiry) => Self::Replay(Replayable {
                 keys,
                 expiry,
                 is_relative: matches!(timing, Some(Timing::After(_))),
@@ -226,7 +226,7 @@ mod tests {
                 false,
             ),
         ] {
-            let replay = Replay {
+            let replay = Replayable {
                 keys: vec![Key::new(2, b"k")],
                 expiry,
                 is_relative,

@@ -43,7 +43,7 @@ pub(super) struct FieldChange {
     /// The hashes of their names.
     fields: Vec<u64>,
     expiry: FieldExpiry,
-    /// Whether its effect depends on their existence.
+    /// Whether the command's effect depends on the existence of the fields.
     builds_on_them: bool,
 }
 

@@ -51,11 +51,11 @@ pub(super) struct Track {
 pub(super) enum Event {
     /// Text for the user.
     Text(Vec<u8>),
-    Ended(anyhow::Result<Outcome>),
+    Ended(anyhow::Result<CaughtUp>),
 }
 
 /// The end of an import that has caught up.
-pub(super) struct Outcome {
+pub(super) struct CaughtUp {
     /// How many items are missing, all of which were listed as skipped.
     pub(super) skipped: u64,
     /// Whether the source was written to after the goals were set.
@@ -90,7 +90,7 @@ impl Job {
     /// Runs work on a thread of its own. The import ends when that work does.
     pub(super) fn spawn(
         self: &Arc<Self>,
-        work: impl FnOnce(&Arc<Self>) -> anyhow::Result<Outcome> + Send + 'static,
+        work: impl FnOnce(&Arc<Self>) -> anyhow::Result<CaughtUp> + Send + 'static,
     ) {
         let job = Arc::clone(self);
         std::thread::spawn(move || {

@@ -12,7 +12,7 @@ use crate::cli::transfer::target::ImportTarget;
 use quorate_core::resp::integer;
 use quorate_env::{Clock, SystemClock};
 
-/// Their names and expiries.
+/// The names and expiries of the keys that were written.
 pub(super) struct Ledger {
     /// A flush of the source deletes only these, and so does a new snapshot.
     pub(super) written: KeyFile,

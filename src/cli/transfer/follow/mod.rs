@@ -35,7 +35,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 pub(super) use self::extras::Extras;
-use self::job::{Event, Job, Outcome, Track};
+use self::job::{CaughtUp, Event, Job, Track};
 use self::known_keys::KeySet;
 use self::link::{Link, Session};
 use self::shard::Shard;
@@ -102,7 +102,7 @@ fn supervise(
     mut source: LiveSource,
     extras: Extras,
     sessions: Vec<Receiver<Session>>,
-) -> anyhow::Result<Outcome> {
+) -> anyhow::Result<CaughtUp> {
     let replaced = extras::sort(job, &mut source, extras)?;
     let supervisor = Supervisor::new(job, source)?;
     for (place, (sessions, replaced)) in sessions.into_iter().zip(replaced).enumerate() {
@@ -118,7 +118,7 @@ async fn watch(
     start: impl FnOnce(),
     mut events: mpsc::Receiver<Event>,
     out: &mut dyn Write,
-) -> anyhow::Result<Outcome> {
+) -> anyhow::Result<CaughtUp> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     start();

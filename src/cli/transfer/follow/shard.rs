@@ -11,9 +11,9 @@ use tokio::time::Instant;
 
 use super::batch::{CLOCKS_APART_MS, WriteBatch};
 use super::copier::Copier;
-use super::effect::{Effect, Replay};
+use super::effect::{Effect, Replayable};
 use super::expiries::ExpiryChange;
-use super::job::{Job, Lag, Outcome, Track};
+use super::job::{CaughtUp, Job, Lag, Track};
 use super::known_keys::KeyFile;
 use super::link::{Session, no_room};
 use super::repairs::RepairState;
@@ -51,7 +51,7 @@ impl Shard<'_> {
         track: &Track,
         sessions: &Receiver<Session>,
         replaced: KeyFile,
-    ) -> anyhow::Result<Outcome> {
+    ) -> anyhow::Result<CaughtUp> {
         let mut out = job;
         let now = SystemClock.monotonic();
         let mut shard = Shard {
@@ -203,8 +203,8 @@ impl Shard<'_> {
         Ok(true)
     }
 
-    fn replay(&mut self, write: &StreamWrite, replay: Replay, now: u64) -> anyhow::Result<()> {
-        let Replay { keys, expiry, .. } = &replay;
+    fn replay(&mut self, write: &StreamWrite, replay: Replayable, now: u64) -> anyhow::Result<()> {
+        let Replayable { keys, expiry, .. } = &replay;
         let replaces = matches!(expiry, ExpiryChange::Replaced(_));
         let mut has_extra = false;
         for key in keys.iter().filter(|key| self.job.take_extra(key)) {
@@ -233,7 +233,7 @@ impl Shard<'_> {
     }
 
     /// Records what a command that is about to be sent leaves to be done.
-    fn note(&mut self, write: &StreamWrite, replay: &Replay, now: u64) -> anyhow::Result<()> {
+    fn note(&mut self, write: &StreamWrite, replay: &Replayable, now: u64) -> anyhow::Result<()> {
         let ledger = &mut self.copier.ledger;
         let is_inherited = replay.expiry == ExpiryChange::Inherited;
         for key in &replay.keys {

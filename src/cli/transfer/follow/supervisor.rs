@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use tokio::time::Instant;
 
-use super::job::{Fatal, Job, Outcome, Track};
+use super::job::{CaughtUp, Fatal, Job, Track};
 use super::standing::{Position, Standing};
 use crate::cli::transfer::login::ServerLogin;
 use crate::cli::transfer::ring_watch::{RingWatch, TOO_FEW_ANSWER};
@@ -35,7 +35,7 @@ pub(super) struct Supervisor<'a> {
 #[derive(Default)]
 struct Probe {
     connection: Option<RespClient>,
-    /// Its position when it was last asked whether it has all writes.
+    /// The primary's position when it was last asked whether it has all writes.
     last: Option<Position>,
 }
 
@@ -58,7 +58,7 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    pub(super) fn run(mut self) -> anyhow::Result<Outcome> {
+    pub(super) fn run(mut self) -> anyhow::Result<CaughtUp> {
         let mut failing_since = None;
         loop {
             match self.step() {
@@ -84,7 +84,7 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// It ends early at the interrupt, and once the goals are reached.
+    /// Waits for the next check. The wait ends early at the interrupt, and once the goals are reached.
     fn pause(&self) {
         let begun = SystemClock.monotonic();
         let is_interrupted =
@@ -94,7 +94,7 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    fn step(&mut self) -> anyhow::Result<Option<Outcome>> {
+    fn step(&mut self) -> anyhow::Result<Option<CaughtUp>> {
         if self.job.is_ending.load(Ordering::Relaxed) {
             self.ending_since
                 .get_or_insert_with(|| SystemClock.monotonic());
@@ -117,7 +117,7 @@ impl<'a> Supervisor<'a> {
         };
         let mut pairs = goals.iter().zip(&standings);
         let is_outrun = pairs.any(|(goal, now)| now.changes > goal.changes);
-        Ok(skipped.map(|skipped| Outcome { skipped, is_outrun }))
+        Ok(skipped.map(|skipped| CaughtUp { skipped, is_outrun }))
     }
 
     fn check_ring(&mut self) -> anyhow::Result<()> {

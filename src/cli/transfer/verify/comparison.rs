@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::difference::{Difference, Found};
+use super::difference::{Contents, Difference};
 use super::report::Report;
 use crate::cli::transfer::fingerprint::Precision;
 use crate::cli::transfer::key_copy::{BATCH_KEYS, DATABASES, Scanned, SizeLimits, Visit, encoded};
@@ -43,7 +43,7 @@ struct Suspect {
     key: Key,
     looks: u8,
     /// What the source and the cluster held at the last look.
-    seen: Option<[Found; 2]>,
+    seen: Option<[Contents; 2]>,
     /// What was wrong with it, if it was repaired since.
     repaired: Option<Difference>,
 }
@@ -72,7 +72,7 @@ impl<'a, 'out> Comparison<'a, 'out> {
     }
 
     /// Takes what the cluster holds under some keys of one database.
-    pub(super) fn on_cluster_keys(&mut self, batch: Vec<(Key, Found)>) -> anyhow::Result<()> {
+    pub(super) fn on_cluster_keys(&mut self, batch: Vec<(Key, Contents)>) -> anyhow::Result<()> {
         self.report.on_compared(batch.len());
         let (keys, found): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
         let suspects = Vec::from_iter(keys.into_iter().map(Suspect::new));
@@ -95,7 +95,7 @@ impl<'a, 'out> Comparison<'a, 'out> {
                 _ => missing.push(suspect),
             }
         }
-        let nothing = vec![Found::Nothing; missing.len()];
+        let nothing = vec![Contents::Nothing; missing.len()];
         self.look(missing, nothing)?;
         self.settle_due()
     }
@@ -140,7 +140,7 @@ impl<'a, 'out> Comparison<'a, 'out> {
     }
 
     /// Compares keys of one database with the source. `in_cluster`: what the cluster holds under each.
-    fn look(&mut self, suspects: Vec<Suspect>, in_cluster: Vec<Found>) -> anyhow::Result<()> {
+    fn look(&mut self, suspects: Vec<Suspect>, in_cluster: Vec<Contents>) -> anyhow::Result<()> {
         let limits = self.limits;
         let in_source = read(&suspects, |database, names, visit| {
             self.source.read_keys(database, &names, limits, visit)
@@ -222,7 +222,7 @@ impl<'a, 'out> Comparison<'a, 'out> {
             .push_back((SystemClock.monotonic() + PAUSE, suspect));
     }
 
-    fn read_cluster(&mut self, suspects: &[Suspect]) -> anyhow::Result<Vec<Found>> {
+    fn read_cluster(&mut self, suspects: &[Suspect]) -> anyhow::Result<Vec<Contents>> {
         read(suspects, |database, names, visit| {
             ValueReader::new(&mut self.target.node, SizeLimits::equal(usize::MAX))?
                 .read_keys(database, names, visit)
@@ -296,7 +296,7 @@ impl Suspect {
 fn read(
     suspects: &[Suspect],
     read_keys: impl FnOnce(u32, Vec<Vec<u8>>, &mut Visit<'_>) -> anyhow::Result<()>,
-) -> anyhow::Result<Vec<Found>> {
+) -> anyhow::Result<Vec<Contents>> {
     let Some(first) = suspects.first() else {
         return Ok(Vec::new());
     };
@@ -306,7 +306,7 @@ fn read(
         first.key.database,
         names.collect(),
         &mut |scanned: Scanned| {
-            found.extend(Found::of(scanned)?);
+            found.extend(Contents::of(scanned)?);
             Ok(())
         },
     )?;

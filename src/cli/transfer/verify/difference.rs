@@ -9,7 +9,7 @@ use crate::cli::transfer::scope::Key;
 
 /// What one server holds.
 #[derive(Debug, Clone, Default)]
-pub(super) enum Found {
+pub(super) enum Contents {
     #[default]
     Nothing,
     Value(Box<Fingerprint>),
@@ -33,7 +33,7 @@ pub(super) enum Difference {
     Skipped(String),
 }
 
-impl Found {
+impl Contents {
     /// `None`: it is not about one key.
     pub(super) fn of(scanned: Scanned) -> io::Result<Option<(Key, Self)>> {
         Ok(match (scanned.key(), scanned) {
@@ -57,26 +57,28 @@ impl Found {
 impl Difference {
     /// `now`: Unix time in milliseconds.
     pub(super) fn between(
-        source: &Found,
-        cluster: &Found,
+        source: &Contents,
+        cluster: &Contents,
         precision: Precision,
         now: u64,
     ) -> Option<Self> {
         // By the other server's clock, it may have expired already.
         let lasts = |value: &Fingerprint| value.expires_at.is_none_or(|at| at > now + SKEW_MS);
         match (source, cluster) {
-            (Found::Skipped(reason), _) | (_, Found::Skipped(reason)) => {
+            (Contents::Skipped(reason), _) | (_, Contents::Skipped(reason)) => {
                 Some(Self::Skipped(reason.clone()))
             }
-            (Found::Value(source), Found::Value(cluster)) => {
+            (Contents::Value(source), Contents::Value(cluster)) => {
                 source.compare(cluster, precision).map(Self::Unequal)
             }
-            (Found::Value(_), Found::Computed) => Some(Self::Unequal(Mismatch::Type)),
-            (Found::Value(value), Found::Nothing) => lasts(value).then_some(Self::Missing),
-            (Found::Nothing | Found::Computed, Found::Value(value)) => {
+            (Contents::Value(_), Contents::Computed) => Some(Self::Unequal(Mismatch::Type)),
+            (Contents::Value(value), Contents::Nothing) => lasts(value).then_some(Self::Missing),
+            (Contents::Nothing | Contents::Computed, Contents::Value(value)) => {
                 lasts(value).then_some(Self::Extra)
             }
-            (Found::Nothing | Found::Computed, Found::Nothing | Found::Computed) => None,
+            (Contents::Nothing | Contents::Computed, Contents::Nothing | Contents::Computed) => {
+                None
+            }
         }
     }
 

@@ -14,7 +14,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 
 use self::comparison::{Comparison, Remedies};
-use self::difference::Found;
+use self::difference::Contents;
 use self::report::Report;
 use super::key_copy::{BATCH_KEYS, Scanned, SizeLimits};
 use super::login::{NodeAccess, ServerLogin};
@@ -104,19 +104,19 @@ fn compare(args: &VerifyArgs, report: &mut Report<'_>) -> anyhow::Result<()> {
 fn read_cluster(
     login: &ServerLogin,
     scope: &Scope,
-    batches: &SyncSender<Vec<(Key, Found)>>,
+    batches: &SyncSender<Vec<(Key, Contents)>>,
 ) -> anyhow::Result<()> {
     let send = |batch: Vec<_>| batches.send(batch).ok().context("nobody compares them");
-    let mut batch = Vec::<(Key, Found)>::new();
+    let mut batch = Vec::<(Key, Contents)>::new();
     let limits = SizeLimits::equal(usize::MAX);
     LiveSource::connect(login, None)?.read(scope, limits, &mut |scanned| {
         if let Scanned::Unread(what) | Scanned::Unsearched(what) = &scanned {
             bail!("the cluster does not show {what}");
         }
-        let Some((key, found)) = Found::of(scanned)? else {
+        let Some((key, found)) = Contents::of(scanned)? else {
             return Ok(());
         };
-        let is_elsewhere = |(first, _): &(Key, Found)| first.database != key.database;
+        let is_elsewhere = |(first, _): &(Key, Contents)| first.database != key.database;
         if batch.len() >= BATCH_KEYS || batch.first().is_some_and(is_elsewhere) {
             send(std::mem::take(&mut batch))?;
         }

@@ -4,7 +4,7 @@ use super::file::FileInput;
 use crate::cli::transfer::key_copy::{
     KeyCopy, PAGE_BYTES, PAGE_ITEMS_MAX, Scanned, SizeLimits, Verb,
 };
-use crate::cli::transfer::stream_copy::{Counters, Delivery, StreamCopy};
+use crate::cli::transfer::stream_copy::{Counters, PendingDelivery, StreamCopy};
 use quorate_command::rdb::{Piece, StreamPiece, ValueEnd, ValueType};
 use quorate_core::model::{EntryId, Kind};
 
@@ -169,7 +169,7 @@ impl PartialStream {
         let entry = &mut self.pending[place];
         let at = std::mem::replace(&mut entry.delivered_at, CLAIMED);
         if at != CLAIMED {
-            let delivery = Delivery {
+            let delivery = PendingDelivery {
                 consumer: self.consumer.clone(),
                 at,
                 count: entry.deliveries,
