@@ -148,8 +148,9 @@ fn errors_are_those_of_redis() {
 #[test]
 fn commands_with_movable_keys_say_where_their_number_is() {
     for facts in commands() {
-        // The keys of `XREAD` and `XREADGROUP` follow a keyword instead.
-        let is_movable = facts.flags.contains(&"movablekeys") && facts.group != "stream";
+        // The keys of `XREAD`, `GEORADIUS`, `SORT` and their like follow a keyword instead.
+        let has_keyword = matches!(facts.group, "stream" | "geo") || facts.name.starts_with("sort");
+        let is_movable = facts.flags.contains(&"movablekeys") && !has_keyword;
         assert_eq!(facts.numkeys.is_some(), is_movable, "{}", facts.name);
     }
 }

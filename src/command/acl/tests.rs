@@ -67,11 +67,9 @@ fn a_rule_that_is_not_understood_is_an_error() {
 #[test]
 fn rules_may_name_commands_that_only_redis_has() {
     assert!(
-        user(
-            "on nopass sanitize-payload ~* &* alldbs +@all -debug -commandlog|get -commandlog -@geo"
-        )
-        .rights
-        .are_unlimited()
+        user("on nopass sanitize-payload ~* &* alldbs +@all -debug -commandlog|get -commandlog")
+            .rights
+            .are_unlimited()
     );
 }
 
@@ -157,7 +155,7 @@ fn rules_may_name_what_only_other_servers_have() {
         "json.get",
         "ft.config|set",
         "@json",
-        "geoadd",
+        "pfdebug",
     ] {
         assert!(
             commands.change(name, false).is_ok() && commands.has_all(),
