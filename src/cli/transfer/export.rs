@@ -9,11 +9,11 @@ use clap::Args;
 
 use super::backups;
 use super::files::{Compression, Destination, ExportWriter, is_standard_output};
-use super::key_copy::{Scanned, SizeLimits, quoted};
+use super::key_copy::{Scanned, SizeLimits};
 use super::login::NodeAccess;
 use super::progress::TransferProgress;
 use super::ring_watch::RingWatch;
-use super::scope::Scope;
+use super::scope::{Scope, quoted};
 use super::source::LiveSource;
 use quorate_core::text::Escaping;
 use quorate_env::{Clock, SystemClock};

@@ -11,7 +11,7 @@ use super::files::SavedKeys;
 use super::follow::{Extras, follow};
 use super::key_copy::{Scanned, SizeLimits, Visit};
 use super::login::NodeAccess;
-use super::progress::TransferProgress;
+use super::progress::{INCOMPLETE, TransferProgress};
 use super::ring_watch::RingWatch;
 use super::scope::Scope;
 use super::source_args::SourceArgs;
@@ -151,5 +151,3 @@ fn checked_file(
     file.read(limit, visit).with_context(refused)?;
     Ok(file)
 }
-
-pub(super) const INCOMPLETE: &str = "the import is incomplete, and is safe to run again";

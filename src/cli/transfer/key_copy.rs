@@ -310,14 +310,6 @@ pub(super) fn encoded(words: &[&[u8]]) -> Vec<u8> {
     command
 }
 
-/// A key for a message: quoted, escaped and of limited length.
-pub(super) fn quoted(database: u32, key: &[u8]) -> String {
-    let (start, rest) = key.split_at(key.len().min(QUOTED_BYTES_MAX));
-    let more = if rest.is_empty() { "" } else { "..." };
-    format!("\"{}\"{more} in database {database}", start.escape_ascii())
-}
-
-const QUOTED_BYTES_MAX: usize = 200;
 /// A batch ends with this many keys, or with [`BATCH_BYTES`].
 pub(super) const BATCH_KEYS: usize = 1000;
 pub(super) const BATCH_BYTES: usize = 1 << 20;

@@ -129,7 +129,7 @@ impl ServerLogin {
         })
     }
 
-    /// These credentials, at the address of another login.
+    /// A login with the credentials of this one and the address of another.
     pub(super) fn beside(&self, other: &Self) -> Self {
         Self {
             info: self.info.clone().set_addr(other.info.addr().clone()),

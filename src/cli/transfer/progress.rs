@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use anyhow::anyhow;
 use indicatif::{ProgressBar, ProgressFinish};
 
-use super::key_copy::quoted;
+use super::scope::quoted;
 use crate::cli::bar::progress_bar;
 
 /// What an import or export has done so far.
@@ -89,3 +89,5 @@ impl<'a> TransferProgress<'a> {
         self.bar.suspend(|| writeln!(self.out, "{line}"))
     }
 }
+
+pub(super) const INCOMPLETE: &str = "the import is incomplete, and is safe to run again";

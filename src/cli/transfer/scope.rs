@@ -4,7 +4,6 @@ use std::fmt;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::key_copy::quoted;
 use quorate_command::Pattern;
 
 /// The keys that are imported or compared.
@@ -57,3 +56,12 @@ impl fmt::Display for Key {
         out.write_str(&quoted(self.database, &self.name))
     }
 }
+
+/// A key for a message: quoted, escaped and of limited length.
+pub(super) fn quoted(database: u32, key: &[u8]) -> String {
+    let (start, rest) = key.split_at(key.len().min(QUOTED_BYTES_MAX));
+    let more = if rest.is_empty() { "" } else { "..." };
+    format!("\"{}\"{more} in database {database}", start.escape_ascii())
+}
+
+const QUOTED_BYTES_MAX: usize = 200;

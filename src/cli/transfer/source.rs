@@ -8,12 +8,12 @@ use super::key_copy::{DATABASES, Scanned, SizeLimits, Visit, encoded};
 use super::login::ServerLogin;
 use super::scope::Scope;
 use super::server::{RespClient, ServerRefusal, parsed, with_retries};
-use super::topology::{Poll, Primary, Topology, has_same_shards};
+use super::topology::{Poll, Primary, SourceLayout, has_same_shards};
 use super::values::ValueReader;
 
 /// A server to copy from. It is only read.
 pub(super) struct LiveSource {
-    pub(super) topology: Topology,
+    pub(super) topology: SourceLayout,
     pub(super) primaries: Vec<Primary>,
     /// One for each primary.
     servers: Vec<Server>,
@@ -29,7 +29,7 @@ struct Server {
 impl LiveSource {
     /// `primary` chooses among those that a Sentinel monitors.
     pub(super) fn connect(login: &ServerLogin, primary: Option<&str>) -> anyhow::Result<Self> {
-        let mut topology = Topology::find(login, primary)?;
+        let mut topology = SourceLayout::find(login, primary)?;
         let primaries = topology.primaries(Poll::First)?;
         let servers = primaries
             .iter()

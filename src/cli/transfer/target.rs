@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use anyhow::{Context, bail, ensure};
 use redis::Value;
 
-use super::key_copy::{BATCH_BYTES, BATCH_KEYS, DATABASES, KeyCopy, Scanned, Verb, quoted};
+use super::key_copy::{BATCH_BYTES, BATCH_KEYS, DATABASES, KeyCopy, Scanned, Verb};
 use super::login::NodeAccess;
 use super::progress::TransferProgress;
-use super::scope::Key;
+use super::scope::{Key, quoted};
 use super::server::{RespClient, ServerRefusal, with_retries};
 use super::stream_copy::{claimed_ids, drop_placeholders};
 use quorate_env::{Clock, SystemClock};

@@ -14,7 +14,7 @@ use quorate_core::text::{HostPort, excerpt};
 use quorate_front::resp_server::slot_of;
 
 /// Who knows the primaries.
-pub(super) struct Topology {
+pub(super) struct SourceLayout {
     kind: Kind,
     /// The credentials of the primaries.
     login: ServerLogin,
@@ -66,7 +66,7 @@ impl Primary {
     }
 }
 
-impl Topology {
+impl SourceLayout {
     /// `name` chooses among the primaries that a Sentinel monitors.
     pub(super) fn find(login: &ServerLogin, name: Option<&str>) -> anyhow::Result<Self> {
         let is_sentinel =

@@ -7,9 +7,9 @@ use thiserror::Error;
 use super::fingerprint::Fingerprint;
 use super::key_copy::{
     BATCH_BYTES, BATCH_KEYS, KeyCopy, PAGE_BYTES, PAGE_ITEMS_MAX, PageLength, Scanned, SizeLimits,
-    Verb, Visit, encoded, quoted,
+    Verb, Visit, encoded,
 };
-use super::scope::Key;
+use super::scope::{Key, quoted};
 use super::server::{RespClient, ServerRefusal, parsed, with_retries};
 use super::stream_pages::{StreamPages, StreamRead};
 use quorate_core::model::Kind;

@@ -8,7 +8,8 @@ use anyhow::{Context, ensure};
 use tokio::time::Instant;
 
 use super::expiries::Expiries;
-use super::job::{Fatal, Job};
+use super::fatal::Fatal;
+use super::job::Job;
 use super::known_keys::KeyFile;
 use super::ledger::Ledger;
 use super::link::Link;

@@ -29,12 +29,12 @@ pub(super) enum Effect {
 pub(super) struct Replayable {
     pub(super) keys: Vec<Key>,
     pub(super) expiry: ExpiryChange,
-    /// Whether it has a TTL that counts from now, as before Redis 7. That is too long by the lag.
+    /// Whether the command has a TTL that counts from now, as before Redis 7. That is too long by the lag.
     pub(super) is_relative: bool,
 }
 
 impl Effect {
-    /// It may rewrite the command. `now`: Unix time in milliseconds.
+    /// Finds the effect of a command, which it may rewrite. `now`: Unix time in milliseconds.
     pub(super) fn of(write: &mut StreamWrite, now: u64) -> Self {
         use CommandKind as K;
         let kind = CommandKind::of(write.word(0));

@@ -51,7 +51,7 @@ pub(super) struct FieldChange {
 pub(super) enum FieldExpiry {
     Kept,
     Set(Option<u64>),
-    /// It is set only for the fields that meet a condition.
+    /// An expiry that is set only for the fields that meet a condition.
     Perhaps(u64),
 }
 

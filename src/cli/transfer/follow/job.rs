@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::anyhow;
-use thiserror::Error;
 use tokio::sync::mpsc;
 
 use super::known_keys::KeySet;
@@ -61,11 +60,6 @@ pub(super) struct CaughtUp {
     /// Whether the source was written to after the goals were set.
     pub(super) is_outrun: bool,
 }
-
-/// An error that another try would not mend.
-#[derive(Debug, Error)]
-#[error("{0}")]
-pub(super) struct Fatal(pub(super) String);
 
 /// How far the cluster is behind one primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

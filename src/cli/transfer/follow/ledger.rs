@@ -3,7 +3,8 @@
 use anyhow::ensure;
 
 use super::expiries::Expiries;
-use super::job::{Fatal, Job};
+use super::fatal::Fatal;
+use super::job::Job;
 use super::known_keys::{KeyFile, KeySet};
 use super::link::no_room;
 use crate::cli::transfer::key_copy::{DATABASES, KeyCopy, Scanned, Verb};

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use tokio::time::Instant;
 
-use super::job::{Fatal, Job};
+use super::fatal::Fatal;
 use super::spool::Spool;
 use crate::cli::transfer::files::SavedKeys;
 use crate::cli::transfer::key_copy::encoded;
@@ -68,7 +68,7 @@ impl Link {
         self.has_moved.store(true, Ordering::SeqCst);
     }
 
-    /// It grows before the first byte of a new history is in the stream.
+    /// How often the history has changed. The number grows before the first byte of a new history is in the stream.
     pub(super) fn branches(&self) -> u64 {
         self.branches.load(Ordering::SeqCst)
     }
@@ -110,12 +110,16 @@ impl Link {
     }
 
     /// Receives until that has become impossible. Returns why.
-    pub(super) fn run(&self, job: &Job) -> anyhow::Error {
+    pub(super) fn run(
+        &self,
+        outage_max: impl Fn() -> Duration,
+        say: impl Fn(&str),
+    ) -> anyhow::Error {
         loop {
             if self.wants_snapshot.swap(false, Ordering::Relaxed) {
                 self.end_session();
             }
-            let Err(error) = self.receive(job) else {
+            let Err(error) = self.receive(&say) else {
                 continue;
             };
             if self.has_moved.load(Ordering::SeqCst) {
@@ -126,11 +130,11 @@ impl Link {
             let is_news = !self.is_broken();
             let since = *lock(&self.broken_since).get_or_insert_with(|| SystemClock.monotonic());
             let error = error.context(format!("lost the connection to {}", self.primary().name()));
-            if since.elapsed() >= job.outage_max() {
+            if since.elapsed() >= outage_max() {
                 return error;
             }
             if is_news {
-                job.say(&format!("{error:#}"));
+                say(&format!("{error:#}"));
             }
             std::thread::park_timeout(RECONNECT_PAUSE);
         }
@@ -143,7 +147,7 @@ impl Link {
     }
 
     /// Uses one connection. It ends without an error if a new snapshot is wanted.
-    fn receive(&self, job: &Job) -> anyhow::Result<()> {
+    fn receive(&self, say: &impl Fn(&str)) -> anyhow::Result<()> {
         self.has_moved.store(false, Ordering::SeqCst);
         let login = self.primary();
         let mut primary = Primary::log_in(&login, &self.has_moved)?;
@@ -161,7 +165,7 @@ impl Link {
                     self.branches.fetch_add(1, Ordering::SeqCst);
                     *lock(&self.present) = Some(((*new_id).to_owned(), Arc::clone(&stream)));
                 }
-                job.say(&format!("resumed following {}", login.name()));
+                say(&format!("resumed following {}", login.name()));
                 stream
             }
             (["+FULLRESYNC", id, offset], _) => {

@@ -10,6 +10,7 @@ mod copier;
 mod effect;
 mod expiries;
 mod extras;
+mod fatal;
 mod forms;
 mod groups;
 mod job;
@@ -40,7 +41,7 @@ use self::known_keys::KeySet;
 use self::link::{Link, Session};
 use self::shard::Shard;
 use self::supervisor::Supervisor;
-use super::import::INCOMPLETE;
+use super::progress::INCOMPLETE;
 use super::scope::Scope;
 use super::server::RespClient;
 use super::source::LiveSource;
@@ -106,7 +107,10 @@ fn supervise(
     let replaced = extras::sort(job, &mut source, extras)?;
     let supervisor = Supervisor::new(job, source)?;
     for (place, (sessions, replaced)) in sessions.into_iter().zip(replaced).enumerate() {
-        job.spawn(move |job| Err(job.tracks[place].link.run(job)));
+        job.spawn(move |job| {
+            let link = &job.tracks[place].link;
+            Err(link.run(|| job.outage_max(), |text| job.say(text)))
+        });
         job.spawn(move |job| Shard::run(job, &job.tracks[place], &sessions, replaced));
     }
     supervisor.run()

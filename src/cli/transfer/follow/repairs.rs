@@ -31,7 +31,7 @@ pub(super) enum RepairState {
     Refused,
     /// The key takes commands, but its expiry has yet to be copied.
     ExpiryWanted,
-    /// Its expiry was read from the source before this offset.
+    /// The key's expiry was read from the source before this offset.
     ExpiryCopied { after: u64 },
 }
 

@@ -20,7 +20,7 @@ pub(super) struct Standing {
     pub(super) position: Position,
     /// `None` for a primary.
     pub(super) upstream: Option<Upstream>,
-    /// It grows with each write, but not with the pings and messages that the stream carries too.
+    /// A counter that grows with each write, but not with the pings and messages that the stream carries too.
     pub(super) changes: u64,
     pub(super) is_shutting_down: bool,
 }

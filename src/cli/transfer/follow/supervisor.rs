@@ -7,13 +7,14 @@ use std::time::Duration;
 use anyhow::ensure;
 use tokio::time::Instant;
 
-use super::job::{CaughtUp, Fatal, Job, Track};
+use super::fatal::Fatal;
+use super::job::{CaughtUp, Job, Track};
 use super::standing::{Position, Standing};
 use crate::cli::transfer::login::ServerLogin;
 use crate::cli::transfer::ring_watch::{RingWatch, TOO_FEW_ANSWER};
 use crate::cli::transfer::server::RespClient;
 use crate::cli::transfer::source::{LiveSource, SLOTS_HAVE_MOVED};
-use crate::cli::transfer::topology::{Poll, Primary, Topology, has_same_shards};
+use crate::cli::transfer::topology::{Poll, Primary, SourceLayout, has_same_shards};
 use quorate_core::model::lock;
 use quorate_env::{Clock, SystemClock};
 
@@ -21,7 +22,7 @@ use quorate_env::{Clock, SystemClock};
 pub(super) struct Supervisor<'a> {
     job: &'a Job,
     ring: RingWatch<'a>,
-    topology: Topology,
+    topology: SourceLayout,
     /// Both in the order of the job's tracks.
     primaries: Vec<Primary>,
     probes: Vec<Probe>,

@@ -27,9 +27,9 @@ pub(super) enum Difference {
     /// Only the cluster has it.
     Extra,
     Unequal(Mismatch),
-    /// It differed at each look, but never in the same way.
+    /// The key differed at each look, but never in the same way.
     Changing,
-    /// It cannot be read or held, for this reason.
+    /// The key cannot be read or held, for this reason.
     Skipped(String),
 }
 

@@ -80,7 +80,8 @@ fn compare(args: &VerifyArgs, report: &mut Report<'_>) -> anyhow::Result<()> {
     let mut comparison = Comparison::new(&mut source, node, remedies, report, nowhere)?;
     std::thread::scope(|threads| {
         let (batches, received) = sync_channel(2);
-        let (login, scope) = (&login, &scope);
+        let login = &login;
+        let scope = &scope;
         let reading = threads.spawn(move || read_cluster(login, scope, &batches));
         for batch in received {
             ring.look_if_due();

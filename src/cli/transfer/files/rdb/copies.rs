@@ -58,7 +58,7 @@ struct PartialStream {
     consumer: Vec<u8>,
 }
 
-/// It is kept small, because a group may have millions.
+/// A pending entry. It is kept small, because a group may have millions.
 struct Pending {
     id: EntryId,
     /// [`CLAIMED`] once it has a consumer.
