@@ -154,7 +154,6 @@ fn consistent_hashing(members: &[Candidate<'_>], partitions: Partitions) -> Home
 }
 
 /// The load of the fullest node relative to its share.
-#[expect(clippy::cast_precision_loss, reason = "counts far below 2^52")]
 fn fullest(homes: &Homes, members: &[Candidate<'_>]) -> f64 {
     let slots: usize = homes.iter().map(Vec::len).sum();
     let weights: u32 = members.iter().map(|member| member.weight).sum();
@@ -171,7 +170,6 @@ fn fullest(homes: &Homes, members: &[Candidate<'_>]) -> f64 {
 
 /// The homes that a partition has after the change and did not have before, over all partitions, relative to the least:
 /// those that the joining node gets, or that the leaving node had.
-#[expect(clippy::cast_precision_loss, reason = "counts far below 2^52")]
 fn moved(before: &Homes, after: &Homes, changed: NodeTag) -> f64 {
     let is_new = |(had, has): (&Vec<NodeTag>, &Vec<NodeTag>)| {
         has.iter().filter(|home| !had.contains(home)).count()

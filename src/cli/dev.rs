@@ -385,10 +385,7 @@ fn add(args: &AddArgs, out: &mut dyn Write) -> anyhow::Result<()> {
             MEET_MAX.as_secs(),
             dir.display()
         );
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "a plain thread with nothing else to do"
-        )]
+
         std::thread::sleep(CHANGE_POLL);
     }
 }

@@ -111,17 +111,10 @@ fn print(report: &MemoryReport, style: TableStyle, out: &mut dyn Write) -> anyho
     Ok(())
 }
 
-#[expect(
-    clippy::cast_precision_loss,
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    reason = "for people to read"
-)]
 fn scaled(limit: u64, factor: f64) -> u64 {
     (limit as f64 * factor) as u64
 }
 
-#[expect(clippy::cast_precision_loss, reason = "for people to read, one digit")]
 fn percent(part: u64, of: u64) -> String {
     format!("{:.1} %", part as f64 * 100.0 / of.max(1) as f64)
 }

@@ -86,7 +86,6 @@ pub fn run(args: &SlowlogArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     Ok(())
 }
 
-#[expect(clippy::cast_precision_loss, reason = "for people to read, one digit")]
 fn row(entry: &SlowEntry) -> Vec<String> {
     let or_dash = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".to_owned());
     let took = match entry.took_us {

@@ -202,7 +202,6 @@ const BOLD: &str = "1";
 pub(super) const RED: &str = "31";
 
 /// Bytes for people.
-#[expect(clippy::cast_precision_loss, reason = "for people to read, two digits")]
 pub(super) fn bytes(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
     if bytes < 1_024 {

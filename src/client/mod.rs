@@ -106,7 +106,7 @@ impl Client {
     /// ```
     pub fn database(&self, number: u8) -> Result<Self, Error> {
         let database = Database::try_from(i64::from(number))
-            .map_err(|_range| Error::Refused("ERR DB index is out of range".to_owned()))?;
+            .map_err(|_| Error::Refused("ERR DB index is out of range".to_owned()))?;
         Ok(Self {
             database,
             ..self.clone()

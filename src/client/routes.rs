@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use quorate_core::model::NodeTag;
-use quorate_core::wire::{Answer, FrameError, FrameReader, Operation, ResponseHeader, WireRelay};
+use quorate_core::wire::{FrameError, FrameReader, Operation, ResponseHeader, WireRelay, call};
 use quorate_net::{CallError, LARGE_BYTES, Lane, Operations, ReplySink, Response, Transport};
 
 /// The transport of a client's coordinator. A relayed update has the same ID as a direct one, so the route can change at
@@ -42,7 +42,7 @@ impl Transport for Routes {
         };
         let count = operations.count();
         let mut wrapped = Operations::new(operations.context().clone());
-        wrapped.push(&Operation::Relay(WireRelay {
+        wrapped.push(Operation::Relay(WireRelay {
             to,
             is_large: lane == Lane::Large || operations.bytes() >= LARGE_BYTES,
             count,
@@ -61,10 +61,10 @@ fn unwrap(
     sink: Box<dyn ReplySink>,
 ) -> Result<(), FrameError> {
     sink.on_reply(outer.and_then(|mut outer| {
-        let mut answers = match outer.answers.read() {
-            Ok(Answer::Relayed(Some(frame))) => FrameReader::new(frame),
+        let mut answers = match outer.reply_to::<WireRelay<'_>>() {
+            Ok(Ok(call::Relayed { frame: Some(frame) })) => FrameReader::new(frame),
             // It was not sent.
-            Ok(Answer::Refused(_)) => return Err(CallError::Unreachable),
+            Ok(Err(call::NoReply::Refused(_))) => return Err(CallError::Unreachable),
             Ok(_) | Err(_) => return Err(CallError::ConnectionLost),
         };
         let header = answers.read::<ResponseHeader<'_>>().ok();

@@ -111,7 +111,7 @@ impl Client {
             return Err(Error::unexpected());
         };
         let [_state, value, token] =
-            <[Value; 3]>::try_from(reply).map_err(|_other| Error::unexpected())?;
+            <[Value; 3]>::try_from(reply).map_err(|_| Error::unexpected())?;
         Ok((value.into_bytes(), token.into_bytes()))
     }
 }

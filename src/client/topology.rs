@@ -21,7 +21,7 @@ use super::near::{Invalidation, NearCache, POLL_INTERVAL};
 use super::routes::Reach;
 use quorate_core::model::{COLLECTION_BYTES_MAX, CollectionSizes, Flushes, HlcTime, NodeTag, lock};
 use quorate_core::ring::{RingParams, View, epoch_of};
-use quorate_core::wire::{Answer, FrameError, LogPosition, Operation, WIRE_VERSION};
+use quorate_core::wire::{FrameError, LogPosition, Operation, WIRE_VERSION, call};
 use quorate_env::{Env, Tasks};
 use quorate_net::{CallError, Dialler, Lane, Operations, Response, Transport};
 use quorate_node::calls::call;
@@ -117,7 +117,9 @@ impl Nodes {
     async fn describe(&self, node: NodeTag, known: u64) -> Result<Option<Described>, CallError> {
         let clocks = Arc::clone(&self.clocks);
         let read = move |response: &mut Response<'_>| {
-            let Answer::Described(encoded, wall) = response.answers.read()? else {
+            let Ok(call::ClusterDescription { encoded, wall }) =
+                response.reply_to::<call::Describe>()?
+            else {
                 return Ok(Err(CallError::Busy));
             };
             clocks.on_reading(node, wall);
@@ -132,7 +134,8 @@ impl Nodes {
             });
             Ok(described.map(Some).ok_or(CallError::Busy))
         };
-        self.ask(node, &Operation::Describe(known), read).await?
+        self.ask(node, &Operation::Describe(call::Describe { known }), read)
+            .await?
     }
 
     async fn ask<T: Send + 'static>(
@@ -232,7 +235,10 @@ impl Topology {
         loop {
             let requested_at = self.nodes.env.clock.monotonic();
             let interest = near.interest();
-            let operation = Operation::Changes(position, ByteSlice::new(&interest));
+            let operation = Operation::Changes(call::Changes {
+                since: position,
+                partitions: ByteSlice::new(&interest),
+            });
             if let Ok(Some((next, changed, flushes))) =
                 self.nodes.ask(node, &operation, read_changes).await
             {
@@ -377,7 +383,8 @@ fn params(settings: &ClientSettings) -> RingParams {
 type Changes = (LogPosition, Option<Vec<u64>>, Flushes);
 
 fn read_changes(response: &mut Response<'_>) -> Result<Option<Changes>, FrameError> {
-    let Answer::Changes(position, hashes) = response.answers.read()? else {
+    let Ok(call::ChangedKeys { position, hashes }) = response.reply_to::<call::Changes<'_>>()?
+    else {
         return Ok(None);
     };
     let hashes = hashes.map(|hashes| {

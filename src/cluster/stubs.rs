@@ -10,7 +10,8 @@ use serde_bytes::Bytes as ByteSlice;
 use tokio::time::{Instant, sleep};
 
 use quorate_core::model::{HashedKey, NodeTag, RecordRef, Stamp};
-use quorate_core::wire::{Answer, Operation};
+use quorate_core::wire::call;
+use quorate_core::wire::call::{ReadReply, WriteReply};
 use quorate_env::give_way;
 use quorate_net::{Lane, Response, time_budget};
 use quorate_node::context::NodeContext;
@@ -62,17 +63,19 @@ impl Stub {
         replica: &Arc<Replica>,
         from: NodeTag,
     ) -> Option<(Written, u64)> {
-        let read = |response: &mut Response<'_>| {
-            Ok(match response.answers.read()? {
-                Answer::Record(Some(record)) => Some(
-                    RecordRef::from(record).to_record_with(|value| response.frame.slice_ref(value)),
-                ),
-                _ => None,
-            })
-        };
         let call = node.call(from, Lane::Large, deadline(node));
         let record = call
-            .send_one(&Operation::FetchLarge(ByteSlice::new(&self.key)), read)
+            .send_one(
+                call::FetchLarge {
+                    key: ByteSlice::new(&self.key),
+                },
+                |reply, response| match reply {
+                    Ok(ReadReply::Record {
+                        record: Some(record),
+                    }) => Ok(Some(response.keep(record.into()))),
+                    _ => Ok(None),
+                },
+            )
             .ok()?
             .await
             .ok()??;
@@ -109,13 +112,13 @@ impl Stub {
     ) -> Option<(Written, u64)> {
         let key = ByteSlice::new(&self.key);
         let stamp = self.stamp;
-        let lacks = move |answer: Answer<'_>| match answer {
-            Answer::Summary(held) => held.is_none_or(|held| held.stamp < stamp).then_some(()),
-            Answer::Evicted(_) => Some(()),
+        let lacks = move |reply: ReadReply<'_>| match reply {
+            ReadReply::Summary { held } => held.is_none_or(|held| held.stamp < stamp).then_some(()),
+            ReadReply::Evicted { .. } => Some(()),
             _ => None,
         };
         node.call(to, Lane::Bulk, node.env.clock.monotonic() + node.timeout)
-            .ask(&Operation::Summary(key), lacks)
+            .ask(call::Summary { key }, lacks)
             .await?;
         let record = replica
             .collection(self.hashed(node))
@@ -128,13 +131,16 @@ impl Stub {
             .ok()??;
         let mut operations = node.frame(node.env.clock.wall());
         operations.push_sharing(
-            &Operation::Write(key, RecordRef::from(&record).into()),
+            call::Write {
+                key,
+                record: RecordRef::from(&record).into(),
+            },
             &value,
         );
         let read = |response: &mut Response<'_>| {
-            Ok(match response.answers.read()? {
-                Answer::Applied(prior) => Some(Written::Applied(prior)),
-                Answer::Superseded(by) => Some(Written::Superseded(by)),
+            Ok(match response.reply_to::<call::Write<'_>>()? {
+                Ok(WriteReply::Applied { prior }) => Some(Written::Applied(prior)),
+                Ok(WriteReply::Superseded { by }) => Some(Written::Superseded(by)),
                 _ => None,
             })
         };

@@ -38,7 +38,6 @@ impl SeededRng {
     }
 
     /// A number from 0 (included) to 1 (excluded).
-    #[expect(clippy::cast_precision_loss, reason = "53 bits fit a double exactly")]
     pub fn fraction(&self) -> f64 {
         (self.next_u64() >> 11) as f64 / (1u64 << 53) as f64
     }

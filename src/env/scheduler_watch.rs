@@ -65,7 +65,7 @@ impl SchedulerWatch {
             while let Some(watch) = weak.upgrade() {
                 samples.sample(&metrics, clock.monotonic(), &watch);
                 drop(watch);
-                #[expect(clippy::disallowed_methods, reason = "this thread does nothing else")]
+
                 std::thread::sleep(samples.pause);
             }
         };
@@ -330,7 +330,6 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(50)).await;
             let tasks = crate::Tasks::new();
             tasks.spawn(async {
-                #[expect(clippy::disallowed_methods, reason = "the test blocks it on purpose")]
                 std::thread::sleep(Duration::from_millis(400));
             });
             tokio::time::sleep(Duration::from_millis(300)).await;
@@ -356,7 +355,6 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(50)).await;
             let tasks = crate::Tasks::new();
             tasks.spawn(async {
-                #[expect(clippy::disallowed_methods, reason = "the test blocks it on purpose")]
                 std::thread::sleep(Duration::from_millis(400));
             });
             // Without this wait the task would be stopped before it begins.

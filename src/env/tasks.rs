@@ -153,7 +153,7 @@ impl Tasks {
             Err(TryAcquireError::NoPermits) => {
                 let _waiting = Waiting::begin(&pool.waiting)?;
                 let turn = Arc::clone(&pool.turns).acquire_owned().await;
-                turn.map_err(|_closed| ComputeError::Ended)?
+                turn.map_err(|_| ComputeError::Ended)?
             }
         };
         self.offload(move || {
@@ -174,7 +174,7 @@ impl Tasks {
         let turn = Arc::clone(&self.pool.long_turns).acquire_owned();
         let turn = timeout_at(until, turn)
             .await
-            .map_err(|_elapsed| ComputeError::Busy)?;
+            .map_err(|_| ComputeError::Busy)?;
         self.offload(move || {
             let done = work(script);
             drop(turn);

@@ -284,7 +284,7 @@ mod tests {
         let clock = Arc::new(SystemClock) as Arc<dyn Clock>;
         watchdog.set_script_max(Duration::from_millis(5));
         let limit = watchdog.paced(&clock, Pace::Pooled, None, false).limit;
-        std::thread::park_timeout(Duration::from_millis(100));
+        std::thread::sleep(Duration::from_millis(100));
         assert!(!limit.is_over());
         let end = clock.thread_time().unwrap() + Duration::from_millis(20);
         while clock.thread_time() < Some(end) {}

@@ -15,7 +15,7 @@ use super::quic::alpn;
 use super::*;
 use quorate_core::model::{HlcTime, NodeId, NodeTag, lock};
 use quorate_core::wire::{
-    Answer, FrameError, FrameReader, Operation, RequestHeader, ResponseHeader, WIRE_VERSION,
+    Answer, FrameError, FrameReader, Operation, RequestHeader, ResponseHeader, WIRE_VERSION, call,
     encode, finish_frame, start_frame,
 };
 use quorate_env::{Clock, Env, MemoryDisk, SeededRng, SystemClock, Tasks};
@@ -142,7 +142,7 @@ async fn call_on(
     operation: Operation<'_>,
 ) -> Result<Bytes, CallError> {
     let mut operations = Operations::default();
-    operations.push(&operation);
+    operations.push(operation);
     let (sender, receiver) = oneshot::channel();
     let deadline = SystemClock.monotonic() + PATIENCE;
     from.call(
@@ -273,7 +273,7 @@ async fn a_malformed_frame_closes_the_connection_and_is_counted() {
     let key = ByteSlice::new(b"key");
     // `b` sends a malformed response: the call fails, and `a` closes the connection with that
     // reason.
-    let answer = call(&a, "b", Operation::Read(key)).await;
+    let answer = call(&a, "b", Operation::Read(call::Read { key })).await;
     assert_eq!(answer, Err(CallError::ConnectionLost));
     eventually("it is counted", || {
         a.0.stats.malformed_frames.load(Ordering::Relaxed) > 0

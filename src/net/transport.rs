@@ -8,13 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde::Serialize;
+
 use serde_bytes::Bytes as ByteSlice;
 use thiserror::Error;
 use tokio::time::Instant;
 
 use quorate_core::model::{HlcTime, NodeTag, Record, RecordRef};
-use quorate_core::wire::{self, FrameError, FrameReader, RequestHeader};
+use quorate_core::wire::call::{Call, NoReply};
+use quorate_core::wire::{self, Answer, FrameError, FrameReader, Operation, RequestHeader};
 
 /// The stream that carries a call to a peer. There are several so that background work does not
 /// delay requests, and a large value does not delay small ones behind it.
@@ -120,8 +121,8 @@ impl Operations {
     }
 
     /// Adds one operation.
-    pub fn push(&mut self, operation: &impl Serialize) {
-        wire::encode(operation, &mut self.encoded);
+    pub fn push<'a>(&mut self, operation: impl Into<Operation<'a>>) {
+        wire::encode(&operation.into(), &mut self.encoded);
         self.count += 1;
     }
 
@@ -132,20 +133,24 @@ impl Operations {
     }
 
     /// Adds one operation that contains `value`. A large value is shared, not copied.
-    pub fn push_sharing(&mut self, operation: &impl Serialize, value: &Bytes) {
+    pub fn push_sharing<'a>(&mut self, operation: impl Into<Operation<'a>>, value: &Bytes) {
         if value.len() < LARGE_BYTES {
             return self.push(operation);
         }
         let before = self.shared.len();
         let mut writer = Sharing { into: self, value };
-        wire::encode_to(operation, &mut writer);
+        wire::encode_to(&operation.into(), &mut writer);
         let shared = self.shared[before..].iter().map(|(_, value)| value.len());
         self.shared_bytes += shared.sum::<usize>();
         self.count += 1;
     }
 
     /// Adds one operation that may contain `record`. A large value of the record is shared, not copied.
-    pub fn push_with_record(&mut self, operation: &impl Serialize, record: Option<&Record>) {
+    pub fn push_with_record<'a>(
+        &mut self,
+        operation: impl Into<Operation<'a>>,
+        record: Option<&Record>,
+    ) {
         match record.and_then(Record::whole) {
             Some(value) => self.push_sharing(operation, value),
             None => self.push(operation),
@@ -313,7 +318,12 @@ pub struct Response<'a> {
     pub leases: Option<&'a [u8]>,
 }
 
-impl Response<'_> {
+impl<'a> Response<'a> {
+    /// Reads the next answer as the reply to a request of type `C`.
+    pub fn reply_to<C: Call>(&mut self) -> Result<Result<C::Reply<'a>, NoReply>, FrameError> {
+        Ok(self.answers.read::<Answer<'a>>()?.reply_to::<C>())
+    }
+
     /// Converts a record from the answers to an owned one. Its value is a slice of the frame, not a
     /// copy.
     #[must_use]
@@ -401,7 +411,7 @@ mod tests {
 
     use super::*;
     use quorate_core::model::{Expiry, Kind, Version};
-    use quorate_core::wire::Operation;
+    use quorate_core::wire::{Operation, call};
 
     #[test]
     fn a_shared_value_makes_the_encoding_that_a_copied_one_makes() {
@@ -417,12 +427,15 @@ mod tests {
                 origin_age: 0,
                 is_sloppy: false,
             };
-            let write = Operation::Write(ByteSlice::new(b"key"), record.into());
+            let write = Operation::Write(call::Write {
+                key: ByteSlice::new(b"key"),
+                record: record.into(),
+            });
             let mut copied = Operations::default();
             let mut shared = Operations::default();
             for _ in 0..2 {
-                copied.push(&write);
-                shared.push_sharing(&write, &value);
+                copied.push(write);
+                shared.push_sharing(write, &value);
             }
             assert_eq!(copied.encoded(), shared.encoded());
             assert_eq!(copied.bytes(), shared.bytes());

@@ -109,17 +109,10 @@ fn all_of(late: usize, r: usize, n: usize) -> f64 {
         .product()
 }
 
-#[expect(clippy::cast_precision_loss, reason = "at most 16 homes")]
 fn ratio(part: usize, whole: usize) -> f64 {
     part as f64 / whole as f64
 }
 
-#[expect(
-    clippy::cast_precision_loss,
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    reason = "a few thousand samples, and a percentile between 0 and 100"
-)]
 fn rank(percentile: f64, last: usize) -> usize {
     ((percentile.clamp(0.0, 100.0) / 100.0 * last as f64).round() as usize).min(last)
 }

@@ -211,7 +211,7 @@ impl Catalog {
         let life = Life {
             until,
             database,
-            place: u8::try_from(partition % u128::from(GROUP)).unwrap_or(0),
+            place: (partition % u128::from(GROUP)) as u8,
             expires,
         };
         self.tally(life, change);

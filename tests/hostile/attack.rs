@@ -318,7 +318,7 @@ pub(crate) fn pause(time: Duration) {
     while let Some(left) = end.checked_duration_since(SystemClock.monotonic())
         && !left.is_zero()
     {
-        std::thread::park_timeout(left);
+        std::thread::sleep(left);
     }
 }
 

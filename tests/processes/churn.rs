@@ -59,7 +59,7 @@ fn a_full_cache_keeps_fresh_locks_counters_and_sessions() {
     for step in filled..filled + steps {
         // 3 MB per second.
         thread::scope(|scope| {
-            scope.spawn(|| thread::park_timeout(Duration::from_millis(100)));
+            scope.spawn(|| thread::sleep(Duration::from_millis(100)));
             fill(&mut connection, step);
         });
     }
@@ -108,7 +108,7 @@ fn churn(eviction: &str, pair: [&[&str]; 2]) {
                                 .arg(&command[1..]);
                         });
                     }
-                    thread::park_timeout(pause);
+                    thread::sleep(pause);
                 }
             });
         }

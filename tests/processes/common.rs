@@ -583,7 +583,7 @@ pub(crate) fn eventually(
             "not within {deadline:?}: {what}"
         );
         // A check that starts processes must not take the processors from the nodes.
-        std::thread::park_timeout((4 * checked_at.elapsed()).clamp(POLL_MIN, POLL_MAX));
+        std::thread::sleep((4 * checked_at.elapsed()).clamp(POLL_MIN, POLL_MAX));
     }
 }
 

@@ -68,10 +68,6 @@ fn an_update_across_a_split_undoes_no_write() {
 
 #[test]
 #[ignore = "slow: starts a cluster"]
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the reads must go on until the connection has timed out"
-)]
 fn a_read_does_not_wait_for_a_cut_link() {
     in_namespace("cuts::a_read_does_not_wait_for_a_cut_link", || {
         let cluster = Cluster::start(3, &[FEW_PARTITIONS, "request_timeout=5s"]);

@@ -70,10 +70,6 @@ fn clients_leave_a_node_that_nobody_reaches() {
 }
 
 /// All clients begin at the first of five nodes. The fault gets its TCP port.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the clients measure how long they fail"
-)]
 fn clients_recover(fault: impl FnOnce(&Cluster, &str)) {
     let has = |program: &str, args: [&str; 2]| {
         let output = Command::new(program).args(args).output();

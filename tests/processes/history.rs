@@ -101,7 +101,7 @@ impl History {
         while !stop.load(Ordering::Relaxed) {
             let key = usize::try_from(rng.next_u64() % KEYS as u64).unwrap();
             answered += u64::from(self.operate(client, key, rng.fraction() < 0.4, run).is_ok());
-            std::thread::park_timeout(Duration::from_millis(rng.next_u64() % 4));
+            std::thread::sleep(Duration::from_millis(rng.next_u64() % 4));
         }
         assert!(answered > 0, "no request of a native client has succeeded");
     }
@@ -120,7 +120,7 @@ impl History {
             }
             let Some(open) = &mut connection else {
                 // The node is down: wait before the next attempt.
-                std::thread::park_timeout(Duration::from_millis(20));
+                std::thread::sleep(Duration::from_millis(20));
                 continue;
             };
             let key = usize::try_from(rng.next_u64() % KEYS as u64).unwrap();
@@ -131,7 +131,7 @@ impl History {
             if done.is_err_and(|error| !error.to_string().contains("nothing was changed")) {
                 connection = None;
             }
-            std::thread::park_timeout(Duration::from_millis(rng.next_u64() % 4));
+            std::thread::sleep(Duration::from_millis(rng.next_u64() % 4));
         }
     }
 }
@@ -175,7 +175,7 @@ fn faults(cluster: &mut Cluster, history: &History) {
     for round in 0..2 {
         // First too short to be noticed, then long enough for the node to be seen as down.
         signal(cluster.nodes[1].pid, "-STOP");
-        std::thread::park_timeout(Duration::from_millis(600 + 3_000 * round));
+        std::thread::sleep(Duration::from_millis(600 + 3_000 * round));
         signal(cluster.nodes[1].pid, "-CONT");
         eventually("all are reachable", PATIENCE, || {
             cluster.reachable(0) == [true; 3] && cluster.reachable(2) == [true; 3]

@@ -146,7 +146,7 @@ impl Load {
                         ),
                         Err(error) => assert_eq!(node, victim, "{error}"),
                     }
-                    std::thread::park_timeout(Duration::from_millis(2));
+                    std::thread::sleep(Duration::from_millis(2));
                 }
             }));
         }

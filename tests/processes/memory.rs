@@ -260,7 +260,7 @@ fn clients_that_read_nothing_do_not_take_the_memory_of_a_node() {
                 most = most.max(resident.unwrap());
             }
             // Without a pause, the metrics would take the processors from the writes.
-            thread::park_timeout(Duration::from_millis(20));
+            thread::sleep(Duration::from_millis(20));
         }
         most
     });
@@ -291,7 +291,7 @@ fn values_from_other_homes_do_not_take_the_memory_of_a_node() {
         client.send_packed_command(&gets).unwrap();
     }
     let resident = |_| {
-        thread::park_timeout(Duration::from_millis(50));
+        thread::sleep(Duration::from_millis(50));
         cluster.metric(outsider, "quorate_process_resident_memory_bytes")
     };
     let most = (0..40).filter_map(resident).max();

@@ -171,7 +171,6 @@ fn filled(nodes: u16, records: u32, value: fn(&SeededRng) -> Vec<u8>) -> (Cluste
 
 /// Makes a change after which these are the members, and checks that they hold everything. Returns the bytes that were moved,
 /// relative to the least possible.
-#[expect(clippy::cast_precision_loss, reason = "a ratio")]
 fn change(
     cluster: &mut Cluster,
     records: u32,

@@ -12,7 +12,7 @@ use quorate::net::{
     CallError, ClientEndpoint, CredentialFiles, Credentials, Dialler, Lane, Operations, Response,
     Transport,
 };
-use quorate::wire::{Answer, Operation, Refusal, WireRelay};
+use quorate::wire::{Answer, Operation, Refusal, WireRelay, call};
 use quorate::{Certificates, Client, Error, Value};
 use redis::Commands;
 use serde_bytes::Bytes as ByteSlice;
@@ -226,7 +226,7 @@ async fn refusal(cluster: &Cluster, name: &str, operation: Operation<'_>) -> Str
         Err(error) => return error.to_string(),
     };
     let mut operations = Operations::default();
-    operations.push(&operation);
+    operations.push(operation);
     let (sender, receiver) = tokio::sync::oneshot::channel();
     let sink = |response: Result<Response<'_>, CallError>| {
         if let Ok(Ok(Answer::Refused(refusal))) =
@@ -252,6 +252,7 @@ async fn refusal(cluster: &Cluster, name: &str, operation: Operation<'_>) -> Str
 
 #[tokio::test]
 #[ignore = "slow: real processes"]
+#[expect(clippy::too_many_lines, reason = "a table")]
 async fn what_a_client_may_not_do_is_refused_with_a_reason() {
     let cluster = Cluster::start(1, &[]);
     let other = tempfile::tempdir().unwrap();
@@ -291,13 +292,35 @@ async fn what_a_client_may_not_do_is_refused_with_a_reason() {
         operations: ByteSlice::new(&members),
     };
     for (name, operation, why) in [
-        ("node-0", Operation::Read(key), "is not a client"),
-        ("client", Operation::RingPromise(9, (1, 1)), "only nodes"),
-        ("client", Operation::Relay(relay), "only nodes"),
-        ("client", Operation::Promise(key, (1, 1), 0), "another ring"),
+        (
+            "node-0",
+            Operation::Read(call::Read { key }),
+            "is not a client",
+        ),
         (
             "client",
-            Operation::Write(key, RecordRef::from(&ahead).into()),
+            Operation::RingPromise(call::RingPromise {
+                epoch: 9,
+                ballot: (1, 1),
+            }),
+            "only nodes",
+        ),
+        ("client", Operation::Relay(relay), "only nodes"),
+        (
+            "client",
+            Operation::Promise(call::Promise {
+                key,
+                ballot: (1, 1),
+                ring: 0,
+            }),
+            "another ring",
+        ),
+        (
+            "client",
+            Operation::Write(call::Write {
+                key,
+                record: RecordRef::from(&ahead).into(),
+            }),
             "too far ahead",
         ),
     ] {

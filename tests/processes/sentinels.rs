@@ -349,10 +349,6 @@ fn a_node_without_a_quorum_serves_what_its_levels_allow() {
     );
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "these tests measure what happens in a given time"
-)]
 fn pause(time: Duration) {
     std::thread::sleep(time);
 }

@@ -241,7 +241,7 @@ fn no_write_fails_when_a_home_comes_and_goes() {
         for _ in 0..flaps {
             signal(pid, "-STOP");
             until_more(written, 300);
-            std::thread::park_timeout(Duration::from_secs(2));
+            std::thread::sleep(Duration::from_secs(2));
             signal(pid, "-CONT");
             until_more(written, 300);
         }

@@ -93,7 +93,7 @@ fn a_transaction_ends_with_its_client_although_replies_are_off() {
     let is_open = |list: &str| list.contains(&format!("id={id} "));
     assert!(is_open(&list()));
     // Wait until the scripts have started.
-    std::thread::park_timeout(std::time::Duration::from_secs(1));
+    std::thread::sleep(std::time::Duration::from_secs(1));
     let mut killer = cluster.connect(0);
     let mut kill = redis::cmd("CLIENT");
     let killed: u32 = kill
@@ -176,7 +176,7 @@ fn docs_of_many_commands_are_sent_in_parts() {
     stream.read_exact(&mut start).unwrap();
     assert_eq!(&start, b"*1800000\r\n");
     // The client does not read the rest, so the node must hold only a part of it.
-    std::thread::park_timeout(std::time::Duration::from_millis(500));
+    std::thread::sleep(std::time::Duration::from_millis(500));
     let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.nodes[0].pid));
     let status = status.unwrap();
     let peak = status.lines().find(|line| line.starts_with("VmHWM:"));

@@ -61,7 +61,7 @@ fn watch(cluster: &Cluster, before: u64, growth_max: u64) {
         assert_eq!(read, Ok(1), "another client is served");
         let grown = resident(cluster.nodes[0].pid).saturating_sub(before);
         assert!(grown < growth_max, "{} MiB more", grown / MIB);
-        std::thread::park_timeout(Duration::from_millis(20));
+        std::thread::sleep(Duration::from_millis(20));
     }
 }
 
@@ -132,7 +132,7 @@ fn a_client_that_does_not_read_can_be_killed() {
         list.unwrap()
     };
     eventually("it is connected", PATIENCE, || list().contains(&address));
-    std::thread::park_timeout(Duration::from_millis(500));
+    std::thread::sleep(Duration::from_millis(500));
     let mut killer = cluster.connect(0);
     let killed: u64 = redis::cmd("CLIENT")
         .arg(&["KILL", "ADDR", &address])
@@ -162,7 +162,7 @@ fn a_client_that_reads_nothing_for_too_long_is_closed() {
 fn a_node_does_not_wait_for_a_client_that_does_not_read_when_it_stops() {
     let cluster = settled(1, &["shutdown_timeout=50s"]);
     let _victim = send(&cluster.nodes[0].resp, &GET.repeat(100));
-    std::thread::park_timeout(Duration::from_millis(500));
+    std::thread::sleep(Duration::from_millis(500));
     signal(cluster.nodes[0].pid, "-TERM");
     eventually("it has stopped", Duration::from_secs(20), || {
         TcpStream::connect(&cluster.nodes[0].http).is_err()
@@ -239,7 +239,7 @@ fn clients_that_read_slowly_get_their_whole_replies() {
             std::thread::spawn(move || {
                 let (mut read, mut bytes) = (0, vec![0; 1024 * 1024]);
                 while read < BYTES {
-                    std::thread::park_timeout(Duration::from_millis(5));
+                    std::thread::sleep(Duration::from_millis(5));
                     match stream.read(&mut bytes) {
                         Ok(0) | Err(_) => break,
                         Ok(count) => read += count,

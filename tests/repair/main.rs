@@ -216,7 +216,7 @@ async fn a_session_is_repeated_after_the_peer_stops_replying_during_it() {
             let mut operations = FrameReader::new(frame);
             let _header: RequestHeader<'_> = operations.read()?;
             match operations.read()? {
-                Operation::Write(..) => Ok(Some(Box::pin(std::future::pending()))),
+                Operation::Write(_) => Ok(Some(Box::pin(std::future::pending()))),
                 _ => self.0.serve(from, frame, out),
             }
         }

@@ -95,7 +95,7 @@ struct World {
 async fn simulate(seed: u64, variant: Variant) -> Result<Tally, String> {
     let rng = SeededRng::from_seed(seed ^ 0x6576_6963_7473);
     let scenario = variant.scenario();
-    let nodes = 3 + u8::try_from(rng.next_u64() % 3).unwrap_or(0);
+    let nodes = 3 + (rng.next_u64() % 3) as u8;
     let nodes = scenario.map_or(nodes, |scenario| scenario.nodes);
     let memory = 3_000 << (rng.next_u64() % 3);
     let memory = scenario
@@ -291,7 +291,7 @@ impl World {
 
     async fn client(self, client: usize, seed: u64, until: Instant) {
         let rng = SeededRng::from_seed(seed ^ ((client as u64) << 40));
-        let below = |bound: u64| usize::try_from(rng.next_u64() % bound).unwrap_or(0);
+        let below = |bound: u64| (rng.next_u64() % bound) as usize;
         let nodes = self.cluster().nodes.len() as u64;
         let mut counter = Counter::default();
         let mut filler = 0;

@@ -42,7 +42,7 @@ impl Transport for Counting {
         if !matches!(
             first,
             Operation::Describe(_)
-                | Operation::Changes(..)
+                | Operation::Changes(_)
                 | Operation::Touch(_)
                 | Operation::Settled(_)
         ) {

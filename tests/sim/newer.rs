@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorate::model::{HashedKey, KeyHasher, PartitionId, RecordRef, Version};
 use quorate::ring::Partitions;
 use quorate::store::Store;
-use quorate::wire::{Operation, from_wire};
+use quorate::wire::{Operation, call, from_wire};
 
 use crate::broken::parse;
 use crate::cluster::PARTITIONS;
@@ -70,10 +70,11 @@ impl BelowFloor {
     pub(crate) fn before(request: &Bytes, store: Arc<Store>) -> Self {
         let below = |operation| {
             let (key, record, confirmed_at) = match operation {
-                Operation::Write(key, record) | Operation::WriteOnce(key, record) => {
-                    (key, record, None)
+                Operation::Write(call::Write { key, record })
+                | Operation::WriteOnce(call::WriteOnce { key, record }) => (key, record, None),
+                Operation::Restore(call::Restore { key, record, floor }) => {
+                    (key, record, Some(from_wire(floor)))
                 }
-                Operation::Restore(key, record, floor) => (key, record, Some(from_wire(floor))),
                 _ => return None,
             };
             let (hashed, version) = (hashed(key), RecordRef::from(record).version);

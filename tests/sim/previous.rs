@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate::command::Change;
-use quorate::wire::{Answer, FrameReader, Operation, ResponseHeader, encode};
+use quorate::wire::{Answer, FrameReader, Operation, ResponseHeader, call, encode};
 use serde::Serialize;
 use serde::de::IgnoredAny;
 
@@ -53,7 +53,7 @@ pub(crate) fn assert_all_were_readable() {
 pub(crate) fn check_request(request: &Bytes) -> Result<(), String> {
     for operation in parse(request).1 {
         check(&operation, OPERATIONS)?;
-        if let Operation::Update(_, updates) = operation {
+        if let Operation::Update(call::Update { updates, .. }) = operation {
             let changes: Vec<Change> = FrameReader::new(updates.changes)
                 .read()
                 .expect("well-formed changes");
@@ -94,7 +94,10 @@ fn check(variant: &(impl Serialize + std::fmt::Debug), known: &str) -> Result<()
 
 #[test]
 fn an_unknown_operation_is_noticed() {
-    for operation in [Operation::Census, Operation::Permit(1, 2)] {
+    for operation in [
+        Operation::Census,
+        Operation::Permit(call::Permit { epoch: 1, disk: 2 }),
+    ] {
         assert_eq!(check(&operation, OPERATIONS), Ok(()));
         assert_eq!(check(&operation, "r w"), Err(format!("{operation:?}")));
     }

@@ -93,7 +93,7 @@ impl Setting {
     }
 
     fn scenario(&self, seed: u64) -> Scenario {
-        let nodes = 3 + u8::try_from(SeededRng::from_seed(seed).next_u64() % 3).unwrap_or(0);
+        let nodes = 3 + (SeededRng::from_seed(seed).next_u64() % 3) as u8;
         self.variant.scenario().unwrap_or_else(|| Scenario {
             nodes: if self.is_of_hints() { 5 } else { nodes },
             clients: CLIENTS,
@@ -308,7 +308,7 @@ impl World {
 
     async fn client(self, client: u32, seed: u64, until: Instant) {
         let rng = SeededRng::from_seed(seed ^ (u64::from(client) << 40));
-        let below = |bound: u64| usize::try_from(rng.next_u64() % bound).unwrap_or(0);
+        let below = |bound: u64| (rng.next_u64() % bound) as usize;
         let nodes = self.cluster().nodes.len() as u64;
         let mut node = below(nodes);
         let all_keys = self.keys();

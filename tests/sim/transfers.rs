@@ -308,7 +308,7 @@ impl World {
 
     async fn client(self, client: u32, seed: u64, until: Instant) {
         let rng = SeededRng::from_seed(seed ^ (u64::from(client) << 40));
-        let below = |bound: u64| usize::try_from(rng.next_u64() % bound).unwrap_or(0);
+        let below = |bound: u64| (rng.next_u64() % bound) as usize;
         let nodes = self.cluster().nodes.len() as u64;
         let mut node = below(nodes);
         let all: Vec<usize> = (0..ACCOUNTS).collect();
@@ -333,7 +333,7 @@ impl World {
     /// Reads single accounts at level `quorum`. Such reads repair homes, also while the accounts are locked.
     async fn reader(self, seed: u64, until: Instant) {
         let rng = SeededRng::from_seed(seed ^ 0x7265_6164_6572);
-        let below = |bound: usize| usize::try_from(rng.next_u64() % bound as u64).unwrap_or(0);
+        let below = |bound: usize| (rng.next_u64() % bound as u64) as usize;
         let nodes = self.cluster().nodes.len();
         while now() < until {
             sleep(Duration::from_millis(1 + below(20) as u64)).await;
@@ -531,7 +531,7 @@ pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
 
 async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String> {
     let rng = SeededRng::from_seed(seed);
-    let nodes = 3 + u8::try_from(rng.next_u64() % 3).unwrap_or(0);
+    let nodes = 3 + (rng.next_u64() % 3) as u8;
     // Accounts and decision records are never evicted.
     let memory = full::memory_of_seed(seed)
         .filter(|_| breakage.is_none())

@@ -84,7 +84,7 @@ struct World {
 
 async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String> {
     let rng = SeededRng::from_seed(seed ^ 0x7a6f_6d62);
-    let nodes = 3 + u8::try_from(rng.next_u64() % 3).unwrap_or(0);
+    let nodes = 3 + (rng.next_u64() % 3) as u8;
     let plan = Plan {
         quorum: Quorum::majority(3).expect("two of three"),
         breakage,
@@ -98,8 +98,8 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
         ..plain_plan()
     };
     let cluster = Cluster::start(seed, nodes, plan).with_sidecars(seed, plan.breakage.is_none());
-    let victim = usize::try_from(rng.next_u64() % u64::from(nodes)).unwrap_or(0);
-    let absence = Absence::ALL[usize::try_from(seed % 5).unwrap_or(0)];
+    let victim = (rng.next_u64() % u64::from(nodes)) as usize;
+    let absence = Absence::ALL[(seed % 5) as usize];
     let mut world = World {
         cluster: Arc::new(Mutex::new(cluster)),
         is_sloppy: rng.fraction() < 0.5,
@@ -168,7 +168,7 @@ impl World {
     fn node(&self, without_victim: bool) -> usize {
         let nodes = self.cluster().nodes.len() as u64;
         loop {
-            let node = usize::try_from(self.rng.next_u64() % nodes).unwrap_or(0);
+            let node = (self.rng.next_u64() % nodes) as usize;
             if !without_victim || node != self.victim {
                 return node;
             }

@@ -236,7 +236,7 @@ fn write_digits(out: &mut [u8], number: u64) -> usize {
     let mut left = number;
     loop {
         at -= 1;
-        out[at] = b'0' + u8::try_from(left % 10).unwrap_or(0);
+        out[at] = b'0' + (left % 10) as u8;
         left /= 10;
         if left == 0 {
             return at;

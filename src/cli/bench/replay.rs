@@ -35,7 +35,7 @@ pub(super) fn deal(
         read += 1;
         let hash = hash(entry.key);
         // The remainder is less than the number of lanes, which is a usize.
-        let lane = usize::try_from(hash % lanes.len() as u64).unwrap_or(0);
+        let lane = (hash % lanes.len() as u64) as usize;
         let lane = &mut lanes[lane];
         lane.filling.push(entry, hash, writes);
         if lane.filling.is_full() {

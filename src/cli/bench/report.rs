@@ -396,11 +396,6 @@ fn millis(micros: f64) -> String {
     format!("{:.3}", micros / 1000.0)
 }
 
-#[expect(
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    reason = "not negative, and a float cast saturates"
-)]
 fn rounded(number: f64) -> String {
     grouped(number.round() as u64)
 }

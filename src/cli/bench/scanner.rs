@@ -53,7 +53,7 @@ impl Scanner {
             b'$' => match integer(text)? {
                 -1 => Ok(Some(ScannedReply::Null)),
                 length => {
-                    let length = usize::try_from(length).map_err(|_negative| Malformed)?;
+                    let length = usize::try_from(length).map_err(|_| Malformed)?;
                     if length > BODY_BYTES_MAX {
                         return Err(Malformed);
                     }

@@ -22,11 +22,6 @@ impl Zipf {
     }
 
     /// Draws a rank.
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "it is a whole number, which only rounding can take beyond the ranks"
-    )]
     pub(super) fn sample(&self, rng: &mut impl Rng) -> u64 {
         (self.distribution.sample(rng) as u64).clamp(1, self.ranks)
     }

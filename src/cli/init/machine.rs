@@ -131,7 +131,7 @@ fn parse_name(name: &str) -> anyhow::Result<NodeId> {
         "the name `{name}` is reserved for the files of the authority"
     );
     name.parse()
-        .map_err(|_rule| anyhow!("a name has 1 to 63 of a-z A-Z 0-9 . _ -"))
+        .map_err(|_| anyhow!("a name has 1 to 63 of a-z A-Z 0-9 . _ -"))
 }
 
 fn parse_address(text: &str) -> anyhow::Result<HostPort> {

@@ -33,10 +33,7 @@ pub(super) fn depart(admin: &AdminArgs, out: &mut dyn Write) -> anyhow::Result<(
             return Ok(());
         }
         shown = Some(departure);
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "a plain thread with nothing else to do"
-        )]
+
         std::thread::sleep(CHANGE_INTERVAL);
     }
     bail!("this node has not left within an hour: `quorate doctor` shows what the ring waits for")

@@ -372,10 +372,7 @@ pub(super) fn repeat(
     let mut silence = None;
     loop {
         write_watched(&text, silence.as_deref(), out)?;
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "a plain thread with nothing else to do"
-        )]
+
         std::thread::sleep(WATCH_INTERVAL);
         let mut next = Vec::new();
         match show(&mut next) {
@@ -506,10 +503,7 @@ fn wait(args: &ChangeArgs, awaited: &Awaited, out: &mut dyn Write) -> anyhow::Re
             );
         }
         shown = now;
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "a plain thread with nothing else to do"
-        )]
+
         std::thread::sleep(CHANGE_INTERVAL);
     }
 }

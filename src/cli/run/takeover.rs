@@ -199,7 +199,7 @@ pub(super) fn release(
         records.hand_over(&mut image.file, settings.shutdown_timeout);
     }
     if is_released {
-        std::thread::park_timeout(EXIT_DELAY);
+        std::thread::sleep(EXIT_DELAY);
     }
 }
 
@@ -209,7 +209,7 @@ fn wait_until(deadline: Instant, is_met: impl Fn() -> bool) -> bool {
         if SystemClock.monotonic() >= deadline {
             return false;
         }
-        std::thread::park_timeout(RELEASE_POLL);
+        std::thread::sleep(RELEASE_POLL);
     }
     true
 }

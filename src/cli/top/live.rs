@@ -26,7 +26,7 @@ pub(super) fn run(
     forward_signals(sender.clone())?;
     thread::Builder::new().spawn(move || {
         loop {
-            thread::park_timeout(interval);
+            thread::sleep(interval);
             if sender.send(Event::Sample(sample())).is_err() {
                 return;
             }

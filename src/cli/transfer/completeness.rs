@@ -75,7 +75,7 @@ pub(super) fn wait_until_complete(server: &mut RespClient) -> anyhow::Result<()>
                 escaped(&server.name)
             ));
         }
-        std::thread::park_timeout(POLL);
+        std::thread::sleep(POLL);
         server.refresh_info()?;
     }
     Ok(())

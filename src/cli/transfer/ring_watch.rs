@@ -68,7 +68,7 @@ impl<'a> RingWatch<'a> {
                 return Ok(self.history.evicted);
             }
             ensure!(begun.elapsed() < SILENCE_MAX, TOO_FEW_ANSWER);
-            std::thread::park_timeout(LOOK_EVERY);
+            std::thread::sleep(LOOK_EVERY);
         }
     }
 }

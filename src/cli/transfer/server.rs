@@ -360,7 +360,7 @@ pub(super) fn with_retries<T>(mut action: impl FnMut() -> anyhow::Result<T>) -> 
                     .downcast_ref()
                     .is_some_and(ServerRefusal::is_temporary) =>
             {
-                std::thread::park_timeout(RETRY_PAUSE.after(failures));
+                std::thread::sleep(RETRY_PAUSE.after(failures));
             }
             done => return done,
         }

@@ -13,8 +13,9 @@ use super::AntiEntropy;
 use super::session::{CALL_MAX, FRAME_BYTES};
 use quorate_core::model::{Epoch, HashedKey, NodeTag, Record, RecordRef, Version, check_key};
 use quorate_core::ring::View;
+use quorate_core::wire::call::{CallReply as _, EvictReply, ReadReply, WriteReply};
 use quorate_core::wire::{
-    Answer, FrameError, FrameReader, Operation, WireEviction, WireRecord, from_wire, to_wire,
+    FrameError, FrameReader, Operation, WireEviction, WireRecord, call, to_wire,
 };
 use quorate_net::{Lane, Operations, Response};
 use quorate_protocol::{Fate, HomeState, fate_of};
@@ -117,7 +118,9 @@ impl AntiEntropy {
                 .iter()
                 .filter(|&&home| home != self.parts.node.self_tag)
             {
-                let request = Operation::Summary(ByteSlice::new(key.bytes));
+                let request = Operation::Summary(call::Summary {
+                    key: ByteSlice::new(key.bytes),
+                });
                 frames.push(self, home, &request, number);
             }
             doubtful.push(Doubtful {
@@ -155,7 +158,11 @@ impl AntiEntropy {
                     if origin == Origin::Fetch
                         && let Some(holder) = self.source_of_missed(of) =>
                 {
-                    let fetch = Operation::Fetch(of.key.partition, of.key.hash, None);
+                    let fetch = Operation::Fetch(call::Fetch {
+                        partition: of.key.partition,
+                        hash: of.key.hash,
+                        than: None,
+                    });
                     frames.push(self, holder, &fetch, number);
                 }
                 Fate::Leave => {}
@@ -245,7 +252,11 @@ impl AntiEntropy {
             let is_newest =
                 |state: &Option<HomeState>| state.is_some_and(|state| state.held == newest);
             if let Some(holder) = of.states.iter().position(is_newest) {
-                let fetch = Operation::Fetch(of.key.partition, of.key.hash, None);
+                let fetch = Operation::Fetch(call::Fetch {
+                    partition: of.key.partition,
+                    hash: of.key.hash,
+                    than: None,
+                });
                 to.push(self, of.homes[holder], &fetch, number);
             }
             return;
@@ -257,7 +268,11 @@ impl AntiEntropy {
             for &home in barred {
                 let floor = of.states[home].unwrap_or_default().floor;
                 let key = ByteSlice::new(of.key.bytes);
-                let restore = Operation::Restore(key, record.into(), to_wire(floor));
+                let restore = Operation::Restore(call::Restore {
+                    key,
+                    record: record.into(),
+                    floor: to_wire(floor),
+                });
                 to.push(self, of.homes[home], &restore, number);
             }
         });
@@ -352,20 +367,26 @@ fn read_all(response: &mut Response<'_>) -> Result<(Vec<EvictionReply>, usize), 
     let mut replies = Vec::new();
     for _ in 0..response.count {
         let state = |state| EvictionReply::State(Some(state).filter(|_| response.is_complete));
-        replies.push(match response.answers.read()? {
-            Answer::Summary(held) => state(HomeState {
+        let answer = response.answers.read()?;
+        replies.push(match ReadReply::of(answer) {
+            Some(ReadReply::Summary { held }) => state(HomeState {
                 held: held.map(|held| held.stamp),
                 is_mergeable: held.is_some_and(|held| held.kind.is_mergeable()),
                 ..HomeState::default()
             }),
-            Answer::Evicted(floor) => state(HomeState {
-                floor: from_wire(floor),
+            Some(ReadReply::Evicted { up_to: floor }) => state(HomeState {
+                floor,
                 ..HomeState::default()
             }),
-            Answer::Dropped(count) => EvictionReply::Changed(count),
-            Answer::Applied(_) => EvictionReply::Changed(1),
-            Answer::Page(count, records, _) => EvictionReply::Records(count, records.to_vec()),
-            // Refused, or not a valid answer.
+            _ if let Some(fetched) = call::Fetched::of(answer) => {
+                EvictionReply::Records(fetched.count, fetched.records.to_vec())
+            }
+            _ if let Some(EvictReply::Dropped { count }) = EvictReply::of(answer) => {
+                EvictionReply::Changed(count)
+            }
+            _ if let Some(WriteReply::Applied { .. }) = WriteReply::of(answer) => {
+                EvictionReply::Changed(1)
+            }
             _ => EvictionReply::Changed(0),
         });
     }

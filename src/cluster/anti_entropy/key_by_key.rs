@@ -22,7 +22,7 @@ use super::evicted::{Doubtful, EvictionReply, Frames, KEYS_A_CALL};
 use super::session::FRAME_BYTES;
 use quorate_core::model::{PartitionId, RecordRef, Stamp, lock};
 use quorate_core::ring::{Phase, View};
-use quorate_core::wire::Operation;
+use quorate_core::wire::{Operation, call};
 use quorate_protocol::HomeState;
 use quorate_store::Store;
 
@@ -133,7 +133,10 @@ impl AntiEntropy {
                 if let Some(record) = record.filter(is_needed)
                     && !self.parts.replica.is_in_progress(record, now)
                 {
-                    let write = Operation::Write(ByteSlice::new(of.key.bytes), record.into());
+                    let write = Operation::Write(call::Write {
+                        key: ByteSlice::new(of.key.bytes),
+                        record: record.into(),
+                    });
                     to.push(self, home, &write, number);
                 }
             });

@@ -6,8 +6,9 @@ use std::sync::{Arc, Mutex};
 use serde_bytes::Bytes as ByteSlice;
 
 use quorate_core::digest::{Encoder, Item, SYMBOL_BYTES, SessionKey};
-use quorate_core::model::{Digest, Epoch, PartitionId, Stamp, lock};
-use quorate_core::wire::{Answer, Refusal, SessionWords, StateWords, WireRecord, encode};
+use quorate_core::model::{Digest, Epoch, PartitionId, lock};
+use quorate_core::wire::call::{self, Call};
+use quorate_core::wire::{Answer, Refusal, SessionWords, WireRecord, encode};
 use quorate_protocol::STATE_BYTES;
 use quorate_store::{States, Store};
 
@@ -48,14 +49,13 @@ impl Responder {
     }
 
     /// Begins a comparison.
-    pub fn compare(
-        &self,
-        partition: PartitionId,
-        key: SessionWords,
-        epoch: Epoch,
-        count: u32,
-        out: &mut Vec<u8>,
-    ) {
+    pub fn compare(&self, call: call::Compare, out: &mut Vec<u8>) {
+        let call::Compare {
+            partition,
+            session: key,
+            epoch,
+            count,
+        } = call;
         let states = self.read(partition, epoch);
         let items = states.iter().map(|&(key, state)| Item { key, state });
         let mut session = Session {
@@ -75,26 +75,27 @@ impl Responder {
     }
 
     /// Sends more symbols of a comparison.
-    pub fn symbols(&self, key: SessionWords, from: u64, count: u32, out: &mut Vec<u8>) {
+    pub fn symbols(&self, call: call::Symbols, out: &mut Vec<u8>) {
+        let call::Symbols {
+            session: key,
+            from,
+            count,
+        } = call;
         let mut sessions = self.sessions();
         let found = sessions.iter_mut().find(|session| session.key == key);
         match found.filter(|session| session.made == from) {
             Some(session) => session.send_symbols(count, out),
-            None => encode(&Answer::Refused(Refusal::NoSession), out),
+            None => encode(&call.answer(Err(Refusal::NoSession)), out),
         }
     }
 
     /// A page of states in their order, beginning after `after`.
-    pub fn states(
-        &self,
-        partition: PartitionId,
-        epoch: Epoch,
-        after: Option<StateWords>,
-        out: &mut Vec<u8>,
-    ) {
-        let mut states = self.read(partition, epoch);
+    pub fn states(&self, call: call::States, out: &mut Vec<u8>) {
+        let mut states = self.read(call.partition, call.epoch);
         states.sort_unstable();
-        let from = after.map_or(0, |after| states.partition_point(|state| *state <= after));
+        let from = call
+            .after
+            .map_or(0, |after| states.partition_point(|state| *state <= after));
         let page = &states[from..states.len().min(from + STATES_A_PAGE)];
         let mut bytes = Vec::with_capacity(page.len() * STATE_BYTES);
         for (key, state) in page {
@@ -102,18 +103,17 @@ impl Responder {
             bytes.extend_from_slice(&state.to_le_bytes());
         }
         let has_more = from + page.len() < states.len();
-        encode(&Answer::States(ByteSlice::new(&bytes), has_more), out);
+        let states = ByteSlice::new(&bytes);
+        encode(&call.answer(Ok(call::StatePage { states, has_more })), out);
     }
 
     /// The records whose key has this hash and that are newer than `than`.
-    pub fn fetch(
-        &self,
-        partition: PartitionId,
-        hash: u64,
-        than: Option<Stamp>,
-        has_stubs: bool,
-        out: &mut Vec<u8>,
-    ) {
+    pub fn fetch(&self, call: call::Fetch, has_stubs: bool, out: &mut Vec<u8>) {
+        let call::Fetch {
+            partition,
+            hash,
+            than,
+        } = call;
         let mut count = 0;
         let mut page = Vec::new();
         self.store.find(partition, hash, has_stubs, |key, record| {
@@ -123,7 +123,15 @@ impl Responder {
                 count += 1;
             }
         });
-        encode(&Answer::Page(count, ByteSlice::new(&page), None), out);
+        let records = ByteSlice::new(&page);
+        encode(
+            &call.answer(Ok(call::Fetched {
+                count,
+                records,
+                next: None,
+            })),
+            out,
+        );
     }
 
     /// The states of a partition. The whole group is read at once, and again only when the requested partition
@@ -167,8 +175,11 @@ impl Session {
             symbol.encode(&mut bytes);
         }
         self.made += u64::from(count);
-        let symbols = Answer::Symbols(self.states, ByteSlice::new(&bytes));
-        encode(&symbols, out);
+        let reply = call::CodedSymbols {
+            states: self.states,
+            symbols: ByteSlice::new(&bytes),
+        };
+        encode(&Answer::of::<call::Symbols>(Ok(reply)), out);
     }
 }
 

@@ -14,7 +14,8 @@ use super::{AntiEntropy, lock};
 use crate::stubs::Stub;
 use quorate_core::digest::{CodedSymbol, Item, SessionKey};
 use quorate_core::model::{Epoch, HashedKey, NodeTag, PartitionId, RecordRef, Stamp, check_key};
-use quorate_core::wire::{Answer, FrameError, FrameReader, Operation, Refusal, WireRecord};
+use quorate_core::wire::call::{CallReply, NoReply, WriteReply};
+use quorate_core::wire::{Answer, FrameError, FrameReader, Operation, Refusal, WireRecord, call};
 use quorate_net::{CallError, Lane, Operations, Response};
 use quorate_node::replica::Written;
 use quorate_protocol::{ComparisonStep, Differences, Exchange, STATE_BYTES};
@@ -102,7 +103,7 @@ impl AntiEntropy {
         while !sessions.is_empty() {
             let mut operations = self.operations();
             for session in &sessions {
-                operations.push(&session.request(epoch));
+                operations.push(session.request(epoch));
             }
             let answers = self.call(peer, &operations, Kind::Compare).await?;
             if answers.len() != sessions.len() {
@@ -299,7 +300,10 @@ impl AntiEntropy {
                     return stubs.push(Stub::of(key, record));
                 }
                 stamps.push(Some(record.stamp()));
-                operations.push(&Operation::Write(ByteSlice::new(key), record.into()));
+                operations.push(call::Write {
+                    key: ByteSlice::new(key),
+                    record: record.into(),
+                });
             });
             return stamps;
         }
@@ -311,11 +315,11 @@ impl AntiEntropy {
                 held = Some(held.map_or(stamp, |held| held.min(stamp)));
             });
         }
-        operations.push(&Operation::Fetch(
+        operations.push(call::Fetch {
             partition,
             hash,
-            Some(held.unwrap_or_default()),
-        ));
+            than: Some(held.unwrap_or_default()),
+        });
         vec![None]
     }
 
@@ -414,16 +418,31 @@ impl Session {
     fn request(&self, epoch: Epoch) -> Operation<'static> {
         let key = (self.key.0, self.key.1);
         match self.step {
-            ComparisonStep::Symbols { from: 0, count } => {
-                Operation::Compare(self.partition, key, epoch, count)
-            }
-            ComparisonStep::Symbols { from, count } => Operation::Symbols(key, from, count),
+            ComparisonStep::Symbols { from: 0, count } => Operation::Compare(call::Compare {
+                partition: self.partition,
+                session: key,
+                epoch,
+                count,
+            }),
+            ComparisonStep::Symbols { from, count } => Operation::Symbols(call::Symbols {
+                session: key,
+                from,
+                count,
+            }),
             ComparisonStep::States { after } => {
                 let after = after.map(|item| (item.key, item.state));
-                Operation::States(self.partition, epoch, after)
+                Operation::States(call::States {
+                    partition: self.partition,
+                    epoch,
+                    after,
+                })
             }
             // Not reached: a session that has ended sends no more requests.
-            ComparisonStep::Done(_) => Operation::States(self.partition, epoch, None),
+            ComparisonStep::Done(_) => Operation::States(call::States {
+                partition: self.partition,
+                epoch,
+                after: None,
+            }),
         }
     }
 
@@ -481,13 +500,25 @@ fn read_all(response: &mut Response<'_>) -> Result<(Vec<Got>, usize), FrameError
 }
 
 fn read(response: &mut Response<'_>) -> Result<Got, FrameError> {
-    Ok(match response.answers.read()? {
-        Answer::Symbols(states, bytes) => {
+    let answer: Answer<'_> = response.answers.read()?;
+    Ok(match answer.reply_to::<call::Write<'_>>() {
+        Ok(WriteReply::Applied { prior }) => Got::Applied(prior.stamp),
+        Ok(WriteReply::Superseded { .. }) => Got::Superseded,
+        Err(NoReply::Refused(refusal)) => Got::Refused(refusal),
+        _ if let Some(call::CodedSymbols {
+            states,
+            symbols: bytes,
+        }) = CallReply::of(answer) =>
+        {
             let mut rest: &[u8] = bytes;
             let symbols = std::iter::from_fn(|| CodedSymbol::decode(&mut rest));
             Got::Symbols(states, symbols.collect())
         }
-        Answer::States(bytes, has_more) => {
+        _ if let Some(call::StatePage {
+            states: bytes,
+            has_more,
+        }) = CallReply::of(answer) =>
+        {
             let number = |bytes: &[u8]| {
                 bytes
                     .iter()
@@ -503,10 +534,9 @@ fn read(response: &mut Response<'_>) -> Result<Got, FrameError> {
                 has_more,
             )
         }
-        Answer::Page(count, records, _) => Got::Records(count, records.to_vec()),
-        Answer::Applied(prior) => Got::Applied(prior.stamp),
-        Answer::Superseded(_) => Got::Superseded,
-        Answer::Refused(refusal) => Got::Refused(refusal),
+        _ if let Some(call::Fetched { count, records, .. }) = CallReply::of(answer) => {
+            Got::Records(count, records.to_vec())
+        }
         _ => {
             warn!("unexpected answer from a peer to a repair request");
             Got::Refused(Refusal::NoSession)

@@ -100,7 +100,6 @@ impl CopySizes {
 
     /// The bytes of any partition, if `partitions` of them take `stored_each` in a store on average. One that is not known
     /// gets the average of those that this node has not measured.
-    #[expect(clippy::cast_precision_loss, reason = "an estimate")]
     pub(super) fn of_each(&self, partitions: u32, stored_each: f64) -> impl Fn(PartitionId) -> f64 {
         let partitions = f64::from(partitions);
         let stored = self.stored as f64;

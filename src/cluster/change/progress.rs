@@ -87,7 +87,6 @@ impl Stored {
     }
 
     /// The bytes of one replica of one partition, on average.
-    #[expect(clippy::cast_precision_loss, reason = "an estimate")]
     pub(super) fn bytes_per_copy(&self) -> f64 {
         self.bytes as f64 / self.copies.max(1) as f64
     }
@@ -283,7 +282,6 @@ fn sides(view: &View, partition: PartitionId) -> [&[NodeTag]; 2] {
 }
 
 /// How many nodes a new home copies a partition from, on average.
-#[expect(clippy::cast_precision_loss, reason = "an estimate")]
 fn copied_from(view: &View) -> f64 {
     let partitions = view.params().partitions.all();
     let counts = partitions.flat_map(|partition| {
@@ -295,12 +293,6 @@ fn copied_from(view: &View) -> f64 {
     sources.max(1) as f64 / f64::from(copies.max(1))
 }
 
-#[expect(
-    clippy::cast_precision_loss,
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    reason = "an estimate, and never negative"
-)]
 pub(super) fn scaled(copies: u64, bytes_each: f64) -> u64 {
     (copies as f64 * bytes_each) as u64
 }

@@ -7,12 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
-use super::keeper::RingKeeper;
+use super::keeper::{RingKeeper, VoteRequest};
 use quorate_command::{Change, Copied, Limit, Reply};
 use quorate_core::model::{
-    Backoff, Database, Flushes, Kind, Lead, Millis, NodeTag, Record, RecordRef, Version,
+    Backoff, Database, Flushes, Kind, Lead, Millis, NodeTag, Record, Version,
 };
-use quorate_core::wire::{Operation, WireProposal, to_wire};
 use quorate_env::Now;
 use quorate_net::Lane;
 use quorate_node::consensus::proposer::answer::{HomeReply, failed, home_reply};
@@ -28,26 +27,6 @@ use quorate_protocol::{
 pub(crate) struct Proposing {
     pub(crate) node: NodeContext,
     pub(crate) keeper: Arc<RingKeeper>,
-}
-
-/// What voters are requested to do in one round.
-struct VoteRequest {
-    epoch: u64,
-    ballot: Version,
-    /// The record to accept, and its lineage; `None`: a promise.
-    proposal: Option<(Record, Vec<u8>)>,
-}
-
-impl VoteRequest {
-    fn operation(&self) -> Operation<'_> {
-        match &self.proposal {
-            None => Operation::RingPromise(self.epoch, to_wire(self.ballot)),
-            Some((record, lineage)) => {
-                let proposal = WireProposal::new(RecordRef::from(record), lineage);
-                Operation::RingAccept(self.epoch, proposal)
-            }
-        }
-    }
 }
 
 impl Proposing {
@@ -157,7 +136,7 @@ impl EpochProposal<'_> {
         };
         let deadline = node.env.clock.monotonic() + self.round;
         let mut operations = node.frame(node.env.clock.wall());
-        operations.push(&request.operation());
+        operations.push(request.operation());
         let others = self
             .voters
             .iter()
@@ -195,7 +174,7 @@ impl EpochProposal<'_> {
         let ballot = request.ballot;
         let keeper = Arc::clone(&self.of.keeper);
         let vote = move || {
-            keeper.vote(&request.operation(), |answer| {
+            keeper.vote(&request, |answer| {
                 home_reply(own, ballot, answer, |record| record.to_record())
             })
         };
@@ -307,6 +286,7 @@ mod tests {
     use quorate_core::ring::{
         MemberState, Partitions, RingMember, RingParams, RingRecord, Role, View,
     };
+    use quorate_core::wire::Operation;
     use quorate_core::wire::{
         FrameError, FrameReader, ResponseHeader, encode, finish_frame, start_frame,
     };
@@ -546,7 +526,7 @@ mod tests {
             let request = operations.read_request().unwrap();
             let operation: Operation<'_> = operations.read().unwrap();
             let mut keeper = self.node(id).keeper;
-            if self.forgets_promises && matches!(operation, Operation::RingPromise(..)) {
+            if self.forgets_promises && matches!(operation, Operation::RingPromise(_)) {
                 // A copy of the keeper makes the promise.
                 let copy = MemoryDisk::default();
                 let file = self.node(id).node.env.disk.read("ring");
@@ -563,7 +543,12 @@ mod tests {
             };
             let mut out = Vec::new();
             let start = start_frame(&header, &mut out);
-            keeper.vote(&operation, |answer| encode(&answer, &mut out));
+            let request = match operation {
+                Operation::RingPromise(call) => call.into(),
+                Operation::RingAccept(call) => call.into(),
+                other => panic!("{other:?}"),
+            };
+            keeper.vote(&request, |answer| encode(&answer, &mut out));
             finish_frame(start, &mut out);
             out
         }

@@ -18,7 +18,8 @@ use super::gaps::EpochGaps;
 use quorate_core::model::{NodeId, NodeTag, PartitionId, Record, RecordRef, Version, lock};
 use quorate_core::ring::RingRecord;
 use quorate_core::wire::{
-    Answer, FrameReader, Operation, Refusal, WireRecord, WireVersion, encode, from_wire, to_wire,
+    Answer, FrameReader, Operation, Refusal, WireProposal, WireRecord, WireVersion, call, encode,
+    from_wire, to_wire,
 };
 use quorate_env::{Disk, DiskError, SeededRng};
 
@@ -49,13 +50,46 @@ fn record_names(record: &RingRecord) -> String {
     shown.join(" ")
 }
 
-/// The ballot of an operation on the next epoch of the ring.
-#[must_use]
-pub fn ring_ballot(operation: &Operation<'_>) -> Version {
-    match *operation {
-        Operation::RingPromise(_, ballot) => from_wire(ballot),
-        Operation::RingAccept(_, proposal) => RecordRef::from(proposal.record).version,
-        _ => Version::default(),
+/// What a voter is requested to do in one round: to promise a ballot for an epoch, or to accept a proposal with it.
+#[derive(Debug)]
+pub struct VoteRequest {
+    pub(super) epoch: u64,
+    /// The ballot of the round.
+    pub ballot: Version,
+    /// A record and its lineage.
+    pub(super) proposal: Option<(Record, Vec<u8>)>,
+}
+
+impl VoteRequest {
+    pub(super) fn operation(&self) -> Operation<'_> {
+        let epoch = self.epoch;
+        let Some((record, lineage)) = &self.proposal else {
+            let ballot = self.ballot.into();
+            return call::RingPromise { epoch, ballot }.into();
+        };
+        let proposal = WireProposal::new(record.into(), lineage);
+        call::RingAccept { epoch, proposal }.into()
+    }
+}
+
+impl From<call::RingPromise> for VoteRequest {
+    fn from(call: call::RingPromise) -> Self {
+        Self {
+            epoch: call.epoch,
+            ballot: call.ballot.into(),
+            proposal: None,
+        }
+    }
+}
+
+impl From<call::RingAccept<'_>> for VoteRequest {
+    fn from(call: call::RingAccept<'_>) -> Self {
+        let record = RecordRef::from(call.proposal.record).to_record();
+        Self {
+            epoch: call.epoch,
+            ballot: record.version,
+            proposal: Some((record, call.proposal.lineage.to_vec())),
+        }
     }
 }
 
@@ -305,39 +339,36 @@ impl RingKeeper {
         Ok(())
     }
 
-    /// Votes on the next epoch: answers [`Operation::RingPromise`] and [`Operation::RingAccept`]. It blocks for the disk.
-    pub fn vote<T>(&self, operation: &Operation<'_>, reply: impl FnOnce(Answer<'_>) -> T) -> T {
+    /// Votes on the next epoch. It blocks for the disk.
+    pub fn vote<T>(&self, request: &VoteRequest, reply: impl FnOnce(Answer<'_>) -> T) -> T {
         let mut vote = self.vote_lock();
-        match self.voted(&mut vote, operation) {
-            Err(refusal) => reply(Answer::Refused(refusal)),
-            Ok(Some(by)) => reply(Answer::Preempted(to_wire(by))),
-            Ok(None) if matches!(operation, Operation::RingAccept(..)) => {
-                reply(Answer::Accepted(false))
-            }
-            Ok(None) => {
-                let accepted = vote.accepted.as_ref();
-                let record = accepted.map(|(record, _)| RecordRef::from(record).into());
-                let lineage = accepted.map(|(_, lineage)| ByteSlice::new(lineage));
-                reply(Answer::Promise(
-                    record,
-                    lineage,
-                    to_wire(Version::default()),
-                ))
-            }
+        let preempted = self.voted(&mut vote, request);
+        if request.proposal.is_some() {
+            return reply(Answer::of::<call::RingAccept<'_>>(preempted.map(
+                |by| match by {
+                    Some(by) => call::AcceptReply::Preempted { by },
+                    None => call::AcceptReply::Accepted {
+                        promises_next: false,
+                    },
+                },
+            )));
         }
+        let accepted = vote.accepted.as_ref();
+        reply(Answer::of::<call::RingPromise>(preempted.map(
+            |by| match by {
+                Some(by) => call::PromiseReply::Preempted { by },
+                None => call::PromiseReply::Promised {
+                    record: accepted.map(|(record, _)| RecordRef::from(record).into()),
+                    lineage: accepted.map(|(_, lineage)| ByteSlice::new(lineage)),
+                    floor: Version::default(),
+                },
+            },
+        )))
     }
 
     /// `Ok(Some)`: it has promised a newer ballot.
-    fn voted(
-        &self,
-        last: &mut Vote,
-        operation: &Operation<'_>,
-    ) -> Result<Option<Version>, Refusal> {
-        let (Operation::RingPromise(epoch, _) | Operation::RingAccept(epoch, _)) = *operation
-        else {
-            return Err(Refusal::Busy);
-        };
-        let ballot = ring_ballot(operation);
+    fn voted(&self, last: &mut Vote, request: &VoteRequest) -> Result<Option<Version>, Refusal> {
+        let VoteRequest { epoch, ballot, .. } = *request;
         let is_unanimous = epoch >= UNANIMOUS;
         let epoch = epoch & !UNANIMOUS;
         let known = self.record();
@@ -357,14 +388,13 @@ impl RingKeeper {
                 ..Vote::default()
             },
         };
-        let is_accept = matches!(operation, Operation::RingAccept(..));
+        let is_accept = request.proposal.is_some();
         if ballot < vote.promised || (ballot == vote.promised && !is_accept) {
             return Ok(Some(vote.promised));
         }
         vote.promised = ballot;
-        if let Operation::RingAccept(_, proposal) = operation {
-            let record = RecordRef::from(proposal.record).to_record();
-            vote.accepted = Some((record, proposal.lineage.to_vec()));
+        if is_accept {
+            vote.accepted.clone_from(&request.proposal);
         }
         self.save(&vote, self.record().as_deref())
             .map_err(|error| {
@@ -457,7 +487,7 @@ mod tests {
     use super::*;
     use quorate_core::model::{HlcTime, NodeTag};
     use quorate_core::ring::{MemberState, RingMember, Role};
-    use quorate_core::wire::WireProposal;
+    use quorate_core::wire::{WireProposal, call};
     use quorate_env::MemoryDisk;
 
     fn ballot(hlc: u64) -> Version {
@@ -473,7 +503,10 @@ mod tests {
     }
 
     fn promise(keeper: &RingKeeper, epoch: u64, hlc: u64) -> String {
-        let promise = Operation::RingPromise(epoch, to_wire(ballot(hlc)));
+        let promise = VoteRequest::from(call::RingPromise {
+            epoch,
+            ballot: to_wire(ballot(hlc)),
+        });
         keeper.vote(&promise, |answer| match answer {
             Answer::Promise(record, ..) => {
                 let value =
@@ -520,7 +553,12 @@ mod tests {
         let keeper = open(&disk);
         assert_eq!(promise(&keeper, 1, 5), "promised None");
         let record = Record::value(ballot(5), None, Bytes::from_static(b"ring"));
-        let accept = |epoch| Operation::RingAccept(epoch, WireProposal::new((&record).into(), b""));
+        let accept = |epoch| {
+            VoteRequest::from(call::RingAccept {
+                epoch,
+                proposal: WireProposal::new((&record).into(), b""),
+            })
+        };
         keeper.vote(&accept(1), |answer| {
             assert_eq!(answer, Answer::Accepted(false));
         });

@@ -12,7 +12,7 @@ use super::decide::Proposing;
 use super::keeper::RingKeeper;
 use quorate_core::model::{NodeTag, PartitionId, lock, majority};
 use quorate_core::ring::RingRecord;
-use quorate_core::wire::{Answer, FrameReader, NodeCensus, Operation, StopIntent};
+use quorate_core::wire::{FrameReader, NodeCensus, Operation, StopIntent, call};
 use quorate_net::FrameContext;
 use quorate_node::calls::collector::Collector;
 use quorate_node::context::NodeContext;
@@ -61,7 +61,7 @@ impl Proposing {
         let voters = record.voters();
         let now = self.node.env.clock.now();
         let (collector, mut replies) = Collector::new(voters.len(), |response| {
-            Ok(matches!(response.answers.read()?, Answer::Released))
+            Ok(response.reply_to::<call::Permit>()? == Ok(call::Confirmed))
         });
         let mut lacking = majority(voters.len());
         for (voter, disk) in voters {
@@ -79,7 +79,10 @@ impl Proposing {
                 ring: Some(record.epoch),
                 ..operations.context().clone()
             });
-            operations.push(&Operation::Permit(record.epoch, disk));
+            operations.push(call::Permit {
+                epoch: record.epoch,
+                disk,
+            });
             collector.call(node, voter, &operations, now.monotonic + PERMIT_AT_HOLDER);
         }
         drop(collector);
@@ -92,7 +95,7 @@ impl Proposing {
     }
 }
 
-/// The reply of this node to [`Operation::Census`].
+/// The reply of this node to [`call::Census`].
 pub fn own_census(service: &ReplicaService, keeper: &RingKeeper) -> NodeCensus {
     let view = Arc::clone(&service.view.borrow());
     let replica = &service.replica;
@@ -121,7 +124,7 @@ pub fn own_census(service: &ReplicaService, keeper: &RingKeeper) -> NodeCensus {
     }
 }
 
-/// The reply of this node to [`Operation::StopCensus`].
+/// The reply of this node to [`call::StopCensus`].
 pub fn own_stop_census(service: &ReplicaService, keeper: &RingKeeper) -> (NodeCensus, StopIntent) {
     let replica = &service.replica;
     let intent = match *lock(&replica.stop_intent) {
@@ -140,7 +143,7 @@ pub(crate) async fn request_census(
     ask_for_census(node, &Operation::Census, peers, wait_max).await
 }
 
-/// Like [`request_census`], for any operation whose answer is [`Answer::Census`].
+/// Like [`request_census`], for any operation whose reply is a [`call::CensusReport`].
 pub(crate) async fn ask_for_census<T: DeserializeOwned + Send + 'static>(
     node: &NodeContext,
     operation: &Operation<'_>,
@@ -149,9 +152,9 @@ pub(crate) async fn ask_for_census<T: DeserializeOwned + Send + 'static>(
 ) -> BTreeMap<NodeTag, T> {
     let now = node.env.clock.now();
     let (collector, mut replies) = Collector::new(peers.len(), |response| {
-        Ok(match response.answers.read()? {
-            Answer::Census(census) => Some((response.clock, FrameReader::new(census).read()?)),
-            _ => None,
+        Ok(match response.reply_to::<call::Census>()? {
+            Ok(census) => Some((response.clock, FrameReader::new(census.encoded).read()?)),
+            Err(_) => None,
         })
     });
     let mut operations = node.frame(now.wall);

@@ -186,14 +186,13 @@ impl Restart {
             .clock
             .hlc
             .observe(label.clock, wall)
-            .map_err(|_drift| Flaw::Future)?;
+            .map_err(|_| Flaw::Future)?;
         for &(number, up_to) in &label.flushes {
-            let database =
-                Database::try_from(i64::from(number)).map_err(|_unknown| Flaw::Damaged(0))?;
+            let database = Database::try_from(i64::from(number)).map_err(|_| Flaw::Damaged(0))?;
             self.replica
                 .flushes
                 .flush(database, up_to, wall)
-                .map_err(|_drift| Flaw::Future)?;
+                .map_err(|_| Flaw::Future)?;
         }
         Ok(())
     }

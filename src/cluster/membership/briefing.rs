@@ -15,11 +15,11 @@ use crate::membership::servers::ServerList;
 use quorate_core::model::{Millis, NodeId, NodeTag};
 use quorate_core::msgpack::{decode, encode_named};
 use quorate_core::ring::{LossState, Member, Phase, epoch_of};
-use quorate_core::wire::{Answer, Operation};
+use quorate_core::wire::call;
 use quorate_net::{CallError, Lane};
 use quorate_node::context::NodeContext;
 
-/// The argument of [`Operation::Proxy`].
+/// The argument of [`call::Proxy`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum ProxyRequest {
     /// To a seed. The reply is an [`Outline`].
@@ -149,12 +149,14 @@ impl ProxyRequest {
         let clock = node.env.clock.clone();
         let call = node.call(to, Lane::Foreground, clock.monotonic() + wait);
         let sent = call.send_one(
-            &Operation::Proxy(ByteSlice::new(&encode_named(self))),
-            move |response| {
+            call::Proxy {
+                request: ByteSlice::new(&encode_named(self)),
+            },
+            move |reply, response| {
                 hybrid.note_of(false, response.clock, clock.wall());
-                Ok(match response.answers.read()? {
-                    Answer::Proxy(reply) => Some(decode(reply)?),
-                    _ => None,
+                Ok(match reply {
+                    Ok(reply) => Some(decode(reply.encoded)?),
+                    Err(_) => None,
                 })
             },
         );

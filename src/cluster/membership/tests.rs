@@ -644,9 +644,7 @@ async fn bytes_a_second(nodes: u16, partitions: u16, is_published: bool, changes
     for node in all {
         node.kill(&network).await;
     }
-    #[expect(clippy::cast_precision_loss, reason = "some megabytes")]
     let sent = sent as f64;
-    #[expect(clippy::cast_precision_loss, reason = "few epochs")]
     let epochs = epochs as f64;
     sent / f64::from(nodes) / (Epoch::DURATION.as_secs_f64() * epochs)
 }

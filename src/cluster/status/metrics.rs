@@ -155,7 +155,6 @@ impl NodeStatus {
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "metrics are doubles")]
 fn seconds(ms: i64) -> f64 {
     ms as f64 / 1e3
 }

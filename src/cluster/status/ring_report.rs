@@ -338,10 +338,5 @@ fn share(held: usize, copies: usize) -> f64 {
     if copies == 0 {
         return 0.0;
     }
-    #[expect(
-        clippy::cast_precision_loss,
-        reason = "at most 16 copies of 32,768 partitions"
-    )]
-    let share = held as f64 / copies as f64;
-    share
+    held as f64 / copies as f64
 }

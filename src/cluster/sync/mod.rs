@@ -61,7 +61,7 @@ use crate::image::Restart;
 use crate::stubs::Stub;
 use quorate_core::model::{Backoff, HlcTime, NodeTag, PartitionId, majority_u8};
 use quorate_core::ring::{LossState, Member, MemberState, Phase, Role, View};
-use quorate_core::wire::{FrameError, Operation};
+use quorate_core::wire::{FrameError, Operation, call};
 use quorate_net::{CallError, Lane, Response, time_budget};
 use quorate_node::context::NodeContext;
 use quorate_node::replica::Replica;
@@ -574,11 +574,15 @@ impl SyncTask {
             let after = at.and_then(|copied| copied.after);
             let partition = *partition;
             let known = at.and_then(|copied| copied.known.as_ref());
-            operations.push(&match known {
+            operations.push(match known {
                 Some(known) => known
                     .buckets
                     .request(ScanSlice { partition, after }, progress.ring),
-                None => Operation::Scan(partition, after, progress.ring),
+                None => Operation::Scan(call::Scan {
+                    partition,
+                    after,
+                    ring: progress.ring,
+                }),
             });
             if operations.bytes() > REQUEST_BYTES_MAX {
                 break;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{Progress, SyncTask};
 use quorate_core::model::PartitionId;
 use quorate_core::ring::View;
-use quorate_core::wire::{Answer, FrameReader, NodeCensus, Operation};
+use quorate_core::wire::{FrameReader, NodeCensus, call};
 use quorate_net::Lane;
 
 impl SyncTask {
@@ -17,13 +17,12 @@ impl SyncTask {
         let homes = BTreeSet::from_iter(view.homes(PartitionId(0)).iter().copied());
         for home in &(&homes & &progress.holders) - &progress.proven {
             let deadline = self.node.env.clock.monotonic() + self.node.timeout;
-            let census = self.node.call(home, Lane::Foreground, deadline).ask(
-                &Operation::Census,
-                |answer| match answer {
-                    Answer::Census(census) => FrameReader::new(census).read::<NodeCensus>().ok(),
-                    _ => None,
-                },
-            );
+            let census = self
+                .node
+                .call(home, Lane::Foreground, deadline)
+                .ask(call::Census, |census| {
+                    FrameReader::new(census.encoded).read::<NodeCensus>().ok()
+                });
             if census
                 .await
                 .is_some_and(|of| of.is_proven && of.epoch == progress.ring)

@@ -26,7 +26,8 @@ use zstd::bulk::Compressor;
 use super::buckets::Buckets;
 use crate::image::Restart;
 use quorate_core::model::{Digest, PartitionId, Version, lock};
-use quorate_core::wire::{Answer, FrameReader, Seal, WireRecord, encode, from_wire, to_wire};
+use quorate_core::wire::call::{self, ScanReply};
+use quorate_core::wire::{Answer, FrameReader, Seal, WireRecord, encode};
 use quorate_env::give_way;
 use quorate_node::replica::Replica;
 use quorate_store::{KeyList, ScanSlice, Store};
@@ -57,21 +58,31 @@ impl RecordPage {
     /// The page in an answer, if it is one.
     #[must_use]
     pub fn from_answer(answer: &Answer<'_>) -> Option<Self> {
-        let (count, records, next, floor, seal) = match *answer {
-            Answer::Page(count, records, next) => (count, records, next, None, None),
-            Answer::PageOfRest(count, records, next, floor) => {
-                (count, records, next, Some(floor), None)
-            }
-            Answer::SealedPage(count, records, next, floor, seal) => {
-                (count, records, next, Some(floor), Some(seal))
-            }
-            _ => return None,
+        let (count, records, next, floor, seal) = match answer.reply_to::<call::Scan>().ok()? {
+            ScanReply::Whole {
+                count,
+                records,
+                next,
+            } => (count, records, next, Version::default(), None),
+            ScanReply::Rest {
+                count,
+                records,
+                next,
+                floor,
+            } => (count, records, next, floor, None),
+            ScanReply::Sealed {
+                count,
+                records,
+                next,
+                floor,
+                seal,
+            } => (count, records, next, floor, Some(seal)),
         };
         Some(Self {
             count,
             records: records.to_vec(),
             next,
-            floor: floor.map(from_wire).unwrap_or_default(),
+            floor,
             seal,
         })
     }
@@ -80,14 +91,29 @@ impl RecordPage {
     #[must_use]
     pub fn answer(&self) -> Answer<'_> {
         let records = ByteSlice::new(&self.records);
-        let floor = to_wire(self.floor);
-        match self.seal {
-            Some(seal) => Answer::SealedPage(self.count, records, self.next, floor, seal),
-            None if self.floor > Version::default() => {
-                Answer::PageOfRest(self.count, records, self.next, floor)
-            }
-            None => Answer::Page(self.count, records, self.next),
-        }
+        let Self {
+            count, next, floor, ..
+        } = *self;
+        Answer::of::<call::Scan>(Ok(match self.seal {
+            Some(seal) => ScanReply::Sealed {
+                count,
+                records,
+                next,
+                floor,
+                seal,
+            },
+            None if floor > Version::default() => ScanReply::Rest {
+                count,
+                records,
+                next,
+                floor,
+            },
+            None => ScanReply::Whole {
+                count,
+                records,
+                next,
+            },
+        }))
     }
 
     /// Unpacks and verifies the page's records. This takes up to a millisecond for each megabyte.
@@ -100,8 +126,7 @@ impl RecordPage {
             return Ok(self);
         };
         if seal.unpacked_bytes.is_some() {
-            self.records =
-                zstd::bulk::decompress(&self.records, room).map_err(|_malformed| BrokenSeal)?;
+            self.records = zstd::bulk::decompress(&self.records, room).map_err(|_| BrokenSeal)?;
         }
         (self.digest() == seal.digest)
             .then_some(self)

@@ -219,7 +219,7 @@ impl Restorer {
             .iter()
             .filter(|copy| copy.next() == SealStep::Ask(home))
         {
-            operations.push(&copy.buckets.request(copy.slice(), pass.view.version()));
+            operations.push(copy.buckets.request(copy.slice(), pass.view.version()));
             if operations.bytes() > REQUEST_BYTES_MAX {
                 break;
             }

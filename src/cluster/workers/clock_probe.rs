@@ -21,7 +21,7 @@ use tracing::{info, warn};
 use super::lead_file::store_leads;
 use quorate_core::model::{HlcTime, Lead, Millis, NodeTag, lock};
 use quorate_core::ring::{Role, View};
-use quorate_core::wire::{Answer, Operation};
+use quorate_core::wire::call;
 use quorate_env::{Clock, until_tick};
 use quorate_net::{CallError, Lane, Response};
 use quorate_node::clock::agreed_clock::{AgreedClock, MachineTime};
@@ -417,7 +417,7 @@ impl ClockProbe {
     ) -> Option<impl Future<Output = Result<Option<Reading>, CallError>> + use<>> {
         let clock = &self.agreed;
         let mut operations = self.node.frame(clock.wall());
-        operations.push(&Operation::Clock);
+        operations.push(call::Clock);
         let deadline = clock.monotonic() + ANSWER_MAX;
         let requested = clock.running_for();
         let clock = Arc::clone(clock);
@@ -429,16 +429,16 @@ impl ClockProbe {
                 .clock
                 .note_peer(peer, response.clock, clock.monotonic());
             let now = clock.running_for();
-            Ok(match response.answers.read()? {
-                Answer::Clock(machine, agreed) => Some(Reading::new(
-                    machine,
-                    agreed,
+            let clocks = response.reply_to::<call::Clock>()?.ok();
+            Ok(clocks.map(|clocks| {
+                Reading::new(
+                    clocks.machine,
+                    clocks.agreed,
                     response.clock,
                     requested,
                     now,
-                )),
-                _ => None,
-            })
+                )
+            }))
         };
         self.node
             .call(peer, Lane::Foreground, deadline)

@@ -31,7 +31,8 @@ use tokio::time::{Instant, sleep};
 use tracing::debug;
 
 use quorate_core::model::{Backoff, Epoch, NodeTag, PartitionId, Version};
-use quorate_core::wire::{Answer, Operation, WireEviction, to_wire};
+use quorate_core::wire::call::EvictReply;
+use quorate_core::wire::{Operation, WireEviction, to_wire};
 use quorate_env::Clock;
 use quorate_net::{CallError, Lane, Operations, Response, Transport};
 use quorate_node::calls::call;
@@ -279,18 +280,18 @@ impl Message {
             is_filter: matches!(short, Some(Short::Filter(_))),
         });
         let mut operations = Operations::new(self.replica.flushes.frame_context(now.wall));
-        operations.push(&operation);
+        operations.push(operation);
         self.replica.count_eviction_bytes(operations.bytes());
         let replica = Arc::clone(&self.replica);
         let read = move |response: &mut Response<'_>| {
-            Ok(match response.answers.read()? {
-                Answer::Kept => {
+            Ok(match response.reply_to::<WireEviction<'_>>()? {
+                Ok(EvictReply::Kept) => {
                     replica.set_evicts_alone(now.wall);
                     Sent::Done
                 }
-                Answer::Differs => Sent::Differs,
-                Answer::Refused(_) => Sent::Failed,
-                _ => Sent::Done,
+                Ok(EvictReply::NeedsList) => Sent::Differs,
+                Ok(EvictReply::Dropped { .. }) => Sent::Done,
+                Err(_) => Sent::Failed,
             })
         };
         let deadline = now.monotonic + CALL_MAX;

@@ -30,7 +30,7 @@ use tokio::time::{sleep, timeout};
 
 use quorate_core::model::{Epoch, HlcTime, Millis, NodeTag};
 use quorate_core::ring::{Phase, View};
-use quorate_core::wire::{Answer, Operation, PURGE_KEYS_MAX, PurgeStep, WirePurge};
+use quorate_core::wire::{PURGE_KEYS_MAX, PurgeStep, WirePurge};
 use quorate_net::Lane;
 use quorate_node::context::NodeContext;
 use quorate_node::service::ReplicaService;
@@ -226,10 +226,7 @@ impl Purger {
                 continue;
             }
             let call = self.node.call(to, pass.lane, now.monotonic + CALL_MAX);
-            let reply = call.ask(&Operation::Purge(purge), |answer| match answer {
-                Answer::Purge(up_to, votes) => Some((up_to, votes.to_vec())),
-                _ => None,
-            });
+            let reply = call.ask(purge, |voted| Some((voted.up_to, voted.votes.to_vec())));
             calls.push((to, reply));
         }
         for (from, reply) in calls {

@@ -167,7 +167,7 @@ impl Names {
             return Ok(());
         }
         let pattern = Pattern::new(text.as_bytes())
-            .map_err(|_long| AclFault::Limit(PATTERN_BYTES_MAX, "bytes for a pattern"))?;
+            .map_err(|_| AclFault::Limit(PATTERN_BYTES_MAX, "bytes for a pattern"))?;
         let is_prefix = text
             .strip_suffix('*')
             .is_some_and(|rest| !rest.contains(['*', '?', '[', '\\']));

@@ -304,7 +304,7 @@ fn kill_filter(call: Call<'_>) -> Result<KillFilter<'_>, CommandError> {
 /// `CLIENT PAUSE ms [WRITE | ALL]`
 fn pause(call: Call<'_>) -> Result<ClientCommand<'_>, CommandError> {
     let ms = integer(call.word(2)).ok_or(CommandError::TimeoutNumber)?;
-    let ms = u64::try_from(ms).map_err(|_negative| CommandError::NegativeTimeout)?;
+    let ms = u64::try_from(ms).map_err(|_| CommandError::NegativeTimeout)?;
     let is_of_all = match (call.len(), call.upper(3).as_slice()) {
         (3, _) | (_, b"ALL") => true,
         (_, b"WRITE") => false,

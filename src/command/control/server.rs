@@ -183,7 +183,7 @@ pub(crate) fn wait_for_fsync(call: Call<'_>) -> Parsed<'_> {
 
 fn timeout_ms(word: &[u8]) -> Result<u64, CommandError> {
     let ms = integer(word).ok_or(CommandError::TimeoutNumber)?;
-    u64::try_from(ms).map_err(|_negative| CommandError::NegativeTimeout)
+    u64::try_from(ms).map_err(|_| CommandError::NegativeTimeout)
 }
 
 /// `MONITOR`

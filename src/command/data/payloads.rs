@@ -141,7 +141,7 @@ fn expiry(ttl: &[u8], unit: Unit) -> Result<Option<ExpiryArg>, WrongTtl> {
         1.. => unit
             .read(ttl, "restore")
             .map(Some)
-            .map_err(|_overflow| WrongTtl::TooLong),
+            .map_err(|_| WrongTtl::TooLong),
     }
 }
 

@@ -442,7 +442,7 @@ pub(crate) fn append(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
 
 /// `SETRANGE key offset value`
 pub(crate) fn set_range(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
-    let offset = u64::try_from(call.integer(2)?).map_err(|_negative| CommandError::Offset)?;
+    let offset = u64::try_from(call.integer(2)?).map_err(|_| CommandError::Offset)?;
     let update = StringUpdate::SetRange(offset, call.bytes(3));
     call.update(update)
 }

@@ -118,7 +118,7 @@ pub(super) fn copy_in(
 ) -> Replied {
     let own = states.database();
     let into = database.map_or(Ok(own), Database::try_from);
-    let into = into.map_err(|_none| Reply::error("ERR DB index is out of range"))?;
+    let into = into.map_err(|_| Reply::error("ERR DB index is out of range"))?;
     if from == to && into == own {
         return Err(Reply::error(SAME_KEY));
     }
@@ -150,8 +150,8 @@ pub(super) fn move_in(key: &[u8], into: Database, states: &mut States) -> Replie
 /// `MOVE key number`
 pub(crate) fn move_to(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     let number = call.integer(2)?;
-    i32::try_from(number).map_err(|_long| CommandError::NotAnInt)?;
-    let into = Database::try_from(number).map_err(|_none| CommandError::Database)?;
+    i32::try_from(number).map_err(|_| CommandError::NotAnInt)?;
+    let into = Database::try_from(number).map_err(|_| CommandError::Database)?;
     call.key(1)?;
     Ok(JointOperation::Move(into).on(vec![call.bytes(1); 2]))
 }
@@ -174,7 +174,7 @@ pub(crate) fn copy(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
             }
             b"DB" if place + 1 < call.len() => {
                 let number = call.integer(place + 1)?;
-                Database::try_from(number).map_err(|_none| CommandError::Database)?;
+                Database::try_from(number).map_err(|_| CommandError::Database)?;
                 database = Some(number);
                 place += 2;
             }

@@ -155,7 +155,7 @@ pub(super) fn counted(call: Call<'_>) -> Result<(Vec<Bytes>, usize), CommandErro
         (0, _) => 0,
         (2, b"LIMIT") => {
             let most = call.integer(3 + count).unwrap_or(-1);
-            usize::try_from(most).map_err(|_negative| CommandError::Negative("LIMIT"))?
+            usize::try_from(most).map_err(|_| CommandError::Negative("LIMIT"))?
         }
         _ => return Err(CommandError::Syntax),
     };

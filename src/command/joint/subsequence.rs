@@ -30,7 +30,7 @@ impl Subsequence {
     ) -> Result<Reply, Reply> {
         let strings = keys.iter().map(|key| {
             let value = states.with_value(key)?.string();
-            let value = value.map_err(|_type| Reply::error(NO_STRINGS))?;
+            let value = value.map_err(|_| Reply::error(NO_STRINGS))?;
             Ok(value.unwrap_or_default())
         });
         let strings: Vec<Bytes> = strings.collect::<Result<_, Reply>>()?;

@@ -86,11 +86,6 @@ pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
 /// The lowest 32 bits of an argument, which is rounded to a whole number.
 fn bits(args: &Args<'_>, place: usize) -> Result<u32> {
     let number = args.number(place)?.round_ties_even();
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "the remainder has 32 bits; it is 0 for numbers that are not finite"
-    )]
     Ok(number.rem_euclid(4_294_967_296.0) as u32)
 }
 

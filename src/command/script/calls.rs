@@ -309,7 +309,6 @@ fn words_of(words: MultiValue, meter: &Meter) -> mlua::Result<Option<Vec<Bytes>>
                 Bytes::copy_from_slice(&text)
             }
             // Numbers in Lua 5.1 are floats. As in Redis, they are sent with all digits.
-            #[expect(clippy::cast_precision_loss, reason = "as in Redis")]
             Value::Integer(number) => Bytes::from(general(number as f64, 17)),
             Value::Number(number) => Bytes::from(general(number, 17)),
             _ => return Ok(None),

@@ -21,7 +21,6 @@ pub(super) fn from_reply(lua: &Lua, reply: &Reply, meter: &Meter) -> mlua::Resul
         Reply::Status(text) => return named("ok", text),
         Reply::Error(text) => return named("err", text),
         // Numbers in Lua 5.1 are floats.
-        #[expect(clippy::cast_precision_loss, reason = "as in Redis")]
         Reply::Integer(number) => Value::Number(*number as f64),
         Reply::Bulk(bytes) | Reply::Typed(Typed::Verbatim(_, bytes)) => {
             meter.spend_bytes(bytes.len()).map_err(Error::external)?;
@@ -224,7 +223,6 @@ pub(super) fn to_reply(
         return Ok(Reply::Status(lossy(&text)?));
     }
     match table.raw_get("double")? {
-        #[expect(clippy::cast_precision_loss, reason = "numbers in Lua 5.1 are floats")]
         Value::Integer(number) => return Ok(double(number as f64)),
         Value::Number(number) => return Ok(double(number)),
         _ => {}
@@ -283,7 +281,6 @@ fn double(number: f64) -> Reply {
 }
 
 /// Converts a number to an integer reply, without its fraction.
-#[expect(clippy::cast_possible_truncation, reason = "it is in range")]
 const fn whole(number: f64) -> i64 {
     // Numbers out of range become the smallest integer, as in Redis on most processors.
     if number >= -LARGE && number < LARGE {

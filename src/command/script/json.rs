@@ -127,12 +127,10 @@ impl<'de> Visitor<'de> for Decode<'_> {
         Ok(Value::Boolean(is))
     }
 
-    #[expect(clippy::cast_precision_loss, reason = "numbers in Lua 5.1 are floats")]
     fn visit_i64<E>(self, number: i64) -> std::result::Result<Value, E> {
         Ok(Value::Number(number as f64))
     }
 
-    #[expect(clippy::cast_precision_loss, reason = "numbers in Lua 5.1 are floats")]
     fn visit_u64<E>(self, number: u64) -> std::result::Result<Value, E> {
         Ok(Value::Number(number as f64))
     }
@@ -229,7 +227,6 @@ fn write(
         Value::Nil | Value::LightUserData(_) => out.extend_from_slice(b"null"),
         Value::Boolean(is) => out.extend_from_slice(if *is { b"true" } else { b"false" }),
         // Numbers in Lua 5.1 are floats.
-        #[expect(clippy::cast_precision_loss, reason = "as in Redis")]
         Value::Integer(number) => write_number(*number as f64, out, settings)?,
         Value::Number(number) => write_number(*number, out, settings)?,
         Value::String(text) => write_text(&text.as_bytes(), out, meter)?,
@@ -300,7 +297,6 @@ fn array_length(table: &Table, meter: &Meter, settings: &JsonSettings) -> Result
     let mut items = 0_i64;
     for pair in table.pairs::<Value, Value>() {
         meter.spend(1).map_err(Error::external)?;
-        #[expect(clippy::cast_possible_truncation, reason = "whole")]
         let place = match pair?.0 {
             Value::Integer(place) => place,
             Value::Number(place) if place.fract() == 0.0 => place as i64,

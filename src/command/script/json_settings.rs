@@ -92,7 +92,6 @@ impl Values {
                 found.map(|(number, _)| number).ok_or_else(wrong)
             }
             (Self::Between(least, most), _) => {
-                #[expect(clippy::cast_possible_truncation, reason = "as in Redis")]
                 let number = u32::try_from(args.number(place)? as i64).ok();
                 let number = number.filter(|number| (least..=most).contains(number));
                 // Redis names the first argument, whichever is wrong.

@@ -30,7 +30,7 @@ pub(super) fn install(lua: &Lua, meter: &Rc<Meter>) -> Result<()> {
         let times = args.optional(3)?;
         let by = args
             .text(2)
-            .map_err(|_other| args.wrong(2, "string/function/table expected".to_owned()))?;
+            .map_err(|_| args.wrong(2, "string/function/table expected".to_owned()))?;
         gsub(lua, text, pattern, by, times, &own)
     };
     string.raw_set("gsub", lua.create_function(gsub)?)?;
@@ -159,7 +159,6 @@ fn random(lua: &Lua, meter: &Rc<Meter>) -> Result<()> {
             .wrapping_add(0xB)
             & ((1 << 48) - 1);
         own.random.set(next);
-        #[expect(clippy::cast_precision_loss, reason = "of 31 bits")]
         let part = ((next >> 17) % RANDOM_MAX) as f64 / RANDOM_MAX as f64;
         let (low, high) = match (low.map(f64::trunc), high.map(f64::trunc)) {
             (None, _) => return Ok(part),
@@ -175,7 +174,6 @@ fn random(lua: &Lua, meter: &Rc<Meter>) -> Result<()> {
     math.raw_set("random", random)?;
     let randomseed = lua.create_function(move |lua, args: MultiValue| {
         let with = Args::new(lua, &args, "randomseed").number(0)?;
-        #[expect(clippy::cast_possible_truncation, reason = "as in Redis")]
         meter.random.set(seeded(with as i64));
         Ok(())
     })?;
@@ -189,11 +187,6 @@ const fn seeded(with: i64) -> u64 {
 const RANDOM_MAX: u64 = 0x7FFF_FFFF;
 
 /// Converts a number to a length or an index; negative numbers become zero.
-#[expect(
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    reason = "casts of floats saturate"
-)]
 const fn index(number: f64) -> usize {
     number as usize
 }
@@ -253,7 +246,6 @@ fn find(lua: &Lua, args: &Args<'_>, is_find: bool, meter: &Meter) -> Result<Mult
     Ok(found)
 }
 
-#[expect(clippy::cast_precision_loss, reason = "far below 53 bits")]
 const fn number(number: usize) -> Value {
     Value::Number(number as f64)
 }

@@ -80,7 +80,6 @@ fn write_table(table: &Table, depth: usize, out: &mut Vec<u8>, meter: &Meter) ->
         meter.spend(1).map_err(Error::external)?;
         count += 1;
         match pair?.0 {
-            #[expect(clippy::cast_precision_loss, reason = "a table has less entries")]
             Value::Integer(place) if place > 0 => length = length.max(place as f64),
             Value::Number(place) if place > 0.0 && place.fract() == 0.0 => {
                 length = length.max(place);
@@ -88,7 +87,6 @@ fn write_table(table: &Table, depth: usize, out: &mut Vec<u8>, meter: &Meter) ->
             _ => is_array = false,
         }
     }
-    #[expect(clippy::cast_precision_loss, reason = "a table has less entries")]
     if is_array && (length - count as f64).abs() < 0.5 {
         encode::write_array_len(out, as_length(count)).map_err(Error::external)?;
         for place in 1..=count {
@@ -111,8 +109,6 @@ fn as_length(length: usize) -> u32 {
 }
 
 #[expect(
-    clippy::cast_possible_truncation,
-    clippy::cast_precision_loss,
     clippy::float_cmp,
     reason = "this checks whether the shorter form is exact"
 )]
@@ -149,11 +145,6 @@ fn unpack(lua: &Lua, args: &Args<'_>, how_many: Count, meter: &Meter) -> Result<
             text.len()
         )));
     }
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "compared with the length of the text"
-    )]
     let Some(rest) = text.get(offset as usize..) else {
         return Err(Error::runtime(format!(
             "Start offset {offset} greater than input length {}.",
@@ -171,7 +162,6 @@ fn unpack(lua: &Lua, args: &Args<'_>, how_many: Count, meter: &Meter) -> Result<
         count += 1.0;
     }
     if how_many != Count::All {
-        #[expect(clippy::cast_precision_loss, reason = "limited by memory")]
         let next = match reader.rest.len() {
             0 => -1.0,
             rest => (text.len() - rest) as f64,

@@ -40,7 +40,6 @@ pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
                 _ => total = total.saturating_add(item.size),
             }
         }
-        #[expect(clippy::cast_precision_loss, reason = "numbers in Lua 5.1 are floats")]
         Ok(total as f64)
     })?;
     library.raw_set("size", size)?;
@@ -196,7 +195,6 @@ fn pack(args: &Args<'_>, meter: &Meter) -> Result<Vec<u8>> {
                 }
                 continue;
             }
-            #[expect(clippy::cast_possible_truncation, reason = "as in C")]
             b'f' => out.extend((args.number(place)? as f32).to_le_bytes()),
             b'd' => out.extend(args.number(place)?.to_le_bytes()),
             _ => out.extend_from_slice(&integer(args.number(place)?).to_le_bytes()[..item.size]),
@@ -209,11 +207,6 @@ fn pack(args: &Args<'_>, meter: &Meter) -> Result<Vec<u8>> {
 }
 
 /// A number as C converts it to 64 bits.
-#[expect(
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    reason = "as in C"
-)]
 fn integer(number: f64) -> u64 {
     match number < 0.0 {
         true => (number as i64).cast_unsigned(),
@@ -233,11 +226,6 @@ fn unpack(lua: &Lua, args: &Args<'_>, meter: &Meter) -> Result<MultiValue> {
     if at < 1.0 {
         return Err(args.wrong(2, "offset must be 1 or greater".to_owned()));
     }
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "compared with the length"
-    )]
     let mut at = at as usize - 1;
     let mut format = Format::new(&text, "unpack");
     let mut values = MultiValue::new();
@@ -280,12 +268,10 @@ fn unpack(lua: &Lua, args: &Args<'_>, meter: &Meter) -> Result<MultiValue> {
         }
         at += size;
     }
-    #[expect(clippy::cast_precision_loss, reason = "numbers in Lua 5.1 are floats")]
     values.push_back(Value::Number((at + 1) as f64));
     Ok(values)
 }
 
-#[expect(clippy::cast_precision_loss, reason = "numbers in Lua 5.1 are floats")]
 fn read_number(bytes: &[u8], item: &Item) -> f64 {
     let mut little = [0; 8];
     little[..bytes.len()].copy_from_slice(bytes);

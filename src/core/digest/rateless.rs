@@ -141,12 +141,6 @@ impl Mapping {
     /// The paper has s = 1.5. Measured over 40,000 sessions of five differences, its worst case, that
     /// needs 1.76 symbols for each. With 2.25 the first symbols contain fewer items, and 1.72 are
     /// needed. For 1,000 differences and more there is no effect.
-    #[expect(
-        clippy::cast_precision_loss,
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "positive, and rounded the same on every machine: IEEE 754 sums, products, roots"
-    )]
     fn advance(&mut self) {
         self.random = self.random.wrapping_mul(MULTIPLIER);
         let chance = (self.random as f64 + 1.0) / TWO_TO_64;
@@ -354,7 +348,6 @@ mod tests {
     }
 
     /// Symbols for each difference, on average over this many sessions.
-    #[expect(clippy::cast_precision_loss, reason = "small counts")]
     fn overhead(differences: u64, common: u64, sessions: u64) -> f64 {
         let mut taken = 0;
         for session in 0..sessions {

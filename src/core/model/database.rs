@@ -86,7 +86,7 @@ impl TryFrom<i64> for Database {
     type Error = NoDatabase;
 
     fn try_from(number: i64) -> Result<Self, NoDatabase> {
-        let number = u8::try_from(number).map_err(|_negative| NoDatabase)?;
+        let number = u8::try_from(number).map_err(|_| NoDatabase)?;
         if number < COUNT {
             Ok(Self(number))
         } else {

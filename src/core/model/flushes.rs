@@ -132,7 +132,7 @@ impl Flushes {
                 }
                 continue;
             }
-            let database = Database::try_from(i64::from(*number)).map_err(|_none| NotFlushes)?;
+            let database = Database::try_from(i64::from(*number)).map_err(|_| NotFlushes)?;
             flushes.raise(database, up_to);
         }
         Ok(flushes)

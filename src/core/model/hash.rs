@@ -148,10 +148,6 @@ impl Digest {
 #[inline]
 const fn fold(a: u64, b: u64) -> u64 {
     let product = a as u128 * b as u128;
-    #[expect(
-        clippy::cast_possible_truncation,
-        reason = "only the low half is needed"
-    )]
     let low = product as u64;
     low ^ (product >> 64) as u64
 }

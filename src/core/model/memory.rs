@@ -196,12 +196,6 @@ impl MemoryLimit {
 
     /// Up to here the memory of a node is filled before it evicts, with a limit of `factor` times `limit` bytes.
     #[must_use]
-    #[expect(
-        clippy::cast_precision_loss,
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "an estimate, not negative"
-    )]
     pub fn fill_of(limit: u64, factor: f64) -> u64 {
         let limit = (limit as f64 * factor) as u64;
         limit - limit / SPARE_PART

@@ -103,7 +103,6 @@ pub const fn majority(count: usize) -> usize {
 
 /// [`majority`] of a number of replicas.
 #[must_use]
-#[expect(clippy::cast_possible_truncation, reason = "it is at most 128")]
 pub const fn majority_u8(count: u8) -> u8 {
     majority(count as usize) as u8
 }

@@ -63,16 +63,12 @@ fn take(rest: &mut &[u8], depth: usize) -> Result<Option<Reply>, ReplyError> {
         b'+' => Reply::Simple(lossy()),
         b'-' => Reply::Error(lossy()),
         b':' => Reply::Integer(number()?),
-        b',' => Reply::Double(
-            lossy()
-                .parse()
-                .map_err(|_not_a_number| ReplyError::Number)?,
-        ),
+        b',' => Reply::Double(lossy().parse().map_err(|_| ReplyError::Number)?),
         b'#' => Reply::Boolean(text == b"t"),
         b'_' => Reply::Null,
         b'$' | b'=' | b'!' | b'*' | b'~' | b'>' | b'%' if number()? < 0 => Reply::Null,
         b'$' | b'=' | b'!' => {
-            let length = usize::try_from(number()?).map_err(|_negative| ReplyError::Number)?;
+            let length = usize::try_from(number()?).map_err(|_| ReplyError::Number)?;
             if rest.len() < length.saturating_add(2) {
                 return Ok(None);
             }

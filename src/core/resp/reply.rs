@@ -204,7 +204,7 @@ impl<'a> Encoder<'a> {
         text[at..].copy_from_slice(b"\r\n");
         loop {
             at -= 1;
-            text[at] = b'0' + u8::try_from(number % 10).unwrap_or(0);
+            text[at] = b'0' + (number % 10) as u8;
             number /= 10;
             if number == 0 {
                 break;

@@ -426,7 +426,6 @@ mod tests {
     }
 
     #[test]
-    #[expect(clippy::cast_precision_loss, reason = "small counts")]
     fn balance_and_movement_keep_their_bounds() {
         for count in [3u64, 5, 10, 30, 100] {
             let members = equal(count + 1);
@@ -503,9 +502,7 @@ mod tests {
     #[test]
     fn logarithm_is_right() {
         for hash in [1u64, 2, 3, 1 << 20, u64::MAX / 3, u64::MAX / 2, u64::MAX] {
-            #[expect(clippy::cast_precision_loss, reason = "compared to 20 bits")]
             let got = minus_log2(hash) as f64 / 2f64.powi(48);
-            #[expect(clippy::cast_precision_loss, reason = "compared to 20 bits")]
             let want = 64.0 - ((hash | 1) as f64).log2();
             assert!((got - want).abs() < 1e-6, "{hash}: {got} {want}");
         }

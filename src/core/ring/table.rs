@@ -243,13 +243,12 @@ impl MemberTable {
         if u64::from_le_bytes(*sum) != bytes_hash(body) {
             return Err(TableError::Damaged("wrong checksum"));
         }
-        let Format(found) =
-            msgpack::decode(body).map_err(|_not_one| TableError::Damaged("malformed"))?;
+        let Format(found) = msgpack::decode(body).map_err(|_| TableError::Damaged("malformed"))?;
         if found != FORMAT {
             return Err(TableError::Format { found });
         }
         let (_, found_cluster, found, entries): (u32, String, u32, Vec<MemberEntry>) =
-            msgpack::decode(body).map_err(|_error| TableError::Damaged("malformed"))?;
+            msgpack::decode(body).map_err(|_| TableError::Damaged("malformed"))?;
         if found_cluster != cluster {
             let expected = cluster.to_owned();
             return Err(TableError::Cluster {

@@ -1,6 +1,6 @@
 //! The one table that says how each operation is treated.
 
-use super::{FinalRead, Operation};
+use super::{FinalRead, Operation, call};
 
 /// The row of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,6 +57,7 @@ impl OperationClass<'_> {
 impl<'a> Operation<'a> {
     /// The key, the role and the traits of this operation.
     #[inline]
+    #[expect(clippy::too_many_lines, reason = "a table")]
     pub fn class(&self) -> OperationClass<'a> {
         use OperationClass as C;
         use OperationRole::{Hint, Notice, Other, Read, Vote, Write};
@@ -72,44 +73,58 @@ impl<'a> Operation<'a> {
         };
         let open = C::FOR_CLIENTS;
         match *self {
-            Self::Read(key)
-            | Self::Summary(key)
-            | Self::Query(key, _)
+            Self::Read(call::Read { key })
+            | Self::Summary(call::Summary { key })
+            | Self::Query(call::Query { key, .. })
             | Self::Final(
                 FinalRead::Read(key) | FinalRead::Summary(key) | FinalRead::Query(key, _),
             ) => on(key, Read, open | C::NEEDS_IMAGE),
-            Self::ReadLarge(key)
-            | Self::QueryLarge(key, _)
+            Self::ReadLarge(call::ReadLarge { key })
+            | Self::QueryLarge(call::QueryLarge { key, .. })
             | Self::Final(FinalRead::ReadLarge(key) | FinalRead::QueryLarge(key, _)) => {
                 on(key, Read, open | C::NEEDS_IMAGE | C::LARGE_ANSWER)
             }
-            Self::State(key, wanted) => {
+            Self::State(call::State { key, wanted }) => {
                 let large = u8::from(wanted.takes_large) * C::LARGE_ANSWER;
                 on(key, Read, open | C::NEEDS_IMAGE | C::ALONE | large)
             }
-            Self::Write(key, _) => on(key, Write, open | C::NEEDS_ONLY_IMAGE),
-            Self::WriteOnce(key, _) => on(key, Write, open),
-            Self::Expire(key, ..) => on(key, Write, open | C::NEEDS_IMAGE),
-            Self::Restore(key, ..) => on(key, Write, 0),
-            Self::Hint(_, key, _) | Self::HintExpiry(_, key, ..) => on(key, Hint, open),
-            Self::Promise(key, _, ring) | Self::Prepare(key, _, ring) => {
+            Self::Write(call::Write { key, .. }) => on(key, Write, open | C::NEEDS_ONLY_IMAGE),
+            Self::WriteOnce(call::WriteOnce { key, .. }) => on(key, Write, open),
+            Self::Expire(call::Expire { key, .. }) => on(key, Write, open | C::NEEDS_IMAGE),
+            Self::Restore(call::Restore { key, .. }) => on(key, Write, 0),
+            Self::Hint(call::Hint { key, .. }) | Self::HintExpiry(call::HintExpiry { key, .. }) => {
+                on(key, Hint, open)
+            }
+            Self::Promise(call::Promise { key, ring, .. })
+            | Self::Prepare(call::Prepare { key, ring, .. }) => {
                 on(key, Vote(ring), open | C::NEEDS_ONLY_IMAGE)
             }
-            Self::Accept(key, _, ring)
-            | Self::AcceptChange(key, .., ring)
-            | Self::AcceptChanges(key, .., ring) => on(key, Vote(ring), open),
-            Self::Release(key, _) | Self::Decided(key, _) => on(key, Notice, open),
-            Self::HintedRead(key) | Self::HintedSummary(key) => on(key, Other, open),
-            Self::HintedReadLarge(key) => on(key, Other, open | C::LARGE_ANSWER),
-            Self::Update(key, _) | Self::Issue(key, _) | Self::RecallCopies(key) => {
-                on(key, Other, open)
+            Self::Accept(call::Accept { key, ring, .. })
+            | Self::AcceptChange(call::AcceptChange { key, ring, .. })
+            | Self::AcceptChanges(call::AcceptChanges { key, ring, .. }) => {
+                on(key, Vote(ring), open)
             }
-            Self::KeepReplies(key, ..) => on(key, Other, open),
-            Self::FetchReplies(key, _) => on(key, Other, open | C::ALONE | C::LARGE_ANSWER),
-            Self::Usage(key) => on(key, Other, 0),
-            Self::FetchLarge(key) => on(key, Notice, C::ALONE | C::LARGE_ANSWER),
-            Self::Keys(..) => keyless(open | C::SCANS),
-            Self::Scan(..) | Self::ScanDiffering(_) | Self::Count(_) => keyless(C::SCANS),
+            Self::Release(call::Release { key, .. }) | Self::Decided(call::Decided { key, .. }) => {
+                on(key, Notice, open)
+            }
+            Self::HintedRead(call::HintedRead { key })
+            | Self::HintedSummary(call::HintedSummary { key }) => on(key, Other, open),
+            Self::HintedReadLarge(call::HintedReadLarge { key }) => {
+                on(key, Other, open | C::LARGE_ANSWER)
+            }
+            Self::Update(call::Update { key, .. })
+            | Self::Issue(call::Issue { key, .. })
+            | Self::RecallCopies(call::RecallCopies { key }) => on(key, Other, open),
+            Self::KeepReplies(call::KeepReplies { key, .. }) => on(key, Other, open),
+            Self::FetchReplies(call::FetchReplies { key, .. }) => {
+                on(key, Other, open | C::ALONE | C::LARGE_ANSWER)
+            }
+            Self::Usage(call::Usage { key }) => on(key, Other, 0),
+            Self::FetchLarge(call::FetchLarge { key }) => {
+                on(key, Notice, C::ALONE | C::LARGE_ANSWER)
+            }
+            Self::Keys(_) => keyless(open | C::SCANS),
+            Self::Scan(_) | Self::ScanDiffering(_) | Self::Count(_) => keyless(C::SCANS),
             Self::List(_) => keyless(open | C::SCANS | C::ALONE),
             Self::Touch(_) | Self::Settled(_) => keyless(open | C::ALONE),
             Self::Report(_) | Self::Watch(_) | Self::Lease(_) => keyless(C::ALONE),
@@ -117,17 +132,17 @@ impl<'a> Operation<'a> {
             Self::Proxy(_) | Self::Gather(_) => keyless(C::ALONE),
             Self::AwaitRecalls(_)
             | Self::AwaitCopies(_)
-            | Self::Publish(..)
-            | Self::PublishSharded(..)
+            | Self::Publish(_)
+            | Self::PublishSharded(_)
             | Self::Message(_) => keyless(open),
-            Self::Compare(..) | Self::Symbols(..) | Self::States(..) => keyless(C::NEEDS_ROOM),
-            Self::Fetch(..) | Self::Members | Self::Channels(..) => keyless(C::NEEDS_ROOM),
-            Self::Subscribers(..) | Self::Interest | Self::RecallInterest => keyless(0),
-            Self::Hold(..) | Self::Flush(..) | Self::Evict(_) | Self::Purge(_) => keyless(0),
-            Self::Ring(_) | Self::RingPromise(..) | Self::RingAccept(..) => keyless(0),
-            Self::Clock | Self::Permit(..) | Self::HasLost(..) | Self::Survey(_) => keyless(0),
+            Self::Compare(_) | Self::Symbols(_) | Self::States(_) => keyless(C::NEEDS_ROOM),
+            Self::Fetch(_) | Self::Members | Self::Channels(_) => keyless(C::NEEDS_ROOM),
+            Self::Subscribers(_) | Self::Interest | Self::RecallInterest => keyless(0),
+            Self::Hold(_) | Self::Flush(_) | Self::Evict(_) | Self::Purge(_) => keyless(0),
+            Self::Ring(_) | Self::RingPromise(_) | Self::RingAccept(_) => keyless(0),
+            Self::Clock | Self::Permit(_) | Self::HasLost(_) | Self::Survey(_) => keyless(0),
             // Native clients send these, but not to a replica.
-            Self::Describe(_) | Self::Changes(..) | Self::Relay(_) => keyless(0),
+            Self::Describe(_) | Self::Changes(_) | Self::Relay(_) => keyless(0),
         }
     }
 
@@ -137,7 +152,7 @@ impl<'a> Operation<'a> {
         self.class().role == OperationRole::Write
             || matches!(
                 self,
-                Self::Accept(..) | Self::AcceptChange(..) | Self::AcceptChanges(..)
+                Self::Accept(_) | Self::AcceptChange(_) | Self::AcceptChanges(_)
             )
     }
 
@@ -146,7 +161,7 @@ impl<'a> Operation<'a> {
     pub const fn is_message(&self) -> bool {
         matches!(
             self,
-            Self::Message(_) | Self::Publish(..) | Self::PublishSharded(..)
+            Self::Message(_) | Self::Publish(_) | Self::PublishSharded(_)
         )
     }
 

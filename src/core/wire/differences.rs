@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{FrameReader, Operation, Refusal};
+use super::{FrameReader, Operation, Refusal, call};
 use crate::model::{Kind, RecordRef, Stamp};
 
 /// What leads from one state of a key to another.
@@ -18,15 +18,17 @@ impl Differences {
     /// The differences that an `AcceptChange` or an `AcceptChanges` operation carries.
     pub fn of(operation: &Operation<'_>, base: Stamp) -> Result<Self, Refusal> {
         let steps = match operation {
-            Operation::AcceptChange(_, proposal, ..) => {
+            Operation::AcceptChange(call::AcceptChange { proposal, .. }) => {
                 let record = RecordRef::from(proposal.record);
                 record
                     .value
                     .map(|change| vec![(record.kind, Bytes::copy_from_slice(change))])
             }
-            Operation::AcceptChanges(_, proposal, ..) => RecordRef::from(proposal.record)
-                .value
-                .and_then(|list| FrameReader::new(list).read().ok()),
+            Operation::AcceptChanges(call::AcceptChanges { proposal, .. }) => {
+                RecordRef::from(proposal.record)
+                    .value
+                    .and_then(|list| FrameReader::new(list).read().ok())
+            }
             _ => None,
         };
         Ok(Self {

@@ -1,49 +1,20 @@
 //! Reads that one home may complete by itself. `protocol::nearest` explains them.
 
-use serde::{Deserialize, Serialize};
-use serde_bytes::Bytes;
-
-use super::{Answer, Operation, WireRecord};
+use super::{Answer, FinalAnswer, FinalRead, Operation, call};
 use crate::model::{RecordRef, Summary};
-
-/// A read whose caller accepts a final answer. Each variant stands for the [`Operation`] of its name.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the operations describe the variants")]
-pub enum FinalRead<'a> {
-    #[serde(rename = "r", borrow)]
-    Read(&'a Bytes),
-    #[serde(rename = "s", borrow)]
-    Summary(&'a Bytes),
-    #[serde(rename = "rq")]
-    Query(#[serde(borrow)] &'a Bytes, #[serde(borrow)] &'a Bytes),
-    #[serde(rename = "g", borrow)]
-    ReadLarge(&'a Bytes),
-    #[serde(rename = "gq")]
-    QueryLarge(#[serde(borrow)] &'a Bytes, #[serde(borrow)] &'a Bytes),
-}
-
-/// A state that the home would have served to its own client. Each variant stands for the [`Answer`] of its name.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the answers describe the variants")]
-pub enum FinalAnswer<'a> {
-    #[serde(rename = "r", borrow)]
-    Record(WireRecord<'a>),
-    #[serde(rename = "s")]
-    Summary(Summary),
-    #[serde(rename = "rq")]
-    Replies(Summary, #[serde(borrow)] Option<&'a Bytes>),
-}
 
 impl Operation<'_> {
     /// The same read, which accepts a final answer. Any other operation stays as it is.
     #[must_use]
     pub const fn or_final(self) -> Self {
         Self::Final(match self {
-            Self::Read(key) => FinalRead::Read(key),
-            Self::Summary(key) => FinalRead::Summary(key),
-            Self::Query(key, queries) => FinalRead::Query(key, queries),
-            Self::ReadLarge(key) => FinalRead::ReadLarge(key),
-            Self::QueryLarge(key, queries) => FinalRead::QueryLarge(key, queries),
+            Self::Read(call::Read { key }) => FinalRead::Read(key),
+            Self::Summary(call::Summary { key }) => FinalRead::Summary(key),
+            Self::Query(call::Query { key, queries }) => FinalRead::Query(key, queries),
+            Self::ReadLarge(call::ReadLarge { key }) => FinalRead::ReadLarge(key),
+            Self::QueryLarge(call::QueryLarge { key, queries }) => {
+                FinalRead::QueryLarge(key, queries)
+            }
             _ => return self,
         })
     }
@@ -52,17 +23,27 @@ impl Operation<'_> {
     #[must_use]
     pub const fn plain(self) -> Self {
         match self {
-            Self::Final(FinalRead::Read(key)) => Self::Read(key),
-            Self::Final(FinalRead::Summary(key)) => Self::Summary(key),
-            Self::Final(FinalRead::Query(key, queries)) => Self::Query(key, queries),
-            Self::Final(FinalRead::ReadLarge(key)) => Self::ReadLarge(key),
-            Self::Final(FinalRead::QueryLarge(key, queries)) => Self::QueryLarge(key, queries),
+            Self::Final(FinalRead::Read(key)) => Self::Read(call::Read { key }),
+            Self::Final(FinalRead::Summary(key)) => Self::Summary(call::Summary { key }),
+            Self::Final(FinalRead::Query(key, queries)) => {
+                Self::Query(call::Query { key, queries })
+            }
+            Self::Final(FinalRead::ReadLarge(key)) => Self::ReadLarge(call::ReadLarge { key }),
+            Self::Final(FinalRead::QueryLarge(key, queries)) => {
+                Self::QueryLarge(call::QueryLarge { key, queries })
+            }
             _ => self,
         }
     }
 }
 
 impl Answer<'_> {
+    /// Whether the caller needs to ask no other home.
+    #[must_use]
+    pub const fn is_final(&self) -> bool {
+        matches!(self, Self::Final(_))
+    }
+
     /// The same answer, which is final if it shows the `servable` state.
     #[must_use]
     pub fn final_for(self, servable: Option<Summary>) -> Self {
@@ -98,19 +79,21 @@ impl Answer<'_> {
 
 #[cfg(test)]
 mod tests {
+    use serde_bytes::Bytes;
+
     use super::*;
     use crate::model::Record;
-    use crate::wire::{FrameReader, encode, from_wire};
+    use crate::wire::{FrameReader, call, encode, from_wire};
 
     #[test]
     fn a_final_read_is_treated_like_its_plain_one_and_survives_the_wire() {
         let key = Bytes::new(b"key");
         for read in [
-            Operation::Read(key),
-            Operation::Summary(key),
-            Operation::Query(key, key),
-            Operation::ReadLarge(key),
-            Operation::QueryLarge(key, key),
+            Operation::Read(call::Read { key }),
+            Operation::Summary(call::Summary { key }),
+            Operation::Query(call::Query { key, queries: key }),
+            Operation::ReadLarge(call::ReadLarge { key }),
+            Operation::QueryLarge(call::QueryLarge { key, queries: key }),
         ] {
             let mut encoded = Vec::new();
             encode(&read.or_final(), &mut encoded);
@@ -118,7 +101,7 @@ mod tests {
             assert!(matches!(received, Operation::Final(_)));
             assert_eq!((received.plain(), received.class()), (read, read.class()));
         }
-        let of_stand_in = Operation::HintedRead(key);
+        let of_stand_in = Operation::HintedRead(call::HintedRead { key });
         assert_eq!(of_stand_in.or_final(), of_stand_in);
     }
 

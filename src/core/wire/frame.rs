@@ -210,7 +210,7 @@ mod tests {
     };
     use crate::wire::{
         Answer, DotsWanted, LogPosition, Operation, Refusal, Seal, StatePart, StateWanted,
-        WireEviction, WireProposal, WireRelay, WireUpdates,
+        WireEviction, WireProposal, WireRelay, WireUpdates, call,
     };
 
     fn version(hlc: u64, node: u64) -> Version {
@@ -241,16 +241,16 @@ mod tests {
             };
             let key = ByteSlice::new(&key);
             let sent = [
-                Operation::Read(key),
-                Operation::Summary(key),
-                Operation::Write(key, record.into()),
-                Operation::Expire(key, expiry.into(), at.map(|at| (at, 2))),
+                Operation::Read(call::Read { key }),
+                Operation::Summary(call::Summary { key }),
+                Operation::Write(call::Write { key, record: record.into() }),
+                Operation::Expire(call::Expire { key, expiry: expiry.into(), of: at.map(|at| (at, 2)) }),
                 Operation::Members,
-                Operation::Scan(PartitionId(7), at, numbers[3]),
-                Operation::Hint(NodeTag(numbers[0]), key, record.into()),
-                Operation::HintExpiry(NodeTag(numbers[1]), key, expiry.into(), at.map(|at| (at, 1))),
-                Operation::HintedRead(key),
-                Operation::HintedSummary(key),
+                Operation::Scan(call::Scan { partition: PartitionId(7), after: at, ring: numbers[3] }),
+                Operation::Hint(call::Hint { home: NodeTag(numbers[0]), key, record: record.into() }),
+                Operation::HintExpiry(call::HintExpiry { home: NodeTag(numbers[1]), key, expiry: expiry.into(), of: at.map(|at| (at, 1)) }),
+                Operation::HintedRead(call::HintedRead { key }),
+                Operation::HintedSummary(call::HintedSummary { key }),
             ];
             let header = RequestHeader {
                 id: numbers[0],
@@ -275,7 +275,7 @@ mod tests {
             for operation in sent {
                 prop_assert_eq!(reader.read::<Operation<'_>>().unwrap(), operation);
             }
-            let Operation::Write(_, written) = sent[2] else { unreachable!() };
+            let Operation::Write(call::Write { record: written, .. }) = sent[2] else { unreachable!() };
             prop_assert_eq!(RecordRef::from(written), record);
         }
 
@@ -304,6 +304,7 @@ mod tests {
 
     /// Nodes of two versions read each other's frames during an upgrade.
     #[test]
+    #[expect(clippy::too_many_lines, reason = "a table")]
     fn frames_stay_the_same() {
         let at = version(0x1234, 5);
         let expiry = Expiry {
@@ -323,21 +324,51 @@ mod tests {
         let ballot = (0x99, 3);
         let proposal = || WireProposal::new(record, b"lineage");
         let operations = [
-            Operation::Read(key),
-            Operation::Summary(key),
-            Operation::Write(key, record.into()),
-            Operation::Expire(key, expiry.into(), Some((1, 2))),
-            Operation::Restore(key, record.into(), ballot),
-            Operation::Hint(NodeTag(8), key, record.into()),
-            Operation::HintedRead(key),
-            Operation::Scan(PartitionId(7), Some(1), 2),
-            Operation::Promise(key, ballot, 4),
-            Operation::Accept(key, proposal(), 4),
-            Operation::Release(key, ballot),
+            Operation::Read(call::Read { key }),
+            Operation::Summary(call::Summary { key }),
+            Operation::Write(call::Write {
+                key,
+                record: record.into(),
+            }),
+            Operation::Expire(call::Expire {
+                key,
+                expiry: expiry.into(),
+                of: Some((1, 2)),
+            }),
+            Operation::Restore(call::Restore {
+                key,
+                record: record.into(),
+                floor: ballot,
+            }),
+            Operation::Hint(call::Hint {
+                home: NodeTag(8),
+                key,
+                record: record.into(),
+            }),
+            Operation::HintedRead(call::HintedRead { key }),
+            Operation::Scan(call::Scan {
+                partition: PartitionId(7),
+                after: Some(1),
+                ring: 2,
+            }),
+            Operation::Promise(call::Promise {
+                key,
+                ballot,
+                ring: 4,
+            }),
+            Operation::Accept(call::Accept {
+                key,
+                proposal: proposal(),
+                ring: 4,
+            }),
+            Operation::Release(call::Release { key, ballot }),
             Operation::Members,
-            Operation::Ring(None),
-            Operation::RingPromise(4, ballot),
-            Operation::RingAccept(4, proposal()),
+            Operation::Ring(call::Ring { news: None }),
+            Operation::RingPromise(call::RingPromise { epoch: 4, ballot }),
+            Operation::RingAccept(call::RingAccept {
+                epoch: 4,
+                proposal: proposal(),
+            }),
         ];
         let stamp = Stamp {
             value: at,
@@ -372,6 +403,7 @@ mod tests {
 
     /// The rest of what nodes of version 11 send.
     #[test]
+    #[expect(clippy::too_many_lines, reason = "a table")]
     fn later_frames_stay_the_same() {
         let key = ByteSlice::new(b"key");
         let ballot = (0x99, 3);
@@ -382,25 +414,68 @@ mod tests {
         let epoch = Epoch(6);
         let kind = ChannelKind::Pattern;
         let operations = [
-            Operation::ReadLarge(key),
+            Operation::ReadLarge(call::ReadLarge { key }),
             Operation::Clock,
-            Operation::Keys(partition, Some(1), 2),
-            Operation::HintedSummary(key),
-            Operation::Compare(partition, (1, 2), epoch, 3),
-            Operation::Symbols((1, 2), 3, 4),
-            Operation::States(partition, epoch, Some((1, 2))),
-            Operation::Fetch(partition, 1, Some(stamp)),
-            Operation::AcceptChange(key, proposal, stamp, 4),
-            Operation::Hold(1, (2, 3)),
-            Operation::Flush(1, ballot, (2, 3)),
-            Operation::Count(1),
-            Operation::Publish(key, key),
-            Operation::PublishSharded(key, key),
-            Operation::Channels(kind, key, None),
-            Operation::Subscribers(kind, key),
-            Operation::Update(
+            Operation::Keys(call::Keys {
+                partition,
+                after: Some(1),
+                limit: 2,
+            }),
+            Operation::HintedSummary(call::HintedSummary { key }),
+            Operation::Compare(call::Compare {
+                partition,
+                session: (1, 2),
+                epoch,
+                count: 3,
+            }),
+            Operation::Symbols(call::Symbols {
+                session: (1, 2),
+                from: 3,
+                count: 4,
+            }),
+            Operation::States(call::States {
+                partition,
+                epoch,
+                after: Some((1, 2)),
+            }),
+            Operation::Fetch(call::Fetch {
+                partition,
+                hash: 1,
+                than: Some(stamp),
+            }),
+            Operation::AcceptChange(call::AcceptChange {
                 key,
-                WireUpdates {
+                proposal,
+                base: stamp,
+                ring: 4,
+            }),
+            Operation::Hold(call::Hold {
+                databases: 1,
+                flush: (2, 3),
+            }),
+            Operation::Flush(call::Flush {
+                databases: 1,
+                up_to: ballot,
+                flush: (2, 3),
+            }),
+            Operation::Count(call::Count { database: 1 }),
+            Operation::Publish(call::Publish {
+                channel: key,
+                text: key,
+            }),
+            Operation::PublishSharded(call::PublishSharded {
+                channel: key,
+                text: key,
+            }),
+            Operation::Channels(call::Channels {
+                kind,
+                pattern: key,
+                after: None,
+            }),
+            Operation::Subscribers(call::Subscribers { kind, names: key }),
+            Operation::Update(call::Update {
+                key,
+                updates: WireUpdates {
                     coordinator: NodeTag(1),
                     sequence: 2,
                     begun: HlcTime(3),
@@ -409,7 +484,7 @@ mod tests {
                     value_bytes: 5,
                     changes: key,
                 },
-            ),
+            }),
             Operation::Evict(WireEviction {
                 group: 1,
                 epoch,
@@ -452,7 +527,7 @@ mod tests {
                 is_hinted: true,
                 takes_large: false,
             };
-            Operation::State(key, wanted)
+            Operation::State(call::State { key, wanted })
         };
         let dots = DotsWanted {
             count: 1,
@@ -471,11 +546,14 @@ mod tests {
             state(StatePart::Whole),
             state(StatePart::Lengths),
             state(StatePart::Members(key)),
-            Operation::Issue(key, dots),
-            Operation::Describe(1),
-            Operation::Changes(Some(position), key),
+            Operation::Issue(call::Issue { key, wanted: dots }),
+            Operation::Describe(call::Describe { known: 1 }),
+            Operation::Changes(call::Changes {
+                since: Some(position),
+                partitions: key,
+            }),
             Operation::Relay(relay),
-            Operation::Usage(key),
+            Operation::Usage(call::Usage { key }),
         ];
         let seal = Seal {
             digest: 2,
@@ -530,15 +608,21 @@ mod tests {
         let operations = [
             Operation::Interest,
             Operation::RecallInterest,
-            Operation::WriteOnce(key, record),
-            Operation::Prepare(key, ballot, 4),
-            Operation::Decided(key, ballot),
-            Operation::Lease(key),
-            Operation::AwaitRecalls(key),
-            Operation::Touch(key),
-            Operation::Permit(4, 5),
+            Operation::WriteOnce(call::WriteOnce { key, record }),
+            Operation::Prepare(call::Prepare {
+                key,
+                ballot,
+                ring: 4,
+            }),
+            Operation::Decided(call::Decided { key, ballot }),
+            Operation::Lease(call::Lease { request: key }),
+            Operation::AwaitRecalls(call::AwaitRecalls { hashes: key }),
+            Operation::Touch(call::Touch { hashes: key }),
+            Operation::Permit(call::Permit { epoch: 4, disk: 5 }),
             Operation::Census,
-            Operation::Survey(crate::wire::SurveyTopic::Keyspace),
+            Operation::Survey(call::Survey {
+                topic: crate::wire::SurveyTopic::Keyspace,
+            }),
         ];
         let answers = [
             Answer::Stored,

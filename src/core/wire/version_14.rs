@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 
 use super::*;
 use crate::model::Record;
+use crate::model::{ChannelKind, PartitionId, Summary};
 
 const KEY: bytes::Bytes = bytes::Bytes::from_static(b"key");
 const NODE: NodeTag = NodeTag(3);
@@ -70,19 +71,30 @@ fn operations() -> Vec<String> {
         })
     };
     let operations = [
-        Operation::Accept(key, offer, 4),
-        Operation::AcceptChanges(key, offer, STAMP, 4),
-        Operation::AwaitCopies(key),
-        Operation::RecallCopies(key),
+        Operation::Accept(call::Accept {
+            key,
+            proposal: offer,
+            ring: 4,
+        }),
+        Operation::AcceptChanges(call::AcceptChanges {
+            key,
+            proposal: offer,
+            base: STAMP,
+            ring: 4,
+        }),
+        Operation::AwaitCopies(call::AwaitCopies { hashes: key }),
+        Operation::RecallCopies(call::RecallCopies { key }),
         message(Onward::Clients),
         message(Onward::Nobody),
-        Operation::Proxy(key),
-        Operation::Gather(key),
-        Operation::Query(key, key),
-        Operation::QueryLarge(key, key),
-        Operation::List(key),
-        Operation::Watch(key),
-        Operation::Survey(SurveyTopic::Evictions),
+        Operation::Proxy(call::Proxy { request: key }),
+        Operation::Gather(call::Gather { question: key }),
+        Operation::Query(call::Query { key, queries: key }),
+        Operation::QueryLarge(call::QueryLarge { key, queries: key }),
+        Operation::List(call::List { request: key }),
+        Operation::Watch(call::Watch { request: key }),
+        Operation::Survey(call::Survey {
+            topic: SurveyTopic::Evictions,
+        }),
     ];
     let answers = [
         Answer::Proxy(key),

@@ -19,15 +19,27 @@ fn operations() -> Vec<String> {
         at: HlcTime(0x1234),
     };
     let all = [
-        Operation::KeepReplies(key, id, inner),
-        Operation::FetchReplies(key, id),
-        Operation::Read(key).or_final(),
-        Operation::Summary(key).or_final(),
-        Operation::Query(key, inner).or_final(),
-        Operation::ReadLarge(key).or_final(),
-        Operation::QueryLarge(key, inner).or_final(),
-        Operation::Report(inner),
-        Operation::Settled(inner),
+        Operation::KeepReplies(call::KeepReplies {
+            key,
+            id,
+            outcome: inner,
+        }),
+        Operation::FetchReplies(call::FetchReplies { key, id }),
+        Operation::Read(call::Read { key }).or_final(),
+        Operation::Summary(call::Summary { key }).or_final(),
+        Operation::Query(call::Query {
+            key,
+            queries: inner,
+        })
+        .or_final(),
+        Operation::ReadLarge(call::ReadLarge { key }).or_final(),
+        Operation::QueryLarge(call::QueryLarge {
+            key,
+            queries: inner,
+        })
+        .or_final(),
+        Operation::Report(call::Report { hashes: inner }),
+        Operation::Settled(call::Settled { notices: inner }),
     ];
     all.iter().map(line).collect()
 }

@@ -5,11 +5,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde_bytes::Bytes as ByteSlice;
 
+use super::PeerServer;
 use super::deferred::{self, DeferredReply};
-use super::{PeerServer, Requester};
+use super::dispatch::{Served, respond};
 use quorate_command::Pattern;
-use quorate_core::model::{ChannelKind, NodeTag};
-use quorate_core::wire::{Answer, FrameError, FrameReader, Onward, ResponseHeader, encode};
+use quorate_core::model::NodeTag;
+use quorate_core::wire::{
+    FrameError, FrameReader, Onward, ResponseHeader, WireMessage, call, encode,
+};
 use quorate_net::LateResponse;
 use quorate_node::broadcast::Letter;
 use quorate_node::pubsub::Channels;
@@ -18,7 +21,7 @@ impl PeerServer {
     /// Delivers the messages of a frame that contains only messages, and passes them on to proxies.
     pub(super) fn deliver(
         &self,
-        requester: Requester,
+        from: NodeTag,
         frame: &Bytes,
         header: ResponseHeader<'static>,
     ) -> Result<LateResponse, FrameError> {
@@ -27,10 +30,7 @@ impl PeerServer {
         let letters = letters.collect::<Result<Vec<_>, _>>()?;
         let broadcast = self.host.coordinator().broadcast();
         let now = self.service.clock.monotonic();
-        let from = match requester {
-            Requester::Node(node) => node,
-            Requester::Client => NodeTag::default(),
-        };
+
         let channels = broadcast.channels;
         let relayed = broadcast.pass_on(from, &letters);
         let own = Vec::from_iter(letters.iter().map(
@@ -59,11 +59,11 @@ impl PeerServer {
         Ok(Box::pin(async move {
             let mut reply = DeferredReply::new(&header);
             for ((own, is_wanted), relayed) in own.into_iter().zip(relayed.await) {
-                reply.push(&match own.saturating_add(relayed) {
+                reply.push_to::<WireMessage<'_>>(Ok(match own.saturating_add(relayed) {
                     // After a count of 0, the publisher would request the filter again.
-                    0 if is_wanted => Answer::Released,
-                    clients => Answer::Delivered(clients),
-                });
+                    0 if is_wanted => call::MessageReply::Uncounted,
+                    clients => call::MessageReply::Delivered { clients },
+                }));
             }
             reply.finish(&replica, true)
         }))
@@ -73,56 +73,50 @@ impl PeerServer {
         self.host.coordinator().broadcast().channels
     }
 
-    /// Replies with the filter of this node's subscriptions. Returns that the answer is complete.
-    pub(super) fn issue_filter(&self, requester: Requester, out: &mut Vec<u8>) -> bool {
-        let filter = match requester {
-            Requester::Node(peer) => Some(self.channels().issue_filter(peer)),
-            Requester::Client => None,
-        };
-        let bytes = filter.as_ref().map_or(&[][..], |filter| filter.as_bytes());
-        encode(&Answer::Interest(ByteSlice::new(bytes)), out);
-        true
+    /// Replies with the filter of this node's subscriptions.
+    pub(super) fn issue_filter(&self, peer: NodeTag, out: &mut Vec<u8>) -> Served {
+        let filter = self.channels().issue_filter(peer);
+        let bits = ByteSlice::new(filter.as_bytes());
+        respond(call::Interest, Ok(call::Filter { bits }), out)
     }
 
-    /// Drops the filter of a peer that has a new subscription. Returns that the answer is complete.
-    pub(super) fn drop_filter(&self, requester: Requester, out: &mut Vec<u8>) -> bool {
-        if let Requester::Node(peer) = requester {
-            self.channels().peer_interests().on_recall(peer);
-        }
-        encode(&Answer::Interest(ByteSlice::new(&[])), out);
-        true
+    /// Drops the filter of a peer that has a new subscription.
+    pub(super) fn drop_filter(&self, peer: NodeTag, out: &mut Vec<u8>) -> Served {
+        self.channels().peer_interests().on_recall(peer);
+        let bits = ByteSlice::new(&[]);
+        respond(call::RecallInterest, Ok(call::Filter { bits }), out)
     }
 
     /// Lists the channels that clients of this node are subscribed to.
-    pub(super) fn list_channels(
-        &self,
-        kind: ChannelKind,
-        pattern: &[u8],
-        after: Option<&[u8]>,
-        out: &mut Vec<u8>,
-    ) {
+    pub(super) fn list_channels(&self, call: call::Channels<'_>, out: &mut Vec<u8>) -> Served {
         let mut names = Vec::new();
         let mut next = None;
-        if let Ok(pattern) = Pattern::new(pattern) {
-            next = self.channels().names(kind, &pattern, after, &mut names);
+        if let Ok(pattern) = Pattern::new(call.pattern) {
+            let after = call.after.map(|after| &after[..]);
+            next = self
+                .channels()
+                .names(call.kind, &pattern, after, &mut names);
         }
         let names: Vec<&ByteSlice> = names.iter().map(|name| ByteSlice::new(name)).collect();
         let mut encoded = Vec::new();
         encode(&names, &mut encoded);
-        let next = next.as_ref().map(|next| ByteSlice::new(next));
-        encode(&Answer::Channels(ByteSlice::new(&encoded), next), out);
+        let names = ByteSlice::new(&encoded);
+        let next = next.as_deref().map(ByteSlice::new);
+        respond(call, Ok(call::ChannelPage { names, next }), out)
     }
 
     /// Counts the clients of this node that are subscribed to each of these channels.
-    pub(super) fn count_subscribers(&self, kind: ChannelKind, names: &[u8], out: &mut Vec<u8>) {
-        let names = FrameReader::new(names).read::<Vec<&ByteSlice>>();
-        let count = |name: &&ByteSlice| {
-            let count = self.channels().count(kind, name);
-            u32::try_from(count).unwrap_or(u32::MAX)
-        };
+    pub(super) fn count_subscribers(
+        &self,
+        call: call::Subscribers<'_>,
+        out: &mut Vec<u8>,
+    ) -> Served {
+        let names = FrameReader::new(call.names).read::<Vec<&ByteSlice>>();
+        let count = |name: &&ByteSlice| self.channels().count(call.kind, name) as u32;
         let counts: Vec<u32> = names.unwrap_or_default().iter().map(count).collect();
         let mut encoded = Vec::new();
         encode(&counts, &mut encoded);
-        encode(&Answer::Subscribers(ByteSlice::new(&encoded)), out);
+        let counts = ByteSlice::new(&encoded);
+        respond(call, Ok(call::SubscriberCounts { counts }), out)
     }
 }

@@ -16,7 +16,7 @@ use quorate_cluster::status::NodeStatus;
 use quorate_core::model::{Flushes, NodeTag, PartitionId};
 use quorate_core::wire::{
     Answer, CLIENT_VERSION_OLDEST, FrameError, FrameReader, LogPosition, OPERATIONS_MAX, Operation,
-    OperationClass, Refusal, RequestHeader, ResponseFrame, ResponseHeader, encode,
+    OperationClass, Refusal, RequestHeader, ResponseFrame, ResponseHeader, WireRelay, call, encode,
 };
 use quorate_net::{
     CLIENTS_MAX, CallError, FrameContext, Lane, LateResponse, Operations, PeerService, Response,
@@ -87,7 +87,8 @@ impl ClientServer {
                 };
             }
             let wall = parts.status.env.clock.wall();
-            parts.response(id, &Answer::Described(ByteSlice::new(&description), wall))
+            let encoded = ByteSlice::new(&description);
+            parts.response::<call::Describe>(id, Ok(call::ClusterDescription { encoded, wall }))
         }))
     }
 
@@ -106,8 +107,9 @@ impl ClientServer {
         let hashes: Option<Vec<u8>> =
             hashes.map(|hashes| hashes.into_iter().flat_map(u64::to_le_bytes).collect());
         let hashes = hashes.as_deref().map(ByteSlice::new);
+        let position = LogPosition { log, changes };
         self.parts
-            .response(id, &Answer::Changes(LogPosition { log, changes }, hashes))
+            .response::<call::Changes<'_>>(id, Ok(call::ChangedKeys { position, hashes }))
     }
 
     /// Passes operations on to a node that the client cannot reach.
@@ -141,7 +143,8 @@ impl ClientServer {
                 Ok((Some(frame), _turn)) => parts.peer_server.for_client(frame).await,
                 Ok((None, _)) | Err(_) => None,
             };
-            parts.response(id, &Answer::Relayed(frame.as_deref().map(ByteSlice::new)))
+            let frame = frame.as_deref().map(ByteSlice::new);
+            parts.response::<WireRelay<'_>>(id, Ok(call::Relayed { frame }))
         }))
     }
 }
@@ -168,7 +171,7 @@ impl Parts {
     }
 
     /// A response frame with one answer.
-    fn response(&self, id: u64, answer: &Answer<'_>) -> Vec<u8> {
+    fn response<C: call::Call>(&self, id: u64, reply: Result<C::Reply<'_>, Refusal>) -> Vec<u8> {
         let replica: &Replica = &self.status.replica;
         let header = ResponseHeader {
             id,
@@ -180,7 +183,7 @@ impl Parts {
         };
         let mut out = Vec::new();
         let frame = ResponseFrame::start(&header, &mut out);
-        encode(answer, &mut out);
+        encode(&Answer::of::<C>(reply), &mut out);
         frame.finish(false, replica.flushes.encoded().as_deref(), &mut out);
         out
     }
@@ -196,8 +199,8 @@ impl PeerService for ClientServer {
         let mut operations = FrameReader::new(frame);
         let request = operations.read_request()?;
         let late = match (request.count, operations.read()?) {
-            (1, Operation::Describe(known)) => self.describe(request.id, known),
-            (1, Operation::Changes(since, partitions)) => {
+            (1, Operation::Describe(call::Describe { known })) => self.describe(request.id, known),
+            (1, Operation::Changes(call::Changes { since, partitions })) => {
                 out.extend(self.changes(request.id, since, partitions));
                 return Ok(None);
             }
@@ -212,7 +215,7 @@ impl PeerService for ClientServer {
                 let mut is_large = relay.is_large;
                 for operation in relayed(relay.count, relay.operations)? {
                     is_large |= has_large_answer(&operation);
-                    operations.push(&operation);
+                    operations.push(operation);
                 }
                 let lane = if is_large {
                     Lane::Large
@@ -228,8 +231,12 @@ impl PeerService for ClientServer {
                     .serve_for(Requester::Client, frame, out);
             }
         };
-        let refuse =
-            |refusal| out.extend(self.parts.response(request.id, &Answer::Refused(refusal)));
+        let refuse = |refusal| {
+            out.extend(
+                self.parts
+                    .response::<WireRelay<'_>>(request.id, Err(refusal)),
+            );
+        };
         Ok(late.map_err(refuse).ok())
     }
 
@@ -240,7 +247,7 @@ impl PeerService for ClientServer {
             Operation::Relay(relay) => FrameReader::new(relay.operations)
                 .read()
                 .is_ok_and(|first| has_large_answer(&first)),
-            first => has_large_answer(&first) || matches!(first, Operation::Keys(..)),
+            first => has_large_answer(&first) || matches!(first, Operation::Keys(_)),
         })
     }
 }

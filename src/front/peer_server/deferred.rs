@@ -1,5 +1,6 @@
 //! Frames whose response is sent later, so that the responses to later frames need not wait for it.
 
+use quorate_core::wire::call::Call;
 use quorate_core::wire::{
     Answer, FrameError, FrameReader, Operation, Refusal, RequestHeader, ResponseFrame,
     ResponseHeader, encode,
@@ -31,6 +32,11 @@ impl DeferredReply {
     pub(super) fn push(&mut self, answer: &Answer<'_>) {
         encode(answer, &mut self.out);
         self.unanswered = self.unanswered.saturating_sub(1);
+    }
+
+    /// Adds the reply to the next operation, which is a `C`.
+    pub(super) fn push_to<C: Call>(&mut self, reply: Result<C::Reply<'_>, Refusal>) {
+        self.push(&Answer::of::<C>(reply));
     }
 
     /// Adds the `answer` with the value that consists of these parts, which are copied only once.

@@ -48,7 +48,7 @@ impl PeerServer {
         self.host.coordinator().servable_state(key, wall)
     }
 
-    /// Like [`Self::answer`], for the [`Operation::Final`] with this number in its frame.
+    /// Answers the [`Operation::Final`] with this number in its frame. Returns whether the answer is complete.
     pub(super) fn answer_final(
         &self,
         operation: &Operation<'_>,
@@ -60,7 +60,7 @@ impl PeerServer {
         let servable = self.servable(operation, context.ring, context.now.wall);
         let reply = |answer: Answer<'_>, is_complete| {
             let answer = answer.final_for(servable);
-            if matches!(answer, Answer::Final(_)) {
+            if answer.is_final() {
                 finals.insert(number);
             }
             encode(&answer, out);

@@ -9,7 +9,7 @@ use super::PeerServer;
 use super::deferred::{self, DeferredReply};
 use quorate_core::model::Database;
 use quorate_core::wire::{
-    Answer, FrameError, FrameReader, KeysRequest, Operation, ResponseHeader, encode,
+    FrameError, FrameReader, KeysRequest, Operation, ResponseHeader, call, encode,
 };
 use quorate_net::LateResponse;
 use quorate_node::replica::key_pages::{KeysWanted, key_pages};
@@ -31,7 +31,8 @@ impl PeerServer {
             let (listed, is_complete) = service.list_keys(&request).await;
             let mut encoded = Vec::new();
             encode(&listed, &mut encoded);
-            reply.push(&Answer::Listed(ByteSlice::new(&encoded)));
+            let encoded = ByteSlice::new(&encoded);
+            reply.push_to::<call::List<'_>>(Ok(call::Listed { encoded }));
             reply.finish(&service.replica, is_complete)
         })
     }
@@ -45,7 +46,12 @@ impl PeerServer {
     ) -> Result<LateResponse, FrameError> {
         let mut wanted = Vec::new();
         for operation in deferred::operations(frame)? {
-            let Operation::Keys(partition, after, limit) = operation? else {
+            let Operation::Keys(call::Keys {
+                partition,
+                after,
+                limit,
+            }) = operation?
+            else {
                 return Err(FrameError::Mixed);
             };
             if wanted.len() < KEYS_WANTED_MAX {
@@ -67,7 +73,11 @@ impl PeerServer {
                     encode(&(ByteSlice::new(key), held), &mut entries);
                 }
                 let count = u32::try_from(page.entries.len()).unwrap_or(u32::MAX);
-                reply.push(&Answer::Keys(count, ByteSlice::new(&entries), page.next));
+                reply.push_to::<call::Keys>(Ok(call::KeysOfPartition {
+                    count,
+                    entries: ByteSlice::new(&entries),
+                    next: page.next,
+                }));
             }
             let is_complete = |wanted: &KeysWanted| replica.is_complete(wanted.partition);
             let is_complete = wanted.iter().take(pages.len()).all(is_complete);
@@ -89,7 +99,8 @@ impl PeerServer {
                     }
                 }
             }
-            reply.push(&Answer::Counts(ByteSlice::new(&counts)));
+            let pairs = ByteSlice::new(&counts);
+            reply.push_to::<call::Count>(Ok(call::Counts { pairs }));
             reply.finish(&replica, true)
         })
     }

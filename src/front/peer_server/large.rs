@@ -5,16 +5,35 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::PeerServer;
 use super::deferred::DeferredReply;
-use super::{Late, PeerServer};
+use super::dispatch::Served;
 use quorate_core::model::{Body, Millis, RecordRef, Summary};
-use quorate_core::wire::{Answer, Operation, Refusal, ResponseHeader};
+use quorate_core::wire::{Answer, Operation, OperationClass, Refusal, ResponseHeader, call};
 use quorate_env::BytePermit;
 use quorate_net::{LARGE_BYTES, LateResponse};
 use quorate_node::service::large::LargeOperation;
 use quorate_node::service::{Caller, CallerRing};
 
 impl PeerServer {
+    /// Whether the only operation of a frame is for [`Self::move_large`].
+    #[inline]
+    pub(super) fn moves_large(&self, operation: &Operation<'_>, frame: &Bytes) -> bool {
+        match operation {
+            // The others are served in the order of arrival: each change is made to the result of the one before.
+            Operation::AcceptChange(_) | Operation::AcceptChanges(_) => {
+                !self.service.changes_at_once(operation)
+            }
+            Operation::Write(_) | Operation::WriteOnce(_) | Operation::Accept(_)
+                if frame.len() >= LARGE_BYTES =>
+            {
+                true
+            }
+            Operation::Write(_) | Operation::State(_) => self.service.merges_large(operation),
+            _ => operation.class().has(OperationClass::LARGE_ANSWER),
+        }
+    }
+
     /// Runs the only operation of a frame, or refuses it if too many bytes are in transfer already.
     pub(super) fn move_large(
         &self,
@@ -23,17 +42,17 @@ impl PeerServer {
         ring: &CallerRing,
         header: ResponseHeader<'static>,
         wall: Millis,
-    ) -> Late {
+    ) -> Served {
         let keep = |part: &[u8]| frame.slice_ref(part);
         let servable = self.servable(operation, ring, wall);
         let operation = match self.service.large(&operation.plain(), ring, keep) {
             Ok(operation) => operation,
-            Err(refusal) => return Late::Refused(refusal),
+            Err(refusal) => return Served::Refused(refusal),
         };
         let bytes = self.service.bytes_moved(&operation);
         match self.in_transfer.try_acquire(bytes) {
-            Some(turn) => Late::Response(self.aside(operation, servable, turn, bytes, header)),
-            None => Late::Refused(Refusal::Busy),
+            Some(turn) => Served::Later(self.aside(operation, servable, turn, bytes, header)),
+            None => Served::Refused(Refusal::Busy),
         }
     }
 
@@ -64,14 +83,12 @@ impl PeerServer {
                 && let Body::Large(large) = &record.body
             {
                 let answer = |value| {
-                    Answer::Record(Some(
-                        RecordRef {
-                            value: Some(value),
-                            ..record.header()
-                        }
-                        .into(),
-                    ))
-                    .final_for(servable)
+                    let record = RecordRef {
+                        value: Some(value),
+                        ..record.header()
+                    };
+                    let record = Some(record.into());
+                    Answer::from(call::ReadReply::Record { record }).final_for(servable)
                 };
                 reply.push_with_parts(answer, &large.entries().parts());
                 return reply.finish(&service.replica, is_complete);

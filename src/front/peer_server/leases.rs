@@ -10,8 +10,8 @@ use super::finals::FinalAnswers;
 use super::{PeerServer, Requester};
 use quorate_core::model::NodeTag;
 use quorate_core::wire::{
-    Answer, FrameError, FrameReader, LENGTH_BYTES, LeaseMarks, LeaseRequest, Refusal,
-    ResponseHeader, STANDING_SINCE, encode, unpack_hashes,
+    FrameError, FrameReader, LENGTH_BYTES, LeaseMarks, LeaseRequest, Refusal, ResponseHeader,
+    STANDING_SINCE, call, unpack_hashes,
 };
 use quorate_env::Now;
 use quorate_net::LateResponse;
@@ -49,15 +49,20 @@ impl PeerServer {
     }
 
     /// Answers a request about read leases. A far member gets none: the writes of the near ones would wait for it.
-    pub(super) fn serve_lease(&self, from: NodeTag, request: LeaseRequest, out: &mut Vec<u8>) {
+    pub(super) fn serve_lease<'r>(
+        &self,
+        from: NodeTag,
+        request: LeaseRequest,
+        encoded: &'r mut Vec<u8>,
+    ) -> Result<call::LeaseReply<'r>, Refusal> {
         let is_renewal = matches!(
             request,
             LeaseRequest::Renew(..) | LeaseRequest::RenewStanding(_)
         );
         if is_renewal && self.host.coordinator().node().is_far_member(from) {
-            return encode(&Answer::Refused(Refusal::NoSession), out);
+            return Err(Refusal::NoSession);
         }
-        self.service.serve_lease(from, request, out);
+        self.service.serve_lease(from, request, encoded)
     }
 
     /// Answers when the recalls of the keys with these hashes have closed.
@@ -72,7 +77,7 @@ impl PeerServer {
         Box::pin(async move {
             service.recalls_closed(hashes, with_standing).await;
             let mut reply = DeferredReply::new(&header);
-            reply.push(&Answer::Released);
+            reply.push_to::<call::AwaitRecalls<'_>>(Ok(call::RecallsClosed));
             reply.finish(&service.replica, true)
         })
     }

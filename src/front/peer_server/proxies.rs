@@ -11,7 +11,7 @@ use super::PeerServer;
 use super::deferred::DeferredReply;
 use quorate_core::model::NodeTag;
 use quorate_core::wire::{
-    Answer, FrameReader, Operation, RESPONSE_VALUES_BYTES_MAX, ResponseHeader, SurveyTopic, encode,
+    FrameReader, Operation, RESPONSE_VALUES_BYTES_MAX, ResponseHeader, SurveyTopic, call, encode,
 };
 use quorate_net::LateResponse;
 use quorate_node::broadcast::{ChannelNames, Respondents};
@@ -20,7 +20,7 @@ use quorate_node::replica::survey::SurveyReports;
 use quorate_node::ring_wide::RingSurvey;
 
 impl PeerServer {
-    /// Answers [`Operation::Proxy`].
+    /// Answers [`call::Proxy`].
     pub(super) fn attend(
         &self,
         from: NodeTag,
@@ -32,13 +32,14 @@ impl PeerServer {
         Box::pin(async move {
             let mut reply = DeferredReply::new(&header);
             if let Some(encoded) = host.answer(from, &request).await {
-                reply.push(&Answer::Proxy(ByteSlice::new(&encoded)));
+                let encoded = ByteSlice::new(&encoded);
+                reply.push_to::<call::Proxy<'_>>(Ok(call::AttachmentReply { encoded }));
             }
             reply.finish(&replica, true)
         })
     }
 
-    /// Answers [`Operation::Gather`].
+    /// Answers [`call::Gather`].
     pub(super) fn gather(
         &self,
         from: NodeTag,
@@ -71,7 +72,11 @@ async fn ask_proxies(
     let broadcast = coordinator.broadcast();
     let mut encoded = Vec::new();
     match FrameReader::new(question).read() {
-        Ok(Operation::Channels(kind, pattern, after)) => {
+        Ok(Operation::Channels(call::Channels {
+            kind,
+            pattern,
+            after,
+        })) => {
             let page = ChannelNames::merged(
                 broadcast
                     .channel_names(whom, kind, pattern, after.map(|after| &after[..]))
@@ -81,21 +86,22 @@ async fn ask_proxies(
                 &Vec::from_iter(page.names.iter().map(|name| ByteSlice::new(name))),
                 &mut encoded,
             );
-            reply.push(&Answer::Channels(
-                ByteSlice::new(&encoded),
-                page.next.as_deref().map(ByteSlice::new),
-            ));
+            reply.push_to::<call::Gather<'_>>(Ok(call::Gathered::Channels {
+                names: ByteSlice::new(&encoded),
+                next: page.next.as_deref().map(ByteSlice::new),
+            }));
         }
-        Ok(Operation::Subscribers(kind, names)) => {
+        Ok(Operation::Subscribers(call::Subscribers { kind, names })) => {
             let names: Vec<&[u8]> = FrameReader::new(names).read().unwrap_or_default();
             let counts = broadcast.subscribers(whom, kind, &names).await.into_iter();
             encode(
                 &Vec::from_iter(counts.map(|count| u32::try_from(count).unwrap_or(u32::MAX))),
                 &mut encoded,
             );
-            reply.push(&Answer::Subscribers(ByteSlice::new(&encoded)));
+            let counts = ByteSlice::new(&encoded);
+            reply.push_to::<call::Gather<'_>>(Ok(call::Gathered::Subscribers { counts }));
         }
-        Ok(Operation::Survey(topic)) => {
+        Ok(Operation::Survey(call::Survey { topic })) => {
             let mut reports = if topic == SurveyTopic::Addresses {
                 proxy_addresses(coordinator).await
             } else {
@@ -110,7 +116,8 @@ async fn ask_proxies(
                 bytes <= RESPONSE_VALUES_BYTES_MAX
             });
             encode(&reports, &mut encoded);
-            reply.push(&Answer::Surveys(ByteSlice::new(&encoded)));
+            let reports = ByteSlice::new(&encoded);
+            reply.push_to::<call::Gather<'_>>(Ok(call::Gathered::Surveys { reports }));
         }
         _ => {}
     }

@@ -6,7 +6,7 @@ use serde_bytes::Bytes as ByteSlice;
 
 use super::PeerServer;
 use super::deferred::DeferredReply;
-use quorate_core::wire::{Answer, Refusal, ResponseHeader, SurveyTopic, encode};
+use quorate_core::wire::{ResponseHeader, SurveyTopic, call, encode};
 use quorate_env::Tasks;
 use quorate_net::LateResponse;
 use quorate_node::service::ReplicaService;
@@ -23,9 +23,9 @@ impl PeerServer {
         let tasks = self.tasks.clone();
         Box::pin(async move {
             let mut reply = DeferredReply::new(&header);
-            match report(topic, &service, &tasks).await {
-                Some(report) => reply.push(&Answer::Survey(ByteSlice::new(&report))),
-                None => reply.push(&Answer::Refused(Refusal::Busy)),
+            if let Some(report) = report(topic, &service, &tasks).await {
+                let encoded = ByteSlice::new(&report);
+                reply.push_to::<call::Survey>(Ok(call::SurveyReport { encoded }));
             }
             reply.finish(&service.replica, true)
         })

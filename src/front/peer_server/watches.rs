@@ -6,7 +6,7 @@ use serde_bytes::Bytes as ByteSlice;
 
 use super::PeerServer;
 use super::deferred::DeferredReply;
-use quorate_core::wire::{Answer, Refusal, ResponseHeader, WatchRequest, encode};
+use quorate_core::wire::{Refusal, ResponseHeader, WatchRequest, call, encode};
 use quorate_net::LateResponse;
 
 impl PeerServer {
@@ -18,15 +18,11 @@ impl PeerServer {
         let service = Arc::clone(&self.service);
         Box::pin(async move {
             let mut encoded = Vec::new();
-            let answer = match service.serve_watch(request).await {
-                Some(reply) => {
-                    encode(&reply, &mut encoded);
-                    Answer::Watch(ByteSlice::new(&encoded))
-                }
-                None => Answer::Refused(Refusal::NoSession),
-            };
+            let served = service.serve_watch(request).await.ok_or(Refusal::NoSession);
+            let served = served.map(|served| encode(&served, &mut encoded));
+            let encoded = ByteSlice::new(&encoded);
             let mut reply = DeferredReply::new(&header);
-            reply.push(&answer);
+            reply.push_to::<call::Watch<'_>>(served.map(|()| call::Watched { encoded }));
             reply.finish(&service.replica, true)
         })
     }

@@ -111,7 +111,7 @@ pub fn call_node<'f>(
             .map_err(|error| connect(error.to_string()))?;
         let connection = timeout(CONNECT_MAX, connecting)
             .await
-            .map_err(|_elapsed| connect("no reply from this address".to_owned()))?
+            .map_err(|_| connect("no reply from this address".to_owned()))?
             .map_err(|error| connect(error.to_string()))?;
         let node = peer_identity(&connection).map_err(|error| connect(error.to_string()))?;
         let node = node.name().clone();

@@ -48,7 +48,7 @@ use super::transport::{
 };
 use super::trust::{Credentials, Identity, TlsError};
 use quorate_core::model::{MemoryLimit, Metric, NodeId, NodeTag, lock, write_lock};
-use quorate_core::wire::{Answer, Operation, frame_bytes_max};
+use quorate_core::wire::{call, frame_bytes_max};
 use quorate_env::Env;
 
 /// Settings of the endpoint.
@@ -443,14 +443,14 @@ impl GossipNet for Endpoint {
 
     async fn fetch_table(&self, peer: &NodeId) -> Result<Bytes, CallError> {
         let mut operations = Operations::default();
-        operations.push(&Operation::Members);
+        operations.push(call::Members);
         let deadline = self.0.env.clock.monotonic() + FETCH_TABLE_MAX;
         let (sender, receiver) = oneshot::channel();
         let on_response = move |response: Result<Response<'_>, CallError>| {
             let table = match response {
-                Ok(mut response) => match response.answers.read()? {
-                    Answer::Members(table) => Ok(response.frame.slice_ref(table)),
-                    _ => Err(CallError::ConnectionLost),
+                Ok(mut response) => match response.reply_to::<call::Members>()? {
+                    Ok(table) => Ok(response.frame.slice_ref(table.encoded)),
+                    Err(_) => Err(CallError::ConnectionLost),
                 },
                 Err(error) => Err(error),
             };

@@ -18,7 +18,12 @@ impl ReplySink for Nobody {
 fn operations(bytes: usize) -> Operations {
     let mut operations = Operations::new(FrameContext::default());
     let value = Bytes::from(vec![7; bytes]);
-    operations.push_sharing(&serde_bytes::Bytes::new(&value), &value);
+    operations.push_sharing(
+        wire::call::Proxy {
+            request: serde_bytes::Bytes::new(&value),
+        },
+        &value,
+    );
     operations
 }
 
@@ -155,7 +160,12 @@ async fn what_waits_for_all_peers_is_bounded_and_one_frame_fits_for_each() {
     let value = Bytes::from(vec![7; 8 * 1024 * 1024]);
     let call = |lane: &LaneQueue| {
         let mut operations = Operations::new(FrameContext::default());
-        operations.push_sharing(&serde_bytes::Bytes::new(&value), &value);
+        operations.push_sharing(
+            wire::call::Proxy {
+                request: serde_bytes::Bytes::new(&value),
+            },
+            &value,
+        );
         lane.call(&operations, until, Duration::ZERO, Box::new(Nobody))
     };
     let lanes: Vec<_> = (0..8)

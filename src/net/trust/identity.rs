@@ -245,7 +245,7 @@ impl FromStr for Identity {
             .strip_suffix('*')
             .filter(|_| role == Role::Node.as_str());
         let named: Result<NodeId, _> = prefix.unwrap_or(name).parse();
-        let name = named.map_err(|_rule| IdentityError::Name {
+        let name = named.map_err(|_| IdentityError::Name {
             name: name.to_owned(),
         })?;
         Ok(Self {

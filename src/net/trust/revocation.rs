@@ -214,7 +214,7 @@ impl Listed {
             .into_iter()
             .next()
             .ok_or_else(broken)?;
-        let (_, list) = CertificateRevocationList::from_der(&der).map_err(|_parser| broken())?;
+        let (_, list) = CertificateRevocationList::from_der(&der).map_err(|_| broken())?;
         let authority = parse_certificate(authority)?;
         if list.verify_signature(authority.public_key()).is_err() {
             return Err(AuthorityError::OtherList {

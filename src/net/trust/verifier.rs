@@ -160,9 +160,9 @@ impl ClientCertVerifier for CallerVerifier {
         } else {
             let builder =
                 WebPkiClientVerifier::builder_with_provider(roots, Arc::new(default_provider()));
-            builder.build().map_err(|_no_roots| {
-                Refused::error(end_entity, "no authority in ca_file is valid now")
-            })?
+            builder
+                .build()
+                .map_err(|_| Refused::error(end_entity, "no authority in ca_file is valid now"))?
         };
         let verified = chains
             .verify_client_cert(end_entity, intermediates, now)

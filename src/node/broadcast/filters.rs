@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use super::Broadcast;
 use crate::pubsub::interest::{ChannelBits, ChannelFilter, FilterTicket, Interest};
 use quorate_core::model::NodeTag;
-use quorate_core::wire::{Answer, Operation};
+use quorate_core::wire::call;
 use quorate_net::{CallError, Lane, Response};
 
 impl Broadcast<'_> {
@@ -64,14 +64,14 @@ impl Broadcast<'_> {
 
     fn request_filter(self, ticket: FilterTicket) {
         let mut operations = self.operations();
-        operations.push(&Operation::Interest);
+        operations.push(call::Interest);
         let channels = Arc::clone(self.channels);
         let sink = move |response: Result<Response<'_>, CallError>| {
-            let answer = response.ok().map(|mut response| response.answers.read());
-            let filter = match answer.transpose()? {
-                Some(Answer::Interest(filter)) => ChannelFilter::from_bytes(filter),
-                _ => None,
+            let filter = match response {
+                Ok(mut response) => response.reply_to::<call::Interest>()?.ok(),
+                Err(_) => None,
             };
+            let filter = filter.and_then(|filter| ChannelFilter::from_bytes(filter.bits));
             channels.peer_interests().on_reply(ticket, filter);
             Ok(())
         };
@@ -90,11 +90,7 @@ impl Broadcast<'_> {
         // Without a connection, the filter is void.
         while transport.connection(peer).is_some() {
             let call = self.node.call(peer, Lane::Foreground, deadline);
-            if call
-                .ask(&Operation::RecallInterest, |_| Some(()))
-                .await
-                .is_some()
-            {
+            if call.notify(call::RecallInterest).await.is_some() {
                 break;
             }
             if clock.monotonic() >= deadline {

@@ -11,7 +11,7 @@ use super::Broadcast;
 use crate::calls::canvass::canvass;
 use quorate_command::CHANNEL_BYTES_MAX;
 use quorate_core::model::{ChannelKind, NodeTag};
-use quorate_core::wire::{Answer, FrameError, FrameReader, Operation, encode};
+use quorate_core::wire::{FrameError, FrameReader, Operation, call, encode};
 use quorate_net::{Operations, Response};
 
 /// Names of channels that clients are subscribed to, in order.
@@ -74,10 +74,16 @@ impl Broadcast<'_> {
         Box::pin(async move {
             let inquiry = self.inquiry(
                 whom,
-                &Operation::Channels(kind, ByteSlice::new(pattern), after.map(ByteSlice::new)),
+                &Operation::Channels(call::Channels {
+                    kind,
+                    pattern: ByteSlice::new(pattern),
+                    after: after.map(ByteSlice::new),
+                }),
             );
             self.inquire(inquiry, |response| {
-                let Answer::Channels(names, next) = response.answers.read()? else {
+                let Ok(call::ChannelPage { names, next }) =
+                    response.reply_to::<call::Channels<'_>>()?
+                else {
                     return Ok(ChannelNames::default());
                 };
                 let names: Vec<&ByteSlice> = FrameReader::new(names).read()?;
@@ -113,12 +119,15 @@ impl Broadcast<'_> {
             encode(&Vec::from_iter(wanted.map(ByteSlice::new)), &mut encoded);
             let inquiry = self.inquiry(
                 whom,
-                &Operation::Subscribers(kind, ByteSlice::new(&encoded)),
+                &Operation::Subscribers(call::Subscribers {
+                    kind,
+                    names: ByteSlice::new(&encoded),
+                }),
             );
             let counted = self.inquire(inquiry, |response| {
-                Ok(match response.answers.read()? {
-                    Answer::Subscribers(counts) => FrameReader::new(counts).read::<Vec<u32>>()?,
-                    _ => Vec::new(),
+                Ok(match response.reply_to::<call::Subscribers<'_>>()? {
+                    Ok(reply) => FrameReader::new(reply.counts).read::<Vec<u32>>()?,
+                    Err(_) => Vec::new(),
                 })
             });
             for counts in counted.await {
@@ -152,7 +161,9 @@ impl Broadcast<'_> {
             to_peers.extend(self.channels.first_relay().map(|relay| {
                 (
                     vec![relay],
-                    frame(&Operation::Gather(ByteSlice::new(&direct.encoded()))),
+                    frame(&Operation::Gather(call::Gather {
+                        question: ByteSlice::new(&direct.encoded()),
+                    })),
                 )
             }));
         }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde_bytes::Bytes as ByteSlice;
 
 use quorate_core::model::{ChannelKind, Published};
-use quorate_core::wire::{MessageId, Onward, Operation, WireMessage};
+use quorate_core::wire::{MessageId, Onward, Operation, WireMessage, call};
 use quorate_net::LARGE_BYTES;
 
 /// A [`WireMessage`] that owns its text.
@@ -41,8 +41,12 @@ impl Letter {
             is_probe,
         } = match *operation {
             Operation::Message(message) => message,
-            Operation::Publish(channel, text) => older(ChannelKind::Channel, channel, text),
-            Operation::PublishSharded(channel, text) => older(ChannelKind::Shard, channel, text),
+            Operation::Publish(call::Publish { channel, text }) => {
+                older(ChannelKind::Channel, channel, text)
+            }
+            Operation::PublishSharded(call::PublishSharded { channel, text }) => {
+                older(ChannelKind::Shard, channel, text)
+            }
             _ => return None,
         };
         // A long text is most of its frame.

@@ -23,7 +23,7 @@ use crate::pubsub::{Audience, Channels};
 use quorate_command::CHANNEL_BYTES_MAX;
 use quorate_core::model::{NodeTag, Published};
 use quorate_core::ring::View;
-use quorate_core::wire::{Answer, FrameError, Onward};
+use quorate_core::wire::{FrameError, Onward, WireMessage, call};
 use quorate_net::{Operations, Response};
 
 /// The subscribers on the other nodes.
@@ -254,7 +254,7 @@ impl Broadcast<'_> {
         let mut operations = self.operations();
         for (letter, onward) in letters {
             let operation = letter.operation(*onward);
-            operations.push_sharing(&operation, &letter.message.text);
+            operations.push_sharing(operation, &letter.message.text);
         }
         operations
     }
@@ -282,9 +282,9 @@ fn next_frame<'m>(messages: &mut &'m [Published]) -> Option<&'m [Published]> {
 fn read_counts(response: &mut Response<'_>) -> Result<Vec<Option<u32>>, FrameError> {
     (0..response.count)
         .map(|_| {
-            Ok(match response.answers.read()? {
-                Answer::Delivered(clients) => Some(clients),
-                _ => None,
+            Ok(match response.reply_to::<WireMessage<'_>>()? {
+                Ok(call::MessageReply::Delivered { clients }) => Some(clients),
+                Ok(call::MessageReply::Uncounted) | Err(_) => None,
             })
         })
         .collect()

@@ -10,7 +10,7 @@ use crate::context::NodeContext;
 use crate::replica::Replica;
 use quorate_core::model::{Headroom, NodeTag, Summary, WriteRole};
 use quorate_core::ring::Role;
-use quorate_core::wire::{Answer, Operation};
+use quorate_core::wire::call;
 use quorate_net::Lane;
 use quorate_protocol::Contact;
 
@@ -136,18 +136,18 @@ impl NodeContext {
         let call = self
             .call_on_keys(home, Lane::Foreground, now + self.timeout)
             .timed();
-        let held = call.ask(&Operation::Summary(ByteSlice::new(key)), |answer| {
-            Some(if let Answer::Summary(held) = answer {
-                held
-            } else {
-                None
-            })
+        let request = call::Summary {
+            key: ByteSlice::new(key),
+        };
+        let held = call.send_one(request, |reply, _| match reply {
+            Ok(call::ReadReply::Summary { held }) => Ok(held),
+            _ => Ok(None),
         });
         let patience = quorate_protocol::times::probe_patience(
             self.contacts.slow_after([home].into_iter()),
             self.timeout,
         );
-        timeout_at(now + patience, held).await.ok()?
+        timeout_at(now + patience, held.ok()?).await.ok()?.ok()
     }
 
     /// See [`Replica::count_refusal`].

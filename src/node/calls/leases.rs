@@ -8,9 +8,7 @@ use tokio::time::{sleep_until, timeout_at};
 
 use crate::context::NodeContext;
 use quorate_core::model::NodeTag;
-use quorate_core::wire::{
-    Answer, FrameError, LeaseRequest, OPERATIONS_MAX, Operation, encode, pack_hashes,
-};
+use quorate_core::wire::{FrameError, LeaseRequest, OPERATIONS_MAX, call, encode, pack_hashes};
 use quorate_net::{CallError, FrameContext, Lane, Response};
 use quorate_protocol::{SESSION_AT_HOLDER, SESSION_AT_HOME};
 
@@ -20,7 +18,7 @@ impl NodeContext {
         &self,
         to: NodeTag,
         request: &LeaseRequest,
-        on_answer: impl FnOnce(Option<Answer<'_>>) -> Result<(), FrameError> + Send + 'static,
+        on_answer: impl FnOnce(Option<call::LeaseReply<'_>>) -> Result<(), FrameError> + Send + 'static,
     ) -> Result<(), CallError> {
         let now = self.env.clock.now();
         let mut encoded = Vec::with_capacity(128);
@@ -31,7 +29,9 @@ impl NodeContext {
             ring: Some(self.view.borrow().version()),
             ..operations.context().clone()
         });
-        operations.push(&Operation::Lease(ByteSlice::new(&encoded)));
+        operations.push(call::Lease {
+            request: ByteSlice::new(&encoded),
+        });
         let is_in_epoch = self.view.borrow().member(to).is_some();
         let clock = Arc::clone(&self.clock);
         let machine = Arc::clone(&self.env.clock);
@@ -40,7 +40,7 @@ impl NodeContext {
                 return on_answer(None);
             };
             clock.note_of(is_in_epoch, response.clock, machine.wall());
-            on_answer(Some(response.answers.read()?))
+            on_answer(response.reply_to::<call::Lease<'_>>()?.ok())
         };
         self.call(to, Lane::Foreground, now.monotonic + SESSION_AT_HOLDER)
             .send_to(&operations, sink)
@@ -50,14 +50,23 @@ impl NodeContext {
     pub(super) fn ask_when_closed(
         &self,
         home: NodeTag,
-        question: &Operation<'_>,
+        hashes: &[u64],
+        with_standing: bool,
     ) -> impl Future<Output = ()> + Send + use<> {
         let end = self.env.clock.monotonic() + SESSION_AT_HOME;
-        let closed = self
-            .call(home, Lane::Foreground, end)
-            .ask(question, |answer| Some(answer == Answer::Released));
+        let packed = pack_hashes(hashes);
+        let hashes = ByteSlice::new(&packed);
+        let call = self.call(home, Lane::Foreground, end);
+        let closed = if with_standing {
+            call.ask(
+                call::AwaitRecalls { hashes },
+                |call::RecallsClosed| Some(()),
+            )
+        } else {
+            call.ask(call::AwaitCopies { hashes }, |call::RecallsClosed| Some(()))
+        };
         async move {
-            if timeout_at(end, closed).await != Ok(Some(true)) {
+            if timeout_at(end, closed).await != Ok(Some(())) {
                 sleep_until(end).await;
             }
         }
@@ -69,14 +78,11 @@ impl NodeContext {
             if let Some(leases) = self.leases().filter(|_| home == self.self_tag) {
                 return leases.closed(hashes.to_vec(), true).await;
             }
-            let mut questions = Vec::new();
-            for some in hashes.chunks(OPERATIONS_MAX as usize) {
-                questions.push(self.ask_when_closed(
-                    home,
-                    &Operation::AwaitRecalls(ByteSlice::new(&pack_hashes(some))),
-                ));
-            }
-            join_all(questions).await;
+            let chunks = hashes.chunks(OPERATIONS_MAX as usize);
+            join_all(Vec::from_iter(
+                chunks.map(|some| self.ask_when_closed(home, some, true)),
+            ))
+            .await;
         })
     }
 }

@@ -9,7 +9,7 @@ use tokio::time::timeout_at;
 
 use crate::context::NodeContext;
 use quorate_core::model::NodeTag;
-use quorate_core::wire::{LeaseMarks, OPERATIONS_MAX, Operation, OwnMarks, pack_hashes};
+use quorate_core::wire::{LeaseMarks, OPERATIONS_MAX, OwnMarks};
 use quorate_net::Response;
 use quorate_protocol::SESSION_AT_HOME;
 
@@ -65,15 +65,7 @@ impl NodeContext {
             let waits = Arc::clone(&self.recalls);
             let recalls = self.recalls.add(home, keys);
             let hashes = Vec::from_iter(keys.iter().map(|(hash, _)| *hash));
-            let question = if keys[0].1.is_some() {
-                Operation::AwaitCopies
-            } else {
-                Operation::AwaitRecalls
-            };
-            let closed = self.ask_when_closed(
-                home,
-                &question(serde_bytes::Bytes::new(&pack_hashes(&hashes))),
-            );
+            let closed = self.ask_when_closed(home, &hashes, keys[0].1.is_none());
             self.env.tasks.spawn(async move {
                 closed.await;
                 waits.close(&recalls, &hashes);

@@ -10,15 +10,19 @@ mod queueing;
 mod silence;
 mod standing_marks;
 
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
+use futures_util::FutureExt;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::admission::MeasuredCall;
 use crate::context::NodeContext;
 use quorate_core::model::NodeTag;
-use quorate_core::wire::{Answer, FrameError, LeaseMarks, Operation};
+use quorate_core::wire::call::{Call, NoReply};
+use quorate_core::wire::{FrameError, LeaseMarks, Operation};
 use quorate_env::Clock;
 use quorate_net::{CallError, FrameContext, Lane, Operations, Response, Transport};
 use quorate_protocol::Contacts;
@@ -94,49 +98,60 @@ impl PeerCall<'_> {
         self
     }
 
-    /// Sends one operation. `None`: there was no answer, or none that `expect` takes.
-    pub fn ask<T, F>(
+    /// Sends one request. `None`: there was no reply, or none that `take` wants.
+    pub fn ask<'a, C, T>(
         self,
-        operation: &Operation<'_>,
-        expect: F,
-    ) -> impl Future<Output = Option<T>> + Send + use<T, F>
+        request: C,
+        take: impl FnOnce(C::Reply<'_>) -> Option<T> + Send + 'static,
+    ) -> Asked<T>
     where
+        C: Call + Into<Operation<'a>>,
         T: Send + 'static,
-        F: FnOnce(Answer<'_>) -> Option<T> + Send + 'static,
     {
-        let called = self.send_one(operation, |response| Ok(expect(response.answers.read()?)));
-        async { called.ok()?.await.ok()? }
+        let sent = self.send_one(request, |reply, _| Ok(reply.ok().and_then(take)));
+        Asked(sent.ok())
     }
 
-    /// Sends one operation. `read` decodes the response.
-    pub fn send_one<T, F>(
+    /// Sends a request whose reply does not matter. `Some`: the peer has answered, if only with a refusal.
+    pub fn notify<'a>(self, request: impl Into<Operation<'a>>) -> Asked<()> {
+        let operations = self.frame(&request.into());
+        Asked(self.send(&operations, |_| Ok(Some(()))).ok())
+    }
+
+    /// Sends one request. `read` gets the reply, and the response that it borrows from.
+    pub fn send_one<'a, C, T>(
         self,
-        operation: &Operation<'_>,
-        read: F,
-    ) -> Result<impl Future<Output = Result<T, CallError>> + Send + use<T, F>, CallError>
+        request: C,
+        read: impl for<'r> FnOnce(Result<C::Reply<'r>, NoReply>, &Response<'r>) -> Result<T, FrameError>
+        + Send
+        + 'static,
+    ) -> Result<Pending<T>, CallError>
     where
+        C: Call + Into<Operation<'a>>,
         T: Send + 'static,
-        F: FnOnce(&mut Response<'_>) -> Result<T, FrameError> + Send + 'static,
     {
+        let operations = self.frame(&request.into());
+        self.send(&operations, |response| {
+            read(response.reply_to::<C>()?, response)
+        })
+    }
+
+    fn frame(self, operation: &Operation<'_>) -> Operations {
         let mut operations = Operations::new(FrameContext {
             ring: self.ring,
             ..self.node.flushes.frame_context(self.node.env.clock.wall())
         });
         operations.is_held = self.is_held;
         operations.push(operation);
-        self.send(&operations, read)
+        operations
     }
 
     /// Sends a frame. The future resolves to the response as `read` decodes it. For the errors, see [`Self::send_to`].
-    pub fn send<T, F>(
+    pub fn send<T: Send + 'static>(
         self,
         operations: &Operations,
-        read: F,
-    ) -> Result<impl Future<Output = Result<T, CallError>> + Send + use<T, F>, CallError>
-    where
-        T: Send + 'static,
-        F: FnOnce(&mut Response<'_>) -> Result<T, FrameError> + Send + 'static,
-    {
+        read: impl FnOnce(&mut Response<'_>) -> Result<T, FrameError> + Send + 'static,
+    ) -> Result<Pending<T>, CallError> {
         let (sink, replied) = awaited(read);
         self.send_to(operations, sink)?;
         Ok(replied)
@@ -232,18 +247,14 @@ impl CallObserver {
 ///
 /// # Errors
 /// When the frame cannot be sent now.
-pub fn call<T, F>(
+pub fn call<T: Send + 'static>(
     transport: &Arc<dyn Transport>,
     to: NodeTag,
     lane: Lane,
     operations: &Operations,
     deadline: Instant,
-    read: F,
-) -> Result<impl Future<Output = Result<T, CallError>> + Send + use<T, F>, CallError>
-where
-    T: Send + 'static,
-    F: FnOnce(&mut Response<'_>) -> Result<T, FrameError> + Send + 'static,
-{
+    read: impl FnOnce(&mut Response<'_>) -> Result<T, FrameError> + Send + 'static,
+) -> Result<Pending<T>, CallError> {
     let (sink, replied) = awaited(read);
     transport.call(to, lane, operations, deadline, Box::new(sink))?;
     Ok(replied)
@@ -254,16 +265,12 @@ where
     clippy::type_complexity,
     reason = "an alias cannot name an `impl` type"
 )]
-fn awaited<T, F>(
-    read: F,
+fn awaited<T: Send + 'static>(
+    read: impl FnOnce(&mut Response<'_>) -> Result<T, FrameError> + Send + 'static,
 ) -> (
     impl FnOnce(Result<Response<'_>, CallError>) -> Result<(), FrameError> + Send + 'static,
-    impl Future<Output = Result<T, CallError>> + Send + use<T, F>,
-)
-where
-    T: Send + 'static,
-    F: FnOnce(&mut Response<'_>) -> Result<T, FrameError> + Send + 'static,
-{
+    Pending<T>,
+) {
     let (reply, replied) = oneshot::channel();
     let on_response = move |response: Result<Response<'_>, CallError>| {
         let read = match response {
@@ -274,7 +281,33 @@ where
         drop(reply.send(read));
         Ok(())
     };
-    (on_response, async move {
-        replied.await.unwrap_or(Err(CallError::ConnectionLost))
-    })
+    (on_response, Pending(replied))
+}
+
+/// The future of a decoded response.
+#[derive(Debug)]
+pub struct Pending<T>(oneshot::Receiver<Result<T, CallError>>);
+
+impl<T> Future for Pending<T> {
+    type Output = Result<T, CallError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let received = self.0.poll_unpin(context);
+        received.map(|read| read.unwrap_or(Err(CallError::ConnectionLost)))
+    }
+}
+
+/// The future of a reply, for a caller to which all failures are alike.
+#[derive(Debug)]
+pub struct Asked<T>(Option<Pending<Option<T>>>);
+
+impl<T> Future for Asked<T> {
+    type Output = Option<T>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        match &mut self.0 {
+            Some(sent) => sent.poll_unpin(context).map(|read| read.ok().flatten()),
+            None => Poll::Ready(None),
+        }
+    }
 }

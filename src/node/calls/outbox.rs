@@ -154,7 +154,7 @@ impl<T: Send + Sync + 'static> OpenFrame<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_core::wire::Operation;
+    use quorate_core::wire::call;
 
     const SMALL: FrameKind = FrameKind {
         keys: FrameKeys::Any,
@@ -182,7 +182,7 @@ mod tests {
         ];
         for (number, (peer, kind, bytes)) in added.into_iter().enumerate() {
             let frame = outbox.frame(NodeTag(peer), kind, bytes);
-            frame.operations.push(&Operation::Interest);
+            frame.operations.push(call::Interest);
             frame.expected.push(number);
         }
         let frames = Vec::from_iter(outbox.take().into_iter().map(|frame| frame.expected));

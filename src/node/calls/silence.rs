@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::context::NodeContext;
 use quorate_core::model::NodeTag;
-use quorate_core::wire::Operation;
+use quorate_core::wire::call;
 use quorate_net::Lane;
 use quorate_protocol::times::{PROBE_CHECK, SILENCE_MIN};
 
@@ -17,9 +17,9 @@ impl NodeContext {
     /// nobody waits for it.
     pub(crate) fn probe(&self, peer: NodeTag) -> impl Future<Output = bool> + Send + use<> {
         let deadline = self.env.clock.monotonic() + self.timeout;
-        let probe = Operation::Summary(ByteSlice::new(PROBED_KEY));
+        let key = ByteSlice::new(PROBED_KEY);
         let call = self.call(peer, Lane::Foreground, deadline).timed();
-        let answer = call.ask(&probe, |_| Some(()));
+        let answer = call.notify(call::Summary { key });
         async { answer.await.is_some() }
     }
 

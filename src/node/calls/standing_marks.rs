@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use crate::context::NodeContext;
 use quorate_core::model::cache_line::PREFETCH_KEYS;
 use quorate_core::model::{NodeTag, lock};
-use quorate_core::wire::{HomeReports, LeaseRequest, Operation, encode};
+use quorate_core::wire::{HomeReports, LeaseRequest, call, encode};
 use quorate_net::Lane;
 use quorate_protocol::{SESSION_AT_HOME, Settlement, grants_needed};
 
@@ -209,11 +209,9 @@ impl NodeContext {
                 let mut encoded = Vec::new();
                 encode(&notices, &mut encoded);
                 let deadline = self.env.clock.monotonic() + SESSION_AT_HOME;
-                let settled = Operation::Settled(serde_bytes::Bytes::new(&encoded));
-                drop(
-                    self.call(home, Lane::Foreground, deadline)
-                        .ask(&settled, |_| Some(())),
-                );
+                let notices = serde_bytes::Bytes::new(&encoded);
+                let call = self.call(home, Lane::Foreground, deadline);
+                call.notify(call::Settled { notices });
             }
         }
     }

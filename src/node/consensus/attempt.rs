@@ -9,7 +9,7 @@ use super::proposer::batch::ALONE_BYTES;
 use super::{UpdateError, budget};
 use quorate_command::{Change, Reply};
 use quorate_core::model::HlcTime;
-use quorate_core::wire::{Answer, FrameError, FrameReader, Refusal};
+use quorate_core::wire::{FrameError, FrameReader, Refusal, call};
 use quorate_net::{LARGE_BYTES, Response};
 use quorate_protocol::times::{AVOIDED_MAX, AVOIDED_MIN};
 use quorate_protocol::{QuorumNotMet, Updated, Updates};
@@ -197,14 +197,22 @@ pub(crate) enum Replied {
 }
 
 pub(super) fn read_updated(response: &mut Response<'_>) -> Result<Replied, FrameError> {
-    Ok(Replied::Read(match response.answers.read()? {
-        Answer::Updated(updated) if updated.len() >= LARGE_BYTES => {
-            return Ok(Replied::Long(response.frame.slice_ref(updated)));
-        }
-        Answer::Updated(updated) => CallOutcome::HomeReply(FrameReader::new(updated).read()?),
-        Answer::Refused(refusal) => CallOutcome::HomeReply(Updated::refused(refusal)),
-        Answer::Larger(bytes) => CallOutcome::Larger(usize::try_from(bytes).unwrap_or(usize::MAX)),
-        // Not a valid answer to this request: the same as none.
-        _ => CallOutcome::HomeReply(Updated::Unknown),
-    }))
+    Ok(Replied::Read(
+        match response.reply_to::<call::Update<'_>>()? {
+            Ok(call::UpdateReply::Ended { outcome }) if outcome.len() >= LARGE_BYTES => {
+                return Ok(Replied::Long(response.frame.slice_ref(outcome)));
+            }
+            Ok(call::UpdateReply::Ended { outcome }) => {
+                CallOutcome::HomeReply(FrameReader::new(outcome).read()?)
+            }
+            Err(call::NoReply::Refused(refusal)) => {
+                CallOutcome::HomeReply(Updated::refused(refusal))
+            }
+            Ok(call::UpdateReply::Larger { bytes }) => {
+                CallOutcome::Larger(usize::try_from(bytes).unwrap_or(usize::MAX))
+            }
+            // Not a valid answer to this request: the same as none.
+            Err(call::NoReply::Unexpected) => CallOutcome::HomeReply(Updated::Unknown),
+        },
+    ))
 }

@@ -11,8 +11,8 @@ use tokio::time::timeout_at;
 
 use super::Updater;
 use quorate_command::Step;
-use quorate_core::model::{NodeTag, Record, RecordRef};
-use quorate_core::wire::{Answer, Operation};
+use quorate_core::model::{NodeTag, Record};
+use quorate_core::wire::{FrameError, call};
 use quorate_net::{Lane, Response, time_budget};
 use quorate_protocol::Contact;
 use quorate_protocol::times::absent_after;
@@ -23,6 +23,23 @@ enum Hinted {
     Whole(Record),
     /// A value of this length, which it has left out.
     Large(u64),
+}
+
+impl Hinted {
+    fn read(
+        reply: Result<call::ReadReply<'_>, call::NoReply>,
+        response: &Response<'_>,
+    ) -> Result<Self, FrameError> {
+        Ok(match reply {
+            Ok(call::ReadReply::Record { record: Some(hint) }) => {
+                Self::Whole(response.keep(hint.into()))
+            }
+            Ok(call::ReadReply::Summary { held: Some(hint) }) => {
+                Self::Large(hint.value_bytes.unwrap_or(0))
+            }
+            _ => Self::Nothing,
+        })
+    }
 }
 
 impl Updater {
@@ -90,27 +107,15 @@ impl Updater {
         }
         let key = ByteSlice::new(key);
         let mut bytes = 0;
-        for (lane, operation) in [
-            (Lane::Foreground, Operation::HintedRead(key)),
-            (Lane::Large, Operation::HintedReadLarge(key)),
-        ] {
-            let read = |response: &mut Response<'_>| {
-                Ok(match response.answers.read()? {
-                    Answer::Record(Some(hint)) => {
-                        Hinted::Whole(response.keep(RecordRef::from(hint)))
-                    }
-                    Answer::Summary(Some(hint)) => Hinted::Large(hint.value_bytes.unwrap_or(0)),
-                    _ => Hinted::Nothing,
-                })
-            };
+        for lane in [Lane::Foreground, Lane::Large] {
             let deadline =
                 node.env.clock.monotonic() + time_budget(absent_after(node.timeout), bytes);
-            let reply = node
-                .call(holder, lane, deadline)
-                .timed()
-                .send_one(&operation, read)
-                .ok()?;
-            match timeout_at(deadline, reply).await.ok()?.ok()? {
+            let call = node.call(holder, lane, deadline).timed();
+            let reply = match lane {
+                Lane::Large => call.send_one(call::HintedReadLarge { key }, Hinted::read),
+                _ => call.send_one(call::HintedRead { key }, Hinted::read),
+            };
+            match timeout_at(deadline, reply.ok()?).await.ok()?.ok()? {
                 Hinted::Nothing => break,
                 Hinted::Whole(hint) => return Some(hint),
                 Hinted::Large(length) => bytes = node.value_bytes_max.min(length.try_into().ok()?),

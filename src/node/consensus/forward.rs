@@ -12,7 +12,7 @@ use super::Updater;
 use super::attempt::{Attempt, CallOutcome, Replied, read_updated};
 use quorate_command::Change;
 use quorate_core::model::NodeTag;
-use quorate_core::wire::{FrameReader, Operation, Refusal, WireUpdates, encode};
+use quorate_core::wire::{FrameReader, Operation, Refusal, WireUpdates, call, encode};
 use quorate_net::{CallError, LARGE_BYTES, Lane, Operations, time_budget};
 use quorate_protocol::times::{SILENCE_MIN, late_after, probe_patience, transfer_patience};
 use quorate_protocol::{Updated, Updates};
@@ -194,9 +194,9 @@ impl Updater {
         let Updates {
             id, begun, is_open, ..
         } = attempt.updates;
-        let update = Operation::Update(
-            ByteSlice::new(key),
-            WireUpdates {
+        let update = Operation::Update(call::Update {
+            key: ByteSlice::new(key),
+            updates: WireUpdates {
                 coordinator: id.coordinator,
                 sequence: id.sequence,
                 begun,
@@ -205,8 +205,8 @@ impl Updater {
                 value_bytes: attempt.value_bytes as u64,
                 changes: ByteSlice::new(&changes),
             },
-        );
-        operations.push_sharing(&update, &changes);
+        });
+        operations.push_sharing(update, &changes);
         Some(operations)
     }
 }

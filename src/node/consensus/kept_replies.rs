@@ -18,7 +18,7 @@ use crate::context::NodeContext;
 use quorate_command::Reply;
 use quorate_core::model::{MemoryPart, MemoryShare, NodeTag, lock};
 use quorate_core::wire::{
-    Answer, FrameReader, Operation, RESPONSE_VALUES_BYTES_MAX, RepliesId, encode,
+    FrameReader, Operation, RESPONSE_VALUES_BYTES_MAX, RepliesId, call, encode,
 };
 use quorate_net::{LARGE_BYTES, Lane, Response, time_budget};
 use quorate_protocol::{UnrecordedReplies, Updated};
@@ -110,16 +110,19 @@ impl KeptReplies {
     ) -> impl Future<Output = ()> + use<> {
         let node = &self.node;
         let send_one = |(id, outcome): &(RepliesId, Bytes)| {
-            let keep =
-                Operation::KeepReplies(ByteSlice::new(&to.key), *id, ByteSlice::new(outcome));
+            let keep = Operation::KeepReplies(call::KeepReplies {
+                key: ByteSlice::new(&to.key),
+                id: *id,
+                outcome: ByteSlice::new(outcome),
+            });
             let mut operations = node.frame(node.env.clock.wall());
-            operations.push_sharing(&keep, outcome);
+            operations.push_sharing(keep, outcome);
             let lane = match operations.bytes() {
                 LARGE_BYTES.. => Lane::Large,
                 _ => Lane::Foreground,
             };
             let is_kept = |response: &mut Response<'_>| {
-                Ok(matches!(response.answers.read()?, Answer::Released))
+                Ok(response.reply_to::<call::KeepReplies<'_>>()?.is_ok())
             };
             let call = |home: &NodeTag| {
                 node.call(*home, lane, deadline)
@@ -153,16 +156,19 @@ impl KeptReplies {
     async fn fetch_remote(&self, from: OtherHomes, id: RepliesId) -> Option<Bytes> {
         let node = &self.node;
         let deadline = node.env.clock.monotonic() + time_budget(node.timeout / 2, RESULT_BYTES_MAX);
-        let fetch = Operation::FetchReplies(ByteSlice::new(&from.key), id);
-        let outcome_in = |response: &mut Response<'_>| {
-            Ok(match response.answers.read()? {
-                Answer::Updated(outcome) => Some(response.frame.slice_ref(outcome)),
-                _ => None,
-            })
-        };
+        let key = ByteSlice::new(&from.key);
         let call = |home: &NodeTag| {
             let call = node.call(*home, Lane::Large, deadline);
-            call.send_one(&fetch, outcome_in).ok()
+            let sent = call.send_one(
+                call::FetchReplies { key, id },
+                |reply, response| match reply {
+                    Ok(call::KeptOutcome::Found { outcome }) => {
+                        Ok(Some(response.frame.slice_ref(outcome)))
+                    }
+                    Ok(call::KeptOutcome::Missing) | Err(_) => Ok(None),
+                },
+            );
+            sent.ok()
         };
         let mut calls: FuturesUnordered<_> = from.homes.iter().filter_map(call).collect();
         loop {

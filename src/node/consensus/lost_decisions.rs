@@ -8,7 +8,7 @@ use super::Updater;
 use crate::calls::collector::Collector;
 use crate::replica::voting_delay;
 use quorate_core::model::{KeyLock, majority};
-use quorate_core::wire::{Answer, Operation};
+use quorate_core::wire::call;
 
 impl Updater {
     /// `None`: too few homes of the decision have replied.
@@ -37,10 +37,13 @@ impl Updater {
         let partition = view.params().partitions.of(node.hasher.hash(&key));
         let homes = view.homes(partition);
         let (collector, mut replies) = Collector::new(homes.len(), |response| {
-            Ok(matches!(response.answers.read()?, Answer::Differs))
+            Ok(response.reply_to::<call::HasLost>()? == Ok(call::Loss::Possible))
         });
         let mut operations = node.frame(now.wall);
-        operations.push(&Operation::HasLost(partition, lock.begun));
+        operations.push(call::HasLost {
+            partition,
+            since: lock.begun,
+        });
         let mut answers = Vec::new();
         for &home in homes {
             if home == node.self_tag {

@@ -359,6 +359,6 @@ impl<'a> Local<'a> {
         clock
             .hlc
             .observe(version.hlc, self.wall)
-            .map_err(|_drift| Refusal::ClockDrift)
+            .map_err(|_| Refusal::ClockDrift)
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::context::NodeContext;
-use quorate_core::wire::{Operation, pack_hashes};
+use quorate_core::wire::{call, pack_hashes};
 use quorate_net::Lane;
 
 /// Runs for as long as the tasks of the node do. The replies also show how fast these homes are.
@@ -12,10 +12,10 @@ pub(super) async fn report(node: Arc<NodeContext>) {
         let unsent = node.uses.take().await;
         for (home, hashes) in unsent {
             let hashes = pack_hashes(&hashes);
-            let touch = Operation::Touch(serde_bytes::Bytes::new(&hashes));
+            let hashes = serde_bytes::Bytes::new(&hashes);
             let deadline = node.env.clock.monotonic() + node.timeout;
             let call = node.call(home, Lane::Foreground, deadline).timed();
-            drop(call.ask(&touch, |_| Some(())));
+            call.notify(call::Touch { hashes });
         }
     }
 }

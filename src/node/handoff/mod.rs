@@ -648,12 +648,6 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        clippy::cast_precision_loss,
-        reason = "a rough figure for display"
-    )]
     pub(super) fn bytes_per_s(&self) -> u64 {
         if !self.is_running || self.lasted.is_zero() {
             return 0;

@@ -11,7 +11,7 @@ use super::LocalReads;
 use crate::leases::{KEYS_MAX, Leases};
 use quorate_core::model::{NodeTag, PartitionId, Stamp};
 use quorate_core::ring::View;
-use quorate_core::wire::{Answer, FrameError, FrameReader, Renewed, WantedGrant};
+use quorate_core::wire::{FrameError, FrameReader, Renewed, WantedGrant, call};
 use quorate_protocol::{LeaseCall, Voters, Wish, grants_needed};
 
 /// A read that is about to be sent.
@@ -174,10 +174,10 @@ impl Leases {
     pub(crate) fn on_answer(
         &self,
         call: &LeaseCall,
-        answer: Option<Answer<'_>>,
+        answer: Option<call::LeaseReply<'_>>,
     ) -> Result<(), FrameError> {
         let reply = match answer {
-            Some(Answer::Renewed(encoded)) => Some(FrameReader::new(encoded).read()?),
+            Some(call::LeaseReply::Renewed { encoded }) => Some(FrameReader::new(encoded).read()?),
             _ => None,
         };
         self.on_renewed(call, reply);

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::LocalReads;
 use quorate_core::model::{NodeTag, lock};
-use quorate_core::wire::{Operation, pack_hashes};
+use quorate_core::wire::{call, pack_hashes};
 use quorate_net::Lane;
 use quorate_protocol::times::ROUND_TRIP_MAX;
 use quorate_protocol::{SESSION_AT_HOLDER, may_serve};
@@ -128,9 +128,9 @@ impl LocalReads {
         let deadline = node.env.clock.monotonic() + SESSION_AT_HOLDER;
         let calls = Vec::from_iter(by_home.into_iter().map(|(home, hashes)| {
             let packed = pack_hashes(&hashes);
-            let report = Operation::Report(serde_bytes::Bytes::new(&packed));
+            let hashes = serde_bytes::Bytes::new(&packed);
             let call = node.call_on_keys(home, Lane::Medium, deadline);
-            call.in_ring(view.version()).ask(&report, |_| Some(()))
+            call.in_ring(view.version()).notify(call::Report { hashes })
         }));
         join_all(calls).await;
         // No client learns of these states, so nobody has to wait for marks that are open.

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use super::{LocalReads, LocalValue, NotCached};
 use quorate_core::model::{HashedKey, Kind, Millis, NodeTag, Summary, lock};
 use quorate_core::ring::View;
-use quorate_core::wire::{Answer, FrameReader, LeaseRequest, StandingRenewed};
+use quorate_core::wire::{FrameReader, LeaseRequest, StandingRenewed, call};
 use quorate_net::LARGE_BYTES;
 use quorate_protocol::{HITS_REPORTED, StandingState, as_granted, has_standing_grants, may_serve};
 use quorate_store::SettledState;
@@ -185,7 +185,9 @@ impl LocalReads {
         leases.standing.on_renewal(now);
         let sent = self.node.lease_request(home, &request, move |answer| {
             let reply: Option<StandingRenewed> = match answer {
-                Some(Answer::Renewed(encoded)) => Some(FrameReader::new(encoded).read()?),
+                Some(call::LeaseReply::Renewed { encoded }) => {
+                    Some(FrameReader::new(encoded).read()?)
+                }
                 _ => None,
             };
             if let Some(reply) = &reply {

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::LocalReads;
 use crate::leases::Leases;
 use quorate_core::model::lock;
-use quorate_core::wire::{Answer, LeaseRequest};
+use quorate_core::wire::{LeaseRequest, call};
 use quorate_protocol::Holder;
 
 impl Leases {
@@ -93,7 +93,7 @@ impl LocalReads {
             let leases = Arc::clone(self.leases());
             let recall = LeaseRequest::RecallStanding(push.holder, push.recalls.clone());
             let _else_it_runs_out = self.node.lease_request(push.node, &recall, move |answer| {
-                if answer == Some(Answer::Released) {
+                if answer == Some(call::LeaseReply::Acknowledged) {
                     leases.with_standing(|grantor, now| grantor.on_acknowledged(&push, now));
                     leases.acknowledged.notify_waiters();
                 }
@@ -121,7 +121,7 @@ impl LocalReads {
             let leases = Arc::clone(self.leases());
             let recall = LeaseRequest::Recall(push.holder, push.hashes.clone());
             let _else_it_runs_out = self.node.lease_request(push.node, &recall, move |answer| {
-                if answer == Some(Answer::Released) {
+                if answer == Some(call::LeaseReply::Acknowledged) {
                     lock(&leases.grantor).on_acknowledged(&push, leases.now());
                     leases.acknowledged.notify_waiters();
                 }

@@ -323,7 +323,7 @@ impl Channels {
             return Err(SubscribeError::TooLong);
         }
         let compiled = match is_pattern {
-            true => Some(Pattern::new(name).map_err(|_long| SubscribeError::TooLong)?),
+            true => Some(Pattern::new(name).map_err(|_| SubscribeError::TooLong)?),
             false => None,
         };
         let Cost { bytes, steps } = Cost::of(name, compiled.as_ref());

@@ -29,7 +29,7 @@ use crate::handoff::Handoff;
 use crate::service::{CallerRing, Context, ReplicaService};
 use quorate_core::model::{Backoff, Millis, NodeTag, PartitionId, RecordRef, Stamp};
 use quorate_core::ring::{Member, MemberState, Phase, View};
-use quorate_core::wire::{Answer, FrameError, Operation, Refusal, to_wire};
+use quorate_core::wire::{Answer, FrameError, Operation, Refusal, call, to_wire};
 use quorate_net::{CallError, FrameContext, Lane, Operations, Response};
 use quorate_protocol::Missed;
 
@@ -270,11 +270,7 @@ impl Replay {
     pub(super) async fn clock_of(&self, home: NodeTag) -> Option<Millis> {
         let deadline = self.node.env.clock.monotonic() + CALL_MAX;
         let call = self.node.call(home, Lane::Bulk, deadline);
-        call.ask(&Operation::Clock, |answer| match answer {
-            Answer::Clock(_, agreed) => Some(agreed),
-            _ => None,
-        })
-        .await
+        call.ask(call::Clock, |clocks| Some(clocks.agreed)).await
     }
 
     /// Sends one batch. Returns how many hints and bytes the home acknowledged.
@@ -328,7 +324,7 @@ impl Replay {
         for (key, missed) in hints {
             let before = operations.count();
             for operation in operations_of(key, missed) {
-                operations.push_with_record(&operation, missed.write());
+                operations.push_with_record(operation, missed.write());
             }
             counts.push(operations.count() - before);
         }
@@ -666,12 +662,15 @@ pub(super) enum Ack {
 }
 
 impl Ack {
-    const fn of(answer: &Answer<'_>) -> Self {
-        match answer {
-            Answer::Applied(_) | Answer::Superseded(_) => Self::Taken,
-            // `Evicted`: it has no record whose expiry could change.
-            Answer::Expiry(..) | Answer::ExpirySuperseded(_) | Answer::Evicted(_) => Self::Taken,
-            Answer::Refused(Refusal::TooBig) => Self::Never,
+    /// `answer` is that to a write or to a change of expiry.
+    fn of(answer: &Answer<'_>) -> Self {
+        match answer.reply_to::<call::Write<'_>>() {
+            Ok(call::WriteReply::Applied { .. } | call::WriteReply::Superseded { .. }) => {
+                Self::Taken
+            }
+            Err(call::NoReply::Refused(Refusal::TooBig)) => Self::Never,
+            // If the value was evicted, nothing is left that could expire.
+            _ if answer.reply_to::<call::Expire<'_>>().is_ok() => Self::Taken,
             _ => Self::Later,
         }
     }
@@ -680,12 +679,19 @@ impl Ack {
 /// The operations that deliver a hint. Their order matters: see `Missed::ExpiryThenWrite`.
 fn operations_of<'a>(key: &'a [u8], missed: &'a Missed) -> impl Iterator<Item = Operation<'a>> {
     let key = ByteSlice::new(key);
-    let expire = missed
-        .expiry()
-        .map(|missed| Operation::Expire(key, missed.expiry.into(), missed.of.map(to_wire)));
-    let write = missed
-        .write()
-        .map(|record| Operation::Write(key, RecordRef::from(record).into()));
+    let expire = missed.expiry().map(|missed| {
+        Operation::Expire(call::Expire {
+            key,
+            expiry: missed.expiry.into(),
+            of: missed.of.map(to_wire),
+        })
+    });
+    let write = missed.write().map(|record| {
+        Operation::Write(call::Write {
+            key,
+            record: RecordRef::from(record).into(),
+        })
+    });
     expire.into_iter().chain(write)
 }
 

@@ -21,7 +21,7 @@ use crate::peers::ring_wait::wait_for_ring;
 use quorate_command::{Reply, Step};
 use quorate_core::model::{Backoff, Millis, NodeTag, PartitionId, Record, RecordRef, Stamp, lock};
 use quorate_core::ring::View;
-use quorate_core::wire::{Answer, Operation, Refusal};
+use quorate_core::wire::{Operation, Refusal, call};
 use quorate_net::{FrameContext, Lane, Operations, Response, time_budget};
 use quorate_protocol::{Contact, Hint};
 
@@ -182,11 +182,11 @@ impl Replay {
                     let (operations, numbers) = frames
                         .entry(home)
                         .or_insert_with(|| (Operations::new(context()), Vec::new()));
-                    let write = Operation::WriteOnce(
-                        ByteSlice::new(hint.key),
-                        RecordRef::from(hint.record).into(),
-                    );
-                    operations.push_with_record(&write, Some(hint.record));
+                    let write = Operation::WriteOnce(call::WriteOnce {
+                        key: ByteSlice::new(hint.key),
+                        record: RecordRef::from(hint.record).into(),
+                    });
+                    operations.push_with_record(write, Some(hint.record));
                     numbers.push((number, hint.record.version));
                 }
             }
@@ -198,10 +198,10 @@ impl Replay {
                 move |response: &mut Response<'_>| {
                     let mut taken = Vec::new();
                     for (number, version) in numbers {
-                        let holds = match response.answers.read()? {
-                            Answer::Applied(_) => true,
+                        let holds = match response.reply_to::<call::WriteOnce<'_>>()? {
+                            Ok(call::WriteReply::Applied { .. }) => true,
                             // Only its expiry is newer.
-                            Answer::Superseded(held) => {
+                            Ok(call::WriteReply::Superseded { by: held }) => {
                                 held.live && held.stamp.is_some_and(|held| held.value == version)
                             }
                             _ => false,

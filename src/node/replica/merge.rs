@@ -13,7 +13,7 @@ use quorate_core::model::{
     RecordRef, Stamp, Version, lock,
 };
 use quorate_core::ring::Partitions;
-use quorate_core::wire::{Answer, DotsWanted, Refusal, StatePart, StateWanted};
+use quorate_core::wire::{DotsWanted, Refusal, StatePart, StateWanted, call};
 use quorate_net::LARGE_BYTES;
 use quorate_protocol::{ContextKey, Issuer, reduce};
 use quorate_store::Merge;
@@ -184,7 +184,7 @@ fn rule_hash(prefix: &[u8], kind: Option<Kind>) -> u32 {
 pub(crate) fn reply_with_state<T>(
     record: &Record,
     wanted: StateWanted<'_>,
-    reply: impl FnOnce(Answer<'_>) -> T,
+    reply: impl FnOnce(call::StateReply<'_>) -> T,
 ) -> T {
     let mut value = record.whole().cloned().unwrap_or_default();
     if wanted.part != StatePart::Whole
@@ -194,8 +194,13 @@ pub(crate) fn reply_with_state<T>(
         value = state.to_record().whole().cloned().unwrap_or_default();
     }
     reply(match value.len() {
-        bytes @ LARGE_BYTES.. if !wanted.takes_large => Answer::Larger(bytes as u64),
-        _ => Answer::State(ByteSlice::new(&value), record.summary()),
+        bytes @ LARGE_BYTES.. if !wanted.takes_large => call::StateReply::Larger {
+            bytes: bytes as u64,
+        },
+        _ => call::StateReply::State {
+            part: ByteSlice::new(&value),
+            held: record.summary(),
+        },
     })
 }
 

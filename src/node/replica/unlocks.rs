@@ -42,7 +42,7 @@ impl Unlocks {
     }
 
     fn stripe(&self, key_hash: u64) -> &Stripe {
-        &self.0[usize::try_from(key_hash % STRIPES).unwrap_or(0)]
+        &self.0[(key_hash % STRIPES) as usize]
     }
 }
 

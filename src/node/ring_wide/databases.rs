@@ -16,7 +16,7 @@ use quorate_core::model::{
     Database, DatabaseSet, HlcTime, Millis, NodeTag, PartitionId, Version, majority,
 };
 use quorate_core::ring::View;
-use quorate_core::wire::{Answer, FrameReader, HoldWords, Operation, Refusal, to_wire};
+use quorate_core::wire::{FrameReader, HoldWords, Refusal, call, to_wire};
 use quorate_env::Now;
 use quorate_protocol::times::absent_after;
 use quorate_protocol::{ALL_KEYS, Presence, QuorumNotMet, Standing};
@@ -133,7 +133,10 @@ impl Databases {
         let sequence = self.flushes_begun.fetch_add(1, Ordering::Relaxed);
         let number: HoldWords = (self.node.writer.0, sequence);
         let mut operations = self.node.frame(clock.wall());
-        operations.push(&Operation::Hold(databases.bits(), number));
+        operations.push(call::Hold {
+            databases: databases.bits(),
+            flush: number,
+        });
         let mut held = Held::new();
         if let Some(service) = &self.node.service {
             let complete = service.replica.complete_bits();
@@ -144,10 +147,8 @@ impl Databases {
         let node = Arc::clone(&self.node);
         let mut replies = self.node.call_all(&view, &operations, move |response| {
             node.note_lease_marks(response);
-            Ok(match response.answers.read()? {
-                Answer::Held(newest, complete) => Some((newest, complete.to_vec())),
-                _ => None,
-            })
+            let holding = response.reply_to::<call::Hold>()?.ok();
+            Ok(holding.map(|holding| (holding.newest, holding.complete.to_vec())))
         });
         let round_end = (clock.monotonic() + HOLD).min(deadline);
         let mut lacking = self.lacking(&view, &held);
@@ -195,7 +196,11 @@ impl Databases {
     ) -> Result<(), NotFlushed> {
         let clock = &self.node.env.clock;
         let mut operations = self.node.frame(clock.wall());
-        operations.push(&Operation::Flush(databases.bits(), to_wire(up_to), number));
+        operations.push(call::Flush {
+            databases: databases.bits(),
+            up_to: to_wire(up_to),
+            flush: number,
+        });
         // Count only nodes that reported their clock in the first round.
         let mut flushed = Held::new();
         let note = |node: NodeTag, flushed: &mut Held| {
@@ -211,7 +216,7 @@ impl Databases {
         });
         let flushes = Arc::clone(&self.node.flushes);
         let mut replies = self.node.call_all(view, &operations, move |response| {
-            let is_done = matches!(response.answers.read()?, Answer::Flushed);
+            let is_done = response.reply_to::<call::Flush>()?.is_ok();
             if is_done {
                 flushes.share(databases, up_to);
             }
@@ -243,14 +248,16 @@ impl Databases {
         let none = DatabaseSet::default();
         let mut operations = self.node.frame(now.wall);
         let nothing = to_wire(Version::default());
-        operations.push(&Operation::Flush(none.bits(), nothing, number));
+        operations.push(call::Flush {
+            databases: none.bits(),
+            up_to: nothing,
+            flush: number,
+        });
         if let Some(replica) = self.node.replica() {
             let _late = replica.flush_held(none, Version::default(), number, now);
         }
         // Where it does not arrive, the hold expires soon.
-        drop(self.node.call_all(view, &operations, |response| {
-            response.answers.read::<Answer<'_>>().map(|_| ())
-        }));
+        drop(self.node.call_all(view, &operations, |_| Ok(())));
     }
 
     /// Notes that a node holds databases for a flush, and moves this node's clock past its own. A
@@ -306,14 +313,14 @@ impl Databases {
         let view = Arc::clone(&self.node.view.borrow());
         let wall = self.node.env.clock.wall();
         let mut operations = self.node.frame(wall);
-        operations.push(&Operation::Count(
-            u8::try_from(database.number()).unwrap_or(0),
-        ));
+        operations.push(call::Count {
+            database: u8::try_from(database.number()).unwrap_or(0),
+        });
         let mut replies = self.node.call_all(&view, &operations, |response| {
-            let Answer::Counts(counts) = response.answers.read()? else {
+            let Ok(counts) = response.reply_to::<call::Count>()? else {
                 return Ok(None);
             };
-            let mut reader = FrameReader::new(counts);
+            let mut reader = FrameReader::new(counts.pairs);
             let mut of: BTreeMap<PartitionId, u32> = BTreeMap::new();
             // To the end of the reply.
             while let Ok((partition, count)) = reader.read() {

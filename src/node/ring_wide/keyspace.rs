@@ -23,9 +23,7 @@ use crate::replica::key_pages::{KeysWanted, key_pages};
 use quorate_command::Cursor;
 use quorate_core::model::{Level, NodeTag, PartitionId, Summary};
 use quorate_core::ring::View;
-use quorate_core::wire::{
-    Answer, FrameError, FrameReader, KeyQuery, KeysRequest, Operation, encode,
-};
+use quorate_core::wire::{Answer, FrameError, FrameReader, KeyQuery, KeysRequest, call, encode};
 use quorate_net::{Lane, Response};
 use quorate_protocol::{FoundKey, HomeKeys, KeysPage, KeysReplies};
 
@@ -184,7 +182,11 @@ impl<'a> Keyspace<'a> {
             let mut operations = self.node.frame(now.wall);
             for page in wanted {
                 let limit = u32::try_from(page.limit).unwrap_or(u32::MAX);
-                operations.push(&Operation::Keys(page.partition, page.after, limit));
+                operations.push(call::Keys {
+                    partition: page.partition,
+                    after: page.after,
+                    limit,
+                });
             }
             let reply = self
                 .node
@@ -345,11 +347,17 @@ impl Keyspace<'_> {
             if let Some(request) = request(partitions) {
                 let mut encoded = Vec::new();
                 encode(&request, &mut encoded);
-                operations.push(&Operation::List(ByteSlice::new(&encoded)));
+                operations.push(call::List {
+                    request: ByteSlice::new(&encoded),
+                });
             } else {
                 let limit = u32::try_from(limit).unwrap_or(u32::MAX);
                 partitions.iter().for_each(|&partition| {
-                    operations.push(&Operation::Keys(partition, after(partition), limit));
+                    operations.push(call::Keys {
+                        partition,
+                        after: after(partition),
+                        limit,
+                    });
                 });
             }
             collector.call(self.node, home, &operations, deadline);
@@ -432,17 +440,19 @@ fn first_hash(number: u32, count: u32) -> u64 {
 fn read_pages(response: &mut Response<'_>) -> Result<HomeKeys, FrameError> {
     let mut pages = Vec::new();
     for _ in 0..response.count {
-        let (count, entries, next) = match response.answers.read()? {
-            Answer::Keys(count, entries, next) => (count, entries, next),
-            Answer::Listed(listed) => {
-                return Ok(HomeKeys::of(
-                    FrameReader::new(listed).read()?,
-                    WIDTH_MAX,
-                    response.is_complete,
-                ));
-            }
-            // Not a valid reply: those after it are ignored too.
-            _ => break,
+        let answer: Answer<'_> = response.answers.read()?;
+        if let Ok(listed) = answer.reply_to::<call::List<'_>>() {
+            let listed = FrameReader::new(listed.encoded).read()?;
+            return Ok(HomeKeys::of(listed, WIDTH_MAX, response.is_complete));
+        }
+        // Not a valid reply: those after it are ignored too.
+        let Ok(call::KeysOfPartition {
+            count,
+            entries,
+            next,
+        }) = answer.reply_to::<call::Keys>()
+        else {
+            break;
         };
         let mut reader = FrameReader::new(entries);
         let mut page = KeysPage {

@@ -14,7 +14,7 @@ use crate::calls::collector::Collector;
 use crate::coordinator::Coordinator;
 use crate::replica::survey::TrafficSource;
 use quorate_core::model::{Database, KeyCounts, NodeTag, PartitionKeys};
-use quorate_core::wire::{Answer, FrameReader, Operation, SurveyTopic};
+use quorate_core::wire::{Answer, FrameReader, Operation, SurveyTopic, call};
 use quorate_store::Inventory;
 
 /// The live keys of the ring. Each partition is counted on one of its homes.
@@ -101,7 +101,10 @@ impl RingSurvey<'_> {
     ) -> impl Stream<Item = (NodeTag, ByteBuf)> + Unpin + use<> {
         let node = self.0.node();
         let view = self.0.view();
-        let inquiry = self.0.broadcast().inquiry(whom, &Operation::Survey(topic));
+        let inquiry = self
+            .0
+            .broadcast()
+            .inquiry(whom, &Operation::Survey(call::Survey { topic }));
         let mut frames = inquiry.to_peers;
         frames.push(inquiry.to_proxies);
         if !topic.is_about_clients() {
@@ -112,11 +115,16 @@ impl RingSurvey<'_> {
         }
         let (collector, mut replies) =
             Collector::new(frames.iter().map(|(to, _)| to.len()).sum(), |response| {
-                Ok(match response.answers.read()? {
-                    Answer::Survey(report) => vec![(None, ByteBuf::from(report.to_vec()))],
-                    Answer::Surveys(reports) => FrameReader::new(reports).read()?,
-                    _ => Vec::new(),
-                })
+                let answer: Answer<'_> = response.answers.read()?;
+                if let Ok(call::Gathered::Surveys { reports }) =
+                    answer.reply_to::<call::Gather<'_>>()
+                {
+                    return FrameReader::new(reports).read();
+                }
+                let own = answer.reply_to::<call::Survey>().ok();
+                Ok(Vec::from_iter(
+                    own.map(|own| (None, ByteBuf::from(own.encoded.to_vec()))),
+                ))
             });
         // A proxy that has asked must get the reports before it gives up.
         let wait = node.timeout.min(WAIT_MAX) / if whom == Respondents::Others { 1 } else { 2 };

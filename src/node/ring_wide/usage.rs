@@ -11,7 +11,7 @@ use crate::context::NodeContext;
 use crate::service::CallerRing;
 use crate::service::own::{NO_VALUE, OwnReply, OwnRequest};
 use quorate_core::model::{KeyUsage, majority};
-use quorate_core::wire::{Answer, Operation};
+use quorate_core::wire::{Answer, Operation, call};
 use quorate_protocol::times::late_after;
 
 /// What the homes of a key know of its use. Unlike a read, this does not count as a use.
@@ -25,8 +25,10 @@ pub fn key_usage<'f>(node: &'f NodeContext, key: &'f [u8]) -> BoxFuture<'f, Opti
         let hashed = node.hashed(&view, key);
         let homes = view.homes(hashed.partition);
         let mut operations = node.frame(now.wall);
-        let operation = Operation::Usage(ByteSlice::new(key));
-        operations.push(&operation);
+        let operation = Operation::Usage(call::Usage {
+            key: ByteSlice::new(key),
+        });
+        operations.push(operation);
         let (collector, mut replies) = Collector::new(homes.len(), |response| {
             Ok(usage_in(&response.answers.read()?))
         });
@@ -68,9 +70,6 @@ pub fn key_usage<'f>(node: &'f NodeContext, key: &'f [u8]) -> BoxFuture<'f, Opti
     })
 }
 
-const fn usage_in(answer: &Answer<'_>) -> Option<KeyUsage> {
-    match *answer {
-        Answer::Usage(usage) => usage,
-        _ => None,
-    }
+fn usage_in(answer: &Answer<'_>) -> Option<KeyUsage> {
+    answer.reply_to::<call::Usage<'_>>().ok()?.usage
 }

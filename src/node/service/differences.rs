@@ -3,7 +3,7 @@
 use super::{Caller, ReplicaService};
 use quorate_core::model::{Body, HashedKey, RecordRef, changes};
 use quorate_core::wire::differences::Differences;
-use quorate_core::wire::{Operation, Refusal};
+use quorate_core::wire::{Operation, Refusal, call};
 use quorate_store::{Accepted, Proposal};
 
 impl ReplicaService {
@@ -11,7 +11,12 @@ impl ReplicaService {
     #[must_use]
     pub fn changes_at_once(&self, operation: &Operation<'_>) -> bool {
         match *operation {
-            Operation::AcceptChange(key, proposal, base, _) => self.hashed(key).is_ok_and(|key| {
+            Operation::AcceptChange(call::AcceptChange {
+                key,
+                proposal,
+                base,
+                ..
+            }) => self.hashed(key).is_ok_and(|key| {
                 let record = RecordRef::from(proposal.record);
                 is_short_change(record.value) && self.replica.takes_change(key, record)
                     || self
@@ -19,8 +24,10 @@ impl ReplicaService {
                         .summary(key)
                         .is_none_or(|held| held.stamp != base)
             }),
-            Operation::AcceptChanges(_, _, base, _) => Differences::of(operation, base)
-                .is_ok_and(|all| is_short_change(all.steps.iter().map(|(_, change)| change))),
+            Operation::AcceptChanges(call::AcceptChanges { base, .. }) => {
+                Differences::of(operation, base)
+                    .is_ok_and(|all| is_short_change(all.steps.iter().map(|(_, change)| change)))
+            }
             _ => false,
         }
     }

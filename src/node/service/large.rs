@@ -3,14 +3,14 @@
 
 use bytes::Bytes;
 
-use super::{Caller, CallerRing, ReplicaService, accept_answer, evicted_answer, write_answer};
+use super::{Caller, CallerRing, ReplicaService, accept_answer, record_reply};
 use quorate_command::Effort;
 use quorate_core::model::{
     Body, HashedKey, Kind, LargeCollection, Millis, OwnPromise, OwnedKey, Record, RecordRef, Stamp,
     StoredCollection, patched,
 };
 use quorate_core::wire::differences::Differences;
-use quorate_core::wire::{Answer, FrameReader, Operation, Refusal, WireProposal, encode};
+use quorate_core::wire::{Answer, FrameReader, Operation, Refusal, WireProposal, call, encode};
 use quorate_env::Now;
 use quorate_env::give_way;
 use quorate_protocol::Proposed;
@@ -85,41 +85,55 @@ impl ReplicaService {
             ring,
         };
         Ok(match *operation {
-            Operation::ReadLarge(bytes) | Operation::FetchLarge(bytes) => {
+            Operation::ReadLarge(call::ReadLarge { key: bytes })
+            | Operation::FetchLarge(call::FetchLarge { key: bytes }) => {
                 LargeOperation::Read(key(bytes)?)
             }
-            Operation::State(bytes, wanted) => {
+            Operation::State(call::State { key: bytes, wanted }) => {
                 let mut encoded = Vec::new();
                 encode(&wanted, &mut encoded);
                 LargeOperation::State(key(bytes)?, encoded)
             }
-            Operation::HintedReadLarge(bytes) => {
+            Operation::HintedReadLarge(call::HintedReadLarge { key: bytes }) => {
                 // Not copied: a hint shares its value.
                 let found = self.handoff.read(bytes, |record| record.cloned());
                 let is_flushed =
                     |record: &Record| self.replica.flushes.covers(bytes, record.stamp());
                 LargeOperation::HintedRead(found.filter(|record| !is_flushed(record)))
             }
-            Operation::Write(bytes, written) => {
-                LargeOperation::Write(key(bytes)?, record(written), ring.version)
-            }
-            Operation::WriteOnce(bytes, written) => {
-                LargeOperation::WriteOnce(key(bytes)?, record(written), ring.version)
-            }
-            Operation::Accept(bytes, proposal, ring) => {
-                LargeOperation::Accept(key(bytes)?, accepting(proposal, ring))
-            }
-            Operation::QueryLarge(bytes, queries) => {
-                LargeOperation::Query(key(bytes)?, keep(queries))
-            }
-            Operation::AcceptChange(bytes, proposal, base, ring)
-            | Operation::AcceptChanges(bytes, proposal, base, ring) => {
-                LargeOperation::AcceptChange(
-                    key(bytes)?,
-                    accepting(proposal, ring),
-                    Differences::of(operation, base)?,
-                )
-            }
+            Operation::Write(call::Write {
+                key: bytes,
+                record: written,
+            }) => LargeOperation::Write(key(bytes)?, record(written), ring.version),
+            Operation::WriteOnce(call::WriteOnce {
+                key: bytes,
+                record: written,
+            }) => LargeOperation::WriteOnce(key(bytes)?, record(written), ring.version),
+            Operation::Accept(call::Accept {
+                key: bytes,
+                proposal,
+                ring,
+            }) => LargeOperation::Accept(key(bytes)?, accepting(proposal, ring)),
+            Operation::QueryLarge(call::QueryLarge {
+                key: bytes,
+                queries,
+            }) => LargeOperation::Query(key(bytes)?, keep(queries)),
+            Operation::AcceptChange(call::AcceptChange {
+                key: bytes,
+                proposal,
+                base,
+                ring,
+            })
+            | Operation::AcceptChanges(call::AcceptChanges {
+                key: bytes,
+                proposal,
+                base,
+                ring,
+            }) => LargeOperation::AcceptChange(
+                key(bytes)?,
+                accepting(proposal, ring),
+                Differences::of(operation, base)?,
+            ),
             _ => return Err(Refusal::Busy),
         })
     }
@@ -182,23 +196,23 @@ impl ReplicaService {
                 if let Some(queried) =
                     self.query(key.hashed(), queries, caller.wall, Effort::Any) =>
             {
-                reply(queried.answer(), queried.is_complete)
+                reply(queried.reply().into(), queried.is_complete)
             }
             LargeOperation::Read(key) | LargeOperation::Query(key, _) => {
                 let is_complete = self.replica.is_complete(key.hashed().partition);
                 self.replica.read_with_floor(key.hashed(), |record, floor| {
-                    let evicted = evicted_answer(floor).filter(|_| record.is_none());
-                    let held = || Answer::Record(record.map(Into::into));
-                    reply(evicted.unwrap_or_else(held), is_complete)
+                    reply(record_reply(record, floor).into(), is_complete)
                 })
             }
             LargeOperation::State(key, wanted) => match FrameReader::new(wanted).read() {
-                Ok(wanted) => self.read_state(key.hashed(), wanted, reply),
+                Ok(wanted) => self.read_state(key.hashed(), wanted, |state, is_complete| {
+                    reply(state.into(), is_complete)
+                }),
                 Err(_) => reply(Answer::Refused(Refusal::Busy), true),
             },
             LargeOperation::HintedRead(found) => {
                 let record = found.as_ref().map(|record| RecordRef::from(record).into());
-                reply(Answer::Record(record), false)
+                reply(call::ReadReply::Record { record }.into(), false)
             }
             LargeOperation::Write(key, record, ring) => {
                 let key = key.hashed();
@@ -207,7 +221,7 @@ impl ReplicaService {
                     self.replica
                         .write_large(key, record, caller.wall, has_moved)
                 });
-                reply(write_answer(written), true)
+                reply(Answer::of::<call::Write<'_>>(written.map(Into::into)), true)
             }
             LargeOperation::WriteOnce(key, record, ring) => {
                 let key = key.hashed();
@@ -216,12 +230,13 @@ impl ReplicaService {
                 if self.has_moved(key, *ring) {
                     return reply(Answer::Refused(Refusal::OtherRing), true);
                 }
-                reply(self.write_once(key, record, Some(ready), caller), true)
+                let written = self.write_once(key, record, Some(ready), caller);
+                reply(Answer::of::<call::WriteOnce<'_>>(written), true)
             }
-            LargeOperation::Accept(key, accepting) => reply(
-                accept_answer(self.accept_large(key, accepting, caller)),
-                true,
-            ),
+            LargeOperation::Accept(key, accepting) => {
+                let accepted = self.accept_large(key, accepting, caller);
+                reply(accept_answer(accepted), true)
+            }
             LargeOperation::AcceptChange(key, accepting, changes) => {
                 let accepted = self.accept_change(key, accepting, changes, caller);
                 reply(accept_answer(accepted), true)

@@ -12,63 +12,63 @@ use quorate_core::model::cache_line::PREFETCH_KEYS;
 use quorate_core::model::{DatabaseSet, HlcTime, NodeTag, lock};
 use quorate_core::ring::View;
 use quorate_core::wire::{
-    Answer, Granted, HoldWords, LeaseMarks, LeaseRequest, Operation, OperationRole, OwnMarks,
-    RESPONSE_VALUES_BYTES_MAX, Refusal, Renewal, Renewed, WantedGrant, encode, unpack_hashes,
+    Granted, HoldWords, LeaseMarks, LeaseRequest, Operation, OperationRole, OwnMarks,
+    RESPONSE_VALUES_BYTES_MAX, Refusal, Renewal, Renewed, WantedGrant, call, encode, unpack_hashes,
 };
 use quorate_env::Now;
 use quorate_net::LARGE_BYTES;
 use quorate_protocol::{ALL_KEYS, as_granted, may_serve};
 
 impl ReplicaService {
-    /// Encodes the answer to a node's request.
-    pub fn serve_lease(&self, from: NodeTag, request: LeaseRequest, out: &mut Vec<u8>) {
+    /// Carries out a node's request. The reply to a renewal is written to `encoded`, which must be empty.
+    pub fn serve_lease<'r>(
+        &self,
+        from: NodeTag,
+        request: LeaseRequest,
+        encoded: &'r mut Vec<u8>,
+    ) -> Result<call::LeaseReply<'r>, Refusal> {
         let leases = &self.leases;
-        let mut encoded = Vec::new();
-        let answer = match request {
-            LeaseRequest::Renew(renewal, keys) => match self.renew(from, renewal, &keys) {
-                Some(renewed) => {
-                    encode(&renewed, &mut encoded);
-                    Answer::Renewed(serde_bytes::Bytes::new(&encoded))
-                }
-                None => Answer::Refused(Refusal::NoSession),
-            },
-            LeaseRequest::RenewStanding(renewal) => match self.renew_standing(from, renewal) {
-                Some(renewed) => {
-                    encode(&renewed, &mut encoded);
-                    Answer::Renewed(serde_bytes::Bytes::new(&encoded))
-                }
-                None => Answer::Refused(Refusal::NoSession),
-            },
+        match request {
+            LeaseRequest::Renew(renewal, keys) => {
+                encode(
+                    &self.renew(from, renewal, &keys).ok_or(Refusal::NoSession)?,
+                    encoded,
+                );
+            }
+            LeaseRequest::RenewStanding(renewal) => {
+                encode(
+                    &self
+                        .renew_standing(from, renewal)
+                        .ok_or(Refusal::NoSession)?,
+                    encoded,
+                );
+            }
             // Another process of this node may still be serving its clients.
             LeaseRequest::Recall(holder, _) | LeaseRequest::RecallStanding(holder, _)
                 if holder != leases.writer =>
             {
-                Answer::Refused(Refusal::NoSession)
+                return Err(Refusal::NoSession);
             }
-            LeaseRequest::Recall(_, hashes) => {
-                leases.on_recall(from, hashes.as_deref());
-                Answer::Released
-            }
+            LeaseRequest::Recall(_, hashes) => leases.on_recall(from, hashes.as_deref()),
             LeaseRequest::RecallStanding(_, recalls) => {
                 self.on_standing_recalls(from, recalls.as_ref());
-                Answer::Released
             }
-            LeaseRequest::Settled(notices) => {
-                self.on_notices(&notices);
-                Answer::Released
-            }
+            LeaseRequest::Settled(notices) => self.on_notices(&notices),
             LeaseRequest::EndStanding(holder, session) => {
                 leases.with_standing(|grantor, now| grantor.end(holder, session, now));
                 leases.acknowledged.notify_waiters();
-                Answer::Released
             }
             LeaseRequest::End(holder, session) => {
                 lock(&leases.grantor).end(holder, session);
                 leases.acknowledged.notify_waiters();
-                Answer::Released
             }
-        };
-        encode(&answer, out);
+        }
+        Ok(match &encoded[..] {
+            [] => call::LeaseReply::Acknowledged,
+            renewed => call::LeaseReply::Renewed {
+                encoded: serde_bytes::Bytes::new(renewed),
+            },
+        })
     }
 
     /// Renews a session, and grants what it can of these keys.
@@ -195,7 +195,6 @@ impl ReplicaService {
     }
 
     /// The marks of the response to these operations. Call it after they have run. In most cases they are not looked at.
-    #[expect(single_use_lifetimes, reason = "it cannot be elided in `impl Trait`")]
     pub fn lease_marks<'a>(
         &self,
         caller: Option<NodeTag>,
@@ -223,8 +222,8 @@ impl ReplicaService {
             let hash = match (class.role, class.key) {
                 (OperationRole::Notice | OperationRole::Hint, _) => continue,
                 (_, Some(key)) => self.hasher.hash(key),
-                _ if matches!(operation, Operation::Hold(..)) => ALL_KEYS,
-                _ if let Operation::Report(packed) = operation => {
+                _ if matches!(operation, Operation::Hold(_)) => ALL_KEYS,
+                _ if let Operation::Report(call::Report { hashes: packed }) = operation => {
                     hashes.extend(unpack_hashes(packed));
                     for some in hashes.chunks(PREFETCH_KEYS) {
                         self.replica.store.prefetch_by_hash(some.iter().copied());
@@ -236,13 +235,13 @@ impl ReplicaService {
             };
             hashes.push(hash);
             match operation {
-                Operation::Hold(..)
+                Operation::Hold(_)
                     if leases.is_open(hash, clock()) || leases.is_standing_open(hash) =>
                 {
                     marks.recalls.push((self.self_tag, hash));
                 }
                 // This node has asked the homes in place of the coordinator.
-                Operation::Update(..) => marks.recalls.extend(
+                Operation::Update(_) => marks.recalls.extend(
                     waits
                         .homes_of(hash, now.monotonic)
                         .into_iter()

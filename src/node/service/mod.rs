@@ -20,6 +20,7 @@ use tokio::sync::watch;
 
 pub(crate) use self::differences::is_short_change;
 use self::older_callers::without_placeholder;
+use self::order::Vote;
 use crate::handoff::{Handoff, HintReply, MissedRef, NewHint};
 use crate::leases::Leases;
 use crate::replica::merge::{Merging, reply_with_state};
@@ -27,14 +28,18 @@ use crate::replica::{Followed, Replica, Written};
 use quorate_command::Effort;
 use quorate_core::model::cache_line::PREFETCH_KEYS;
 use quorate_core::model::{
-    HashedKey, KeyHasher, KeyUsage, Kind, Millis, NodeTag, PartitionId, Record, RecordRef, Summary,
-    Version, check_key, lock,
+    HashedKey, KeyHasher, Kind, Millis, NodeTag, PartitionId, Record, RecordRef, Summary, Version,
+    check_key, lock,
 };
+use quorate_core::not_on_replica;
 use quorate_core::ring::{LossState, MemberState, Partitions, Phase, RingRecord, View};
+use quorate_core::wire::call::{
+    Call as _, EvictReply, ExpiryReply, ReadReply, StateReply, WriteReply,
+};
 use quorate_core::wire::differences::Differences;
 use quorate_core::wire::{
     Answer, DotsWanted, Operation, OperationClass, OperationRole, Refusal, StateWanted,
-    WireEviction, WireExpiry, WireProposal, WireVersion, from_wire, to_wire,
+    WireEviction, WireProposal, call, from_wire,
 };
 use quorate_env::{Clock, Now};
 use quorate_net::LARGE_BYTES;
@@ -145,18 +150,13 @@ impl Replica {
             _ => drop(self.prefetch(keys)),
         }
     }
-
-    /// What eviction knows of a key.
-    fn usage(&self, key: HashedKey<'_>) -> Option<KeyUsage> {
-        self.store.usage(key)
-    }
 }
 
 impl ReplicaService {
     /// Runs an operation on one key. `reply` gets the answer, and whether this node's copy is
     /// complete. It may run under a lock and must be short.
     ///
-    /// Operations that wait for a disk or for other nodes, or that are not on one key, are answered with
+    /// Operations that are not [`on_replica`](quorate_core::on_replica), or that need [`Self::serve_large`], are refused with
     /// [`Refusal::Busy`].
     pub fn serve<T>(
         &self,
@@ -172,6 +172,7 @@ impl ReplicaService {
         })
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm for each operation")]
     fn serve_as_held<T>(
         &self,
         operation: &Operation<'_>,
@@ -189,63 +190,111 @@ impl ReplicaService {
             return refuse(Refusal::OtherRing);
         }
         match *operation {
-            Operation::Read(_) => self.read(key, None, context, reply),
-            Operation::Query(_, queries) => self.read(key, Some(queries), context, reply),
-            Operation::Summary(_) => self.read_summary(key, reply),
-            Operation::HintedRead(_) => self.read_hint(key.bytes, |record| {
-                reply(record_answer(record, context.room > 0), false)
+            Operation::Read(call) => self.read(key, None, context, |read, is_complete| {
+                reply(call.answer(Ok(read)), is_complete)
             }),
-            Operation::HintedSummary(_) => {
-                let held = self.read_hint(key.bytes, |record| record.map(Summary::of));
-                reply(Answer::Summary(held), false)
+            Operation::Query(call) => {
+                self.read(key, Some(call.queries), context, |read, is_complete| {
+                    reply(call.answer(Ok(read)), is_complete)
+                })
             }
-            Operation::Write(_, record) => reply(self.write(key, record.into(), context), true),
-            Operation::Restore(_, record, floor) => {
-                let floor = from_wire(floor);
-                let written = self.replica.restore(key, record.into(), floor, wall);
-                reply(write_answer(written), true)
-            }
-            Operation::Expire(_, expiry, of) => {
+            Operation::Summary(call) => {
+                // Checked before the read, because the partition may become complete meanwhile.
                 let is_complete = self.replica.is_complete(key.partition);
-                reply(self.change_expiry(key, expiry, of, context), is_complete)
+                reply(call.answer(Ok(self.read_summary(key))), is_complete)
             }
-            Operation::WriteOnce(_, record) => reply(
-                self.write_once(key, record.into(), None, context.caller()),
+            Operation::HintedRead(call) => self.read_hint(key.bytes, |record| {
+                reply(
+                    call.answer(Ok(short_reply(record, Version::default(), context))),
+                    false,
+                )
+            }),
+            Operation::HintedSummary(call) => {
+                let held = self.read_hint(key.bytes, |record| record.map(Summary::of));
+                reply(call.answer(Ok(ReadReply::Summary { held })), false)
+            }
+            Operation::Write(call) => reply(
+                call.answer(self.write(key, call.record.into(), context)),
                 true,
             ),
-            Operation::Promise(..) | Operation::Prepare(..) => {
-                self.promise(key, operation, context, reply)
+            Operation::WriteOnce(call) => {
+                let written = self.write_once(key, call.record.into(), None, context.caller());
+                reply(call.answer(written), true)
             }
-            Operation::RecallCopies(_) => {
-                if self
-                    .replica
-                    .summary(key)
-                    .is_some_and(|held| held.value_bytes.is_some())
-                {
-                    self.leases.recall_cached(key.hash);
-                }
-                reply(Answer::Released, true)
+            Operation::Restore(call) => {
+                let written =
+                    self.replica
+                        .restore(key, call.record.into(), call.floor.into(), wall);
+                reply(call.answer(written.map(Into::into)), true)
             }
-            Operation::Decided(..) => reply(Answer::Released, true),
-            Operation::Accept(_, proposal, ring) => {
-                let accepted = self.accept(key, proposal, ring, context);
-                reply(accept_answer(accepted), true)
+            Operation::Expire(call) => {
+                let is_complete = self.replica.is_complete(key.partition);
+                reply(
+                    call.answer(self.change_expiry(key, call, context)),
+                    is_complete,
+                )
             }
-            Operation::AcceptChange(_, proposal, base, ring)
-            | Operation::AcceptChanges(_, proposal, base, ring) => {
+            Operation::State(call) if context.room > 0 => {
+                self.read_state(key, call.wanted, |state, is_complete| {
+                    reply(call.answer(Ok(state)), is_complete)
+                })
+            }
+            Operation::Issue(call) => reply(call.answer(self.issue(key, call.wanted, wall)), true),
+            Operation::Usage(call) => {
+                let usage = self.replica.store.usage(key);
+                reply(call.answer(Ok(call::KnownUsage { usage })), true)
+            }
+            Operation::Prepare(call) => {
+                self.promise(key, call.ballot, call.ring, context, |vote| {
+                    reply(call.answer(vote.map(Vote::prepared)), true)
+                })
+            }
+            Operation::Promise(call) => {
+                self.promise(key, call.ballot, call.ring, context, |vote| {
+                    reply(call.answer(vote.map(Vote::promised)), true)
+                })
+            }
+            Operation::Accept(call) => reply(
+                accept_answer(self.accept(key, call.proposal, call.ring, context)),
+                true,
+            ),
+            Operation::AcceptChange(call::AcceptChange {
+                proposal,
+                base,
+                ring,
+                ..
+            })
+            | Operation::AcceptChanges(call::AcceptChanges {
+                proposal,
+                base,
+                ring,
+                ..
+            }) => {
                 let accepted = Differences::of(operation, base).and_then(|changes| {
                     self.change_entries(key, proposed(&proposal), &changes, ring, context.caller())
                 });
                 reply(accept_answer(accepted), true)
             }
-            Operation::State(_, wanted) if context.room > 0 => self.read_state(key, wanted, reply),
-            Operation::Usage(_) => reply(Answer::Usage(self.replica.usage(key)), true),
-            Operation::Issue(_, wanted) => reply(self.issue(key, wanted, wall), true),
-            Operation::Release(_, ballot) => {
-                self.replica.release(key, from_wire(ballot));
-                reply(Answer::Released, true)
+            Operation::Release(call) => {
+                self.replica.release(key, call.ballot.into());
+                reply(call.answer(Ok(call::Noted)), true)
             }
-            _ => refuse(Refusal::Busy),
+            Operation::Decided(call) => reply(call.answer(Ok(call::Noted)), true),
+            Operation::RecallCopies(call) => {
+                let held = self.replica.summary(key);
+                if held.is_some_and(|held| held.value_bytes.is_some()) {
+                    self.leases.recall_cached(key.hash);
+                }
+                reply(call.answer(Ok(call::Noted)), true)
+            }
+            // Callers make final reads plain first. The others need a frame of their own, or room in it.
+            Operation::Final(_)
+            | Operation::ReadLarge(_)
+            | Operation::QueryLarge(_)
+            | Operation::HintedReadLarge(_)
+            | Operation::FetchLarge(_)
+            | Operation::State(_)
+            | not_on_replica!() => refuse(Refusal::Busy),
         }
     }
 
@@ -255,19 +304,20 @@ impl ReplicaService {
         key: HashedKey<'_>,
         queries: Option<&[u8]>,
         context: &Context<'_>,
-        mut reply: impl FnMut(Answer<'_>, bool) -> T,
+        reply: impl FnOnce(ReadReply<'_>, bool) -> T,
     ) -> T {
         if let Some(queries) = queries.filter(|_| context.room > 0)
             && let Some(queried) = self.query(key, queries, context.now.wall, Effort::Quick)
         {
-            return reply(queried.answer(), queried.is_complete);
+            return reply(queried.reply(), queried.is_complete);
         }
+        // Checked before the read, because the partition may become complete meanwhile.
+        let is_complete = self.replica.is_complete(key.partition);
         match self.large_summary(key) {
-            Some(large) => reply(
-                Answer::Summary(Some(large)),
-                self.replica.is_complete(key.partition),
-            ),
-            None => self.read_own(key, reply, |record| record_answer(record, context.room > 0)),
+            held @ Some(_) => reply(ReadReply::Summary { held }, is_complete),
+            None => self.replica.read_with_floor(key, |record, floor| {
+                reply(short_reply(record, floor, context), is_complete)
+            }),
         }
     }
 
@@ -277,25 +327,29 @@ impl ReplicaService {
         key: HashedKey<'_>,
         record: RecordRef<'_>,
         context: &Context<'_>,
-    ) -> Answer<'static> {
-        let checked = self.check(record.version, context.is_own);
-        write_answer(checked.and_then(|()| self.replica.write(key, record, context.now.wall)))
+    ) -> Result<WriteReply, Refusal> {
+        self.check(record.version, context.is_own)?;
+        Ok(self.replica.write(key, record, context.now.wall)?.into())
     }
 
-    fn issue(&self, key: HashedKey<'_>, wanted: DotsWanted, wall: Millis) -> Answer<'static> {
+    fn issue(
+        &self,
+        key: HashedKey<'_>,
+        wanted: DotsWanted,
+        wall: Millis,
+    ) -> Result<call::Issued, Refusal> {
         let replica = &*self.replica;
-        let issued = self
+        let range = self
             .merging
-            .issue(&replica.clock, Some(replica), key.hash, wanted, wall);
-        issued.map_or_else(Answer::Refused, Answer::Issued)
+            .issue(&replica.clock, Some(replica), key.hash, wanted, wall)?;
+        Ok(call::Issued { range })
     }
 
-    fn read_summary<T>(&self, key: HashedKey<'_>, reply: impl FnOnce(Answer<'_>, bool) -> T) -> T {
-        // Checked before the read, because the partition may become complete meanwhile.
-        let is_complete = self.replica.is_complete(key.partition);
-        let (held, floor) = self.replica.summary_with_floor(key);
-        let evicted = evicted_answer(floor).filter(|_| held.is_none());
-        reply(evicted.unwrap_or(Answer::Summary(held)), is_complete)
+    fn read_summary(&self, key: HashedKey<'_>) -> ReadReply<'static> {
+        match self.replica.summary_with_floor(key) {
+            (None, up_to) if up_to > Version::default() => ReadReply::Evicted { up_to },
+            (held, _) => ReadReply::Summary { held },
+        }
     }
 
     /// Replies with a part of a mergeable value, in time proportional to the whole.
@@ -303,7 +357,7 @@ impl ReplicaService {
         &self,
         key: HashedKey<'_>,
         wanted: StateWanted<'_>,
-        reply: impl FnOnce(Answer<'_>, bool) -> T,
+        reply: impl FnOnce(StateReply<'_>, bool) -> T,
     ) -> T {
         let is_complete = !wanted.is_hinted && self.replica.is_complete(key.partition);
         if !wanted.is_hinted
@@ -313,10 +367,8 @@ impl ReplicaService {
                 .filter(|held| !held.kind.is_mergeable())
         {
             // It was written without the rule. The caller must know that it exists, but needs no value.
-            return reply(
-                Answer::State(serde_bytes::Bytes::new(&[]), held),
-                is_complete,
-            );
+            let part = serde_bytes::Bytes::new(&[]);
+            return reply(StateReply::State { part, held }, is_complete);
         }
         let held = match wanted.is_hinted {
             true => self
@@ -327,7 +379,7 @@ impl ReplicaService {
         };
         match held {
             Ok(record) => reply_with_state(&record, wanted, |answer| reply(answer, is_complete)),
-            Err(floor) => reply(Answer::Evicted(to_wire(floor)), is_complete),
+            Err(evicted) => reply(StateReply::Missing { evicted }, is_complete),
         }
     }
 
@@ -336,8 +388,12 @@ impl ReplicaService {
     #[must_use]
     pub fn merges_large(&self, operation: &Operation<'_>) -> bool {
         let key = match *operation {
-            Operation::State(key, _) => key,
-            Operation::Write(key, record) if RecordRef::from(record).kind.is_mergeable() => key,
+            Operation::State(call::State { key, .. }) => key,
+            Operation::Write(call::Write { key, record })
+                if RecordRef::from(record).kind.is_mergeable() =>
+            {
+                key
+            }
             _ => return false,
         };
         self.hashed(key)
@@ -364,8 +420,11 @@ impl ReplicaService {
         ring: &CallerRing,
     ) -> Option<(Record, bool)> {
         let (key, is_whole) = match operation {
-            Operation::Read(key) | Operation::ReadLarge(key) => (key, true),
-            Operation::Query(key, _) | Operation::QueryLarge(key, _) => (key, false),
+            Operation::Read(call::Read { key }) | Operation::ReadLarge(call::ReadLarge { key }) => {
+                (key, true)
+            }
+            Operation::Query(call::Query { key, .. })
+            | Operation::QueryLarge(call::QueryLarge { key, .. }) => (key, false),
             _ => return None,
         };
         if is_whole && !self.replica.store.may_have_collections() {
@@ -382,43 +441,28 @@ impl ReplicaService {
         (!is_whole || record.kind != Kind::String).then_some((record, is_complete))
     }
 
-    /// Shows the record that this node holds, or up to which version it has evicted others.
-    fn read_own<T>(
-        &self,
-        key: HashedKey<'_>,
-        mut reply: impl FnMut(Answer<'_>, bool) -> T,
-        show: impl FnOnce(Option<RecordRef<'_>>) -> Answer<'_>,
-    ) -> T {
-        // Checked before the read, because the partition may become complete meanwhile.
-        let is_complete = self.replica.is_complete(key.partition);
-        self.replica.read_with_floor(key, |record, floor| {
-            let evicted = evicted_answer(floor).filter(|_| record.is_none());
-            reply(evicted.unwrap_or_else(|| show(record)), is_complete)
-        })
-    }
-
     fn change_expiry(
         &self,
         key: HashedKey<'_>,
-        expiry: WireExpiry,
-        of: Option<WireVersion>,
+        call: call::Expire<'_>,
         context: &Context<'_>,
-    ) -> Answer<'static> {
+    ) -> Result<ExpiryReply, Refusal> {
         let change = MissedExpiry {
-            expiry: expiry.into(),
-            of: of.map(from_wire),
+            expiry: call.expiry.into(),
+            of: call.of.map(from_wire),
         };
+        self.check(change.expiry.version, context.is_own)?;
         let changed = self
-            .check(change.expiry.version, context.is_own)
-            .and_then(|()| self.replica.change_expiry_of(key, change, context.now.wall));
-        let evicted = match changed {
-            // Read after the change, so that it includes whatever was evicted before.
-            Ok(ExpiryChange::Done { now_held: None, .. }) => {
-                evicted_answer(self.replica.summary_with_floor(key).1)
-            }
-            _ => None,
-        };
-        evicted.unwrap_or_else(|| expiry_answer(changed))
+            .replica
+            .change_expiry_of(key, change, context.now.wall)?;
+        // Read after the change, so that it includes whatever was evicted before.
+        if let ExpiryChange::Done { now_held: None, .. } = changed
+            && let (_, up_to) = self.replica.summary_with_floor(key)
+            && up_to > Version::default()
+        {
+            return Ok(ExpiryReply::Evicted { up_to });
+        }
+        Ok(expiry_reply(changed))
     }
 
     /// Whether each of this node's complete partitions holds all acknowledged writes: see [`View::collects`].
@@ -489,12 +533,12 @@ impl ReplicaService {
 
     /// Drops the records that another home has evicted.
     #[must_use]
-    pub fn evict(&self, eviction: &WireEviction<'_>) -> Answer<'static> {
+    pub fn evict(&self, eviction: &WireEviction<'_>) -> EvictReply {
         let filter = eviction.is_filter.then(|| KeyFilter::decode(eviction.keys));
         let (keys, _rest) = match filter {
             None => eviction.keys.as_chunks(),
             Some(Some(_)) => Default::default(),
-            Some(None) => return Answer::Differs,
+            Some(None) => return EvictReply::NeedsList,
         };
         let keys: Vec<u32> = keys.iter().map(|key| u32::from_le_bytes(*key)).collect();
         let followed = Eviction {
@@ -515,9 +559,9 @@ impl ReplicaService {
             .replica
             .follow_eviction(&followed, eviction.memory, self.clock.wall())
         {
-            Followed::Dropped(dropped) => Answer::Dropped(dropped),
-            Followed::Kept => Answer::Kept,
-            Followed::Differs => Answer::Differs,
+            Followed::Dropped(count) => EvictReply::Dropped { count },
+            Followed::Kept => EvictReply::Kept,
+            Followed::Differs => EvictReply::NeedsList,
         }
     }
 
@@ -534,7 +578,7 @@ impl ReplicaService {
     /// # Errors
     /// When it is too long, or empty.
     pub fn hashed<'a>(&self, key: &'a [u8]) -> Result<HashedKey<'a>, Refusal> {
-        check_key(key).map_err(|_broken_limit| Refusal::TooBig)?;
+        check_key(key).map_err(|_| Refusal::TooBig)?;
         let hash = self.hasher.hash(key);
         Ok(HashedKey {
             bytes: key,
@@ -676,58 +720,72 @@ impl CallerRing {
     }
 }
 
-/// The answer of a replica that holds nothing, if it has evicted something.
-pub(super) fn evicted_answer(floor: Version) -> Option<Answer<'static>> {
-    (floor > Version::default()).then(|| Answer::Evicted(to_wire(floor)))
-}
-
-/// The whole record if it is small and the reply has room for it, otherwise its summary. The caller
-/// then requests what it still needs.
-fn record_answer(record: Option<RecordRef<'_>>, has_room: bool) -> Answer<'_> {
+/// The record, or else up to which version the replica has evicted others.
+pub(super) fn record_reply(record: Option<RecordRef<'_>>, floor: Version) -> ReadReply<'_> {
     match record {
-        Some(record) if !has_room || record.value_bytes() >= LARGE_BYTES => {
-            Answer::Summary(Some(Summary::of(record)))
+        None if floor > Version::default() => ReadReply::Evicted { up_to: floor },
+        record => ReadReply::Record {
+            record: record.map(Into::into),
+        },
+    }
+}
+
+/// Like [`record_reply`], but only the summary if the record is large or the response has no room. The caller then requests
+/// what it still needs.
+fn short_reply<'a>(
+    record: Option<RecordRef<'a>>,
+    floor: Version,
+    context: &Context<'_>,
+) -> ReadReply<'a> {
+    match record {
+        Some(record) if context.room == 0 || record.value_bytes() >= LARGE_BYTES => {
+            ReadReply::Summary {
+                held: Some(Summary::of(record)),
+            }
         }
-        record => Answer::Record(record.map(Into::into)),
+        record => record_reply(record, floor),
     }
 }
 
-pub(super) fn write_answer(written: Result<Written, Refusal>) -> Answer<'static> {
-    match written {
-        Ok(Written::Applied(prior)) => Answer::Applied(prior),
-        Ok(Written::Superseded(by)) => Answer::Superseded(by),
-        Ok(Written::Promised(ballot)) => Answer::Promised(to_wire(ballot)),
-        Err(refusal) => Answer::Refused(refusal),
+impl From<Written> for WriteReply {
+    fn from(written: Written) -> Self {
+        match written {
+            Written::Applied(prior) => Self::Applied { prior },
+            Written::Superseded(by) => Self::Superseded { by },
+            Written::Promised(ballot) => Self::Promised { ballot },
+        }
     }
 }
 
-fn expiry_answer(changed: Result<ExpiryChange, Refusal>) -> Answer<'static> {
+const fn expiry_reply(changed: ExpiryChange) -> ExpiryReply {
     match changed {
-        Ok(ExpiryChange::Done {
+        ExpiryChange::Done {
             now_held,
             expired_at_before,
-        }) => Answer::Expiry(now_held, expired_at_before),
-        Ok(ExpiryChange::Superseded { by }) => Answer::ExpirySuperseded(by),
-        Err(refusal) => Answer::Refused(refusal),
+        } => ExpiryReply::Done {
+            now_held,
+            expired_at_before,
+        },
+        ExpiryChange::Superseded { by } => ExpiryReply::Superseded { by },
     }
 }
 
 /// The answer of a home that was asked to accept a result.
-#[must_use]
 pub(crate) fn accept_answer(accepted: Result<Accepted, Refusal>) -> Answer<'static> {
-    match accepted {
-        Ok(Accepted::Accepted) => Answer::Accepted(false),
-        Ok(Accepted::Refused { by }) => Answer::Preempted(to_wire(by)),
-        Err(refusal) => Answer::Refused(refusal),
-    }
+    Answer::of::<call::Accept<'_>>(accepted.map(|accepted| match accepted {
+        Accepted::Accepted => call::AcceptReply::Accepted {
+            promises_next: false,
+        },
+        Accepted::Refused { by } => call::AcceptReply::Preempted { by },
+    }))
 }
 
-/// The answer to [`Operation::Hint`] and [`Operation::HintExpiry`].
+/// The answer to a [`call::Hint`] or a [`call::HintExpiry`].
 #[must_use]
 pub fn hint_answer(reply: HintReply) -> Answer<'static> {
     match reply {
-        HintReply::Written(written) => write_answer(Ok(written)),
-        HintReply::Expiry(change) => expiry_answer(Ok(change)),
+        HintReply::Written(written) => Answer::of::<call::Hint<'_>>(Ok(written.into())),
+        HintReply::Expiry(change) => Answer::of::<call::HintExpiry<'_>>(Ok(expiry_reply(change))),
         HintReply::Refused(refusal) => Answer::Refused(refusal),
     }
 }
@@ -736,8 +794,15 @@ pub fn hint_answer(reply: HintReply) -> Answer<'static> {
 #[must_use]
 pub fn new_hint<'a>(operation: &Operation<'a>) -> Option<NewHint<'a>> {
     let (home, key, missed) = match *operation {
-        Operation::Hint(home, key, record) => (home, key, MissedRef::Write(record.into())),
-        Operation::HintExpiry(home, key, expiry, of) => {
+        Operation::Hint(call::Hint { home, key, record }) => {
+            (home, key, MissedRef::Write(record.into()))
+        }
+        Operation::HintExpiry(call::HintExpiry {
+            home,
+            key,
+            expiry,
+            of,
+        }) => {
             let expiry = MissedExpiry {
                 expiry: expiry.into(),
                 of: of.map(from_wire),

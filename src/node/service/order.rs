@@ -2,12 +2,11 @@
 
 use serde_bytes::Bytes as ByteSlice;
 
-use super::{Caller, Context, ReplicaService, proposed, write_answer};
+use super::{Caller, Context, ReplicaService, proposed};
 use crate::replica::{Voting, Written};
 use quorate_core::model::{HashedKey, NodeTag, RecordRef, Summary, Version};
-use quorate_core::wire::{
-    Answer, Operation, Refusal, WireLineage, WireProposal, from_wire, to_wire,
-};
+use quorate_core::wire::call::{self, PrepareReply, PromiseReply};
+use quorate_core::wire::{Refusal, WireLineage, WireProposal, WireVersion};
 use quorate_env::Now;
 use quorate_net::LARGE_BYTES;
 use quorate_store::{Accepted, Floors, Promised, PromisedRecord, ReadyRecord};
@@ -20,69 +19,56 @@ impl ReplicaService {
         record: RecordRef<'_>,
         ready: Option<ReadyRecord>,
         caller: Caller,
-    ) -> Answer<'static> {
+    ) -> Result<call::WriteReply, Refusal> {
         // A hint is old by its nature.
         if record.expiry.at.is_some()
             && !record.is_sloppy
             && let Some(hlc) = self.replica.clock.outdates(record, caller.wall)
         {
             let node = NodeTag::NO_WRITER;
-            return Answer::Promised(to_wire(Version { hlc, node }));
+            let ballot = Version { hlc, node };
+            return Ok(call::WriteReply::Promised { ballot });
         }
         let checked = self.check(record.version, caller.is_own);
         match checked.and_then(|()| self.replica.write_once(key, record, ready, caller.wall)) {
-            Ok(Written::Applied(_)) if !self.replica.is_complete(key.partition) => Answer::Stored,
-            written => write_answer(written),
+            Ok(Written::Applied(_)) if !self.replica.is_complete(key.partition) => {
+                Ok(call::WriteReply::Stored)
+            }
+            written => written.map(Into::into),
         }
     }
 
-    /// Promises a ballot, and replies with the current record.
+    /// Promises a ballot. `reply` gets the current record, and may run under a lock.
     pub(super) fn promise<T>(
         &self,
         key: HashedKey<'_>,
-        operation: &Operation<'_>,
+        ballot: WireVersion,
+        ring: u64,
         context: &Context<'_>,
-        mut reply: impl FnMut(Answer<'_>, bool) -> T,
+        mut reply: impl FnMut(Result<Vote<'_>, Refusal>) -> T,
     ) -> T {
-        let (Operation::Promise(_, ballot, ring) | Operation::Prepare(_, ballot, ring)) =
-            *operation
-        else {
-            return reply(Answer::Refused(Refusal::Busy), true);
-        };
-        let ballot = from_wire(ballot);
-        let answer = if matches!(operation, Operation::Prepare(..)) {
-            prepared
-        } else {
-            promised
-        };
         let voting = match self.voting(key, ring, context.now) {
+            Ok(_) if context.room == 0 => return reply(Err(Refusal::Busy)),
             Ok(voting) => voting,
-            Err(refusal) => return reply(Answer::Refused(refusal), true),
+            Err(refusal) => return reply(Err(refusal)),
         };
-        if context.room == 0 {
-            return reply(Answer::Refused(Refusal::Busy), true);
-        }
-
-        let promised = self
-            .replica
-            .promise(key, ballot, voting, |record, lineage, floors| {
-                let record = record.map(|record| match record {
-                    PromisedRecord::Whole(whole) if whole.value_bytes() >= LARGE_BYTES => {
-                        PromisedRecord::Large(Summary::of(whole))
-                    }
-                    PromisedRecord::Whole(_) | PromisedRecord::Large(_) => record,
+        let promised =
+            self.replica
+                .promise(key, ballot.into(), voting, |record, lineage, floors| {
+                    let record = record.map(|record| match record {
+                        PromisedRecord::Whole(whole) if whole.value_bytes() >= LARGE_BYTES => {
+                            PromisedRecord::Large(Summary::of(whole))
+                        }
+                        PromisedRecord::Whole(_) | PromisedRecord::Large(_) => record,
+                    });
+                    reply(Ok(Vote::Promised(record, lineage, floors)))
                 });
-                reply(answer(record, lineage, floors), true)
-            });
-        let answer = match promised {
-            Ok(Promised::Promised(replied)) => {
-                return replied;
-            }
-            Ok(Promised::Refused { by }) => Answer::Preempted(to_wire(by)),
-            Ok(Promised::Full) => Answer::Refused(Refusal::Busy),
-            Err(refusal) => Answer::Refused(refusal),
-        };
-        reply(answer, true)
+        match promised {
+            Ok(Promised::Promised(replied)) => replied,
+            Ok(Promised::Refused { by }) => reply(Ok(Vote::Preempted(by))),
+            Ok(Promised::Full) => reply(Err(Refusal::Busy)),
+            Err(refusal) => reply(Err(refusal)),
+        }
     }
 
     /// Accepts the result of an update.
@@ -118,47 +104,67 @@ impl ReplicaService {
     }
 }
 
-/// The answer to [`Operation::Prepare`].
-fn prepared<'a>(
-    record: Option<PromisedRecord<'a>>,
-    lineage: Option<&'a [u8]>,
-    floors: Floors,
-) -> Answer<'a> {
-    let lineage = WireLineage {
-        encoded: ByteSlice::new(lineage.unwrap_or_default()),
-        scope: floors.scope,
-    };
-    match record {
-        Some(PromisedRecord::Large(held)) => Answer::PreparedLarge(held, lineage),
-        Some(PromisedRecord::Whole(record)) => {
-            Answer::Prepared(Some(record.into()), lineage, to_wire(Version::default()))
-        }
-        None => Answer::Prepared(None, lineage, to_wire(floors.evicted)),
-    }
+/// A home's vote on a ballot.
+pub(super) enum Vote<'a> {
+    /// With the record and the last lineage.
+    Promised(Option<PromisedRecord<'a>>, Option<&'a [u8]>, Floors),
+    Preempted(Version),
 }
 
-/// The answer to [`Operation::Promise`], which has only the lineage of the record itself.
-fn promised<'a>(
-    record: Option<PromisedRecord<'a>>,
-    lineage: Option<&'a [u8]>,
-    floors: Floors,
-) -> Answer<'a> {
-    let floor = to_wire(floors.forgotten);
-    let lineage_of = |version| {
-        lineage
-            .filter(|_| floors.scope.ballot == Some(version))
-            .map(ByteSlice::new)
-    };
-    match record {
-        Some(PromisedRecord::Large(held)) => {
-            Answer::PromiseLarge(held, lineage_of(held.stamp.value), floor)
+impl<'a> Vote<'a> {
+    pub(super) fn prepared(self) -> PrepareReply<'a> {
+        let (record, lineage, floors) = match self {
+            Self::Promised(record, lineage, floors) => (record, lineage, floors),
+            Self::Preempted(by) => return PrepareReply::Preempted { by },
+        };
+        let lineage = WireLineage {
+            encoded: ByteSlice::new(lineage.unwrap_or_default()),
+            scope: floors.scope,
+        };
+        let (record, evicted) = match record {
+            Some(PromisedRecord::Large(held)) => return PrepareReply::Large { held, lineage },
+            Some(PromisedRecord::Whole(record)) => (Some(record.into()), Version::default()),
+            None => (None, floors.evicted),
+        };
+        PrepareReply::Promised {
+            record,
+            lineage,
+            evicted,
         }
-        Some(PromisedRecord::Whole(record)) => {
-            Answer::Promise(Some(record.into()), lineage_of(record.version), floor)
+    }
+
+    /// The reply for older callers, which has only the lineage of the record itself.
+    pub(super) fn promised(self) -> PromiseReply<'a> {
+        let (record, lineage, floors) = match self {
+            Self::Promised(record, lineage, floors) => (record, lineage, floors),
+            Self::Preempted(by) => return PromiseReply::Preempted { by },
+        };
+        let floor = floors.forgotten;
+        let lineage_of = |version| {
+            lineage
+                .filter(|_| floors.scope.ballot == Some(version))
+                .map(ByteSlice::new)
+        };
+        match record {
+            Some(PromisedRecord::Large(held)) => PromiseReply::Large {
+                held,
+                lineage: lineage_of(held.stamp.value),
+                floor,
+            },
+            Some(PromisedRecord::Whole(record)) => PromiseReply::Promised {
+                record: Some(record.into()),
+                lineage: lineage_of(record.version),
+                floor,
+            },
+            None if floors.evicted > Version::default() => PromiseReply::Evicted {
+                floor,
+                up_to: floors.evicted,
+            },
+            None => PromiseReply::Promised {
+                record: None,
+                lineage: None,
+                floor,
+            },
         }
-        None if floors.evicted > Version::default() => {
-            Answer::PromiseEvicted(floor, to_wire(floors.evicted))
-        }
-        None => Answer::Promise(None, None, floor),
     }
 }

@@ -136,7 +136,7 @@ impl SlowOperation {
 pub(crate) const fn transfers_large(operation: &Operation<'_>, value: &Bytes) -> bool {
     let is_read = matches!(
         operation.plain(),
-        Operation::ReadLarge(_) | Operation::QueryLarge(..) | Operation::HintedReadLarge(_)
+        Operation::ReadLarge(_) | Operation::QueryLarge(_) | Operation::HintedReadLarge(_)
     );
     is_read || value.len() >= LARGE_BYTES
 }

@@ -5,20 +5,10 @@ use std::sync::Arc;
 use super::ReplicaService;
 use quorate_core::model::HlcTime;
 use quorate_core::ring::Phase;
-use quorate_core::wire::{Answer, PURGE_KEYS_MAX, PurgeStep, Refusal, WirePurge, encode};
+use quorate_core::wire::{PURGE_KEYS_MAX, PurgeStep, Refusal, WirePurge};
 use quorate_store::{PurgeVote, TombstoneId};
 
 impl ReplicaService {
-    /// Encodes the result of [`Self::purge`].
-    pub fn answer_purge(&self, purge: &WirePurge<'_>, out: &mut Vec<u8>) {
-        match self.purge(purge) {
-            Ok((up_to, votes)) => {
-                encode(&Answer::Purge(up_to, serde_bytes::Bytes::new(&votes)), out);
-            }
-            Err(refusal) => encode(&Answer::Refused(refusal), out),
-        }
-    }
-
     /// Runs one step, in time linear in its tombstones. Returns up to which time it holds, and any votes.
     ///
     /// # Errors

@@ -5,7 +5,7 @@ use serde_bytes::Bytes as ByteSlice;
 use super::ReplicaService;
 use quorate_command::{Effort, Queries};
 use quorate_core::model::{Body, HashedKey, Millis, Summary};
-use quorate_core::wire::{Answer, FrameReader, encode};
+use quorate_core::wire::{FrameReader, call, encode};
 use quorate_net::LARGE_BYTES;
 
 /// A state, and what queries have found in it.
@@ -53,7 +53,10 @@ impl ReplicaService {
 }
 
 impl Queried {
-    pub(super) fn answer(&self) -> Answer<'_> {
-        Answer::Replies(self.held, self.replies.as_deref().map(ByteSlice::new))
+    pub(super) fn reply(&self) -> call::ReadReply<'_> {
+        call::ReadReply::Replies {
+            held: self.held,
+            replies: self.replies.as_deref().map(ByteSlice::new),
+        }
     }
 }

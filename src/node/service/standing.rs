@@ -9,8 +9,8 @@ use quorate_core::model::cache_line::PREFETCH_KEYS;
 use quorate_core::model::{NodeTag, PartitionId, lock};
 use quorate_core::ring::View;
 use quorate_core::wire::{
-    Answer, FrameReader, HomeReports, KeyReport, OPERATIONS_MAX, RecallPosition, Refusal,
-    STANDING_SINCE, SettledNotice, StandingRecalls, StandingRenewal, StandingRenewed,
+    FrameReader, HomeReports, KeyReport, OPERATIONS_MAX, RecallPosition, Refusal, STANDING_SINCE,
+    SettledNotice, StandingRecalls, StandingRenewal, StandingRenewed, call,
 };
 use quorate_env::Now;
 
@@ -104,13 +104,13 @@ impl ReplicaService {
 
     /// Answers an [`Operation::Settled`](quorate_core::wire::Operation::Settled). Another node may have relayed it unread, so
     /// a malformed one must not close the connection.
-    pub fn on_client_notices(&self, encoded: &[u8]) -> Answer<'static> {
+    pub fn on_client_notices(&self, encoded: &[u8]) -> Result<call::Noted, Refusal> {
         match FrameReader::new(encoded).read::<Vec<SettledNotice>>() {
             Ok(notices) if notices.len() <= OPERATIONS_MAX as usize => {
                 self.on_notices(&notices);
-                Answer::Released
+                Ok(call::Noted)
             }
-            Ok(_) | Err(_) => Answer::Refused(Refusal::TooBig),
+            Ok(_) | Err(_) => Err(Refusal::TooBig),
         }
     }
 

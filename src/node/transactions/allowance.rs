@@ -69,7 +69,7 @@ impl Transactions {
         if bytes + keys * KEY_BYTES > small && turn.get().is_none() {
             let permit = Arc::clone(&self.0.large)
                 .try_acquire_owned()
-                .map_err(|_taken| Setback::NoTurn)?;
+                .map_err(|_| Setback::NoTurn)?;
             turn.get_or_init(|| self.allowance(permit));
         }
         Ok(())

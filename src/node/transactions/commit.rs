@@ -45,7 +45,7 @@ impl Transactions {
         let writes = if bytes.max(locks.bytes) > SHORT_BYTES {
             let writes = env.tasks.offload(move || states.writes()).await;
             // The node is stopping, and others abort the attempt.
-            writes.map_err(|_ended| Setback::Failed(UpdateError::Overloaded))?
+            writes.map_err(|_| Setback::Failed(UpdateError::Overloaded))?
         } else {
             states.writes()
         };

@@ -181,7 +181,7 @@ impl Transactions {
             };
             let ran = env.run_at(pace, until, run).await;
             let (replied, paced);
-            ((states, replied), paced) = ran.map_err(|_no_thread| UpdateError::Overloaded)?;
+            ((states, replied), paced) = ran.map_err(|_| UpdateError::Overloaded)?;
             limits.push(paced);
             match replied {
                 Ok(more) => {

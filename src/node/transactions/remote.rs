@@ -236,7 +236,7 @@ impl Transactions {
         node.env
             .compute_update(replay)
             .await
-            .map_err(|_no_thread| Setback::Failed(UpdateError::Overloaded))
+            .map_err(|_| Setback::Failed(UpdateError::Overloaded))
     }
 }
 

@@ -22,8 +22,7 @@ use crate::service::ReplicaService;
 use crate::watches::{Follower, Watches, WeakFollower};
 use quorate_core::model::{Millis, NodeTag, lock};
 use quorate_core::wire::{
-    Answer, FrameReader, Operation, WatchEdits, WatchId, WatchReply, WatchRequest, WatchedState,
-    Watcher, encode,
+    FrameReader, WatchEdits, WatchId, WatchReply, WatchRequest, WatchedState, Watcher, call, encode,
 };
 use quorate_net::Lane;
 use quorate_protocol::{SESSION_AT_HOME, WatchCall, WatchEnd, WatchRing, WatchTable, poll_hold};
@@ -264,14 +263,10 @@ impl Watching {
         let call = node
             .call(member, Lane::Foreground, deadline)
             .held(hold >= poll_hold(true));
-        let read = |answer: Answer<'_>| {
-            if let Answer::Watch(reply) = answer {
-                FrameReader::new(reply).read().ok()
-            } else {
-                None
-            }
-        };
-        let replied = call.ask(&Operation::Watch(ByteSlice::new(&encoded)), read);
+        let request = ByteSlice::new(&encoded);
+        let replied = call.ask(call::Watch { request }, |watched| {
+            FrameReader::new(watched.encoded).read().ok()
+        });
         timeout_at(deadline, replied).await.ok()?
     }
 

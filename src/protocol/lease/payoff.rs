@@ -161,7 +161,7 @@ impl Payoff {
 }
 
 fn place_of(key_hash: u64) -> usize {
-    usize::try_from(key_hash % RECENT_READS as u64).unwrap_or(0)
+    (key_hash % RECENT_READS as u64) as usize
 }
 
 /// A hit saves a call to one home.

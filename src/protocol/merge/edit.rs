@@ -167,7 +167,7 @@ impl Edit {
             }
             Self::Discard(members) => {
                 let present = plan.remove_members(state, &members.iter().collect());
-                plan.result = i64::try_from(present.len()).unwrap_or(i64::MAX);
+                plan.result = present.len() as i64;
                 plan.is_change = !present.is_empty();
             }
             Self::Clear => {

@@ -250,7 +250,6 @@ const fn bits_for(keys: usize) -> usize {
 }
 
 /// The first of the bits of a key among so many, and which of those from there on it selects.
-#[expect(clippy::cast_possible_truncation, reason = "parts of a hash")]
 fn row(key: u32, seed: u8, bits: usize) -> (usize, u64) {
     let hash = xxh3_128_with_seed(&key.to_le_bytes(), seed.into());
     let first = ((hash >> 64) * (bits - WIDTH + 1) as u128) >> 64;

@@ -386,7 +386,7 @@ impl Store {
     #[must_use]
     pub fn key_in_group(key_hash: u64) -> u32 {
         // The shift and the mask leave 32 bits.
-        u32::try_from((key_hash >> KEY_SHIFT) & u64::from(u32::MAX)).unwrap_or(0)
+        ((key_hash >> KEY_SHIFT) & u64::from(u32::MAX)) as u32
     }
 
     /// The record in a bucket.

@@ -66,7 +66,7 @@ impl Work {
     pub(super) fn saturation(&self) -> u64 {
         let rate = self.rate.swap(u64::MAX, Ordering::Relaxed);
         let (from, before) = (self.elapsed(), self.done.load(Ordering::Relaxed));
-        std::thread::park_timeout(SATURATED_FOR);
+        std::thread::sleep(SATURATED_FOR);
         let done = u128::from(self.done.load(Ordering::Relaxed) - before);
         self.set_rate(rate);
         u64::try_from(done * 1_000 / (self.elapsed() - from).as_millis()).unwrap()
@@ -128,7 +128,7 @@ impl Work {
         };
         let mut next = self.pause().mul_f64(rng.fraction());
         while !self.is_stopped() {
-            std::thread::park_timeout(next.saturating_sub(self.elapsed()));
+            std::thread::sleep(next.saturating_sub(self.elapsed()));
             let from = self.elapsed();
             let kind = rng.fraction();
             if kind < 0.1 {

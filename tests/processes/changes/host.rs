@@ -14,7 +14,7 @@ impl Stolen {
         let mut samples = Vec::new();
         while !work.is_stopped() {
             samples.extend(stolen().map(|stolen| (work.elapsed(), stolen)));
-            std::thread::park_timeout(INTERVAL);
+            std::thread::sleep(INTERVAL);
         }
         Self(samples)
     }

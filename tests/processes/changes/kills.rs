@@ -219,7 +219,7 @@ impl Run {
     fn check_doctor(&self, plan: Plan) {
         let killed = format!("{} ", name(plan.killed));
         eventually("doctor names the node that is down", SETTLED_MAX, || {
-            std::thread::park_timeout(DOCTOR_PAUSE);
+            std::thread::sleep(DOCTOR_PAUSE);
             let reply = self
                 .ring
                 .cluster
@@ -242,7 +242,7 @@ impl Run {
         while SystemClock.monotonic() < end {
             self.write(node, self.ring.below(KEYS - KEYS_AT_ONCE));
             let left = end.saturating_duration_since(SystemClock.monotonic());
-            std::thread::park_timeout(left.min(WRITE_PAUSE));
+            std::thread::sleep(left.min(WRITE_PAUSE));
         }
     }
 
@@ -290,7 +290,7 @@ impl Run {
             let is_whole = matches!(lost, Ok(0));
             if !is_whole {
                 println!("  keys without their last write, through node-{node}: {lost:?}");
-                std::thread::park_timeout(DOCTOR_PAUSE);
+                std::thread::sleep(DOCTOR_PAUSE);
             }
             is_whole
         });

@@ -228,7 +228,7 @@ impl Ring {
             work.set_rate(*rate);
         }
         let quiet = work.elapsed();
-        std::thread::park_timeout(QUIET);
+        std::thread::sleep(QUIET);
         let is_disturbed =
             change.moves() && self.rng.next_u64() % 100 < variable("KILLS").unwrap_or(50);
         let mut kind = format!(
@@ -293,7 +293,7 @@ impl Ring {
                 };
                 eventually("it is seen as down", PATIENCE, || {
                     // As in `settle`: to ask more often would slow down the requests that are measured.
-                    std::thread::park_timeout(POLL);
+                    std::thread::sleep(POLL);
                     (0..WITH_CLIENTS).all(is_down)
                 });
                 self.ask(&["ring", "remove", &name, "--no-wait"]);
@@ -372,7 +372,7 @@ impl Ring {
     }
 
     fn pause(&self, max: Duration) {
-        std::thread::park_timeout(max.mul_f64(self.rng.fraction()));
+        std::thread::sleep(max.mul_f64(self.rng.fraction()));
     }
 
     fn ask(&mut self, args: &[&str]) {
@@ -412,7 +412,7 @@ impl Ring {
                 let doctor = self.cluster.ask(0, &["doctor"]).0;
                 panic!("the members are not {names:?}:\n{ring}\n{doctor}");
             }
-            std::thread::park_timeout(POLL);
+            std::thread::sleep(POLL);
         }
     }
 
@@ -533,7 +533,7 @@ fn a_ring_that_changes_all_the_time_fails_no_request_and_loses_nothing() {
                 steps.push(ring.step(&work, planned));
             }
         }
-        std::thread::park_timeout(QUIET);
+        std::thread::sleep(QUIET);
         drop(stop);
         let clients = clients.into_iter().map(|client| client.join().unwrap());
         (clients.collect::<Vec<_>>(), host.join().unwrap())

@@ -153,7 +153,6 @@ fn follow_mixed_writes(redis: &Redis) {
 }
 
 /// About a thousand of [`WRITES`] a second, with one of a few numbers for each `@`.
-#[expect(clippy::disallowed_methods, reason = "a steady rate")]
 fn write_until(source: &mut Connection, written: &AtomicU64, is_over: &AtomicBool) {
     let mut dice = 1_usize;
     let mut roll = |sides: usize| {

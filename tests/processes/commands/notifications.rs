@@ -327,10 +327,7 @@ fn a_key_that_is_overwritten_after_its_expiry_has_expired_once() {
     for command in commands {
         let words = Vec::from_iter(command.split(' '));
         let () = writer.pset_ex(words[1], 1, 600).unwrap();
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "the key must expire without being read"
-        )]
+
         std::thread::sleep(Duration::from_millis(650));
         redis::Cmd::new().arg(words).exec(&mut writer).unwrap();
     }

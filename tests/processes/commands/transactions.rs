@@ -154,7 +154,7 @@ fn a_pause_of_writes_lets_reads_pass_and_ends_at_once() {
         .unwrap();
     assert_eq!(client.get::<_, String>("k").unwrap(), "before");
     let writer = thread::spawn(move || client.set::<_, _, ()>("k", "after"));
-    thread::park_timeout(std::time::Duration::from_millis(300));
+    thread::sleep(std::time::Duration::from_millis(300));
     assert_eq!(admin.get::<_, String>("k").unwrap(), "before");
     eventually("the pause is over", PATIENCE / 2, || {
         redis::cmd("CLIENT")

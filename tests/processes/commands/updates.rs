@@ -292,13 +292,13 @@ fn a_pause_of_half_a_second_fails_no_update_and_each_is_applied_once() {
         });
         let clients: Vec<_> = clients.collect();
         for round in 0..6 {
-            thread::park_timeout(Duration::from_millis(700));
+            thread::sleep(Duration::from_millis(700));
             let pid = cluster.nodes[round % 3].pid;
             signal(pid, "-STOP");
-            thread::park_timeout(Duration::from_millis(500));
+            thread::sleep(Duration::from_millis(500));
             signal(pid, "-CONT");
         }
-        thread::park_timeout(Duration::from_millis(700));
+        thread::sleep(Duration::from_millis(700));
         stop.store(true, Ordering::Relaxed);
         let updated = clients.into_iter().map(|client| client.join().unwrap());
         updated.collect()

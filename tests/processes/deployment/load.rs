@@ -46,7 +46,7 @@ impl Load {
             std::thread::spawn(move || {
                 for round in (0..u64::MAX).take_while(|_| !stop.load(Ordering::Relaxed)) {
                     client.round(&prefix, round);
-                    std::thread::park_timeout(Duration::from_millis(100));
+                    std::thread::sleep(Duration::from_millis(100));
                 }
                 client
             })

@@ -193,7 +193,7 @@ impl Fleet {
 
     fn settle(&mut self) -> Duration {
         eventually("all pods are one ring", 4 * PATIENCE, || {
-            std::thread::park_timeout(Duration::from_millis(50));
+            std::thread::sleep(Duration::from_millis(50));
             self.reconcile();
             self.app.is_rolled_out() && self.members.is_rolled_out() && self.is_one_ring()
         })

@@ -93,7 +93,7 @@ fn work(client: &mut Connection, backlog: usize, done: &AtomicUsize, stops: &Ato
             must::<String>(client, "LPOP jobs").trim(),
             oldest.to_string()
         );
-        std::thread::park_timeout(std::time::Duration::from_millis(2));
+        std::thread::sleep(std::time::Duration::from_millis(2));
     }
 }
 

@@ -51,7 +51,7 @@ impl Client {
 
     pub(crate) fn increment(&mut self, key: &str) -> Result<u64, String> {
         let reply = self.command(&format!("INCR {key}"))?.unwrap_or_default();
-        reply.parse().map_err(|_not_a_number| reply)
+        reply.parse().map_err(|_| reply)
     }
 
     fn connect(&self) -> io::Result<BufReader<TcpStream>> {

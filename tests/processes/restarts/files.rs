@@ -110,7 +110,7 @@ fn a_flawed_image_is_reported_and_gives_no_wrong_value() {
     };
     assert_eq!(start_with("belongs to another", "10m", foreign), 0);
     assert_eq!(
-        start_with("is too old", "1s", |_| std::thread::park_timeout(
+        start_with("is too old", "1s", |_| std::thread::sleep(
             Duration::from_secs(2)
         )),
         0

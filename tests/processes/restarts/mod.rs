@@ -36,7 +36,7 @@ fn stop_and_start(kills: impl Fn(usize) -> usize) {
             ..Client::default()
         })),
     );
-    let pause = |ms_max| thread::park_timeout(Duration::from_millis(rng.next_u64() % ms_max));
+    let pause = |ms_max| thread::sleep(Duration::from_millis(rng.next_u64() % ms_max));
     for round in 0..std::env::var("QUORATE_RESTARTS").map_or(4, |rounds| rounds.parse().unwrap()) {
         let mut nodes = [0, 1, 2];
         nodes.sort_by_cached_key(|_| rng.next_u64());
@@ -95,7 +95,7 @@ impl Client {
     fn write_until_error(&mut self, mut connection: Connection) {
         while self.next_write().exec(&mut connection).is_ok() {
             self.acknowledged.clone_from(&self.attempted);
-            thread::park_timeout(Duration::from_millis(2));
+            thread::sleep(Duration::from_millis(2));
         }
     }
 

@@ -103,7 +103,7 @@ fn a_take_over_passes_on_the_longest_list_without_refusing_a_client() {
     while old.0.try_wait().unwrap().is_none() {
         assert!(begun.elapsed() < PATIENCE, "the old process goes on");
         TcpStream::connect(addresses.last().unwrap()).unwrap();
-        std::thread::park_timeout(Duration::from_millis(2));
+        std::thread::sleep(Duration::from_millis(2));
     }
     assert!(old.0.wait().unwrap().success());
     wait_until_ready(dir);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate::model::{RecordRef, Version};
 use quorate::net::{Lane, PeerService};
-use quorate::wire::{Answer, FrameReader, Operation, RequestHeader, WireRecord, from_wire};
+use quorate::wire::{Answer, FrameReader, Operation, RequestHeader, WireRecord, call, from_wire};
 use serde_bytes::Bytes as ByteSlice;
 
 use super::{Served, encoded};
@@ -24,15 +24,19 @@ pub(super) fn serve(
     Some(match (breakage, operation) {
         (
             Breakage::TakeBelowFloor,
-            Operation::Write(key, record) | Operation::WriteOnce(key, record),
+            Operation::Write(call::Write { key, record })
+            | Operation::WriteOnce(call::WriteOnce { key, record }),
         )
-        | (Breakage::RestoreAfterFloorRose, Operation::Restore(key, record, _)) => {
+        | (
+            Breakage::RestoreAfterFloorRose,
+            Operation::Restore(call::Restore { key, record, .. }),
+        ) => home.take_below_floor(key, record, |_| true)?,
+        (Breakage::RepairUndoesEviction, Operation::Write(call::Write { key, record }))
+            if lane == Lane::Bulk =>
+        {
             home.take_below_floor(key, record, |_| true)?
         }
-        (Breakage::RepairUndoesEviction, Operation::Write(key, record)) if lane == Lane::Bulk => {
-            home.take_below_floor(key, record, |_| true)?
-        }
-        (Breakage::FloorAgainstExpiry, Operation::Write(key, record)) => {
+        (Breakage::FloorAgainstExpiry, Operation::Write(call::Write { key, record })) => {
             let changed = RecordRef::from(record).expiry.version;
             home.take_below_floor(key, record, |floor| changed > floor)?
         }
@@ -59,16 +63,20 @@ pub(super) fn serve(
             };
             Served { answer, ..served }
         }
-        (Breakage::OneVoucher, Operation::Read(key) | Operation::Summary(key)) => {
+        (
+            Breakage::OneVoucher,
+            Operation::Read(call::Read { key }) | Operation::Summary(call::Summary { key }),
+        ) => {
             home.floor(key)?;
             let held = holders(network, header, operation);
             let has_voucher =
                 |one: &&Served| held.iter().filter(|it| it.answer == one.answer).count() > 1;
             held.iter().find(has_voucher)?.clone()
         }
-        (Breakage::EvictionNotAccepted, Operation::Accept(key, proposal, _)) => {
+        (Breakage::EvictionNotAccepted, Operation::Accept(call::Accept { key, proposal, .. })) => {
             let is_nothing = RecordRef::from(proposal.record).value.is_none();
-            let is_evicted = || holders(network, header, Operation::Read(key)).len() < 2;
+            let is_evicted =
+                || holders(network, header, Operation::Read(call::Read { key })).len() < 2;
             (is_nothing && is_evicted()).then(|| Served::accepted(header))?
         }
         _ => return None,
@@ -88,7 +96,8 @@ impl Home<'_> {
 
     /// Its floor, if it has one and does not hold the key.
     fn floor(&self, key: &ByteSlice) -> Option<(u64, u64)> {
-        match FrameReader::new(&self.serve(Operation::Summary(key)).answer).read() {
+        match FrameReader::new(&self.serve(Operation::Summary(call::Summary { key })).answer).read()
+        {
             Ok(Answer::Evicted(floor)) => Some(floor),
             _ => None,
         }
@@ -104,7 +113,7 @@ impl Home<'_> {
         let floor = self
             .floor(key)
             .filter(|floor| is_broken(from_wire(*floor)))?;
-        Some(self.serve(Operation::Restore(key, record, floor)))
+        Some(self.serve(Operation::Restore(call::Restore { key, record, floor })))
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate::model::{CacheEntry, Kind, RecordRef};
 use quorate::net::PeerService;
-use quorate::wire::{Answer, FrameReader, Operation, RequestHeader};
+use quorate::wire::{Answer, FrameReader, Operation, RequestHeader, call};
 
 use super::{Served, with};
 use crate::breakage::Breakage;
@@ -17,14 +17,19 @@ pub(super) fn serve(
     operation: Operation<'_>,
     service: &Arc<dyn PeerService>,
 ) -> Option<Served> {
-    let Operation::Accept(key, proposal, ring) = operation else {
+    let Operation::Accept(call::Accept {
+        key,
+        proposal,
+        ring,
+    }) = operation
+    else {
         return None;
     };
     let mut record = RecordRef::from(proposal.record);
     if !Breakage::OF_FILLS.contains(&breakage) || record.value.is_some() {
         return None;
     }
-    let read = super::serve(service, header, Operation::Read(key));
+    let read = super::serve(service, header, Operation::Read(call::Read { key }));
     let Ok(Answer::Record(Some(held))) = FrameReader::new(&read.answer).read() else {
         return None;
     };
@@ -44,6 +49,10 @@ pub(super) fn serve(
     Some(super::serve(
         service,
         header,
-        Operation::Accept(key, with(proposal, record.into()), ring),
+        Operation::Accept(call::Accept {
+            key,
+            proposal: with(proposal, record.into()),
+            ring,
+        }),
     ))
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate::model::{Database, HashedKey};
 use quorate::net::PeerService;
-use quorate::wire::{Answer, FrameReader, LeaseMarks, Operation, RequestHeader};
+use quorate::wire::{Answer, FrameReader, LeaseMarks, Operation, RequestHeader, call};
 
 use super::{Sent, Served, encoded};
 use crate::breakage::Breakage;
@@ -19,7 +19,7 @@ pub(super) fn serve(
     operation: Operation<'_>,
     service: &Arc<dyn PeerService>,
 ) -> Option<Served> {
-    let Operation::Read(bytes) = operation.plain() else {
+    let Operation::Read(call::Read { key: bytes }) = operation.plain() else {
         return None;
     };
     if !Breakage::OF_FINALS.contains(&breakage) {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate::model::{NodeTag, RecordRef};
 use quorate::wire::{
-    FrameReader, LENGTH_BYTES, LeaseMarks, LeaseRequest, Operation, ResponseHeader,
+    FrameReader, LENGTH_BYTES, LeaseMarks, LeaseRequest, Operation, ResponseHeader, call,
 };
 use serde_bytes::Bytes as ByteSlice;
 
@@ -62,9 +62,9 @@ pub(super) fn broken_marks(
             mark.holder
                 .is_none_or(|holder| Some(holder.of_plain_writes()) != writer_of(operation))
         }),
-        (Breakage::WriteUnmarked, Operation::WriteOnce(..))
+        (Breakage::WriteUnmarked, Operation::WriteOnce(_))
         | (Breakage::ReadUnmarked, Operation::Read(_) | Operation::Summary(_))
-        | (Breakage::PrepareUnmarked, Operation::Prepare(..) | Operation::Accept(..)) => {
+        | (Breakage::PrepareUnmarked, Operation::Prepare(_) | Operation::Accept(_)) => {
             own.reports.keys.iter_mut().for_each(|key| key.unaware = 0);
         }
         _ => {}
@@ -74,8 +74,8 @@ pub(super) fn broken_marks(
 
 fn writer_of(operation: &Operation<'_>) -> Option<NodeTag> {
     let record = match operation {
-        Operation::WriteOnce(_, record) => *record,
-        Operation::Accept(_, proposal, _) => proposal.record,
+        Operation::WriteOnce(call::WriteOnce { record, .. }) => *record,
+        Operation::Accept(call::Accept { proposal, .. }) => proposal.record,
         _ => return None,
     };
     Some(RecordRef::from(record).version.node.of_plain_writes())
@@ -84,26 +84,30 @@ fn writer_of(operation: &Operation<'_>) -> Option<NodeTag> {
 /// Turns a recall into one of no keys, which the holder acknowledges.
 pub(super) fn without_recall(breakage: Breakage, request: &Bytes) -> Bytes {
     let (header, operations) = parse(request);
-    if let [Operation::Lease(lease)] = operations[..]
+    if let [Operation::Lease(call::Lease { request: lease })] = operations[..]
         && let Ok(LeaseRequest::Recall(holder, keys)) = FrameReader::new(lease).read()
         && keys.is_none() == (breakage == Breakage::SessionEndIgnored)
     {
         let empty = encoded(&LeaseRequest::Recall(holder, Some(Vec::new())));
         return [
             encoded(&header),
-            encoded(&Operation::Lease(ByteSlice::new(&empty))),
+            encoded(&Operation::Lease(call::Lease {
+                request: ByteSlice::new(&empty),
+            })),
         ]
         .concat()
         .into();
     }
-    if let [Operation::Lease(lease)] = operations[..]
+    if let [Operation::Lease(call::Lease { request: lease })] = operations[..]
         && let Ok(LeaseRequest::RecallStanding(_, recalls)) = FrameReader::new(lease).read()
         && recalls.is_none() == (breakage == Breakage::SessionEndIgnored)
     {
         let empty = encoded(&LeaseRequest::Settled(Vec::new()));
         return [
             encoded(&header),
-            encoded(&Operation::Lease(ByteSlice::new(&empty))),
+            encoded(&Operation::Lease(call::Lease {
+                request: ByteSlice::new(&empty),
+            })),
         ]
         .concat()
         .into();

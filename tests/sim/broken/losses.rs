@@ -9,7 +9,7 @@ use super::{encoded, parse, response};
 /// The confirmation that a request for a permit hopes for.
 pub(crate) fn made_up_permit(request: &Bytes) -> Option<Bytes> {
     let (header, operations) = parse(request);
-    matches!(operations[..], [Operation::Permit(..)]).then(|| {
+    matches!(operations[..], [Operation::Permit(_)]).then(|| {
         response(
             &header,
             None,

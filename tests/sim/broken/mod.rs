@@ -25,7 +25,7 @@ use quorate::net::{Lane, PeerService};
 use quorate::protocol::Lineage;
 use quorate::wire::{
     Answer, FrameReader, LENGTH_BYTES, LeaseMarks, Operation, Refusal, RequestHeader,
-    ResponseHeader, WireProposal, WireRecord, WireUpdates, encode, finish_frame, from_wire,
+    ResponseHeader, WireProposal, WireRecord, WireUpdates, call, encode, finish_frame, from_wire,
     split_frame, start_frame,
 };
 use serde_bytes::Bytes as ByteSlice;
@@ -61,8 +61,8 @@ pub(crate) fn made_up(request: &Bytes) -> Option<Bytes> {
     let mut answers = Vec::new();
     for operation in operations {
         let taken = match operation {
-            Operation::Write(..) | Operation::WriteOnce(..) => Answer::Applied(Prior::default()),
-            Operation::Accept(..) => Answer::Accepted(false),
+            Operation::Write(_) | Operation::WriteOnce(_) => Answer::Applied(Prior::default()),
+            Operation::Accept(_) => Answer::Accepted(false),
             _ => return None,
         };
         encode(&taken, &mut answers);
@@ -71,6 +71,7 @@ pub(crate) fn made_up(request: &Bytes) -> Option<Bytes> {
 }
 
 /// The request as it arrives at a node that knows the ring of this version.
+#[expect(clippy::too_many_lines, reason = "one arm for each breakage")]
 pub(crate) fn broken_request(breakage: Breakage, request: &Bytes, ring: u64) -> Bytes {
     let (mut header, operations) = parse(request);
     match breakage {
@@ -90,24 +91,61 @@ pub(crate) fn broken_request(breakage: Breakage, request: &Bytes, ring: u64) -> 
     let start = start_frame(&header, &mut out);
     for operation in operations {
         let broken = match (breakage, operation) {
-            (Breakage::OpenUnsaid, Operation::Update(key, updates)) => {
+            (Breakage::OpenUnsaid, Operation::Update(call::Update { key, updates })) => {
                 let is_open = false;
-                Operation::Update(key, WireUpdates { is_open, ..updates })
+                Operation::Update(call::Update {
+                    key,
+                    updates: WireUpdates { is_open, ..updates },
+                })
             }
-            (Breakage::RingOlderServed, Operation::Prepare(key, ballot, theirs)) => {
-                Operation::Prepare(key, ballot, theirs.max(ring))
-            }
-            (Breakage::RingOlderServed, Operation::Accept(key, proposal, theirs)) => {
-                Operation::Accept(key, proposal, theirs.max(ring))
-            }
-            (Breakage::OfferAfterRingChange, Operation::Accept(key, proposal, theirs))
-                if proposal.own.is_some() =>
-            {
-                Operation::Accept(key, proposal, theirs.max(ring))
-            }
-            (_, Operation::Hint(home, key, hint)) => {
-                Operation::Hint(home, key, stand_ins::hint(breakage, hint))
-            }
+            (
+                Breakage::RingOlderServed,
+                Operation::Prepare(call::Prepare {
+                    key,
+                    ballot,
+                    ring: theirs,
+                }),
+            ) => Operation::Prepare(call::Prepare {
+                key,
+                ballot,
+                ring: theirs.max(ring),
+            }),
+            (
+                Breakage::RingOlderServed,
+                Operation::Accept(call::Accept {
+                    key,
+                    proposal,
+                    ring: theirs,
+                }),
+            ) => Operation::Accept(call::Accept {
+                key,
+                proposal,
+                ring: theirs.max(ring),
+            }),
+            (
+                Breakage::OfferAfterRingChange,
+                Operation::Accept(call::Accept {
+                    key,
+                    proposal,
+                    ring: theirs,
+                }),
+            ) if proposal.own.is_some() => Operation::Accept(call::Accept {
+                key,
+                proposal,
+                ring: theirs.max(ring),
+            }),
+            (
+                _,
+                Operation::Hint(call::Hint {
+                    home,
+                    key,
+                    record: hint,
+                }),
+            ) => Operation::Hint(call::Hint {
+                home,
+                key,
+                record: stand_ins::hint(breakage, hint),
+            }),
             (_, operation) => operation,
         };
         encode(&broken, &mut out);
@@ -121,7 +159,7 @@ pub(crate) fn with_earlier_floors(request: &Bytes) -> Bytes {
     let (header, operations) = parse(request);
     let mut out = encoded(&header);
     for mut operation in operations {
-        if let Operation::Restore(.., floor) = &mut operation {
+        if let Operation::Restore(call::Restore { floor, .. }) = &mut operation {
             floor.0 = floor.0.saturating_sub(1);
         }
         encode(&operation, &mut out);
@@ -212,10 +250,10 @@ fn skip_write_back(
     operation: &Operation<'_>,
 ) -> Option<Served> {
     match operation {
-        Operation::Accept(_, proposal, _) => network
+        Operation::Accept(call::Accept { proposal, .. }) => network
             .is_copied(proposal.record, from)
             .then(|| Served::accepted(header)),
-        Operation::Write(_, record) => network
+        Operation::Write(call::Write { record, .. }) => network
             .is_copied(*record, from)
             .then(|| Served::acknowledged(header)),
         _ => None,
@@ -233,30 +271,34 @@ fn serve_one(
 ) -> Served {
     let pass = |operation| serve(service, header, operation);
     match (breakage, operation) {
-        (_, Operation::Write(key, record))
+        (_, Operation::Write(call::Write { key, record }))
             if let Some(broken) = merging::broken::record(breakage, lane, record) =>
         {
             serve(
                 service,
                 header,
-                Operation::Write(key, RecordRef::from(&broken).into()),
+                Operation::Write(call::Write {
+                    key,
+                    record: RecordRef::from(&broken).into(),
+                }),
             )
         }
         (
             Breakage::AckWithoutTaking,
-            Operation::Write(_, record) | Operation::WriteOnce(_, record),
+            Operation::Write(call::Write { record, .. })
+            | Operation::WriteOnce(call::WriteOnce { record, .. }),
         ) if sample(record, 2) => Served::acknowledged(header),
-        (Breakage::AckWithoutTaking, Operation::Accept(_, proposal, _))
+        (Breakage::AckWithoutTaking, Operation::Accept(call::Accept { proposal, .. }))
             if sample(proposal.record, 2) =>
         {
             Served::accepted(header)
         }
-        (Breakage::ForgetWrites, Operation::Write(_, record) | Operation::WriteOnce(_, record))
-            if sample(record, 12) =>
-        {
-            Served::acknowledged(header)
-        }
-        (Breakage::ForgetWrites, Operation::Accept(_, proposal, _))
+        (
+            Breakage::ForgetWrites,
+            Operation::Write(call::Write { record, .. })
+            | Operation::WriteOnce(call::WriteOnce { record, .. }),
+        ) if sample(record, 12) => Served::acknowledged(header),
+        (Breakage::ForgetWrites, Operation::Accept(call::Accept { proposal, .. }))
             if sample(proposal.record, 12) =>
         {
             Served::accepted(header)
@@ -266,46 +308,51 @@ fn serve_one(
         }
         (
             Breakage::CompareMillis,
-            Operation::Write(key, record) | Operation::WriteOnce(key, record),
+            Operation::Write(call::Write { key, record })
+            | Operation::WriteOnce(call::WriteOnce { key, record }),
         ) => {
             let version = RecordRef::from(record).version;
-            match held(&pass(Operation::Summary(key))) {
+            match held(&pass(Operation::Summary(call::Summary { key }))) {
                 Some(held) if held.hlc.millis() >= version.hlc.millis() => {
                     Served::acknowledged(header)
                 }
                 _ => pass(operation),
             }
         }
-        (Breakage::CompareMillis, Operation::Accept(key, proposal, _)) => {
+        (Breakage::CompareMillis, Operation::Accept(call::Accept { key, proposal, .. })) => {
             let version = RecordRef::from(proposal.record).version;
-            match held(&pass(Operation::Summary(key))) {
+            match held(&pass(Operation::Summary(call::Summary { key }))) {
                 Some(held) if held.hlc.millis() >= version.hlc.millis() => Served::accepted(header),
                 _ => pass(operation),
             }
         }
-        (Breakage::TombstonesUncompared, Operation::Write(_, record))
+        (Breakage::TombstonesUncompared, Operation::Write(call::Write { record, .. }))
             if lane == Lane::Bulk && RecordRef::from(record).value.is_none() =>
         {
             Served::acknowledged(header)
         }
-        (Breakage::TombstonesUncompared, Operation::Fetch(..)) => {
+        (Breakage::TombstonesUncompared, Operation::Fetch(_)) => {
             leave_out(header, operation, service)
         }
-        (Breakage::DropHintsUnacknowledged, Operation::Write(..)) if lane == Lane::Bulk => {
+        (Breakage::DropHintsUnacknowledged, Operation::Write(_)) if lane == Lane::Bulk => {
             Served::acknowledged(header)
         }
         (
             Breakage::OlderOverwrites,
-            Operation::Write(key, record) | Operation::WriteOnce(key, record),
+            Operation::Write(call::Write { key, record })
+            | Operation::WriteOnce(call::WriteOnce { key, record }),
         )
-        | (Breakage::HintsOverwrite, Operation::Write(key, record))
+        | (Breakage::HintsOverwrite, Operation::Write(call::Write { key, record }))
             if breakage == Breakage::OlderOverwrites || lane == Lane::Bulk =>
         {
             let record = RecordRef::from(record);
-            match held(&pass(Operation::Summary(key))) {
+            match held(&pass(Operation::Summary(call::Summary { key }))) {
                 Some(held) if held > record.version => {
                     let record = restamped(record, held);
-                    pass(Operation::Write(key, WireRecord::from(record)))
+                    pass(Operation::Write(call::Write {
+                        key,
+                        record: WireRecord::from(record),
+                    }))
                 }
                 _ => pass(operation),
             }
@@ -316,7 +363,7 @@ fn serve_one(
                 None => pass(operation),
             }
         }
-        (Breakage::DropRestamping, Operation::Write(..) | Operation::WriteOnce(..)) => {
+        (Breakage::DropRestamping, Operation::Write(_) | Operation::WriteOnce(_)) => {
             let served = pass(operation);
             match FrameReader::new(&served.answer).read() {
                 Ok(Answer::Superseded(prior)) => Served {
@@ -326,7 +373,7 @@ fn serve_one(
                 _ => served,
             }
         }
-        (Breakage::PromisedIsTaken, Operation::Write(..) | Operation::WriteOnce(..)) => {
+        (Breakage::PromisedIsTaken, Operation::Write(_) | Operation::WriteOnce(_)) => {
             let served = pass(operation);
             match FrameReader::new(&served.answer).read() {
                 Ok(Answer::Promised(_)) => Served {
@@ -341,7 +388,10 @@ fn serve_one(
             answer: encoded(&Answer::Summary(None)),
             ..pass(operation)
         },
-        (Breakage::ServeFromCache, Operation::Read(key) | Operation::Summary(key)) => {
+        (
+            Breakage::ServeFromCache,
+            Operation::Read(call::Read { key }) | Operation::Summary(call::Summary { key }),
+        ) => {
             let is_whole = matches!(operation, Operation::Read(_));
             network.cached((to, key.to_vec(), is_whole), || pass(operation))
         }
@@ -367,15 +417,15 @@ fn serve_update(
 ) -> Served {
     let pass = |operation| serve(service, header, operation);
     match (breakage, operation) {
-        (Breakage::ForgetPromise, Operation::Prepare(key, ..)) => {
-            promised(pass(Operation::Read(key)))
+        (Breakage::ForgetPromise, Operation::Prepare(call::Prepare { key, .. })) => {
+            promised(pass(Operation::Read(call::Read { key })))
         }
-        (Breakage::ExpiredNotWrittenBack, Operation::Accept(_, proposal, _))
+        (Breakage::ExpiredNotWrittenBack, Operation::Accept(call::Accept { proposal, .. }))
             if RecordRef::from(proposal.record).value.is_none() =>
         {
             Served::accepted(header)
         }
-        (Breakage::ApplyTwice, Operation::Prepare(..)) => {
+        (Breakage::ApplyTwice, Operation::Prepare(_)) => {
             let served = pass(operation);
             let nothing_made = Lineage::default().encode();
             match FrameReader::new(&served.answer).read() {
@@ -387,21 +437,31 @@ fn serve_update(
                 _ => served,
             }
         }
-        (Breakage::AdoptOlder, Operation::Prepare(key, ..)) => {
+        (Breakage::AdoptOlder, Operation::Prepare(call::Prepare { key, .. })) => {
             let served = pass(operation);
             network.older((to, key.to_vec()), served)
         }
-        (Breakage::AcceptBelow, Operation::Accept(key, proposal, ring)) => {
-            accept_anyway(header, key, proposal, ring, service, |_| true)
-        }
-        (Breakage::TwoMasters, Operation::Accept(key, proposal, ring))
-            if proposal.own.is_some() =>
-        {
+        (
+            Breakage::AcceptBelow,
+            Operation::Accept(call::Accept {
+                key,
+                proposal,
+                ring,
+            }),
+        ) => accept_anyway(header, key, proposal, ring, service, |_| true),
+        (
+            Breakage::TwoMasters,
+            Operation::Accept(call::Accept {
+                key,
+                proposal,
+                ring,
+            }),
+        ) if proposal.own.is_some() => {
             let own = RecordRef::from(proposal.record).version.node;
             let is_rival = |by: NodeTag| by == by.of_updates() && by != own;
             accept_anyway(header, key, proposal, ring, service, is_rival)
         }
-        (Breakage::BatchFailureIsAccepted, Operation::Accept(..)) if header.count > 1 => {
+        (Breakage::BatchFailureIsAccepted, Operation::Accept(_)) if header.count > 1 => {
             let served = pass(operation);
             match FrameReader::new(&served.answer).read() {
                 Ok(Answer::Preempted(_)) => Served {
@@ -430,11 +490,11 @@ fn accept_anyway(
     is_ignored: impl Fn(NodeTag) -> bool,
 ) -> Served {
     let pass = |operation| serve(service, header, operation);
-    let mut served = pass(Operation::Accept(
+    let mut served = pass(Operation::Accept(call::Accept {
         key,
-        WireProposal::new(proposal.record.into(), proposal.lineage),
+        proposal: WireProposal::new(proposal.record.into(), proposal.lineage),
         ring,
-    ));
+    }));
     // It may have to exceed a record, and then a promise.
     for _ in 0..2 {
         let by = match FrameReader::new(&served.answer).read() {
@@ -444,7 +504,11 @@ fn accept_anyway(
         let record = RecordRef::from(proposal.record);
         let record = restamped(record, by);
         let proposal = WireProposal::new(record, proposal.lineage);
-        served = pass(Operation::Accept(key, proposal, ring));
+        served = pass(Operation::Accept(call::Accept {
+            key,
+            proposal,
+            ring,
+        }));
     }
     served
 }
@@ -459,17 +523,36 @@ fn serve_transaction(
 ) -> Served {
     let pass = |operation| serve(service, header, operation);
     match (breakage, operation) {
-        (Breakage::LockLostByRepair, Operation::Write(key, record)) => {
-            pass(Operation::Write(key, unlocked(record)))
+        (Breakage::LockLostByRepair, Operation::Write(call::Write { key, record })) => {
+            pass(Operation::Write(call::Write {
+                key,
+                record: unlocked(record),
+            }))
         }
-        (Breakage::LocksForgotten, Operation::Accept(key, proposal, ring)) => {
+        (
+            Breakage::LocksForgotten,
+            Operation::Accept(call::Accept {
+                key,
+                proposal,
+                ring,
+            }),
+        ) => {
             let record = unlocked(proposal.record);
-            pass(Operation::Accept(key, with(proposal, record), ring))
+            pass(Operation::Accept(call::Accept {
+                key,
+                proposal: with(proposal, record),
+                ring,
+            }))
         }
-        (Breakage::HalfOfTransactionKept, Operation::Accept(key, proposal, ring))
-            if key.last().is_some_and(|byte| byte % 2 == 0) =>
-        {
-            let held = pass(Operation::Read(key));
+        (
+            Breakage::HalfOfTransactionKept,
+            Operation::Accept(call::Accept {
+                key,
+                proposal,
+                ring,
+            }),
+        ) if key.last().is_some_and(|byte| byte % 2 == 0) => {
+            let held = pass(Operation::Read(call::Read { key }));
             let before = match FrameReader::new(&held.answer).read() {
                 Ok(Answer::Record(Some(held))) => RecordRef::from(held),
                 _ => return pass(operation),
@@ -484,7 +567,11 @@ fn serve_transaction(
                 kind,
                 ..record
             });
-            pass(Operation::Accept(key, with(proposal, record), ring))
+            pass(Operation::Accept(call::Accept {
+                key,
+                proposal: with(proposal, record),
+                ring,
+            }))
         }
         _ => serve_copying(breakage, to, header, operation, service),
     }
@@ -530,20 +617,30 @@ fn serve_copying(
     let answer = match (breakage, operation, answer) {
         (
             Breakage::ChangeOtherBase,
-            Operation::AcceptChange(key, proposal, _, ring),
+            Operation::AcceptChange(call::AcceptChange {
+                key,
+                proposal,
+                ring,
+                ..
+            }),
             Ok(Answer::Refused(Refusal::OtherBase)),
         ) => {
-            let held = pass(Operation::Summary(key));
+            let held = pass(Operation::Summary(call::Summary { key }));
             return match FrameReader::new(&held.answer).read() {
                 Ok(Answer::Summary(Some(held))) => {
-                    pass(Operation::AcceptChange(key, proposal, held.stamp, ring))
+                    pass(Operation::AcceptChange(call::AcceptChange {
+                        key,
+                        proposal,
+                        base: held.stamp,
+                        ring,
+                    }))
                 }
                 _ => served,
             };
         }
         (
             Breakage::RingFloorUncopied,
-            Operation::Scan(..) | Operation::ScanDiffering(_),
+            Operation::Scan(_) | Operation::ScanDiffering(_),
             Ok(Answer::PageOfRest(count, records, next, _)),
         ) => encoded(&Answer::Page(count, records, next)),
         (Breakage::RingFloorUncopied, _, Ok(Answer::SealedPage(count, records, next, _, seal))) => {
@@ -577,14 +674,18 @@ fn leave_out(
     service: &Arc<dyn PeerService>,
 ) -> Served {
     match operation {
-        Operation::Write(..) => Served::acknowledged(header),
-        Operation::Fetch(partition, ..) => {
+        Operation::Write(_) => Served::acknowledged(header),
+        Operation::Fetch(call::Fetch { partition, .. }) => {
             // No record is newer than this version.
             let version = Version {
                 hlc: HlcTime(u64::MAX),
                 node: NodeTag(u64::MAX),
             };
-            let nothing = Operation::Fetch(partition, 0, Some(Stamp::fresh(version)));
+            let nothing = Operation::Fetch(call::Fetch {
+                partition,
+                hash: 0,
+                than: Some(Stamp::fresh(version)),
+            });
             serve(service, header, nothing)
         }
         _ => serve(service, header, operation),
@@ -606,22 +707,22 @@ pub(crate) fn has_to_wait(request: &Bytes) -> bool {
     let waits = |operation: &Operation<'_>| {
         matches!(
             operation,
-            Operation::Hint(..)
-                | Operation::HintExpiry(..)
-                | Operation::Update(..)
-                | Operation::Flush(..)
-                | Operation::Keys(..)
-                | Operation::Count(..)
+            Operation::Hint(_)
+                | Operation::HintExpiry(_)
+                | Operation::Update(_)
+                | Operation::Flush(_)
+                | Operation::Keys(_)
+                | Operation::Count(_)
                 | Operation::Lease(_)
                 | Operation::Report(_)
                 | Operation::AwaitRecalls(_)
                 | Operation::Watch(_)
                 | Operation::AwaitCopies(_)
-                | Operation::Permit(..)
+                | Operation::Permit(_)
                 | Operation::Census
                 | Operation::Ring(_)
-                | Operation::RingPromise(..)
-                | Operation::RingAccept(..)
+                | Operation::RingPromise(_)
+                | Operation::RingAccept(_)
                 | Operation::Proxy(_)
                 | Operation::Describe(_)
                 | Operation::Relay(_)
@@ -648,9 +749,9 @@ pub(crate) async fn stand_in_as_home(
     service: &Arc<dyn PeerService>,
 ) -> Option<Bytes> {
     let (header, operations) = parse(request);
-    let is_promise = matches!(operations.first(), Some(Operation::Prepare(..)));
+    let is_promise = matches!(operations.first(), Some(Operation::Prepare(_)));
     let is_of_update =
-        |one: &Operation<'_>| matches!(one, Operation::Prepare(..) | Operation::Accept(..));
+        |one: &Operation<'_>| matches!(one, Operation::Prepare(_) | Operation::Accept(_));
     if operations.len() > 1 && operations.iter().any(is_of_update) {
         // Their replies are made below, for one operation only.
         return None;
@@ -661,15 +762,26 @@ pub(crate) async fn stand_in_as_home(
     for operation in operations {
         encode(
             &match operation {
-                Operation::Write(key, record) | Operation::WriteOnce(key, record) => {
-                    Operation::Hint(home, key, record)
+                Operation::Write(call::Write { key, record })
+                | Operation::WriteOnce(call::WriteOnce { key, record }) => {
+                    Operation::Hint(call::Hint { home, key, record })
                 }
-                Operation::Read(key) => Operation::HintedRead(key),
-                Operation::Summary(key) => Operation::HintedSummary(key),
-                Operation::Prepare(key, ..) => Operation::HintedRead(key),
-                Operation::Accept(key, proposal, _) => {
+                Operation::Read(call::Read { key }) => {
+                    Operation::HintedRead(call::HintedRead { key })
+                }
+                Operation::Summary(call::Summary { key }) => {
+                    Operation::HintedSummary(call::HintedSummary { key })
+                }
+                Operation::Prepare(call::Prepare { key, .. }) => {
+                    Operation::HintedRead(call::HintedRead { key })
+                }
+                Operation::Accept(call::Accept { key, proposal, .. }) => {
                     is_accept = true;
-                    Operation::Hint(home, key, proposal.record)
+                    Operation::Hint(call::Hint {
+                        home,
+                        key,
+                        record: proposal.record,
+                    })
                 }
                 _ => return None,
             },

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate::model::{NodeTag, RecordRef, Stamp};
 use quorate::net::PeerService;
-use quorate::wire::{Operation, RequestHeader, to_wire};
+use quorate::wire::{Operation, RequestHeader, call, to_wire};
 
 use super::{Sent, Served, parse};
 use crate::breakage::Breakage;
@@ -15,15 +15,24 @@ use crate::world::network::Network;
 pub(crate) fn on_sent(breakage: Breakage, network: &Network, from: NodeTag, request: &Bytes) {
     let (header, operations) = parse(request);
     for operation in operations {
-        if let Operation::Accept(key, mut proposal, ring) = operation
+        if let Operation::Accept(call::Accept {
+            key,
+            mut proposal,
+            ring,
+        }) = operation
             && proposal.own.take().is_some()
             && let Some(own) = network.service(from)
         {
             let broken = match breakage {
-                Breakage::OfferUnpromised => {
-                    Operation::Release(key, to_wire(RecordRef::from(proposal.record).version))
-                }
-                Breakage::OfferStoredFirst => Operation::Accept(key, proposal, ring),
+                Breakage::OfferUnpromised => Operation::Release(call::Release {
+                    key,
+                    ballot: to_wire(RecordRef::from(proposal.record).version),
+                }),
+                Breakage::OfferStoredFirst => Operation::Accept(call::Accept {
+                    key,
+                    proposal,
+                    ring,
+                }),
                 _ => return,
             };
             super::serve(&own, &header, broken);
@@ -40,7 +49,12 @@ pub(super) fn serve(
     operation: Operation<'_>,
     service: &Arc<dyn PeerService>,
 ) -> Option<Served> {
-    let Operation::Accept(key, mut proposal, ring) = operation else {
+    let Operation::Accept(call::Accept {
+        key,
+        mut proposal,
+        ring,
+    }) = operation
+    else {
         return None;
     };
     let (mut own, ballot) = (
@@ -52,7 +66,7 @@ pub(super) fn serve(
             let held = super::held(&super::serve(
                 &network.service(sent.from)?,
                 header,
-                Operation::Summary(key),
+                Operation::Summary(call::Summary { key }),
             ));
             let version = held.filter(|next| next.node == ballot.node && *next > ballot)?;
             let mut record = RecordRef::from(proposal.record);
@@ -61,7 +75,11 @@ pub(super) fn serve(
             return Some(super::serve(
                 service,
                 header,
-                Operation::Accept(key, proposal, ring),
+                Operation::Accept(call::Accept {
+                    key,
+                    proposal,
+                    ring,
+                }),
             ));
         }
         Breakage::OfferAfterWrite => own.held = Some(Stamp::fresh(ballot)),
@@ -69,7 +87,10 @@ pub(super) fn serve(
         Breakage::OfferReleased => drop(super::serve(
             &network.service(sent.from)?,
             header,
-            Operation::Release(key, to_wire(ballot)),
+            Operation::Release(call::Release {
+                key,
+                ballot: to_wire(ballot),
+            }),
         )),
         _ => return None,
     }
@@ -78,6 +99,10 @@ pub(super) fn serve(
     Some(super::serve(
         service,
         header,
-        Operation::Accept(key, proposal, ring),
+        Operation::Accept(call::Accept {
+            key,
+            proposal,
+            ring,
+        }),
     ))
 }

@@ -8,7 +8,7 @@ use quorate::command::{Change, Reply};
 use quorate::model::{Expiry, HlcTime, LineageScope, Prior, Record, RecordRef, Version};
 use quorate::net::PeerService;
 use quorate::protocol::Updated;
-use quorate::wire::{Answer, FrameReader, Operation, RequestHeader, WireLineage, from_wire};
+use quorate::wire::{Answer, FrameReader, Operation, RequestHeader, WireLineage, call, from_wire};
 use serde::de::IgnoredAny;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::time::sleep;
@@ -18,6 +18,7 @@ use crate::breakage::Breakage;
 use crate::world::network::{Network, spawn};
 
 /// Serves an operation with a breakage of the order. `None`: no such breakage concerns it.
+#[expect(clippy::too_many_lines, reason = "one arm for each breakage")]
 pub(super) fn serve(
     breakage: Breakage,
     network: &Network,
@@ -28,22 +29,22 @@ pub(super) fn serve(
 ) -> Option<Served> {
     let pass = |operation: Operation<'_>| super::serve(service, header, operation);
     Some(match (breakage, operation) {
-        (Breakage::SetRestamped, Operation::WriteOnce(key, record)) => {
+        (Breakage::SetRestamped, Operation::WriteOnce(call::WriteOnce { key, record })) => {
             let served = pass(operation);
             let Some(newer) = refused_for(&served) else {
                 return Some(served);
             };
-            pass(Operation::Write(
+            pass(Operation::Write(call::Write {
                 key,
-                restamped(record.into(), newer).into(),
-            ))
+                record: restamped(record.into(), newer).into(),
+            }))
         }
-        (Breakage::SplitIsSuccess, Operation::WriteOnce(key, record)) => {
+        (Breakage::SplitIsSuccess, Operation::WriteOnce(call::WriteOnce { key, record })) => {
             let served = pass(operation);
             let own = super::serve(
                 &network.service(sent.from)?,
                 header,
-                Operation::Summary(key),
+                Operation::Summary(call::Summary { key }),
             );
             let is_held = super::held(&own) == Some(RecordRef::from(record).version);
             if is_held && refused_for(&served).is_some() {
@@ -52,29 +53,50 @@ pub(super) fn serve(
                 served
             }
         }
-        (Breakage::PlainWriteUnlisted, Operation::Accept(key, mut proposal, ring)) => {
+        (
+            Breakage::PlainWriteUnlisted,
+            Operation::Accept(call::Accept {
+                key,
+                mut proposal,
+                ring,
+            }),
+        ) => {
             // The plain writes follow the first item of a lineage.
             let mut plain: &[u8] = proposal.lineage;
             rmp_serde::from_read::<_, IgnoredAny>(&mut plain).ok()?;
             proposal.lineage = ByteSlice::new(proposal.lineage.strip_suffix(plain)?);
-            pass(Operation::Accept(key, proposal, ring))
+            pass(Operation::Accept(call::Accept {
+                key,
+                proposal,
+                ring,
+            }))
         }
-        (Breakage::PlainWriteErasesLineage, Operation::Prepare(..)) => {
+        (Breakage::PlainWriteErasesLineage, Operation::Prepare(_)) => {
             without_lineage_if_plain(pass(operation))
         }
-        (Breakage::ReadCopiesUndecided, Operation::Read(key) | Operation::Summary(key)) => {
-            let own = super::serve(&network.service(sent.from)?, header, Operation::Read(key));
+        (
+            Breakage::ReadCopiesUndecided,
+            Operation::Read(call::Read { key }) | Operation::Summary(call::Summary { key }),
+        ) => {
+            let own = super::serve(
+                &network.service(sent.from)?,
+                header,
+                Operation::Read(call::Read { key }),
+            );
             if let Ok(Answer::Record(Some(record))) = FrameReader::new(&own.answer).read()
                 && RecordRef::from(record).version.is_sent_once()
             {
-                pass(Operation::Write(key, record));
+                pass(Operation::Write(call::Write { key, record }));
             }
             pass(operation)
         }
-        (Breakage::StandInVotes, Operation::WriteOnce(key, record))
+        (Breakage::StandInVotes, Operation::WriteOnce(call::WriteOnce { key, record }))
             if Arc::ptr_eq(network.services().first()?, service) =>
         {
-            let (hint, home) = (encoded(&Operation::Write(key, record)), Arc::clone(service));
+            let (hint, home) = (
+                encoded(&Operation::Write(call::Write { key, record })),
+                Arc::clone(service),
+            );
             let of_hint = RequestHeader {
                 flushes: None,
                 ..*header
@@ -93,7 +115,7 @@ pub(super) fn serve(
 /// held gives the count. `None`: the request is something else.
 pub(crate) async fn delete_plainly(network: &Network, request: &Bytes) -> Option<Bytes> {
     let (header, operations) = parse(request);
-    let [Operation::Update(key, updates)] = operations[..] else {
+    let [Operation::Update(call::Update { key, updates })] = operations[..] else {
         return None;
     };
     let changes: Vec<Change> = FrameReader::new(updates.changes).read().ok()?;
@@ -106,7 +128,10 @@ pub(crate) async fn delete_plainly(network: &Network, request: &Bytes) -> Option
     });
     let mut newest = Prior::default();
     for home in network.services() {
-        let write = Operation::Write(key, RecordRef::from(&tombstone).into());
+        let write = Operation::Write(call::Write {
+            key,
+            record: RecordRef::from(&tombstone).into(),
+        });
         let served = super::serve(&home, &header, write);
         if let Ok(Answer::Applied(prior) | Answer::Superseded(prior)) =
             FrameReader::new(&served.answer).read()

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate::model::{NodeId, RecordRef, Version};
 use quorate::net::{Lane, PeerService};
-use quorate::wire::{Answer, FrameReader, Operation, PurgeStep, RequestHeader, WireRecord};
+use quorate::wire::{Answer, FrameReader, Operation, PurgeStep, RequestHeader, WireRecord, call};
 use serde_bytes::Bytes as ByteSlice;
 
 use super::{Sent, Served, encoded, held, restamped, with};
@@ -24,6 +24,7 @@ pub(super) fn hint(breakage: Breakage, hint: WireRecord<'_>) -> WireRecord<'_> {
 }
 
 /// Serves an operation with such a breakage. `None`: none concerns it.
+#[expect(clippy::too_many_lines, reason = "one arm for each breakage")]
 pub(super) fn serve(
     breakage: Breakage,
     network: &Network,
@@ -35,7 +36,14 @@ pub(super) fn serve(
     let pass = |operation: Operation<'_>| super::serve(service, header, operation);
     let versions = |summary| versions(network, header, summary);
     Some(match (breakage, operation) {
-        (_, Operation::Accept(key, proposal, ring)) => {
+        (
+            _,
+            Operation::Accept(call::Accept {
+                key,
+                proposal,
+                ring,
+            }),
+        ) => {
             let mut record = RecordRef::from(proposal.record);
             record.origin_age = match breakage {
                 Breakage::UpdateRenewsOrigin => 0,
@@ -43,20 +51,28 @@ pub(super) fn serve(
                 Breakage::CreationKeepsOrigin if record.origin_age == 0 => u64::MAX,
                 Breakage::ReplayRenewsOrigin if is_replay(sent) => 0,
                 Breakage::UnchangedReplayUnwritten
-                    if is_replay(sent) && is_newest(record, &versions(Operation::Summary(key))) =>
+                    if is_replay(sent)
+                        && is_newest(
+                            record,
+                            &versions(Operation::Summary(call::Summary { key })),
+                        ) =>
                 {
                     return Some(Served::accepted(header));
                 }
                 _ => return None,
             };
-            pass(Operation::Accept(key, with(proposal, record.into()), ring))
+            pass(Operation::Accept(call::Accept {
+                key,
+                proposal: with(proposal, record.into()),
+                ring,
+            }))
         }
         (
             Breakage::OneHomeDelivers | Breakage::TwoHomesDeliver,
-            Operation::WriteOnce(key, hint),
+            Operation::WriteOnce(call::WriteOnce { key, record: hint }),
         ) if sent.lane == Lane::Bulk => {
             let served = pass(operation);
-            let refusing = versions(Operation::Summary(key))
+            let refusing = versions(Operation::Summary(call::Summary { key }))
                 .into_iter()
                 .filter(|held| *held > RecordRef::from(hint).version);
             let ignored = 1 + usize::from(breakage == Breakage::OneHomeDelivers);
@@ -66,7 +82,7 @@ pub(super) fn serve(
                 served
             }
         }
-        (Breakage::ReplayIgnoresOrigin | Breakage::FloorIsNoOrigin, Operation::Prepare(..))
+        (Breakage::ReplayIgnoresOrigin | Breakage::FloorIsNoOrigin, Operation::Prepare(_))
             if is_replay(sent) =>
         {
             without_origin(breakage, pass(operation))
@@ -77,19 +93,22 @@ pub(super) fn serve(
         (Breakage::HintsUncollected, Operation::HintedRead(_)) => {
             answer(header, Answer::Record(None))
         }
-        (Breakage::CollectedOnlyForMostHomes, Operation::HintedRead(key))
-            if versions(Operation::HintedSummary(key)).len() < 2 =>
+        (Breakage::CollectedOnlyForMostHomes, Operation::HintedRead(call::HintedRead { key }))
+            if versions(Operation::HintedSummary(call::HintedSummary { key })).len() < 2 =>
         {
             answer(header, Answer::Record(None))
         }
-        (Breakage::SloppyExpireRewrites, Operation::Expire(key, ..)) => {
+        (Breakage::SloppyExpireRewrites, Operation::Expire(call::Expire { key, .. })) => {
             let served = pass(operation);
             if let Ok(Answer::Record(Some(held))) =
-                FrameReader::new(&pass(Operation::Read(key)).answer).read()
+                FrameReader::new(&pass(Operation::Read(call::Read { key })).answer).read()
             {
                 let held = RecordRef::from(held);
                 let rewritten = restamped(held, held.expiry.version);
-                pass(Operation::Write(key, rewritten.into()));
+                pass(Operation::Write(call::Write {
+                    key,
+                    record: rewritten.into(),
+                }));
             }
             served
         }

@@ -100,7 +100,7 @@ impl Swarm {
         let below = |bound: u64| rng.next_u64() % bound;
         let mut works: Vec<Work> = Work::ALL.into_iter().filter(|_| below(3) > 0).collect();
         if works.is_empty() {
-            works.push(Work::ALL[usize::try_from(seed % 4).unwrap_or(0)]);
+            works.push(Work::ALL[(seed % 4) as usize]);
         }
         let mut faults: Vec<Fault> = Fault::ALL.into_iter().filter(|_| below(2) > 0).collect();
         faults.retain(|fault| *fault != Fault::Duplication);
@@ -252,7 +252,7 @@ async fn progress(world: &World, seed: u64) -> Result<bool, String> {
 
     let nodes = world.cluster().nodes.len();
     // Only one node: with n = 3 a second one could leave some key without a majority.
-    let drawn = usize::try_from(rng.next_u64() % nodes as u64).unwrap_or(0);
+    let drawn = (rng.next_u64() % nodes as u64) as usize;
     let hurt: Vec<usize> = world.cluster().incomplete().collect();
     let broken = match world.faults.contains(&Fault::ClockHour) {
         true => ASTRAY,

@@ -299,7 +299,7 @@ impl World {
     }
 
     async fn job(&self, node: usize, rng: &SeededRng) -> Job {
-        let below = |bound: u64| usize::try_from(rng.next_u64() % bound).unwrap_or(0);
+        let below = |bound: u64| (rng.next_u64() % bound) as usize;
         let work = self.works[below(self.works.len() as u64)];
         let key = below(self.keys as u64);
         let level = LEVELS[below(LEVELS.len() as u64)];
@@ -352,7 +352,7 @@ impl World {
 
     pub(super) async fn client(self, client: u32, seed: u64, until: Instant) {
         let rng = SeededRng::from_seed(seed ^ (u64::from(client) << 40));
-        let below = |bound: u64| usize::try_from(rng.next_u64() % bound).unwrap_or(0);
+        let below = |bound: u64| (rng.next_u64() % bound) as usize;
         let nodes = self.cluster().nodes.len() as u64;
         let mut node = below(nodes);
         while now() < until {

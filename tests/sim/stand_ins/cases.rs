@@ -2,7 +2,7 @@
 
 use quorate::model::{HlcTime, Millis, Record, RecordRef, Version};
 use quorate::net::{CallError, Lane, Operations, Response, Transport};
-use quorate::wire::Operation;
+use quorate::wire::call;
 use tokio::time::sleep;
 
 use super::evict;
@@ -246,11 +246,11 @@ impl Case {
         });
         let mut hints = Operations::default();
         for &home in &self.places[..3] {
-            hints.push(&Operation::Hint(
-                cluster.tag(home),
-                serde_bytes::Bytes::new(b"k"),
-                RecordRef::from(&result).into(),
-            ));
+            hints.push(call::Hint {
+                home: cluster.tag(home),
+                key: serde_bytes::Bytes::new(b"k"),
+                record: RecordRef::from(&result).into(),
+            });
         }
         let transport = cluster.network.transport(cluster.tag(self.places[0]), 1);
         for &stand_in in &self.places[3..] {

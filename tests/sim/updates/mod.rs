@@ -311,7 +311,7 @@ impl World {
     /// Tries to acquire the lock, holds it for a while, and releases it.
     async fn lock(&self, rng: &SeededRng, until: Instant) {
         let nodes = self.cluster().nodes.len() as u64;
-        let node = || usize::try_from(rng.next_u64() % nodes).unwrap_or(0);
+        let node = || (rng.next_u64() % nodes) as usize;
         let token = self.value();
         let (_, begin, seen) = self
             .command(node(), "lock", format!("SET lock {token} NX"))
@@ -343,7 +343,7 @@ impl World {
 
     async fn client(self, client: u32, seed: u64, until: Instant) {
         let rng = SeededRng::from_seed(seed ^ (u64::from(client) << 40));
-        let below = |bound: u64| usize::try_from(rng.next_u64() % bound).unwrap_or(0);
+        let below = |bound: u64| (rng.next_u64() % bound) as usize;
         let nodes = self.cluster().nodes.len() as u64;
         let (mut node, mut seen) = (below(nodes), vec![None; self.keys]);
         while now() < until {
@@ -371,7 +371,7 @@ impl World {
     async fn pairs(self, client: u32, seed: u64, until: Instant) {
         let rng = SeededRng::from_seed(seed ^ (u64::from(client) << 40));
         let nodes = self.cluster().nodes.len() as u64;
-        let node = || usize::try_from(rng.next_u64() % nodes).unwrap_or(0);
+        let node = || (rng.next_u64() % nodes) as usize;
         let ring = |node: usize| self.cluster().nodes[node].ring;
         while now() < until {
             sleep(Duration::from_millis(rng.next_u64() % 10)).await;
@@ -392,7 +392,7 @@ impl World {
     /// Sends bursts of updates, each of a new key and through one node.
     async fn bursts(self, seed: u64, until: Instant) {
         let rng = SeededRng::from_seed(seed ^ 0x6275_7273_7473);
-        let below = |bound: u64| usize::try_from(rng.next_u64() % bound).unwrap_or(0);
+        let below = |bound: u64| (rng.next_u64() % bound) as usize;
         let nodes = self.cluster().nodes.len() as u64;
         while now() < until {
             let (node, key) = (below(nodes), self.new_key());
@@ -579,7 +579,7 @@ fn plan(seed: u64, variant: Variant) -> Plan {
 async fn simulate(seed: u64, variant: Variant) -> Result<Tally, String> {
     let rng = SeededRng::from_seed(seed);
     let scenario = variant.scenario().unwrap_or_else(|| Scenario {
-        nodes: 3 + u8::try_from(rng.next_u64() % 3).unwrap_or(0),
+        nodes: 3 + (rng.next_u64() % 3) as u8,
         clients: CLIENTS,
         keys: KEYS,
         virtual_time: VIRTUAL_TIME,

@@ -33,7 +33,7 @@ pub(crate) async fn fill(
     let Some(memory) = memory else { return };
     let cluster = || cluster.lock().unwrap_or_else(PoisonError::into_inner);
     let rng = SeededRng::from_seed(seed ^ 0x0066_696c_6c65_7273);
-    let below = |bound: u64| usize::try_from(rng.next_u64() % bound).unwrap_or(0);
+    let below = |bound: u64| (rng.next_u64() % bound) as usize;
     let mut written = 0;
     while now() < until {
         sleep(Duration::from_millis(below(100) as u64)).await;

@@ -16,7 +16,7 @@ use quorate::net::{
 use quorate::node::coordinator::Coordinator;
 use quorate::store::Store;
 use quorate::wire::{
-    Answer, FrameReader, LENGTH_BYTES, Operation, RequestHeader, ResponseHeader, WireRecord,
+    Answer, FrameReader, LENGTH_BYTES, Operation, RequestHeader, ResponseHeader, WireRecord, call,
     finish_frame, split_frame, start_frame,
 };
 use tokio::time::{Instant, sleep, timeout_at};
@@ -614,7 +614,7 @@ impl State {
         let first = reader
             .read::<RequestHeader<'_>>()
             .and_then(|_| reader.read());
-        if matches!(first, Ok(Operation::KeepReplies(..))) {
+        if matches!(first, Ok(Operation::KeepReplies(_))) {
             self.replies_arrive.insert((from, to), sent + delay);
         }
         delay
@@ -761,10 +761,11 @@ fn is_update(request: &Bytes) -> bool {
         .1
         .iter()
         .any(|operation| match operation {
-            Operation::Accept(_, proposal, _) | Operation::AcceptChange(_, proposal, ..) => {
+            Operation::Accept(call::Accept { proposal, .. })
+            | Operation::AcceptChange(call::AcceptChange { proposal, .. }) => {
                 proposal.own.is_some()
             }
-            _ => matches!(operation, Operation::Update(..)),
+            _ => matches!(operation, Operation::Update(_)),
         })
 }
 

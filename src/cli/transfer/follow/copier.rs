@@ -282,7 +282,7 @@ impl<'a> Copier<'a> {
                 failing_since = Some(SystemClock.monotonic());
             }
             // What was sent to the cluster may still take effect.
-            std::thread::park_timeout(LATE_MAX);
+            std::thread::sleep(LATE_MAX);
             self.target.discard();
             self.source.disconnect();
             // If it fails, so does the step.

@@ -225,7 +225,7 @@ impl Expiries {
 fn filter_bits(entry: u64) -> impl Iterator<Item = (usize, u64)> {
     (0..3).map(move |seed| {
         let hash = xxh3_64_with_seed(&entry.to_le_bytes(), seed);
-        let word = usize::try_from((hash >> 6) % FILTER_WORDS as u64).unwrap_or(0);
+        let word = ((hash >> 6) % FILTER_WORDS as u64) as usize;
         (word, 1 << (hash % 64))
     })
 }

@@ -29,7 +29,7 @@ impl KeyFile {
 
     pub(super) fn add(&mut self, key: &Key) -> io::Result<()> {
         let hash = key.hash();
-        let place = usize::try_from(hash % RECENT_MAX as u64).unwrap_or(0);
+        let place = (hash % RECENT_MAX as u64) as usize;
         if std::mem::replace(&mut self.recent[place], hash) == hash {
             return Ok(());
         }

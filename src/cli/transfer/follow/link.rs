@@ -136,7 +136,7 @@ impl Link {
             if is_news {
                 say(&format!("{error:#}"));
             }
-            std::thread::park_timeout(RECONNECT_PAUSE);
+            std::thread::sleep(RECONNECT_PAUSE);
         }
     }
 
@@ -203,7 +203,7 @@ impl Link {
                 acknowledged_at = Some(SystemClock.monotonic());
             }
             if stream.is_full() {
-                std::thread::park_timeout(POLL);
+                std::thread::sleep(POLL);
                 primary.heard_at = SystemClock.monotonic();
                 continue;
             }

@@ -149,7 +149,7 @@ impl Shard<'_> {
     /// Does what was put off, once the stream has reached a goal. Then it writes no more, so that the import can end.
     fn settle(&mut self, attempt: u32) -> anyhow::Result<()> {
         if lock(&self.track.reached).is_some_and(|(reached, _)| reached == attempt) {
-            std::thread::park_timeout(IDLE_WAIT);
+            std::thread::sleep(IDLE_WAIT);
             return Ok(());
         }
         self.notice_failover();
@@ -291,7 +291,7 @@ impl Shard<'_> {
             .next_copy
             .checked_duration_since(SystemClock.monotonic())
         {
-            std::thread::park_timeout(wait);
+            std::thread::sleep(wait);
         }
     }
 

@@ -91,7 +91,7 @@ impl<'a> Supervisor<'a> {
         let is_interrupted =
             || self.ending_since.is_none() && self.job.is_ending.load(Ordering::Relaxed);
         while begun.elapsed() < CHECK_EVERY && !is_interrupted() && self.skipped().is_none() {
-            std::thread::park_timeout(NAP);
+            std::thread::sleep(NAP);
         }
     }
 

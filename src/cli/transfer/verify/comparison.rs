@@ -130,7 +130,7 @@ impl<'a, 'out> Comparison<'a, 'out> {
         while let Some((due, suspect)) = self.suspects.pop_front_if(|(_, next)| fits(&batch, next))
         {
             while let Some(wait) = due.checked_duration_since(SystemClock.monotonic()) {
-                std::thread::park_timeout(wait);
+                std::thread::sleep(wait);
             }
             self.suspects_bytes -= suspect.bytes();
             batch.push(suspect);

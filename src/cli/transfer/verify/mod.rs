@@ -88,7 +88,7 @@ fn compare(args: &VerifyArgs, report: &mut Report<'_>) -> anyhow::Result<()> {
             comparison.on_cluster_keys(batch)?;
         }
         let read = reading.join();
-        read.map_err(|_panic| anyhow!("a thread has crashed"))?
+        read.map_err(|_| anyhow!("a thread has crashed"))?
     })?;
     find_missing(&mut comparison, &scope, &mut ring)?;
     comparison.settle_all(&mut || ring.look_if_due())?;

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::seen::Seen;
 use super::{PAUSE, PROGRESS_MAX, RingChanges};
 use quorate_core::model::NodeTag;
-use quorate_core::wire::Operation;
+use quorate_core::wire::call;
 use quorate_net::Lane;
 
 impl RingChanges {
@@ -62,7 +62,7 @@ impl RingChanges {
             let deadline = node.env.clock.monotonic() + PROGRESS_MAX;
             let call = node.call(ahead.peer, Lane::Foreground, deadline);
             // The reply does not matter. If no epoch comes, a further request of a peer leads to another attempt.
-            drop(call.in_ring(own.epoch).ask(&Operation::Clock, |_| Some(())));
+            call.in_ring(own.epoch).notify(call::Clock);
         }
     }
 }

@@ -36,7 +36,7 @@ use quorate_core::model::{NodeId, NodeTag, Quorum, majority};
 use quorate_core::ring::{
     FORCED_AHEAD, Losses, MemberState, Phase, RingMember, RingRecord, Role, View,
 };
-use quorate_core::wire::{Answer, Operation};
+use quorate_core::wire::call;
 use quorate_net::Lane;
 use quorate_node::context::NodeContext;
 use quorate_node::service::ReplicaService;
@@ -308,7 +308,7 @@ impl RingChanges {
     async fn pass_on(&self, record: &RingRecord, mut nodes: Vec<Candidate>, lagging: &Lagging) {
         let now = self.now();
         let has_missed = |lag: &Lag| now >= lag.since + MISSED_AFTER;
-        let senders = u64::try_from(nodes.len()).unwrap_or(u64::MAX);
+        let senders = nodes.len() as u64;
         nodes.retain(|node| lagging.get(&node.entry.id).is_some_and(has_missed));
         // In a large ring, a few senders are enough.
         if !nodes.is_empty() && self.proposing.node.env.rng.next_u64() % senders < SENDERS {
@@ -388,26 +388,27 @@ impl RingChanges {
             // Requests wait until nodes act by the same epoch, so it does not travel with background work.
             let lane = news.map_or(Lane::Bulk, |_| Lane::Foreground);
             let call = self.proposing.node.call(tag, lane, deadline);
-            let called = call.send_one(&Operation::Ring(news), |response| {
-                Ok(match response.answers.read()? {
-                    Answer::Ring(epoch, disk, missing, hints) => Some(RingProgress {
-                        epoch,
-                        disk,
-                        missing,
-                        hints,
-                    }),
-                    _ => None,
+            let reply = call.ask(call::Ring { news }, |progress| {
+                let call::Progress {
+                    epoch,
+                    disk,
+                    missing,
+                    hints,
+                } = progress;
+                Some(RingProgress {
+                    epoch,
+                    disk,
+                    missing,
+                    hints,
                 })
             });
-            if let Ok(reply) = called {
-                calls.push((tag, reply));
-            }
+            calls.push((tag, reply));
         }
         let own = self.service.ring_progress(keeper.disk_id());
         seen.progress = BTreeMap::from([(self.proposing.node.self_tag, own)]);
         for (tag, reply) in calls {
             // Each ends at the deadline at the latest.
-            if let Ok(Some(progress)) = reply.await {
+            if let Some(progress) = reply.await {
                 seen.progress.insert(tag, progress);
             }
         }

@@ -68,7 +68,7 @@ pub(super) fn validate(
 
 fn decode(mut body: &[u8]) -> Result<ChitchatMessage, GossipRefusal> {
     let message = ChitchatMessage::deserialize(&mut body)
-        .map_err(|_error| GossipRefusal::Invalid("malformed message"))?;
+        .map_err(|_| GossipRefusal::Invalid("malformed message"))?;
     match body.is_empty() {
         true => Ok(message),
         false => Err(GossipRefusal::Invalid("extra bytes after the message")),
@@ -76,7 +76,7 @@ fn decode(mut body: &[u8]) -> Result<ChitchatMessage, GossipRefusal> {
 }
 
 fn digest_ids(digest: &mut &[u8]) -> Result<Vec<GossipId>, GossipRefusal> {
-    let nodes = u16::deserialize(digest).map_err(|_error| MALFORMED_DIGEST)?;
+    let nodes = u16::deserialize(digest).map_err(|_| MALFORMED_DIGEST)?;
     let mut ids = Vec::new();
     for _ in 0..nodes {
         let id = digest_entry(digest).ok_or(MALFORMED_DIGEST)?;
@@ -123,7 +123,7 @@ fn check_delta(blocks: &[u8], known: &KnownIds) -> Result<(), &'static str> {
     let mut max_version = None;
     let mut is_own = false;
     while !rest.is_empty() {
-        let tag = u8::deserialize(&mut rest).map_err(|_error| "malformed delta")?;
+        let tag = u8::deserialize(&mut rest).map_err(|_| "malformed delta")?;
         let version = match tag {
             NODE => {
                 let id = sane_id(&mut rest).ok_or("malformed node in a delta")?;
@@ -141,7 +141,7 @@ fn check_delta(blocks: &[u8], known: &KnownIds) -> Result<(), &'static str> {
                         .ok_or("a key or value out of range")?;
                 }
                 let version = sane_version(&mut rest).ok_or("a version out of range")?;
-                u8::deserialize(&mut rest).map_err(|_error| "malformed delta")?;
+                u8::deserialize(&mut rest).map_err(|_| "malformed delta")?;
                 let before = max_version.replace(version);
                 if before.is_none_or(|before| version <= before) {
                     return Err("versions that do not increase");

@@ -36,11 +36,6 @@ impl Cell {
 
     /// Like [`Self::around`], on a grid that ends at another latitude.
     pub(super) fn on_grid(point: Point, level: u32, latitude_max: f64) -> Self {
-        #[expect(
-            clippy::cast_possible_truncation,
-            clippy::cast_sign_loss,
-            reason = "it rounds down, and a point is on the map"
-        )]
         let index = |degrees: f64, max: f64| ((degrees + max) / (2.0 * max) * count(level)) as u32;
         Self {
             column: index(point.longitude, LONGITUDE_MAX),

@@ -15,15 +15,12 @@ pub(super) fn point_of(score: Score) -> Point {
 }
 
 /// The whole number that a score stands for. A negative one wraps around, as it does in Redis.
-#[expect(clippy::cast_possible_truncation, reason = "the fraction is dropped")]
 pub(super) const fn number_of(score: Score) -> u64 {
     let score = score.get();
     if score >= u64::MAX as f64 {
         0
     } else {
-        #[expect(clippy::cast_sign_loss, reason = "it wraps around")]
-        let number = score.max(i64::MIN as f64) as i128 as u64;
-        number
+        score.max(i64::MIN as f64) as i128 as u64
     }
 }
 

@@ -103,11 +103,6 @@ impl LengthUnit {
 
     /// A distance in this unit, with four digits after the decimal point.
     pub(super) fn reply(self, meters: f64) -> Reply {
-        #[expect(
-            clippy::cast_possible_truncation,
-            clippy::cast_sign_loss,
-            reason = "no distance is negative or longer than the equator"
-        )]
         let digits = (meters / self.meters() * 10_000.0).round_ties_even() as u64;
         Reply::Bulk(format!("{}.{:04}", digits / 10_000, digits % 10_000).into())
     }

@@ -7,11 +7,6 @@ use std::iter::successors;
 use super::format::{RANK_MAX, Registers};
 
 impl Registers {
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "it saturates, and is not negative"
-    )]
     pub(crate) fn estimate(&self) -> u64 {
         let mut counts = [0_u32; 64];
         self.ranks

@@ -137,10 +137,6 @@ fn header(encoding: u8) -> Vec<u8> {
 }
 
 /// The register of an element, and its rank.
-#[expect(
-    clippy::cast_possible_truncation,
-    reason = "the lowest bits are wanted, and a rank is below 64"
-)]
 fn place_of(element: &[u8]) -> (usize, u8) {
     let hash = murmur2::murmur64a(element, HASH_SEED);
     let zeros = (hash >> REGISTERS.ilog2()).trailing_zeros() as u8;

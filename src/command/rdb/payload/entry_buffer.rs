@@ -25,7 +25,7 @@ impl EntryBuffer {
     }
 
     pub(super) fn push(&mut self, entry: Parts<'_>) -> Result<(), PayloadError> {
-        let offset = u32::try_from(self.bytes()).map_err(|_too_large| PayloadError::TooLarge {
+        let offset = u32::try_from(self.bytes()).map_err(|_| PayloadError::TooLarge {
             bytes_max: u32::MAX as usize,
         })?;
         self.offsets.push(offset);

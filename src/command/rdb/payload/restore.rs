@@ -142,7 +142,7 @@ impl RestoredValue {
     fn hash(mut self) -> Result<Option<(Kind, Bytes)>, PayloadError> {
         drop(self.entries.by_name()?);
         let fields = Fields::decode(&self.entries.into_bytes());
-        let mut fields = fields.map_err(|_damaged| PayloadError::BadData)?;
+        let mut fields = fields.map_err(|_| PayloadError::BadData)?;
         let mut expiries = field_expiries(self.expiries)?;
         let now = self.terms.now;
         if expiries.count_passed(now) > 0 {

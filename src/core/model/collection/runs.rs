@@ -114,7 +114,7 @@ fn split_short(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 fn put_short(part: &[u8], out: &mut BytesMut) {
     let mut length = part.len();
     while length >= 0x80 {
-        out.put_u8(u8::try_from(length & 0x7f).unwrap_or(0) | 0x80);
+        out.put_u8((length & 0x7f) as u8 | 0x80);
         length >>= 7;
     }
     out.put_u8(u8::try_from(length).unwrap_or(0));

@@ -679,7 +679,6 @@ impl View {
 
     /// The load of the fullest member relative to its share; 1.0 is perfectly even.
     #[must_use]
-    #[expect(clippy::cast_precision_loss, reason = "small counts")]
     pub fn balance(&self) -> f64 {
         let holders = || {
             let members = self.members.iter();

@@ -198,7 +198,7 @@ impl Journal for LsmJournal {
             bytes,
         };
         // Cannot fail: the thread runs until this end of the queue is dropped.
-        self.queue.send(job).map_err(|_ended| JournalBusy)?;
+        self.queue.send(job).map_err(|_| JournalBusy)?;
         if durability == Durability::Synced || queued >= GROUP_BYTES_MAX {
             self.worker.unpark();
         }
@@ -375,7 +375,7 @@ impl Worker {
                         None => Err(RecvTimeoutError::Timeout),
                     }
                 }
-                None => jobs.recv().map_err(|_ended| RecvTimeoutError::Disconnected),
+                None => jobs.recv().map_err(|_| RecvTimeoutError::Disconnected),
             };
             match next {
                 Ok(job) => self.commit(job, jobs),

@@ -73,7 +73,7 @@ fn only_jobs_that_may_wait_wait_for_later_ones() {
     thread::scope(|scope| {
         scope.spawn(|| {
             for durability in [SyncedSoon, Written, Synced] {
-                thread::park_timeout(GATHER_MAX);
+                thread::sleep(GATHER_MAX);
                 let Job { changes, done, .. } = job(durability);
                 assert!(journal.commit(changes, durability, done).is_ok());
             }
@@ -157,7 +157,7 @@ fn commits_wait_until_another_process_has_closed_the_journal() {
     let old_thread = old.thread();
     let until_closed = move || {
         while !old_thread.has_ended() {
-            thread::park_timeout(Duration::from_millis(1));
+            thread::sleep(Duration::from_millis(1));
         }
     };
     let new = LsmJournal::open_later(dir.clone(), until_closed).unwrap();

@@ -351,7 +351,6 @@ pub(super) fn open_files() -> Option<u64> {
     Some(fs::read_dir("/proc/self/fd").ok()?.count() as u64)
 }
 
-#[expect(clippy::cast_precision_loss, reason = "for people to read, two digits")]
 fn seconds(ms: u64) -> String {
     match ms {
         0..1_000 => format!("{ms} ms"),
@@ -359,7 +358,6 @@ fn seconds(ms: u64) -> String {
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "for people to read, two digits")]
 fn size(bytes: u64) -> String {
     match bytes {
         0..1_048_576 => format!("{:.1} KiB", bytes as f64 / 1_024.0),

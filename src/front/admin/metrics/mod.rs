@@ -190,7 +190,6 @@ fn histogram(
     encoder.encode_histogram::<NoLabelSet>(seconds(sum_us), count, &buckets, None)
 }
 
-#[expect(clippy::cast_precision_loss, reason = "metrics are doubles")]
 fn seconds(us: u64) -> f64 {
     us as f64 / 1e6
 }

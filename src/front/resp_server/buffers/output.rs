@@ -500,7 +500,7 @@ impl Step<'_> {
             Self::Write(bytes) => stream.poll_write(context, bytes),
             Self::Flush => stream.poll_flush(context).map_ok(|()| 0),
         };
-        done.map_err(|_gone| Closed::Lost)
+        done.map_err(|_| Closed::Lost)
     }
 }
 

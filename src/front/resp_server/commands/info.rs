@@ -461,7 +461,6 @@ fn size(name: &str, bytes: u64, text: &mut String) {
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "for people to read, two digits")]
 fn ratio(part: u64, whole: u64) -> f64 {
     part as f64 / whole.max(1) as f64
 }

@@ -196,7 +196,7 @@ async fn random(of: Of<'_>, env: &Env) -> Result<Found, KeysError> {
     loop {
         let (keys, next) = page(of, cursor, RANDOM_A_PAGE).await?;
         if !keys.is_empty() {
-            let place = usize::try_from(env.rng.next_u64() % keys.len() as u64).unwrap_or(0);
+            let place = (env.rng.next_u64() % keys.len() as u64) as usize;
             return Ok(Found::One(
                 keys.into_iter().nth(place).map(|found| found.key),
             ));

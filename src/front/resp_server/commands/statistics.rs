@@ -89,11 +89,6 @@ impl Shared {
     }
 
     /// For `OBJECT FREQ`: a logarithmic count of a key's recent requests on all nodes, up to 255. 0 if there were few.
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "it saturates"
-    )]
     pub(crate) async fn key_frequency(&self, database: Database, key: &[u8]) -> u8 {
         let survey = async {
             let mut replies =

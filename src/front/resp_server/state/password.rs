@@ -134,8 +134,8 @@ impl Password {
     }
 
     fn of_hash(line: &str) -> Result<Self, PasswordError> {
-        let hash = PasswordHash::new(line).map_err(|_syntax| PasswordError::BadHash)?;
-        let params = Params::try_from(&hash).map_err(|_parameters| PasswordError::BadHash)?;
+        let hash = PasswordHash::new(line).map_err(|_| PasswordError::BadHash)?;
+        let params = Params::try_from(&hash).map_err(|_| PasswordError::BadHash)?;
         if hash.salt.is_none() || hash.hash.is_none() {
             return Err(PasswordError::BadHash);
         }

@@ -97,7 +97,6 @@ impl RecentTraffic {
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "counts of a short window")]
 impl RecentState {
     pub(crate) fn commands_per_second(&self) -> f64 {
         self.per_second(|totals| totals.commands)

@@ -2,7 +2,7 @@
 
 use super::large::LargePromise;
 use quorate_core::model::{HlcTime, Record, RecordRef, Summary, Version};
-use quorate_core::wire::{Answer, Refusal, from_wire};
+use quorate_core::wire::{Answer, Refusal, WireRecord, call};
 use quorate_protocol::{Lineage, Promise};
 
 /// A home's reply.
@@ -81,63 +81,71 @@ pub fn home_reply(
     answer: Answer<'_>,
     keep: impl FnOnce(RecordRef<'_>) -> Record,
 ) -> HomeReply {
-    match answer {
-        Answer::Prepared(record, lineage, evicted) => HomeReply::Promised {
-            home,
-            ballot,
-            promise: Promise {
-                record: record.map(|record| keep(record.into())),
+    use call::{AcceptReply, CallReply as _, PrepareReply, PromiseReply, ReadReply};
+    let promised = |promise| HomeReply::Promised {
+        home,
+        ballot,
+        promise,
+    };
+    let promised_large = |promise| HomeReply::PromisedLarge { ballot, promise };
+    let preempted = |by| HomeReply::Preempted { home, ballot, by };
+    let fetched = |record| HomeReply::Fetched {
+        home,
+        ballot,
+        record,
+    };
+    let keep = |record: Option<WireRecord<'_>>| record.map(|record| keep(record.into()));
+    // The requests of all steps share frames, so the answer shows its step.
+    if let Some(reply) = AcceptReply::of(answer) {
+        return match reply {
+            AcceptReply::Accepted { .. } => HomeReply::Accepted { home, ballot },
+            AcceptReply::Preempted { by } => preempted(by),
+        };
+    }
+    if let Some(reply) = PrepareReply::of(answer) {
+        return match reply {
+            PrepareReply::Promised {
+                record,
+                lineage,
+                evicted,
+            } => promised(Promise {
+                record: keep(record),
                 lineage: Lineage::of_home(lineage.encoded, lineage.scope),
-                floor: from_wire(evicted),
-            },
-        },
-        Answer::PreparedLarge(held, lineage) => HomeReply::PromisedLarge {
-            ballot,
-            promise: LargePromise {
+                floor: evicted,
+            }),
+            PrepareReply::Large { held, lineage } => promised_large(LargePromise {
                 lineage: Lineage::of_home(lineage.encoded, lineage.scope),
                 ..large_promise(home, held, None)
-            },
-        },
-        Answer::Promise(record, lineage, floor) => {
-            let record = record.map(|record| keep(record.into()));
-            let lineage = lineage.map(|lineage| &lineage[..]);
-            HomeReply::Promised {
-                home,
-                ballot,
-                promise: promise(record, lineage, from_wire(floor).hlc),
+            }),
+            PrepareReply::Preempted { by } => preempted(by),
+        };
+    }
+    if let Some(reply) = PromiseReply::of(answer) {
+        return match reply {
+            PromiseReply::Promised {
+                record,
+                lineage,
+                floor,
+            } => promised(promise(
+                keep(record),
+                lineage.map(|bytes| &bytes[..]),
+                floor.hlc,
+            )),
+            PromiseReply::Large { held, lineage, .. } => {
+                promised_large(large_promise(home, held, lineage.map(|bytes| &bytes[..])))
             }
-        }
-        Answer::PromiseEvicted(floor, evicted) => HomeReply::Promised {
-            home,
-            ballot,
-            promise: Promise {
-                floor: from_wire(evicted),
-                ..promise(None, None, from_wire(floor).hlc)
-            },
-        },
-        Answer::PromiseLarge(held, lineage, _floor) => HomeReply::PromisedLarge {
-            ballot,
-            promise: large_promise(home, held, lineage.map(|lineage| &lineage[..])),
-        },
-        Answer::Record(record) => HomeReply::Fetched {
-            home,
-            ballot,
-            record: record.map(|record| keep(record.into())),
-        },
-        Answer::Evicted(_) => HomeReply::Fetched {
-            home,
-            ballot,
-            record: None,
-        },
-        Answer::Accepted(_) => HomeReply::Accepted { home, ballot },
-        Answer::Preempted(by) => HomeReply::Preempted {
-            home,
-            ballot,
-            by: from_wire(by),
-        },
-        Answer::Refused(refusal) => failed(home, ballot, Some(refusal)),
-        // Not a valid answer to this request: the same as none.
-        _ => failed(home, ballot, None),
+            PromiseReply::Evicted { floor, up_to } => promised(Promise {
+                floor: up_to,
+                ..promise(None, None, floor.hlc)
+            }),
+            PromiseReply::Preempted { by } => preempted(by),
+        };
+    }
+    match answer.reply_to::<call::ReadLarge<'_>>() {
+        Ok(ReadReply::Record { record }) => fetched(keep(record)),
+        Ok(ReadReply::Evicted { .. }) => fetched(None),
+        Ok(ReadReply::Summary { .. } | ReadReply::Replies { .. }) => failed(home, ballot, None),
+        Err(failure) => failed(home, ballot, failure.refusal()),
     }
 }
 

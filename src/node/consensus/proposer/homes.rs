@@ -21,7 +21,7 @@ use quorate_core::model::{
     Body, Database, HashedKey, NodeTag, OwnPromise, Record, RecordRef, Stamp, Version,
 };
 use quorate_core::ring::View;
-use quorate_core::wire::{Operation, WireProposal, to_wire};
+use quorate_core::wire::{Operation, WireProposal, call, to_wire};
 use quorate_env::Now;
 use quorate_net::{LARGE_BYTES, Lane};
 use quorate_protocol::{JointVoters, Lineage, Proposed, Voters};
@@ -129,7 +129,11 @@ impl<'a> Homes<'a> {
         queue: &ReplyQueue,
     ) -> Option<HomeReply> {
         let key = ByteSlice::new(self.key.bytes);
-        let request = Operation::Prepare(key, to_wire(ballot), self.ring);
+        let request = Operation::Prepare(call::Prepare {
+            key,
+            ballot: to_wire(ballot),
+            ring: self.ring,
+        });
         let to = self.waiting_for(asked, ballot, queue);
         self.senders
             .requests
@@ -145,7 +149,9 @@ impl<'a> Homes<'a> {
             .map(|(_, tag)| (tag, Waiting::default()));
         self.senders.requests.send(
             to,
-            &Operation::RecallCopies(ByteSlice::new(self.key.bytes)),
+            &Operation::RecallCopies(call::RecallCopies {
+                key: ByteSlice::new(self.key.bytes),
+            }),
             &NO_VALUE,
             deadline,
         );
@@ -216,7 +222,9 @@ impl<'a> Homes<'a> {
         let Some(&tag) = self.homes.get(home) else {
             return;
         };
-        let read = Operation::ReadLarge(ByteSlice::new(self.key.bytes));
+        let read = Operation::ReadLarge(call::ReadLarge {
+            key: ByteSlice::new(self.key.bytes),
+        });
         if !self.is_own(home) {
             let waiting = self.waiting(home, ballot, queue);
             RequestSender::send_alone(
@@ -328,20 +336,32 @@ impl<'a> Homes<'a> {
         let proposal = WireProposal::new(record, lineage);
         let value = proposed.record.whole().unwrap_or(&NO_VALUE);
         let key = ByteSlice::new(self.key.bytes);
-        (Operation::Accept(key, proposal, self.ring), value)
+        (
+            Operation::Accept(call::Accept {
+                key,
+                proposal,
+                ring: self.ring,
+            }),
+            value,
+        )
     }
 
     /// Informs the homes that were asked for a ballot that it will not be used.
     pub(crate) fn release(&self, asked: Voters, ballot: Version) {
         let key = ByteSlice::new(self.key.bytes);
-        let release = Operation::Release(key, to_wire(ballot));
+        let release = Operation::Release(call::Release {
+            key,
+            ballot: to_wire(ballot),
+        });
         let to = self.peers(asked).map(|(_, tag)| tag);
         self.senders.requests.send_along(to, &release, self.node);
         // For the others too the key was used. They would evict a lock that clients keep trying to get.
         let others = self.peers(asked.others()).map(|(_, tag)| tag);
-        self.senders
-            .requests
-            .send_along(others, &Operation::Summary(key), self.node);
+        self.senders.requests.send_along(
+            others,
+            &Operation::Summary(call::Summary { key }),
+            self.node,
+        );
         if let Some(replica) = self.node.replica() {
             replica.release(self.key, ballot);
         }

@@ -19,7 +19,7 @@ use super::sender::{Call, RequestSender};
 use crate::context::NodeContext;
 use crate::service::is_short_change;
 use quorate_core::model::{Body, NodeTag, RecordRef, Stamp, lock};
-use quorate_core::wire::{Answer, Operation, Refusal, WireProposal, encode};
+use quorate_core::wire::{Operation, Refusal, WireProposal, call, encode};
 use quorate_net::{Lane, Operations, time_budget};
 use quorate_protocol::{DifferenceLog, Proposed};
 
@@ -98,8 +98,12 @@ impl Outgoing {
                 delivery.on_other_base(waiting);
                 continue;
             }
-            let accept =
-                Operation::AcceptChange(result.key(), result.proposal(change), *base, result.ring);
+            let accept = Operation::AcceptChange(call::AcceptChange {
+                key: result.key(),
+                proposal: result.proposal(change),
+                base: *base,
+                ring: result.ring,
+            });
             // On the lane of prepares, so that the next one does not overtake it.
             let lane = if is_short {
                 Lane::Foreground
@@ -134,7 +138,11 @@ impl Outgoing {
     fn whole(&self) -> Operations {
         let value = self.proposed.record.whole().cloned().unwrap_or_default();
         frame(
-            &Operation::Accept(self.key(), self.proposal(&value), self.ring),
+            &Operation::Accept(call::Accept {
+                key: self.key(),
+                proposal: self.proposal(&value),
+                ring: self.ring,
+            }),
             &value,
         )
     }
@@ -269,11 +277,14 @@ impl Delivery {
         let call = result
             .node
             .call(self.to, Lane::Foreground, result.deadline(0));
-        call.ask(&Operation::Summary(result.key()), |answer| match answer {
-            Answer::Summary(Some(held)) => Some(held.stamp),
-            _ => Some(Stamp::default()),
-        })
-        .await
+        let sent = call.send_one(
+            call::Summary { key: result.key() },
+            |reply, _| match reply {
+                Ok(call::ReadReply::Summary { held: Some(held) }) => Ok(held.stamp),
+                _ => Ok(Stamp::default()),
+            },
+        );
+        sent.ok()?.await.ok()
     }
 
     const fn may_retry(&self) -> bool {
@@ -285,15 +296,11 @@ impl Delivery {
     async fn deliver(&self, held: Stamp, waiting: &Waiting) -> Option<HomeReply> {
         let result = &self.result;
         let node = &self.result.node;
-        let home = waiting.home;
-        let ballot = waiting.ballot;
+        let Waiting { home, ballot, .. } = *waiting;
         let record = &result.proposed.record;
         if held.newest() > ballot {
-            return Some(HomeReply::Preempted {
-                home,
-                ballot,
-                by: held.newest(),
-            });
+            let by = held.newest();
+            return Some(HomeReply::Preempted { home, ballot, by });
         }
         let chain = lock(&result.laggards.log).between(result.key_hash, held, record.stamp());
         let (operations, _turn) = if let Some(chain) = chain.filter(|_| self.may_retry()) {
@@ -301,8 +308,13 @@ impl Delivery {
             encode(&chain, &mut changes);
             let changes = Bytes::from(changes);
             let proposal = result.proposal(&changes);
-            let accept = Operation::AcceptChanges(result.key(), proposal, held, result.ring);
-            let accept = frame(&accept, &changes);
+            let accept = call::AcceptChanges {
+                key: result.key(),
+                proposal,
+                base: held,
+                ring: result.ring,
+            };
+            let accept = frame(&accept.into(), &changes);
             if is_short_change(chain.iter().map(|(_, change)| change)) {
                 let waiting = Waiting {
                     hook: Some(Arc::new(self.clone())),
@@ -345,12 +357,8 @@ impl Delivery {
                 ..waiting.clone()
             },
         );
-        Some(
-            queue
-                .next(deadline)
-                .await
-                .unwrap_or_else(|| failed(home, ballot, None)),
-        )
+        let reply = queue.next(deadline).await;
+        Some(reply.unwrap_or_else(|| failed(home, ballot, None)))
     }
 }
 

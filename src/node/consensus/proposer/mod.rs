@@ -790,7 +790,7 @@ impl Proposer {
             return Ok(());
         }
         let seen = node.clock.hlc.observe(moment, node.env.clock.wall());
-        seen.map_err(|_drift| Refusal::ClockDrift)
+        seen.map_err(|_| Refusal::ClockDrift)
     }
 
     fn keys(&self) -> MutexGuard<'_, HashMap<Bytes, Queue>> {

@@ -12,7 +12,7 @@ use super::reply_queue::{ReplyHook, Waiting};
 use super::sender::RequestSender;
 use crate::service::own::NO_VALUE;
 use quorate_core::model::{NodeTag, OwnPromise, RecordRef, Version, lock};
-use quorate_core::wire::{Operation, WireProposal, encode};
+use quorate_core::wire::{Operation, WireProposal, call, encode};
 
 /// A result that was offered to the other homes. It outlives its round, for a home that declines after another one has
 /// accepted.
@@ -120,7 +120,11 @@ impl Offer {
         proposal.own = own;
         self.requests.send(
             to,
-            &Operation::Accept(result.key(), proposal, result.ring),
+            &Operation::Accept(call::Accept {
+                key: result.key(),
+                proposal,
+                ring: result.ring,
+            }),
             record.whole().unwrap_or(&NO_VALUE),
             deadline,
         );

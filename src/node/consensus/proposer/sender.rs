@@ -12,7 +12,7 @@ use super::reply_queue::Waiting;
 use crate::calls::outbox::{FrameKeys, FrameKind, OpenFrame, Outbox};
 use crate::context::NodeContext;
 use quorate_core::model::{NodeTag, RecordRef, lock};
-use quorate_core::wire::{Operation, encode};
+use quorate_core::wire::{Operation, call, encode};
 use quorate_net::{LARGE_BYTES, Lane, Operations};
 
 /// Requests of proposers that wait to be sent.
@@ -189,7 +189,7 @@ fn kind_of(lane: Lane) -> FrameKind {
 /// About how many bytes a request has.
 fn bytes(operation: &Operation<'_>) -> usize {
     match operation {
-        Operation::Accept(key, proposal, _) => {
+        Operation::Accept(call::Accept { key, proposal, .. }) => {
             let value = RecordRef::from(proposal.record)
                 .value
                 .map_or(0, <[u8]>::len);

@@ -11,7 +11,8 @@ use crate::calls::outbox::{FrameKeys, FrameKind, OpenFrame, Outbox};
 use crate::service::own::{SlowOperation, transfers_large};
 use quorate_core::model::{NodeTag, Version};
 use quorate_core::wire::{
-    Answer, FrameError, LeaseRequest, Operation, RESPONSE_VALUES_BYTES_MAX, WantedGrant, encode,
+    Answer, FrameError, LeaseRequest, Operation, RESPONSE_VALUES_BYTES_MAX, WantedGrant, call,
+    encode,
 };
 use quorate_net::{CallError, FrameContext, LARGE_BYTES, Lane, Response};
 use quorate_protocol::LeaseCall;
@@ -96,11 +97,11 @@ impl Unsent {
     /// Adds an operation to the frame for its peer. A large value is not copied.
     pub(super) fn push(&mut self, request: &ReplicaRequest<'_>) {
         let is_alone = transfers_large(&request.operation, request.value)
-            || matches!(request.operation, Operation::State(_, wanted) if wanted.takes_large);
+            || matches!(request.operation, Operation::State(call::State { wanted, .. }) if wanted.takes_large);
         // The reply to a hint waits for a disk, and other replies must not wait with it.
         let is_hint = matches!(
             request.operation,
-            Operation::Hint(..) | Operation::HintExpiry(..)
+            Operation::Hint(_) | Operation::HintExpiry(_)
         );
         let lane = if !request.is_urgent {
             Lane::Bulk
@@ -119,7 +120,7 @@ impl Unsent {
         let frame = self.outbox.frame(request.to, kind, 0);
         frame
             .operations
-            .push_sharing(&request.operation, request.value);
+            .push_sharing(request.operation, request.value);
         frame.expected.push(request.expected);
     }
 
@@ -145,9 +146,9 @@ impl Unsent {
         };
         let mut encoded = Vec::with_capacity((keys.len() + 1) * OPERATION_BYTES);
         encode(&LeaseRequest::Renew(call.renewal, keys), &mut encoded);
-        frame
-            .operations
-            .push(&Operation::Lease(serde_bytes::Bytes::new(&encoded)));
+        frame.operations.push(call::Lease {
+            request: serde_bytes::Bytes::new(&encoded),
+        });
         frame.expected.push(Expected {
             item: self.lease_calls.len(),
             replica: 0,
@@ -339,7 +340,10 @@ impl Batch {
         call: &LeaseCall,
         response: Option<&mut Response<'_>>,
     ) -> Result<(), FrameError> {
-        let answer = response.map(|of| of.answers.read()).transpose()?;
+        let answer = response
+            .map(Response::reply_to::<call::Lease<'_>>)
+            .transpose()?
+            .and_then(Result::ok);
         self.shared
             .node
             .leases()

@@ -330,7 +330,7 @@ impl Batch {
         clock
             .hlc
             .observe(seen, self.now())
-            .map_err(|_drift| Refusal::ClockDrift)
+            .map_err(|_| Refusal::ClockDrift)
     }
 
     /// Reports what was measured, once no more replies can come.

@@ -184,7 +184,7 @@ impl Batch {
         clock
             .hlc
             .observe(past.hlc, now)
-            .map_err(|_drift| Refusal::ClockDrift)?;
+            .map_err(|_| Refusal::ClockDrift)?;
         Ok(Version {
             hlc: clock.tick(now),
             node: self.shared.node.clock.writer(self.shared.node.writer),

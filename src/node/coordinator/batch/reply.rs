@@ -5,7 +5,8 @@ use bytes::Bytes;
 use crate::replica::Written;
 use quorate_command::Reply;
 use quorate_core::model::{Record, RecordRef, Summary, Version};
-use quorate_core::wire::{Answer, FrameError, FrameReader, Refusal, from_wire};
+use quorate_core::wire::call::{self, CallReply as _, ExpiryReply, StateReply, WriteReply};
+use quorate_core::wire::{Answer, FrameError, FrameReader, Refusal};
 use quorate_net::{LARGE_BYTES, Response};
 use quorate_protocol::ReadReply;
 use quorate_store::ExpiryChange;
@@ -13,14 +14,14 @@ use quorate_store::ExpiryChange;
 /// An answer that no longer borrows from its frame.
 pub(super) enum ReplicaReply {
     Read(ReadReply),
-    /// See [`Answer::Replies`].
+    /// See [`call::ReadReply::Replies`].
     Evaluated(ReadReply, Option<Vec<Reply>>),
     /// The requested part of the state of a mergeable value.
     State(ReadReply, Bytes),
     /// The requested part of a mergeable value's state has this many bytes, and is sent only for a large request.
     Larger(usize),
     Written(Written),
-    /// See [`Answer::Stored`].
+    /// See [`WriteReply::Stored`].
     Stored,
     Expiry {
         change: ExpiryChange,
@@ -37,16 +38,16 @@ impl ReplicaReply {
         response: &mut Response<'_>,
         has_room: impl FnOnce(usize) -> bool,
     ) -> Result<(Self, bool), FrameError> {
-        let answer = response.answers.read()?;
-        if let Answer::State(state, held) = answer {
-            let state = response.frame.slice_ref(state);
+        let answer: Answer<'_> = response.answers.read()?;
+        if let Some(StateReply::State { part, held }) = StateReply::of(answer) {
+            let state = response.frame.slice_ref(part);
             return Ok((Self::state(state, held, response.is_complete), false));
         }
         let keep = |record: RecordRef<'_>| match record.value_bytes() {
             LARGE_BYTES.. => Some(response.keep(record)),
             bytes => has_room(bytes).then(|| record.to_record()),
         };
-        let is_final = matches!(answer, Answer::Final(_));
+        let is_final = answer.is_final();
         Ok((
             Self::of(answer.plain(), response.is_complete, keep),
             is_final,
@@ -66,103 +67,68 @@ impl ReplicaReply {
     }
 
     /// Converts an answer for the coordinator. `keep` makes a record owned, if there is room for it.
-    #[expect(clippy::too_many_lines, reason = "one line per answer")]
     pub(super) fn of(
         answer: Answer<'_>,
         is_complete: bool,
         keep: impl FnOnce(RecordRef<'_>) -> Option<Record>,
     ) -> Self {
-        let read = |held, record, floor| {
-            Self::Read(ReadReply {
-                held,
-                record,
-                is_complete,
-                floor,
-            })
-        };
-        let expiry = |change| Self::Expiry {
-            change,
+        let read = |held, record, floor| ReadReply {
+            held,
+            record,
             is_complete,
+            floor,
         };
-        match answer {
-            Answer::Record(record) => {
-                let record = record.map(RecordRef::from);
-                let held = record.map(Summary::of);
-                read(held, record.and_then(keep), Version::default())
+        let none = Version::default();
+        // Reads and writes share frames, so the answer shows what was requested.
+        if let Some(reply) = call::ReadReply::of(answer) {
+            return match reply {
+                call::ReadReply::Record { record } => {
+                    let record = record.map(RecordRef::from);
+                    Self::Read(read(record.map(Summary::of), record.and_then(keep), none))
+                }
+                call::ReadReply::Summary { held } => Self::Read(read(held, None, none)),
+                call::ReadReply::Evicted { up_to } => Self::Read(read(None, None, up_to)),
+                call::ReadReply::Replies { held, replies } => {
+                    let replies = replies.map(|replies| FrameReader::new(replies).read());
+                    match replies.transpose() {
+                        Ok(replies) => Self::Evaluated(read(Some(held), None, none), replies),
+                        Err(_) => Self::Failed(None),
+                    }
+                }
+            };
+        }
+        if let Some(reply) = WriteReply::of(answer) {
+            return match reply {
+                WriteReply::Applied { prior } => Self::Written(Written::Applied(prior)),
+                WriteReply::Superseded { by } => Self::Written(Written::Superseded(by)),
+                WriteReply::Promised { ballot } => Self::Written(Written::Promised(ballot)),
+                WriteReply::Stored => Self::Stored,
+            };
+        }
+        if let Some(reply) = ExpiryReply::of(answer) {
+            let change = match reply {
+                ExpiryReply::Done {
+                    now_held,
+                    expired_at_before,
+                } => ExpiryChange::Done {
+                    now_held,
+                    expired_at_before,
+                },
+                ExpiryReply::Superseded { by } => ExpiryChange::Superseded { by },
+                ExpiryReply::Evicted { up_to } => return Self::Read(read(None, None, up_to)),
+            };
+            return Self::Expiry {
+                change,
+                is_complete,
+            };
+        }
+        match answer.reply_to::<call::State<'_>>() {
+            Ok(StateReply::State { part, held }) => {
+                Self::state(Bytes::copy_from_slice(part), held, is_complete)
             }
-            Answer::Summary(held) => read(held, None, Version::default()),
-            Answer::Replies(held, replies) => match replies
-                .map(|replies| FrameReader::new(replies).read())
-                .transpose()
-            {
-                Ok(replies) => Self::Evaluated(
-                    ReadReply {
-                        held: Some(held),
-                        record: None,
-                        is_complete,
-                        floor: Version::default(),
-                    },
-                    replies,
-                ),
-                Err(_) => Self::Failed(None),
-            },
-            Answer::Evicted(floor) => read(None, None, from_wire(floor)),
-            Answer::Applied(prior) => Self::Written(Written::Applied(prior)),
-            Answer::Superseded(by) => Self::Written(Written::Superseded(by)),
-            Answer::Promised(ballot) => Self::Written(Written::Promised(from_wire(ballot))),
-            Answer::Expiry(now_held, expired_at_before) => expiry(ExpiryChange::Done {
-                now_held,
-                expired_at_before,
-            }),
-            Answer::ExpirySuperseded(by) => expiry(ExpiryChange::Superseded { by }),
-            Answer::Refused(refusal) => Self::Failed(Some(refusal)),
-            Answer::Stored => Self::Stored,
-            Answer::State(state, held) => {
-                Self::state(Bytes::copy_from_slice(state), held, is_complete)
-            }
-            Answer::Larger(bytes) => Self::Larger(usize::try_from(bytes).unwrap_or(usize::MAX)),
-            Answer::Ring(..)
-            | Answer::Prepared(..)
-            | Answer::PreparedLarge(..)
-            | Answer::Members(_)
-            | Answer::Promise(..)
-            | Answer::PromiseLarge(..)
-            | Answer::Accepted(_)
-            | Answer::Preempted(_)
-            | Answer::Updated(_)
-            | Answer::Held(..)
-            | Answer::Flushed
-            | Answer::Released
-            | Answer::Counts(_)
-            | Answer::Delivered(_)
-            | Answer::Channels(..)
-            | Answer::Subscribers(_)
-            | Answer::Interest(_)
-            | Answer::Clock(..)
-            | Answer::Keys(..)
-            | Answer::Listed(_)
-            | Answer::Watch(_)
-            | Answer::Page(..)
-            | Answer::PageOfRest(..)
-            | Answer::SealedPage(..)
-            | Answer::PromiseEvicted(..)
-            | Answer::Dropped(_)
-            | Answer::Kept
-            | Answer::Purge(..)
-            | Answer::Differs
-            | Answer::Described(..)
-            | Answer::Changes(..)
-            | Answer::Relayed(_)
-            | Answer::Issued(_)
-            | Answer::Usage(_)
-            | Answer::Renewed(_)
-            | Answer::Census(_)
-            | Answer::Survey(_)
-            | Answer::Surveys(_)
-            | Answer::Final(_)
-            | Answer::Proxy(_)
-            | Answer::Symbols(..)
-            | Answer::States(..) => Self::Failed(None),
+            Ok(StateReply::Larger { bytes }) => Self::Larger(bytes as usize),
+            Ok(StateReply::Missing { evicted }) => Self::Read(read(None, None, evicted)),
+            Err(failure) => Self::Failed(failure.refusal()),
         }
     }
 }

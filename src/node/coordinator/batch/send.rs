@@ -13,7 +13,7 @@ use crate::service::CallerRing;
 use crate::service::own::{NO_VALUE, OwnReply, OwnRequest};
 use quorate_core::model::cache_line::PREFETCH_KEYS;
 use quorate_core::model::{Expiry, RecordRef, Version};
-use quorate_core::wire::{Operation, StateWanted, to_wire};
+use quorate_core::wire::{Operation, StateWanted, call, to_wire};
 use quorate_env::Now;
 use quorate_net::LARGE_BYTES;
 use quorate_protocol::{ReadOp, ReadReply, Voters};
@@ -183,27 +183,33 @@ impl Batch {
         let partial = state.items[item].partial.as_ref().filter(|_| whole);
         let queries = partial.map(|partial| partial.encode());
         let operation = match (stands_in, whole) {
-            _ if let Some(states) = &state.items[item].states => Operation::State(
+            _ if let Some(states) = &state.items[item].states => Operation::State(call::State {
                 key,
-                StateWanted {
+                wanted: StateWanted {
                     part: states.part(),
                     is_hinted: stands_in,
                     takes_large: self.takes_large,
                 },
-            ),
+            }),
             (false, true) if let Some(queries) = &queries => {
                 if self.takes_large {
-                    Operation::QueryLarge(key, ByteSlice::new(queries))
+                    Operation::QueryLarge(call::QueryLarge {
+                        key,
+                        queries: ByteSlice::new(queries),
+                    })
                 } else {
-                    Operation::Query(key, ByteSlice::new(queries))
+                    Operation::Query(call::Query {
+                        key,
+                        queries: ByteSlice::new(queries),
+                    })
                 }
             }
-            (false, true) if is_large => Operation::ReadLarge(key),
-            (false, true) => Operation::Read(key),
-            (false, false) => Operation::Summary(key),
-            (true, true) if is_large => Operation::HintedReadLarge(key),
-            (true, true) => Operation::HintedRead(key),
-            (true, false) => Operation::HintedSummary(key),
+            (false, true) if is_large => Operation::ReadLarge(call::ReadLarge { key }),
+            (false, true) => Operation::Read(call::Read { key }),
+            (false, false) => Operation::Summary(call::Summary { key }),
+            (true, true) if is_large => Operation::HintedReadLarge(call::HintedReadLarge { key }),
+            (true, true) => Operation::HintedRead(call::HintedRead { key }),
+            (true, false) => Operation::HintedSummary(call::HintedSummary { key }),
         };
         let operation = if state.items[item].final_from == Some(replica) {
             operation.or_final()
@@ -269,9 +275,19 @@ impl Batch {
             to,
             is_urgent: stood_in_for.is_none() || op.outcome().is_none(),
             operation: match stood_in_for {
-                Some(home) => Operation::Hint(home, key, record.into()),
-                None if op.is_undecided() => Operation::WriteOnce(key, record.into()),
-                None => Operation::Write(key, record.into()),
+                Some(home) => Operation::Hint(call::Hint {
+                    home,
+                    key,
+                    record: record.into(),
+                }),
+                None if op.is_undecided() => Operation::WriteOnce(call::WriteOnce {
+                    key,
+                    record: record.into(),
+                }),
+                None => Operation::Write(call::Write {
+                    key,
+                    record: record.into(),
+                }),
             },
             value: payload.value.as_ref().unwrap_or(&NO_VALUE),
             expected,
@@ -304,9 +320,18 @@ impl Batch {
                 // If a home has applied the change, its reply shows which value was changed.
                 let newest = state.items[item].read().and_then(ReadOp::newest);
                 let of = newest.map(|summary| to_wire(summary.stamp.value));
-                Operation::HintExpiry(home, key, expiry.into(), of)
+                Operation::HintExpiry(call::HintExpiry {
+                    home,
+                    key,
+                    expiry: expiry.into(),
+                    of,
+                })
             }
-            None => Operation::Expire(key, expiry.into(), None),
+            None => Operation::Expire(call::Expire {
+                key,
+                expiry: expiry.into(),
+                of: None,
+            }),
         };
         let request = ReplicaRequest {
             to,
@@ -338,7 +363,10 @@ impl Batch {
         let request = ReplicaRequest {
             to: home,
             is_urgent: state.parts[state.items[item].part].unanswered > 0,
-            operation: Operation::Write(key, RecordRef::from(record).into()),
+            operation: Operation::Write(call::Write {
+                key,
+                record: RecordRef::from(record).into(),
+            }),
             value: record.whole().unwrap_or(&NO_VALUE),
             expected,
             keys: FrameKeys::Any,

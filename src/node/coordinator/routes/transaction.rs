@@ -197,7 +197,7 @@ impl Coordinator {
         let (mut work, held) = if uses + together.watched.len() > FEW_KEYS {
             let this = self.clone();
             let planned = self.tasks().compute(move || this.work(together)).await;
-            planned.map_err(|_no_thread| RequestError::Overloaded)?
+            planned.map_err(|_| RequestError::Overloaded)?
         } else {
             self.work(together)
         };

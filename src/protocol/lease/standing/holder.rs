@@ -318,7 +318,7 @@ impl HeldSession {
 }
 
 fn bucket(hash: u64, count: usize) -> usize {
-    usize::try_from(hash % count as u64).unwrap_or(0)
+    (hash % count as u64) as usize
 }
 
 const DOUBT_BUCKETS: usize = 64;

@@ -29,7 +29,7 @@ impl<'a> RdbFile<'a> {
         };
         let version: u32 = String::from_utf8_lossy(digits)
             .parse()
-            .map_err(|_no_number| damaged("its header is wrong"))?;
+            .map_err(|_| damaged("its header is wrong"))?;
         Ok(Self {
             input: RdbInput::new(input, dialect),
             is_newer: version > dialect.newest_version().into(),

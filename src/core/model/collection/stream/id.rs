@@ -62,7 +62,6 @@ impl EntryId {
         (self.ms as u128) << 64 | self.sequence as u128
     }
 
-    #[expect(clippy::cast_possible_truncation, reason = "it is split in halves")]
     pub(super) const fn of_number(number: u128) -> Self {
         Self {
             ms: (number >> 64) as u64,

@@ -21,7 +21,7 @@ use crate::coordinator::request::{Action, Outcome, Request, RequestError};
 use crate::coordinator::slot::{Deferred, Next, Slot};
 use crate::coordinator::state_read::{StateRead, StateReply};
 use quorate_core::model::{DotRange, HlcTime, Kind, Level, Mergeable, NodeTag, Record};
-use quorate_core::wire::{Answer, DotsWanted, Operation, Refusal};
+use quorate_core::wire::{DotsWanted, Refusal, call};
 use quorate_net::{LARGE_BYTES, Lane};
 use quorate_protocol::times::late_after;
 use quorate_protocol::{EditLimits, MergeError, MergeRead, MergeReply, QuorumNotMet, Source};
@@ -212,14 +212,11 @@ impl Merger<'_> {
 
     async fn issue_at(&self, home: NodeTag, wanted: DotsWanted) -> Option<DotRange> {
         let inner = self.inner;
-        let issue = Operation::Issue(ByteSlice::new(self.key), wanted);
+        let key = ByteSlice::new(self.key);
         let slow = inner.node.contacts.slow_after([home].into_iter());
         let deadline = inner.node.env.clock.monotonic() + ISSUE_PATIENCE * late_after(slow);
         let call = inner.node.call(home, Lane::Foreground, deadline);
-        let reply = call.ask(&issue, |answer| match answer {
-            Answer::Issued(range) => Some(range),
-            _ => None,
-        });
+        let reply = call.ask(call::Issue { key, wanted }, |issued| Some(issued.range));
         let range = timeout_at(deadline, reply).await.ok()??;
         self.observe(range.last.time).ok().map(|()| range)
     }
