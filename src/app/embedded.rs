@@ -173,14 +173,39 @@ impl Node {
     /// ```
     pub async fn ready(&self, wait_max: Duration) -> Result<(), Error> {
         let is_ready = async {
-            while self.status.readiness().is_err() {
+            while self.failure().is_none() && self.status.readiness().is_err() {
                 sleep(READY_INTERVAL).await;
             }
         };
         let _in_time = timeout(wait_max, is_ready).await;
+        if let Some(why) = self.failure() {
+            return Err(Error::Unavailable(why.to_owned()));
+        }
         self.status
             .readiness()
             .map_err(|why| Error::Unavailable(why.to_string()))
+    }
+
+    /// Resolves with the reason if a panic has ended the node. It then serves nothing and saves no records: drop it, and start another.
+    ///
+    /// ```no_run
+    /// # async fn example(node: quorate::Node) {
+    /// eprintln!("{}", node.failed().await);
+    /// # }
+    /// ```
+    pub async fn failed(&self) -> &str {
+        self.status.env.tasks.panics().failed().await
+    }
+
+    fn failure(&self) -> Option<&str> {
+        self.status.env.tasks.panics().failure()
+    }
+
+    /// Makes the permanent task of this name panic.
+    #[cfg(feature = "testing")]
+    #[doc(hidden)]
+    pub fn provoke_panic(&self, task: &'static str) {
+        self.status.env.tasks.panics().provoke(task);
     }
 
     /// Goes on with renewed certificates for the same node, and disconnects those that their `ca.crl` revokes.
@@ -208,6 +233,9 @@ impl Node {
     /// # }
     /// ```
     pub async fn stop(self, wait_max: Duration) {
+        if self.failure().is_some() {
+            return;
+        }
         if self.settings.on_shutdown == OnShutdown::Leave {
             leave(&self.status, self.settings.leave_timeout).await;
         }

@@ -130,6 +130,9 @@ pub(super) async fn stop_and_persist(status: &NodeStatus, endpoint: &Endpoint, w
     let _have_ended = status.env.tasks.shutdown(wait_max).await;
     // Closed last, so that no task opens new connections.
     endpoint.close().await;
+    if status.env.tasks.panics().failure().is_some() {
+        return;
+    }
     let records = status.saving();
     let _logged = status
         .env

@@ -471,6 +471,7 @@ impl Node {
 
     /// Starts background activities, which run until the tasks of the environment are stopped. Each is started only
     /// once.
+    #[expect(clippy::too_many_lines, reason = "one arm for each kind of work")]
     pub fn start(&mut self, works: &[Work]) {
         let status = &self.status;
         let tasks = &status.env.tasks;
@@ -481,47 +482,62 @@ impl Node {
             match work {
                 Work::Sync => {
                     if let Some(sync) = self.sync.take() {
-                        tasks.spawn(catch_up(sync, self.restorer(), Arc::clone(&status.handoff)));
+                        tasks.spawn_named(
+                            "the sync",
+                            catch_up(sync, self.restorer(), Arc::clone(&status.handoff)),
+                        );
                     }
                 }
                 Work::Replay => {
                     if let Some(replay) = self.replay.take() {
-                        tasks.spawn(
+                        tasks.spawn_named(
+                            "the replay of sloppy writes",
                             replay
                                 .clone()
                                 .run_sloppy(status.coordinator.updater().clone()),
                         );
-                        tasks.spawn(replay.run());
+                        tasks.spawn_named("the replay of hints", replay.run());
                     }
                 }
                 Work::AntiEntropy => status.anti_entropy.start(),
                 Work::Sweep => {
                     let store = Arc::clone(&status.store);
                     let epoch = self.epoch.clone();
-                    tasks.spawn(Arc::clone(&status.replica).free_flushed());
-                    tasks.spawn(guard_expiries(
-                        status.coordinator.node().clone(),
-                        Arc::clone(&store),
-                        self.owed.subscribe(),
-                    ));
-                    tasks.spawn(sweep(store, epoch, status.env.clone()));
+                    tasks.spawn_named(
+                        "the cleaner of flushes",
+                        Arc::clone(&status.replica).free_flushed(),
+                    );
+                    tasks.spawn_named(
+                        "the guard of expiries",
+                        guard_expiries(
+                            status.coordinator.node().clone(),
+                            Arc::clone(&store),
+                            self.owed.subscribe(),
+                        ),
+                    );
+                    tasks.spawn_named("the sweeper", sweep(store, epoch, status.env.clone()));
                     if let Some(purger) = self.purger.take() {
-                        tasks.spawn(purger.run());
+                        tasks.spawn_named("the purger", purger.run());
                     }
                 }
                 Work::Ring => {
                     if let Some(ring_changes) = self.ring_changes.take() {
-                        tasks.spawn(ring_changes.run());
+                        tasks.spawn_named("the ring driver", ring_changes.run());
                     }
                 }
                 Work::Evict => {
                     if let Some(evictor) = self.evictor.take() {
-                        tasks.spawn(evictor.run());
+                        tasks.spawn_named("the evictor", evictor.run());
                     }
                 }
-                Work::Clock => tasks.spawn(Arc::clone(&status.clocks).run()),
+                Work::Clock => {
+                    tasks.spawn_named("the clock probe", Arc::clone(&status.clocks).run());
+                }
                 Work::Publish => {
-                    tasks.spawn(publisher::publish(status.clone(), self.owed.clone()));
+                    tasks.spawn_named(
+                        "the publisher",
+                        publisher::publish(status.clone(), self.owed.clone()),
+                    );
                     match status.membership.attachment() {
                         Some(attachment) => attachment.start(
                             status.coordinator.node().clone(),
@@ -532,8 +548,8 @@ impl Node {
                 }
                 Work::Notify => {
                     let notifier = Arc::new(self.notifier());
-                    tasks.spawn(Arc::clone(&notifier).send());
-                    tasks.spawn(notifier.find_expired());
+                    tasks.spawn_named("the notifier", Arc::clone(&notifier).send());
+                    tasks.spawn_named("the finder of expired keys", notifier.find_expired());
                 }
             }
         }

@@ -27,8 +27,14 @@ pub(super) async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>) 
     let is_first_start = directory.is_first_start() || !is_remembered;
     let mut versions = PeerVersions::open(own, &*status.env.disk, is_first_start);
     if is_remembered {
-        status.env.tasks.spawn(versions.store(&status.env));
-        status.env.tasks.spawn(Arc::clone(&status.policy).store());
+        status
+            .env
+            .tasks
+            .spawn_named("the writer of versions", versions.store(&status.env));
+        status.env.tasks.spawn_named(
+            "the writer of the policy",
+            Arc::clone(&status.policy).store(),
+        );
     }
     let mut ring = directory.view();
     let mut changes = directory.changes();

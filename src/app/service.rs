@@ -119,10 +119,14 @@ impl Service {
             until,
         } = Box::pin(Joined::start(settings, env, &credentials, memory, ring)).await?;
         let store = Arc::clone(&node.status.store);
+        env.tasks.spawn_named(
+            "the trimmer",
+            trim_after_growth(env.tasks.clone(), move || store.bytes()),
+        );
         env.tasks
-            .spawn(trim_after_growth(env.tasks.clone(), move || store.bytes()));
-        env.tasks.spawn(measure_memory(node.status.clone()));
-        env.tasks.spawn(node.status.clone().finish_start());
+            .spawn_named("the memory gauge", measure_memory(node.status.clone()));
+        env.tasks
+            .spawn_named("the start", node.status.clone().finish_start());
         let certificates = Arc::new(CertificateWatch::default());
         let takeover = Arc::new(Takeover::new(Arc::clone(&listeners)));
         let started = start_servers(

@@ -180,11 +180,10 @@ impl Topology {
             ring_id: Arc::default(),
         });
         topology.on_reply(seed.node, Some(seed.description));
-        topology
-            .nodes
-            .env
-            .tasks
-            .spawn(Arc::clone(&topology).follow_seeds());
+        topology.nodes.env.tasks.spawn_named(
+            "the follower of seeds",
+            Arc::clone(&topology).follow_seeds(),
+        );
         topology
     }
 

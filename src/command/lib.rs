@@ -697,3 +697,6 @@ impl<'a> Call<'a> {
         }
     }
 }
+
+/// The error of a command that has panicked.
+pub const PANICKED: &str = "ERR internal error: the command has panicked, and nothing was changed";

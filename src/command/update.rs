@@ -124,6 +124,8 @@ impl Update {
             return reply;
         }
         self.void_placeholder(state);
+        #[cfg(feature = "testing")]
+        self.panic_if_provoked(state);
         let replied = match self {
             Self::Metadata(query) => Ok(query.reply(state.known(), context.now, context.lead)),
             Self::Key(update) => update.apply(state),
@@ -443,3 +445,16 @@ const MEASURED_BYTES: usize = 8;
 const RESTORED_BYTES: usize = 256;
 /// The most that a random selection of entries may have.
 const ANSWER_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+#[cfg(feature = "testing")]
+impl Update {
+    /// Lets tests provoke a panic half way through a write (`APPEND`), or in a read (`HGET`).
+    fn panic_if_provoked(&self, state: &mut State) {
+        if let Self::String(StringUpdate::Append(word)) | Self::Hash(HashUpdate::Get(word)) = self
+            && word == "provoke-a-panic"
+        {
+            state.delete();
+            unreachable!("provoked by a test");
+        }
+    }
+}

@@ -13,6 +13,7 @@ mod clock;
 mod cpu_time;
 mod discovery;
 mod disk;
+mod failure;
 #[cfg(feature = "server")]
 mod handed_file;
 mod journal;
@@ -45,6 +46,7 @@ pub use clock::{Clock, Now, SystemClock};
 pub use cpu_time::CpuTime;
 pub use discovery::{Discovery, SystemDiscovery, read_discovery_file};
 pub use disk::{AwaitedFile, Disk, DiskError, LongFile};
+pub use failure::Panics;
 #[cfg(feature = "server")]
 pub use handed_file::HandedFile;
 #[doc(hidden)]

@@ -30,7 +30,7 @@ impl RunsOn {
 }
 
 impl Tasks {
-    /// Starts a task of this group on the threads that `runs_on` chooses, and moves it whenever that changes.
+    /// Starts the task of a client on the threads that `runs_on` chooses, and moves it whenever that changes.
     pub fn spawn_moving(&self, runs_on: RunsOn, task: impl Future<Output = ()> + Send + 'static) {
         self.run_moving(runs_on, Box::pin(task));
     }
@@ -57,7 +57,7 @@ impl Tasks {
             true => self.in_background(),
             false => self.in_foreground(),
         };
-        self.spawn(run);
+        self.spawn_for_client(run);
     }
 }
 

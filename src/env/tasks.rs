@@ -1,11 +1,12 @@
 //! Groups of tasks, and a thread pool for work that needs much processor time.
 
 use std::any::Any;
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::num::NonZeroUsize;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,13 +18,15 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use super::activity::Activity;
+use super::failure::Panics;
 use super::watchdog::{LongScript, Watchdog};
 use super::when_woken::WhenWoken;
+use quorate_core::model::Panic;
 
 /// A group of tasks that is stopped together. Clones share the group.
 ///
-/// A task ends when its future completes, or at its next await after the group was stopped.
-#[derive(Debug, Clone, Default)]
+/// A task ends when its future completes, or at its next await after the group was stopped. Its panic ends the node: see [`Panics`].
+#[derive(Debug, Clone)]
 pub struct Tasks {
     tracker: TaskTracker,
     stop: CancellationToken,
@@ -36,7 +39,7 @@ pub enum ComputeError {
     /// Too much work is queued already. This work was not begun.
     #[error("too much work is queued for the processors")]
     Busy,
-    /// The work panicked, or the process is shutting down.
+    /// The process is shutting down.
     #[error("the work ended before it was complete")]
     Ended,
 }
@@ -52,6 +55,7 @@ struct Pool {
     freeing: AtomicUsize,
     watchdog: Watchdog,
     activity: Activity,
+    panics: Panics,
     is_inline: bool,
     runtimes: OnceLock<Runtimes>,
 }
@@ -66,7 +70,21 @@ struct Runtimes {
     background: Handle,
 }
 
+impl Default for Tasks {
+    fn default() -> Self {
+        Self::with(Pool::default())
+    }
+}
+
 impl Tasks {
+    fn with(pool: Pool) -> Self {
+        Self {
+            tracker: TaskTracker::new(),
+            stop: pool.panics.stop.clone(),
+            pool: Arc::new(pool),
+        }
+    }
+
     /// An empty group.
     #[must_use]
     pub fn new() -> Self {
@@ -74,16 +92,13 @@ impl Tasks {
     }
 
     /// An empty group that runs computations in the calling task instead of the pool, so that runs are reproducible.
+    #[cfg(any(test, feature = "testing"))]
     #[must_use]
     pub fn inline() -> Self {
-        let pool = Pool {
+        Self::with(Pool {
             is_inline: true,
             ..Pool::default()
-        };
-        Self {
-            pool: Arc::new(pool),
-            ..Self::default()
-        }
+        })
     }
 
     /// The input of the node that these tasks belong to.
@@ -94,12 +109,48 @@ impl Tasks {
 
     /// Starts a task of this group.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.spawn_boxed(Box::pin(task));
+        self.spawn_boxed("a short task", Box::pin(task));
+    }
+
+    /// Starts a task that the node needs for as long as it runs. The name is for the log.
+    pub fn spawn_named(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        let task: BoxFuture<'static, ()> = Box::pin(task);
+        #[cfg(feature = "testing")]
+        let task = {
+            let provoked = self.panics().when_provoked(name);
+            Box::pin(async move {
+                tokio::select! { biased; () = provoked => {} () = task => {} }
+            })
+        };
+        self.spawn_boxed(name, task);
+    }
+
+    /// Starts the task of one client. A panic ends only that task, unless it leaves shared state in doubt.
+    pub fn spawn_for_client(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let pool = Arc::clone(&self.pool);
+        let mut task: BoxFuture<'static, ()> = Box::pin(task);
+        self.spawn(poll_fn(move |context| {
+            let polled = pool.panics.contain(|| task.as_mut().poll(context));
+            polled.unwrap_or(Poll::Ready(()))
+        }));
+    }
+
+    /// The panics of the node that these tasks belong to.
+    #[must_use]
+    pub fn panics(&self) -> &Panics {
+        &self.pool.panics
     }
 
     /// Not generic, because the runtime's code for a task is compiled again for each type of future.
-    fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
+    fn spawn_boxed(&self, name: &'static str, mut task: BoxFuture<'static, ()>) {
         let stop = self.stop.clone();
+        let pool = Arc::clone(&self.pool);
+        let task = poll_fn(move |context| {
+            Panic::catch(|| task.as_mut().poll(context)).unwrap_or_else(|panic| {
+                pool.panics.fail(name, &panic);
+                Poll::Ready(())
+            })
+        });
         #[expect(
             clippy::disallowed_methods,
             reason = "this is the only place that starts tasks"
@@ -217,10 +268,34 @@ impl Tasks {
         runtime: &Handle,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ComputeError> {
-        let working = runtime.spawn_blocking::<AnyWork, _>(Box::new(move || Box::new(work())));
-        let done = self.tracker.track_future(working).await;
-        let done = done.ok().and_then(|done| done.downcast().ok());
-        done.map(|done| *done).ok_or(ComputeError::Ended)
+        let done = self
+            .run_any(runtime, Box::new(move || Box::new(work())))
+            .await?;
+        done.downcast()
+            .map(|done| *done)
+            .or(Err(ComputeError::Ended))
+    }
+
+    /// A panic of the work goes on in the task that waits for it.
+    async fn run_any(
+        &self,
+        runtime: &Handle,
+        work: AnyWork,
+    ) -> Result<Box<dyn Any + Send>, ComputeError> {
+        let pool = Arc::clone(&self.pool);
+        let working = runtime.spawn_blocking(move || {
+            // Nobody may be waiting any more.
+            Panic::catch(work).inspect_err(|panic| {
+                if panic.is_in_doubt {
+                    pool.panics.fail("a computation", panic);
+                }
+            })
+        });
+        match self.tracker.track_future(working).await {
+            Ok(Ok(done)) => Ok(done),
+            Ok(Err(panic)) => panic.resume(),
+            Err(_) => Err(ComputeError::Ended),
+        }
     }
 
     /// Runs a task and blocks the calling thread until it has ended. Only for work of [`Self::compute`]. `None`: it takes
@@ -313,6 +388,7 @@ impl Default for Pool {
             freeing: AtomicUsize::new(0),
             watchdog: Watchdog::default(),
             activity: Activity::default(),
+            panics: Panics::default(),
             is_inline: false,
             runtimes: OnceLock::new(),
         }
@@ -449,13 +525,38 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn work_that_panics_releases_its_thread() {
+    async fn a_panic_for_a_client_is_counted_and_releases_its_thread() {
         let tasks = Tasks::new();
-        let turns = tasks.pool.turns.available_permits();
+        let turns = tasks.pool.turns.available_permits() as u64;
         for _ in 0..=turns {
-            let panicking = tasks.compute(|| panic!("on purpose"));
-            assert_eq!(panicking.await, Err::<(), _>(ComputeError::Ended));
+            let (alive, ended) = tokio::sync::oneshot::channel::<()>();
+            let own = tasks.clone();
+            tasks.spawn_for_client(async move {
+                let _alive = alive;
+                own.compute(|| panic!("on purpose")).await.unwrap();
+            });
+            ended.await.unwrap_err();
         }
         assert_eq!(tasks.compute(|| 7).await, Ok(7));
+        assert_eq!(tasks.panics().contained(), turns + 1);
+        assert_eq!(tasks.panics().failure(), None);
+    }
+
+    #[tokio::test]
+    async fn any_other_panic_stops_all_tasks() {
+        let tasks = Tasks::new();
+        tasks
+            .child()
+            .spawn_named("the sweeper", async { panic!("on purpose") });
+        let why = tasks.panics().failed().await;
+        assert_eq!(why, "a panic in the sweeper has ended the node: on purpose");
+        tasks.stopped().await;
+
+        let tasks = Tasks::new();
+        tasks.spawn_for_client(async {
+            let _guard = quorate_core::model::Changing(Box::new(0));
+            panic!("half way");
+        });
+        assert!(tasks.panics().failed().await.ends_with("half way"));
     }
 }

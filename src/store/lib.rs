@@ -586,8 +586,8 @@ impl Store {
             None => {
                 let epoch = Epoch(self.epoch.load(Ordering::Relaxed));
                 let new = || Group::new(epoch, Catalog::new(self.hasher, self.limits.partitions));
-                self.groups
-                    .enter(|| self.groups.ungated.entry(number).or_insert_with(new))
+                let entry = || self.groups.ungated.entry(number).or_insert_with(new);
+                quorate_core::model::Changing(self.groups.enter(entry))
             }
         }
     }

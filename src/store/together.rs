@@ -13,7 +13,7 @@ use dashmap::try_result::TryResult;
 
 use super::packed::ReadyRecord;
 use super::{Applied, Arriving, Group, Store, group_of};
-use quorate_core::model::{HashedKey, Millis, Record, Spread, Stamp, lock};
+use quorate_core::model::{Changing, HashedKey, Millis, Record, Spread, Stamp, lock};
 
 /// The groups of a store, behind the gate.
 #[derive(Debug, Default)]
@@ -44,8 +44,8 @@ impl GatedGroups {
     }
 
     #[inline]
-    pub(super) fn get_mut(&self, number: &u16) -> Option<RefMut<'_, u16, Group>> {
-        self.enter(|| self.ungated.get_mut(number))
+    pub(super) fn get_mut(&self, number: &u16) -> Option<Changing<RefMut<'_, u16, Group>>> {
+        self.enter(|| self.ungated.get_mut(number)).map(Changing)
     }
 
     #[inline(always)]
@@ -61,9 +61,9 @@ impl GatedGroups {
     }
 
     /// Does not wait for long, because the holder of the lock may itself be waiting at the gate.
-    fn while_closed(&self, number: u16) -> Option<RefMut<'_, u16, Group>> {
+    fn while_closed(&self, number: u16) -> Option<Changing<RefMut<'_, u16, Group>>> {
         (0..TRIES_MAX).find_map(|_| match self.ungated.try_get_mut(&number) {
-            TryResult::Present(group) => Some(group),
+            TryResult::Present(group) => Some(Changing(group)),
             TryResult::Absent | TryResult::Locked => {
                 std::hint::spin_loop();
                 None

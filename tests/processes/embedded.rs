@@ -76,3 +76,22 @@ async fn a_node_with_wrong_settings_does_not_start() {
         assert!(error.to_string().contains(why), "{error}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_reports_a_panic_to_its_owner_and_saves_no_image() {
+    let dir = tempfile::tempdir().unwrap();
+    certificates(dir.path(), "shop", &NAMES[..1]);
+    let alone = builder(dir.path(), free_ports(2) + 100, 0)
+        .set("n", 1)
+        .set("seeds", "");
+    let node = alone.set("persist", "shutdown").start().await.unwrap();
+    node.ready(PATIENCE).await.unwrap();
+    node.set("session", "alice").await.unwrap();
+
+    node.provoke_panic("the evictor");
+    let why = node.failed().await.to_owned();
+    assert!(why.starts_with("a panic in the evictor"), "{why}");
+    assert_eq!(node.ready(PATIENCE).await, Err(Error::Unavailable(why)));
+    node.stop(PATIENCE).await;
+    assert!(!dir.path().join(NAMES[0]).join("image.sealed").exists());
+}

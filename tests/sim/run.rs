@@ -423,6 +423,7 @@ pub(crate) fn with_runtime<T: Send + 'static>(
     let runner = std::thread::Builder::new().stack_size(4 << 20);
     let running = runner.spawn(move || {
         seed_this_thread(seed);
+        note_panics();
         let mut builder = tokio::runtime::Builder::new_current_thread();
         builder.enable_time().start_paused(true);
         let runtime = builder.build().expect("a runtime without I/O");
@@ -430,12 +431,29 @@ pub(crate) fn with_runtime<T: Send + 'static>(
         let _log = std::env::var(LOG).ok().map(|level| log(&level));
         let result = simulate(&runtime);
         crate::previous::assert_all_were_readable();
+        assert_eq!(FIRST_PANIC.take(), None, "a node has panicked");
         result
     });
     let ended = running.expect("a thread for the seed").join();
     ended.unwrap_or_else(|_panic| {
         panic!("seed {seed} panicked: tests/README.md explains how to run it again")
     })
+}
+
+thread_local! {
+static FIRST_PANIC: std::cell::Cell<Option<String>> = const { std::cell::Cell::new(None) };
+}
+
+/// Nodes catch their panics, and a ring may get over one. It must still fail the seed.
+fn note_panics() {
+    static HOOK: std::sync::Once = std::sync::Once::new();
+    HOOK.call_once(|| {
+        let print = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            FIRST_PANIC.set(FIRST_PANIC.take().or_else(|| Some(panic.to_string())));
+            print(panic);
+        }));
+    });
 }
 
 /// Prints the logs of all nodes, with the virtual time.

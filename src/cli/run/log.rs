@@ -86,7 +86,7 @@ impl Log {
     pub(super) fn report_suppressed(&self, tasks: &Tasks) {
         let flood = Arc::clone(&self.flood);
         let lost = self.lost.clone();
-        tasks.spawn(async move {
+        tasks.spawn_named("the log reporter", async move {
             let mut lost_before = 0;
             loop {
                 tokio::time::sleep(WINDOW).await;

@@ -237,6 +237,9 @@ pub fn run(args: &RunArgs) -> anyhow::Result<()> {
     // Before the log starts a thread.
     limit_arenas();
     let log = Log::start(settings.log.as_str(), settings.log_format)?;
+    if settings.log_format == LogFormat::Json {
+        std::panic::set_hook(Box::new(|panic| error!("{panic}")));
+    }
     for warning in &warnings {
         warn!("{warning}");
     }
@@ -247,7 +250,9 @@ pub fn run(args: &RunArgs) -> anyhow::Result<()> {
         // Only now, so that the old process goes on if this one cannot start.
         let listeners = listeners(&launch, &settings, &process.disk)?;
         let serving = serve(&launch, &settings, &log, &process, preloaded, listeners);
-        let stopped = process.runtime.block_on(serving);
+        let stopped = process
+            .runtime
+            .block_on(unless_failed(&process.env, serving));
         // Nobody waits for the results of computations that still run.
         let wait_max = match &stopped {
             // Clients wait, and threads for background work may not get a processor soon. `release` waits for what matters.
@@ -279,6 +284,31 @@ pub fn run(args: &RunArgs) -> anyhow::Result<()> {
         }
         error
     })
+}
+
+/// Runs a node until it has stopped, or a panic has ended it. Its records are then in doubt, and are neither saved nor passed on.
+async fn unless_failed(
+    env: &Env,
+    serving: impl Future<Output = anyhow::Result<Stopped>>,
+) -> anyhow::Result<Stopped> {
+    let panics = env.tasks.panics();
+    #[cfg(feature = "testing")]
+    {
+        let mut provoked = signal(SignalKind::user_defined2())?;
+        let tasks = env.tasks.clone();
+        env.tasks.spawn(async move {
+            provoked.recv().await;
+            tasks.panics().provoke("the evictor");
+        });
+    }
+    let stopped = tokio::select! {
+    biased;
+    why = panics.failed() => bail!("{why}"),
+    stopped = Box::pin(serving) => stopped,
+    };
+    panics
+        .failure()
+        .map_or(stopped, |why| Err(anyhow::anyhow!("{why}")))
 }
 
 /// What a node needs from its process.

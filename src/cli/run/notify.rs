@@ -54,7 +54,7 @@ pub(super) fn feed_watchdog(socket: PathBuf, tasks: &Tasks) {
     let Some(interval) = sd_notify::watchdog_enabled() else {
         return;
     };
-    tasks.spawn(async move {
+    tasks.spawn_named("the feeder of the watchdog", async move {
         // Twice per watchdog period, so that one late keep-alive does no harm.
         let mut ticks = tokio::time::interval(interval / 2);
         loop {

@@ -208,10 +208,13 @@ impl AntiEntropy {
     /// Starts the anti-entropy tasks; they end with the other tasks of the environment.
     pub fn start(self: &Arc<Self>) {
         let tasks = &self.parts.node.env.tasks;
-        tasks.spawn(Arc::clone(self).watch());
-        tasks.spawn(Arc::clone(self).repair());
-        tasks.spawn(Arc::clone(self).check_key_by_key());
-        tasks.spawn(Arc::clone(self).settle_late_writes());
+        tasks.spawn_named("the watcher of digests", Arc::clone(self).watch());
+        tasks.spawn_named("the repair", Arc::clone(self).repair());
+        tasks.spawn_named("the check of keys", Arc::clone(self).check_key_by_key());
+        tasks.spawn_named(
+            "the settler of late writes",
+            Arc::clone(self).settle_late_writes(),
+        );
     }
 
     /// Compares partitions with peers now, whatever their digests say: one partition or all, with one peer or

@@ -576,14 +576,23 @@ enum Ended {
 impl Inner {
     fn spawn_tasks(self: &Arc<Self>) {
         let env = &self.env;
-        env.tasks.spawn(Arc::clone(self).save_changes());
-        env.tasks.spawn(Rounds::new(Arc::clone(self)).run());
-        env.tasks.spawn(Arc::clone(self).supervise());
-        env.tasks.spawn(Arc::clone(self).follow_seeds());
-        env.tasks.spawn(Arc::clone(self).warn_without_ring());
+        env.tasks
+            .spawn_named("the writer of members", Arc::clone(self).save_changes());
+        env.tasks
+            .spawn_named("the gossip", Rounds::new(Arc::clone(self)).run());
+        env.tasks
+            .spawn_named("the supervisor of gossip", Arc::clone(self).supervise());
+        env.tasks
+            .spawn_named("the follower of seeds", Arc::clone(self).follow_seeds());
+        env.tasks.spawn_named(
+            "the watcher of the ring",
+            Arc::clone(self).warn_without_ring(),
+        );
         if let Some(discovery) = self.config.discovery.clone() {
-            env.tasks
-                .spawn(Arc::clone(self).follow_discovery(discovery));
+            env.tasks.spawn_named(
+                "the discovery",
+                Arc::clone(self).follow_discovery(discovery),
+            );
         }
     }
 

@@ -82,7 +82,7 @@ impl ProxyHost {
     /// Starts the work of a member, until its tasks are stopped.
     pub fn start(self: &Arc<Self>, owed: watch::Receiver<Arc<Owed>>) {
         let tasks = &self.status.env.tasks;
-        tasks.spawn(Arc::clone(self).keep_informed(owed));
+        tasks.spawn_named("the host of proxies", Arc::clone(self).keep_informed(owed));
         if self.status.membership.keeper().is_some() {
             tasks.spawn(arrival::arrive(self.coordinator().node().clone()));
         }

@@ -30,6 +30,11 @@ impl NodeStatus {
                 "Seconds since the node started",
                 self.uptime_s(),
             ),
+            Metric::count(
+                "panics_total",
+                "Panics that ended only a request or a connection",
+                self.env.tasks.panics().contained(),
+            ),
             gauge("store_keys", "Keys that this node holds", self.store.keys()),
             gauge(
                 "store_tombstones",

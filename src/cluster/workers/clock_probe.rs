@@ -90,8 +90,10 @@ impl ClockProbe {
     /// Keeps the machine's clock out of the hybrid clock until a time is agreed on. Call it before the node sends anything.
     pub fn distrust_machine(&self) {
         let env = &self.node.env;
-        env.tasks
-            .spawn(store_leads(self.lead.subscribe(), env.clone()));
+        env.tasks.spawn_named(
+            "the writer of leads",
+            store_leads(self.lead.subscribe(), env.clone()),
+        );
         self.replica.clock.trust.unset();
         let view = Arc::clone(&self.node.view.borrow());
         self.correct(&view, false);

@@ -237,7 +237,7 @@ pub fn serve(path: &Path, desk: AdminDesk, env: &Env) -> io::Result<()> {
     let tasks = env.tasks.clone();
     let places = Arc::new(Semaphore::new(SESSIONS_MAX));
     let turns = Arc::new(Semaphore::new(1));
-    env.tasks.spawn(async move {
+    env.tasks.spawn_named("the admin listener", async move {
         loop {
             // The semaphore is never closed. Connections over the limit are accepted later.
             let place = Arc::clone(&places).acquire_owned().await;
@@ -245,7 +245,7 @@ pub fn serve(path: &Path, desk: AdminDesk, env: &Env) -> io::Result<()> {
                 Ok((stream, _)) => {
                     let desk = desk.clone();
                     let turns = Arc::clone(&turns);
-                    tasks.spawn(async move {
+                    tasks.spawn_for_client(async move {
                         let _place = place;
                         match timeout(SESSION_MAX, talk(stream, &desk, &turns)).await {
                             Ok(Ok(())) => {}

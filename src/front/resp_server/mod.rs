@@ -337,13 +337,21 @@ impl RespServer {
             for connection in listeners.take_moved() {
                 shared.resume(connection).await;
             }
-            env.tasks.spawn(Arc::clone(&shared).run_discovery());
+            env.tasks.spawn_named(
+                "the discovery for clients",
+                Arc::clone(&shared).run_discovery(),
+            );
             for (listener, is_sentinel) in tcp {
-                env.tasks
-                    .spawn(Arc::clone(&shared).accept_tcp(listener, is_sentinel));
+                env.tasks.spawn_named(
+                    "the TCP listener",
+                    Arc::clone(&shared).accept_tcp(listener, is_sentinel),
+                );
             }
             if let Some(listener) = unix {
-                env.tasks.spawn(Arc::clone(&shared).accept_unix(listener));
+                env.tasks.spawn_named(
+                    "the Unix listener",
+                    Arc::clone(&shared).accept_unix(listener),
+                );
             }
             Ok(Self(shared))
         })

@@ -173,12 +173,21 @@ impl Endpoint {
         };
         self.0.versions.report_to(Some(Box::new(report)));
         let tasks = &self.0.env.tasks;
-        tasks.spawn(Arc::clone(&self.0).accept_all(self.0.quic.clone()));
-        tasks.spawn(Arc::clone(&self.0).expire_calls());
-        tasks.spawn(Arc::clone(&self.0).dial_wanted());
-        tasks.spawn(Arc::clone(&self.0).renew_connections());
+        tasks.spawn_named(
+            "the QUIC listener",
+            Arc::clone(&self.0).accept_all(self.0.quic.clone()),
+        );
+        tasks.spawn_named("the timer of calls", Arc::clone(&self.0).expire_calls());
+        tasks.spawn_named("the dialler", Arc::clone(&self.0).dial_wanted());
+        tasks.spawn_named(
+            "the renewal of connections",
+            Arc::clone(&self.0).renew_connections(),
+        );
         let _background = tasks.in_background();
-        tasks.spawn(Arc::clone(&self.0).accept_all(self.0.background.clone()));
+        tasks.spawn_named(
+            "the background listener",
+            Arc::clone(&self.0).accept_all(self.0.background.clone()),
+        );
     }
 
     /// Serves native clients from now on.

@@ -100,10 +100,13 @@ impl Coordinator {
     ) -> Self {
         let shared = Arc::clone(&node);
         let updater = Updater::new(Arc::clone(&shared), owed.clone());
-        node.env.tasks.spawn(uses::report(Arc::clone(&shared)));
         node.env
             .tasks
-            .spawn(Arc::clone(&shared).send_late_notices());
+            .spawn_named("the reporter of uses", uses::report(Arc::clone(&shared)));
+        node.env.tasks.spawn_named(
+            "the sender of notices",
+            Arc::clone(&shared).send_late_notices(),
+        );
         Self(Arc::new(Inner {
             local_reads: LocalReads::start(Arc::clone(&shared), owed.clone()),
             transactions: Transactions::new(Arc::clone(&shared), updater.clone()),

@@ -58,11 +58,14 @@ impl LocalReads {
             owed,
             unsettled: UnsettledReads::default(),
         });
-        this.node.env.tasks.spawn(Arc::clone(&this).keep_up());
         this.node
             .env
             .tasks
-            .spawn(Arc::clone(&this).settle_records());
+            .spawn_named("the keeper of leases", Arc::clone(&this).keep_up());
+        this.node
+            .env
+            .tasks
+            .spawn_named("the settler of records", Arc::clone(&this).settle_records());
         (this.node.timeout >= TIMEOUT_MIN).then_some(this)
     }
 

@@ -4,6 +4,7 @@ use serde_bytes::Bytes as ByteSlice;
 
 use super::ReplicaService;
 use quorate_command::{Effort, Queries};
+use quorate_core::model::Panic;
 use quorate_core::model::{Body, HashedKey, Millis, Summary};
 use quorate_core::wire::{FrameReader, call, encode};
 use quorate_net::LARGE_BYTES;
@@ -30,11 +31,9 @@ impl ReplicaService {
             Some(record) if let Body::Large(value) = &record.body => {
                 let queries = FrameReader::new(queries).read::<Queries>().ok();
                 let now = self.replica.clock.read(wall).millis();
-                (
-                    record.summary(),
-                    queries
-                        .and_then(|queries| queries.answer(value, now, self.clock.lead(), effort)),
-                )
+                let answer = || queries?.answer(value, now, self.clock.lead(), effort);
+                // After a panic the caller gets the record, so that only its client's request fails.
+                (record.summary(), Panic::contain(answer).flatten())
             }
             _ => (self.large_summary(key)?, None),
         };

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::Transactions;
 use super::work::Work;
 use crate::consensus::UpdateError;
+use quorate_command::PANICKED;
 use quorate_command::{
     Context, Limit, OUT_OF_MEMORY, Pace, Reply, States, TOOK_LONG, apply_all_in,
 };
@@ -165,6 +166,7 @@ impl Transactions {
             let slices = Arc::clone(&work.slices);
             let notes = Arc::clone(&work.notes);
             let lead = self.0.node.lead();
+            let tasks = env.tasks.clone();
             let run = move |limit: &Limit| {
                 let context = Context {
                     now,
@@ -176,8 +178,12 @@ impl Transactions {
                     limit,
                 };
                 let host = &mut lock(&notes).host;
-                let replied = apply_all_in(&slices[slice], &mut states, host, context);
-                (states, replied)
+                let apply = || apply_all_in(&slices[slice], &mut states, host, context);
+                let replied = tasks.panics().contain(apply);
+                (
+                    states,
+                    replied.unwrap_or_else(|| Err(Reply::error(PANICKED))),
+                )
             };
             let ran = env.run_at(pace, until, run).await;
             let (replied, paced);

@@ -158,7 +158,11 @@ impl Transactions {
             stats: TransactionStats::default(),
         }));
         let unlocking = this.clone().unlock_forgotten();
-        this.0.node.env.tasks.spawn(Box::pin(unlocking));
+        this.0
+            .node
+            .env
+            .tasks
+            .spawn_named("the unlocker", Box::pin(unlocking));
         this
     }
 

@@ -51,8 +51,12 @@ impl Watching {
         });
         this.watches()
             .set_ring(node.self_tag, Arc::clone(&node.view.borrow()));
-        node.env.tasks.spawn(Arc::clone(&this).keep_up());
-        node.env.tasks.spawn(Arc::clone(&this).keep_feeds());
+        node.env
+            .tasks
+            .spawn_named("the keeper of watches", Arc::clone(&this).keep_up());
+        node.env
+            .tasks
+            .spawn_named("the keeper of feeds", Arc::clone(&this).keep_feeds());
         Some(this)
     }
 

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use super::lineage::{UnrecordedReplies, Verdict};
 use super::{Lineage, Promise, Proposed, Updated, Updates};
+use quorate_command::PANICKED;
 use quorate_command::{Bounds, Change, Context, Limit, Reply, State, Step, TOO_LATE};
+use quorate_core::model::Panic;
 use quorate_core::model::{Body, Database, Flushes, Kind, Lead, Millis, Record, Version};
 use quorate_core::wire::{RESPONSE_VALUES_BYTES_MAX, Refusal, RepliesId};
 
@@ -32,6 +34,8 @@ pub struct Evaluation {
 /// The result of an [`Evaluation`].
 #[derive(Debug)]
 pub struct Evaluated {
+    /// How many changes have panicked. They changed nothing, and have an error for their reply.
+    pub panics: u64,
     pub(super) ballot: Version,
     pub(super) proposed: Proposed,
     pub(super) outcomes: Vec<Updated>,
@@ -140,31 +144,14 @@ impl Evaluation {
         if let Some(record) = record.filter(|record| record.version.is_sent_once()) {
             lineage.add_plain(record.version);
         }
-        let mut state = State::of(record, self.now).under(self.ballot, self.is_ordered);
-        if record.is_none() {
-            state.set_missing_since(self.on.floor.max(self.flushed));
-        }
-        let mut progress = Progress {
-            footprint: state.footprint(),
-            state,
-            lineage,
-            room: REPLIES_BYTES_MAX,
-            has_begun: false,
-            is_news: false,
-            uses_lineage: false,
-            long_replies: LongReplies::default(),
-        };
-        let outcomes = self
-            .of
-            .iter()
-            .map(|updates| self.outcome(updates, &mut progress, context));
-        let outcomes = outcomes.collect();
+        let (outcomes, progress) = self.apply_all(lineage, context);
         let Progress {
             state,
             lineage,
             is_news,
             uses_lineage,
             long_replies,
+            panicked,
             ..
         } = progress;
         let result = state.record(self.ballot);
@@ -185,6 +172,44 @@ impl Evaluation {
             is_news,
             uses_lineage,
             long_replies,
+            panics: panicked.len() as u64,
+        }
+    }
+
+    /// Applies all updates. A change that panics may have left the state half changed, so everything is done again without it.
+    fn apply_all(&self, mut lineage: Lineage, context: Context<'_>) -> (Vec<Updated>, Progress) {
+        let record = self.on.record.as_ref();
+        let mut panicked = Vec::new();
+        loop {
+            let mut state = State::of(record, self.now).under(self.ballot, self.is_ordered);
+            if record.is_none() {
+                state.set_missing_since(self.on.floor.max(self.flushed));
+            }
+            // Updates join the lineage only after their last change.
+            let before = (self.of.len() > 1).then(|| lineage.clone());
+            let panics = panicked.len();
+            let mut progress = Progress {
+                footprint: state.footprint(),
+                state,
+                lineage,
+                room: REPLIES_BYTES_MAX,
+                has_begun: false,
+                is_news: false,
+                uses_lineage: false,
+                long_replies: LongReplies::default(),
+                made: 0,
+                panicked,
+            };
+            let outcomes = self
+                .of
+                .iter()
+                .map(|updates| self.outcome(updates, &mut progress, context));
+            let outcomes = outcomes.collect();
+            if progress.panicked.len() == panics {
+                return (outcomes, progress);
+            }
+            lineage = before.unwrap_or(progress.lineage);
+            panicked = progress.panicked;
         }
     }
 
@@ -230,7 +255,18 @@ impl Evaluation {
                 progress.room = 0;
                 break;
             }
-            let reply = self.make(change, progress, context);
+            let number = progress.made;
+            progress.made += 1;
+            let made = if progress.panicked.contains(&number) {
+                Some(Reply::error(PANICKED))
+            } else {
+                Panic::contain(|| self.make(change, progress, context))
+            };
+            let Some(reply) = made else {
+                progress.panicked.push(number);
+                progress.room = 0;
+                return not_begun(updates);
+            };
             if context.limit.take_undone() && progress.has_begun {
                 progress.room = 0;
                 break;
@@ -297,6 +333,9 @@ impl Evaluation {
 
 /// What the updates of an evaluation have done so far.
 struct Progress {
+    /// How many changes were begun, and the numbers of those that have panicked in any pass.
+    made: usize,
+    panicked: Vec<usize>,
     state: State,
     /// The memory of the key before the updates.
     footprint: usize,

@@ -10,6 +10,7 @@ mod metrics;
 pub(crate) mod operate;
 pub(crate) mod outside;
 mod overrides;
+mod panics;
 mod privacy;
 mod proxies;
 pub(crate) mod takeover;

@@ -57,10 +57,13 @@ impl Attachment {
             }
         }
         for lead in leads.into_iter().chain([Lead::Addresses(addresses)]) {
-            tasks.spawn(Arc::clone(&attending).search(lead));
+            tasks.spawn_named(
+                "the search for members",
+                Arc::clone(&attending).search(lead),
+            );
         }
-        tasks.spawn(Arc::clone(&attending).log_waits());
-        tasks.spawn(attending.remember_members());
+        tasks.spawn_named("the logger of waits", Arc::clone(&attending).log_waits());
+        tasks.spawn_named("the writer of members", attending.remember_members());
     }
 
     /// Checks in at once when a connection ends or falls silent, and refers nodes that gossip with this one to a member.

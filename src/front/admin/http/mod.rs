@@ -78,7 +78,8 @@ pub fn serve<'f>(
         });
         let answer: Answer = Arc::new(move |request| answer(request, &desk));
         let tasks = env.tasks.clone();
-        env.tasks.spawn(accept(listener, answer, tasks));
+        env.tasks
+            .spawn_named("the HTTP listener", accept(listener, answer, tasks));
         Ok(())
     })
 }
@@ -129,7 +130,7 @@ async fn accept(listener: TcpListener, answer: Answer, tasks: Tasks) {
         };
         let places = Arc::clone(&places);
         let answer = Arc::clone(&answer);
-        tasks.spawn(async move { serve_one(stream, from, &places, &answer).await });
+        tasks.spawn_for_client(async move { serve_one(stream, from, &places, &answer).await });
     }
 }
 

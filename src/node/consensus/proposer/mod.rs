@@ -86,7 +86,7 @@ impl Proposer {
     pub(crate) fn new(node: Arc<NodeContext>) -> Self {
         let requests = Arc::new(RequestSender::default());
         let sending = Arc::clone(&requests).run(Arc::clone(&node));
-        node.env.tasks.spawn(sending);
+        node.env.tasks.spawn_named("the sender of votes", sending);
         let large = LargeTurns::new(&node.memory);
         Self(Arc::new(Inner {
             senders: Senders {
@@ -515,6 +515,7 @@ impl Proposer {
 
     /// Proposes the result, unless this home would refuse it. Only now is it certain that nothing was changed.
     fn propose(&self, op: &mut UpdateOp, evaluated: Evaluated, round: &Round<'_>) -> UpdateAction {
+        self.0.node.env.tasks.panics().count(evaluated.panics);
         let bytes = evaluated.proposed().record.value_bytes();
         if let Some(replica) = self.0.node.replica()
             && replica.memory().is_too_big(bytes)
