@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use serde_bytes::Bytes as ByteSlice;
 
-use quorate_core::model::{Expiry, PartitionId, RecordRef, Summary};
-use quorate_core::wire::{WireRecord, encode_to};
+use quorate_core::model::{Database, Expiry, PartitionId, RecordRef, Summary};
+use quorate_core::wire::{KeyQuery, KeysRequest, ListedKeys, WireRecord, encode_to};
 use quorate_env::give_way;
-use quorate_node::replica::key_pages::KeysWanted;
-use quorate_protocol::HomeKeys;
+
 use quorate_store::Store;
 
 /// The sizes of some partitions.
@@ -57,39 +57,51 @@ impl CopySizes {
         sizes
     }
 
-    /// Adds the sizes of partitions that another node holds. `request` gets pages of its keys, and must fail once the time
-    /// is up. Partitions that were not listed to their end stay unknown.
-    pub(crate) async fn list<F: Future<Output = Option<HomeKeys>>>(
+    /// Adds the sizes of partitions that another node holds. `request` gets its keys, and must fail once the time is up.
+    /// Partitions that were not listed to their end stay unknown.
+    pub(crate) async fn list<F: Future<Output = Option<ListedKeys>>>(
         &mut self,
-        partitions: Vec<PartitionId>,
-        mut request: impl FnMut(Vec<KeysWanted>) -> F,
+        mut partitions: Vec<PartitionId>,
+        request: impl Fn(&KeysRequest) -> F,
     ) {
-        let first_page = |partition| KeysWanted {
-            partition,
-            after: None,
-            limit: PAGE_KEYS_MAX,
-        };
-        let pages = partitions.into_iter().map(|of| (first_page(of), Length(0)));
-        let mut waiting: VecDeque<_> = pages.collect();
-        while !waiting.is_empty() {
-            let wanted = waiting.iter().take(PAGES_MAX).map(|(wanted, _)| *wanted);
-            let wanted: Vec<_> = wanted.collect();
-            let is_usable = |keys: &HomeKeys| keys.is_complete && !keys.pages.is_empty();
-            let Some(keys) = request(wanted).await.filter(is_usable) else {
-                return;
+        partitions.sort_unstable();
+        for some in partitions.chunks(PARTITIONS_AT_ONCE) {
+            let mut lengths = Vec::from_iter(some.iter().map(|_| Length(0)));
+            let first = |database: Database| KeysRequest {
+                query: KeyQuery {
+                    database: database.number(),
+                    ..KeyQuery::default()
+                },
+                partitions: some.to_vec(),
+                from: 0,
+                count: usize::MAX,
             };
-            let answered = waiting.drain(..keys.pages.len().min(waiting.len()));
-            let answered: Vec<_> = answered.zip(keys.pages).collect();
-            // Those with further pages stay in front, so that little is half done when the time is up.
-            for ((wanted, mut length), page) in answered.into_iter().rev() {
-                for (key, summary) in &page.entries {
-                    length.add_summary(key, summary);
+            let mut unfinished = Vec::from_iter(Database::all().map(first));
+            while !unfinished.is_empty() {
+                let replies = join_all(unfinished.iter().map(&request)).await;
+                for (wanted, listed) in unfinished.iter_mut().zip(replies) {
+                    let left = wanted.partitions.len();
+                    let Some(listed) = listed.filter(|listed| (1..=left).contains(&listed.covered))
+                    else {
+                        return;
+                    };
+                    for (place, key, summary) in &listed.keys {
+                        if let Some(length) = lengths[some.len() - left..].get_mut(*place) {
+                            length.add_summary(key, summary);
+                        }
+                    }
+                    wanted
+                        .partitions
+                        .drain(..listed.covered - usize::from(listed.until.is_some()));
+                    wanted.from = listed.until.map_or(0, |until| until.saturating_add(1));
                 }
-                match page.next {
-                    None => _ = self.listed.insert(wanted.partition, length.0),
-                    after => waiting.push_front((KeysWanted { after, ..wanted }, length)),
-                }
+                unfinished.retain(|wanted| !wanted.partitions.is_empty());
             }
+            self.listed.extend(
+                some.iter()
+                    .copied()
+                    .zip(lengths.iter().map(|length| length.0)),
+            );
         }
     }
 
@@ -161,10 +173,8 @@ impl io::Write for Length {
 const PAGE_END_BYTES: u64 = 11;
 /// Each takes about 200 ns.
 const RECORDS_MAX: u64 = 5_000_000;
-/// As for `SCAN`, so that a reply fits into a frame.
-const PAGE_KEYS_MAX: usize = 1_000;
-/// The pages in one request. The other node leaves out those that would be too much work at once.
-const PAGES_MAX: usize = 256;
+/// So few that little is half done when the time is up.
+const PARTITIONS_AT_ONCE: usize = 32;
 
 #[cfg(test)]
 mod tests {
@@ -174,11 +184,10 @@ mod tests {
 
     use super::*;
     use quorate_core::model::{Kind, Stamp};
-    use quorate_protocol::KeysPage;
 
-    /// Lists partitions 0 to 2 on a node that answers so many requests, each with one page. Partition 0 has two pages with
-    /// a value of 200 bytes each, 1 is empty, and 2 has two pages too.
-    async fn listed(replies: usize, is_complete: bool) -> Vec<(u16, u64)> {
+    /// Lists partitions 0 to 2 on a node that answers so many requests, each for a part of one partition. Partitions 0 and 2 have a
+    /// value of 200 bytes in each of two databases.
+    async fn listed(replies: usize) -> Vec<(u16, u64)> {
         let summary = Summary {
             stamp: Stamp::default(),
             expires_at: None,
@@ -186,17 +195,16 @@ mod tests {
             kind: Kind::String,
         };
         let mut sizes = CopySizes::default();
-        let mut left = 0..replies;
-        let request = |wanted: Vec<KeysWanted>| {
-            let page = match wanted[0].partition {
-                PartitionId(1) => KeysPage::default(),
-                _ => KeysPage {
-                    entries: vec![(Bytes::from_static(b"key"), summary)],
-                    next: wanted[0].after.is_none().then_some(7),
-                },
+        let left = std::cell::RefCell::new(0..replies);
+        let request = |wanted: &KeysRequest| {
+            let has_key =
+                wanted.query.database % 8 == 1 && wanted.partitions[0].0 != 1 && wanted.from == 0;
+            let listed = ListedKeys {
+                keys: Vec::from_iter(has_key.then(|| (0, Bytes::from_static(b"key"), summary))),
+                covered: 1,
+                until: has_key.then_some(7),
             };
-            let pages = vec![page];
-            ready(left.next().map(|_| HomeKeys { is_complete, pages }))
+            ready(left.borrow_mut().next().map(|_| listed))
         };
         sizes.list([0, 1, 2].map(PartitionId).into(), request).await;
         sizes
@@ -207,7 +215,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_partitions_that_a_complete_node_lists_to_their_end_are_known() {
+    async fn only_partitions_that_a_node_lists_to_their_end_are_known() {
         let stamp = Stamp::default();
         let record = RecordRef {
             version: stamp.value,
@@ -224,9 +232,9 @@ mod tests {
         let mut two = Length(0);
         two.add(b"key", record, 0);
         two.add(b"key", record, 0);
-        assert_eq!(listed(5, true).await, [(0, two.0), (1, 0), (2, two.0)]);
-        assert_eq!(listed(4, true).await, [(0, two.0), (1, 0)]);
-        assert_eq!(listed(5, false).await, []);
+        let requests = 3 * Database::all().count() + 4;
+        assert_eq!(listed(requests).await, [(0, two.0), (1, 0), (2, two.0)]);
+        assert_eq!(listed(requests - 1).await, []);
     }
 
     #[test]

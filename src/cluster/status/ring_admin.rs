@@ -185,8 +185,9 @@ impl RingAdmin<'_> {
                 self.0.env.tasks.compute(measure).await?;
             let deadline = self.0.env.clock.monotonic() + LISTING_MAX;
             for (source, partitions) in unknown?.into_iter().filter(|(source, _)| *source != own) {
-                let keys =
-                    |wanted| Keyspace::of(&self.0.coordinator).keys_of(source, wanted, deadline);
+                let keys = |wanted: &_| {
+                    Keyspace::of(&self.0.coordinator).keys_of(source, wanted, deadline)
+                };
                 sizes.list(partitions, keys).await;
             }
             let plan = move || {

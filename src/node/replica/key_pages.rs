@@ -1,4 +1,4 @@
-//! Pages of the keys that a home node holds, in all databases.
+//! Pages of the keys that a home node holds, in all databases. Only earlier releases ask for these.
 //!
 //! The work for one answer is limited by the bytes that are examined, not by the keys that are found:
 //! tombstones and keys of other partitions cost as much as live keys.

@@ -23,8 +23,10 @@ use crate::replica::key_pages::{KeysWanted, key_pages};
 use quorate_command::Cursor;
 use quorate_core::model::{Level, NodeTag, PartitionId, Summary};
 use quorate_core::ring::View;
-use quorate_core::wire::{Answer, FrameError, FrameReader, KeyQuery, KeysRequest, call, encode};
-use quorate_net::{Lane, Response};
+use quorate_core::wire::{
+    Answer, FrameError, FrameReader, KeyQuery, KeysRequest, ListedKeys, call, encode,
+};
+use quorate_net::{Lane, Operations, Response};
 use quorate_protocol::{FoundKey, HomeKeys, KeysPage, KeysReplies};
 
 /// A page of keys, and the next cursor.
@@ -41,27 +43,24 @@ pub struct KeyPage {
 pub struct Keyspace<'a> {
     node: &'a NodeContext,
     coordinator: &'a Coordinator,
-    query: Option<&'a KeyQuery>,
+    query: &'a KeyQuery,
 }
 
 impl<'a> Keyspace<'a> {
-    /// All keys of a coordinator's ring.
+    /// The keys of the first database of a coordinator's ring.
     #[must_use]
     pub fn of(coordinator: &'a Coordinator) -> Self {
         Self {
             coordinator,
             node: coordinator.node(),
-            query: None,
+            query: &FIRST_DATABASE,
         }
     }
 
-    /// Lets the homes leave out other keys than these.
+    /// The keys that a query wants.
     #[must_use]
     pub fn narrowed(self, query: &'a KeyQuery) -> Self {
-        Self {
-            query: Some(query),
-            ..self
-        }
+        Self { query, ..self }
     }
 
     /// Lists keys from a cursor on; 0 is the beginning. For every partition r home nodes must
@@ -85,11 +84,7 @@ impl<'a> Keyspace<'a> {
                 next: cursor,
             };
             let mut received_bytes = 0;
-            let mut width = if self.query.is_some() {
-                (count / KEYS_PER_WIDTH).clamp(WIDTH_MIN, WIDTH_MAX)
-            } else {
-                WIDTH_MIN
-            };
+            let mut width = (count / KEYS_PER_WIDTH).clamp(WIDTH_MIN, WIDTH_MAX);
             let limit = count.max(LIMIT_MIN);
             let mut retries = Retries::new(self.node);
             loop {
@@ -113,7 +108,7 @@ impl<'a> Keyspace<'a> {
                 );
                 let is_full = page.keys.len() >= count
                     || received_bytes >= PAGE_RECEIVED_BYTES_MAX
-                    || (self.query.is_some() && reached < partitions.len());
+                    || reached < partitions.len();
                 if page.next == 0 || is_full {
                     // The first homes may have replied before a flush that the last ones know of.
                     page.keys.retain(|found| {
@@ -122,12 +117,8 @@ impl<'a> Keyspace<'a> {
                     });
                     return Ok(page);
                 }
-                // Continue with as many partitions as fitted into a reply. If all of them did, they
-                // hold few keys: request more at once.
-                width = match reached {
-                    reached if reached < partitions.len() => reached.max(1),
-                    _ => (width * 4).min(WIDTH_MAX),
-                };
+                // All partitions have fitted into a reply, so they hold few keys: request more at once.
+                width = (width * 4).min(WIDTH_MAX);
             }
         })
     }
@@ -164,36 +155,29 @@ impl<'a> Keyspace<'a> {
         Cursor::of_hash(self.node.hasher.hash(key))
     }
 
-    /// Pages of the keys that one other node holds, as background work. `None`: it has not replied before `deadline`.
-    pub fn keys_of<'f>(
+    /// The keys that one other node holds, as background work. `None`: it has not replied before `deadline`, or is not complete.
+    pub fn keys_of(
         self,
         home: NodeTag,
-        wanted: Vec<KeysWanted>,
+        request: &KeysRequest,
         deadline: Instant,
-    ) -> BoxFuture<'f, Option<HomeKeys>>
-    where
-        Self: 'f,
-    {
-        Box::pin(async move {
-            let now = self.node.env.clock.now();
-            if now.monotonic >= deadline {
-                return None;
-            }
-            let mut operations = self.node.frame(now.wall);
-            for page in wanted {
-                let limit = u32::try_from(page.limit).unwrap_or(u32::MAX);
-                operations.push(call::Keys {
-                    partition: page.partition,
-                    after: page.after,
-                    limit,
-                });
-            }
-            let reply = self
-                .node
-                .call(home, Lane::Bulk, deadline)
-                .send(&operations, read_pages);
-            reply.ok()?.await.ok()
+    ) -> BoxFuture<'static, Option<ListedKeys>> {
+        let call = self.node.call(home, Lane::Bulk, deadline);
+        let is_in_time = self.node.env.clock.monotonic() < deadline;
+        let sent = is_in_time.then(|| call.send(&self.frame(request), read_listed));
+        Box::pin(async {
+            let (listed, is_complete) = sent?.ok()?.await.ok()?;
+            is_complete.then_some(listed)
         })
+    }
+
+    fn frame(self, request: &KeysRequest) -> Operations {
+        let mut encoded = Vec::new();
+        encode(request, &mut encoded);
+        let mut operations = self.node.frame(self.node.env.clock.wall());
+        let request = ByteSlice::new(&encoded);
+        operations.push(call::List { request });
+        operations
     }
 }
 
@@ -238,16 +222,13 @@ impl Keyspace<'_> {
                 incomplete_reads.fetch_add(1, Ordering::Relaxed);
             }
             let merged = replies.merge(partition, now, |key| self.node.hasher.hash(key));
-            if let Some(query) = self
-                .query
-                .filter(|query| query.kind.is_some() && !replies.agree_on(partition, &merged.keys))
-            {
+            if self.query.kind.is_some() && !replies.agree_on(partition, &merged.keys) {
                 let untyped = KeyQuery {
                     kind: None,
-                    ..query.clone()
+                    ..self.query.clone()
                 };
                 let all = Keyspace {
-                    query: Some(&untyped),
+                    query: &untyped,
                     ..self
                 };
                 return Box::pin(all.take_keys(
@@ -327,65 +308,37 @@ impl Keyspace<'_> {
     ) -> KeysReplies {
         let wanted = by_home(view, partitions);
         let deadline = self.node.env.clock.monotonic() + self.node.timeout;
-        let (collector, mut replies) = Collector::new(wanted.len(), read_pages);
+        let (collector, mut replies) = Collector::new(wanted.len(), read_listed);
         let mut collected = KeysReplies::new(partitions, view.needed(self.node.quorum.r()));
-        let after = |partition| after(view, partition, cursor);
-        let request = |partitions: &[PartitionId]| {
-            self.query.map(|query| KeysRequest {
-                query: query.clone(),
-                partitions: partitions.to_vec(),
-                from: cursor,
-                count: limit,
-            })
+        let request = |partitions: &[PartitionId]| KeysRequest {
+            query: self.query.clone(),
+            partitions: partitions.to_vec(),
+            from: cursor,
+            count: limit,
         };
-        let limit = limit.min(LIMIT_MAX);
-        for (&home, partitions) in &wanted {
-            if home == self.node.self_tag {
-                continue;
-            }
-            let mut operations = self.node.frame(self.node.env.clock.wall());
-            if let Some(request) = request(partitions) {
-                let mut encoded = Vec::new();
-                encode(&request, &mut encoded);
-                operations.push(call::List {
-                    request: ByteSlice::new(&encoded),
-                });
-            } else {
-                let limit = u32::try_from(limit).unwrap_or(u32::MAX);
-                partitions.iter().for_each(|&partition| {
-                    operations.push(call::Keys {
-                        partition,
-                        after: after(partition),
-                        limit,
-                    });
-                });
-            }
-            collector.call(self.node, home, &operations, deadline);
+        for (&home, partitions) in wanted
+            .iter()
+            .filter(|(home, _)| **home != self.node.self_tag)
+        {
+            collector.call(self.node, home, &self.frame(&request(partitions)), deadline);
         }
         drop(collector);
         if let Some(partitions) = wanted.get(&self.node.self_tag)
             && let Some(service) = &self.node.service
             && !self.node.is_barred()
         {
-            let own = |&partition: &PartitionId| KeysWanted {
-                partition,
-                after: after(partition),
-                limit,
-            };
-            let keys = match request(partitions) {
-                Some(request) => {
-                    let (listed, is_complete) = service.list_keys(&request).await;
-                    HomeKeys::of(listed, partitions.len(), is_complete)
-                }
-                None => own_pages(&service.replica, partitions.iter().map(own).collect()).await,
-            };
-            collected.on_reply(partitions, keys);
+            let (listed, is_complete) = service.list_keys(&request(partitions)).await;
+            collected.on_reply(
+                partitions,
+                HomeKeys::of(listed, partitions.len(), is_complete),
+            );
             awaited.remove(&self.node.self_tag);
         }
         while !collected.is_enough() || !awaited.is_empty() {
             match timeout_at(deadline, replies.recv()).await {
-                Ok(Some((home, replies))) => {
+                Ok(Some((home, (listed, is_complete)))) => {
                     let partitions = wanted.get(&home).map_or(&[][..], Vec::as_slice);
+                    let replies = HomeKeys::of(listed, partitions.len(), is_complete);
                     if !replies.pages.is_empty() {
                         awaited.remove(&home);
                     }
@@ -411,66 +364,26 @@ fn by_home(view: &View, partitions: &[PartitionId]) -> BTreeMap<NodeTag, Vec<Par
     held
 }
 
-async fn own_pages(replica: &Replica, wanted: Vec<KeysWanted>) -> HomeKeys {
-    let pages = key_pages(replica, &wanted).await;
-    let is_complete = wanted
-        .iter()
-        .take(pages.len())
-        .all(|of| replica.is_complete(of.partition));
-    HomeKeys { is_complete, pages }
-}
-
-/// After which hash to start in a partition, for a cursor.
-fn after(view: &View, partition: PartitionId, cursor: u64) -> Option<u64> {
-    let is_first = view.params().partitions.of(cursor) == partition;
-    if is_first {
-        cursor.checked_sub(1)
-    } else {
-        None
-    }
-}
-
 /// The lowest hash of a partition: of those `h` with `h * count >> 64 == number`.
 fn first_hash(number: u32, count: u32) -> u64 {
     // Counts are powers of two.
     u64::from(number) << (u64::BITS - count.trailing_zeros())
 }
 
-/// Reads the keys that a home holds in some partitions.
-fn read_pages(response: &mut Response<'_>) -> Result<HomeKeys, FrameError> {
-    let mut pages = Vec::new();
-    for _ in 0..response.count {
-        let answer: Answer<'_> = response.answers.read()?;
-        if let Ok(listed) = answer.reply_to::<call::List<'_>>() {
-            let listed = FrameReader::new(listed.encoded).read()?;
-            return Ok(HomeKeys::of(listed, WIDTH_MAX, response.is_complete));
-        }
-        // Not a valid reply: those after it are ignored too.
-        let Ok(call::KeysOfPartition {
-            count,
-            entries,
-            next,
-        }) = answer.reply_to::<call::Keys>()
-        else {
-            break;
-        };
-        let mut reader = FrameReader::new(entries);
-        let mut page = KeysPage {
-            entries: Vec::new(),
-            next,
-        };
-        for _ in 0..count {
-            let (key, held): (&ByteSlice, Summary) = reader.read()?;
-            page.entries.push((Bytes::copy_from_slice(key), held));
-        }
-        pages.push(page);
-    }
-    Ok(HomeKeys {
-        is_complete: response.is_complete,
-        pages,
-    })
+/// Reads the keys that a home holds in some partitions, and whether it is complete. A refusal covers no partition.
+fn read_listed(response: &mut Response<'_>) -> Result<(ListedKeys, bool), FrameError> {
+    let listed = match response.reply_to::<call::List<'_>>()? {
+        Ok(listed) => FrameReader::new(listed.encoded).read()?,
+        Err(_) => ListedKeys::default(),
+    };
+    Ok((listed, response.is_complete))
 }
 
+static FIRST_DATABASE: KeyQuery = KeyQuery {
+    database: 0,
+    pattern: None,
+    kind: None,
+};
 /// How many partitions the first request is for, and the largest one.
 const WIDTH_MIN: usize = 4;
 const WIDTH_MAX: usize = 512;
@@ -480,4 +393,3 @@ const KEYS_PER_WIDTH: usize = 16;
 pub const PAGE_RECEIVED_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Keys of a partition in one reply.
 const LIMIT_MIN: usize = 10;
-const LIMIT_MAX: usize = 1_000;

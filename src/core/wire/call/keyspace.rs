@@ -8,7 +8,7 @@ use crate::wire::{HoldWords, WireVersion};
 calls! {
     /// Return the keys that an encoded [`KeysRequest`](crate::wire::KeysRequest) asks for. This is the only operation in its frame.
     List<'a> { request: &'a Bytes } -> Listed<'r>;
-    /// Return at most `limit` of a partition's keys, including tombstones, with their summaries, in the order of their hashes.
+    /// From earlier releases: return at most `limit` of a partition's keys, including tombstones, with their summaries, in the order of their hashes.
     Keys { partition: PartitionId, after: Option<u64>, limit: u32 } -> KeysOfPartition<'r>;
     /// Return the number of live values in a database, by partition.
     Count { database: u8 } -> Counts<'r>;
