@@ -103,7 +103,7 @@ impl Nodes {
         let dialled = self.dialler.dial(seed, None).await;
         let node = dialled.map_err(|error| format!("{seed}: {error}"))?;
         self.describe(node, 0).await.ok().flatten().ok_or_else(|| {
-            let reason = self.dialler.refusal();
+            let reason = self.dialler.refusal().map(|rejection| rejection.reason);
             format!(
                 "{seed}: {}",
                 reason

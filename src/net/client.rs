@@ -38,7 +38,7 @@ pub trait Dialler: Transport {
     fn report_oldest_to(&self, _report: Box<dyn Fn(u32) + Send>) {}
 
     /// Why a node has closed its connection last, if one has.
-    fn refusal(&self) -> Option<String> {
+    fn refusal(&self) -> Option<Rejection> {
         None
     }
 }
@@ -206,10 +206,30 @@ impl Dialler for ClientEndpoint {
         self.versions.report_to(Some(Box::new(report)));
     }
 
-    fn refusal(&self) -> Option<String> {
+    fn refusal(&self) -> Option<Rejection> {
         // In TLS 1.3 the dialling side learns only after the handshake that it was refused.
         let reason = lock(&self.last).as_ref()?.close_reason()?;
-        Some(reason.to_string())
+        Some(Rejection::of(reason.to_string()))
+    }
+}
+
+/// Why a node has not let this side connect.
+#[derive(Debug, Clone)]
+pub struct Rejection {
+    /// For people.
+    pub reason: String,
+    /// Whether another node has the name of this one.
+    pub is_name_in_use: bool,
+}
+
+impl Rejection {
+    /// A rejection for any other reason than the name.
+    #[must_use]
+    pub const fn of(reason: String) -> Self {
+        Self {
+            reason,
+            is_name_in_use: false,
+        }
     }
 }
 

@@ -246,7 +246,7 @@ async fn refusal(cluster: &Cluster, name: &str, operation: Operation<'_>) -> Str
     let refusal: Option<Refusal> = receiver.await.ok();
     refusal
         .map(|refusal| refusal.to_string())
-        .or_else(|| endpoint.refusal())
+        .or_else(|| Some(endpoint.refusal()?.reason))
         .unwrap_or_default()
 }
 

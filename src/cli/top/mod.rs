@@ -57,6 +57,7 @@ pub fn run(args: &TopArgs, out: &mut dyn Write) -> anyhow::Result<()> {
 fn sample(admin: &AdminArgs) -> anyhow::Result<TopSample> {
     match admin.request(&AdminRequest::Top) {
         Ok(AdminReply::Top(sample)) => Ok(sample),
+        // Releases without `top` have only these words for a request that they do not know.
         Err(error) if !error.to_string().starts_with("not an admin request") => Err(error),
         Ok(_) | Err(_) => bail!(
             "this node runs an earlier version of quorate, without `top`: ask an upgraded node"

@@ -163,7 +163,7 @@ pub trait ProxySide: Send + Sync {
     fn introduction(&self) -> AttachedProxy;
 
     /// Why a member has refused this proxy lately, if one has.
-    fn refusal(&self) -> Option<String>;
+    fn refusal(&self) -> Option<quorate_net::Rejection>;
 
     /// The ring as a member has outlined it.
     fn outline(&self) -> Option<Arc<Outline>>;

@@ -11,7 +11,7 @@ use crate::change::outlook::waiting_joins;
 use crate::membership::{BirthWait, ProxySide};
 use quorate_core::model::{ClockDrift, PartitionId};
 use quorate_core::ring::{Member, MemberState, Role, View};
-use quorate_net::NAME_IN_USE;
+
 use quorate_node::replica::Voting;
 use quorate_protocol::{Presence, Standing};
 
@@ -275,7 +275,7 @@ impl NodeStatus {
         );
         match self.membership.attachment().and_then(ProxySide::refusal) {
             // A namesake is served for some seconds after each refusal, but gets no messages or recalls.
-            Some(why) if lacks_members || why.contains(NAME_IN_USE) => Err(NotReady::Refused(why)),
+            Some(why) if lacks_members || why.is_name_in_use => Err(NotReady::Refused(why.reason)),
             Some(_) | None => ready,
         }
     }

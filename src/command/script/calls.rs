@@ -98,7 +98,9 @@ impl Calls<'_> {
             .map(|rights| rights.check_parsed(&parsed, args))
         {
             self.context.limit.on_denial(&denial);
-            return Ok(Reply::Error(format!("ERR ACL failure in script: {denial}")));
+            return Ok(self
+                .tally
+                .reject(format!("ERR ACL failure in script: {denial}")));
         }
         if let Some(rights) = &self.rights {
             rights.confine(&mut parsed, args);
@@ -115,17 +117,17 @@ impl Calls<'_> {
             Err(why) if why.is_unknown() => {
                 Reply::error("ERR Unknown Redis command called from script")
             }
-            Err(why) if why.is_arity() => {
-                Reply::error("ERR Wrong number of args calling Redis command from script")
-            }
-            _ if may_not => Reply::error(READ_ONLY),
+            Err(why) if why.is_arity() => self
+                .tally
+                .reject("ERR Wrong number of args calling Redis command from script"),
+            _ if may_not => self.tally.reject(READ_ONLY),
             Err(why) if why.is_limit() => self.context.limit.exceed(why.to_string()),
             Err(why) => Reply::Error(why.to_string()),
 
             Ok(Command::Data(_, command)) => match command.joint() {
                 Some(joint) if joint.script().is_none() => self.on_keys(&joint),
                 // A script cannot run another one.
-                Some(_) | None => Reply::error(NOT_ALLOWED),
+                Some(_) | None => self.tally.reject(NOT_ALLOWED),
             },
             Ok(Command::Fill(..)) => Reply::error(FillCommand::NOT_ATOMIC),
             Ok(Command::Ring(_, command)) => self.on_ring(command, args)?,
@@ -170,7 +172,7 @@ impl Calls<'_> {
             },
             // A script may run on any node, so it sees no cluster even where clients do.
             SessionCommand::Topology(TopologyQuery::Cluster(_)) => Reply::error(NO_CLUSTER),
-            _ => Reply::error(NOT_ALLOWED),
+            _ => self.tally.reject(NOT_ALLOWED),
         }
     }
 
@@ -196,7 +198,7 @@ impl Calls<'_> {
             | C::LatencyDoctor
             | C::ModuleList
             | C::Script(_)
-            | C::FunctionFlush => Reply::error(NOT_ALLOWED),
+            | C::FunctionFlush => self.tally.reject(NOT_ALLOWED),
         }
     }
 
@@ -224,7 +226,9 @@ impl Calls<'_> {
                 }
                 Reply::Array(vec![Reply::bulk(b"0"), array(keys)])
             }
-            RingCommand::Export { .. } | RingCommand::TransferFacts => Reply::error(NOT_ALLOWED),
+            RingCommand::Export { .. } | RingCommand::TransferFacts => {
+                self.tally.reject(NOT_ALLOWED)
+            }
             // The ring has not seen these writes yet.
             RingCommand::DatabaseSize if self.host.has_written() => {
                 Reply::integer(self.list(b"*")?.len())

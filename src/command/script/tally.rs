@@ -11,10 +11,19 @@ pub(super) struct ScriptTally {
     tally: CallTally,
     /// The latest error, which is not counted yet: if the script passes it on, it is counted when the client gets it.
     last_error: Option<String>,
+    /// Whether the present call was not run.
+    is_rejected: bool,
 }
 
 impl ScriptTally {
+    /// The error of a call that is not run.
+    pub(super) fn reject(&mut self, error: impl Into<String>) -> Reply {
+        self.is_rejected = true;
+        Reply::Error(error.into())
+    }
+
     pub(super) fn add(&mut self, args: Args<'_>, reply: &Reply, took: Duration) {
+        let is_rejected = std::mem::take(&mut self.is_rejected);
         let error = if let Reply::Error(text) = reply {
             Some(text)
         } else {
@@ -27,7 +36,7 @@ impl ScriptTally {
             return;
         };
         let counts = self.tally.of(name);
-        if error.is_some_and(|text| REJECTIONS.iter().any(|start| text.starts_with(start))) {
+        if is_rejected {
             counts.rejected += 1;
         } else {
             counts.calls += 1;
@@ -46,11 +55,3 @@ impl ScriptTally {
         self.tally
     }
 }
-
-/// How the errors begin with which a call is refused before it runs.
-const REJECTIONS: [&str; 4] = [
-    "ERR Wrong number of args",
-    "ERR This Redis command is not allowed",
-    "ERR Write commands are not allowed",
-    "ERR ACL failure",
-];

@@ -106,6 +106,8 @@ pub const STOP_CENSUS_SINCE: u32 = 16;
 pub const ADDRESSES_SINCE: u32 = 16;
 /// The first version that has the operations of the geo commands, `SORT`, `DUMP` and `RESTORE`.
 pub const GEO_SORT_DUMP_SINCE: u32 = 16;
+/// The first version that has a close code for a name that is in use.
+pub const NAME_IN_USE_SINCE: u32 = 16;
 
 /// The maximum size of all values in one response frame, in bytes. For further values the replica
 /// replies with summaries. Many large values are then fetched a few at a time, so that the size of

@@ -10,6 +10,7 @@ use tokio::time::timeout;
 use super::Endpoint;
 use super::hub::Hub;
 use super::refusals::RefusedConnection;
+use crate::client::Rejection;
 use crate::{DialError, Dialler, GossipNet};
 use quorate_core::model::{NodeTag, lock};
 
@@ -50,12 +51,15 @@ impl Dialler for Endpoint {
             .ok_or(DialError::Silent)
     }
 
-    fn refusal(&self) -> Option<String> {
+    fn refusal(&self) -> Option<Rejection> {
         let now = self.0.env.clock.wall();
         let is_recent = |of: &RefusedConnection| now < of.at.saturating_add(REFUSED_FOR);
         let all = self.refusals().into_iter();
         let last = all.filter(|of| of.is_by_peer).rfind(is_recent)?;
-        Some(last.reason)
+        Some(Rejection {
+            reason: last.reason,
+            is_name_in_use: last.is_name_in_use,
+        })
     }
 
     fn set_background_port(&self, node: NodeTag, port: u16) {

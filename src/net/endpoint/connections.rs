@@ -67,9 +67,9 @@ impl Hub {
         self.stats
             .refused_connections
             .fetch_add(1, Ordering::Relaxed);
-        let error = no_common_version(error).unwrap_or_else(|| error.to_string());
-        self.on_refused(from, &RefusalReason::parse(&error));
-        warn!(%from, %error, "refused a connection");
+        let reason = RefusalReason::from(error);
+        self.on_refused(from, &reason);
+        warn!(%from, error = %reason.text, "refused a connection");
     }
 
     pub(super) fn connected_clients(&self) -> usize {
@@ -134,11 +134,10 @@ impl Hub {
             Ok(Ok(connection)) => Some((connection, generation)),
             Ok(Err(error)) => {
                 let is_ours = matches!(error, quinn::ConnectionError::TransportError(_));
-                let refusal = no_common_version(&error)
-                    .or_else(|| (is_ours || is_refusal_by_peer(&error)).then(|| error.to_string()));
-                if let Some(error) = refusal {
-                    self.on_refused(addr, &RefusalReason::parse(&error));
-                    warn!(%addr, %error, "the handshake with a node that was dialled failed");
+                if is_ours || is_refusal_by_peer(&error) {
+                    let reason = RefusalReason::from(&error);
+                    self.on_refused(addr, &reason);
+                    warn!(%addr, error = %reason.text, "the handshake with a node that was dialled failed");
                 } else {
                     debug!(%addr, %error, "dialling failed");
                 }
@@ -292,6 +291,15 @@ impl Hub {
     }
 
     pub(super) fn refuse(&self, connection: &quinn::Connection, reason: &RefusalReason) {
+        self.refuse_with(CloseCode::NotAdmitted, connection, reason);
+    }
+
+    pub(super) fn refuse_with(
+        &self,
+        code: CloseCode,
+        connection: &quinn::Connection,
+        reason: &RefusalReason,
+    ) {
         let from = connection.remote_address();
         self.stats
             .refused_connections
@@ -299,7 +307,7 @@ impl Hub {
         self.on_refused(from, reason);
         let reason = reason.text.as_str();
         warn!(%from, reason, "closed a connection");
-        connection.close(CloseCode::NotAdmitted.into(), reason.as_bytes());
+        connection.close(code.into(), reason.as_bytes());
     }
 
     pub(super) fn identify(

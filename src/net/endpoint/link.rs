@@ -47,7 +47,7 @@ pub(super) async fn run_link(hub: &Arc<Hub>, link: &Arc<Link>, outbox: mpsc::Rec
     if is_refusal_by_peer(&reason) {
         hub.refusals.note(
             link.connection.remote_address(),
-            &RefusalReason::parse(&reason.to_string()),
+            &RefusalReason::from(&reason),
             hub.env.clock.wall(),
         );
         warn!(peer = %link.id, %reason, "a peer has refused this node");

@@ -33,7 +33,6 @@ use self::background::{CLIENTS_MAX, SECOND_DIALS_MAX};
 use self::connections::Otherwise;
 use self::dial::DialBook;
 use self::hub::{Hub, NetStats, SilenceReports, Trust, ZoneTraffic};
-pub use self::namesakes::NAME_IN_USE;
 use self::peers::{CloseCode, Link, PeerFacts, Peers};
 use self::refusals::{Refusals, RefusedConnection};
 use self::versions::ConnectedVersions;

@@ -9,12 +9,10 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::hub::Hub;
-use super::peers::{Link, RACE_WINDOW, RETIRED_MAX};
-use super::refusals::RefusalReason;
+use super::peers::{CloseCode, Link, RACE_WINDOW, RETIRED_MAX};
+use super::refusals::{NAME_IN_USE, RefusalReason};
 use quorate_core::model::lock;
-
-/// What the reason says when a second node of the same name is refused.
-pub const NAME_IN_USE: &str = "runs already";
+use quorate_core::wire::NAME_IN_USE_SINCE;
 
 impl Hub {
     /// Waits until `new` may replace `first`, or has ended. If they lead to two nodes that both go on running, it refuses
@@ -57,7 +55,12 @@ impl Hub {
         let at = first.connection.remote_address();
         let reason =
             format!("a node named `{id}` {NAME_IN_USE}, at {at}: give one of them another name");
-        self.refuse(&new.connection, &RefusalReason::plain(reason));
+        let code = if new.wire_version >= NAME_IN_USE_SINCE {
+            CloseCode::NameInUse
+        } else {
+            CloseCode::NotAdmitted
+        };
+        self.refuse_with(code, &new.connection, &RefusalReason::plain(reason));
         let _may_be_lost = timeout(NOTICE_MAX, send_notice(first, second_at)).await;
     }
 

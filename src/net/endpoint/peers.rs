@@ -245,6 +245,8 @@ pub(crate) enum CloseCode {
     NotAdmitted = 2,
     Malformed = 3,
     Silent = 4,
+    /// Another node of this name runs already. Earlier releases send and expect `NotAdmitted`.
+    NameInUse = 5,
 }
 
 impl CloseCode {
@@ -255,6 +257,7 @@ impl CloseCode {
             Self::NotAdmitted => "not admitted",
             Self::Malformed => "malformed frame",
             Self::Silent => "no response",
+            Self::NameInUse => "another node has this name",
         }
     }
 }

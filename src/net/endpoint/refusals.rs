@@ -7,10 +7,14 @@ use std::sync::Mutex;
 use quinn::{ConnectionError, TransportErrorCode};
 
 use super::peers::CloseCode;
+use crate::quic::alpn::no_common_version;
 use crate::quic::tls::AdmitError;
 use crate::trust::verifier::{OTHER_AUTHORITY, Refused};
 use crate::trust::{Identity, SCHEME};
 use quorate_core::model::{Millis, lock};
+
+/// What the reason says when a second node of the same name is refused. Earlier releases know the refusal only by these words.
+pub(super) const NAME_IN_USE: &str = "runs already";
 
 /// A refused connection and the reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,6 +31,8 @@ pub struct RefusedConnection {
     pub outdated: Option<u32>,
     /// Whether the other side has refused this node.
     pub is_by_peer: bool,
+    /// Whether the other side has done so because another node has this node's name.
+    pub is_name_in_use: bool,
     /// When a connection was last refused for this reason.
     pub at: Millis,
 }
@@ -39,6 +45,7 @@ pub(crate) struct RefusalReason {
     is_of_other_authority: bool,
     outdated: Option<u32>,
     is_by_peer: bool,
+    is_name_in_use: bool,
 }
 
 impl RefusalReason {
@@ -50,24 +57,44 @@ impl RefusalReason {
             is_of_other_authority: false,
             outdated: None,
             is_by_peer: false,
+            is_name_in_use: false,
         }
     }
 
-    /// A reason of which there is only a text: a peer has sent it, or QUIC reports a failed handshake.
-    pub(crate) fn parse(text: &str) -> Self {
-        let is_by_peer = text.contains("by peer");
-        // How wire version 12 complains of the `*` in a shared certificate.
-        let text = if is_by_peer && text.contains("*` must have 1 to") {
-            "its release does not accept certificates for a prefix of names: upgrade it".to_owned()
-        } else {
-            printable(text)
-        };
+    /// A reason that names a certificate only in its text: a peer has sent it, or QUIC reports a failed handshake.
+    fn parse(text: &str) -> Self {
+        let text = printable(text);
         Self {
             who: named_in(&text),
             is_of_other_authority: text.contains(OTHER_AUTHORITY),
-            outdated: None,
-            is_by_peer,
-            text,
+            ..Self::plain(text)
+        }
+    }
+}
+
+impl From<&ConnectionError> for RefusalReason {
+    fn from(error: &ConnectionError) -> Self {
+        if let Some(text) = no_common_version(error) {
+            return Self::plain(text);
+        }
+        let text = error.to_string();
+        let code = match error {
+            ConnectionError::ApplicationClosed(close) => Some(close.error_code),
+            _ => None,
+        };
+        // Earlier releases have only their words: wire version 12 for the `*` in a shared certificate, and all for a namesake.
+        let is_worded = |words| code == Some(CloseCode::NotAdmitted.into()) && text.contains(words);
+        let reason = if is_worded("*` must have 1 to") {
+            Self::plain(
+                "its release does not accept certificates for a prefix of names: upgrade it",
+            )
+        } else {
+            Self::parse(&text)
+        };
+        Self {
+            is_by_peer: code.is_some() || matches!(error, ConnectionError::ConnectionClosed(_)),
+            is_name_in_use: code == Some(CloseCode::NameInUse.into()) || is_worded(NAME_IN_USE),
+            ..reason
         }
     }
 }
@@ -102,6 +129,7 @@ impl From<rustls::Error> for RefusalReason {
             is_of_other_authority: refused.is_some_and(|refused| refused.is_of_other_authority),
             outdated: None,
             is_by_peer: false,
+            is_name_in_use: false,
         }
     }
 }
@@ -126,6 +154,7 @@ impl Refusals {
             is_of_other_authority: reason.is_of_other_authority,
             outdated: reason.outdated,
             is_by_peer: reason.is_by_peer,
+            is_name_in_use: reason.is_name_in_use,
             reason: text,
             at,
         });
@@ -152,9 +181,9 @@ pub(super) fn is_refusal(error: &ConnectionError) -> bool {
             close.error_code != TransportErrorCode::APPLICATION_ERROR
                 && close.error_code != TransportErrorCode::NO_ERROR
         }
-        ConnectionError::ApplicationClosed(close) => {
-            close.error_code == CloseCode::NotAdmitted.into()
-        }
+        ConnectionError::ApplicationClosed(close) => [CloseCode::NotAdmitted, CloseCode::NameInUse]
+            .map(Into::into)
+            .contains(&close.error_code),
         ConnectionError::Reset
         | ConnectionError::TimedOut
         | ConnectionError::LocallyClosed
@@ -194,10 +223,29 @@ const REASON_CHARS_MAX: usize = 300;
 mod tests {
     use super::*;
 
+    fn closed(code: CloseCode, text: &'static str) -> RefusalReason {
+        RefusalReason::from(&ConnectionError::ApplicationClosed(
+            quinn::ApplicationClose {
+                error_code: code.into(),
+                reason: text.into(),
+            },
+        ))
+    }
+
     #[test]
     fn an_old_peer_that_refuses_a_shared_certificate_needs_an_upgrade() {
-        let sent = "closed by peer: name `app-*` must have 1 to 63 of a-z A-Z 0-9 . _ - (code 2)";
-        assert!(RefusalReason::parse(sent).text.ends_with("upgrade it"));
+        let reason = closed(
+            CloseCode::NotAdmitted,
+            "name `app-*` must have 1 to 63 of a-z",
+        );
+        assert!(reason.is_by_peer && reason.text.ends_with("upgrade it"));
+    }
+
+    #[test]
+    fn a_name_in_use_is_known_by_its_code_or_the_words_of_an_earlier_release() {
+        assert!(closed(CloseCode::NameInUse, "any words").is_name_in_use);
+        assert!(closed(CloseCode::NotAdmitted, "a node named `a` runs already").is_name_in_use);
+        assert!(!closed(CloseCode::NotAdmitted, "revoked").is_name_in_use);
     }
 
     #[test]

@@ -30,6 +30,7 @@ use quorate_core::model::{NodeId, NodeTag, lock};
 use quorate_core::ring::{Member, MemberEntry, MemberState, MemberTable, Share, View};
 use quorate_env::{Env, Tasks};
 use quorate_net::Dialler;
+use quorate_net::Rejection;
 use quorate_node::context::NodeContext;
 use quorate_node::pubsub::Channels;
 
@@ -124,14 +125,17 @@ impl ProxySide for Attachment {
         }
     }
 
-    fn refusal(&self) -> Option<String> {
+    fn refusal(&self) -> Option<Rejection> {
         let sightings = lock(&self.0.sightings);
         let refusing = sightings.nodes.values().find(|node| node.is_refusing);
         let of_member = refusing.map(|node| {
             let id = &node.member.id;
             format!("{id} does not attach it: it has too many proxies, or a member has this name")
         });
-        self.0.dialler.refusal().or(of_member)
+        self.0
+            .dialler
+            .refusal()
+            .or_else(|| of_member.map(Rejection::of))
     }
 
     fn outline(&self) -> Option<Arc<Outline>> {

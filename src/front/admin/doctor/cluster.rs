@@ -659,6 +659,7 @@ mod tests {
     #[test]
     fn a_node_that_trusts_no_peer_suspects_its_own_ca_file() {
         let refused = RefusedConnection {
+            is_name_in_use: false,
             outdated: None,
             is_by_peer: false,
             with: ([10, 0, 0, 1], 7479).into(),
