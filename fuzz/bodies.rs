@@ -273,11 +273,11 @@ pub fn wire_frame(input: &[u8]) {
     let again = Lineage::decode(&lineage.encode(), HlcTime(1));
     assert_eq!(lineage, again);
     let mut changes = FrameReader::new(input);
-    while let Ok(change) = changes.read::<Change>() {
+    while let Ok(change) = changes.read_own::<Change>() {
         let mut written = Vec::new();
         encode(&change, &mut written);
         assert_eq!(
-            FrameReader::new(&written).read::<Change>().ok(),
+            FrameReader::new(&written).read_own::<Change>().ok(),
             Some(change)
         );
     }

@@ -700,3 +700,5 @@ impl<'a> Call<'a> {
 
 /// The error of a command that has panicked.
 pub const PANICKED: &str = "ERR internal error: the command has panicked, and nothing was changed";
+
+quorate_core::decodable!(Queries; Change, Reply);

@@ -520,7 +520,7 @@ proptest! {
         let change = Change::of(update);
         let mut sent = Vec::new();
         quorate_core::wire::encode(&change, &mut sent);
-        let received = quorate_core::wire::FrameReader::new(&sent).read::<Change>();
+        let received = quorate_core::wire::FrameReader::new(&sent).read_own::<Change>();
         prop_assert_eq!(received.ok(), Some(change));
     }
 }

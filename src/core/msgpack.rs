@@ -3,8 +3,8 @@
 //! A struct has two encodings. The usual one is an array of its fields. The *named* one is a map from the names of its
 //! fields, for messages and files to which later releases may add fields anywhere.
 //!
-//! `rmp-serde` generates much code for each type. These functions are never inlined, which lets a crate use the code that one
-//! below it has generated for the same type. That code is what makes pipelined requests fast to decode.
+//! `rmp-serde` generates much code for each type, and again in each crate that decodes it. So a type that travels between crates
+//! implements [`Decode`] in its own. That code is what makes pipelined requests fast to decode.
 
 use rmp_serde::decode::ReadRefReader;
 use serde::{Deserialize, Serialize};
@@ -35,13 +35,51 @@ pub fn encode_named(value: &impl Serialize) -> Vec<u8> {
 }
 
 /// Decodes the first value in `bytes`, in either encoding.
+#[inline(never)]
 pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, DecodeError> {
     Decoder::new(bytes).read()
 }
 
+/// A type whose decoder is compiled once, in its own crate. [`decodable!`](crate::decodable) implements this.
+pub trait Decode<'a>: Sized {
+    /// Decodes the next value.
+    fn decode(decoder: &mut Decoder<'a>) -> Result<Self, DecodeError>;
+}
+
+/// Like [`Decode`], for a list of this type.
+pub trait DecodeList<'a>: Sized {
+    /// Decodes the next list.
+    fn decode_list(decoder: &mut Decoder<'a>) -> Result<Vec<Self>, DecodeError>;
+}
+
+impl<'a, T: DecodeList<'a>> Decode<'a> for Vec<T> {
+    fn decode(decoder: &mut Decoder<'a>) -> Result<Self, DecodeError> {
+        T::decode_list(decoder)
+    }
+}
+
+/// Implements [`Decode`] for some types, which may borrow for `'a`, and [`DecodeList`] for those after the semicolon.
+#[macro_export]
+macro_rules! decodable {
+    ($($type:ty),* $(; $($item:ty),*)?) => {
+        $(impl<'a> $crate::msgpack::Decode<'a> for $type {
+            #[inline(never)]
+            fn decode(decoder: &mut $crate::msgpack::Decoder<'a>) -> Result<Self, $crate::msgpack::DecodeError> {
+                decoder.read()
+            }
+        })*
+        $($(impl<'a> $crate::msgpack::DecodeList<'a> for $item {
+            #[inline(never)]
+            fn decode_list(decoder: &mut $crate::msgpack::Decoder<'a>) -> Result<Vec<Self>, $crate::msgpack::DecodeError> {
+                decoder.read()
+            }
+        })*)?
+    };
+}
+
 /// Decodes values that follow each other.
 #[derive(Debug)]
-pub(crate) struct Decoder<'a>(rmp_serde::Deserializer<ReadRefReader<'a, [u8]>>);
+pub struct Decoder<'a>(rmp_serde::Deserializer<ReadRefReader<'a, [u8]>>);
 
 impl<'a> Decoder<'a> {
     #[inline]
@@ -50,8 +88,8 @@ impl<'a> Decoder<'a> {
     }
 
     /// The next value.
-    #[inline(never)]
-    pub(crate) fn read<T: Deserialize<'a>>(&mut self) -> Result<T, DecodeError> {
+    #[inline]
+    pub fn read<T: Deserialize<'a>>(&mut self) -> Result<T, DecodeError> {
         // It is set before each value, because after an error the decoder does not restore its depth, which would then
         // underflow.
         self.0.set_max_depth(DEPTH_MAX);

@@ -76,3 +76,5 @@ pub use watch::{
     PrefixLog, PrefixTally, WatchCall, WatchEnd, WatchHost, WatchRing, WatchTable, poll_hold,
 };
 pub use write::{WriteAction, WriteOp, WritePlan};
+
+quorate_core::decodable!(Updated);

@@ -29,8 +29,8 @@ fn without_records(page: RecordPage, is_checked: bool) -> Option<RecordPage> {
     for _ in 0..page.count {
         let _lost: (&ByteSlice, WireRecord<'_>) = sent.read().expect("a record");
     }
-    let _uses: &ByteSlice = sent.read().ok()?;
-    let digest: u64 = sent.read().ok()?;
+    let _uses: &ByteSlice = sent.read_own().ok()?;
+    let digest: u64 = sent.read_own().ok()?;
     if is_checked {
         encode(&ByteSlice::new(&[]), &mut records);
         encode(&digest, &mut records);

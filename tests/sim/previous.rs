@@ -81,10 +81,12 @@ pub(crate) fn check_response(response: &Bytes) -> Result<(), String> {
 fn check(variant: &(impl Serialize + std::fmt::Debug), known: &str) -> Result<(), String> {
     let mut bytes = Vec::new();
     encode(variant, &mut bytes);
-    let name = FrameReader::new(&bytes).read::<&str>().unwrap_or_else(|_| {
-        let map: BTreeMap<&str, IgnoredAny> = FrameReader::new(&bytes).read().unwrap();
-        map.into_keys().next().unwrap()
-    });
+    let name = FrameReader::new(&bytes)
+        .read_own::<&str>()
+        .unwrap_or_else(|_| {
+            let map: BTreeMap<&str, IgnoredAny> = FrameReader::new(&bytes).read_own().unwrap();
+            map.into_keys().next().unwrap()
+        });
     if known.split(' ').any(|known| known == name) {
         Ok(())
     } else {

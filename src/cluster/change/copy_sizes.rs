@@ -3,7 +3,7 @@
 //! A node measures the partitions that it holds. For the others it lists the keys on their sources, as `SCAN` does: nodes
 //! of all versions answer that, and with the length of each value.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 

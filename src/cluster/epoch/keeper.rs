@@ -442,7 +442,8 @@ impl RingKeeper {
 }
 
 fn read(bytes: &[u8]) -> Option<(u64, Vote, Option<RingRecord>)> {
-    let (disk, record, epoch, promised, accepted): Stored = FrameReader::new(bytes).read().ok()?;
+    let (disk, record, epoch, promised, accepted): Stored =
+        FrameReader::new(bytes).read_own().ok()?;
     let record = match record.is_empty() {
         true => None,
         false => Some(RingRecord::from_bytes(&record)?),
@@ -450,7 +451,7 @@ fn read(bytes: &[u8]) -> Option<(u64, Vote, Option<RingRecord>)> {
     let accepted = match accepted {
         None => None,
         Some((accepted, lineage)) => {
-            let accepted: WireRecord<'_> = FrameReader::new(&accepted).read().ok()?;
+            let accepted: WireRecord<'_> = FrameReader::new(&accepted).read_own().ok()?;
             Some((RecordRef::from(accepted).to_record(), lineage.into_vec()))
         }
     };

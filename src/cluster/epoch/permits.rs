@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use serde::de::DeserializeOwned;
+
 use tokio::time::{sleep, timeout};
 
 use super::decide::Proposing;
 use super::keeper::RingKeeper;
 use quorate_core::model::{NodeTag, PartitionId, lock, majority};
+use quorate_core::msgpack::Decode;
 use quorate_core::ring::RingRecord;
 use quorate_core::wire::{FrameReader, NodeCensus, Operation, StopIntent, call};
 use quorate_net::FrameContext;
@@ -144,7 +145,7 @@ pub(crate) async fn request_census(
 }
 
 /// Like [`request_census`], for any operation whose reply is a [`call::CensusReport`].
-pub(crate) async fn ask_for_census<T: DeserializeOwned + Send + 'static>(
+pub(crate) async fn ask_for_census<T: for<'a> Decode<'a> + Send + 'static>(
     node: &NodeContext,
     operation: &Operation<'_>,
     peers: &[NodeTag],

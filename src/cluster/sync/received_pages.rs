@@ -265,22 +265,22 @@ impl<'a> PageContent<'a> {
                 },
             ));
         }
-        let uses = reader.read::<&ByteSlice>().map_or(&[][..], |uses| uses);
+        let uses = reader.read_own::<&ByteSlice>().map_or(&[][..], |uses| uses);
         for ((_, saved), uses) in records.iter_mut().zip(uses) {
             saved.uses = weighted(*uses);
         }
         // Nodes of earlier versions send none.
         if reader
-            .read::<u64>()
+            .read_own::<u64>()
             .is_ok_and(|digest| digest != range_digest(from, page.next, sum))
         {
             return Err(BadPage::OtherRecords);
         }
         let compared = reader
-            .read::<(&ByteSlice, bool)>()
+            .read_own::<(&ByteSlice, bool)>()
             .ok()
             .map(|(equal, is_intact)| (&**equal, is_intact));
-        let common_uses = reader.read::<&ByteSlice>().map_or(&[][..], |uses| uses);
+        let common_uses = reader.read_own::<&ByteSlice>().map_or(&[][..], |uses| uses);
         let common_uses = common_uses.iter().copied().map(weighted).collect();
         Ok(Self {
             records,

@@ -36,7 +36,7 @@ impl Rows {
     #[must_use]
     pub fn iter(&self) -> impl ExactSizeIterator<Item = Reply> {
         let mut reader = FrameReader::new(&self.encoded);
-        (0..self.count).map(move |_| reader.read().expect("the rows were encoded here"))
+        (0..self.count).map(move |_| reader.read_own().expect("the rows were encoded here"))
     }
 
     pub(crate) const fn bytes(&self) -> usize {

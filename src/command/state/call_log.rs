@@ -58,7 +58,7 @@ pub(super) struct CallAnswer {
 impl CallLog {
     /// Takes the encoded answers to all calls that have none yet.
     pub(super) fn on_answers(&mut self, encoded: &[u8]) {
-        match FrameReader::new(encoded).read::<(Vec<CallAnswer>, Write)>() {
+        match FrameReader::new(encoded).read_own::<(Vec<CallAnswer>, Write)>() {
             Ok((answers, write)) if self.answers.len() + answers.len() == self.calls.len() => {
                 self.spent += EXCHANGE_BYTES + encoded.len();
                 self.answers.extend(answers);

@@ -194,7 +194,7 @@ fn lock_key(state: &mut State, lock: KeyLock, bytes_max: u32) -> Reply {
 /// What the transaction with this number has written, if the value of its decision record says that it is committed.
 #[must_use]
 pub fn committed_writes(decision: &[u8], number: u64) -> Option<Vec<(Bytes, Write)>> {
-    let decision: Decision = FrameReader::new(decision).read().ok()?;
+    let decision: Decision = FrameReader::new(decision).read_own().ok()?;
     decision.writes.filter(|_| decision.number == number)
 }
 
@@ -217,7 +217,7 @@ fn write_decision(
 
 fn decision(state: &mut State) -> Option<Decision> {
     let held = state.held()?;
-    FrameReader::new(&held.value).read().ok()
+    FrameReader::new(&held.value).read_own().ok()
 }
 
 /// Entries of this total length are copied or changed in less than a millisecond.

@@ -183,9 +183,9 @@ mod tests {
         assert!(!write.replaces());
         let mut bytes = Vec::new();
         encode(&write, &mut bytes);
-        assert_eq!(FrameReader::new(&bytes).read::<Write>().unwrap(), write);
+        assert_eq!(FrameReader::new(&bytes).read_own::<Write>().unwrap(), write);
         let released: std::collections::BTreeMap<&str, Held> =
-            FrameReader::new(&bytes).read().unwrap();
+            FrameReader::new(&bytes).read_own().unwrap();
         assert_eq!(released.get("s"), state.held());
     }
 }

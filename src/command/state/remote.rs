@@ -341,7 +341,7 @@ impl RemoteCall {
         let calls = Vec::from_iter(
             encoded
                 .iter()
-                .flat_map(|call| FrameReader::new(call).read()),
+                .flat_map(|call| FrameReader::new(call).read_own()),
         );
         debug_assert_eq!(calls.len(), encoded.len(), "they were encoded here");
         calls

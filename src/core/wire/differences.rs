@@ -27,7 +27,7 @@ impl Differences {
             Operation::AcceptChanges(call::AcceptChanges { proposal, .. }) => {
                 RecordRef::from(proposal.record)
                     .value
-                    .and_then(|list| FrameReader::new(list).read().ok())
+                    .and_then(|list| FrameReader::new(list).read_own().ok())
             }
             _ => None,
         };

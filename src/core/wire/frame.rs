@@ -6,7 +6,7 @@ use serde_bytes::Bytes as ByteSlice;
 use thiserror::Error;
 
 use super::{RequestHeader, ResponseHeader};
-use crate::msgpack::{DecodeError, Decoder, encode};
+use crate::msgpack::{Decode, DecodeError, Decoder, encode};
 
 /// The size of the length field at the start of a frame.
 pub const LENGTH_BYTES: usize = 4;
@@ -189,7 +189,14 @@ impl<'a> FrameReader<'a> {
     }
 
     /// The next header or operation.
-    pub fn read<T: Deserialize<'a>>(&mut self) -> Result<T, FrameError> {
+    #[inline]
+    pub fn read<T: Decode<'a>>(&mut self) -> Result<T, FrameError> {
+        Ok(T::decode(&mut self.decoder)?)
+    }
+
+    /// Like [`Self::read`], for a type that only the calling crate decodes, such as a tuple.
+    #[inline(never)]
+    pub fn read_own<T: Deserialize<'a>>(&mut self) -> Result<T, FrameError> {
         Ok(self.decoder.read()?)
     }
 }

@@ -121,9 +121,9 @@ impl LeaseMarks {
     #[must_use]
     pub fn decode(encoded: &[u8]) -> Option<Self> {
         let mut reader = FrameReader::new(encoded);
-        let marks = reader.read().ok()?;
+        let marks = reader.read_own().ok()?;
         Some(Self {
-            headroom: reader.read().ok(),
+            headroom: reader.read_own().ok(),
             ..marks
         })
     }

@@ -126,6 +126,12 @@ pub const fn frame_bytes_max(value_bytes_max: usize) -> usize {
     value_bytes_max + crate::model::KEY_BYTES_MAX + 2 * RESPONSE_VALUES_BYTES_MAX
 }
 
+crate::decodable! {
+    RequestHeader<'a>, ResponseHeader<'a>, Operation<'a>, Answer<'a>, WireRecord<'a>, (&'a Bytes, WireRecord<'a>), StateWanted<'a>,
+    LeaseRequest, Renewed, StandingRenewed, WatchRequest, WatchReply, KeysRequest, ListedKeys, NodeCensus, (NodeCensus, StopIntent);
+    &'a Bytes, u32, SettledNotice
+}
+
 /// The start of a request frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestHeader<'a> {
@@ -230,7 +236,7 @@ impl<'a> WireProposal<'a> {
             expires_at: Some(Millis(0)),
             ..OwnPromise::default()
         };
-        Some(FrameReader::new(self.own?).read().unwrap_or(expired))
+        Some(FrameReader::new(self.own?).read_own().unwrap_or(expired))
     }
 }
 

@@ -35,7 +35,7 @@ pub(super) fn line(item: &(impl Serialize + Debug)) -> String {
 
 /// The line of something that travels inside an operation or an answer. It must also be read back whole.
 pub(super) fn payload<T: Serialize + DeserializeOwned + Debug>(item: &T) -> String {
-    let read: T = FrameReader::new(&encoded(item)).read().unwrap();
+    let read: T = FrameReader::new(&encoded(item)).read_own().unwrap();
     assert_eq!(format!("{read:?}"), format!("{item:?}"));
     line(item)
 }

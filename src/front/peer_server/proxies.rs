@@ -92,7 +92,7 @@ async fn ask_proxies(
             }));
         }
         Ok(Operation::Subscribers(call::Subscribers { kind, names })) => {
-            let names: Vec<&[u8]> = FrameReader::new(names).read().unwrap_or_default();
+            let names: Vec<&[u8]> = FrameReader::new(names).read_own().unwrap_or_default();
             let counts = broadcast.subscribers(whom, kind, &names).await.into_iter();
             encode(
                 &Vec::from_iter(counts.map(|count| u32::try_from(count).unwrap_or(u32::MAX))),

@@ -39,7 +39,7 @@ pub(super) fn read<'a>(key: &'a [u8], value: &[u8]) -> Option<(NodeTag, &'a [u8]
     let (home, key) = key.split_first_chunk()?;
     let home = NodeTag(u64::from_be_bytes(*home));
     let (format, since, stored): (u8, Millis, StoredHint<'_>) =
-        FrameReader::new(value).read().ok()?;
+        FrameReader::new(value).read_own().ok()?;
     if format != FORMAT || key.is_empty() {
         return None;
     }

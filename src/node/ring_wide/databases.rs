@@ -323,7 +323,7 @@ impl Databases {
             let mut reader = FrameReader::new(counts.pairs);
             let mut of: BTreeMap<PartitionId, u32> = BTreeMap::new();
             // To the end of the reply.
-            while let Ok((partition, count)) = reader.read() {
+            while let Ok((partition, count)) = reader.read_own() {
                 of.insert(partition, count);
             }
             Ok(Some(of))

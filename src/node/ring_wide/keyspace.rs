@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::time::{Instant, timeout_at};
@@ -18,16 +17,14 @@ use crate::context::NodeContext;
 use crate::coordinator::retries::Retries;
 use crate::coordinator::{Action, Coordinator, Outcome, Request, RequestError};
 use crate::handoff::Owed;
-use crate::replica::Replica;
-use crate::replica::key_pages::{KeysWanted, key_pages};
 use quorate_command::Cursor;
-use quorate_core::model::{Level, NodeTag, PartitionId, Summary};
+use quorate_core::model::{Level, NodeTag, PartitionId};
 use quorate_core::ring::View;
 use quorate_core::wire::{
-    Answer, FrameError, FrameReader, KeyQuery, KeysRequest, ListedKeys, call, encode,
+    FrameError, FrameReader, KeyQuery, KeysRequest, ListedKeys, call, encode,
 };
 use quorate_net::{Lane, Operations, Response};
-use quorate_protocol::{FoundKey, HomeKeys, KeysPage, KeysReplies};
+use quorate_protocol::{FoundKey, HomeKeys, KeysReplies};
 
 /// A page of keys, and the next cursor.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

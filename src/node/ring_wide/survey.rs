@@ -90,7 +90,7 @@ impl RingSurvey<'_> {
         topic: SurveyTopic,
     ) -> impl Stream<Item = (NodeTag, Option<T>)> + Unpin + use<T> {
         self.encoded_survey(Respondents::Others, topic)
-            .map(|(node, report)| (node, FrameReader::new(&report).read().ok()))
+            .map(|(node, report)| (node, FrameReader::new(&report).read_own().ok()))
     }
 
     /// Like [`Self::survey`], but asks the nodes in `whom`, and does not decode their reports.
@@ -119,7 +119,7 @@ impl RingSurvey<'_> {
                 if let Ok(call::Gathered::Surveys { reports }) =
                     answer.reply_to::<call::Gather<'_>>()
                 {
-                    return FrameReader::new(reports).read();
+                    return FrameReader::new(reports).read_own();
                 }
                 let own = answer.reply_to::<call::Survey>().ok();
                 Ok(Vec::from_iter(

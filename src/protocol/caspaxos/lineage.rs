@@ -94,14 +94,14 @@ impl Lineage {
     #[must_use]
     pub fn decode(bytes: &[u8], version: HlcTime) -> Self {
         let mut reader = FrameReader::new(bytes);
-        let read = reader.read::<(HlcTime, Vec<Applied>)>();
+        let read = reader.read_own::<(HlcTime, Vec<Applied>)>();
         read.map_or_else(
             |_malformed| Self::unknown_until(version),
             |(known_from, applied)| Self {
                 applied,
                 known_from,
                 // Most lineages end here, as all of wire version 12 do.
-                plain: reader.read().unwrap_or_default(),
+                plain: reader.read_own().unwrap_or_default(),
                 scope: None,
                 is_flushed: false,
             },

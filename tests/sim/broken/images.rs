@@ -48,9 +48,9 @@ fn as_intact(page: &RecordPage) -> Option<Vec<u8>> {
             &mut out,
         );
     }
-    encode(&reader.read::<&ByteSlice>().ok()?, &mut out);
-    encode(&reader.read::<u64>().ok()?, &mut out);
-    let (equal, _is_intact): (&ByteSlice, bool) = reader.read().ok()?;
+    encode(&reader.read_own::<&ByteSlice>().ok()?, &mut out);
+    encode(&reader.read_own::<u64>().ok()?, &mut out);
+    let (equal, _is_intact): (&ByteSlice, bool) = reader.read_own().ok()?;
     encode(&(equal, true), &mut out);
     Some(out)
 }

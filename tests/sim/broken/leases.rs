@@ -13,7 +13,11 @@ use crate::breakage::Breakage;
 pub(super) fn marks_of(header: &ResponseHeader<'_>) -> LeaseMarks {
     header
         .leases
-        .map(|marks| FrameReader::new(marks).read().expect("well-formed marks"))
+        .map(|marks| {
+            FrameReader::new(marks)
+                .read_own()
+                .expect("well-formed marks")
+        })
         .unwrap_or_default()
 }
 

@@ -79,8 +79,8 @@ fn copies_written(shared: &Shared, view: &View) -> usize {
 /// A member of an earlier release reports only its evictions. `known_start` then stands for its start.
 fn decoded(report: &[u8], known_start: u64) -> Option<Holding> {
     let mut reader = FrameReader::new(report);
-    let evicted = reader.read().ok()?;
-    let (start, is_complete) = reader.read().unwrap_or((known_start, false));
+    let evicted = reader.read_own().ok()?;
+    let (start, is_complete) = reader.read_own().unwrap_or((known_start, false));
     Some(Holding {
         evicted,
         start,
