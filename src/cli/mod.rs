@@ -19,6 +19,7 @@ pub mod memory;
 mod node_name;
 pub mod passwd;
 mod private_dir;
+mod redis;
 pub mod repair;
 pub mod ring;
 pub mod run;

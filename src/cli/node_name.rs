@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use clap::Args;
 
+use super::redis::{ServerAddress, ServerUrl};
 use super::sockets::{
     DEV_DIR, NoReply, SOCKET_VARIABLE, addresses_at, default_sockets, first_live, socket_of_config,
     socket_of_listener, socket_of_port,
@@ -134,15 +135,9 @@ fn host_port(address: &str) -> anyhow::Result<HostPort> {
 
 /// What the value of `--node` may stand for.
 fn listeners_at(address: &str) -> anyhow::Result<Vec<ListenAddress>> {
-    let address = match redis::parse_redis_url(address).filter(|_| address.contains("://")) {
-        Some(url) if url.scheme().ends_with("unix") => {
-            return Ok(vec![ListenAddress::Unix(url.path().into())]);
-        }
-        Some(url) => format!(
-            "{}:{}",
-            url.host_str().unwrap_or_default(),
-            url.port().unwrap_or(6379)
-        ),
+    let address = match ServerUrl::parse(address).map(|url| url.address) {
+        Some(ServerAddress::Unix(path)) => return Ok(vec![ListenAddress::Unix(path)]),
+        Some(tcp) => tcp.to_string(),
         None => host_port(address)?.to_string(),
     };
     let Ok(found) = address.to_socket_addrs() else {

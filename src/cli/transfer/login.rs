@@ -6,14 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
-use redis::{
-    Client, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, ProtocolVersion,
-    RedisConnectionInfo, TlsCertificates,
-};
 
 use super::key_copy::encoded;
-use super::raw_connection::{self, RawConnection};
 use crate::cli::node_name::{ClientAddress, NodeName};
+use crate::cli::redis::{ServerAddress, ServerConnection, ServerUrl};
+use quorate_core::resp::Reply;
+use quorate_core::text::escaped;
 use quorate_core::text::{HostPort, read_text};
 use quorate_front::resp_server::{Password, PasswordError};
 
@@ -46,8 +44,7 @@ impl NodeAccess {
         let mut login =
             ServerLogin::new(&url, self.password_file.as_deref(), self.ca_file.as_deref())?;
         if let Some(user) = &self.user {
-            let settings = login.info.redis_settings().clone().set_username(user);
-            login.info = login.info.set_redis_settings(settings);
+            login.user = Some(user.clone());
         }
         ensure!(
             login.database.is_none(),
@@ -60,7 +57,9 @@ impl NodeAccess {
 /// The address of a server, with the credentials.
 #[derive(Clone)]
 pub(super) struct ServerLogin {
-    info: ConnectionInfo,
+    address: ServerAddress,
+    user: Option<String>,
+    password: Option<String>,
     authority: Option<String>,
     /// The database that the URL names.
     pub(super) database: Option<u32>,
@@ -74,27 +73,21 @@ impl ServerLogin {
         password_file: Option<&Path>,
         ca_file: Option<&Path>,
     ) -> anyhow::Result<Self> {
-        let url = redis::parse_redis_url(url).filter(|url| url.fragment().is_none());
-        let url = url.context(INVALID_URL)?;
-        let in_query = url.query_pairs().find(|(name, _)| name == "db");
-        let in_query = in_query.and_then(|(_, number)| number.parse().ok());
-        let database = url.path().trim_matches('/').parse().ok().or(in_query);
-        let info = url.into_connection_info().ok().context(INVALID_URL)?;
-        let mut settings = info
-            .redis_settings()
-            .clone()
-            .set_protocol(ProtocolVersion::RESP2)
-            .set_db(0);
-        if let Some(file) = password_file {
-            settings = settings.set_password(password_in(file)?);
-        }
-        let has_tls = matches!(info.addr(), ConnectionAddr::TcpTls { .. });
+        let ServerUrl {
+            address,
+            user,
+            password,
+            database,
+        } = ServerUrl::parse(url).context(INVALID_URL)?;
+        let password = password_file.map(password_in).transpose()?.or(password);
         ensure!(
-            has_tls || ca_file.is_none(),
+            address.has_tls() || ca_file.is_none(),
             "a CA file needs an address that begins with rediss://"
         );
         Ok(Self {
-            info: info.set_redis_settings(settings),
+            address,
+            user,
+            password,
             authority: ca_file.map(text_of).transpose()?,
             database,
             is_impatient: false,
@@ -103,28 +96,26 @@ impl ServerLogin {
 
     /// A login to the same server without credentials; `None` if this login has no password.
     pub(super) fn anonymous(&self) -> Option<Self> {
-        self.info.redis_settings().password()?;
-        let settings = RedisConnectionInfo::default().set_protocol(ProtocolVersion::RESP2);
+        self.password.as_ref()?;
         Some(Self {
-            info: self.info.clone().set_redis_settings(settings),
+            user: None,
+            password: None,
             ..self.clone()
         })
     }
 
     /// The login for a server that this one has named. An empty host is the same host.
     pub(super) fn at(&self, other: &HostPort) -> anyhow::Result<Self> {
-        let mut address = self.info.addr().clone();
-        let (ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. }) =
-            &mut address
-        else {
+        let mut address = self.address.clone();
+        let ServerAddress::Tcp { at, .. } = &mut address else {
             bail!("a Redis Cluster or a Sentinel must be read over TCP");
         };
         if !other.host.is_empty() {
-            host.clone_from(&other.host);
+            at.host.clone_from(&other.host);
         }
-        *port = other.port;
+        at.port = other.port;
         Ok(Self {
-            info: self.info.clone().set_addr(address),
+            address,
             ..self.clone()
         })
     }
@@ -132,7 +123,7 @@ impl ServerLogin {
     /// A login with the credentials of this one and the address of another.
     pub(super) fn beside(&self, other: &Self) -> Self {
         Self {
-            info: self.info.clone().set_addr(other.info.addr().clone()),
+            address: other.address.clone(),
             ..self.clone()
         }
     }
@@ -147,80 +138,51 @@ impl ServerLogin {
 
     /// The address, for messages.
     pub(super) fn name(&self) -> String {
-        self.info.addr().to_string()
+        self.address.to_string()
     }
 
     /// The `AUTH` command, if there is a password.
     pub(super) fn auth(&self) -> Option<Vec<u8>> {
-        let settings = self.info.redis_settings();
         let words = ["AUTH"]
             .into_iter()
-            .chain(settings.username())
-            .chain([settings.password()?]);
+            .chain(self.user.as_deref())
+            .chain([self.password.as_deref()?]);
         Some(encoded(&Vec::from_iter(words.map(str::as_bytes))))
     }
 
     /// Opens a connection for bytes that are no replies. A read fails with a timeout after `read_max`.
-    pub(super) fn connect_raw(&self, read_max: Duration) -> anyhow::Result<Box<dyn RawConnection>> {
-        raw_connection::open(
-            self.info.addr(),
-            self.authority.as_deref(),
-            CONNECT_TIMEOUT,
-            read_max,
-        )
-        .with_context(|| format!("cannot connect to {}", self.name()))
+    pub(super) fn connect_raw(&self, read_max: Duration) -> anyhow::Result<ServerConnection> {
+        self.open(CONNECT_TIMEOUT, read_max)
+            .with_context(|| format!("cannot connect to {}", self.name()))
     }
 
-    pub(super) fn connect(&self) -> anyhow::Result<redis::Connection> {
-        self.open().map_err(|error| {
-            let has_tls = matches!(self.info.addr(), ConnectionAddr::TcpTls { .. });
-            let is_unanswered = error.is_timeout()
-                || (error.is_connection_dropped() && !error.is_connection_refusal())
-                || error.to_string().contains("corrupt message");
-            let why = if has_tls && is_unanswered {
-                format!("it does not answer with TLS, so try redis:// ({error})")
-            } else if !has_tls && error.to_string().contains(TLS_ALERT) {
-                "it answers with TLS: for a node, name its authority with --ca-file; or write rediss://".to_owned()
-            } else if error.to_string().contains("UnknownIssuer") {
-                format!(
-                    "its certificate is signed by an authority that is not known here: name that with --ca-file for a node, \
-                     or with --source-ca-file for the source of an import ({error})"
-                )
-            } else if error.to_string().contains("CaUsedAsEndEntity") {
-                "its certificate is that of an authority (CA:TRUE), as plain `openssl req -x509` makes it, and cannot stand for \
-                 a server: give the server one that is made with `-addext basicConstraints=CA:FALSE` and `-addext \
-                 subjectAltName=...`, as in docs/security.md#a-password-with-tls"
-                    .to_owned()
-            } else {
-                error.to_string()
-            };
-            anyhow!("cannot connect to {}: {why}", self.name())
-        })
-    }
-
-    fn open(&self) -> redis::RedisResult<redis::Connection> {
-        let client = match &self.authority {
-            Some(pem) => {
-                let root_cert = Some(pem.clone().into_bytes());
-                Client::build_with_tls(
-                    self.info.clone(),
-                    TlsCertificates {
-                        client_tls: None,
-                        root_cert,
-                    },
-                )?
-            }
-            None => Client::open(self.info.clone())?,
-        };
+    /// Opens a connection, and logs in.
+    pub(super) fn connect(&self) -> anyhow::Result<ServerConnection> {
         let [connecting, replying] = if self.is_impatient {
             [IMPATIENT_TIMEOUT; 2]
         } else {
             [CONNECT_TIMEOUT, REPLY_TIMEOUT]
         };
-        let connection = client.get_connection_with_timeout(connecting)?;
-        connection.set_read_timeout(Some(replying))?;
-        connection.set_write_timeout(Some(replying))?;
-        Ok(connection)
+        let log_in = || {
+            let mut connection = self.open(connecting, replying)?;
+            if let Some(auth) = self.auth() {
+                connection.send(&auth)?;
+                if let Reply::Error(text) = connection.receive()? {
+                    bail!("the authentication has failed: {}", escaped(&text));
+                }
+            }
+            Ok(connection)
+        };
+        log_in().map_err(|error| anyhow!("cannot connect to {}: {error}", self.name()))
+    }
+
+    fn open(&self, connect_max: Duration, read_max: Duration) -> std::io::Result<ServerConnection> {
+        ServerConnection::open(
+            &self.address,
+            self.authority.as_deref(),
+            connect_max,
+            read_max,
+        )
     }
 }
 
@@ -244,8 +206,7 @@ fn text_of(path: &Path) -> anyhow::Result<String> {
 
 const INVALID_URL: &str = "the URL is invalid: write redis://[USER:PASSWORD@]HOST[:PORT], or rediss:// for TLS, and \
     percent-encode special characters in the password";
-/// How the client library reports the first byte of a TLS alert, where it expects a reply.
-const TLS_ALERT: &str = "Unexpected `21`";
+
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const IMPATIENT_TIMEOUT: Duration = Duration::from_secs(3);

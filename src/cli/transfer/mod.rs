@@ -12,7 +12,6 @@ mod import;
 mod key_copy;
 mod login;
 mod progress;
-mod raw_connection;
 mod ring_history;
 mod ring_watch;
 mod scope;

@@ -3,22 +3,24 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::cli::redis::ServerConnection;
 use anyhow::{Context, anyhow};
-use redis::{FromRedisValue, Value};
 use thiserror::Error;
 use tokio::time::Instant;
 
 use super::fingerprint::Precision;
 use super::key_copy::{BATCH_KEYS, SizeLimits, encoded};
 use super::login::ServerLogin;
+use crate::cli::redis::FromReply;
 use quorate_core::model::Backoff;
+use quorate_core::resp::Reply;
 use quorate_core::text::escaped;
 use quorate_env::{Clock, SystemClock};
 
 /// An open connection. If the server has closed it while it was idle, it is opened again.
 pub(super) struct RespClient {
     pub(super) login: ServerLogin,
-    connection: redis::Connection,
+    connection: ServerConnection,
     /// How many were opened. A new one has no `WATCH`.
     pub(super) connections: u64,
     used_at: Instant,
@@ -85,14 +87,14 @@ impl RespClient {
     }
 
     /// Returns one reply for each command, error replies included.
-    pub(super) fn pipeline(&mut self, commands: &[impl AsRef<[u8]>]) -> anyhow::Result<Vec<Value>> {
+    pub(super) fn pipeline(&mut self, commands: &[impl AsRef<[u8]>]) -> anyhow::Result<Vec<Reply>> {
         if !commands.is_empty() {
             self.reopen_if_closed()?;
         }
         self.exchange(commands)
     }
 
-    fn exchange(&mut self, commands: &[impl AsRef<[u8]>]) -> anyhow::Result<Vec<Value>> {
+    fn exchange(&mut self, commands: &[impl AsRef<[u8]>]) -> anyhow::Result<Vec<Reply>> {
         let lost = |error| anyhow!("the connection to {} failed: {error}", self.name);
         let mut replies = Vec::with_capacity(commands.len());
         for part in commands.chunks(BATCH_KEYS) {
@@ -100,12 +102,12 @@ impl RespClient {
             for (place, command) in part.iter().enumerate() {
                 buffer.extend_from_slice(command.as_ref());
                 if buffer.len() >= SEND_BYTES || place + 1 == part.len() {
-                    self.connection.send_packed_command(&buffer).map_err(lost)?;
+                    self.connection.send(&buffer).map_err(lost)?;
                     buffer.clear();
                 }
             }
             for _ in part {
-                replies.push(self.connection.recv_response().map_err(lost)?);
+                replies.push(self.connection.receive().map_err(lost)?);
             }
             self.used_at = SystemClock.monotonic();
         }
@@ -113,13 +115,13 @@ impl RespClient {
     }
 
     /// Runs two reads at a time, with no write between them unless the server refuses that transaction.
-    pub(super) fn read_pairs(&mut self, pairs: &[[Vec<u8>; 2]]) -> anyhow::Result<Vec<[Value; 2]>> {
+    pub(super) fn read_pairs(&mut self, pairs: &[[Vec<u8>; 2]]) -> anyhow::Result<Vec<[Reply; 2]>> {
         let mut replies = vec![None; pairs.len()];
         let multi = encoded(&[b"MULTI"]);
         let exec = encoded(&[b"EXEC"]);
         if self.has_transactions.is_none() {
             let reply = self.pipeline(&[&multi, &exec])?.pop();
-            self.has_transactions = Some(matches!(reply, Some(Value::Array(_))));
+            self.has_transactions = Some(matches!(reply, Some(Reply::Array(_))));
         }
         if self.has_transactions == Some(true) {
             let commands = pairs
@@ -141,12 +143,12 @@ impl RespClient {
     }
 
     /// Returns the reply, which may be an error reply.
-    pub(super) fn call(&mut self, words: &[&[u8]]) -> anyhow::Result<Value> {
+    pub(super) fn call(&mut self, words: &[&[u8]]) -> anyhow::Result<Reply> {
         Ok(self.pipeline(&[encoded(words)])?.remove(0))
     }
 
     /// Runs a command that is safe to repeat, with retries.
-    pub(super) fn query<T: FromRedisValue>(&mut self, words: &[&[u8]]) -> anyhow::Result<T> {
+    pub(super) fn query<T: FromReply>(&mut self, words: &[&[u8]]) -> anyhow::Result<T> {
         let reply = with_retries(|| parsed(self.call(words)?));
         reply.with_context(|| format!("{} failed on {}", words[0].escape_ascii(), self.name))
     }
@@ -180,9 +182,9 @@ impl RespClient {
 
     /// What `INFO` would say, as far as commands show it that a read-only user may run.
     fn infer_info(&mut self) -> anyhow::Result<String> {
-        let hello: Vec<(String, Value)> = parsed(self.call(&[b"HELLO", b"2"])?).unwrap_or_default();
-        let field =
-            |name: &str| parsed::<String>(hello.iter().find(|pair| pair.0 == name)?.1.clone()).ok();
+        let hello: BTreeMap<String, Reply> =
+            parsed(self.call(&[b"HELLO", b"2"])?).unwrap_or_default();
+        let field = |name: &str| parsed::<String>(hello.get(name)?.clone()).ok();
         let mode = field("mode");
         let is_cluster = match &mode {
             Some(mode) => mode == "cluster",
@@ -280,13 +282,13 @@ impl RespClient {
 }
 
 /// The two replies in that of `EXEC`, or its temporary error twice. `None`: the commands must run outside a transaction.
-fn executed(reply: Value) -> Option<[Value; 2]> {
-    let is_refused = |reply: &Value| {
+fn executed(reply: Reply) -> Option<[Reply; 2]> {
+    let is_refused = |reply: &Reply| {
         ServerRefusal::of(reply)
             .is_some_and(|refusal| !refusal.is_temporary() && refusal.code != "WRONGTYPE")
     };
     match reply {
-        Value::Array(pair) if !pair.iter().any(is_refused) => pair.try_into().ok(),
+        Reply::Array(pair) if !pair.iter().any(is_refused) => pair.try_into().ok(),
         reply => ServerRefusal::of(&reply)?
             .is_temporary()
             .then(|| [reply.clone(), reply]),
@@ -309,14 +311,12 @@ impl ServerRefusal {
         }
     }
 
-    pub(super) fn of(reply: &Value) -> Option<Self> {
-        let Value::ServerError(error) = reply else {
+    pub(super) fn of(reply: &Reply) -> Option<Self> {
+        let Reply::Error(error) = reply else {
             return None;
         };
-        Some(Self {
-            code: error.code().to_owned(),
-            text: error.details().unwrap_or_default().to_owned(),
-        })
+        let (code, text) = error.split_once(' ').unwrap_or((error, ""));
+        Some(Self::new(code, text))
     }
 
     pub(super) fn is_too_big(&self) -> bool {
@@ -341,14 +341,11 @@ impl ServerRefusal {
 }
 
 /// Converts a reply. An error reply becomes a [`ServerRefusal`].
-pub(super) fn parsed<T: FromRedisValue>(reply: Value) -> anyhow::Result<T> {
+pub(super) fn parsed<T: FromReply>(reply: Reply) -> anyhow::Result<T> {
     if let Some(refusal) = ServerRefusal::of(&reply) {
         return Err(refusal.into());
     }
-    // The library's message would quote the stored value.
-    T::from_redis_value(reply)
-        .ok()
-        .context("the reply has an unexpected form")
+    T::of(reply).context("the reply has an unexpected form")
 }
 
 /// Repeats an action while the server refuses it for a temporary reason, for about ten seconds.

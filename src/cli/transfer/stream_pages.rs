@@ -6,12 +6,13 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
-use redis::{FromRedisValue, Value};
 
 use super::key_copy::{KeyCopy, PAGE_BYTES, PageLength, encoded};
 use super::server::{RespClient, ServerRefusal, parsed, with_retries};
 use super::stream_copy::{Counters, ENTRY_BYTES_MIN, PendingDelivery, StreamCopy};
+use crate::cli::redis::FromReply;
 use quorate_core::model::EntryId;
+use quorate_core::resp::Reply;
 use quorate_env::{Clock, SystemClock};
 
 /// Reads one stream.
@@ -105,8 +106,8 @@ impl<'a> StreamPages<'a> {
         let Ok(mut facts) = Facts::of(reply) else {
             return Ok(false);
         };
-        let entries: Vec<Value> = facts.take("entries")?;
-        let groups = facts.take::<Vec<Value>>("groups")?.into_iter();
+        let entries: Vec<Reply> = facts.take("entries")?;
+        let groups = facts.take::<Vec<Reply>>("groups")?.into_iter();
         let mut groups = groups.map(Facts::of).collect::<anyhow::Result<Vec<_>>>()?;
         let mut is_whole = entries.len() == facts.take::<usize>("length")?;
         for group in &mut groups {
@@ -126,7 +127,7 @@ impl<'a> StreamPages<'a> {
     }
 
     fn read_groups(&mut self) -> anyhow::Result<bool> {
-        let groups: Vec<Value> = self.ask(&[b"XINFO", b"GROUPS", self.key])?;
+        let groups: Vec<Reply> = self.ask(&[b"XINFO", b"GROUPS", self.key])?;
         self.stream.counters = self.read_counters()?;
         for group in groups {
             let name = self.add_group(&mut Facts::of(group)?)?;
@@ -179,7 +180,7 @@ impl<'a> StreamPages<'a> {
         Ok(())
     }
 
-    fn add_entries(&mut self, entries: Vec<Value>) -> anyhow::Result<Page> {
+    fn add_entries(&mut self, entries: Vec<Reply>) -> anyhow::Result<Page> {
         let mut page = Page::default();
         for entry in entries {
             let (id, fields): (String, Vec<Vec<u8>>) = parsed(entry)?;
@@ -199,7 +200,7 @@ impl<'a> StreamPages<'a> {
         Ok(name)
     }
 
-    fn add_consumers(&mut self, consumers: Vec<Value>) -> anyhow::Result<()> {
+    fn add_consumers(&mut self, consumers: Vec<Reply>) -> anyhow::Result<()> {
         for consumer in consumers {
             let name: Vec<u8> = Facts::of(consumer)?.take("name")?;
             self.stream.add_consumer(&name);
@@ -210,7 +211,7 @@ impl<'a> StreamPages<'a> {
     /// `delivered_at` turns the time of a row into Unix time.
     fn add_pending(
         &mut self,
-        rows: Vec<Value>,
+        rows: Vec<Reply>,
         delivered_at: impl Fn(i64) -> u64,
     ) -> anyhow::Result<Page> {
         let mut page = Page::default();
@@ -235,12 +236,12 @@ impl<'a> StreamPages<'a> {
     }
 
     /// One refused page must not begin the whole stream again.
-    fn ask<T: FromRedisValue>(&mut self, words: &[&[u8]]) -> anyhow::Result<T> {
+    fn ask<T: FromReply>(&mut self, words: &[&[u8]]) -> anyhow::Result<T> {
         with_retries(|| parsed(self.server.call(words)?))
     }
 
     /// Also returns the server's Unix time in milliseconds, or this machine's if the user may not run `TIME`.
-    fn ask_with_time(&mut self, command: &[u8]) -> anyhow::Result<(Vec<Value>, u64)> {
+    fn ask_with_time(&mut self, command: &[u8]) -> anyhow::Result<(Vec<Reply>, u64)> {
         let mut replies = self.server.pipeline(&[command, &encoded(&[b"TIME"])])?;
         let time = parsed::<(u64, u64)>(replies.remove(1));
         let now = time.map_or_else(
@@ -269,16 +270,16 @@ impl Page {
 }
 
 /// A reply with named parts.
-struct Facts(BTreeMap<String, Value>);
+struct Facts(BTreeMap<String, Reply>);
 
 impl Facts {
-    fn of(reply: Value) -> anyhow::Result<Self> {
+    fn of(reply: Reply) -> anyhow::Result<Self> {
         parsed(reply).map(Self)
     }
 
     /// A part that is missing is nil.
-    fn take<T: FromRedisValue>(&mut self, name: &str) -> anyhow::Result<T> {
-        parsed(self.0.remove(name).unwrap_or(Value::Nil))
+    fn take<T: FromReply>(&mut self, name: &str) -> anyhow::Result<T> {
+        parsed(self.0.remove(name).unwrap_or(Reply::Null))
     }
 
     fn counters(&mut self) -> anyhow::Result<Counters> {

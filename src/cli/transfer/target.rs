@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, bail, ensure};
-use redis::Value;
 
 use super::key_copy::{BATCH_BYTES, BATCH_KEYS, DATABASES, KeyCopy, Scanned, Verb};
 use super::login::NodeAccess;
@@ -11,6 +10,7 @@ use super::progress::TransferProgress;
 use super::scope::{Key, quoted};
 use super::server::{RespClient, ServerRefusal, with_retries};
 use super::stream_copy::{claimed_ids, drop_placeholders};
+use quorate_core::resp::Reply;
 use quorate_env::{Clock, SystemClock};
 
 /// The cluster that an import writes to.
@@ -211,7 +211,7 @@ impl Pipeline {
         for ((place, claims), reply) in self.purposes.into_iter().zip(replies) {
             let refusal = match (&reply, claims) {
                 // A node of 0.3.0 passes over an entry for which it has no room.
-                (Value::Array(claimed), Some(claims)) if claimed.len() < claims => Some(
+                (Reply::Array(claimed), Some(claims)) if claimed.len() < claims => Some(
                     ServerRefusal::new("TOOBIG", "there is no room for all pending entries"),
                 ),
                 _ => ServerRefusal::of(&reply),

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use redis::Value;
 
 use super::completeness::{Incomplete, wait_until_complete};
 use super::login::ServerLogin;
 use super::server::{RespClient, parsed};
+use quorate_core::resp::Reply;
 use quorate_core::text::{HostPort, excerpt};
 use quorate_front::resp_server::slot_of;
 
@@ -213,7 +213,7 @@ fn ask_sentinel(
 fn ask_cluster(node: &mut RespClient, login: &ServerLogin) -> anyhow::Result<Opinion> {
     let mut primaries = BTreeMap::<String, Primary>::new();
     let mut others = Vec::new();
-    let ranges: Vec<Vec<Value>> = node.query(&[b"CLUSTER", b"SLOTS"])?;
+    let ranges: Vec<Vec<Reply>> = node.query(&[b"CLUSTER", b"SLOTS"])?;
     for range in ranges {
         let [first, last, holders @ ..] = &range[..] else {
             bail!("a slot has no primary");
@@ -253,9 +253,9 @@ fn ask_cluster(node: &mut RespClient, login: &ServerLogin) -> anyhow::Result<Opi
 }
 
 /// The address and the ID of a node in the reply to `CLUSTER SLOTS`.
-fn cluster_node(reply: Value) -> anyhow::Result<(HostPort, Option<String>)> {
-    let mut facts = parsed::<Vec<Value>>(reply)?.into_iter();
-    let mut next = || facts.next().unwrap_or(Value::Nil);
+fn cluster_node(reply: Reply) -> anyhow::Result<(HostPort, Option<String>)> {
+    let mut facts = parsed::<Vec<Reply>>(reply)?.into_iter();
+    let mut next = || facts.next().unwrap_or(Reply::Null);
     let host = parsed::<Option<String>>(next())?.unwrap_or_default();
     let port = parsed(next()).context("a primary has no address")?;
     Ok((HostPort { host, port }, parsed(next())?))

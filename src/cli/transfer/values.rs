@@ -1,7 +1,6 @@
 //! Reads values and their expiry from a server: small ones in pipelines, large ones in pages.
 
 use anyhow::{Context, bail, ensure};
-use redis::Value;
 use thiserror::Error;
 
 use super::fingerprint::Fingerprint;
@@ -13,6 +12,7 @@ use super::scope::{Key, quoted};
 use super::server::{RespClient, ServerRefusal, parsed, with_retries};
 use super::stream_pages::{StreamPages, StreamRead};
 use quorate_core::model::Kind;
+use quorate_core::resp::Reply;
 use quorate_core::text::excerpt;
 use quorate_env::{Clock, SystemClock};
 
@@ -111,12 +111,12 @@ impl<'a> ValueReader<'a> {
     /// Visits the entries of `QUORATE EXPORT` that have their values. Returns the other keys.
     fn take_records(
         &self,
-        entries: Vec<Vec<Value>>,
+        entries: Vec<Vec<Reply>>,
         visit: &mut Visit<'_>,
     ) -> anyhow::Result<Items> {
         let mut left = Items::new();
         for entry in entries {
-            let [key, name, expiry, value] = match <[Value; 4]>::try_from(entry) {
+            let [key, name, expiry, value] = match <[Reply; 4]>::try_from(entry) {
                 Ok(record) => record,
                 Err(key) => {
                     left.push(parsed(
@@ -285,7 +285,7 @@ impl<'a> ValueReader<'a> {
         let mut previous = None;
         for _ in 0..LIST_READS_MAX {
             let mut copy = KeyCopy::new(self.database, key);
-            let is_watched = self.server.call(&[b"WATCH", key])? == Value::Okay;
+            let is_watched = self.server.call(&[b"WATCH", key])? == Reply::Simple("OK".to_owned());
             let connection = self.server.connections;
             let extent = self.read_pages(&mut copy, shape)?;
             let is_unchanged = is_watched && self.end_watch()?;
@@ -415,7 +415,7 @@ impl<'a> ValueReader<'a> {
     fn end_watch(&mut self) -> anyhow::Result<bool> {
         let commands = [&b"MULTI"[..], b"EXEC"].map(|name| encoded(&[name]));
         let reply = self.server.pipeline(&commands)?.pop();
-        Ok(matches!(reply, Some(Value::Array(_))))
+        Ok(matches!(reply, Some(Reply::Array(_))))
     }
 
     fn read_with_expiry(&self, key: &[u8], shape: &Shape) -> [Vec<u8>; 2] {
@@ -479,7 +479,7 @@ impl Shape {
     }
 
     /// Adds the commands for some items. A string's expiry must be known by now.
-    fn add(&self, copy: &mut KeyCopy, items: Items, details: Option<Value>) -> anyhow::Result<()> {
+    fn add(&self, copy: &mut KeyCopy, items: Items, details: Option<Reply>) -> anyhow::Result<()> {
         if self.verb == Verb::Set {
             return add_string(copy, items, details);
         }
@@ -505,7 +505,7 @@ impl Shape {
 fn add_string(
     copy: &mut KeyCopy,
     mut values: Items,
-    siblings: Option<Value>,
+    siblings: Option<Reply>,
 ) -> anyhow::Result<()> {
     if let Some(reply) = siblings {
         match ServerRefusal::of(&reply) {
@@ -519,10 +519,10 @@ fn add_string(
     Ok(())
 }
 
-fn items_of(reply: Value) -> anyhow::Result<Items> {
+fn items_of(reply: Reply) -> anyhow::Result<Items> {
     match reply {
-        Value::BulkString(value) => Ok(vec![value]),
-        Value::Nil => Ok(Items::new()),
+        Reply::Bulk(value) => Ok(vec![value]),
+        Reply::Null => Ok(Items::new()),
         other => parsed(other),
     }
 }

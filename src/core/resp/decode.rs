@@ -1,5 +1,7 @@
 //! Replies as a client receives them, in RESP2 and RESP3.
 
+use std::io::{self, BufRead, Read};
+
 use thiserror::Error;
 
 use super::parser::integer;
@@ -34,6 +36,9 @@ pub enum ReplyError {
     /// A length or number is invalid.
     #[error("a reply has an invalid length or number")]
     Number,
+    /// A line does not end.
+    #[error("a line of a reply is too long")]
+    Line,
     /// Replies are nested too deeply.
     #[error("a reply is nested too deeply")]
     Depth,
@@ -42,59 +47,79 @@ pub enum ReplyError {
 /// The first reply in the input, and its length; `None`: it is incomplete.
 pub fn decode(input: &[u8]) -> Result<Option<(Reply, usize)>, ReplyError> {
     let mut rest = input;
-    let reply = take(&mut rest, DEPTH_MAX)?;
-    Ok(reply.map(|reply| (reply, input.len() - rest.len())))
+    match read_reply(&mut rest) {
+        Ok(reply) => Ok(Some((reply, input.len() - rest.len()))),
+        Err(error) => error.downcast().map_or(Ok(None), Err),
+    }
 }
 
-fn take(rest: &mut &[u8], depth: usize) -> Result<Option<Reply>, ReplyError> {
+/// Reads the next reply from a stream. If it is invalid, the error contains a [`ReplyError`].
+pub fn read_reply(input: &mut dyn BufRead) -> io::Result<Reply> {
+    take(input, &mut Vec::new(), DEPTH_MAX)
+}
+
+impl From<ReplyError> for io::Error {
+    fn from(error: ReplyError) -> Self {
+        Self::new(io::ErrorKind::InvalidData, error)
+    }
+}
+
+fn take(input: &mut dyn BufRead, line: &mut Vec<u8>, depth: usize) -> io::Result<Reply> {
     let depth = depth.checked_sub(1).ok_or(ReplyError::Depth)?;
-    let Some(end) = rest.windows(2).position(|pair| pair == b"\r\n") else {
-        return Ok(None);
-    };
-    let line = &rest[..end];
-    let after = &rest[end + 2..];
-    let Some((&kind, text)) = line.split_first() else {
-        return Err(ReplyError::Kind('\r'));
-    };
-    *rest = after;
+    let mut kind = [0];
+    input.read_exact(&mut kind)?;
+    let [kind] = kind;
+    // At once, because what speaks another protocol may never end a line.
+    if !b"+-:,#_$=!*~>%".contains(&kind) {
+        return Err(ReplyError::Kind(char::from(kind)).into());
+    }
+    line.clear();
+    while !line.ends_with(b"\r\n") {
+        if line.len() >= LINE_BYTES_MAX {
+            return Err(ReplyError::Line.into());
+        }
+        if Read::take(&mut *input, (LINE_BYTES_MAX - line.len()) as u64).read_until(b'\n', line)?
+            == 0
+        {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+    let text = &line[..line.len() - 2];
     let lossy = || String::from_utf8_lossy(text).into_owned();
     let number = || integer(text).ok_or(ReplyError::Number);
-    Ok(Some(match kind {
+    Ok(match kind {
         b'+' => Reply::Simple(lossy()),
         b'-' => Reply::Error(lossy()),
         b':' => Reply::Integer(number()?),
         b',' => Reply::Double(lossy().parse().map_err(|_| ReplyError::Number)?),
         b'#' => Reply::Boolean(text == b"t"),
         b'_' => Reply::Null,
-        b'$' | b'=' | b'!' | b'*' | b'~' | b'>' | b'%' if number()? < 0 => Reply::Null,
+        _ if number()? < 0 => Reply::Null,
         b'$' | b'=' | b'!' => {
-            let length = usize::try_from(number()?).map_err(|_| ReplyError::Number)?;
-            if rest.len() < length.saturating_add(2) {
-                return Ok(None);
-            }
-            let bytes = &rest[..length];
-            *rest = &rest[length + 2..];
+            let length = number()?.unsigned_abs();
+            // Beyond a short length, memory is taken only as the bytes arrive.
+            let mut bytes = Vec::with_capacity(length.min(TRUSTED_BYTES_MAX) as usize);
+            Read::take(&mut *input, length).read_to_end(&mut bytes)?;
+            input.read_exact(&mut [0; 2])?;
             match kind {
-                b'!' => Reply::Error(String::from_utf8_lossy(bytes).into_owned()),
+                b'!' => Reply::Error(String::from_utf8_lossy(&bytes).into_owned()),
                 b'=' => Reply::Bulk(bytes.get(4..).unwrap_or_default().to_vec()),
-                _ => Reply::Bulk(bytes.to_vec()),
+                _ => Reply::Bulk(bytes),
             }
         }
-        b'*' | b'~' | b'>' | b'%' => {
+        _ => {
             let count = number()?.saturating_mul(if kind == b'%' { 2 } else { 1 });
-            let mut items = Vec::new();
-            for _ in 0..count {
-                let Some(item) = take(rest, depth)? else {
-                    return Ok(None);
-                };
-                items.push(item);
-            }
-            Reply::Array(items)
+            Reply::Array(
+                (0..count)
+                    .map(|_| take(input, line, depth))
+                    .collect::<Result<_, _>>()?,
+            )
         }
-        other => return Err(ReplyError::Kind(char::from(other))),
-    }))
+    })
 }
 
+const LINE_BYTES_MAX: usize = 64 << 20;
+const TRUSTED_BYTES_MAX: u64 = 4096;
 /// No command has replies that are nested so deeply.
 const DEPTH_MAX: usize = 128;
 

@@ -11,7 +11,7 @@ mod reply;
 mod short;
 
 pub use args::{Args, KeptRequest};
-pub use decode::{Reply, ReplyError, decode};
+pub use decode::{Reply, ReplyError, decode, read_reply};
 pub use parser::{Limits, Parsed, Parser, ProtocolError, integer};
 pub use queue::{QueueReader, Received, RequestQueue};
 pub use reply::{Encoder, ErrorSink, Protocol};

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use redis::Value;
-
 use super::repairs::{RepairState, Repairs};
 use super::stream::StreamWrite;
 use crate::cli::transfer::key_copy::{BATCH_BYTES, BATCH_KEYS, encoded};
 use crate::cli::transfer::scope::Key;
 use crate::cli::transfer::server::{RespClient, ServerRefusal};
+use quorate_core::resp::Reply;
 use quorate_env::{Clock, SystemClock};
 
 /// Commands in the order of the stream. Each is sent once.
@@ -97,7 +96,7 @@ impl WriteBatch {
 }
 
 /// Sends commands of one database, those of a transaction in `MULTI`. Returns a reply for each.
-fn exchange(commands: &[Command], node: &mut RespClient) -> anyhow::Result<Vec<Value>> {
+fn exchange(commands: &[Command], node: &mut RespClient) -> anyhow::Result<Vec<Reply>> {
     node.select(commands[0].database)?;
     let [multi, exec] = [&b"MULTI"[..], b"EXEC"].map(|name| encoded(&[name]));
     let groups = || commands.chunk_by(|one, other| one.group == other.group);
@@ -116,8 +115,8 @@ fn exchange(commands: &[Command], node: &mut RespClient) -> anyhow::Result<Vec<V
             continue;
         }
         match received.nth(group.len() + 1) {
-            Some(Value::Array(each)) if each.len() == group.len() => replies.extend(each),
-            Some(refusal @ Value::ServerError(_)) => {
+            Some(Reply::Array(each)) if each.len() == group.len() => replies.extend(each),
+            Some(refusal @ Reply::Error(_)) => {
                 replies.extend(std::iter::repeat_n(refusal, group.len()));
             }
             _ => anyhow::bail!("the reply to EXEC has an unexpected form"),

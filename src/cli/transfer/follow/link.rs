@@ -12,10 +12,10 @@ use tokio::time::Instant;
 
 use super::fatal::Fatal;
 use super::spool::Spool;
+use crate::cli::redis::RawConnection;
 use crate::cli::transfer::files::SavedKeys;
 use crate::cli::transfer::key_copy::encoded;
 use crate::cli::transfer::login::ServerLogin;
-use crate::cli::transfer::raw_connection::RawConnection;
 use quorate_core::model::lock;
 use quorate_core::text::excerpt;
 use quorate_env::{Clock, SystemClock};
@@ -237,7 +237,7 @@ impl<'a> Primary<'a> {
     fn log_in(login: &ServerLogin, has_moved: &'a AtomicBool) -> anyhow::Result<Self> {
         let mut primary = Self {
             has_moved,
-            input: BufReader::with_capacity(BUFFER_BYTES, login.connect_raw(POLL)?),
+            input: login.connect_raw(POLL)?.0,
             heard_at: SystemClock.monotonic(),
         };
         if let Some(auth) = login.auth() {
@@ -365,6 +365,6 @@ const POLL: Duration = Duration::from_millis(100);
 /// A primary sends a `PING` every ten seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
-const BUFFER_BYTES: usize = 256 << 10;
+
 const LINE_BYTES_MAX: usize = 4 << 10;
 const MARK_BYTES: usize = 40;

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use redis::Value;
-
 use super::link::Link;
 use super::standing::{Position, Standing};
 use super::stream::StreamWrite;
@@ -11,6 +9,7 @@ use crate::cli::transfer::fingerprint::Precision;
 use crate::cli::transfer::key_copy::encoded;
 use crate::cli::transfer::scope::Key;
 use crate::cli::transfer::server::{RespClient, parsed};
+use quorate_core::resp::Reply;
 use quorate_env::{Clock, SystemClock};
 
 /// Connects when it is first used, and again after a failover.
@@ -98,8 +97,8 @@ impl<'a> SourceReader<'a> {
 }
 
 /// The place of a command's key, if this reply to `COMMAND INFO` says that it always has exactly one.
-fn only_key(info: Value) -> Option<usize> {
-    let facts = parsed::<Vec<Vec<Value>>>(info).ok()?.pop()?;
+fn only_key(info: Reply) -> Option<usize> {
+    let facts = parsed::<Vec<Vec<Reply>>>(info).ok()?.pop()?;
     let flags: Vec<String> = parsed(facts.get(2)?.clone()).ok()?;
     let [first, last] = [3, 4].map(|place| parsed::<usize>(facts.get(place)?.clone()).ok());
     first.filter(|first| {
