@@ -131,7 +131,8 @@ impl ByteBudget {
 
     /// Returns bytes that [`Self::add`] has counted.
     pub fn release(&self, bytes: usize) {
-        self.taken.fetch_sub(bytes, Ordering::Relaxed);
+        let taken = self.taken.fetch_sub(bytes, Ordering::Relaxed);
+        debug_assert!(taken >= bytes, "no more is returned than was taken");
     }
 
     /// The bytes that are taken.

@@ -134,6 +134,10 @@ impl Catalog {
         let database = Database::split(record.key()).0;
         let hash = self.hasher.hash(record.key());
         self.count(database, hash, Span::of(record), -1);
+        debug_assert!(
+            self.records > 0,
+            "each record is counted before it is removed"
+        );
         self.records = self.records.saturating_sub(1);
         let all = self.records;
         if let Some(shelf) = self.shelf(database) {

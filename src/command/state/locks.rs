@@ -59,6 +59,18 @@ struct Decision {
 
 impl Step {
     pub(crate) fn apply(&self, state: &mut State, context: Context<'_>) -> Reply {
+        let holder = state.lock().map(|lock| lock.id);
+        let reply = self.take(state, context);
+        let unlocks =
+            matches!(self, Self::Unlock(id, _) | Self::UnlockAndShow(id, _) if holder == Some(*id));
+        assert!(
+            holder.is_none() || unlocks || state.lock().map(|lock| lock.id) == holder,
+            "only its transaction ends a lock"
+        );
+        reply
+    }
+
+    fn take(&self, state: &mut State, context: Context<'_>) -> Reply {
         let reply = match self {
             Self::Replay(write) => return state.replay(write, context.now),
             Self::Evaluate(calls) => return calls.apply(state, context),
@@ -204,6 +216,12 @@ fn write_decision(
     writes: Option<Vec<(Bytes, Write)>>,
     now: Millis,
 ) -> Decision {
+    let is_finish = writes.as_ref().is_some_and(Vec::is_empty);
+    debug_assert!(
+        decision(state)
+            .is_none_or(|last| last.number < number || (is_finish && last.is_of(number))),
+        "a transaction is decided once"
+    );
     let decision = Decision { number, writes };
     let mut value = Vec::new();
     encode(&decision, &mut value);

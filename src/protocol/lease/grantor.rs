@@ -255,6 +255,10 @@ impl Grantor {
             key.last_recall = self.last_recall;
             count += 1;
         }
+        debug_assert!(
+            self.open_until(key_hash, now) <= Some(self.open_until),
+            "writers wait for every recall"
+        );
         count
     }
 
@@ -381,6 +385,20 @@ impl Grantor {
 
     /// Frees what has run out.
     pub fn sweep(&mut self, now: Uptime) {
+        assert_eq!(
+            self.of_holders.len(),
+            self.sessions.len(),
+            "each holder has one session"
+        );
+        debug_assert!(
+            now < self.open_until
+                || self
+                    .keys
+                    .keys()
+                    .all(|hash| self.open_until(*hash, now).is_none()),
+            "a grantor with an open recall is not calm"
+        );
+        let counted = self.entries;
         self.sessions
             .retain(|_, session| now < session.until + GRANT_AT_HOME);
         self.of_holders
@@ -399,6 +417,10 @@ impl Grantor {
             self.first_expiry = earlier(self.first_expiry, key.expires_at);
             !key.grants.is_empty()
         });
+        assert!(
+            self.entries <= counted,
+            "the memory of every grant and recall is counted"
+        );
         self.keys.shrink_to(2 * self.keys.len());
     }
 

@@ -103,6 +103,11 @@ impl Store {
         if !group.promises.promise(key.hash, ballot, now.millis()) {
             return Promised::Full;
         }
+        debug_assert_eq!(
+            group.promises.of(key.hash),
+            Some(ballot),
+            "a promise is kept before it is shown"
+        );
         let found = self.use_in(group, key);
         let (lineage, mut scope) = group.lineage(key, held, forgotten);
         scope.has_rival = earlier.is_some_and(|earlier| earlier.node != ballot.node);
@@ -345,6 +350,10 @@ impl Store {
             }
             Applied::Promised { ballot: by } => return Accepted::Refused { by },
         }
+        debug_assert!(
+            group.promises.of(key.hash) <= Some(ballot),
+            "nothing is accepted below a promise"
+        );
         let now = now.millis();
         group
             .promises
