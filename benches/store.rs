@@ -1,11 +1,10 @@
 //! Measures the cost of one write to the store: `cargo bench --bench store`.
 //!
 //! Creates and overwrites keys of 16 bytes with values of 100, in 4,096 partitions. Count instructions
-//! with `perf`; to see how many of them the digests take, build it again without digests:
+//! with `perf`:
 //!
 //! ```text
 //! perf stat -e instructions:u cargo bench --bench store
-//! RUSTFLAGS="--cfg quorate_no_digest" cargo bench --bench store
 //! ```
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints")]

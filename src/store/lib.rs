@@ -528,20 +528,17 @@ impl Store {
         })
     }
 
-    /// Updates the digest when one plain record replaces another. (The `cfg` is for measuring the cost
-    /// of digests: benches/store.rs.)
+    /// Updates the digest when one plain record replaces another.
     #[inline]
     fn overwrite(&self, digests: &mut Digests, key: HashedKey<'_>, old: Version, new: Version) {
-        if !cfg!(quorate_no_digest) {
-            let digest = |of| self.hasher.digest_of_write(key.hash, of);
-            let epoch = Epoch::of(new.hlc.millis());
-            digests.overwrite(
-                place_in_group(key.partition),
-                epoch,
-                digest(old),
-                digest(new),
-            );
-        }
+        let digest = |of| self.hasher.digest_of_write(key.hash, of);
+        let epoch = Epoch::of(new.hlc.millis());
+        digests.overwrite(
+            place_in_group(key.partition),
+            epoch,
+            digest(old),
+            digest(new),
+        );
     }
 
     fn prior(&self, packed: Packed<'_>, now: Millis) -> Prior {
