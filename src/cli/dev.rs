@@ -151,6 +151,9 @@ pub fn run(args: &DevArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     // Absolute, so that the paths in the configurations work from any directory.
     let dir = std::path::absolute(&args.dir)?;
     args.check()?;
+    if let Some(note) = super::UNOPTIMISED {
+        writeln!(out, "note: {note}")?;
+    }
     let planned: anyhow::Result<Vec<_>> = (0..args.processes())
         .map(|number| plan(args, &dir, number))
         .collect();

@@ -235,3 +235,12 @@ fn usage(error: &clap::Error) -> ExitCode {
 
 /// `EX_CONFIG` of sysexits.h.
 const WRONG_CONFIGURATION: u8 = 78;
+
+/// What `dev`, `run` and `bench` say first if the program was built without optimisation.
+const UNOPTIMISED: Option<&str> = if cfg!(unoptimised) {
+    Some(
+        "this program is not optimised, and several times slower than one that is built with `cargo build --release`",
+    )
+} else {
+    None
+};

@@ -237,6 +237,9 @@ pub fn run(args: &RunArgs) -> anyhow::Result<()> {
     // Before the log starts a thread.
     limit_arenas();
     let log = Log::start(settings.log.as_str(), settings.log_format)?;
+    if let Some(note) = super::UNOPTIMISED {
+        info!("{note}");
+    }
     if settings.log_format == LogFormat::Json {
         std::panic::set_hook(Box::new(|panic| error!("{panic}")));
     }

@@ -75,7 +75,7 @@ impl Reader<'_> {
         match words[..] {
             // The steps `installed` and `quick` of CI run these.
             ["cargo", "install" | "test", ..] => return,
-            ["cargo", "run", "--release", "--", "dev"] => self.start(&["dev"], "--resp-port"),
+            ["cargo", "run", "--", "dev"] => self.start(&["dev"], "--resp-port"),
             ["quorate", "run", ..] => self.start(&words[1..], "--port"),
             ["quorate", "dev"] => self.start(&words[1..], "--resp-port"),
             ["quorate", ..] => expect(&mut command(self.dir, &words[1..].join(" ")), 0, output),
