@@ -31,7 +31,7 @@ impl NodeStatus {
                 self.uptime_s(),
             ),
             Metric::count(
-                "panics_total",
+                "panics",
                 "Panics that ended only a request or a connection",
                 self.env.tasks.panics().contained(),
             ),

@@ -232,7 +232,7 @@ const TOPICS: [(&str, &str); 11] = [
     ("Certificates", "certificate"),
     (
         "Process",
-        "process memory collection largest writes_out_of_memory evict floor build uptime",
+        "process memory collection largest writes_out_of_memory evict floor build uptime panics_",
     ),
     ("Deprecated names", ""),
 ];
