@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from launcher import server_command
 from network import Host
 
 RESP_PORT, QUIC_PORT, HTTP_PORT = 7379, 7479, 7579
@@ -120,10 +121,10 @@ def expect(host: Host, command: str, text: str) -> None:
 
 @contextlib.contextmanager
 def valkey_server(args: argparse.Namespace, host: Host, directory: Path, *options: str) -> Iterator[Server]:
-    command = [args.valkey, "--bind", host.address, "--port", str(RESP_PORT), "--protected-mode", "no", "--save", ""]
+    command = server_command(args.valkey, RESP_PORT, "--bind", host.address, "--protected-mode", "no", *options)
     log = directory / host.address / "valkey.log"
     log.parent.mkdir()
-    with running(host, [*command, "--repl-diskless-sync-delay", "0", *options], log) as process:
+    with running(host, command, log) as process:
         server = Server(host, process, log)
         server.until("PING", "PONG")
         yield server

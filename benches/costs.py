@@ -1,4 +1,4 @@
-"""Measures beside Valkey whether a command costs what it touches. docs/benchmarks.md has the results.
+"""Measures beside Valkey whether a command costs what it touches.
 
 Needs Linux with two processors, redis-py, redis-benchmark and valkey-server. The two sides of a ratio take turns, and
 each figure is the median of the turns.

@@ -1,7 +1,6 @@
 """Measures fill tokens and tags on three nodes. Needs Linux, redis-py, redis-benchmark and valkey-server."""
 
 import argparse
-import contextlib
 import itertools
 import random
 import socket
@@ -13,6 +12,7 @@ from functools import partial
 from statistics import median
 
 import redis
+from launcher import launched
 from nodes import Cluster, cluster
 from paired import in_turns, report
 
@@ -122,10 +122,7 @@ def source(args: argparse.Namespace, ring: Cluster) -> None:
                 pool.release(connection)
         return clients
 
-    with contextlib.ExitStack() as stack:
-        command = ["valkey-server", "--bind", "127.0.0.1", "--port", str(args.port - 1), "--save", ""]
-        stack.callback(stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL)).terminate)
-        time.sleep(1)
+    with launched("valkey-server", args.port - 1):
         valkey, nodes = connect([f"127.0.0.1:{args.port - 1}"]), connect(ring.addresses)
         cases: list[tuple[str, list[redis.Redis], Lookup]] = [
             ("Valkey, GET and SET", valkey, get_and_set),

@@ -1,4 +1,4 @@
-"""Measures nodes that are at their memory limit. docs/benchmarks.md says what each command shows.
+"""Measures nodes that are at their memory limit. README.md says what each command shows.
 
 Needs Linux and redis-py. `hit-ratio` also needs zstd, and uses redis-server, valkey-server and PyPI's libcachesim if
 they are there. `hits` needs valgrind.
@@ -19,6 +19,7 @@ import time
 from pathlib import Path
 
 import redis
+from launcher import launched
 from nodes import MIB, Load, cluster, resident_mib
 from results import record
 
@@ -153,26 +154,19 @@ def replay_on_nodes(args, options, count, mib):
 
 
 def replay_on_peer(args, options, server, policy, mib):
-    with tempfile.TemporaryDirectory() as directory:
-        command = [server, "--port", str(args.port), "--save", "", "--dir", directory, "--maxmemory-policy", policy]
-        process = subprocess.Popen([*command, "--maxmemory", f"{int(mib) - 20}mb"], stdout=subprocess.DEVNULL)
+    with launched(server, args.port, "--maxmemory-policy", policy, "--maxmemory", f"{int(mib) - 20}mb") as pid:
         client = redis.Redis(port=args.port)
-        time.sleep(1)
 
         def sample():
             # Its limit is not one of the resident size, so it is raised until that is reached.
-            info, resident = client.info(), resident_mib(process.pid)
+            info, resident = client.info(), resident_mib(pid)
             if resident < mib:
                 limit = info["used_memory"] + int((mib - resident) * MIB * 0.9)
                 client.config_set("maxmemory", max(limit, info["maxmemory"]))
             return info["evicted_keys"] > 0 and (client.dbsize(), resident)
 
-        try:
-            sample()
-            return replay(Load(args.program, [f"127.0.0.1:{args.port}"], options), sample)
-        finally:
-            process.terminate()
-            process.wait()
+        sample()
+        return replay(Load(args.program, [f"127.0.0.1:{args.port}"], options), sample)
 
 
 def simulated(path, keys):
@@ -274,23 +268,6 @@ def records(args):
             record(keys=keys, bytes=growth / keys - 16 - 100)
 
 
-def overload(args):
-    with cluster(args, 3, 256) as nodes:
-
-        def served():
-            return sum(nodes.metric('quorums_total{outcome="met"')), time.monotonic()
-
-        # Refused requests wait, so the goodput is taken from the nodes, in the middle of each load.
-        for connections, warm_up in [(50, 2), (5000, 3), (50, 0)]:
-            options = f"--ratio 0:1 --pipeline 16 --warmup 0s --connections {connections} --duration {warm_up + 5}s"
-            load = nodes.load(options)
-            time.sleep(warm_up)
-            before = served()
-            time.sleep(4)
-            count, seconds = (now - then for now, then in zip(served(), before, strict=True))
-            print(f"{connections} connections: {count / seconds:.0f}/s, {load.result()['failed']} refused")
-
-
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--program", default="target/release/quorate")
@@ -299,7 +276,7 @@ def main():
     parser.add_argument("--cgroup", type=Path, help="limit each node to 110 %% in a control group below this one")
     commands = parser.add_subparsers(required=True)
     parsers = {}
-    for run in (bound, cut, hit_ratio, speed, hits, stall, records, overload):
+    for run in (bound, cut, hit_ratio, speed, hits, stall, records):
         parsers[run] = commands.add_parser(run.__name__.replace("_", "-"))
         parsers[run].set_defaults(run=run)
     parsers[bound].add_argument("--value-size", type=int, default=100)

@@ -8,12 +8,12 @@ import argparse
 import contextlib
 import json
 import subprocess
-import tempfile
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from launcher import launched
 from nodes import Cluster, cluster
 
 MEMORY_MIB = 128
@@ -43,20 +43,6 @@ def wakeups(pid: int) -> int:
         with contextlib.suppress(OSError):
             count += int(status.read_text().split("\nvoluntary_ctxt_switches:")[1].split()[0])
     return count
-
-
-@contextlib.contextmanager
-def valkey(args: argparse.Namespace) -> Iterator[int]:
-    """The process ID of a server."""
-    with tempfile.TemporaryDirectory() as directory:
-        command = [args.valkey, "--bind", "127.0.0.1", "--port", str(args.port - 1), "--save", "", "--dir", directory]
-        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as server:
-            try:
-                if not any("Ready to accept" in line for line in server.stdout or []):
-                    raise SystemExit("Valkey did not start")
-                yield server.pid
-            finally:
-                server.terminate()
 
 
 def has_formed(ring: Cluster) -> bool:
@@ -128,7 +114,7 @@ def main() -> None:
     parser.add_argument("--patience", type=float, default=240, help="seconds that a ring may take to form")
     parser.add_argument("--port", type=int, default=23400, help="the first of 300 ports; Valkey takes the one before")
     args = parser.parse_args()
-    with valkey(args) as valkey_pid:
+    with launched(args.valkey, args.port - 1) as valkey_pid:
         for program in args.programs:
             report(args, program, valkey_pid)
 

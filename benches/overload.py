@@ -6,7 +6,6 @@ of it, each with one request at a time, while a bystander sends `INCR`s of other
 
 import argparse
 import contextlib
-import subprocess
 import threading
 import time
 from collections.abc import Iterator
@@ -15,6 +14,7 @@ from pathlib import Path
 
 import redis
 from chart import Row, bar_chart
+from launcher import launched
 from nodes import Load, cluster
 from results import record
 
@@ -97,14 +97,8 @@ def series(args: argparse.Namespace, name: str, addresses: list[str], size: int,
 @contextlib.contextmanager
 def valkey(args: argparse.Namespace) -> Iterator[list[str]]:
     port = args.port + 50
-    server = subprocess.Popen([args.valkey, "--port", str(port), "--save", ""], stdout=subprocess.PIPE, text=True)
-    try:
-        if server.stdout is None or not any("Ready to accept" in line for line in server.stdout):
-            raise SystemExit(f"{args.valkey} did not start")
+    with launched(args.valkey, port):
         yield [f"127.0.0.1:{port}"]
-    finally:
-        server.terminate()
-        server.wait()
 
 
 def main() -> None:

@@ -183,14 +183,14 @@ def transactions(args: argparse.Namespace) -> None:
             errors.update(outcomes)
             return commits / (time.monotonic() - start)
 
-        for title, fill, target in (
-            ("MULTI with a shared counter", shared_counter, ">= 10, no BUSY"),
-            ("100 SETs of 10,000 keys", shared_sets, ">= 5"),
-            ("100 SETs of a client's own keys", own_sets, "none"),
+        for title, fill in (
+            ("MULTI with a shared counter", shared_counter),
+            ("100 SETs of 10,000 keys", shared_sets),
+            ("100 SETs of a client's own keys", own_sets),
         ):
             errors: list[Counter[str]] = [Counter(), Counter()]
             new, old = in_turns(args, [partial(rate, ring, fill, own) for ring, own in zip(both, errors, strict=True)])
-            report(f"{title}, new : old", new, old, "/s", f"target {target}; errors {dict(errors[0])} : {dict(errors[1])}")
+            report(f"{title}, new : old", new, old, "/s", f"errors {dict(errors[0])} : {dict(errors[1])}")
 
 
 def element(number: int) -> str:

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import redis
+from launcher import launched
 from nodes import Cluster, cluster, resident_mib
 from results import record
 
@@ -79,13 +80,11 @@ def restart(ring: Cluster, how: str, payload: int, processes: contextlib.ExitSta
 def valkey(args: argparse.Namespace) -> None:
     port = args.port - 1
     with tempfile.TemporaryDirectory() as directory:
-        command = [args.valkey, "--bind", "127.0.0.1", "--port", str(port), "--save", "", "--dir", directory]
         log, client = Path(directory, "log"), redis.Redis(port=port)
-        with running(command, log):
-            seconds_until(client.ping)
+        with launched(args.valkey, port, directory=log.parent):
             fill(port, args.keys)
             saved = seconds_until(client.save)
-        with running(command, log):
+        with launched(args.valkey, port, directory=log.parent):
             seconds_until(client.dbsize)
         loaded = re.findall(r"DB loaded from disk: ([\d.]+)", log.read_text())[-1]
         print(f"Valkey: saved in {saved * 1000:.0f} ms, loaded in {float(loaded) * 1000:.0f} ms")

@@ -56,7 +56,7 @@ class Systems(Servers):
 
     def start_valkey(self, wrapper: Sequence[str] = ()) -> Server:
         port = self.args.port + next(self.ports)
-        pid = self.start(self.args.valkey, port, wrapper, "--bind", "127.0.0.1")
+        pid = self.start(self.args.valkey, port, wrapper)
         return Server("Valkey", [f"127.0.0.1:{port}"], [pid])
 
     def start_quorate(self, name: str, members: int, proxies: int = 0, wrapper: Sequence[str] = ()) -> Server:

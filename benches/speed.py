@@ -14,11 +14,11 @@ import shutil
 import signal
 import statistics
 import subprocess
-import tempfile
 import time
 from pathlib import Path
 
 import redis
+from launcher import launched
 from nodes import Load, cluster
 from results import record
 
@@ -103,13 +103,7 @@ class Servers(contextlib.ExitStack):
             yield Server(f"{name}, WAIT 1", [f"127.0.0.1:{port}"], pids, "--wait 1")
 
     def start(self, program, port, wrapper, *options):
-        directory = self.enter_context(tempfile.TemporaryDirectory())
-        command = [*wrapper, program, "--port", str(port), "--save", "", "--repl-diskless-sync-delay", "0"]
-        process = subprocess.Popen([*command, "--dir", directory, *options], stdout=subprocess.DEVNULL)
-        self.callback(process.wait)
-        self.callback(process.terminate)
-        wait_until(redis.Redis(port=port).ping)
-        return process.pid
+        return self.enter_context(launched(program, port, *options, wrapper=wrapper))
 
 
 def wait_until(condition):

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import redis
+from launcher import launched
 from nodes import cluster, resident_mib
 
 MIXED_KEYS = """
@@ -29,14 +30,8 @@ redis.call('XREADGROUP', 'GROUP', 'workers', 'one', 'STREAMS', 'stream', '>')"""
 
 @contextlib.contextmanager
 def redis_server(socket: Path) -> Iterator[redis.Redis]:
-    command = ["redis-server", "--port", "0", "--unixsocket", str(socket), "--save", ""]
-    with subprocess.Popen(command, cwd=socket.parent, stdout=subprocess.DEVNULL) as server:
-        try:
-            while not socket.exists() and server.poll() is None:
-                time.sleep(0.05)
-            yield redis.Redis(unix_socket_path=str(socket))
-        finally:
-            server.terminate()
+    with launched("redis-server", 0, "--unixsocket", str(socket), directory=socket.parent):
+        yield redis.Redis(unix_socket_path=str(socket))
 
 
 def measure(*command: str) -> str:
