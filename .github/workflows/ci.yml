@@ -4,6 +4,12 @@ on:
   push:
     branches: [main]
   pull_request:
+  # These two run `.ci/run full`. A release depends on that.
+  schedule:
+    - cron: "23 1 * * *"
+  workflow_call:
+    inputs:
+      full: {type: boolean, default: true}
 
 permissions:
   contents: read
@@ -11,7 +17,7 @@ permissions:
 jobs:
   checks:
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: ${{ (inputs.full || github.event_name == 'schedule') && 360 || 90 }}
     # As root on Debian, .ci/run installs what the tests need. The init process reaps the nodes that tests kill.
     # The tests of cut links and full disks need network namespaces and mounts.
     container:
@@ -38,7 +44,7 @@ jobs:
           key: ci-${{ hashFiles('Cargo.*', 'tests/upgrade/*') }}
           restore-keys: ci-
       - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
-      - run: .ci/run
+      - run: .ci/run ${{ (inputs.full || github.event_name == 'schedule') && 'full' || '' }}
 
   # The other platforms of a release must compile.
   platforms:

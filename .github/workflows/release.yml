@@ -29,6 +29,9 @@ jobs:
   advisories:
     uses: ./.github/workflows/advisories.yml
 
+  full:
+    uses: ./.github/workflows/ci.yml
+
   linux:
     needs: version
     strategy:
@@ -117,7 +120,7 @@ jobs:
 
   publish:
     if: github.event_name == 'push'
-    needs: [version, advisories, linux, macos, image]
+    needs: [version, advisories, full, linux, macos, image]
     runs-on: ubuntu-latest
     permissions:
       contents: write
