@@ -29,9 +29,8 @@ NUMBERS = itertools.count()
 
 def ring(servers: Servers, members: int, *settings: str) -> Server:
     """The last address is that of a proxy."""
-    count = f"{members + 1} --proxies 1"
     nodes = servers.enter_context(
-        cluster(servers.args, count, 4096, next(servers.ports), settings=settings)
+        cluster(servers.args, members, 4096, next(servers.ports), settings=settings, proxies=1)
     )
     time.sleep(3)
     return Server(
