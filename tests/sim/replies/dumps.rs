@@ -57,13 +57,16 @@ fn a_full_node_refuses_the_commands_that_add_and_answers_the_others() {
         let client = &mut nodes.connect(0);
         let place = "p".repeat(5_000);
         let () = client.call(&["GEOADD", "g", "1", "1", &place]);
+        let () = client.run("ZADD d 1 a").unwrap();
         nodes.ring.cluster_mut().limit_memory(256 * 1024);
         // One full member refuses most keys, so those that fill the others are rare.
         for number in 0..2_000 {
             drop(client.run::<Value>(&format!("SET page{number} {}", "x".repeat(2_000))));
         }
+        // A proposer goes by the homes' recent reports, which come with their votes.
+        assert_eq!(client.run("ZREM d a"), Ok(1));
         for command in [
-            &format!("SET d {}", place.repeat(4)),
+            &format!("ZADD d 2 {}", place.repeat(4)),
             &format!("GEOADD d 2 2 {}", place.repeat(4)),
             "SORT g ALPHA GET # GET # GET # GET # STORE d",
         ] {
