@@ -57,23 +57,29 @@ fn a_full_node_refuses_the_commands_that_add_and_answers_the_others() {
         let client = &mut nodes.connect(0);
         let place = "p".repeat(5_000);
         let () = client.call(&["GEOADD", "g", "1", "1", &place]);
-        let () = client.run("ZADD d 1 a").unwrap();
-        nodes.ring.cluster_mut().limit_memory(256 * 1024);
-        // One full member refuses most keys, so those that fill the others are rare.
-        for number in 0..2_000 {
-            drop(client.run::<Value>(&format!("SET page{number} {}", "x".repeat(2_000))));
+        for number in 0..600 {
+            let () = client.call(&["SET", &format!("page{number}"), &"x".repeat(2_000)]);
         }
-        // A proposer goes by the homes' recent reports, which come with their votes.
-        assert_eq!(client.run("ZREM d a"), Ok(1));
+        // Writes would fill only the first member, because that refuses most keys of the others too.
+        let cluster = nodes.ring.cluster();
+        let all = (0..cluster.nodes.len()).filter_map(|node| cluster.status(node));
+        for member in all.filter(|node| node.store.keys() > 0) {
+            let mut limit = 2 * member.store.bytes();
+            while !member.replica.refuses_producers() {
+                limit -= 1024;
+                member.replica.memory().set(Some(limit));
+            }
+        }
+        drop(cluster);
         for command in [
-            &format!("ZADD d 2 {}", place.repeat(4)),
-            &format!("GEOADD d 2 2 {}", place.repeat(4)),
-            "SORT g ALPHA GET # GET # GET # GET # STORE d",
+            &format!("ZADD d 2 {}", place.repeat(8)),
+            &format!("GEOADD d 2 2 {}", place.repeat(8)),
+            &format!("SORT g ALPHA {}STORE d", "GET # ".repeat(8)),
         ] {
             let refused = client.run::<Value>(command).unwrap_err();
             assert_eq!(refused.code(), Some("OOM"), "{command:.40}");
         }
-        let refused = restore(client, "d", &compressed(20_000));
+        let refused = restore(client, "d", &compressed(40_000));
         assert_eq!(refused.as_deref(), Some("OOM"));
         assert_eq!(client.run("EXISTS d"), Ok(0));
         assert!(client.run::<Vec<u8>>("DUMP g").unwrap().len() > place.len());
