@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 
 use quinn::{ConnectionError, TransportErrorCode};
+use rustls::AlertDescription::CertificateUnknown;
 
 use super::peers::CloseCode;
 use crate::quic::alpn::no_common_version;
@@ -63,10 +64,14 @@ impl RefusalReason {
 
     /// A reason that names a certificate only in its text: a peer has sent it, or QUIC reports a failed handshake.
     fn parse(text: &str) -> Self {
-        let text = printable(text);
+        // rustls wraps the words of an invalid certificate.
+        let text = match text.split_once("invalid peer certificate: Other(OtherError(") {
+            Some((before, words)) => format!("{before}{}", words.replacen(")))", ")", 1)),
+            None => text.to_owned(),
+        };
+        let text = printable(&text);
         Self {
             who: named_in(&text),
-            is_of_other_authority: text.contains(OTHER_AUTHORITY),
             ..Self::plain(text)
         }
     }
@@ -82,7 +87,8 @@ impl From<&ConnectionError> for RefusalReason {
             ConnectionError::ApplicationClosed(close) => Some(close.error_code),
             _ => None,
         };
-        // Earlier releases have only their words: wire version 12 for the `*` in a shared certificate, and all for a namesake.
+        // Earlier releases have only their words: wire version 12 for the `*` in a shared certificate, and all for a namesake
+        // or another authority.
         let is_worded = |words| code == Some(CloseCode::NotAdmitted.into()) && text.contains(words);
         let reason = if is_worded("*` must have 1 to") {
             Self::plain(
@@ -91,7 +97,15 @@ impl From<&ConnectionError> for RefusalReason {
         } else {
             Self::parse(&text)
         };
+        let is_unknown = |code| code == TransportErrorCode::crypto(CertificateUnknown.into());
         Self {
+            is_of_other_authority: match error {
+                ConnectionError::TransportError(ours) => is_unknown(ours.code),
+                ConnectionError::ConnectionClosed(theirs) => {
+                    is_unknown(theirs.error_code) || text.contains(OTHER_AUTHORITY)
+                }
+                _ => is_worded(OTHER_AUTHORITY),
+            },
             is_by_peer: code.is_some() || matches!(error, ConnectionError::ConnectionClosed(_)),
             is_name_in_use: code == Some(CloseCode::NameInUse.into()) || is_worded(NAME_IN_USE),
             ..reason
@@ -124,9 +138,12 @@ impl From<rustls::Error> for RefusalReason {
     fn from(error: rustls::Error) -> Self {
         let refused = Refused::inside(&error);
         Self {
-            text: error.to_string(),
+            text: refused.map_or_else(|| error.to_string(), ToString::to_string),
             who: refused.and_then(|refused| refused.who.clone()),
-            is_of_other_authority: refused.is_some_and(|refused| refused.is_of_other_authority),
+            is_of_other_authority: matches!(
+                error,
+                rustls::Error::InvalidCertificate(rustls::CertificateError::Other(_))
+            ),
             outdated: None,
             is_by_peer: false,
             is_name_in_use: false,
@@ -249,6 +266,26 @@ mod tests {
     }
 
     #[test]
+    fn another_authority_is_known_by_its_alert_or_the_words_of_an_earlier_release() {
+        let is_foreign = |alert: rustls::AlertDescription, text: &'static str| {
+            let close = quinn::ConnectionClose {
+                error_code: TransportErrorCode::crypto(alert.into()),
+                frame_type: None,
+                reason: text.into(),
+            };
+            RefusalReason::from(&ConnectionError::ConnectionClosed(close)).is_of_other_authority
+        };
+        let unknown = rustls::CertificateError::UnknownIssuer.into();
+        let rustls::Error::InvalidCertificate(sent) = Refused::of_chain(&vec![0].into(), &unknown)
+        else {
+            panic!("it has no alert of its own");
+        };
+        let failure = rustls::AlertDescription::HandshakeFailure;
+        assert!(is_foreign(sent.into(), "any words") && is_foreign(failure, OTHER_AUTHORITY));
+        assert!(!is_foreign(failure, "expired"));
+    }
+
+    #[test]
     fn each_is_kept_once_and_fit_for_a_terminal() {
         let refusals = Refusals::default();
         let from = |port: u16| SocketAddr::from(([10, 0, 0, 1], port));
@@ -283,11 +320,9 @@ mod tests {
         let unknown = rustls::CertificateError::UnknownIssuer.into();
         let foreign = RefusalReason::from(Refused::of_chain(&vec![0].into(), &unknown));
         assert!(not_a_node.who.is_some() && foreign.is_of_other_authority);
-        for typed in [not_a_node, foreign] {
-            let parsed = RefusalReason::parse(&typed.text);
-            assert_eq!(parsed.who, typed.who);
-            assert_eq!(parsed.is_of_other_authority, typed.is_of_other_authority);
-        }
+        assert_eq!(RefusalReason::parse(&not_a_node.text).who, not_a_node.who);
+        let wrapped = Refused::of_chain(&vec![0].into(), &unknown).to_string();
+        assert_eq!(RefusalReason::parse(&wrapped).text, foreign.text);
     }
 
     #[test]

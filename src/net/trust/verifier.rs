@@ -57,12 +57,18 @@ impl Authorities {
 
 /// A refused certificate: its identity and the reason. In a log, "expired" without the identity
 /// does not help.
-#[derive(Debug, Error)]
+#[derive(Error)]
 #[error("the certificate of {} is refused: {reason}", self.holder())]
 pub(crate) struct Refused {
     pub(crate) who: Option<Identity>,
     reason: String,
-    pub(crate) is_of_other_authority: bool,
+}
+
+/// rustls prints the cause of an invalid certificate in this form.
+impl std::fmt::Debug for Refused {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{self}")
+    }
 }
 
 impl Refused {
@@ -70,7 +76,6 @@ impl Refused {
         Self {
             who: Identity::from_certificate(end_entity).ok(),
             reason,
-            is_of_other_authority: false,
         }
     }
 
@@ -90,18 +95,19 @@ impl Refused {
                 CertificateError::UnknownIssuer | CertificateError::BadSignature
             )
         );
-        match is_foreign {
-            true => refused(Self {
-                is_of_other_authority: true,
-                ..Self::new(end_entity, format!("{OTHER_AUTHORITY} ({error})"))
-            }),
-            false => Self::error(end_entity, error),
+        if !is_foreign {
+            return Self::error(end_entity, error);
         }
+        // Only this refusal becomes the alert `certificate_unknown`, by which both sides know it.
+        let refused = Self::new(end_entity, format!("{OTHER_AUTHORITY} ({error})"));
+        CertificateError::Other(OtherError(Arc::new(refused))).into()
     }
 
     /// The refusal that an error of rustls was made from, if any.
     pub(crate) fn inside(error: &rustls::Error) -> Option<&Self> {
-        let rustls::Error::Other(OtherError(inner)) = error else {
+        let (rustls::Error::Other(OtherError(inner))
+        | rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(inner)))) = error
+        else {
             return None;
         };
         inner.downcast_ref()
@@ -200,5 +206,5 @@ pub(crate) fn refused(error: impl std::error::Error + Send + Sync + 'static) -> 
     OtherError(Arc::new(error)).into()
 }
 
-/// The reason for refusing a certificate of an unknown authority.
+/// The reason for refusing a certificate of an unknown authority. Earlier releases know it only by these words.
 pub(crate) const OTHER_AUTHORITY: &str = "it is signed by an authority that is not in ca_file";
