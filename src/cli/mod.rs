@@ -181,6 +181,9 @@ pub fn main() -> ExitCode {
         #[cfg(feature = "bench")]
         Command::Bench(args) => {
             let progress = &mut io::stderr();
+            if let Some(note) = UNOPTIMISED {
+                drop(writeln!(progress, "note: {note}"));
+            }
             let is_watched = io::IsTerminal::is_terminal(progress);
             let shown = is_watched.then_some(progress as &mut dyn Write);
             bench::run(&args, out, &mut Escaping(io::stderr()), shown)

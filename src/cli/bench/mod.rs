@@ -55,9 +55,6 @@ pub fn run(
     notes: &mut dyn Write,
     progress: Option<&mut dyn Write>,
 ) -> anyhow::Result<()> {
-    if let Some(note) = super::UNOPTIMISED {
-        writeln!(notes, "note: {note}")?;
-    }
     let password = std::env::var(PASSWORD_VARIABLE).ok();
     let mut plan = Plan::new(args, password)
         .map_err(|problem| clap::Error::raw(ErrorKind::ValueValidation, format!("{problem}\n")))?;
