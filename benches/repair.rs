@@ -1,5 +1,5 @@
 //! Measures the cost of finding and repairing differences between two replicas of a million records:
-//! `cargo bench --bench repair`.
+//! `cargo bench --features testing --bench repair`.
 //!
 //! Keys have 16 bytes, values 100; there are 4,096 partitions. Half of the differences are records that
 //! are missing on one side, half are records with an older state there. The sides are connected in
@@ -7,10 +7,7 @@
 //! alone, 16 bytes each: a record that exists on both sides has two.
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints")]
-#![allow(dead_code, clippy::unwrap_used, reason = "shared with tests")]
-
-#[path = "../tests/repair/pair.rs"]
-mod pair;
+#![allow(clippy::unwrap_used, reason = "a failure ends the benchmark")]
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -21,7 +18,7 @@ use quorate::env::{Clock, SystemClock};
 use quorate::model::Record;
 use tokio::time::sleep;
 
-use self::pair::Pair;
+use support::pair::Pair;
 
 fn main() {
     let runtime = tokio::runtime::Builder::new_current_thread()

@@ -16,7 +16,7 @@ COPY tests/skipped tests/skipped
 COPY tests/upgrade/client.rs tests/upgrade/
 # The caches keep the compiled dependencies for the next build.
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
-  cargo build --profile "$PROFILE" --locked --bin quorate && strip -o /quorate "target/$PROFILE/quorate"
+  cargo build --profile "$PROFILE" --locked --package quorate && strip -o /quorate "target/$PROFILE/quorate"
 # For the member table, hints and saved data. 65532 is the user of the image, and any user of group 0 may take its place.
 RUN mkdir /data && install -d -o 65532 -g 0 -m 775 /data/quorate
 

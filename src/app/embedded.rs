@@ -202,7 +202,7 @@ impl Node {
     }
 
     /// Makes the permanent task of this name panic.
-    #[cfg(feature = "testing")]
+    #[cfg(any(debug_assertions, feature = "testing"))]
     #[doc(hidden)]
     pub fn provoke_panic(&self, task: &'static str) {
         self.status.env.tasks.panics().provoke(task);

@@ -59,7 +59,7 @@ use quorate_node::replay::Replay;
 use quorate_node::replica::{CollectionLimit, Merging, Replica, SyncState, voting_delay};
 use quorate_node::service::ReplicaService;
 use quorate_protocol::ClientSettings;
-#[cfg(feature = "testing")]
+#[cfg(any(debug_assertions, feature = "testing"))]
 use quorate_protocol::RingProgress;
 use quorate_store::{self as store, Store};
 
@@ -159,7 +159,7 @@ pub struct Node {
     pub client_server: Arc<ClientServer>,
     /// The settings that native clients get.
     pub client_settings: watch::Sender<ClientSettings>,
-    #[cfg(feature = "testing")]
+    #[cfg(any(debug_assertions, feature = "testing"))]
     service: Arc<ReplicaService>,
     /// The subscriptions of clients to channels.
     pub channels: Arc<Channels>,
@@ -228,7 +228,7 @@ pub fn assemble(settings: &Settings, doors: Doors) -> Result<Node, AssembleError
         })),
         client_settings,
         peer_server,
-        #[cfg(feature = "testing")]
+        #[cfg(any(debug_assertions, feature = "testing"))]
         service: Arc::clone(&plan.service),
         status,
         host,
@@ -429,7 +429,7 @@ fn peer_server(
 
 impl Node {
     /// How far this node is with the present change of the ring.
-    #[cfg(feature = "testing")]
+    #[cfg(any(debug_assertions, feature = "testing"))]
     #[must_use]
     pub fn ring_progress(&self) -> RingProgress {
         self.service.ring_progress(0)
@@ -437,7 +437,7 @@ impl Node {
 
     /// Creates another server for peers with the same data. As after a restart, it does not know the repair sessions
     /// that were begun.
-    #[cfg(feature = "testing")]
+    #[cfg(any(debug_assertions, feature = "testing"))]
     #[must_use]
     pub fn new_peer_server(&self) -> Arc<PeerServer> {
         peer_server(

@@ -576,7 +576,7 @@ async fn start_servers(
     Ok((resp, reloads))
 }
 
-#[cfg(feature = "testing")]
+#[cfg(any(debug_assertions, feature = "testing"))]
 impl Node {
     /// Starts a RESP server without sockets, for [`RespServer::connect`].
     pub fn serve_resp(

@@ -206,7 +206,7 @@ impl Client {
     }
 
     /// A client with another network and clock, for the simulator.
-    #[cfg(feature = "testing")]
+    #[cfg(any(debug_assertions, feature = "testing"))]
     pub async fn simulated(
         env: Env,
         dialler: Arc<dyn Dialler>,

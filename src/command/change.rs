@@ -101,7 +101,7 @@ pub struct PlainWrite<C> {
     pub until: Option<HlcTime>,
 }
 
-#[cfg(any(test, feature = "testing"))]
+#[cfg(any(debug_assertions, feature = "testing"))]
 impl Change {
     /// Parses a command on one key as a change.
     ///
@@ -271,17 +271,6 @@ impl Change {
         }
         let mut updates = self.updates().iter();
         updates.any(|update| update.is_slow(held_bytes))
-    }
-
-    /// Whether the change ends a transaction on several keys, or unlocks a key of such a transaction.
-    #[must_use]
-    pub const fn ends_transaction(&self) -> bool {
-        matches!(
-            self,
-            Self::Step(
-                Step::Unlock(..) | Step::UnlockAndShow(..) | Step::Abort(..) | Step::Finish(_)
-            )
-        )
     }
 
     /// Whether the change is a step of a transaction on several keys.

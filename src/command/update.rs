@@ -124,7 +124,7 @@ impl Update {
             return reply;
         }
         self.void_placeholder(state);
-        #[cfg(feature = "testing")]
+        #[cfg(any(debug_assertions, feature = "testing"))]
         self.panic_if_provoked(state);
         let replied = match self {
             Self::Metadata(query) => Ok(query.reply(state.known(), context.now, context.lead)),
@@ -412,7 +412,7 @@ impl Update {
     }
 }
 
-#[cfg(any(test, feature = "testing"))]
+#[cfg(any(debug_assertions, feature = "testing"))]
 impl Update {
     /// Parses a command on one key.
     ///
@@ -446,7 +446,7 @@ const RESTORED_BYTES: usize = 256;
 /// The most that a random selection of entries may have.
 const ANSWER_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-#[cfg(feature = "testing")]
+#[cfg(any(debug_assertions, feature = "testing"))]
 impl Update {
     /// Lets tests provoke a panic half way through a write (`APPEND`), or in a read (`HGET`).
     fn panic_if_provoked(&self, state: &mut State) {

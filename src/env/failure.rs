@@ -17,7 +17,7 @@ pub struct Panics {
     fatal: OnceLock<String>,
     contained: AtomicU64,
     /// The names of the tasks that a test wants to panic.
-    #[cfg(feature = "testing")]
+    #[cfg(any(debug_assertions, feature = "testing"))]
     provoked: tokio::sync::watch::Sender<&'static str>,
 }
 
@@ -73,7 +73,7 @@ impl Panics {
     }
 }
 
-#[cfg(feature = "testing")]
+#[cfg(any(debug_assertions, feature = "testing"))]
 impl Panics {
     /// Makes the permanent task of this name panic.
     pub fn provoke(&self, task: &'static str) {

@@ -21,7 +21,7 @@ mod journal;
 mod listeners;
 mod long_turns;
 mod memory;
-#[cfg(any(test, feature = "testing"))]
+#[cfg(any(debug_assertions, feature = "testing"))]
 mod memory_disk;
 mod moving;
 mod no_disk;
@@ -65,7 +65,7 @@ pub use memory::{
     available_bytes, control_group_bytes, limit_arenas, peak_resident_bytes, resident_bytes,
     trim_after_growth, trim_memory,
 };
-#[cfg(any(test, feature = "testing"))]
+#[cfg(any(debug_assertions, feature = "testing"))]
 pub use memory_disk::MemoryDisk;
 pub use moving::RunsOn;
 pub use no_disk::NoDisk;

@@ -92,7 +92,7 @@ impl Tasks {
     }
 
     /// An empty group that runs computations in the calling task instead of the pool, so that runs are reproducible.
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(any(debug_assertions, feature = "testing"))]
     #[must_use]
     pub fn inline() -> Self {
         Self::with(Pool {
@@ -115,7 +115,7 @@ impl Tasks {
     /// Starts a task that the node needs for as long as it runs. The name is for the log.
     pub fn spawn_named(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         let task: BoxFuture<'static, ()> = Box::pin(task);
-        #[cfg(feature = "testing")]
+        #[cfg(any(debug_assertions, feature = "testing"))]
         let task = {
             let provoked = self.panics().when_provoked(name);
             Box::pin(async move {

@@ -9,9 +9,9 @@ mod endpoint;
 mod gossip;
 mod lane;
 mod listen;
-#[cfg(any(test, feature = "testing"))]
+#[cfg(any(debug_assertions, feature = "testing"))]
 mod memory;
-#[cfg(any(test, feature = "testing"))]
+#[cfg(any(debug_assertions, feature = "testing"))]
 mod memory_gossip;
 mod quic;
 #[cfg(test)]
@@ -36,9 +36,9 @@ pub use endpoint::{Config, Endpoint, NetError};
 pub use gossip::{GossipMessage, GossipNet, OnSilence};
 pub use lane::{CLIENT_ANSWERS_MAX, QUEUES_BYTES_MAX, QUEUES_PER_ADMITTED, RECEIVED_BYTES_MAX};
 pub use listen::listen_advice;
-#[cfg(any(test, feature = "testing"))]
+#[cfg(any(debug_assertions, feature = "testing"))]
 pub use memory::{MemoryNetwork, MemoryTransport};
-#[cfg(any(test, feature = "testing"))]
+#[cfg(any(debug_assertions, feature = "testing"))]
 pub use memory_gossip::{MemoryGossip, MemoryGossipEnd};
 pub use transport::{
     AdminAnswer, AdminService, CallError, FrameContext, LARGE_BYTES, Lane, LateResponse,

@@ -333,7 +333,7 @@ impl NodeContext {
     }
 }
 
-#[cfg(any(test, feature = "testing"))]
+#[cfg(any(debug_assertions, feature = "testing"))]
 impl NodeContext {
     /// A node with this replica and no hints.
     pub fn for_tests(

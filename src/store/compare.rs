@@ -425,7 +425,7 @@ impl Store {
 
     /// Alters the bytes of a record directly, as a memory fault would: flags, lengths, checksum, stamp,
     /// key and value, in this order. For tests. Returns whether the record exists.
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(any(debug_assertions, feature = "testing"))]
     pub fn alter(&self, key: HashedKey<'_>, alter: impl FnOnce(&mut [u8])) -> bool {
         let Some(mut group) = self.groups.get_mut(&group_of(key.partition)) else {
             return false;

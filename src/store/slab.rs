@@ -408,7 +408,7 @@ impl Slab {
     }
 
     /// The bytes of the record at `place`.
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(any(debug_assertions, feature = "testing"))]
     pub(super) fn bytes_mut(&mut self, place: SlabPlace) -> &mut [u8] {
         let length = self.get(place).len();
         match place.kind() {

@@ -6,7 +6,7 @@ use std::fmt::Write;
 use clap::{Arg, Command, CommandFactory};
 use quorate::cli::Cli;
 
-use super::generated::{assert_generated, cell};
+use support::generated::{assert_generated, cell};
 
 #[test]
 fn the_command_line_is_that_of_the_program() {

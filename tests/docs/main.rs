@@ -6,7 +6,6 @@
 
 #[cfg(feature = "bench")]
 mod command_line;
-mod generated;
 mod settings;
 
 use std::fs;
@@ -15,7 +14,7 @@ use std::path::{Path, PathBuf};
 use quorate::command::{Command, ServerCommand, commands};
 use quorate::resp::KeptRequest;
 
-use self::generated::{read, root};
+use support::{generated::read, root};
 
 #[test]
 fn relative_links_and_anchors_exist() {

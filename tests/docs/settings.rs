@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::process;
 
-use super::generated::{assert_generated, cell};
+use support::generated::{assert_generated, cell};
 
 #[test]
 fn the_settings_are_those_of_the_program() {

@@ -4,9 +4,6 @@
 
 #![cfg(test)]
 
-#[path = "../sim/scale.rs"]
-mod scale;
-
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -174,7 +171,7 @@ fn start(round: u64, dir: &Path) -> (Child, impl Iterator<Item = String>, u64, B
 
 #[test]
 fn no_acknowledged_hint_is_lost_to_a_kill() {
-    let rounds = scale::scaled(40);
+    let rounds = support::scale::scaled(40);
     let dir = tempfile::tempdir().unwrap();
     let rng = SeededRng::from_seed(9);
     let (mut kept, mut all, mut torn) = (0, 0, 0);

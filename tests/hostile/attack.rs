@@ -252,7 +252,7 @@ impl Client<'_> {
     /// Sends a request. Returns whether that succeeded.
     pub(crate) fn request(&mut self, words: &[Vec<u8>]) -> bool {
         self.attack.cover(words);
-        self.send(&words::encode(words))
+        self.send(&support::resp::encode(words))
     }
 
     /// The same for a request as text, split at spaces.
@@ -273,7 +273,7 @@ impl Client<'_> {
     /// does not come in time, or if the node closes the connection.
     pub(crate) fn finish(&mut self) -> bool {
         const NONCE: &[u8] = b"hostile-nonce-7c1f";
-        let echo = words::encode(&[b"ECHO".as_slice(), NONCE]);
+        let echo = support::resp::encode(&[b"ECHO".as_slice(), NONCE]);
         if self.stream.write_all(&echo).is_err() {
             return false;
         }

@@ -1,7 +1,6 @@
 //! Canaries: clients that send small requests at a steady pace and must get quick replies.
 
-use std::io::{self, Read, Write};
-use std::net::TcpStream;
+use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -9,11 +8,12 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use quorate::env::{Clock, SystemClock};
-use quorate::resp::{Reply, decode};
+use quorate::resp::Reply;
+use support::resp::RawClient;
 use tokio::time::Instant;
 
 use super::attack::pause;
-use super::words::encode;
+use support::resp::encode;
 
 /// A request that took long.
 #[derive(Debug, Clone, Copy)]
@@ -147,7 +147,7 @@ impl Seen {
 struct Worker<'a> {
     shared: &'a Shared,
     addr: &'a str,
-    stream: Option<TcpStream>,
+    stream: Option<RawClient>,
     /// The value of the SET key, if it is known.
     value: Option<u64>,
     /// The last reply to INCR, if no increment has failed since.
@@ -211,31 +211,19 @@ impl<'a> Worker<'a> {
             _ => encode(&["INCR", &count_key]),
         };
         if self.stream.is_none() {
-            let stream = TcpStream::connect(self.addr)?;
-            stream.set_nodelay(true)?;
-            stream.set_read_timeout(Some(LONGEST))?;
-            self.stream = Some(stream);
+            self.stream = Some(RawClient::with_timeout(self.addr, LONGEST)?);
         }
         let Some(stream) = &mut self.stream else {
             return Err(io::ErrorKind::NotConnected.into());
         };
-        stream.write_all(&request)?;
-        let (mut input, mut chunk) = (Vec::new(), [0; 4_096]);
-        loop {
-            let bytes = stream.read(&mut chunk)?;
-            if bytes == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            input.extend_from_slice(&chunk[..bytes]);
-            if let Some((reply, length)) = decode(&input).map_err(io::Error::other)? {
-                if length < input.len() {
-                    let more = input[length..].escape_ascii().to_string();
-                    let mut seen = self.shared.seen.lock().unwrap();
-                    seen.wrong.push(format!("more than a reply: {more}"));
-                }
-                return Ok(reply);
-            }
+        let reply = stream.call(&request)?;
+        if !stream.unread().is_empty() {
+            let more = stream.unread().escape_ascii();
+            let mut seen = self.shared.seen.lock().unwrap();
+            seen.wrong.push(format!("more than a reply: {more}"));
+            self.stream = None;
         }
+        Ok(reply)
     }
 
     fn judge(&mut self, reply: Reply) {

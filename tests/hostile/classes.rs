@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use super::attack::{Client, Episode};
 use super::bombs;
-use super::words::{Chance, NUMBERS, PATTERNS, encode, key, long, noise, word};
+use super::words::{Chance, NUMBERS, PATTERNS, key, long, noise, word};
+use support::resp::encode;
 
 type Class = fn(&mut Episode<'_>, &Chance);
 

@@ -9,9 +9,9 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::attack::pause;
 use super::canary::Canary;
-use super::common::{Node, eventually, http_get};
 use super::pulse::Pulse;
 use super::watch::is_optimised;
+use support::{Node, eventually, http_get};
 
 /// Opens and closes the connections. Panics if a canary has to wait too long.
 pub(crate) fn run(node: &Node, canaries: &[Canary], pulse: &Pulse) {

@@ -13,10 +13,6 @@ mod classes;
 #[cfg(test)]
 mod closes;
 #[cfg(test)]
-#[expect(dead_code, reason = "this test uses only a part of it")]
-#[path = "../processes/common.rs"]
-mod common;
-#[cfg(test)]
 mod pulse;
 #[cfg(test)]
 mod watch;

@@ -13,8 +13,8 @@ use super::attack::{self, Orders, PREFIX, Sent, pause};
 use super::canary::{Canary, Late, Seen};
 use super::classes::CLASSES;
 use super::closes;
-use super::common::{Cluster, Node, OTHER};
 use super::pulse::{Delays, HELD_UP, Pulse};
+use support::{Cluster, Node, OTHER};
 
 /// The settings from environment variables.
 struct Options {

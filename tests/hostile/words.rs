@@ -1,11 +1,8 @@
 //! Requests with extreme arguments, for every command.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::time::Duration;
-
 use quorate::env::SeededRng;
-use quorate::resp::{Reply, decode};
+use quorate::resp::Reply;
+use support::resp::{RawClient, encode};
 
 /// One row of the command table, from the node's reply to `COMMAND`.
 #[derive(Debug, Clone)]
@@ -19,20 +16,8 @@ pub(crate) struct Row {
 
 /// The node's commands. A command that is added to its table is attacked without a change here.
 pub(crate) fn command_table(addr: &str) -> Vec<Row> {
-    let mut stream = TcpStream::connect(addr).unwrap();
-    stream
-        .set_read_timeout(Some(Duration::from_secs(10)))
-        .unwrap();
-    stream.write_all(b"*1\r\n$7\r\nCOMMAND\r\n").unwrap();
-    let (mut input, mut chunk) = (Vec::new(), [0; 65_536]);
-    let reply = loop {
-        let bytes = stream.read(&mut chunk).unwrap();
-        assert!(bytes > 0, "no reply to COMMAND");
-        input.extend_from_slice(&chunk[..bytes]);
-        if let Some((reply, _)) = decode(&input).unwrap() {
-            break reply;
-        }
-    };
+    let mut client = RawClient::connect(addr).unwrap();
+    let reply = client.call(&encode(&["COMMAND"])).unwrap();
     let Reply::Array(rows) = reply else {
         panic!("COMMAND replied {reply:?}")
     };
@@ -131,18 +116,6 @@ fn harmless(words: &mut [Vec<u8>]) {
     if is(0, "client") && is(1, "pause") && words.len() > 2 {
         words[2] = b"3".to_vec();
     }
-}
-
-/// A request as clients send it.
-pub(crate) fn encode(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
-    let mut out = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        let word = word.as_ref();
-        out.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        out.extend_from_slice(word);
-        out.extend_from_slice(b"\r\n");
-    }
-    out
 }
 
 /// A random key. There are only a few keys of each type, so that the stored data is bounded.

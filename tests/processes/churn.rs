@@ -9,8 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use redis::{Connection, Pipeline};
-
-use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, eventually};
+use support::{Cluster, LOAD_TIMEOUT, PATIENCE, eventually};
 
 #[test]
 #[ignore = "slow: real processes"]

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use quorate::env::{Clock, SystemClock};
 use redis::Commands;
-
-use crate::common::{
+use support::{
     Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, QUICK_RESTART, eventually, faketime_library,
     signal, skipped, suspend,
 };

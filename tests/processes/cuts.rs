@@ -5,8 +5,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use redis::{Connection, RedisResult, Value};
-
-use crate::common::{Cluster, FEW_PARTITIONS, PATIENCE, eventually, skipped};
+use support::{Cluster, FEW_PARTITIONS, PATIENCE, eventually, skipped};
 
 #[test]
 #[ignore = "slow: starts a cluster"]

@@ -8,8 +8,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use quorate::model::lock;
 use redis::Commands;
-
-use crate::common::Cluster;
+use support::Cluster;
 
 /// Places in [`Cluster::nodes`]. Two clients on the first nodes use a proxy and a member. Five have a home of any key among
 /// them, and a member that is none.

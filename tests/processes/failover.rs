@@ -4,8 +4,9 @@ use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use support::{Cluster, Node, connect, skipped};
+
 use crate::commands::clients::python;
-use crate::common::{Cluster, Node, connect, skipped};
 use crate::cuts::{cut, in_namespace, run};
 use crate::sentinels::Hosts;
 

@@ -7,16 +7,14 @@ use std::time::Duration;
 use quorate::Client;
 use quorate::env::SeededRng;
 use redis::{Commands, RedisResult};
-use tokio::runtime::Runtime;
-
-use crate::checker::{
+use support::checker::{
     ABSENT, Kind, NEVER, Operation, Violation, check_linearizable, check_regular,
 };
-use crate::common::{
+use support::{
     Cluster, FEW_PARTITIONS, PATIENCE, QUICK_RESTART, connect, eventually, faketime_library,
     signal, skipped,
 };
-use crate::native;
+use tokio::runtime::Runtime;
 
 /// A check of the history of one key.
 type Check = fn(&[Operation]) -> Result<(), Violation>;
@@ -152,7 +150,7 @@ fn on_connection(
 pub(crate) fn until_complete(cluster: &Cluster, node: usize) {
     let http = cluster.nodes[node].http.clone();
     eventually("the node is complete", PATIENCE, || {
-        crate::common::http_get(&http, "/metrics")
+        support::http_get(&http, "/metrics")
             .is_some_and(|text| text.contains("quorate_partitions_syncing 0"))
     });
 }
@@ -223,7 +221,7 @@ fn holds_under_faults(level: &str, check: Check) {
             scope.spawn(move || history.client(client, &addr, stop));
         }
         for client in 6..9 {
-            let cache = runtime.block_on(native::connect(&cluster));
+            let cache = runtime.block_on(support::connect_native(&cluster));
             let (history, runtime, stop) = (&history, &runtime, &stop);
             scope.spawn(move || history.native_client(client, &cache, runtime, stop));
         }

@@ -3,8 +3,7 @@
 use std::ops::Range;
 
 use redis::Commands;
-
-use crate::common::{
+use support::{
     Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, QUICK_RESTART, eventually, signal, suspend,
 };
 

@@ -1,6 +1,6 @@
 //! Nodes that join a ring that already holds data.
 
-use crate::common::{Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, eventually};
+use support::{Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, eventually};
 
 /// Regression test: when all homes of a partition were new, the partition stayed empty, and the new nodes reported
 /// it as complete.

@@ -6,10 +6,10 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use redis::{Commands, Connection, Value};
-
-use crate::common::{
+use support::{
     Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, eventually, http_get, signal, suspend,
 };
+
 use crate::relay::Relay;
 
 /// With three homes per key, one member holds a copy without being a home.

@@ -6,8 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use redis::Commands;
-
-use crate::common::{Cluster, LOAD_TIMEOUT, LONG_TIMEOUT, PATIENCE, eventually, signal, suspend};
+use support::{Cluster, LOAD_TIMEOUT, LONG_TIMEOUT, PATIENCE, eventually, signal, suspend};
 
 /// Regression test: after a flush, the resident memory of a node did not shrink.
 #[test]

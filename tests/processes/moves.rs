@@ -5,8 +5,7 @@ use std::fs::read_to_string;
 use std::ops::Range;
 
 use quorate::env::{Clock, SeededRng, SystemClock};
-
-use crate::common::{Cluster, PATIENCE, eventually, json};
+use support::{Cluster, PATIENCE, eventually, json};
 
 #[test]
 #[ignore = "a measurement that needs 6 GB of memory"]

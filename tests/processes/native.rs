@@ -16,75 +16,23 @@ use quorate::wire::{Answer, Operation, Refusal, WireRelay, call};
 use quorate::{Certificates, Client, Error, Value};
 use redis::Commands;
 use serde_bytes::Bytes as ByteSlice;
+use support::connect_native;
+use support::siblings::KEYSPACES;
+use support::{
+    Cluster, FEW_PARTITIONS, OTHER, PATIENCE, certificates, eventually, quorate, signal, suspend,
+};
 use tokio::runtime::Runtime;
 use tokio::time::sleep;
 
-use crate::commands::merging::KEYSPACES;
-use crate::common::{
-    Cluster, FEW_PARTITIONS, OTHER, PATIENCE, certificates, eventually, quorate, signal, suspend,
-};
 use crate::history::until_complete;
 use crate::operation::takeover::take_over;
-
-pub(crate) async fn connect(cluster: &Cluster) -> Client {
-    let certificates = Certificates::read(cluster.certs(), "client").unwrap();
-    Client::builder(certificates)
-        .seed(&cluster.nodes[0].quic)
-        .connect()
-        .await
-        .unwrap()
-}
-
-fn bytes(text: &'static str) -> Value {
-    Value::Bytes(text.into())
-}
-
-#[tokio::test]
-async fn it_shares_all_types_of_values_with_redis_clients() {
-    let cluster = Cluster::start(4, &[KEYSPACES, "request_timeout=10s"]);
-    eventually("all nodes are ready", PATIENCE, || cluster.settled());
-    let (cache, mut redis) = (connect(&cluster).await, cluster.connect(2));
-    cache.set_for("name", "Ada", PATIENCE).await.unwrap();
-    assert_eq!(
-        cache
-            .update("name", |old| old.unwrap().repeat(2))
-            .await
-            .unwrap(),
-        "AdaAda"
-    );
-    assert_eq!(redis.get("name"), Ok("AdaAda".to_owned()));
-    assert_eq!(cache.set_if_absent("name", "Bob", None).await, Ok(false));
-    let mut steps = vec![
-        ("PERSIST name", Value::Integer(1)),
-        ("HSET user a 1", Value::Integer(1)),
-        ("HGETALL user", Value::List(vec![bytes("a"), bytes("1")])),
-        ("TYPE user", Value::Status("hash".to_owned())),
-        ("INCRBY views:1 4", Value::Integer(4)),
-        ("SADD tags:1 a", Value::Integer(1)),
-        ("SMEMBERS tags:1", Value::List(vec![bytes("a")])),
-        ("DEL name", Value::Integer(1)),
-        ("GET name", Value::Nil),
-    ];
-    if cfg!(feature = "scripts") {
-        steps.push((
-            "EVAL return(redis.call('HGET',KEYS[1],'a')) 1 user",
-            bytes("1"),
-        ));
-    }
-    let step =
-        |(command, reply): (&'static str, _)| (command.split(' ').collect::<Vec<_>>(), Ok(reply));
-    let (commands, replies): (Vec<_>, Vec<_>) = steps.into_iter().map(step).unzip();
-    assert_eq!(cache.batch(&commands).await, Ok(replies));
-    cache.command(&["RENAME", "user", "moved"]).await.unwrap();
-    assert_eq!(redis.hget("moved", "a"), Ok(1));
-}
 
 #[tokio::test]
 #[ignore = "slow: real processes"]
 async fn it_merges_siblings_and_refuses_bad_requests() {
     let cluster = Cluster::start(4, &[KEYSPACES, "request_timeout=10s"]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
-    let (cache, mut redis) = (connect(&cluster).await, cluster.connect(2));
+    let (cache, mut redis) = (connect_native(&cluster).await, cluster.connect(2));
     assert_eq!(redis.hset("moved", "a", 1), Ok(1));
     for item in ["milk", "eggs"] {
         cache
@@ -397,7 +345,7 @@ fn no_request_fails_when_a_node_dies_stops_joins_leaves_or_is_replaced() {
     let mut cluster = Cluster::start(3, &settings);
     let (runtime, seen) = (Runtime::new().unwrap(), Arc::<Seen>::default());
     for name in 0..20 {
-        runtime.spawn(Arc::clone(&seen).work(runtime.block_on(connect(&cluster)), name));
+        runtime.spawn(Arc::clone(&seen).work(runtime.block_on(connect_native(&cluster)), name));
     }
     seen.after("start", &cluster, 3);
     cluster.kill(0);

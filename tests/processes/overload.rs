@@ -1,8 +1,7 @@
 //! More than a node can take makes clients wait, or gets an error that names the limit.
 
 use redis::{Commands, RedisResult};
-
-use crate::common::{Cluster, FEW_PARTITIONS, json};
+use support::{Cluster, FEW_PARTITIONS, json};
 
 #[test]
 #[ignore = "slow: real processes"]

@@ -3,10 +3,7 @@
 use quorate::env::{Clock, SystemClock};
 use quorate::model::Epoch;
 use redis::Commands;
-
-use crate::common::{
-    Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, eventually, json, quorate, signal,
-};
+use support::{Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, eventually, json, quorate, signal};
 
 fn socket(cluster: &Cluster, node: usize) -> String {
     cluster.nodes[node].socket.to_str().unwrap().to_owned()

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use quorate::env::{Clock, SystemClock};
 use redis::Commands;
+use support::{Clients, Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, eventually, signal};
 
-use crate::common::{Clients, Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, eventually, signal};
 use crate::history::until_complete;
 
 /// The names of the members, once the ring does not change.

@@ -8,11 +8,11 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use redis::Commands;
-
-use crate::commands::clients::python;
-use crate::common::{
+use support::{
     Cluster, FEW_PARTITIONS, PATIENCE, connect, eventually, free_ports, http_get, skipped,
 };
+
+use crate::commands::clients::python;
 use crate::cuts::{cut, in_namespace, run};
 
 /// A ring whose nodes are in both modes.

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use quorate::env::{Clock, SystemClock};
 use redis::Commands;
-
-use crate::common::{Cluster, FEW_PARTITIONS, PATIENCE, QUICK_RESTART, eventually, signal};
+use support::{Cluster, FEW_PARTITIONS, PATIENCE, QUICK_RESTART, eventually, signal};
 
 fn filled(settings: &[&str]) -> Cluster {
     let cluster = Cluster::start(3, &[&[FEW_PARTITIONS, QUICK_RESTART], settings].concat());

@@ -4,8 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use redis::Commands;
-
-use crate::common::{Cluster, PATIENCE, eventually};
+use support::{Cluster, PATIENCE, eventually};
 
 fn settled() -> Cluster {
     let cluster = Cluster::start(1, &[]);

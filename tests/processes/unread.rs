@@ -7,8 +7,7 @@ use std::time::Duration;
 use quorate::env::{Clock, SystemClock};
 use quorate::resp::decode;
 use redis::Commands;
-
-use crate::common::{Cluster, LONG_TIMEOUT, PATIENCE, eventually, signal};
+use support::{Cluster, LONG_TIMEOUT, PATIENCE, eventually, signal};
 
 const MIB: u64 = 1024 * 1024;
 /// Enough for a busy machine, and far less than `unread_timeout`: a client that had to wait for those that do not read

@@ -3,8 +3,7 @@
 use std::ops::Range;
 
 use redis::Commands;
-
-use crate::common::{Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, eventually};
+use support::{Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, eventually};
 
 /// The member in the zone of the proxy.
 const NEAR: usize = 2;

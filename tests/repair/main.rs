@@ -2,8 +2,6 @@
 
 #![cfg(test)]
 
-mod pair;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -14,7 +12,7 @@ use quorate::net::{LateResponse, PeerService};
 use quorate::ring::{FORCED_AHEAD, Phase};
 use quorate::wire::{FrameError, FrameReader, Operation, RequestHeader};
 
-use self::pair::{Pair, TOMBSTONE_AGE};
+use support::pair::{Pair, TOMBSTONE_AGE};
 
 fn value(pair: &Pair, counter: u64, text: &'static str) -> Record {
     Record::value(

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::checker::{ABSENT, NEVER, Violation};
+use support::checker::{ABSENT, NEVER, Violation};
 
 /// One operation. Times are in any unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -215,8 +215,8 @@ mod tests {
     use quorate::env::SeededRng;
 
     use super::*;
-    use crate::checker::has_an_order;
     use Kind::{Read, Swap, Write};
+    use support::checker::has_an_order;
 
     fn op(call: u64, end: u64, kind: Kind) -> Operation {
         Operation { call, end, kind }

@@ -30,7 +30,6 @@ mod merging;
 mod mixed;
 mod native;
 mod newer;
-#[path = "../oracle/mod.rs"]
 mod oracle;
 mod outages;
 mod pages;
@@ -44,7 +43,6 @@ mod replies;
 mod restarts;
 mod ring;
 mod run;
-mod scale;
 mod scenario;
 mod seeds;
 mod stalls;

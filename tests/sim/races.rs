@@ -13,13 +13,13 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cluster::{Cluster, Memory, Plan, now};
 use crate::merging::plain_plan;
-use crate::oracle::{Client, Mix, Round, Sets, Table, Tally, race};
 use crate::ring;
 use crate::run::run_seed_with;
 use crate::scenario::Variant;
 use crate::seeds::{Family, series};
 use crate::world::full;
 use crate::world::network::{Weather, spawn};
+use support::oracle::{Client, Mix, Round, Sets, Table, Tally, race};
 
 #[test]
 #[ignore = "slow: many seeds"]

@@ -19,15 +19,15 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 
 use crate::changes::{self, Change};
-use crate::checker::{
-    ABSENT, Kind, NEVER, Operation, check_linearizable, check_regular, stale_reads,
-};
 use crate::cluster::{Cluster, Door, Membership, PARTITIONS, Plan, REQUEST_MAX, now};
 use crate::entropy::seed_this_thread;
 use crate::ring;
 use crate::scenario::{Scenario, Variant};
 use crate::world::faults::{Fault, Faults};
 use crate::world::full;
+use support::checker::{
+    ABSENT, Kind, NEVER, Operation, check_linearizable, check_regular, stale_reads,
+};
 
 /// The parameters of a run besides the seed.
 #[derive(Debug, Clone, Copy)]

@@ -15,9 +15,9 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use crate::breakage::Breakage;
 use crate::cluster::Membership;
 use crate::run::{self, NOT_CAUGHT_UP, Setting};
-use crate::scale::scaled;
 use crate::scenario::Variant;
 use crate::{evictions, merging, mixed, races, ring, stalls, transfers, updates, zombies};
+use support::scale::scaled;
 
 /// The test that a seed belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -295,7 +295,7 @@ async fn unless_failed(
     serving: impl Future<Output = anyhow::Result<Stopped>>,
 ) -> anyhow::Result<Stopped> {
     let panics = env.tasks.panics();
-    #[cfg(feature = "testing")]
+    #[cfg(any(debug_assertions, feature = "testing"))]
     {
         let mut provoked = signal(SignalKind::user_defined2())?;
         let tasks = env.tasks.clone();

@@ -26,7 +26,7 @@ mod values;
 mod verify;
 
 pub use export::{ExportArgs, export};
-#[cfg(feature = "testing")]
+#[cfg(any(debug_assertions, feature = "testing"))]
 pub use files::count_keys;
 pub use import::{ImportArgs, import};
 pub use verify::{VerifyArgs, verify};

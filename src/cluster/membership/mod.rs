@@ -36,7 +36,7 @@ mod incarnation;
 mod introductions;
 #[cfg(test)]
 mod many;
-#[cfg(any(test, feature = "testing"))]
+#[cfg(any(debug_assertions, feature = "testing"))]
 mod memory;
 mod peer;
 mod published;
@@ -84,7 +84,7 @@ use self::gossip::socket::{GossipQueue, GossipTransport};
 #[doc(hidden)]
 pub use self::gossip::validation::is_trusted;
 use self::incarnation::{incarnation_max, next_incarnation, plausible};
-#[cfg(any(test, feature = "testing"))]
+#[cfg(any(debug_assertions, feature = "testing"))]
 pub use self::memory::{DigestSets, MemoryBoard, MemoryDirectory};
 pub(crate) use self::published::HINTS_FOR_MAX;
 use self::published::{

@@ -275,7 +275,7 @@ impl Limit {
     }
 
     /// Limits on steps but not on time, so that the same work always has the same result. For tests.
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(any(debug_assertions, feature = "testing"))]
     #[must_use]
     pub fn of_steps() -> Self {
         Self::watched(Arc::new(StandsStill), Duration::MAX)
@@ -283,7 +283,7 @@ impl Limit {
 
     /// Limits without a time limit and with only this many steps, for fuzzing, where each step takes longer. This also
     /// reveals work that is not counted.
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(any(debug_assertions, feature = "testing"))]
     #[must_use]
     pub fn of_few_steps(steps: u64) -> Self {
         Self {
@@ -446,11 +446,11 @@ impl Default for Limit {
 }
 
 /// A clock that stands still.
-#[cfg(any(test, feature = "testing"))]
+#[cfg(any(debug_assertions, feature = "testing"))]
 #[derive(Debug)]
 struct StandsStill;
 
-#[cfg(any(test, feature = "testing"))]
+#[cfg(any(debug_assertions, feature = "testing"))]
 impl Watch for StandsStill {
     fn elapsed(&self) -> Duration {
         Duration::ZERO

@@ -7,7 +7,7 @@
 mod frame;
 #[cfg(feature = "server")]
 mod lsm;
-#[cfg(any(test, feature = "testing"))]
+#[cfg(any(debug_assertions, feature = "testing"))]
 mod memory;
 #[cfg(feature = "server")]
 mod sparse;
@@ -26,7 +26,7 @@ pub use frame::count_entries;
 pub use lsm::{JOURNAL_BYTES_MAX, JOURNAL_QUEUE_BYTES_MAX};
 #[cfg(feature = "server")]
 pub(super) use lsm::{JournalThread, LsmJournal};
-#[cfg(any(test, feature = "testing"))]
+#[cfg(any(debug_assertions, feature = "testing"))]
 pub(crate) use memory::MemoryJournal;
 
 /// A map from keys to values on disk.

@@ -358,7 +358,7 @@ impl RespServer {
     }
 
     /// Opens a connection in memory, and returns the client's end.
-    #[cfg(feature = "testing")]
+    #[cfg(any(debug_assertions, feature = "testing"))]
     pub fn connect(&self) -> BoxFuture<'_, tokio::io::DuplexStream> {
         Box::pin(async move {
             let (client, server) = tokio::io::duplex(64 * 1024);

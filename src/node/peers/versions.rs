@@ -111,7 +111,7 @@ impl WireVersions {
     }
 
     /// Makes this node publish an older version.
-    #[cfg(feature = "testing")]
+    #[cfg(any(debug_assertions, feature = "testing"))]
     pub fn set_own(&self, wire_version: u32) {
         self.own.store(wire_version, Ordering::Relaxed);
     }

@@ -119,7 +119,7 @@ pub struct Evicted {
 
 impl Replica {
     /// See [`Store::forget_promises`](quorate_store::Store::forget_promises).
-    #[cfg(feature = "testing")]
+    #[cfg(any(debug_assertions, feature = "testing"))]
     pub fn forget_promises(&self) {
         self.store.forget_promises();
     }

@@ -240,7 +240,7 @@ impl Store {
     }
 
     /// Drops all promises as if they had never been made. No real node does this: tests must notice it.
-    #[cfg(feature = "testing")]
+    #[cfg(any(debug_assertions, feature = "testing"))]
     pub fn forget_promises(&self) {
         for mut group in self.groups.ungated.iter_mut() {
             group.promises = promises::Promises::default();

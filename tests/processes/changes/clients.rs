@@ -6,9 +6,9 @@ use std::thread::{Scope, ScopedJoinHandle};
 use std::time::Duration;
 
 use quorate::env::{Clock, SeededRng, SystemClock};
+use support::connect;
 use tokio::time::Instant;
 
-use crate::common::connect;
 use crate::history::{History, KEYS};
 use crate::operation::takeover::Client;
 

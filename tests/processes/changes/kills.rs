@@ -8,9 +8,10 @@ use quorate::cluster::change::requests::RingRequest;
 use quorate::env::{Clock, SystemClock};
 use quorate::front::admin::doctor::Severity;
 use quorate::front::admin::{AdminReply, AdminRequest};
+use support::changes::MEMBERS_MIN;
+use support::{Cluster, LOAD_TIMEOUT, connect, eventually};
 
-use super::{MEMBERS_MIN, Ring, SETTLED_MAX, variable};
-use crate::common::{Cluster, LOAD_TIMEOUT, connect, eventually};
+use super::{Ring, SETTLED_MAX, variable};
 
 /// The part that the killed node has in a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -14,64 +14,13 @@ use quorate::cluster::status::{NodeRow, NodeState, RingStatus};
 use quorate::env::{Clock, SeededRng, SystemClock};
 use quorate::front::admin::doctor::Severity;
 use quorate::front::admin::{AdminReply, AdminRequest};
+use support::changes::{Change, MEMBERS_MAX, Script};
+use support::checker::check_linearizable;
+use support::{Cluster, OTHER, PATIENCE, PREVIOUS, eventually, json};
 
 use self::clients::Work;
 use self::report::{Report, Step};
-use crate::checker::check_linearizable;
-use crate::common::{Cluster, OTHER, PATIENCE, PREVIOUS, eventually, json};
 use crate::operation::takeover::take_over;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Change {
-    Join,
-    TwoJoin,
-    Leave,
-    /// At the same time.
-    JoinAndLeave,
-    /// A node is killed and removed.
-    Remove,
-    /// By a node with another name.
-    Replace,
-    /// A node comes back with its name and without its data.
-    Empty,
-    Restart,
-    /// Another process takes over from one that has clients.
-    TakeOver,
-}
-
-impl Change {
-    const ALL: [Self; 9] = [
-        Self::Join,
-        Self::TwoJoin,
-        Self::Leave,
-        Self::JoinAndLeave,
-        Self::Remove,
-        Self::Replace,
-        Self::Empty,
-        Self::Restart,
-        Self::TakeOver,
-    ];
-
-    const fn joining(self) -> usize {
-        match self {
-            Self::TwoJoin => 2,
-            Self::Join | Self::JoinAndLeave | Self::Replace => 1,
-            _ => 0,
-        }
-    }
-
-    const fn leaving(self) -> usize {
-        matches!(
-            self,
-            Self::Leave | Self::JoinAndLeave | Self::Remove | Self::Replace
-        ) as usize
-    }
-
-    /// Whether data moves between nodes that are up, so that one of them can be killed meanwhile.
-    const fn moves(self) -> bool {
-        self.joining() > 0 || matches!(self, Self::Leave)
-    }
-}
 
 /// A change that is to be made.
 #[derive(Debug, Clone, Copy)]
@@ -96,48 +45,6 @@ impl Planned {
         let change = Change::ALL.into_iter().find(|of| format!("{of:?}") == name);
         let change = change.unwrap_or_else(|| panic!("`{name}` is not in {:?}", Change::ALL));
         Self { change, node }
-    }
-}
-
-/// Chooses the changes, so that a long run has all kinds about equally often, and all sizes again and again.
-#[derive(Default)]
-struct Script {
-    made: Vec<Change>,
-    /// The ring grows to its largest size, then shrinks to its smallest one, and so on.
-    is_shrinking: bool,
-}
-
-impl Script {
-    /// The next change of a ring with so many members. Every second one keeps its size.
-    fn next(
-        &mut self,
-        members: usize,
-        rng: &SeededRng,
-        is_wanted: impl Fn(Change) -> bool,
-    ) -> Change {
-        self.is_shrinking = members == MEMBERS_MAX || (self.is_shrinking && members > MEMBERS_MIN);
-        let due = match (self.made.len().is_multiple_of(2), self.is_shrinking) {
-            (true, _) => Ordering::Equal,
-            (false, true) => Ordering::Less,
-            (false, false) => Ordering::Greater,
-        };
-        let is_possible = |change: &Change| {
-            let most = members + change.joining();
-            is_wanted(*change) && (MEMBERS_MIN + change.leaving()..=MEMBERS_MAX).contains(&most)
-        };
-        let rank = |change: &Change| {
-            let count = self.made.iter().filter(|made| *made == change).count();
-            // A short run may have any kind.
-            let is_due = count == 0 || change.joining().cmp(&change.leaving()) == due;
-            (!is_due, count, rng.next_u64())
-        };
-        let change = Change::ALL
-            .into_iter()
-            .filter(is_possible)
-            .min_by_key(rank)
-            .unwrap();
-        self.made.push(change);
-        change
     }
 }
 
@@ -478,29 +385,6 @@ fn variable(name: &str) -> Option<u64> {
 }
 
 #[test]
-fn a_long_run_has_all_sizes_again_and_again_and_all_kinds_of_changes() {
-    for (seed, mut members) in [(1, MEMBERS_MIN), (2, MEMBERS_MAX)] {
-        let (mut script, rng) = (Script::default(), SeededRng::from_seed(seed));
-        let mut sizes = Vec::new();
-        for _ in 0..200 {
-            let change = script.next(members, &rng, |_| true);
-            members = members + change.joining() - change.leaving();
-            sizes.push(members);
-        }
-        for some in sizes.chunks(40) {
-            assert!(
-                (MEMBERS_MIN..=MEMBERS_MAX).all(|size| some.contains(&size)),
-                "{sizes:?}"
-            );
-        }
-        for change in Change::ALL {
-            let count = script.made.iter().filter(|made| **made == change).count();
-            assert!((15..=35).contains(&count), "{count} x {change:?}");
-        }
-    }
-}
-
-#[test]
 #[ignore = "slow: real processes"]
 fn a_ring_that_changes_all_the_time_fails_no_request_and_loses_nothing() {
     let duration = Duration::from_secs(variable("SECONDS").unwrap_or(15));
@@ -564,8 +448,7 @@ const UPGRADE: &str = ", an upgrade";
 const DOWNGRADE: &str = ", a downgrade";
 /// The first nodes have clients, which would notice if they were killed. Their processes are only replaced.
 const WITH_CLIENTS: usize = 2;
-const MEMBERS_MIN: usize = 3;
-const MEMBERS_MAX: usize = 7;
+
 const QUIET: Duration = Duration::from_secs(2);
 const DISTURBED_AFTER: Duration = Duration::from_secs(2);
 const DISTURBED_FOR: Duration = Duration::from_secs(1);

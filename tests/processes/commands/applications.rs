@@ -5,8 +5,9 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::commands::replies::Redis;
-use crate::common::{PATIENCE, eventually, skipped};
+use support::redis_server::Redis;
+use support::{PATIENCE, eventually, skipped};
+
 use crate::deployed::{Deployed, MEMBER, OTHER_PROXY, PROXY};
 
 #[test]

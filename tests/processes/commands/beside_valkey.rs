@@ -1,8 +1,9 @@
 //! Sends the same commands to Valkey and to each kind of node, and compares the replies.
 
-use super::replies::Redis;
-use super::tracking::Client;
-use crate::common::{Cluster, SCRIPT_TIMEOUT, skipped};
+use support::dialogue::Client;
+use support::redis_server::Redis;
+use support::{Cluster, SCRIPT_TIMEOUT, skipped};
+
 use crate::deployed::{Deployed, MEMBER, PROXY};
 
 /// Runs inline commands on a single node, a member and a proxy, each time from empty databases. Commands that are joined by

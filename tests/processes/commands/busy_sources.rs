@@ -3,10 +3,10 @@
 use std::thread;
 
 use redis::{Commands, Connection};
+use support::redis_server::Redis;
+use support::transfer::{NO_REDIS, run, succeeds, temporary};
+use support::{Cluster, FEW_PARTITIONS, LONG_TIMEOUT, connect, skipped};
 
-use super::replies::Redis;
-use super::transfer::{NO_REDIS, run, succeeds, temporary};
-use crate::common::{Cluster, FEW_PARTITIONS, LONG_TIMEOUT, connect, skipped};
 use crate::deployed::{Deployed, MEMBER, PROXY};
 
 #[test]

@@ -4,7 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use crate::common::{Cluster, skipped};
+use support::{Cluster, skipped};
+
 use crate::deployed::{Deployed, MEMBER, OTHER_PROXY, PROXY};
 
 /// The Python interpreter with the libraries. `None`: they are not installed.

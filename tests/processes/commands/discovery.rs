@@ -3,10 +3,10 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
+use support::transfer::run;
+use support::{Cluster, LOAD_TIMEOUT, connect, expect, free_ports, skipped};
+
 use super::clients::python;
-use super::transfer::run;
-use super::users::expect;
-use crate::common::{Cluster, LOAD_TIMEOUT, connect, free_ports, skipped};
 
 #[test]
 #[ignore = "slow: real processes"]

@@ -1,10 +1,10 @@
 //! `DUMP` and `RESTORE`, with payloads that travel to and from real servers.
 
 use redis::{Connection, Value};
+use support::redis_server::Redis;
+use support::{connect, skipped};
 
 use super::beside_valkey::{assert_same_replies, in_each_wrapper, listed};
-use super::replies::Redis;
-use crate::common::{connect, skipped};
 use crate::deployed::{Deployed, MEMBER, PROXY};
 
 #[test]

@@ -6,11 +6,9 @@ use std::sync::Barrier;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use redis::{Connection, FromRedisValue};
-
-use super::users::{call, expect};
-use crate::common::{
-    Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, PREVIOUS, QUICK_RESTART, QUORATE,
-    SCRIPT_TIMEOUT, eventually, quorate, skipped,
+use support::{
+    Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, PREVIOUS, QUICK_RESTART, SCRIPT_TIMEOUT,
+    built_program, call, eventually, expect, quorate, skipped,
 };
 
 type Fetched = (String, Option<String>, Option<String>);
@@ -153,7 +151,7 @@ async fn a_key_that_a_native_client_computes_is_missing_until_then() {
     for nodes in [1, 3] {
         let cluster = Cluster::start(nodes, &[LOAD_TIMEOUT, SCRIPT_TIMEOUT, FEW_PARTITIONS]);
         let (cache, client) = (
-            crate::native::connect(&cluster).await,
+            support::connect_native(&cluster).await,
             &mut cluster.connect(0),
         );
         for (meanwhile, afterwards) in [
@@ -198,7 +196,8 @@ async fn a_key_that_a_native_client_computes_is_missing_until_then() {
 async fn another_native_client_reads_a_key_that_is_being_computed() {
     let cluster = Cluster::start(3, &[LOAD_TIMEOUT, FEW_PARTITIONS]);
     let get = || {
-        let mut get = Command::new(std::env::var_os(PREVIOUS).unwrap_or_else(|| QUORATE.into()));
+        let mut get =
+            Command::new(std::env::var_os(PREVIOUS).unwrap_or_else(|| built_program().into()));
         get.env_clear().args([
             "get",
             "k",
@@ -215,7 +214,7 @@ async fn another_native_client_reads_a_key_that_is_being_computed() {
         assert!(output.contains("there is no key"), "{output}");
         Ok::<_, quorate::Error>("computed")
     };
-    crate::native::connect(&cluster)
+    support::connect_native(&cluster)
         .await
         .get_or_compute("k", 10 * PATIENCE, compute)
         .await

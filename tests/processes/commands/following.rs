@@ -3,13 +3,13 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use redis::{Connection, Value};
-
-use super::moving::{Follower, number};
-use super::replies::Redis;
-use super::transfer::{NO_REDIS, contents, fails, fill, run};
-use crate::common::{
+use support::redis_server::Redis;
+use support::transfer::{NO_REDIS, contents, fill, run};
+use support::{
     Cluster, FEW_PARTITIONS, LONG_TIMEOUT, PATIENCE, connect, eventually, signal, skipped,
 };
+
+use super::moving::{Follower, number};
 
 #[test]
 #[ignore = "slow: real processes"]
@@ -86,24 +86,6 @@ fn what_cannot_be_copied_is_listed_and_fails_the_import() {
         run::<f64>(&mut cluster.connect(0), score).to_bits(),
         run::<f64>(source, score).to_bits()
     );
-}
-
-#[test]
-fn a_source_that_refuses_replication_is_named() {
-    let cluster = Cluster::start(1, &[FEW_PARTITIONS]);
-    for args in [
-        ["--rename-command", "PSYNC", ""],
-        ["--rename-command", "SYNC", ""],
-    ] {
-        let Some(redis) = Redis::start_with(&args) else {
-            return skipped("refused replication", NO_REDIS);
-        };
-        if args[1] == "SYNC" {
-            run::<()>(&mut connect(&redis.address), "ACL SETUSER default -psync");
-        }
-        let line = format!("import redis://{} --follow", redis.address);
-        fails(&cluster, &line, "refuses replication");
-    }
 }
 
 fn follow_mixed_writes(redis: &Redis) {

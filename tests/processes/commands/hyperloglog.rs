@@ -1,9 +1,8 @@
 //! HyperLogLogs go on counting after a copy from or to Valkey.
 
 use redis::Commands;
-
-use super::replies::Redis;
-use crate::common::{Cluster, LOAD_TIMEOUT, connect, skipped};
+use support::redis_server::Redis;
+use support::{Cluster, LOAD_TIMEOUT, connect, skipped};
 
 #[test]
 #[ignore = "slow: real processes"]

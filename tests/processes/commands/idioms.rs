@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use quorate::env::{Clock, SystemClock};
 use redis::{Connection, FromRedisValue, RedisResult, Value};
+use support::{Cluster, PATIENCE, signal, suspend};
 
-use crate::common::{Cluster, PATIENCE, signal, suspend};
 use crate::deployed::Deployed;
 
 #[test]

@@ -5,8 +5,8 @@ use std::net::TcpStream;
 use std::thread;
 
 use redis::{Commands, Connection, Pipeline, cmd};
+use support::{Cluster, PATIENCE, eventually};
 
-use crate::common::{Cluster, PATIENCE, eventually};
 use crate::deployed::Deployed;
 
 fn multi() -> Pipeline {

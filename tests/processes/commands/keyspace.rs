@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use redis::Commands;
-
-use crate::common::{Cluster, LOAD_TIMEOUT, LONG_TIMEOUT, PATIENCE, eventually, signal};
+use support::{Cluster, LOAD_TIMEOUT, LONG_TIMEOUT, PATIENCE, eventually, signal};
 
 /// All keys that a scan returns, and how often it returns each.
 fn scan(connection: &mut redis::Connection, options: &[&str]) -> BTreeMap<String, u32> {

@@ -4,8 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use redis::Commands;
-
-use crate::common::{Cluster, LONG_TIMEOUT, eventually};
+use support::{Cluster, LONG_TIMEOUT, eventually};
 
 /// Regression test: all writes were started at once, so that each of them missed its deadline.
 #[test]

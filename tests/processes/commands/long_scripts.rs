@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use quorate::env::{Clock, SystemClock};
+use support::{Cluster, PATIENCE, call, eventually, expect};
 
-use super::users::{call, expect};
-use crate::common::{Cluster, PATIENCE, eventually};
 use crate::deployed::{Deployed, MEMBER, PROXY};
 
 #[test]

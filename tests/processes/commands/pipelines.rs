@@ -3,8 +3,8 @@
 use std::thread;
 
 use redis::{Commands, Connection, Pipeline};
+use support::Cluster;
 
-use crate::common::Cluster;
 use crate::deployed::Deployed;
 
 /// Sends a pipeline for each round through one node, while `check` runs in a loop through another.

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use quorate::env::{Clock, SystemClock};
+use support::dialogue::Client;
+use support::redis_server::Redis;
+use support::{Cluster, PATIENCE, SCRIPT_TIMEOUT, eventually, skipped};
 
-use super::replies::Redis;
-use super::tracking::Client;
-use crate::common::{Cluster, PATIENCE, SCRIPT_TIMEOUT, eventually, skipped};
 use crate::deployed::{Deployed, MEMBER, PROXY};
 
 #[test]

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use quorate::env::{Clock, SystemClock};
 use redis::{Commands, Direction};
+use support::{Cluster, LOAD_TIMEOUT, PATIENCE, call, eventually, expect, signal, suspend};
 
-use super::users::{call, expect};
-use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, eventually, signal, suspend};
 use crate::deployed::{Deployed, OTHER_PROXY, PROXY};
 
 #[test]

@@ -6,13 +6,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate::env::{Clock, SeededRng, SystemClock};
 use redis::{Commands, Connection};
+use support::oracle::{Client, History, Mix, Round, Sets, Table, Tally, race};
+use support::redis_server::Redis;
+use support::{Cluster, PATIENCE, connect, eventually, signal, skipped, suspend};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-use crate::commands::replies::Redis;
-use crate::common::{Cluster, PATIENCE, connect, eventually, signal, skipped, suspend};
 use crate::deployed::{Deployed, PROXY};
-use crate::oracle::{Client, History, Mix, Round, Sets, Table, Tally, race};
 
 #[test]
 #[ignore = "slow: real processes"]

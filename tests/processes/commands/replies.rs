@@ -1,119 +1,21 @@
 //! Compares replies byte by byte with those of a real Redis 7.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::process::{Child, Command, Stdio};
+use support::redis_server::Redis;
+use support::resp::{RawClient, encode};
+use support::{Cluster, skipped};
 
-use quorate::resp::decode;
-use tempfile::TempDir;
-
-use crate::common::{Cluster, PATIENCE, eventually, free_ports, skipped};
 use crate::deployed::{Deployed, MEMBER, PROXY};
 
-/// A local Redis server, killed when dropped.
-pub(crate) struct Redis {
-    process: Child,
-    /// Its working directory, removed when dropped.
-    _dir: TempDir,
-    pub(crate) address: String,
-}
-
-impl Redis {
-    /// `None`: it is not installed.
-    pub(crate) fn start() -> Option<Self> {
-        Self::start_with(&[])
-    }
-
-    /// Starts it with additional arguments.
-    pub(crate) fn start_with(args: &[&str]) -> Option<Self> {
-        Self::run("redis-server", args)
-    }
-
-    /// The same with Valkey, if `tests/clients/install` has found it.
-    pub(crate) fn valkey(args: &[&str]) -> Option<Self> {
-        Self::installed("valkey/bin/valkey-server", args)
-    }
-
-    /// Starts a server that `tests/clients/install` has put at this path.
-    pub(crate) fn installed(program: &str, args: &[&str]) -> Option<Self> {
-        let root = env!("CARGO_MANIFEST_DIR");
-        Self::run(&format!("{root}/target/clients/{program}"), args)
-    }
-
-    fn run(program: &str, args: &[&str]) -> Option<Self> {
-        let port = free_ports(1);
-        let dir = TempDir::new().expect("a directory");
-        // A Sentinel does not start without a file.
-        let config = dir.path().join("redis.conf");
-        std::fs::write(&config, "").unwrap();
-        let process = Command::new(program)
-            .arg(config)
-            .args(["--port", &port.to_string(), "--bind", "127.0.0.1"])
-            .args(["--save", "", "--appendonly", "no"])
-            .args(args)
-            .arg("--dir")
-            .arg(dir.path())
-            .stdout(Stdio::null())
-            .spawn()
-            .ok()?;
-        let redis = Self {
-            process,
-            _dir: dir,
-            address: format!("127.0.0.1:{port}"),
-        };
-        eventually("redis-server answers", PATIENCE, || {
-            TcpStream::connect(&redis.address).is_ok()
-        });
-        Some(redis)
-    }
-}
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        self.process.kill().unwrap();
-        self.process.wait().unwrap();
-    }
-}
-
-struct Client {
-    stream: TcpStream,
-    input: Vec<u8>,
-}
-
-impl Client {
-    fn connect(address: &str) -> Self {
-        let stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        Self {
-            stream,
-            input: Vec::new(),
-        }
-    }
-
-    /// Sends a command to both servers at the same time, and returns their raw replies.
-    fn call_both(&mut self, other: &mut Self, words: &[Vec<u8>]) -> (Vec<u8>, Vec<u8>) {
-        let mut request = format!("*{}\r\n", words.len()).into_bytes();
-        for word in words {
-            request.extend(format!("${}\r\n", word.len()).into_bytes());
-            request.extend(word);
-            request.extend(b"\r\n");
-        }
-        self.stream.write_all(&request).unwrap();
-        other.stream.write_all(&request).unwrap();
-        (self.reply_to(&request), other.reply_to(&request))
-    }
-
-    fn reply_to(&mut self, request: &[u8]) -> Vec<u8> {
-        loop {
-            if let Some((_, length)) = decode(&self.input).unwrap() {
-                return self.input.drain(..length).collect();
-            }
-            let mut bytes = [0; 4_096];
-            let count = self.stream.read(&mut bytes).unwrap();
-            assert!(count > 0, "closed after {:?}", shown(request));
-            self.input.extend(&bytes[..count]);
-        }
-    }
+/// Sends a command to both servers at the same time, and returns their raw replies.
+fn call_both(one: &mut RawClient, other: &mut RawClient, words: &[Vec<u8>]) -> (Vec<u8>, Vec<u8>) {
+    let request = encode(words);
+    one.send(&request).unwrap();
+    other.send(&request).unwrap();
+    let reply = |client: &mut RawClient| {
+        let reply = client.receive();
+        reply.unwrap_or_else(|error| panic!("{error} after {:?}", shown(&request)))
+    };
+    (reply(one), reply(other))
 }
 
 fn shown(bytes: &[u8]) -> String {
@@ -225,17 +127,17 @@ fn replies_are_those_of_redis() {
     ];
     let (mut compared, mut wrong) = (0, Vec::new());
     for (run, (protocol, node, cases)) in runs.into_iter().enumerate() {
-        let mut theirs = Client::connect(&redis.address);
-        let mut ours = Client::connect(&node.resp);
+        let mut theirs = RawClient::connect(&redis.address).unwrap();
+        let mut ours = RawClient::connect(&node.resp).unwrap();
         let hello = [b"HELLO".to_vec(), protocol.as_bytes().to_vec()];
-        let _greetings = theirs.call_both(&mut ours, &hello);
+        let _greetings = call_both(&mut theirs, &mut ours, &hello);
         // The empty key has no number, and Redis may have it from the run on the other cluster.
-        let _deleted = theirs.call_both(&mut ours, &[b"DEL".to_vec(), Vec::new()]);
+        let _deleted = call_both(&mut theirs, &mut ours, &[b"DEL".to_vec(), Vec::new()]);
         for (number, case) in all[..cases].iter().enumerate() {
             let number = number * runs.len() + run;
             for command in case {
                 let command = words(command, number);
-                let (expected, got) = theirs.call_both(&mut ours, &command);
+                let (expected, got) = call_both(&mut theirs, &mut ours, &command);
                 // Our refusal names the setting.
                 let got = str::from_utf8(&got).map_or_else(
                     |_| got.clone(),

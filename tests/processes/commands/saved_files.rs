@@ -2,14 +2,14 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom, Write};
-use std::process::Command;
 
 use redis::{Commands, Connection};
+use support::redis_server::Redis;
+use support::transfer::{
+    NO_REDIS, contents, fails, fill, gzipped, run, shell, succeeds, temporary,
+};
+use support::{Cluster, FEW_PARTITIONS, LONG_TIMEOUT, connect, skipped};
 use xxhash_rust::xxh3::Xxh3;
-
-use super::replies::Redis;
-use super::transfer::{NO_REDIS, contents, fails, fill, run, succeeds, temporary};
-use crate::common::{Cluster, FEW_PARTITIONS, LONG_TIMEOUT, connect, program, skipped};
 
 #[test]
 #[ignore = "slow: real processes"]
@@ -388,75 +388,6 @@ fn a_truncated_or_damaged_rdb_file_is_refused_before_anything_is_written() {
 }
 
 #[test]
-fn exports_go_through_pipes_and_are_compressed() {
-    let cluster = Cluster::start(1, &[FEW_PARTITIONS, LONG_TIMEOUT]);
-    let node = &mut cluster.connect(0);
-    let (dir, _) = temporary("");
-    for (line, part) in [
-        (
-            "$Q export - $NODE | $Q import - $NODE",
-            "exported 1 keys to standard output",
-        ),
-        (
-            "$Q export /dev/stdout --compress $NODE | $Q import /dev/stdin $NODE",
-            "imported 1 keys",
-        ),
-        (
-            "$Q export a.gz --compress $NODE && gzip -t a.gz && $Q import a.gz $NODE",
-            "imported 1 keys",
-        ),
-        (
-            "$Q export a.zst --compress $NODE && $Q import - $NODE < a.zst",
-            "imported 1 keys",
-        ),
-        (
-            "$Q export - --compress=gzip $NODE | gzip -d | grep -c greeting",
-            "1\n",
-        ),
-        (
-            "$Q export b.gz $NODE && grep -q greeting b.gz",
-            "warning: b.gz will not be what its name says: add --compress",
-        ),
-        ("$Q export b.rdb $NODE", "warning: b.rdb will not be"),
-        (
-            "! $Q export - $NODE > /dev/full",
-            "cannot export to standard output",
-        ),
-        (
-            "$Q export - $NODE | head -c 60 | { ! $Q import - $NODE; }",
-            "from standard input: it is truncated",
-        ),
-        (
-            "$Q export - $NODE | tr -d '\\r' | { ! $Q import - $NODE; }",
-            "changed its line ends",
-        ),
-        ("yes | { ! $Q import - $NODE; }", "one command per line"),
-        ("! $Q import . $NODE", "it is a directory"),
-    ] {
-        run::<()>(node, "SET greeting hello");
-        let (text, is_done) = shell(&cluster, &format!("cd {}; {line}", dir.path().display()));
-        assert!(is_done && text.contains(part), "{line}: {text}");
-    }
-    let (_dir, file) = temporary("other");
-    for (content, reason) in [
-        (
-            &b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n"[..],
-            "append-only file",
-        ),
-        (b"file appendonly.aof.1.base.rdb seq 1 type b\n", "manifest"),
-        (b"\xfd7zXZ\0\0\x04", "compressed with xz"),
-        (b"[{\"key\": \"value\"}]", "it is JSON"),
-        (b"REDIS0099\xf0", "from a newer server"),
-        (b"VALKEY080\xf3", "migration of slots"),
-    ] {
-        for bytes in [content.to_vec(), gzipped(content)] {
-            fs::write(&file, bytes).unwrap();
-            fails(&cluster, &format!("import {file}"), reason);
-        }
-    }
-}
-
-#[test]
 #[ignore = "slow: real processes"]
 fn an_oversized_value_is_skipped_by_its_declared_length() {
     const BYTES: u32 = 400 << 20;
@@ -573,12 +504,6 @@ fn save(server: &mut Connection) -> String {
     run::<(String, String)>(server, "CONFIG GET dir").1 + "/dump.rdb"
 }
 
-fn gzipped(bytes: &[u8]) -> Vec<u8> {
-    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
-    encoder.write_all(bytes).unwrap();
-    encoder.finish().unwrap()
-}
-
 fn unpacked(packed: &[u8]) -> Option<Vec<u8>> {
     let mut content = Vec::new();
     match flate2::read::GzDecoder::new(packed).read_to_end(&mut content) {
@@ -589,16 +514,4 @@ fn unpacked(packed: &[u8]) -> Option<Vec<u8>> {
 
 fn zstd_of(bytes: &[u8]) -> Vec<u8> {
     zstd::encode_all(bytes, 0).unwrap()
-}
-
-/// Runs a line with the program as `$Q`, and the option that names the first node as `$NODE`.
-fn shell(cluster: &Cluster, line: &str) -> (String, bool) {
-    let output = Command::new("sh")
-        .args(["-c", line])
-        .env("Q", program().get_program())
-        .env("NODE", format!("--node={}", cluster.nodes[0].resp))
-        .output()
-        .unwrap();
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    (text, output.status.success())
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use quorate::env::{Clock, SystemClock};
 use redis::{RedisResult, Value};
+use support::redis_server::Redis;
+use support::{Cluster, LONG_TIMEOUT, SCRIPT_TIMEOUT, skipped};
 
-use crate::commands::replies::Redis;
-use crate::common::{Cluster, LONG_TIMEOUT, SCRIPT_TIMEOUT, skipped};
 use crate::deployed::{Deployed, MEMBER, PROXY};
 
 fn run<T: redis::FromRedisValue>(connection: &mut redis::Connection, source: &str) -> T {
@@ -153,7 +153,7 @@ fn scripts_have_the_functions_of_valkey() {
         return skipped("functions of scripts", "run tests/clients/install");
     };
     let cluster = Deployed::shared();
-    let mut theirs = crate::common::connect(&valkey.address);
+    let mut theirs = support::connect(&valkey.address);
     let mut ours = cluster.connect(PROXY);
     let functions: Vec<String> = run(&mut theirs, FUNCTIONS);
     assert!(functions.len() > 100, "{functions:?}");

@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use quorate::env::SeededRng;
 use redis::{Connection, Value};
+use support::redis_server::Redis;
+use support::{Cluster, LOAD_TIMEOUT, PATIENCE, call, connect, eventually, expect, skipped};
 
-use super::replies::Redis;
-use super::users::{call, expect};
-use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, connect, eventually, skipped};
 use crate::deployed::{Deployed, MEMBER, OTHER_PROXY, PROXY};
 
 #[test]
@@ -299,7 +298,7 @@ fn streams_arrive_whole_from_a_server_a_saved_file_and_an_export() {
     ] {
         call(&mut cluster.connect(MEMBER), "FLUSHALL");
         for args in [["import", &from, &node], ["export", &export, &node]] {
-            let output = crate::common::program().args(args).output().unwrap();
+            let output = support::program().args(args).output().unwrap();
             assert!(output.status.success(), "{args:?}: {output:?}");
         }
         assert_eq!(contents(&mut cluster.connect(MEMBER)), expected, "{from}");

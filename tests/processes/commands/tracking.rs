@@ -1,96 +1,10 @@
 //! `CLIENT TRACKING` across nodes, with redis-server as the control.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use support::dialogue::Client;
+use support::redis_server::Redis;
+use support::{Cluster, LOAD_TIMEOUT, PATIENCE, SCRIPT_TIMEOUT, eventually, skipped};
 
-use super::replies::Redis;
-use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, SCRIPT_TIMEOUT, eventually, skipped};
 use crate::deployed::{Deployed, MEMBER, OTHER_PROXY, PROXY};
-
-/// Shows what it receives as text, with spaces for line ends and without the lengths of strings.
-pub(super) struct Client {
-    stream: BufReader<TcpStream>,
-    pushes: Vec<String>,
-}
-
-impl Client {
-    pub(super) fn new(address: &str, setup: &[&str]) -> Self {
-        let stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        stream.set_nodelay(true).unwrap();
-        let mut client = Self {
-            stream: BufReader::new(stream),
-            pushes: Vec::new(),
-        };
-        for command in setup {
-            let reply = client.call(command);
-            assert!(!reply.starts_with('-'), "{command}: {reply}");
-        }
-        client
-    }
-
-    fn tracking(address: &str, options: &str) -> Self {
-        Self::new(
-            address,
-            &["HELLO 3", &format!("CLIENT TRACKING ON {options}")],
-        )
-    }
-
-    pub(super) fn call(&mut self, command: &str) -> String {
-        self.send(command);
-        self.reply()
-    }
-
-    pub(super) fn send(&mut self, command: &str) {
-        self.stream
-            .get_mut()
-            .write_all(format!("{command}\r\n").as_bytes())
-            .unwrap();
-    }
-
-    pub(super) fn reply(&mut self) -> String {
-        loop {
-            let frame = self.frame();
-            if !frame.starts_with('>') && !frame.starts_with("*3 message") {
-                return frame;
-            }
-            self.pushes.push(frame);
-        }
-    }
-
-    fn frame(&mut self) -> String {
-        let mut line = String::new();
-        assert_ne!(self.stream.read_line(&mut line).unwrap(), 0, "closed");
-        let line = line.trim_end().to_owned();
-        let (kind, rest) = line.split_at(1);
-        let parts = match (kind, rest.parse::<usize>()) {
-            ("$" | "=", Ok(length)) => {
-                let mut text = vec![0; length + 2];
-                self.stream.read_exact(&mut text).unwrap();
-                return String::from_utf8_lossy(&text[..length]).into_owned();
-            }
-            ("*" | ">" | "~", Ok(count)) => count,
-            ("%", Ok(count)) => 2 * count,
-            _ => 0,
-        };
-        (0..parts).fold(line, |text, _| text + " " + &self.frame())
-    }
-
-    /// The pushes for all writes that are acknowledged.
-    fn take_pushes(&mut self) -> Vec<String> {
-        self.call("PING");
-        self.pushes.sort();
-        std::mem::take(&mut self.pushes)
-    }
-
-    /// Reads until the reply is not invalidated at once.
-    fn cache(&mut self, command: &str) {
-        eventually("the key stays tracked", PATIENCE, || {
-            self.call(command);
-            self.take_pushes().is_empty()
-        });
-    }
-}
 
 fn invalidation(key: &str) -> String {
     format!(">2 invalidate *1 {key}")

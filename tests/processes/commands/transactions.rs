@@ -4,15 +4,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use redis::{Commands, RedisResult};
+use support::{Cluster, LOAD_TIMEOUT, LONG_TIMEOUT, PATIENCE, connect, eventually};
 
-use crate::common::{Cluster, LOAD_TIMEOUT, LONG_TIMEOUT, PATIENCE, connect, eventually};
 use crate::deployed::{Deployed, MEMBER, PROXY};
-
-fn settled(nodes: u16) -> Cluster {
-    let cluster = Cluster::start(nodes, &[LOAD_TIMEOUT]);
-    eventually("the nodes are ready", PATIENCE, || cluster.settled());
-    cluster
-}
 
 /// Regression test: the command ran once for each mention of its key, and other clients got between.
 #[test]
@@ -45,56 +39,6 @@ fn a_delete_that_repeats_its_key_counts_it_once() {
         counts.unwrap()
     });
     assert_eq!(counts.into_iter().max(), Some((1,)));
-}
-
-/// Regression test: a script called with `EVALSHA` ran after the check of the watched key, so outside the atomic
-/// update.
-#[test]
-fn a_watched_key_protects_scripts_called_by_hash() {
-    let cluster = settled(3);
-    let mut client = cluster.connect(0);
-    let source = "return redis.call('incr', KEYS[1])";
-    let name: String = redis::cmd("SCRIPT")
-        .arg(&["LOAD", source])
-        .query(&mut client)
-        .unwrap();
-    // The script does not run if the key was changed in between.
-    let mut other = cluster.connect(0);
-    redis::cmd("WATCH").arg("w").exec(&mut client).unwrap();
-    other.set::<_, _, ()>("w", 5).unwrap();
-    redis::cmd("MULTI").exec(&mut client).unwrap();
-    redis::cmd("EVALSHA")
-        .arg(&[&name, "1", "w"])
-        .exec(&mut client)
-        .unwrap();
-    let nothing: Option<Vec<i64>> = redis::cmd("EXEC").query(&mut client).unwrap();
-    assert_eq!((nothing, client.get("w")), (None, Ok(5)));
-    // The script is removed between queueing and execution.
-    redis::cmd("WATCH").arg("w").exec(&mut client).unwrap();
-    redis::cmd("MULTI").exec(&mut client).unwrap();
-    redis::cmd("EVALSHA")
-        .arg(&[&name, "1", "w"])
-        .exec(&mut client)
-        .unwrap();
-    redis::cmd("SCRIPT").arg("FLUSH").exec(&mut other).unwrap();
-    let result: Option<Vec<i64>> = redis::cmd("EXEC").query(&mut client).unwrap();
-    assert_eq!(result, Some(vec![6]));
-    // The script is unknown when it is queued, and loaded again before the execution.
-    redis::cmd("SCRIPT").arg("FLUSH").exec(&mut other).unwrap();
-    redis::cmd("WATCH").arg("w").exec(&mut client).unwrap();
-    redis::cmd("MULTI").exec(&mut client).unwrap();
-    redis::cmd("EVALSHA")
-        .arg(&[&name, "1", "w"])
-        .exec(&mut client)
-        .unwrap();
-    redis::cmd("SCRIPT")
-        .arg(&["LOAD", source])
-        .exec(&mut other)
-        .unwrap();
-    let result: RedisResult<Vec<i64>> = redis::cmd("EXEC").query(&mut client);
-    let error = format!("{:?}", result.unwrap_err());
-    assert!(error.to_ascii_lowercase().contains("noscript"), "{error}");
-    assert_eq!(client.get::<_, i64>("w").unwrap(), 6);
 }
 
 /// Regression test: the second write could be seen before the first.
@@ -145,7 +89,7 @@ fn the_commands_of_a_transaction_take_effect_one_after_the_other() {
 #[test]
 #[ignore = "slow: real processes"]
 fn a_pause_of_writes_lets_reads_pass_and_ends_at_once() {
-    let cluster = settled(1);
+    let cluster = Cluster::start(1, &[LOAD_TIMEOUT]);
     let (mut admin, mut client) = (cluster.connect(0), cluster.connect(0));
     client.set::<_, _, ()>("k", "before").unwrap();
     redis::cmd("CLIENT")

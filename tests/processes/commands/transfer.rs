@@ -1,100 +1,19 @@
 //! `quorate import` and `quorate export`, with Redis as the source and as the judge.
 
-use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self};
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use redis::{Commands, Connection, FromRedisValue};
-use tempfile::TempDir;
-
-use super::replies::Redis;
-use crate::common::{
-    Cluster, FEW_PARTITIONS, LONG_TIMEOUT, PATIENCE, QUORATE, connect, eventually, free_ports,
-    quorate, skipped,
+use redis::Commands;
+use support::redis_server::Redis;
+use support::transfer::{
+    NO_REDIS, SECRET, contents, fails, fill, run, succeeds, temporary, transfer,
 };
-
-#[test]
-fn data_is_equal_after_redis_quorate_file_and_redis() {
-    let (Some(first), Some(last)) = (Redis::start(), Redis::start()) else {
-        return skipped("import and export", NO_REDIS);
-    };
-    let cluster = Cluster::start(3, &[LONG_TIMEOUT, FEW_PARTITIONS]);
-    let (_dir, file) = temporary("all.resp");
-    let source = &mut connect(&first.address);
-    fill(source);
-    let expected = contents(source);
-    run::<()>(&mut cluster.connect(0), "SET list another-type EX 5000");
-    for _ in 0..2 {
-        let text = succeeds(&cluster, 0, &format!("import redis://{}", first.address));
-        assert!(
-            text.contains(&format!("imported {} keys, 0 skipped", expected.len())),
-            "{text}"
-        );
-    }
-    succeeds(&cluster, 1, &format!("export {file}"));
-    assert_eq!(
-        fs::metadata(&file).unwrap().permissions().mode() & 0o777,
-        0o600
-    );
-    let mut pipe = Command::new("redis-cli");
-    pipe.args(["-u", &format!("redis://{}", last.address), "--pipe"]);
-    assert!(
-        pipe.stdin(File::open(&file).unwrap())
-            .output()
-            .unwrap()
-            .status
-            .success()
-    );
-    assert!(contents(&mut connect(&last.address)) == expected);
-
-    run::<()>(&mut cluster.connect(0), "FLUSHALL");
-    let text = succeeds(&cluster, 2, &format!("import {file} --match l?st"));
-    assert!(text.contains("imported 2 keys"), "{text}");
-    succeeds(&cluster, 2, &format!("import {file}"));
-    assert!(contents(&mut cluster.connect(0)) == expected);
-}
-
-#[test]
-fn a_truncated_or_damaged_export_is_refused_before_anything_is_written() {
-    let cluster = Cluster::start(1, &[FEW_PARTITIONS]);
-    let node = &mut cluster.connect(0);
-    let (_dir, file) = temporary("all.resp");
-    // More than one batch.
-    let pairs = Vec::from_iter((0..1100).map(|number| (number, number)));
-    pairs
-        .chunks(100)
-        .for_each(|pairs| node.mset::<_, _, ()>(pairs).unwrap());
-    succeeds(&cluster, 0, &format!("export {file}"));
-    run::<()>(node, "FLUSHALL");
-    let whole = fs::read(&file).unwrap();
-    let trailer = whole.iter().rposition(|&byte| byte == b'*').unwrap();
-    for place in [
-        0,
-        20,
-        whole.len() / 2,
-        trailer - 3,
-        trailer,
-        whole.len() - 1,
-    ] {
-        let mut flipped = whole.clone();
-        flipped[place] ^= 1;
-        for bytes in [&whole[..place], &flipped[..]] {
-            fs::write(&file, bytes).unwrap();
-            fails(&cluster, &format!("import {file}"), "truncated or damaged");
-        }
-    }
-    fs::write(
-        &file,
-        String::from_utf8(whole)
-            .unwrap()
-            .replace("export 1", "export 2"),
-    )
-    .unwrap();
-    fails(&cluster, &format!("import {file}"), "format 2");
-    assert_eq!(run::<u64>(node, "DBSIZE"), 0);
-}
+use support::{
+    Cluster, FEW_PARTITIONS, LONG_TIMEOUT, PATIENCE, built_program, connect, eventually,
+    free_ports, skipped,
+};
 
 #[test]
 #[ignore = "slow: real processes"]
@@ -112,7 +31,7 @@ fn a_failed_export_keeps_the_previous_file() {
         "-c",
         "trap '' XFSZ; ulimit -f 1; exec \"$@\"",
         "sh",
-        QUORATE,
+        built_program(),
     ]);
     let output = limited
         .args(["export", &file, "--node", &cluster.nodes[0].resp])
@@ -635,115 +554,11 @@ fn tls_to_a_port_without_it_is_named() {
     }
 }
 
-#[test]
-fn a_backup_replaces_the_oldest_only_if_it_succeeds() {
-    let cluster = Cluster::start(1, &[FEW_PARTITIONS]);
-    run::<()>(&mut cluster.connect(0), "SET a 1");
-    let (dir, old) = temporary("quorate-20200101T000000Z.resp.zst");
-    fs::write(&old, "").unwrap();
-    let line = format!("export {} --compress --keep 1", dir.path().display());
-    fails(
-        &cluster,
-        &format!("{line} --password-file {old}"),
-        "no password",
-    );
-    assert!(fs::exists(&old).unwrap());
-    assert!(succeeds(&cluster, 0, &line).contains("exported 1 keys"));
-    assert!(!fs::exists(&old).unwrap() && dir.path().join("last-success.prom").exists());
-    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
-}
-
-/// All types, with and without expiry. The collections of database 15 need several pages.
-pub(super) fn fill(server: &mut Connection) {
-    let binary = Vec::from_iter(0..=u8::MAX);
-    for (database, length) in [(0, 3), (15, 1500)] {
-        run::<()>(server, &format!("SELECT {database}"));
-        let mut pipe = redis::pipe();
-        pipe.set(&binary, &binary)
-            .set("", "")
-            .set("string", binary.repeat(length))
-            .pexpire_at("string", 9_000_000_000_001);
-        for number in 0..length {
-            let element = [&binary, number.to_string().as_bytes()].concat();
-            pipe.rpush("list", &element)
-                .sadd("set", &element)
-                .hset("hash", &element, number);
-            pipe.zadd("zset", &element, format!("{number}.25"));
-        }
-        pipe.zadd("zset", "", "-inf")
-            .pexpire_at("hash", 9_000_000_000_002)
-            .exec(server)
-            .unwrap();
-    }
-}
-
-/// The type, expiry and elements of each key of each database.
-type Contents = BTreeMap<(u32, Vec<u8>), (String, i64, Vec<Vec<u8>>)>;
-
-pub(super) fn contents(server: &mut Connection) -> Contents {
-    let mut all = Contents::new();
-    for database in (0..16).rev() {
-        run::<()>(server, &format!("SELECT {database}"));
-        for key in run::<Vec<Vec<u8>>>(server, "KEYS *") {
-            let kind: String = redis::cmd("TYPE").arg(&key).query(server).unwrap();
-            let expiry = redis::cmd("PEXPIRETIME").arg(&key).query(server).unwrap();
-            let mut items: Vec<Vec<u8>> = match &*kind {
-                "string" => vec![server.get(&key).unwrap()],
-                "list" => server.lrange(&key, 0, -1).unwrap(),
-                "set" => server.smembers(&key).unwrap(),
-                "hash" => server.hgetall(&key).unwrap(),
-                "stream" => {
-                    let all = redis::cmd("XRANGE")
-                        .arg(&key)
-                        .arg(&["-", "+"])
-                        .query(server);
-                    let entries: Vec<(Vec<u8>, Vec<Vec<u8>>)> = all.unwrap();
-                    Vec::from_iter(
-                        entries
-                            .into_iter()
-                            .flat_map(|(id, fields)| [vec![id], fields].concat()),
-                    )
-                }
-                _ => server.zrange_withscores(&key, 0, -1).unwrap(),
-            };
-            match &*kind {
-                "set" => items.sort(),
-                "hash" => items.as_chunks_mut::<2>().0.sort(),
-                _ => {}
-            }
-            all.insert((database, key), (kind, expiry, items));
-        }
-    }
-    all
-}
-
-pub(super) fn run<T: FromRedisValue>(server: &mut Connection, line: &str) -> T {
-    redis::Cmd::new()
-        .arg(Vec::from_iter(line.split(' ')))
-        .query(server)
-        .expect(line)
-}
-
-pub(super) fn transfer(cluster: &Cluster, node: usize, line: &str) -> (String, bool) {
-    let output = quorate(&Vec::from_iter(
-        line.split(' ').chain(["--node", &cluster.nodes[node].resp]),
-    ));
-    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert!(!text.contains(SECRET), "{text}");
-    (text, output.status.success())
-}
-
-pub(super) fn succeeds(cluster: &Cluster, node: usize, line: &str) -> String {
-    let (text, is_done) = transfer(cluster, node, line);
-    assert!(is_done, "{line}: {text}");
-    text
-}
-
 fn assert_bench_connects(url: &str, ca_file: &str) {
     let bench = format!(
         "bench --target {url} --ca-file {ca_file} --keys 100 --connections 2 --duration 200ms --warmup 0s"
     );
-    let mut program = crate::common::program();
+    let mut program = support::program();
     let output = program
         .args(bench.split(' '))
         .env("QUORATE_BENCH_PASSWORD", SECRET)
@@ -755,17 +570,3 @@ fn assert_bench_connects(url: &str, ca_file: &str) {
         "{output:?}"
     );
 }
-
-pub(super) fn fails(cluster: &Cluster, line: &str, reason: &str) {
-    let (text, is_done) = transfer(cluster, 0, line);
-    assert!(!is_done && text.contains(reason), "{reason}: {text}");
-}
-
-pub(super) fn temporary(name: &str) -> (TempDir, String) {
-    let dir = TempDir::new().unwrap();
-    let path = dir.path().join(name).display().to_string();
-    (dir, path)
-}
-
-const SECRET: &str = "open-sesame";
-pub(super) const NO_REDIS: &str = "redis-server is not installed";

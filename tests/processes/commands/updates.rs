@@ -6,11 +6,11 @@ use std::thread;
 use std::time::Duration;
 
 use redis::{Commands, RedisResult};
-
-use crate::commands::clients;
-use crate::common::{
+use support::{
     Cluster, FEW_PARTITIONS, PATIENCE, QUICK_RESTART, eventually, signal, skipped, suspend,
 };
+
+use crate::commands::clients;
 
 /// A connection to any node that accepts one.
 fn connect_to_any(addresses: &[String], first: usize) -> redis::Connection {

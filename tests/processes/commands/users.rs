@@ -4,13 +4,12 @@ use std::fs;
 
 use quorate::command::{ACL_CATEGORIES, CommandFacts, commands};
 use redis::{Connection, Value};
-use tempfile::NamedTempFile;
-
-use super::replies::Redis;
-use crate::common::{
-    Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, SCRIPT_TIMEOUT, connect, eventually, quorate,
-    signal, skipped,
+use support::redis_server::Redis;
+use support::{
+    Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, SCRIPT_TIMEOUT, call, connect, eventually,
+    expect, quorate, signal, skipped,
 };
+use tempfile::NamedTempFile;
 
 #[test]
 #[ignore = "slow: real processes"]
@@ -323,24 +322,6 @@ fn log_in(address: &str, user: &str) -> Connection {
     connection.set_read_timeout(Some(PATIENCE)).unwrap();
     expect(&mut connection, &format!("AUTH {user} pw"), "ok");
     connection
-}
-
-pub(crate) fn call(connection: &mut Connection, request: &str) -> String {
-    let packed = redis::Cmd::new()
-        .arg(Vec::from_iter(request.split(' ')))
-        .get_packed_command();
-    connection.send_packed_command(&packed).unwrap();
-    format!("{:?}", connection.recv_response().unwrap())
-}
-
-/// Sends requests that are separated by `;`, and checks a part of the last reply.
-#[track_caller]
-pub(crate) fn expect(connection: &mut Connection, requests: &str, part: &str) {
-    let replies = Vec::from_iter(requests.split(';').map(|request| call(connection, request)));
-    assert!(
-        replies.last().unwrap().contains(part),
-        "{requests}: {replies:?}"
-    );
 }
 
 const RULES: [&str; 11] = [

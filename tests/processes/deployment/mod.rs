@@ -11,14 +11,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redis::Commands;
+use support::{
+    LOAD_TIMEOUT, PATIENCE, QUICK_RESTART, certificates, connect, eventually, signal, suspend,
+};
 use tempfile::TempDir;
 
 use self::load::{Endpoints, Load};
 use self::pod::Pod;
 use self::workload::{Kind, Workload};
-use crate::common::{
-    LOAD_TIMEOUT, PATIENCE, QUICK_RESTART, certificates, connect, eventually, signal, suspend,
-};
 
 #[test]
 #[ignore = "slow: dozens of pods"]

@@ -10,9 +10,8 @@ use std::time::Duration;
 use quorate::cluster::status::RingStatus;
 use quorate::env::{Clock, SystemClock};
 use quorate::front::admin::{self, AdminReply, AdminRequest};
+use support::{PATIENCE, http_get, program, signal};
 use tokio::time::Instant;
-
-use crate::common::{PATIENCE, http_get, program, signal};
 
 pub(super) struct Pod {
     pub(super) name: String,

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate::env::SeededRng;
+use support::{PATIENCE, free_ports, quorate};
 
 use super::pod::Pod;
-use crate::common::{PATIENCE, free_ports, quorate};
 
 pub(super) struct Workload {
     pub(super) pods: Vec<Pod>,

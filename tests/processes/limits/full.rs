@@ -3,9 +3,10 @@
 use std::io::{BufRead, BufReader, Lines};
 use std::process::{Child, ChildStdout, Stdio};
 
+use support::{Cluster, FEW_PARTITIONS, PATIENCE, eventually};
+
 use super::libraries::backlog;
 use super::{command, must, peak_mib, repeat};
-use crate::common::{Cluster, FEW_PARTITIONS, PATIENCE, eventually};
 use crate::deployed::Deployed;
 
 const LIMIT_MIB: u64 = 96;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use redis::{Commands, Connection};
+use support::{Cluster, FEW_PARTITIONS, PATIENCE, eventually, signal, suspend};
 
 use super::{must, peak_mib};
-use crate::common::{Cluster, FEW_PARTITIONS, PATIENCE, eventually, signal, suspend};
 use crate::deployed::Deployed;
 
 const JOB_BYTES: usize = 8 * 1024;

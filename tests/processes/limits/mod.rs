@@ -10,8 +10,7 @@ mod table;
 use std::ops::Range;
 
 use redis::{Connection, FromRedisValue, RedisResult};
-
-use crate::common::Cluster;
+use support::Cluster;
 
 /// A command of words. `#5` at the end of one stands for five bytes, and `~` for a space.
 fn command(words: &str) -> redis::Cmd {

@@ -1,9 +1,9 @@
 //! Reads and refused writes cost neither keys nor connections.
 
 use redis::Value;
+use support::{Cluster, FEW_PARTITIONS, LOAD_TIMEOUT};
 
 use super::{eval, must, peak_mib, repeat};
-use crate::common::{Cluster, FEW_PARTITIONS, LOAD_TIMEOUT};
 
 const SETTINGS: &[&str] = &["max_memory=256MiB", FEW_PARTITIONS, LOAD_TIMEOUT];
 

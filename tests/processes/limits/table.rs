@@ -3,10 +3,11 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use Crossing::{Each, Other, Repeat, Script, Wide};
 use redis::Connection;
+use support::{Cluster, FEW_PARTITIONS, LONG_TIMEOUT, PATIENCE, eventually};
 
 use super::{command, must, repeat};
-use crate::common::{Cluster, FEW_PARTITIONS, LONG_TIMEOUT, PATIENCE, eventually};
 
 const MEMBER: usize = 0;
 const PROXY: usize = 1;
@@ -24,8 +25,6 @@ enum Crossing {
     Each(&'static str),
     Other(fn(&Cluster) -> String),
 }
-
-use Crossing::{Each, Other, Repeat, Script, Wide};
 
 const CROSSINGS: [(&str, Crossing); 40] = [
     (

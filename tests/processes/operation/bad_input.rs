@@ -5,90 +5,9 @@ use std::net::TcpStream;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use crate::common::{Cluster, LONG_TIMEOUT, PATIENCE, QUORATE, certificates, eventually, quorate};
 use redis::Commands;
-
-/// Sends bytes and `QUIT`. Returns all replies until the node closes the connection.
-fn talk(addr: &str, bytes: &[u8]) -> Vec<u8> {
-    let mut stream = TcpStream::connect(addr).unwrap();
-    // Write errors are ignored: the node may close the connection early, and its replies so far count.
-    drop(stream.write_all(bytes));
-    drop(stream.write_all(b"\r\n*1\r\n$4\r\nQUIT\r\n"));
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    let mut answer = Vec::new();
-    drop(stream.read_to_end(&mut answer));
-    answer
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
-}
-
-#[test]
-fn protocol_errors_are_reported_and_do_not_affect_other_clients() {
-    let cluster = Cluster::start(1, &["max_value_bytes=1MiB"]);
-    let addr = &cluster.nodes[0].resp;
-    let mut other = cluster.connect(0);
-    for (bytes, expected) in [
-        (
-            &b"*2147483647\r\n"[..],
-            "-ERR Protocol error: invalid multibulk length\r\n",
-        ),
-        (
-            b"*1\r\n$629145600\r\n",
-            "-ERR Protocol error: invalid bulk length\r\n",
-        ),
-        (
-            b"*1\r\n$-5\r\n",
-            "-ERR Protocol error: invalid bulk length\r\n",
-        ),
-        (
-            b"*1\r\nPING\r\n",
-            "-ERR Protocol error: expected '$', got 'P'\r\n",
-        ),
-        (
-            b"SET \"a\r\n",
-            "-ERR Protocol error: unbalanced quotes in request\r\n",
-        ),
-    ] {
-        assert_eq!(
-            text(&talk(addr, bytes)),
-            expected,
-            "{}",
-            bytes.escape_ascii()
-        );
-        let () = other.set("k", "v").unwrap();
-    }
-    for (bytes, expected) in [
-        (
-            &b"PING\r\nNOSUCH a\r\nPING\r\n"[..],
-            "+PONG\r\n-ERR unknown command 'NOSUCH', with args \
-            beginning with: 'a' \r\n+PONG\r\n",
-        ),
-        (
-            b"GET\r\n",
-            "-ERR wrong number of arguments for 'get' command\r\n",
-        ),
-        (
-            b"CLIENT NOSUCH\r\n",
-            "-ERR unknown subcommand 'NOSUCH'. Try CLIENT HELP.\r\n",
-        ),
-        (b"GET \"\"\r\n", "$-1\r\n"),
-        (
-            b"FCALL f 0\r\n",
-            "-ERR unknown command 'FCALL': FCALL is not for Quorate: send scripts with EVAL\r\n",
-        ),
-        (b"*-1\r\nPING\r\n", "+PONG\r\n"),
-    ] {
-        let answer = text(&talk(addr, bytes));
-        assert_eq!(
-            answer,
-            format!("{expected}+OK\r\n"),
-            "{}",
-            bytes.escape_ascii()
-        );
-    }
-}
+use support::resp::{talk, text};
+use support::{Cluster, LONG_TIMEOUT, PATIENCE, built_program, certificates, eventually, quorate};
 
 #[test]
 #[ignore = "slow: real processes"]
@@ -132,7 +51,10 @@ fn clients_that_have_not_logged_in_have_strict_limits() {
     let dir = tempfile::tempdir().unwrap();
     let password = dir.path().join("password");
     let hash = Command::new("sh")
-        .args(["-c", &format!("printf 'swordfish\\n' | {QUORATE} passwd")])
+        .args([
+            "-c",
+            &format!("printf 'swordfish\\n' | {} passwd", built_program()),
+        ])
         .output()
         .unwrap();
     std::fs::write(&password, &hash.stdout).unwrap();
@@ -217,7 +139,7 @@ fn a_connection_above_the_limit_gets_an_error() {
 
 /// The command that runs a node with certificates from `certs` and these settings.
 fn run_node(certs: &std::path::Path, name: &str, settings: &[String]) -> Command {
-    let mut command = Command::new(QUORATE);
+    let mut command = Command::new(built_program());
     let config = certs.join(format!("{name}.toml"));
     std::fs::write(&config, "").unwrap();
     command.args(["run", "--config"]).arg(config);
@@ -325,7 +247,7 @@ fn a_data_directory_of_another_cluster_is_refused() {
     eventually("it is in its ring", PATIENCE, || {
         dir.path().join("data/members").exists()
     });
-    crate::common::signal(child.id(), "-TERM");
+    support::signal(child.id(), "-TERM");
     assert!(child.wait().unwrap().success());
     fails(
         &mut run_node(&green, "a", &settings("green")),
@@ -364,7 +286,7 @@ fn nodes_of_another_authority_do_not_enter_the_ring() {
     eventually("it was refused a few times", PATIENCE, || refused() >= 3);
     let nodes = cluster.ring_status(0)["nodes"].as_array().unwrap().len();
     assert_eq!(nodes, 1);
-    crate::common::signal(stranger.id(), "-KILL");
+    support::signal(stranger.id(), "-KILL");
     stranger.wait().unwrap();
 }
 

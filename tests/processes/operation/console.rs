@@ -6,8 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use redis::Commands;
 use serde_json::{Value, json};
-
-use crate::common::{Cluster, PATIENCE, QUORATE, eventually, program, quorate, signal, skipped};
+use support::{Cluster, PATIENCE, built_program, eventually, program, quorate, signal, skipped};
 
 /// The third node in the first node's `ring status`.
 fn third(cluster: &Cluster) -> Value {
@@ -91,7 +90,7 @@ fn watching_the_status_continues_when_the_node_dies() {
 
 /// What a command prints on a terminal of 80 columns, without colours. `None`: there is no `script` to provide one.
 fn on_terminal(command: &str) -> Option<String> {
-    let line = format!("stty cols 80 && env -i '{QUORATE}' {command}");
+    let line = format!("stty cols 80 && env -i '{}' {command}", built_program());
     let output = Command::new("script")
         .args(["--quiet", "--return", "--command", &line, "/dev/null"])
         .output()

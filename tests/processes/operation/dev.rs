@@ -1,77 +1,13 @@
 //! `quorate dev`, and how other commands find its nodes.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 
-use redis::Commands;
-use tempfile::TempDir;
-
-use crate::common::{
+use support::dev::Dev;
+use support::{
     Cluster, PATIENCE, connect, eventually, free_ports, program, quorate, signal, skipped,
 };
-
-/// A running `quorate dev`, started in its own temporary directory.
-struct Dev {
-    child: Child,
-    dir: TempDir,
-}
-
-impl Dev {
-    fn command(within: &Path, ports: u16, more: &[&str]) -> Command {
-        let mut command = program();
-        command.args(["dev", "--nodes", "2", "--resp-port", &ports.to_string()]);
-        command.args(more).current_dir(within);
-        command
-    }
-
-    fn start() -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let errors = fs::File::create(dir.path().join("errors")).unwrap();
-        let mut child = Self::command(dir.path(), free_ports(3), &[])
-            .stdout(Stdio::piped())
-            .stderr(errors)
-            .spawn()
-            .unwrap();
-        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let is_ready = lines.any(|line| line.unwrap() == "ready");
-        let dev = Self { child, dir };
-        assert!(is_ready, "{}", dev.errors());
-        dev
-    }
-
-    fn errors(&self) -> String {
-        fs::read_to_string(self.dir.path().join("errors")).unwrap()
-    }
-
-    /// The entry of a node in `cluster.json`.
-    fn node(&self, number: usize) -> serde_json::Value {
-        let text = fs::read_to_string(self.dir.path().join("quorate-dev/cluster.json")).unwrap();
-        let file: serde_json::Value = serde_json::from_str(&text).unwrap();
-        file["nodes"][number].clone()
-    }
-
-    fn pid(&self, number: usize) -> u32 {
-        u32::try_from(self.node(number)["pid"].as_u64().unwrap()).unwrap()
-    }
-
-    /// Runs another command in the same directory.
-    fn ask(&self, args: &[&str]) -> Output {
-        let mut command = program();
-        command.args(args).current_dir(self.dir.path());
-        command.output().unwrap()
-    }
-}
-
-impl Drop for Dev {
-    fn drop(&mut self) {
-        if self.child.try_wait().unwrap().is_none() {
-            signal(self.child.id(), "-TERM");
-            self.child.wait().unwrap();
-        }
-    }
-}
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
@@ -88,26 +24,6 @@ fn written(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
         fs::read(dir.join("node-1/quorate.toml")).unwrap(),
     ));
     found
-}
-
-#[test]
-fn nodes_are_added_to_a_running_cluster() {
-    let dev = Dev::start();
-    let added = dev.ask(&["dev", "add", "-n", "1"]);
-    let text = String::from_utf8_lossy(&added.stdout);
-    assert!(
-        added.status.success() && text.contains("\nnode-2 "),
-        "{added:?}"
-    );
-    let config = fs::read_to_string(dev.node(2)["config"].as_str().unwrap()).unwrap();
-    for seed in [0, 1].map(|number| dev.node(number)["quic"].to_string()) {
-        assert!(config.contains(&seed), "{seed} is no seed: {config}");
-    }
-    let resp = dev.node(2)["resp"].as_str().unwrap().to_owned();
-    let () = connect(&resp).set("key", "value").unwrap();
-    let elsewhere = dev.ask(&["dev", "add", "--dir", "elsewhere"]);
-    let text = String::from_utf8_lossy(&elsewhere.stderr);
-    assert!(text.contains("no `quorate dev` runs in"), "{text}");
 }
 
 #[test]

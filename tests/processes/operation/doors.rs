@@ -5,8 +5,7 @@ use std::net::TcpStream;
 use std::process::Command;
 
 use redis::Commands;
-
-use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, QUORATE, eventually, quorate, signal};
+use support::{Cluster, PATIENCE, built_program, eventually, quorate, signal};
 
 #[test]
 #[ignore = "slow: real processes"]
@@ -28,25 +27,6 @@ fn http_on_the_redis_port_runs_nothing() {
     assert_eq!(cluster.connect(0).exists(&["body", "/a"]), Ok(0));
     eventually("it is logged", PATIENCE, || {
         cluster.log(0).contains("sent HTTP")
-    });
-}
-
-#[test]
-fn hints_of_the_longest_keys_are_stored_like_others() {
-    let mut cluster = Cluster::start(4, &["w=3", LOAD_TIMEOUT]);
-    cluster.kill(3);
-    let mut client = cluster.connect(0);
-    for length in 65_520..=65_536 {
-        assert_eq!(client.set("k".repeat(length), 1), Ok(()));
-        assert_eq!(client.set(length, 1), Ok(()));
-    }
-    let held = cluster.metric(0, "quorate_hints_held");
-    assert!(held > Some(0));
-    assert!((0..3).all(|node| cluster.metric(node, "quorate_hint_disk_failures_total") == Some(0)));
-    cluster.kill(0);
-    cluster.restart(0);
-    eventually("they are loaded", PATIENCE, || {
-        cluster.metric(0, "quorate_hints_held") == held
     });
 }
 
@@ -114,7 +94,7 @@ fn each_reader_stops_at_its_limit_and_names_it() {
         let script =
             format!(r#"ulimit -v 1048576; ulimit -t 1; tr '\0' a </dev/zero | "$0" {args}"#);
         let output = Command::new("sh")
-            .args(["-c", &script, QUORATE])
+            .args(["-c", &script, built_program()])
             .output()
             .unwrap();
         let error = String::from_utf8_lossy(&output.stderr);

@@ -6,10 +6,9 @@ use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 
 use redis::Commands;
-
-use crate::commands::replies::Redis;
-use crate::common::{
-    Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, SCRIPT_TIMEOUT, connect, eventually,
+use support::redis_server::Redis;
+use support::{
+    Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, SCRIPT_TIMEOUT, call, connect, eventually,
     free_ports, skipped,
 };
 
@@ -230,25 +229,8 @@ EVAL "redis.pcall('incr', KEYS[1]) redis.pcall('get') redis.pcall('multi') retur
 EVAL "return redis.error_reply('MINE text')" 0"#;
 
 #[test]
-fn tools_find_the_fields_and_filters_that_they_ask_for() {
-    use crate::commands::users::expect;
-    let cluster = Cluster::start(1, &[]);
-    let (node, other) = (&mut cluster.connect(0), &mut cluster.connect(0));
-    expect(node, "CONFIG GET slowlog-max-len", "slowlog-max-len");
-    expect(node, "INFO persistence", "rdb_changes_since_last_save:");
-    expect(other, "MULTI;GET x;EXEC", "nil");
-    expect(node, "CLIENT LIST", "cmd=exec");
-    expect(node, "CLIENT KILL MAXAGE 1000", "int(0)");
-    eventually("the other client is old enough", PATIENCE, || {
-        let mut kill = redis::cmd("CLIENT");
-        kill.arg(&["KILL", "MAXAGE", "1"]).query(node) == Ok(1)
-    });
-}
-
-#[test]
 #[ignore = "slow: real processes"]
 fn the_list_of_clients_shows_their_last_command_and_idle_time() {
-    use crate::commands::users::call;
     for nodes in [1, 3] {
         let cluster = Cluster::start(nodes, &[FEW_PARTITIONS, LOAD_TIMEOUT]);
         let [busy, observer] = &mut [0, 0].map(|node| cluster.connect(node));

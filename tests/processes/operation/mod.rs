@@ -2,7 +2,6 @@
 
 pub(crate) mod bad_input;
 pub(crate) mod console;
-mod container;
 pub(crate) mod dev;
 pub(crate) mod doors;
 pub(crate) mod info;

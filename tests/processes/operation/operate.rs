@@ -9,9 +9,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use redis::Commands;
-
-use crate::common::{
-    Clients, Cluster, LOAD_TIMEOUT, Mounted, PATIENCE, QUORATE, connect, eventually,
+use support::{
+    Clients, Cluster, LOAD_TIMEOUT, Mounted, PATIENCE, built_program, connect, eventually,
     faketime_library, quorate, signal, skipped, suspend,
 };
 
@@ -90,7 +89,7 @@ fn a_service_manager_is_notified_of_the_state_of_the_node() {
     let path = dir.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    let mut node = Command::new(QUORATE)
+    let mut node = Command::new(built_program())
         .args(["run", "--config"])
         .arg(&cluster.nodes[0].config)
         .env("NOTIFY_SOCKET", &path)
@@ -341,7 +340,10 @@ fn settings_change_under_open_connections() {
     let text = fs::read_to_string(&node.config).unwrap();
     let password = node.config.with_file_name("password");
     let hash = Command::new("sh")
-        .args(["-c", &format!("printf 'swordfish\\n' | {QUORATE} passwd")])
+        .args([
+            "-c",
+            &format!("printf 'swordfish\\n' | {} passwd", built_program()),
+        ])
         .output()
         .unwrap();
     fs::write(&password, &hash.stdout).unwrap();
@@ -410,7 +412,10 @@ fn plain_passwords_and_unusable_files_are_reported() {
     let node = &cluster.nodes[0];
     let password = node.config.with_file_name("password");
     let hash = Command::new("sh")
-        .args(["-c", &format!("printf 'swordfish\\n' | {QUORATE} passwd")])
+        .args([
+            "-c",
+            &format!("printf 'swordfish\\n' | {} passwd", built_program()),
+        ])
         .output()
         .unwrap();
     fs::write(&password, &hash.stdout).unwrap();
@@ -507,29 +512,6 @@ fn why_a_request_failed_can_be_found_out() {
 }
 
 #[test]
-fn the_packaged_configuration_is_the_default_one() {
-    let default = quorate(&["config", "default"]);
-    let packaged = include_str!("../../../deploy/quorate.toml");
-    // A key that is set there would keep today's default after an upgrade.
-    let commented = |line: &str| {
-        if line.starts_with(char::is_alphabetic) {
-            format!("#{line}\n")
-        } else {
-            format!("{line}\n")
-        }
-    };
-    assert_eq!(
-        String::from_iter(
-            String::from_utf8_lossy(&default.stdout)
-                .lines()
-                .map(commented)
-        ),
-        packaged,
-        "update it with: quorate config default | sed 's/^[a-z]/#&/' > deploy/quorate.toml"
-    );
-}
-
-#[test]
 #[ignore = "slow: real processes"]
 fn the_log_is_one_json_object_per_line_on_request() {
     let cluster = Cluster::start(1, &["log_format=json"]);
@@ -542,62 +524,6 @@ fn the_log_is_one_json_object_per_line_on_request() {
             "{line}"
         );
     }
-}
-
-/// The subcommands of `quorate WORDS`, as its help lists them.
-fn subcommands(words: &[&str]) -> Vec<String> {
-    let help = quorate(&[words, &["--help"]].concat());
-    let text = String::from_utf8(help.stdout).unwrap();
-    let listed = text.split("Commands:\n").nth(1).unwrap_or_default();
-    let lines = listed.lines().take_while(|line| !line.is_empty());
-    // Continued descriptions are indented further.
-    let names = lines.filter(|line| line.starts_with("  ") && !line.starts_with("   "));
-    names
-        .filter_map(|line| line.split_whitespace().next())
-        .filter(|name| *name != "help")
-        .map(str::to_owned)
-        .collect()
-}
-
-#[test]
-fn every_subcommand_has_examples_and_typos_are_corrected() {
-    let mut open: Vec<Vec<String>> = vec![Vec::new()];
-    let mut seen = 0;
-    while let Some(words) = open.pop() {
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        let children = subcommands(&words);
-        let help = quorate(&[&words[..], &["--help"]].concat());
-        let text = String::from_utf8(help.stdout).unwrap();
-        if !words.is_empty() && children.is_empty() {
-            assert!(
-                text.contains("Example"),
-                "quorate {} --help has no example",
-                words.join(" ")
-            );
-            seen += 1;
-        }
-        for child in &children {
-            // Swap the last two letters.
-            let mut typo: Vec<char> = child.chars().collect();
-            let last = typo.len() - 1;
-            typo.swap(last, last - 1);
-            let typo: String = typo.into_iter().collect();
-            if typo != *child {
-                let output = quorate(&[&words[..], &[&typo]].concat());
-                let error = String::from_utf8(output.stderr).unwrap();
-                assert_eq!(output.status.code(), Some(2), "{typo}");
-                assert!(error.contains(&format!("'{child}'")), "{typo}: {error}");
-            }
-            let mut deeper: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
-            deeper.push(child.clone());
-            open.push(deeper);
-        }
-    }
-    assert!(seen >= 20, "{seen}");
-    let output = quorate(&["ring", "status", "--jsn"]);
-    let error = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(2));
-    assert!(error.contains("--json"), "{error}");
 }
 
 #[test]

@@ -4,10 +4,7 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
 use redis::Commands;
-
-use crate::common::{
-    Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, QUICK_RESTART, eventually, signal,
-};
+use support::{Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, QUICK_RESTART, eventually, signal};
 
 /// A resolver that knows `localhost`, and never answers for any other name.
 const SILENT_DNS: &str = r#"

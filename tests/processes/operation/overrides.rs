@@ -1,6 +1,6 @@
 //! What `CONFIG SET` changes for the ring, with real processes and files.
 
-use crate::common::{Cluster, FEW_PARTITIONS, PATIENCE, eventually, signal};
+use support::{Cluster, FEW_PARTITIONS, PATIENCE, eventually, signal};
 
 #[test]
 #[ignore = "waits for a take-over"]

@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use redis::{Commands, Value};
-
-use crate::common::{Cluster, FEW_PARTITIONS, PATIENCE, QUICK_RESTART, eventually, signal};
+use support::{Cluster, FEW_PARTITIONS, PATIENCE, QUICK_RESTART, eventually, signal};
 
 /// A test build panics at this argument of `APPEND` and `HGET`, after it has deleted the key.
 const PROVOKING: &str = "provoke-a-panic";

@@ -2,8 +2,7 @@
 
 use std::fs;
 
-use crate::commands::users::{call, expect};
-use crate::common::{Cluster, FEW_PARTITIONS, PATIENCE, eventually, http_get};
+use support::{Cluster, FEW_PARTITIONS, PATIENCE, call, eventually, expect, http_get};
 
 #[test]
 #[ignore = "slow: real processes"]

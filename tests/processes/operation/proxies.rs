@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::common::{Cluster, FEW_PARTITIONS, PATIENCE, eventually, http_get, quorate, signal};
+use support::{Cluster, FEW_PARTITIONS, PATIENCE, eventually, http_get, quorate, signal};
 
 const PROXY: usize = 3;
 

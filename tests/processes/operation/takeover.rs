@@ -1,6 +1,6 @@
 //! Processes of a node that are replaced: the sockets on which clients connect outlive them.
 
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -10,8 +10,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
 use quorate::front::admin::{AdminReply, AdminRequest};
-
-use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, QUORATE, eventually, quorate, signal};
+use quorate::resp::Reply;
+use support::resp::{RawClient, text};
+use support::{Cluster, LOAD_TIMEOUT, PATIENCE, built_program, eventually, quorate, signal};
 
 /// A client that notices before a command that its connection has ended, as the pools of client libraries do. It never
 /// repeats a command.
@@ -19,7 +20,7 @@ pub(crate) struct Client {
     pub(crate) addr: String,
     /// The first command of each connection.
     first: Option<&'static str>,
-    connection: Option<BufReader<TcpStream>>,
+    connection: Option<RawClient>,
 }
 
 impl Client {
@@ -33,14 +34,7 @@ impl Client {
 
     /// Returns the text or number of the reply. `None`: there is no such key.
     pub(crate) fn command(&mut self, command: &str) -> Result<Option<String>, String> {
-        let is_open = |connection: &BufReader<TcpStream>| {
-            let stream = connection.get_ref();
-            stream.set_nonblocking(true).unwrap();
-            let has_ended = matches!(stream.peek(&mut [0]), Ok(0));
-            stream.set_nonblocking(false).unwrap();
-            !has_ended
-        };
-        let mut connection = match self.connection.take().filter(is_open) {
+        let mut connection = match self.connection.take().filter(RawClient::is_open) {
             Some(connection) => connection,
             None => self.connect().map_err(|error| error.to_string())?,
         };
@@ -54,11 +48,8 @@ impl Client {
         reply.parse().map_err(|_| reply)
     }
 
-    fn connect(&self) -> io::Result<BufReader<TcpStream>> {
-        let stream = TcpStream::connect(&self.addr)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_nodelay(true)?;
-        let mut connection = BufReader::new(stream);
+    fn connect(&self) -> io::Result<RawClient> {
+        let mut connection = RawClient::connect(&self.addr)?;
         if let Some(first) = self.first {
             let _may_be_unknown = exchange(&mut connection, first)?;
         }
@@ -68,24 +59,17 @@ impl Client {
 
 /// One command and its reply. The inner error is one that the node has sent.
 fn exchange(
-    connection: &mut BufReader<TcpStream>,
+    connection: &mut RawClient,
     command: &str,
 ) -> io::Result<Result<Option<String>, String>> {
     let request = format!("{command}\r\n");
-    connection.get_ref().write_all(request.as_bytes())?;
-    let mut line = || {
-        let mut line = String::new();
-        match connection.read_line(&mut line)? {
-            0 => Err(io::Error::from(io::ErrorKind::UnexpectedEof)),
-            _ => Ok(line.trim_end().to_owned()),
-        }
-    };
-    let first = line()?;
-    Ok(match first.split_at(1) {
-        ("$", "-1") => Ok(None),
-        ("$", _length) => Ok(Some(line()?)),
-        ("-", error) => Err(error.to_owned()),
-        (_kind, text) => Ok(Some(text.to_owned())),
+    Ok(match connection.call(request.as_bytes())? {
+        Reply::Null => Ok(None),
+        Reply::Error(error) => Err(error),
+        Reply::Integer(number) => Ok(Some(number.to_string())),
+        Reply::Bulk(bytes) => Ok(Some(text(&bytes))),
+        Reply::Simple(simple) => Ok(Some(simple)),
+        other => Err(format!("{other:?}")),
     })
 }
 
@@ -208,12 +192,8 @@ fn a_process_is_replaced_without_a_failed_command() {
 fn a_connection_survives_with_what_its_client_has_set() {
     let mut cluster = Cluster::start(3, &[]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
-    let connect = || {
-        let stream = TcpStream::connect(&cluster.nodes[0].resp).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        BufReader::new(stream)
-    };
-    let run = |connection: &mut BufReader<TcpStream>, command: &str| {
+    let connect = || RawClient::connect(&cluster.nodes[0].resp).unwrap();
+    let run = |connection: &mut RawClient, command: &str| {
         exchange(connection, command).map(|reply| reply.unwrap().unwrap_or_default())
     };
     let (mut idle, mut queueing) = (connect(), connect());
@@ -311,7 +291,7 @@ fn a_supervised_node_is_not_taken_over() {
 pub(crate) fn activate(cluster: &mut Cluster, node: usize, held: &TcpListener) {
     let start = "exec 3<&0 </dev/null; LISTEN_FDS=1 LISTEN_PID=$$ exec \"$0\" run --config \"$1\"";
     let child = Command::new("sh")
-        .args(["-c", start, QUORATE])
+        .args(["-c", start, built_program()])
         .arg(&cluster.nodes[node].config)
         .stdin(Stdio::from(OwnedFd::from(held.try_clone().unwrap())))
         .stderr(Stdio::null())

@@ -4,12 +4,12 @@ use std::process::Command;
 
 use redis::Commands;
 use serde_json::Value;
+use support::{
+    Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, eventually, program, signal, skipped,
+};
 use tempfile::TempDir;
 
 use super::info::{field, info};
-use crate::common::{
-    Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, eventually, program, signal, skipped,
-};
 
 #[test]
 #[ignore = "slow: real processes"]

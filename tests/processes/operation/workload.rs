@@ -1,17 +1,10 @@
 //! One certificate for all nodes whose names have a prefix.
 
 use std::fs;
-use std::path::Path;
 
 use quorate::{Certificates, Client};
-
-use crate::common::{Clients, Cluster, LOAD_TIMEOUT, PATIENCE, eventually, quorate, signal};
-
-fn certs(dir: &Path, args: &[&str]) -> String {
-    let output = quorate(&[&["certs"], args, &["--dir", dir.to_str().unwrap()]].concat());
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8(output.stdout).unwrap()
-}
+use support::setup::certs;
+use support::{Clients, Cluster, LOAD_TIMEOUT, PATIENCE, eventually, signal};
 
 /// Makes a running node use the files of the prefix `node-`, and the revocation list.
 fn share(cluster: &Cluster, node: usize) {
@@ -73,23 +66,4 @@ fn a_shared_certificate_is_adopted_renewed_and_revoked() {
     assert!(cluster.doctor(1).0.contains("cannot be used"));
     certs(&dir, &["issue", "--node-prefix", "node-", "--force"]);
     eventually("they are back", PATIENCE, || cluster.settled());
-}
-
-#[test]
-fn a_node_needs_a_name_with_the_prefix() {
-    let dir = tempfile::tempdir().unwrap();
-    certs(dir.path(), &["init"]);
-    certs(dir.path(), &["issue", "--node-prefix", "app-"]);
-    let (config, path) = (dir.path().join("quorate.toml"), dir.path().display());
-    for (name, is_valid) in [("app-7d9f-x2", true), ("app", false), ("my-app-1", false)] {
-        let text = format!(
-            "node = '{name}'\ndata_dir = '{path}/data'\nca_file = '{path}/ca.pem'\n\
-             cert_file = '{path}/app-.pem'\nkey_file = '{path}/app-.key'\n"
-        );
-        fs::write(&config, text).unwrap();
-        let checked = quorate(&["config", "check", config.to_str().unwrap()]);
-        assert_eq!(checked.status.success(), is_valid, "{checked:?}");
-        let error = String::from_utf8_lossy(&checked.stderr);
-        assert_eq!(error.contains("is for node `app-*`"), !is_valid, "{error}");
-    }
 }

@@ -11,9 +11,8 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
+use support::{PATIENCE, eventually};
 use tempfile::TempDir;
-
-use crate::common::{PATIENCE, eventually};
 
 pub(super) struct Browser {
     process: Child,

@@ -5,11 +5,11 @@ mod browser;
 use quorate::env::{Clock, SeededRng, SystemClock};
 use redis::Commands;
 use serde_json::Value;
-
-use self::browser::Browser;
-use crate::common::{
+use support::{
     Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, eventually, http_get, signal, skipped, suspend,
 };
+
+use self::browser::Browser;
 
 #[test]
 #[ignore = "slow: real processes and a browser"]

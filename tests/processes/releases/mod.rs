@@ -5,60 +5,24 @@
 //! program that uses its Rust API. To record the files of a release:
 //!
 //! ```sh
-//! QUORATE_TEST_PROGRAM=/path/to/it QUORATE_RECORD_RELEASE=NAME cargo test --test processes -- --include-ignored \
+//! QUORATE_TEST_PROGRAM=/path/to/it QUORATE_RECORD_RELEASE=NAME cargo test --test smoke --test processes -- --include-ignored \
 //!   releases::nothing releases::saved
 //! ```
 
 mod api_6ac89314;
 mod api_74082347;
-mod interface;
 mod programs;
 mod saved;
 mod stored;
 
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-
-use quorate::env::{Clock, SystemClock};
-use redis::Commands;
-use tempfile::TempDir;
-
-use crate::common::{PATIENCE, certificates, connect, eventually, free_ports, json, program};
-
-const RELEASES: [&str; 5] = ["2e90773", "c25788b", "6ac89314", "74082347", "b036c872"];
-/// Four members, and two proxies that only [`saved`] starts.
-const NODES: [&str; 6] = ["node-0", "node-1", "node-2", "node-3", "node-4", "node-5"];
-const KEYS: usize = 200;
-
-#[test]
-fn nothing_that_was_released_has_disappeared() {
-    let mut ring = HintedRing::start();
-    let present = interface::of(&ring);
-    if let Ok(name) = std::env::var("QUORATE_RECORD_RELEASE") {
-        fs::write(
-            file_of(&name, "txt"),
-            Vec::from_iter(present).join("\n") + "\n",
-        )
-        .unwrap();
-        return ring.save(&file_of(&name, "tar.gz"), |node| node.kill().unwrap());
-    }
-    let released = RELEASES
-        .map(|name| fs::read_to_string(file_of(name, "txt")).unwrap())
-        .concat();
-    let missing = Vec::from_iter(released.lines().filter(|line| !present.contains(*line)));
-    assert!(missing.is_empty(), "{missing:#?}");
-}
+use support::{certificates, free_ports};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: real processes"]
 async fn a_program_for_the_released_api_still_works() {
-    let cluster = crate::common::Cluster::start(
+    let cluster = support::Cluster::start(
         3,
-        &[
-            "keyspace_conflict=cart:=siblings",
-            crate::common::LOAD_TIMEOUT,
-        ],
+        &["keyspace_conflict=cart:=siblings", support::LOAD_TIMEOUT],
     );
     Box::pin(api_6ac89314::client(
         &cluster.certs(),
@@ -77,146 +41,4 @@ async fn a_program_for_the_released_api_still_works() {
     Box::pin(api_6ac89314::node(dir.path(), free_ports(1) + 100))
         .await
         .unwrap();
-}
-
-fn file_of(release: &str, ending: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join(format!("tests/processes/releases/{release}.{ending}"))
-}
-
-/// The settings of a node, in a spelling that all releases read.
-fn settings(dir: &Path, ports: u16, node: u16) -> Vec<String> {
-    let (dir, name) = (dir.display(), NODES[usize::from(node)]);
-    // Stored addresses are dialled again, so they must not be those of other tests.
-    let quic = |node: u16| format!("127.0.7.1:{}", ports + 100 + node);
-    vec![
-        format!("node={name}"),
-        format!("data_dir={dir}/data/{name}"),
-        format!("admin_socket={dir}/{name}.sock"),
-        format!("ca_file={dir}/ca.pem"),
-        format!("cert_file={dir}/{name}.pem"),
-        format!("key_file={dir}/{name}.key"),
-        format!("resp_listen=127.0.0.1:{}", ports + node),
-        format!("http_listen=127.0.0.1:{}", ports + 200 + node),
-        format!("quic_listen={}", quic(node)),
-        format!("seeds={},{}", quic(0), quic(1)),
-        "w=3".to_owned(),
-        "partitions=256".to_owned(),
-        "request_timeout=3s".to_owned(),
-        "slowlog_threshold=0".to_owned(),
-    ]
-}
-
-/// Four nodes with w = 3. The last one was killed before [`KEYS`] keys were written, so the others hold hints.
-struct HintedRing {
-    nodes: Vec<Child>,
-    dir: TempDir,
-    ports: u16,
-}
-
-impl HintedRing {
-    fn start() -> Self {
-        Self::start_with(4, settings)
-    }
-
-    fn start_with(count: u16, settings: fn(&Path, u16, u16) -> Vec<String>) -> Self {
-        let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports(count));
-        certificates(dir.path(), "quorate", &NODES);
-        let start = |node| {
-            let set = settings(dir.path(), ports, node)
-                .into_iter()
-                .map(|setting| format!("--set={setting}"));
-            program()
-                .arg("run")
-                .args(set)
-                .stderr(Stdio::null())
-                .spawn()
-                .unwrap()
-        };
-        let mut ring = Self {
-            nodes: (0..count).map(start).collect(),
-            dir,
-            ports,
-        };
-        eventually("the ring is ready", PATIENCE, || {
-            (0..usize::from(count)).all(|node| {
-                let status = ring.ask(node, "ring status");
-                status["ready"] == true
-                    && status["change"].is_null()
-                    && (0..usize::from(count))
-                        .all(|other| status["nodes"][other]["reachable"] == true)
-            })
-        });
-        ring.nodes[3].kill().unwrap();
-        eventually("it is down", PATIENCE, || {
-            ring.ask(0, "ring status")["nodes"][3]["reachable"] == false
-        });
-        let mut client = connect(&ring.address(0));
-        for number in 0..KEYS {
-            assert_eq!(client.set(format!("key:{number}"), number), Ok(()));
-        }
-        ring
-    }
-
-    fn address(&self, offset: u16) -> String {
-        format!("127.0.0.1:{}", self.ports + offset)
-    }
-
-    /// The JSON of a command; `null` if it has failed.
-    fn ask(&self, node: usize, command: &str) -> serde_json::Value {
-        let socket = format!(
-            "--socket={}/{}.sock",
-            self.dir.path().display(),
-            NODES[node]
-        );
-        json(&Vec::from_iter(
-            command.split(' ').chain(["--json", &socket]),
-        ))
-        .unwrap_or_default()
-    }
-
-    /// Stops the nodes and packs their directories, with the time and the numbers of the keys that have hints.
-    fn save(&mut self, archive: &Path, stop: fn(&mut Child)) {
-        let is_hinted = |number: &usize| {
-            self.ask(0, &format!("ring owners key:{number}"))["homes"]
-                .to_string()
-                .contains(NODES[3])
-        };
-        let written = serde_json::json!([
-            SystemClock.wall().0,
-            Vec::from_iter((0..KEYS).filter(is_hinted))
-        ]);
-        self.nodes.iter_mut().for_each(stop);
-        for node in &mut self.nodes {
-            node.wait().unwrap();
-        }
-        fs::write(
-            self.dir.path().join("data/written.json"),
-            written.to_string(),
-        )
-        .unwrap();
-        assert!(
-            Command::new("tar")
-                .args(["--exclude=*.key", "-cSzf"])
-                .arg(archive)
-                .arg("data")
-                .current_dir(&self.dir)
-                .status()
-                .unwrap()
-                .success()
-        );
-    }
-
-    fn kill(&mut self) {
-        for mut node in self.nodes.drain(..) {
-            node.kill().unwrap();
-            node.wait().unwrap();
-        }
-    }
-}
-
-impl Drop for HintedRing {
-    fn drop(&mut self) {
-        self.kill();
-    }
 }

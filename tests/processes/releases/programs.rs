@@ -6,8 +6,8 @@ use std::process::{Command, Stdio};
 
 use redis::Commands;
 use serde_json::{Value, json};
+use support::{Clients, Cluster, LOAD_TIMEOUT, PATIENCE, eventually, program, skipped};
 
-use crate::common::{Clients, Cluster, LOAD_TIMEOUT, PATIENCE, eventually, program, skipped};
 use crate::deployed::{self, MEMBER, OTHER_PROXY, PROXY};
 use crate::idle::subscriptions_count_at_once;
 use crate::leases::{call, until_local};

@@ -8,13 +8,11 @@ use quorate::app::bundle::read_settings;
 use quorate::env::{Clock, SystemClock};
 use quorate::net::{CertificateAuthority, Existing};
 use redis::{Commands, Connection};
+use support::releases::{HintedRing, KEYS, file_of};
+use support::{Cluster, LOAD_TIMEOUT, PATIENCE, connect, eventually, free_ports, program, signal};
 use tokio::runtime::Runtime;
 
 use super::stored::{start, unpack};
-use super::{HintedRing, KEYS, file_of};
-use crate::common::{
-    Cluster, LOAD_TIMEOUT, PATIENCE, connect, eventually, free_ports, program, signal,
-};
 
 const RELEASES: [&str; 3] = [FIRST_RELEASE, "74082347-saved", "b036c872-saved"];
 const WITH_STREAMS: &[&str] = RELEASES.split_at(2).1;
@@ -193,7 +191,7 @@ fn settings(dir: &Path, ports: u16, node: u16) -> Vec<String> {
     } else {
         "role=proxy"
     };
-    let mut all = super::settings(dir, ports, node);
+    let mut all = support::releases::settings(dir, ports, node);
     all.extend([role, CONFLICTS].map(str::to_owned));
     all
 }

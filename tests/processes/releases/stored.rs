@@ -11,11 +11,10 @@ use quorate::env::{Clock, Env, RealDisk, SeededRng, SystemClock, Tasks};
 use quorate::model::Millis;
 use quorate::net::{CertificateAuthority, Existing};
 use redis::Commands;
+use support::releases::{NODES, RELEASES, file_of, settings};
+use support::{PATIENCE, connect, eventually, free_ports};
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
-
-use super::{NODES, RELEASES, file_of, settings};
-use crate::common::{PATIENCE, connect, eventually, free_ports};
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PastClock {

@@ -3,14 +3,13 @@
 use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use redis::Commands;
-
-use super::retried;
-use crate::common::{Cluster, FEW_PARTITIONS, Mounted, PATIENCE, eventually, skipped};
+use support::images::{KEYS, SEALED, fill, kept, retried, single};
+use support::{Mounted, PATIENCE, eventually, skipped};
 
 #[test]
 #[ignore = "slow without optimisation"]
@@ -41,20 +40,6 @@ fn a_single_node_keeps_its_records_even_through_a_failed_start() {
     eventually("the image is removed", PATIENCE, || {
         !data.join("image").exists()
     });
-}
-
-#[test]
-fn a_take_over_keeps_the_records_without_a_setting() {
-    let (mut cluster, data) = single("persist=off");
-    for count in 1..=2 {
-        cluster.take_over(0);
-        eventually("it has taken over", PATIENCE, || {
-            cluster.log(0).matches("found an image").count() == count
-        });
-        assert_eq!(kept(&cluster), KEYS);
-    }
-    cluster.end(0);
-    assert!(!data.join(SEALED).exists());
 }
 
 #[test]
@@ -146,39 +131,3 @@ fn a_full_disk_is_reported_and_leaves_no_image() {
     cluster.restart(0);
     assert_eq!(kept(&cluster), 0);
 }
-
-/// A node with keys, and its data directory.
-fn single(persist: &str) -> (Cluster, PathBuf) {
-    let cluster = Cluster::start(1, &["n=1", "r=1", "w=1", FEW_PARTITIONS, persist]);
-    eventually("it has a ring", PATIENCE, || {
-        cluster.metric(0, "quorate_ring_epoch") > Some(0)
-    });
-    fill(&cluster);
-    let data = cluster.nodes[0].config.with_file_name("data");
-    (cluster, data)
-}
-
-fn fill(cluster: &Cluster) {
-    eventually("it is ready", PATIENCE, || cluster.settled());
-    let mut connection = cluster.connect(0);
-    (0..KEYS).for_each(|key| retried(|| connection.set_ex::<_, _, ()>(key, value(key), 3_600)));
-}
-
-/// How many keys are left. All must have the right value.
-fn kept(cluster: &Cluster) -> usize {
-    eventually("it is ready", PATIENCE, || cluster.settled());
-    let mut connection = cluster.connect(0);
-    (0..KEYS)
-        .filter_map(|key| {
-            retried(|| connection.get::<_, Option<String>>(key))
-                .inspect(|found| assert_eq!(*found, value(key)))
-        })
-        .count()
-}
-
-fn value(key: usize) -> String {
-    format!("{key:.>1000}")
-}
-
-const KEYS: usize = 300;
-const SEALED: &str = "image.sealed";

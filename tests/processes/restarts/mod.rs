@@ -9,10 +9,8 @@ use std::time::Duration;
 
 use quorate::env::SeededRng;
 use redis::{Commands, Connection, Pipeline};
-
-use crate::common::{
-    Cluster, FEW_PARTITIONS, PATIENCE, QUICK_RESTART, connect, eventually, signal,
-};
+use support::images::retried;
+use support::{Cluster, FEW_PARTITIONS, PATIENCE, QUICK_RESTART, connect, eventually, signal};
 
 #[test]
 #[ignore = "slow: real processes"]
@@ -163,16 +161,6 @@ impl Client {
         }
         self.acknowledged.clone_from(&self.attempted);
     }
-}
-
-/// On a busy machine, a request may time out. A wrong reply is not retried.
-fn retried<T>(mut request: impl FnMut() -> redis::RedisResult<T>) -> T {
-    let mut reply = None;
-    eventually("a reply", PATIENCE, || {
-        reply = request().ok();
-        reply.is_some()
-    });
-    reply.unwrap()
 }
 
 const KEYS: u64 = 100;

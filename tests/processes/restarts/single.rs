@@ -5,8 +5,8 @@ use std::thread;
 
 use quorate::{Certificates, Node};
 use redis::{Commands, Connection, Value};
+use support::{Cluster, LONG_TIMEOUT, PATIENCE, SCRIPT_TIMEOUT, certificates, free_ports};
 
-use crate::common::{Cluster, LONG_TIMEOUT, PATIENCE, SCRIPT_TIMEOUT, certificates, free_ports};
 use crate::operation::takeover::{activate, take_over};
 
 #[test]
@@ -39,7 +39,7 @@ fn requests_that_wait_at_the_socket_see_the_saved_values() {
         for (line, expected) in cases {
             scope.spawn(move || {
                 assert_eq!(
-                    run(&mut crate::common::connect(address), line),
+                    run(&mut support::connect(address), line),
                     expected,
                     "{line}"
                 );

@@ -1,6 +1,6 @@
 //! When two replies count as equal, and which differences are intended.
 
-use std::ops::Range;
+use support::resp::items;
 
 use super::grammar::Words;
 
@@ -206,51 +206,6 @@ fn text(reply: &[u8]) -> String {
     String::from_utf8_lossy(reply.get(1..).unwrap_or_default())
         .trim_end()
         .to_owned()
-}
-
-/// The length of the first reply. `None`: it is not complete yet.
-pub(super) fn reply_length(input: &[u8]) -> Option<usize> {
-    let (mut at, mut left) = (0, 1);
-    while left > 0 {
-        let line = line(input, at)?;
-        let number = || {
-            std::str::from_utf8(&input[line.clone()])
-                .unwrap()
-                .parse::<i64>()
-        };
-        // A length of -1 means null.
-        let count = || usize::try_from(number().unwrap()).unwrap_or(0);
-        left -= 1;
-        let kind = input[at];
-        at = line.end + 2;
-        match kind {
-            b'$' | b'=' | b'!' if input[line.start] != b'-' => at += count() + 2,
-            b'*' | b'~' | b'>' => left += count(),
-            b'%' => left += 2 * count(),
-            _ => {}
-        }
-    }
-    (at <= input.len()).then_some(at)
-}
-
-/// The range of a line that starts at `at`, without its first byte and its end.
-fn line(input: &[u8], at: usize) -> Option<Range<usize>> {
-    let rest = input.get(at + 1..)?;
-    let end = rest.iter().position(|byte| *byte == b'\r')?;
-    // The line is complete only with its line feed.
-    (end + 1 < rest.len()).then_some(at + 1..at + 1 + end)
-}
-
-/// The replies within an array.
-fn items(reply: &[u8]) -> Vec<&[u8]> {
-    let mut rest = line(reply, 0).map_or(&[][..], |line| &reply[line.end + 2..]);
-    let mut items = Vec::new();
-    while let Some(length) = reply_length(rest) {
-        let (item, after) = rest.split_at(length);
-        items.push(item);
-        rest = after;
-    }
-    items
 }
 
 /// How much times may differ between the two servers, because the machine may be busy.

@@ -8,59 +8,21 @@ mod alike;
 mod grammar;
 
 use std::cell::RefCell;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 
 use proptest::test_runner::{Config, RngAlgorithm, TestCaseError, TestError, TestRng, TestRunner};
+use support::redis_server::Redis;
+use support::resp::{RawClient, encode};
+use support::{Cluster, skipped};
 
-use self::alike::{Outcome, reply_length};
+use self::alike::Outcome;
 use self::grammar::{Step, Words};
-use crate::commands::replies::Redis;
-use crate::common::{Cluster, PATIENCE, skipped};
 use crate::deployed::{Deployed, MEMBER, PROXY};
-
-struct Connection {
-    stream: TcpStream,
-    input: Vec<u8>,
-}
-
-impl Connection {
-    fn open(address: &str) -> Self {
-        let stream = TcpStream::connect(address).unwrap();
-        stream.set_nodelay(true).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        Self {
-            stream,
-            input: Vec::new(),
-        }
-    }
-
-    /// Receives this number of replies. Returns where each begins in the input, and where the last one ends.
-    fn receive(&mut self, count: usize) -> Result<Vec<usize>, String> {
-        self.input.clear();
-        let (mut bounds, mut end) = (vec![0], 0);
-        let mut bytes = [0; 65_536];
-        while bounds.len() <= count {
-            if let Some(length) = reply_length(&self.input[end..]) {
-                end += length;
-                bounds.push(end);
-                continue;
-            }
-            match self.stream.read(&mut bytes) {
-                Ok(0) => return Err("the connection was closed".to_owned()),
-                Ok(read) => self.input.extend_from_slice(&bytes[..read]),
-                Err(error) => return Err(format!("no reply: {error}")),
-            }
-        }
-        Ok(bounds)
-    }
-}
 
 /// Two connections to each of the two servers. They run one sequence after the other, in step.
 struct Lane {
     /// Redis and Quorate.
     addresses: [String; 2],
-    connections: [[Connection; 2]; 2],
+    connections: [[RawClient; 2]; 2],
     protocol: &'static str,
     name: String,
     /// Commands to send first through each connection. Their replies are ignored.
@@ -75,7 +37,7 @@ struct Lane {
 
 impl Lane {
     fn new(addresses: [String; 2], protocol: &'static str, name: String) -> Self {
-        let connect = |address: &String| [0, 1].map(|_| Connection::open(address));
+        let connect = |address: &String| [0, 1].map(|_| RawClient::connect(address).unwrap());
         Self {
             connections: [connect(&addresses[0]), connect(&addresses[1])],
             first: [greeting(protocol), greeting(protocol)],
@@ -126,18 +88,22 @@ impl Lane {
         let first = std::mem::take(&mut self.first[connection]);
         let request = [encoded(&first), encoded(commands)].concat();
         for side in &mut self.connections {
-            let sent = side[connection].stream.write_all(&request);
+            let sent = side[connection].send(&request);
             sent.map_err(|error| format!("not sent: {error}"))?;
         }
         let [theirs, ours] = &mut self.connections;
         let (theirs, ours) = (&mut theirs[connection], &mut ours[connection]);
         let count = first.len() + commands.len();
-        let (expected, got) = (theirs.receive(count)?, ours.receive(count)?);
+        let receive = |side: &mut RawClient| {
+            let replies: Result<Vec<_>, _> = (0..count).map(|_| side.receive()).collect();
+            replies.map_err(|error| format!("no reply: {error}"))
+        };
+        let (expected, got) = (receive(theirs)?, receive(ours)?);
         let queued = &mut self.queued[connection];
         for (number, command) in commands.iter().enumerate() {
             let at = first.len() + number;
-            let expected = &theirs.input[expected[at]..expected[at + 1]];
-            let got = &ours.input[got[at]..got[at + 1]];
+            let expected = &expected[at][..];
+            let got = &got[at][..];
             self.compared += 1;
             self.has_deleted |= alike::may_delete(command);
             if self.has_deleted && alike::is_refused(command, expected, got) {
@@ -178,16 +144,7 @@ fn greeting(protocol: &str) -> Vec<Words> {
 }
 
 fn encoded(commands: &[Words]) -> Vec<u8> {
-    let mut request = Vec::new();
-    for words in commands {
-        write!(request, "*{}\r\n", words.len()).unwrap();
-        for word in words {
-            write!(request, "${}\r\n", word.len()).unwrap();
-            request.extend_from_slice(word);
-            request.extend_from_slice(b"\r\n");
-        }
-    }
-    request
+    commands.iter().flat_map(|words| encode(words)).collect()
 }
 
 fn shown(bytes: &[u8]) -> String {

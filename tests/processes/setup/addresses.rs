@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use quorate::env::{Clock, SystemClock};
 use redis::Commands;
+use support::setup::{command, expect};
+use support::{PATIENCE, connect, eventually, free_ports, program};
 
-use super::{Started, command, expect};
-use crate::common::{PATIENCE, connect, eventually, free_ports, program};
+use super::Started;
 
 /// Writes the bundle `a` of a ring of one, and returns a port for its Redis clients.
 fn bundle(dir: &Path, settings: impl Fn(u16) -> String) -> u16 {

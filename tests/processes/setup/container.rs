@@ -6,8 +6,10 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
-use super::{Started, assert_serves_at_once, command, expect};
-use crate::common::{PATIENCE, eventually, free_ports, http_get};
+use support::setup::{command, expect};
+use support::{PATIENCE, eventually, free_ports, http_get};
+
+use super::{Started, assert_serves_at_once};
 
 fn in_image(dir: &Path, args: &str) -> Command {
     let mut command = command(dir, args);

@@ -5,12 +5,13 @@ use std::path::Path;
 use std::process::Stdio;
 
 use redis::Commands;
-
-use super::{Started, command, expect};
-use crate::common::{
+use support::setup::{command, expect};
+use support::{
     PATIENCE, connect, eventually, faketime_library, free_ports, remove_faketime_files, signal,
     skipped,
 };
+
+use super::Started;
 
 /// Runs `quorate init` with a clock in the past. Returns false if libfaketime is not installed.
 fn init_at(dir: &Path, offset: &str, args: &str) -> bool {
@@ -97,16 +98,4 @@ fn a_single_machine_serves_and_reloads_while_its_certificate_expires() {
     });
     assert_eq!(client.incr("n", 1), Ok(1));
     node.stop();
-}
-
-#[test]
-fn only_a_single_machine_gets_a_certificate_for_ten_years() {
-    for (machines, days) in [("a=10.0.0.1", 3649), ("a=10.0.0.1 b=10.0.0.2", 364)] {
-        let dir = tempfile::tempdir().unwrap();
-        let init = format!("init --dir . --set n=1 {machines}");
-        expect(&mut command(dir.path(), &init), 0, "Created");
-        let shown = format!("\"days_left\": {days},");
-        let show = "certs show --json a/node.pem";
-        expect(&mut command(dir.path(), show), 0, &shown);
-    }
 }

@@ -5,8 +5,10 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::Command;
 
-use super::{Started, command, expect};
-use crate::common::{free_ports, skipped};
+use support::setup::{command, expect};
+use support::{free_ports, skipped};
+
+use super::Started;
 
 #[test]
 #[ignore = "slow: real processes"]

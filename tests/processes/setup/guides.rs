@@ -5,7 +5,7 @@ use std::error::Error;
 use std::path::Path;
 use std::process::Command;
 
-use crate::common::{program, skipped};
+use support::{program, skipped};
 
 #[test]
 #[ignore = "slow: real processes"]

@@ -9,12 +9,10 @@ mod guides;
 mod standalone;
 mod zones;
 
-use std::fs;
 use std::net::TcpStream;
-use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use crate::common::{PATIENCE, connect, eventually, program, signal};
+use support::{PATIENCE, connect, eventually, signal};
 
 /// A node that is killed when this is dropped.
 struct Started(Child);
@@ -41,37 +39,6 @@ impl Drop for Started {
         drop(self.0.kill());
         drop(self.0.wait());
     }
-}
-
-/// The program, with this directory as its working directory and for its temporary files.
-fn command(dir: &Path, args: &str) -> Command {
-    let mut command = program();
-    command
-        .args(args.split_whitespace())
-        .current_dir(dir)
-        .env("TMPDIR", dir);
-    command
-}
-
-/// Runs a command, and checks its exit code and a part of its output.
-#[track_caller]
-fn expect(command: &mut Command, code: i32, part: &str) {
-    let output = command.output().unwrap();
-    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert!(
-        output.status.code() == Some(code) && text.contains(part),
-        "{command:?}: {}: {text}",
-        output.status
-    );
-}
-
-fn names(dir: &Path) -> Vec<String> {
-    let entries = fs::read_dir(dir).unwrap();
-    let mut names: Vec<_> = entries
-        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-        .collect();
-    names.sort();
-    names
 }
 
 /// Sends each kind of write as soon as the port is open, without retries.

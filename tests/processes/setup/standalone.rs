@@ -4,9 +4,10 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 
 use redis::Commands;
+use support::setup::{command, expect, names};
+use support::{connect, free_ports, http_get};
 
-use super::{Started, assert_serves_at_once, command, expect, names};
-use crate::common::{connect, free_ports, http_get};
+use super::{Started, assert_serves_at_once};
 
 fn start(temporary: &Path, port: u16) -> Started {
     let mut run = command(temporary, &format!("run --port {port}"));
@@ -127,31 +128,4 @@ fn tls_that_is_unexpected_or_has_the_certificate_of_an_authority_is_explained() 
     expect(&mut command(dir, &import), 1, "basicConstraints=CA:FALSE");
     let export = format!("export keys.resp --port {port}");
     expect(&mut command(dir, &export), 1, "it answers with TLS");
-}
-
-#[test]
-fn a_partial_configuration_is_refused() {
-    let temporary = tempfile::tempdir().unwrap();
-    let dir = temporary.path();
-    std::fs::write(dir.join("empty.toml"), "").unwrap();
-    for args in [
-        "run empty.toml",
-        "run --config empty.toml --port 7000",
-        "run --set n=3",
-        "run --set role=proxy",
-        "run --take-over",
-    ] {
-        expect(&mut command(dir, args), 78, "cert_file is not set");
-    }
-    for args in ["run missing.toml", "run ."] {
-        expect(&mut command(dir, args), 78, "cannot read the configuration");
-    }
-    for (name, value) in [
-        ("QUORATE_NODE", "a"),
-        ("QUORATE_SEEDS", ""),
-        ("QUORATE_SEDS", "a"),
-    ] {
-        expect(command(dir, "run").env(name, value), 78, name);
-    }
-    assert_eq!(names(dir), ["empty.toml"]);
 }

@@ -11,7 +11,7 @@ use quorate::env::Clock;
 use super::{Cost, is_error, repeated};
 use crate::bystanders::with_ring;
 use crate::deployed::Deployed;
-use crate::oracle::Table;
+use support::oracle::Table;
 
 /// The beginning of a form, the numbers of the keys whose size counts, and why. Forms that reply with the value need no entry.
 const EXCEPTIONS: &[(&str, &[usize], &str)] = &[

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use crate::bystanders::with_ring;
 use crate::cluster::{Memory, now};
 use crate::deployed::{Deployed, SECOND};
-use crate::scale::scaled;
+use support::scale::scaled;
 
 /// Takes a member away for a while, at a moment that depends on `turn`.
 async fn interrupt(ring: &Deployed, member: usize, is_killed: bool, turn: u64) {

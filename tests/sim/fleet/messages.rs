@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use crate::bystanders::with_ring;
 use crate::cluster::{Memory, now};
 use crate::deployed::{Deployed, SECOND};
-use crate::scale::scaled;
+use support::scale::scaled;
 
 /// Publishes through these nodes in turn while something happens. A subscriber on that node must get all of it.
 async fn assert_delivered(

@@ -22,13 +22,13 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::chains::{Kind, Operation, check};
-use crate::checker::{ABSENT, NEVER};
 use crate::cluster::{Cluster, Door, Membership, PARTITIONS, Plan, REQUEST_MAX, now};
 use crate::ring;
 use crate::run::{run_seed, spawn};
 use crate::scenario::{Scenario, Variant};
 use crate::world::faults::{Fault, Faults};
 use crate::world::full::{self, EVICTED};
+use support::checker::{ABSENT, NEVER};
 
 /// The result of one run.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

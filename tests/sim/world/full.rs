@@ -13,8 +13,8 @@ use quorate::model::Level;
 use quorate::node::coordinator::{Action, Request};
 use tokio::time::{Instant, sleep};
 
-use crate::checker::{ABSENT, Kind, NEVER, Operation};
 use crate::cluster::{Cluster, now};
+use support::checker::{ABSENT, Kind, NEVER, Operation};
 
 /// The memory limit of each node, if this seed has one.
 pub(crate) fn memory_of_seed(seed: u64) -> Option<u64> {

@@ -73,7 +73,7 @@ impl SavedKeys {
 }
 
 /// Reads a file as `quorate import` does, for the fuzz target.
-#[cfg(feature = "testing")]
+#[cfg(any(debug_assertions, feature = "testing"))]
 pub fn count_keys(file: &[u8], value_bytes_max: usize) -> anyhow::Result<usize> {
     let limits = SizeLimits::equal(value_bytes_max);
     let mut count = 0;

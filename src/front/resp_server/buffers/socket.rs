@@ -72,5 +72,5 @@ impl Socket for UnixStream {
     }
 }
 
-#[cfg(any(test, feature = "testing"))]
+#[cfg(any(debug_assertions, feature = "testing"))]
 impl Socket for tokio::io::DuplexStream {}

@@ -1,13 +1,11 @@
 //! Each server has its own way to tell replicas of a write. None may make the import read a key again.
 
 use redis::Connection;
+use support::redis_server::Redis;
+use support::transfer::{run, succeeds};
+use support::{Cluster, FEW_PARTITIONS, LONG_TIMEOUT, PATIENCE, connect, eventually, skipped};
 
 use super::{Follower, SOURCE, attempt, run_all};
-use crate::commands::replies::Redis;
-use crate::commands::transfer::{run, succeeds};
-use crate::common::{
-    Cluster, FEW_PARTITIONS, LONG_TIMEOUT, PATIENCE, connect, eventually, skipped,
-};
 
 #[test]
 #[ignore = "slow: real processes"]

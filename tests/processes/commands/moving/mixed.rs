@@ -2,12 +2,12 @@
 
 use quorate::env::SeededRng;
 use redis::{Connection, Value};
+use support::redis_server::Redis;
+use support::transfer::{run, succeeds};
+use support::{Cluster, FEW_PARTITIONS, PATIENCE, QUICK_RESTART, eventually, skipped};
 
 use super::{Follower, Monitored, NO_VALKEY, assert_equal, attempt, replicate, run_all};
 use crate::commands::following::WRITES;
-use crate::commands::replies::Redis;
-use crate::commands::transfer::{run, succeeds};
-use crate::common::{Cluster, FEW_PARTITIONS, PATIENCE, QUICK_RESTART, eventually, skipped};
 
 #[test]
 #[ignore = "slow: real processes"]

@@ -12,11 +12,10 @@ use std::fs::File;
 use std::process::Child;
 
 use redis::{Connection, InfoDict, Value};
+use support::redis_server::Redis;
+use support::transfer::{contents, run};
+use support::{Cluster, PATIENCE, connect, eventually, program, signal};
 use tempfile::NamedTempFile;
-
-use super::replies::Redis;
-use super::transfer::{contents, run};
-use crate::common::{Cluster, PATIENCE, connect, eventually, program, signal};
 
 /// `quorate import --follow` through the first node, killed when dropped.
 pub(super) struct Follower {

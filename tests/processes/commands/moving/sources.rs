@@ -5,13 +5,14 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use support::redis_server::Redis;
+use support::transfer::{NO_REDIS, run};
+use support::{
+    Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, connect, eventually, free_ports, skipped,
+};
+
 use super::{
     Follower, Monitored, SOURCE, attempt, await_link, number, replicate, run_all, set_keys,
-};
-use crate::commands::replies::Redis;
-use crate::commands::transfer::{NO_REDIS, run};
-use crate::common::{
-    Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, connect, eventually, free_ports, skipped,
 };
 
 #[test]

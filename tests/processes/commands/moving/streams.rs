@@ -4,11 +4,11 @@ use std::io::Read;
 use std::process::Stdio;
 
 use redis::Connection;
+use support::redis_server::Redis;
+use support::transfer::{run, succeeds, temporary};
+use support::{Cluster, FEW_PARTITIONS, LONG_TIMEOUT, connect, program, skipped};
 
 use super::{Follower, NO_VALKEY, SOURCE, assert_equal, attempt, everything, number, run_all};
-use crate::commands::replies::Redis;
-use crate::commands::transfer::{run, succeeds, temporary};
-use crate::common::{Cluster, FEW_PARTITIONS, LONG_TIMEOUT, connect, program, skipped};
 
 #[test]
 #[ignore = "slow: real processes"]

@@ -3,13 +3,14 @@
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
-use super::{Follower, SOURCE, assert_equal, run_all, set_keys};
-use crate::commands::replies::Redis;
-use crate::commands::transfer::{NO_REDIS, run, succeeds};
-use crate::common::{
+use support::redis_server::Redis;
+use support::transfer::{NO_REDIS, run, succeeds};
+use support::{
     Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, QUICK_RESTART, connect, eventually, program,
     signal, skipped,
 };
+
+use super::{Follower, SOURCE, assert_equal, run_all, set_keys};
 
 #[test]
 #[ignore = "slow: real processes"]

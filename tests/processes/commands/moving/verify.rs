@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use super::{NO_VALKEY, assert_equal, everything, run_all, set_keys};
-use crate::commands::replies::Redis;
-use crate::commands::transfer::{fails, fill, run, succeeds, transfer};
-use crate::common::{
+use support::redis_server::Redis;
+use support::transfer::{fails, fill, run, succeeds, transfer};
+use support::{
     Cluster, FEW_PARTITIONS, LONG_TIMEOUT, PATIENCE, connect, eventually, program, quorate, skipped,
 };
+
+use super::{NO_VALKEY, assert_equal, everything, run_all, set_keys};
 
 #[test]
 #[ignore = "slow: real processes"]

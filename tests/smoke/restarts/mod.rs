@@ -1,0 +1,3 @@
+//! Records survive a restart.
+
+mod files;

@@ -1,0 +1,153 @@
+//! What the clients of a round have sent and received.
+
+use std::fmt;
+use std::time::Duration;
+
+use quorate::command::OUT_OF_MEMORY;
+use quorate::model::Millis;
+use quorate::resp::Reply;
+
+use super::model::{Words, parse, show, split};
+
+/// The requests of a round, in the order in which they were sent.
+pub struct History {
+    pub keys: Vec<String>,
+    /// Roughly the time of the servers.
+    pub now: Millis,
+    pub entries: Vec<Entry>,
+}
+
+pub struct Entry {
+    pub client: usize,
+    pub node: usize,
+    pub may_fail: bool,
+    /// Whether its node has limits that the commands of a race can meet.
+    pub has_limits: bool,
+    pub request: Request,
+    /// The same for all requests of a pipeline.
+    pub sent: Moment,
+    pub ended: Moment,
+    /// `None`: the connection was closed, or stayed silent.
+    pub reply: Option<Reply>,
+}
+
+#[derive(Clone, Copy)]
+pub struct Moment {
+    /// Orders the events of a round, also those at the same time.
+    pub number: u64,
+    /// Since the beginning of the test.
+    pub time: Duration,
+}
+
+#[derive(Clone)]
+pub enum Request {
+    One(Call),
+    Watch(Vec<String>),
+    /// `MULTI`, these commands, and `EXEC`.
+    Exec(Vec<Call>),
+}
+
+#[derive(Clone)]
+pub struct Call {
+    pub sent: Words,
+    /// The same, unless that is a script that only runs this command.
+    pub meant: Words,
+}
+
+impl History {
+    /// One line for each request, with its places in `order`.
+    pub fn show(&self, order: &[usize]) -> String {
+        let lines = self.entries.iter().enumerate().map(|(number, entry)| {
+            let places = (1..).zip(order).filter(|(_, of)| **of == number);
+            let places: Vec<_> = places.map(|(place, _)| format!("#{place}")).collect();
+            format!("{:>7} {entry}", places.concat())
+        });
+        lines.collect::<Vec<_>>().join("\n")
+    }
+}
+
+impl Entry {
+    /// The reply, unless the request has failed in a way in which it cannot on Redis.
+    pub fn result(&self) -> Option<&Reply> {
+        self.reply.as_ref().filter(|reply| !is_failure(reply))
+    }
+
+    /// Whether it has failed with the promise that it has no effect.
+    pub fn is_refused(&self) -> bool {
+        matches!(&self.reply, Some(Reply::Error(text)) if text.contains("nothing was changed"))
+    }
+
+    /// Whether a full node or a small limit has refused it as a whole.
+    pub fn has_met_limit(&self) -> bool {
+        let error = match (&self.request, &self.reply) {
+            (Request::Exec(calls), Some(Reply::Array(replies))) if calls.len() == 1 => {
+                replies.first()
+            }
+            (_, reply) => reply.as_ref(),
+        };
+        let mut calls = self.request.calls().iter();
+        self.has_limits
+            && matches!(error, Some(Reply::Error(text)) if text.starts_with("TOOBIG ") || text.starts_with(OUT_OF_MEMORY))
+            && calls.any(|call| parse(&call.meant).is_some_and(|joint| !joint.is_read()))
+    }
+}
+
+impl Request {
+    pub fn plain(words: Words) -> Self {
+        Self::One(Call::plain(words))
+    }
+
+    pub fn calls(&self) -> &[Call] {
+        match self {
+            Self::One(call) => std::slice::from_ref(call),
+            Self::Watch(_) => &[],
+            Self::Exec(calls) => calls,
+        }
+    }
+
+    /// What is sent. The reply to the last command is the reply to the request.
+    pub fn commands(&self) -> Vec<Words> {
+        let calls = self.calls().iter().map(|call| call.sent.clone()).collect();
+        match self {
+            Self::One(_) => calls,
+            Self::Watch(keys) => vec![[split("WATCH"), keys.clone()].concat()],
+            Self::Exec(_) => [vec![split("MULTI")], calls, vec![split("EXEC")]].concat(),
+        }
+    }
+}
+
+impl Call {
+    pub fn plain(words: Words) -> Self {
+        Self {
+            sent: words.clone(),
+            meant: words,
+        }
+    }
+}
+
+impl fmt::Display for Entry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [sent, ended] = [self.sent, self.ended].map(|at| at.time.as_secs_f64() * 1e3);
+        let commands = Vec::from_iter(self.request.commands().iter().map(|of| of.join(" ")));
+        let reply = self.reply.as_ref().map(show);
+        write!(
+            f,
+            "{sent:.1}-{ended:.1} ms, client {} at n{}: {} -> {}",
+            self.client,
+            self.node,
+            commands.join("; "),
+            reply.as_deref().unwrap_or("no reply")
+        )
+    }
+}
+
+fn is_failure(reply: &Reply) -> bool {
+    match reply {
+        Reply::Error(text) => {
+            let answers = ["ERR ", "WRONGTYPE ", "NOGROUP ", "BUSYGROUP ", "BUSYKEY "];
+            !answers.iter().any(|prefix| text.starts_with(prefix))
+        }
+        Reply::Array(replies) => replies.iter().any(is_failure),
+        _ => false,
+    }
+}
