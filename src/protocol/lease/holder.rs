@@ -414,6 +414,11 @@ impl Holder {
             stays
         });
         self.slots.shrink_to(2 * self.slots.len());
+        debug_assert_eq!(
+            self.bytes,
+            self.slots.values().map(|slot| slot.bytes()).sum::<usize>(),
+            "the copies count with their size"
+        );
     }
 
     /// Whether the holder has no sessions and no cached values.
