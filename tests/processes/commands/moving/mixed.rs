@@ -79,7 +79,13 @@ impl Scene {
         eventually("short-lived keys have expired", PATIENCE, || {
             run::<Vec<String>>(source, "KEYS short*").is_empty()
         });
-        if faults.contains(&Fault::RingEvicts) {
+        // A copy after the evictions brings their keys back. The import may never learn of them, because the members
+        // that had counted them are gone.
+        let mut since_evictions = faults.iter().skip_while(|of| **of != Fault::RingEvicts);
+        let is_made_up = is_complete
+            && text.contains("copying everything again")
+            && since_evictions.any(|of| matches!(of, Fault::MemberDies | Fault::TwoMembersDie));
+        if faults.contains(&Fault::RingEvicts) && !is_made_up {
             assert!(!is_complete && text.contains("evicted"), "{context}");
             // The way out.
             let url = &self.source.sentinel.address;
