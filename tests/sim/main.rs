@@ -45,6 +45,7 @@ mod ring;
 mod run;
 mod scenario;
 mod seeds;
+mod share;
 mod stalls;
 mod stand_ins;
 mod standing;
@@ -266,7 +267,7 @@ fn breakages_of_repair_are_noticed() {
 #[test]
 #[ignore = "slow: many breakages"]
 fn breakages_of_updates_are_noticed() {
-    are_noticed(Family::Updates, Breakage::OF_UPDATES);
+    are_noticed(Family::Updates, share::of(Breakage::OF_UPDATES));
 }
 
 #[test]
@@ -282,25 +283,25 @@ fn a_ring_of_two_admits_a_member_that_has_lost_its_disk() {
 #[test]
 #[ignore = "slow: many breakages"]
 fn breakages_of_transactions_are_noticed() {
-    are_noticed(Family::Transfers, Breakage::OF_TRANSACTIONS);
+    are_noticed(Family::Transfers, share::of(Breakage::OF_TRANSACTIONS));
 }
 
 #[test]
 #[ignore = "slow: many breakages"]
 fn breakages_of_evictions_are_noticed() {
-    are_noticed(Family::Evictions, Breakage::OF_EVICTIONS);
+    are_noticed(Family::Evictions, share::of(Breakage::OF_EVICTIONS));
 }
 
 #[test]
 #[ignore = "slow: many breakages"]
 fn breakages_of_the_mix_are_noticed() {
-    are_noticed(Family::Mixed, Breakage::OF_MIX);
+    are_noticed(Family::Mixed, share::of(Breakage::OF_MIX));
 }
 
 #[test]
 #[ignore = "slow: many breakages"]
 fn breakages_of_the_order_are_noticed() {
-    for breakage in Breakage::OF_ORDER {
+    for breakage in share::of(Breakage::OF_ORDER) {
         let seed = is_noticed(Family::Races, breakage, BREAKAGE_SEEDS_MAX);
         let failure = Family::Races.first_to_fail_control(breakage, seed..seed + 1);
         assert_eq!(failure, None, "it fails without {breakage:?} too");
@@ -311,7 +312,9 @@ fn breakages_of_the_order_are_noticed() {
 #[ignore = "slow: many breakages"]
 fn breakages_with_a_scenario_are_noticed() {
     for (breakage, family) in Breakage::WITH_SCENARIO {
-        is_noticed(family, breakage, SCENARIO_SEEDS_MAX);
+        if share::has(breakage) {
+            is_noticed(family, breakage, SCENARIO_SEEDS_MAX);
+        }
     }
 }
 
@@ -457,7 +460,7 @@ fn a_record_altered_in_memory_is_found_and_healed() {
 #[test]
 #[ignore = "slow: many breakages"]
 fn breakages_of_leases_are_noticed() {
-    are_noticed_alone(Family::Leases, Breakage::OF_LEASES);
+    are_noticed_alone(Family::Leases, share::of(Breakage::OF_LEASES));
 }
 
 #[test]
@@ -493,10 +496,10 @@ fn breakages_of_images_are_noticed() {
 #[test]
 #[ignore = "slow: many breakages"]
 fn breakages_of_stand_ins_are_noticed() {
-    are_noticed_alone(Family::StandIns, Breakage::OF_STAND_INS);
+    are_noticed_alone(Family::StandIns, share::of(Breakage::OF_STAND_INS));
     are_noticed_alone(
         Family::Splits,
-        [Breakage::UpdateRenewsOrigin, Breakage::HintUnmarked],
+        share::of([Breakage::UpdateRenewsOrigin, Breakage::HintUnmarked]),
     );
 }
 

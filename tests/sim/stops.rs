@@ -18,6 +18,7 @@ use crate::cluster::{Memory, now};
 use crate::deployed::{Deployed, SECOND};
 use crate::run::run_seed_with;
 use crate::seeds::{Family, series};
+use crate::share;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
@@ -332,13 +333,19 @@ fn restarts_that_do_not_wait_for_each_other_lose_nothing() {
 #[test]
 #[ignore = "slow: many seeds"]
 fn in_no_order_and_at_no_spacing_is_a_stop_worse_than_a_kill() {
-    let kept = Family::Stops.run_all(series(seed_of(0, PAUSES_MS.len() as u64 + 1, 0)), run);
+    let count = seed_of(0, PAUSES_MS.len() as u64 + 1, 0);
+    let seeds = match share::own() {
+        Some(own) => share::of_seeds(count, own),
+        None => series(count),
+    };
+    let kept = Family::Stops.run_all(seeds, run);
     let helped = kept
         .iter()
         .filter(|kept| kept.first() > kept.last())
         .count();
+    // In a share, all schedules may be of a kind in which a stop cannot help.
     assert!(
-        helped > kept.len() / 4,
+        share::own().is_some() || helped > kept.len() / 4,
         "stops have kept more than kills in {helped} of {}",
         kept.len()
     );
