@@ -4,7 +4,6 @@ use tokio::time::sleep;
 
 use super::repeated;
 use crate::bystanders::with_ring;
-use crate::cluster::now;
 use crate::deployed::SECOND;
 
 #[test]
@@ -49,7 +48,7 @@ fn a_script_computes_with_many_large_values_in_few_round_trips() {
             ring.must(0, &repeated(&hash, 0..100, ";")).await;
             let script = "local~n=0~for~_,key~in~ipairs(KEYS)~do~n=n+redis.call('hget',key,'tries')~end~return~n";
             let keys = repeated(&format!("{name}#"), 0..100, " ");
-            let begun = now();
+            let begun = crate::cluster::now();
             let sum = ring
                 .must(ring.proxies[0], &format!("EVAL {script} 100 {keys}"))
                 .await;
