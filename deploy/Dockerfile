@@ -13,6 +13,7 @@ COPY src src
 COPY benches benches
 # Cargo.toml names these.
 COPY tests/skipped tests/skipped
+COPY tests/support tests/support
 COPY tests/upgrade/client.rs tests/upgrade/
 # The caches keep the compiled dependencies for the next build.
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \

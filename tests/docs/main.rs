@@ -105,6 +105,37 @@ fn the_chart_has_the_same_alerts() {
     );
 }
 
+/// The tests of the image have no compiler, and would not notice a file that Cargo.toml names.
+#[test]
+fn cargo_accepts_what_the_dockerfile_copies() {
+    let (steps, allowed) = (
+        read("deploy/Dockerfile"),
+        read("deploy/Dockerfile.dockerignore"),
+    );
+    let dir = tempfile::tempdir().unwrap();
+    for line in steps.lines().filter(|line| !line.contains("--from")) {
+        let Some((sources, _to)) = line
+            .strip_prefix("COPY ")
+            .and_then(|paths| paths.rsplit_once(' '))
+        else {
+            continue;
+        };
+        for source in sources.split(' ') {
+            assert!(allowed.contains(&format!("!{source}\n")), "{source}");
+            let link = dir.path().join(source);
+            fs::create_dir_all(link.parent().unwrap()).unwrap();
+            std::os::unix::fs::symlink(root().join(source), link).unwrap();
+        }
+    }
+    let output = std::process::Command::new(env!("CARGO"))
+        .args(["metadata", "--no-deps", "--offline", "--format-version=1"])
+        .current_dir(&dir)
+        .output()
+        .unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{errors}");
+}
+
 #[test]
 fn every_alert_is_listed() {
     let (page, rules) = (read("docs/monitoring.md"), read("deploy/alerts.yaml"));
