@@ -1,5 +1,4 @@
-//! A ring that changes all the time: nodes join, leave, are killed, removed, replaced, restarted and upgraded, often
-//! several at once. Meanwhile clients compare what they read with what they wrote. See tests/README.md.
+//! The changes that a seed draws for the slow test of a ring that changes all the time.
 
 use quorate::env::SeededRng;
 use support::changes::{Change, MEMBERS_MAX, MEMBERS_MIN, Script};

@@ -54,7 +54,7 @@ pub fn http_get(addr: &str, path: &str) -> Option<String> {
     http_get_as(addr, path, "*/*")
 }
 
-/// The same with an `Accept` header.
+/// Like [`http_get`], with an `Accept` header.
 pub fn http_get_as(addr: &str, path: &str, accept: &str) -> Option<String> {
     let mut stream = TcpStream::connect(addr).ok()?;
     write!(

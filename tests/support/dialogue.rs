@@ -5,7 +5,7 @@ use crate::{PATIENCE, eventually};
 
 /// Shows what it receives as text, with spaces for line ends and without the lengths of strings.
 pub struct Client {
-    pub raw: RawClient,
+    raw: RawClient,
     pub pushes: Vec<String>,
 }
 

@@ -26,7 +26,7 @@ impl Redis {
         Self::run("redis-server", args)
     }
 
-    /// The same with Valkey, if `tests/clients/install` has found it.
+    /// Starts Valkey, if `tests/clients/install` has found it.
     pub fn valkey(args: &[&str]) -> Option<Self> {
         Self::installed("valkey/bin/valkey-server", args)
     }
