@@ -207,6 +207,7 @@ impl Client {
 
     /// A client with another network and clock, for the simulator.
     #[cfg(any(debug_assertions, feature = "testing"))]
+    #[doc(hidden)]
     pub async fn simulated(
         env: Env,
         dialler: Arc<dyn Dialler>,
