@@ -19,6 +19,7 @@ use super::quic;
 use super::quic::alpn::{Protocol, no_common_version};
 use super::quic::tls::{SERVER_NAME, peer_identity, quic_client};
 use super::transport::{CallError, Lane, Operations, ReplySink, Transport};
+use super::trust::verifier::plain_text;
 use super::trust::{Credentials, TlsError};
 use quorate_core::model::{NodeTag, lock};
 use quorate_core::wire::frame_bytes_max;
@@ -103,7 +104,7 @@ impl ClientEndpoint {
     }
 
     async fn connect(&self, address: SocketAddr) -> Result<NodeTag, DialError> {
-        let failed = |error: &dyn std::error::Error| DialError::Handshake(error.to_string());
+        let failed = |error: &dyn std::error::Error| DialError::Handshake(plain_text(error));
         let socket = self.socket_for(address)?;
         let dialling = lock(&self.dialling).clone();
         let connecting = socket.connect_with(dialling, address, SERVER_NAME);
@@ -209,7 +210,7 @@ impl Dialler for ClientEndpoint {
     fn refusal(&self) -> Option<Rejection> {
         // In TLS 1.3 the dialling side learns only after the handshake that it was refused.
         let reason = lock(&self.last).as_ref()?.close_reason()?;
-        Some(Rejection::of(reason.to_string()))
+        Some(Rejection::of(plain_text(&reason)))
     }
 }
 

@@ -19,6 +19,7 @@ use crate::quic::alpn::ADMIN_ALPN;
 use crate::quic::tls::{SERVER_NAME, quic_client};
 use crate::quic::transport_config;
 use crate::transport::AdminService;
+use crate::trust::verifier::plain_text;
 use crate::trust::{Credentials, Identity, TlsError};
 use quorate_core::model::NodeId;
 
@@ -112,7 +113,7 @@ pub fn call_node<'f>(
         let connection = timeout(CONNECT_MAX, connecting)
             .await
             .map_err(|_| connect("no reply from this address".to_owned()))?
-            .map_err(|error| connect(error.to_string()))?;
+            .map_err(|error| connect(plain_text(&error)))?;
         let node = peer_identity(&connection).map_err(|error| connect(error.to_string()))?;
         let node = node.name().clone();
         let answered = timeout(ANSWER_MAX, exchange(&connection, request)).await;
@@ -121,7 +122,7 @@ pub fn call_node<'f>(
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(error)) => Err(connection
                 .close_reason()
-                .map_or_else(|| error.to_string(), |reason| reason.to_string())),
+                .map_or_else(|| error.to_string(), |reason| plain_text(&reason))),
             Err(_elapsed) => Err("timed out".to_owned()),
         };
         connection.close(CloseCode::Shutdown.into(), b"done");

@@ -10,7 +10,7 @@ use rustls::AlertDescription::CertificateUnknown;
 use super::peers::CloseCode;
 use crate::quic::alpn::no_common_version;
 use crate::quic::tls::AdmitError;
-use crate::trust::verifier::{OTHER_AUTHORITY, Refused};
+use crate::trust::verifier::{OTHER_AUTHORITY, Refused, plain_text};
 use crate::trust::{Identity, SCHEME};
 use quorate_core::model::{Millis, lock};
 
@@ -64,12 +64,7 @@ impl RefusalReason {
 
     /// A reason that names a certificate only in its text: a peer has sent it, or QUIC reports a failed handshake.
     fn parse(text: &str) -> Self {
-        // rustls wraps the words of an invalid certificate.
-        let text = match text.split_once("invalid peer certificate: Other(OtherError(") {
-            Some((before, words)) => format!("{before}{}", words.replacen(")))", ")", 1)),
-            None => text.to_owned(),
-        };
-        let text = printable(&text);
+        let text = printable(&plain_text(text));
         Self {
             who: named_in(&text),
             ..Self::plain(text)

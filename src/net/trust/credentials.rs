@@ -140,8 +140,8 @@ pub enum TlsError {
     },
     /// The certificate was not signed by our authority, or not for this use.
     #[error(
-        "certificate {} cannot be verified with the authority {}: {reason}",
-        cert.display(), ca.display()
+        "certificate {} cannot be verified with the authority {}: {}",
+        cert.display(), ca.display(), super::verifier::plain_text(reason)
     )]
     NotFromAuthority {
         /// The certificate's file.

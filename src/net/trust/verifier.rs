@@ -206,5 +206,14 @@ pub(crate) fn refused(error: impl std::error::Error + Send + Sync + 'static) -> 
     OtherError(Arc::new(error)).into()
 }
 
+/// The text of a failed handshake or verification, without the wrapper in which rustls prints an invalid certificate.
+pub(crate) fn plain_text(error: &(impl ToString + ?Sized)) -> String {
+    let text = error.to_string();
+    match text.split_once("invalid peer certificate: Other(OtherError(") {
+        Some((before, words)) => format!("{before}{}", words.replacen(")))", ")", 1)),
+        None => text,
+    }
+}
+
 /// The reason for refusing a certificate of an unknown authority. Earlier releases know it only by these words.
 pub(crate) const OTHER_AUTHORITY: &str = "it is signed by an authority that is not in ca_file";

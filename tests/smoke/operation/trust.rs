@@ -50,3 +50,26 @@ fn redis_clients_connect_with_tls_1_2_and_1_3() {
         ]
     );
 }
+
+#[test]
+fn another_authority_is_reported_in_plain_words() {
+    let (cluster, dir) = (Cluster::start(1, &[]), tempfile::tempdir().unwrap());
+    support::certificates(dir.path(), "dev", &[]);
+    let run = |line: &str| {
+        let output = support::setup::command(dir.path(), line).output().unwrap();
+        String::from_utf8(output.stderr).unwrap()
+    };
+    run("certs issue --dir . --admin admin");
+    let read = |dir: &std::path::Path| fs::read_to_string(dir.join("ca.pem")).unwrap();
+    let (own, of_cluster) = (read(dir.path()), read(&cluster.certs()));
+    // The node is refused, the caller is, and the caller's own files do not fit.
+    for authorities in [own.clone(), own + &of_cluster, of_cluster] {
+        fs::write(dir.path().join("ca.pem"), authorities).unwrap();
+        for command in ["ring status", "get key"] {
+            let node = &cluster.nodes[0].quic;
+            let text = run(&format!("{command} --connect {node} --certs . --as admin"));
+            let is_plain = text.contains("not in ca_file") && !text.contains("OtherError");
+            assert!(is_plain, "{command}: {text}");
+        }
+    }
+}
