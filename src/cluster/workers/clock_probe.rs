@@ -60,8 +60,7 @@ struct Reading {
 impl Reading {
     /// How far the peer's clocks in this reading are ahead of this machine's clock.
     fn offset(&self, now: MachineTime) -> ClockOffset {
-        let since = now.uptime.saturating_sub(self.at);
-        let ahead_ms = |theirs: Millis| theirs.saturating_add(since).ahead_of(now.wall());
+        let ahead_ms = |theirs| now.behind_ms(theirs, self.at);
         ClockOffset {
             ahead_ms: ahead_ms(self.machine),
             agreed_ahead_ms: ahead_ms(self.agreed),

@@ -40,6 +40,13 @@ impl MachineTime {
     pub const fn wall(self) -> Millis {
         Millis(self.wall_micros / 1_000)
     }
+
+    /// How far a clock that showed `theirs` at the uptime `at` is ahead of the machine's wall clock, within a millisecond.
+    #[must_use]
+    pub fn behind_ms(self, theirs: Millis, at: Duration) -> i64 {
+        let since = micros(self.uptime.saturating_sub(at));
+        theirs.ahead_of(Millis(self.wall_micros.saturating_sub(since) / 1_000))
+    }
 }
 
 impl AgreedClock {
@@ -76,13 +83,17 @@ impl AgreedClock {
         self.set_agreed(at, offset_ms);
     }
 
-    /// The machine's time now.
+    /// The machine's time now. If the thread is interrupted between its two clocks, they are read again: the agreed clock
+    /// would be ahead by the length of the interruption.
     #[must_use]
     pub fn machine_time(&self) -> MachineTime {
-        MachineTime {
+        let read = || MachineTime {
             uptime: self.running_for(),
             wall_micros: self.machine.wall_micros(),
-        }
+        };
+        let is_exact = |time: &MachineTime| self.running_for() <= time.uptime + READING_MAX;
+        let mut readings = std::iter::repeat_with(read).take(READINGS_MAX);
+        readings.find(is_exact).unwrap_or_else(read)
     }
 
     /// How far the agreed time is ahead of the machine's wall clock, to the nearest millisecond. `None`: there is none yet.
@@ -162,6 +173,9 @@ const fn slowed(uptime: u64) -> u64 {
     uptime - uptime / 10
 }
 
+const READING_MAX: Duration = Duration::from_micros(100);
+const READINGS_MAX: usize = 4;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -172,11 +186,15 @@ mod tests {
     struct Machine {
         wall_ms: AtomicU64,
         uptime_ms: AtomicU64,
+        /// The time that passes before the next reading of the wall clock.
+        interruption_ms: AtomicU64,
     }
 
     impl Clock for Machine {
         fn wall(&self) -> Millis {
-            Millis(self.wall_ms.load(Ordering::Relaxed))
+            let passed = self.interruption_ms.swap(0, Ordering::Relaxed);
+            self.uptime_ms.fetch_add(passed, Ordering::Relaxed);
+            Millis(self.wall_ms.fetch_add(passed, Ordering::Relaxed) + passed)
         }
 
         fn monotonic(&self) -> Instant {
@@ -186,6 +204,30 @@ mod tests {
         fn since_boot(&self) -> Option<Duration> {
             let uptime_ms = self.uptime_ms.load(Ordering::Relaxed);
             Some(Duration::from_millis(uptime_ms))
+        }
+    }
+
+    #[test]
+    fn an_interrupted_thread_does_not_set_it_ahead() {
+        let machine = Arc::new(Machine::default());
+        machine.wall_ms.store(100_000, Ordering::Relaxed);
+        let clock = AgreedClock::new(machine.clone());
+        machine.interruption_ms.store(3, Ordering::Relaxed);
+        clock.step(clock.machine_time(), 0);
+        assert_eq!(clock.wall(), machine.wall());
+    }
+
+    #[test]
+    fn rounding_makes_no_difference_between_equal_clocks() {
+        for read_at in (0..2_000).step_by(70) {
+            for since in (0..2_000).step_by(90) {
+                let now = MachineTime {
+                    uptime: Duration::from_micros(read_at + since),
+                    wall_micros: 5_000_300 + read_at + since,
+                };
+                let theirs = Millis((5_000_300 + read_at) / 1_000);
+                assert_eq!(now.behind_ms(theirs, Duration::from_micros(read_at)), 0);
+            }
         }
     }
 
