@@ -4,9 +4,8 @@
 
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use quorate::model::lock;
 use redis::Commands;
 use support::Cluster;
 
@@ -54,7 +53,8 @@ impl Deployed {
     fn wait_for_turn() -> Self {
         USERS.fetch_add(1, Ordering::SeqCst);
         Self {
-            cluster: lock(&CLUSTER),
+            // A test that has failed has stopped its cluster, and must not fail the others.
+            cluster: CLUSTER.lock().unwrap_or_else(PoisonError::into_inner),
             is_reusable: false,
         }
     }
