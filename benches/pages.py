@@ -34,6 +34,7 @@ APPLICATION_HOSTS = 2
 REPLY_WAIT_MAX_S, RECEIVE_BYTES = 10, 1 << 16
 # It counts keys, and leaves out those that were read locally.
 REMOTE_READS = "reads_total"
+SCRIPT_LOAD = b"$6\r\nSCRIPT\r\n$4\r\nLOAD\r\n"
 
 
 @dataclass(frozen=True)
@@ -86,21 +87,30 @@ class Site:
     waits_ms: list[float] = field(default_factory=list)
     remote_reads: float = 0
 
+    def load_scripts(self) -> None:
+        """The trace loads a script once, but an application would load it on each node that lacks it."""
+        loads = [trip for page in self.pages for trip in page if SCRIPT_LOAD in trip.request.upper()]
+        for host in self.hosts:
+            self.send(host, loads)
+
     def serve_page(self) -> float:
         """Returns the wait of the next page, in milliseconds."""
+        wait_s = self.send(self.hosts[self.served % len(self.hosts)], self.pages[self.served])
+        self.served += 1
+        return 1000 * wait_s
+
+    def send(self, host: Host, trips: list[Trip]) -> float:
         address, port = self.cache.address.split(":")
-        with self.hosts[self.served % len(self.hosts)].entered():
+        with host.entered():
             connection = socket.socket()
         with connection:
             connection.settimeout(REPLY_WAIT_MAX_S)
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             try:
                 connection.connect((address, int(port)))
-                wait_s = sum(round_trip(connection, trip) for trip in self.pages[self.served])
+                return sum(round_trip(connection, trip) for trip in trips)
             except OSError as error:
                 raise SystemExit(f"{self.name}, page {self.served + 1} of {self.trace}: {error}") from None
-        self.served += 1
-        return 1000 * wait_s
 
 
 def round_trip(connection: socket.socket, trip: Trip) -> float:
@@ -159,6 +169,8 @@ def in_turns(sites: list[Site], ends: list[int], pause_s: float) -> Iterator[tup
 
 
 def measure(sites: list[Site], pause_s: float, pages: int) -> None:
+    for site in sites:
+        site.load_scripts()
     for _ in in_turns(sites, [len(site.pages) // 3 for site in sites], BUSY.pause_s):
         pass
     # Metrics are not read between pages, because that would wake the nodes.

@@ -1,7 +1,7 @@
 """Runs the benchmarks of docs/benchmarks.md on one release build, and writes their tables into that page.
 
 Needs root, and all that the scripts need. Run it in the repository, on a machine that does nothing else. It takes about
-35 minutes. The figures behind the tables stay in target/benchmarks, in a directory for each commit.
+an hour. The figures behind the tables stay in target/benchmarks, in a directory for each commit.
 """
 
 import argparse
@@ -21,6 +21,7 @@ OVERLOAD = "overload.py target/release/quorate --factors 10"
 # The page has a block for each: the scripts that measure it, and what makes its text.
 SECTIONS: dict[str, tuple[list[str], Callable[[list[results.Result]], str]]] = {
     "failover": (["failover.py"], tables.failover),
+    "pages": (["pages.py --traces wordpress mediawiki superset --layouts proxies-3 proxies-10 localhost"], tables.pages),
     "sidecar": (["sidecar.py --trace {trace} --zones"], tables.sidecar),
     "zones": (["sidecar.py --trace {trace} --nodes --proxies --reads 95"], tables.zones),
     "overload": ([f"{OVERLOAD} --valkey valkey-server", f"{OVERLOAD} --proxies 2"], tables.overload),

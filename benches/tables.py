@@ -16,6 +16,8 @@ FAILOVER: dict[str, tuple[str, Callable[[list[float]], float]]] = {
 }
 # By the command of `speed.py`.
 LAYOUTS = {"one-node": "single node", "three-nodes": "three members", "leased-reads": "five members"}
+# By the trace of `pages.py`.
+APPLICATIONS = {"wordpress": "WordPress", "mediawiki": "MediaWiki", "superset": "Superset"}
 
 
 def table(headings: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
@@ -33,6 +35,10 @@ def grouped(results: list[Result], field: str) -> dict[str, list[Result]]:
 
 def ms(microseconds: float) -> str:
     return f"{microseconds / 1000:.{2 if microseconds < 995 else 1}f}"
+
+
+def wait(milliseconds: float) -> str:
+    return f"{milliseconds:.{1 if milliseconds < 9.95 else 0}f}"
 
 
 def failover_figures(runs: list[Result]) -> list[float]:
@@ -57,6 +63,16 @@ def failover_chart(results: list[Result]) -> str:
     note = f"Shorter is better. Against Valkey Cluster: the longest stall of {runs} runs, and the sum of their errors and lost writes."
     headings = [heading for heading, _ in FAILOVER.values()]
     return bar_chart("When one node fails", note, list(grouped(results, "system")), headings, rows)
+
+
+def pages(results: list[Result]) -> str:
+    rows = []
+    for trace, of_trace in grouped(results, "trace").items():
+        for pace, own in grouped(of_trace, "pace").items():
+            waits = [" / ".join(wait(result[field]) for field in ("median_ms", "mean_ms", "p95_ms")) for result in own]
+            rows.append([APPLICATIONS[trace], pace, *waits, f"{own[0]['ratio']:.2f}"])
+    layouts = list(grouped(results, "layout"))
+    return table(["application", "pace", *layouts, f"{layouts[0]} : remote"], rows)
 
 
 def sidecar(results: list[Result]) -> str:
