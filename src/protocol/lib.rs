@@ -48,10 +48,10 @@ pub use hints::{Ended, Hint, HintLimits, HintQueues, HintSummary, Kept, Missed, 
 pub use keys::{FoundKey, HomeKeys, KeysPage, KeysReplies, MergedKeys};
 pub use last_copies::{OtherCopies, StopRisk};
 pub use lease::{
-    ALL_KEYS, GrantScope, Grantor, HITS_REPORTED, Holder, LeaseCall, LeaseHit, Lookup, MarkTally,
-    RecallPush, SESSION_AT_HOLDER, SESSION_AT_HOME, Settlement, StandingCall, StandingGrantor,
-    StandingHolder, StandingPush, StandingState, Uptime, Wish, as_granted, grants_needed,
-    has_standing_grants, may_serve,
+    ALL_KEYS, GrantRequest, GrantScope, Grantor, HITS_REPORTED, Holder, KeyUse, LeaseCall,
+    LeaseHit, Lookup, MarkTally, RecallPush, SESSION_AT_HOLDER, SESSION_AT_HOME, Settlement,
+    StandingCall, StandingGrantor, StandingHolder, StandingPush, StandingState, Uptime, as_granted,
+    grants_needed, has_standing_grants, may_serve,
 };
 pub use liveness::{Contact, Liveness, Precedence};
 pub use loss::{PERMIT_AT_HOLDER, PERMIT_AT_VOTER, Survey};

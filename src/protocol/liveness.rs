@@ -208,6 +208,21 @@ impl<T: TimePoint> Liveness<'_, T> {
             .min_by_key(turn)
     }
 
+    /// The first prompt home in the zone of this node, unless this node is a home itself.
+    pub fn near_proposer(&self, partition: PartitionId) -> Option<NodeTag> {
+        let homes = self.view.homes(partition);
+        let is_fit = |home: &NodeTag| {
+            self.view.zone_of(*home) == self.view.zone_of(self.own)
+                && self.contact(*home) == Contact::Prompt
+                && !self.contacts.is_avoided(*home, self.now)
+        };
+        homes
+            .iter()
+            .copied()
+            .find(is_fit)
+            .filter(|_| !homes.contains(&self.own))
+    }
+
     /// Whether a prompt home comes before this node in the preference list.
     pub fn is_preceded(&self, partition: PartitionId) -> bool {
         let mut before = self

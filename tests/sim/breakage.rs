@@ -165,6 +165,14 @@ pub(crate) enum Breakage {
     RecallIgnored,
     /// A holder acknowledges the end of its session, as after a flush, and keeps its copies.
     SessionEndIgnored,
+    /// A renewal does not bring the recalls that its holder has slept through.
+    SleeperNotTold,
+    /// A holder takes a new session for the one that its home has forgotten.
+    ForgottenSessionGoesOn,
+    /// A reader gets the lease of a writer, while recalls are open.
+    ReadGrantedAsWritten,
+    /// A home releases a grant that its holder has got with a write, and still uses.
+    ReleasedWhileHeld,
     /// A write is acknowledged while a home with a standing grant serves the state before it.
     WriteUnmarked,
     /// A read returns a state that such a home does not know of.
@@ -311,6 +319,14 @@ impl Breakage {
         Self::RecallUnawaited,
         Self::RecallIgnored,
         Self::SessionEndIgnored,
+    ];
+
+    /// Breakages of leases that last, and of those that come with a write.
+    pub(crate) const OF_SLEEPERS: [Self; 4] = [
+        Self::SleeperNotTold,
+        Self::ForgottenSessionGoesOn,
+        Self::ReadGrantedAsWritten,
+        Self::ReleasedWhileHeld,
     ];
 
     /// Breakages of standing grants.

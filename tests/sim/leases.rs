@@ -147,7 +147,11 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
 
 impl World {
     async fn read(&self, node: usize) -> Result<(), String> {
-        while self.pause(20).await {
+        // Now and then a reader sleeps, for longer than its sessions are renewed.
+        while self
+            .pause(if self.below(400) == 0 { 5_000 } else { 20 })
+            .await
+        {
             let Some(door) = lock(&self.cluster).client_door(node) else {
                 continue;
             };

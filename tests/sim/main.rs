@@ -46,6 +46,7 @@ mod run;
 mod scenario;
 mod seeds;
 mod share;
+mod sleepers;
 mod stalls;
 mod stand_ins;
 mod standing;
@@ -208,6 +209,7 @@ fn one_seed() {
         Family::Losses => seeds::show(losses::run(seed, breakage)),
         Family::Fills => seeds::show(fills::run(seed, breakage)),
         Family::Finals => seeds::show(finals::run(seed, breakage)),
+        Family::Sleepers => seeds::show(sleepers::run(seed, breakage)),
         Family::Standing => seeds::show(standing::run(seed, breakage)),
         Family::Leases => seeds::show(leases::run(seed, breakage)),
         Family::Images => seeds::show(restarts::run(seed, breakage)),
@@ -473,6 +475,12 @@ fn breakages_of_standing_grants_are_noticed() {
 #[ignore = "slow: many breakages"]
 fn breakages_of_final_answers_are_noticed() {
     are_noticed_alone(Family::Finals, Breakage::OF_FINALS);
+}
+
+#[test]
+#[ignore = "slow: many breakages"]
+fn breakages_of_lasting_leases_are_noticed() {
+    are_noticed_alone(Family::Sleepers, Breakage::OF_SLEEPERS);
 }
 
 #[test]

@@ -39,13 +39,14 @@ pub(crate) enum Family {
     Splits,
     Standing,
     Finals,
+    Sleepers,
     Lifetimes,
     Backlogs,
     Stops,
 }
 
 impl Family {
-    const ALL: [Self; 20] = [
+    const ALL: [Self; 21] = [
         Self::Levels,
         Self::Zombies,
         Self::Updates,
@@ -63,6 +64,7 @@ impl Family {
         Self::Splits,
         Self::Standing,
         Self::Finals,
+        Self::Sleepers,
         Self::Lifetimes,
         Self::Backlogs,
         Self::Stops,
@@ -135,7 +137,12 @@ impl Family {
             Self::Updates | Self::Mixed | Self::Transfers => seed % 10 == 9,
             // Connections wait for their server's settings and shutdown in the same way.
             Self::Stalls | Self::Races | Self::Losses | Self::Images | Self::Backlogs => true,
-            Self::StandIns | Self::Splits | Self::Standing | Self::Finals | Self::Lifetimes => true,
+            Self::StandIns
+            | Self::Splits
+            | Self::Standing
+            | Self::Finals
+            | Self::Sleepers
+            | Self::Lifetimes => true,
             // So do native clients for their own.
             Self::Fills | Self::Stops => true,
         };
@@ -222,6 +229,7 @@ impl Family {
             Self::Images => crate::restarts::run(seed, breakage).err(),
             Self::Standing => crate::standing::run(seed, breakage).err(),
             Self::Finals => crate::finals::run(seed, breakage).err(),
+            Self::Sleepers => crate::sleepers::run(seed, breakage).err(),
             Self::Backlogs => crate::backlogs::run(seed).err(),
             Self::Stalls => stalls::run(seed).err(),
             Self::Stops => crate::stops::run(seed).err(),

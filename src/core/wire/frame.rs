@@ -483,6 +483,7 @@ mod tests {
             Operation::Update(call::Update {
                 key,
                 updates: WireUpdates {
+                    is_near: false,
                     coordinator: NodeTag(1),
                     sequence: 2,
                     begun: HlcTime(3),

@@ -10,7 +10,7 @@ use crate::model::{Headroom, NodeTag, Summary};
 /// The content of [`Operation::Lease`](super::Operation::Lease).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaseRequest {
-    /// To a home: renew the session, and grant these keys.
+    /// To a home: renew the session, and grant these keys. Since wire version 16, holders use the last variant for keys.
     #[serde(rename = "n")]
     Renew(Renewal, Vec<WantedGrant>),
     /// To the process with this writer ID: drop the cached values with these key hashes. `None`: end the session.
@@ -31,9 +31,27 @@ pub enum LeaseRequest {
     /// To a home: these states are settled.
     #[serde(rename = "ss")]
     Settled(Vec<SettledNotice>),
+    /// To a home: renew the session. The holder has dropped its cached values of these keys from calls before this ticket,
+    /// and has these wishes. Grants last as long as the session. Since wire version 16.
+    #[serde(rename = "l")]
+    RenewLasting(Renewal, u64, Vec<(Bytes, GrantWish)>),
 }
 
-/// A key that a holder asks for.
+/// What a holder wants of a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GrantWish {
+    /// A grant, together with the value if that is shorter than this.
+    #[serde(rename = "r")]
+    Read(u32),
+    /// A grant of the state that the holder is writing. It is not used before that write is acknowledged.
+    #[serde(rename = "w")]
+    Written,
+    /// No grant. These keys come last, and the reply leaves them out.
+    #[serde(rename = "n")]
+    Nothing,
+}
+
+/// A key that a holder before wire version 16 asks for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WantedGrant {
     /// The key.
@@ -76,7 +94,7 @@ pub struct Granted {
     pub held: Option<Summary>,
     /// The value, if it was wanted and is not large.
     pub value: Option<Bytes>,
-    /// The home remembers this grant for longer. Since wire version 14.
+    /// The home remembers this grant for at least ten minutes. Since wire version 14; only holders before 16 look at it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_long: bool,
 }

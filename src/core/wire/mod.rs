@@ -41,8 +41,8 @@ pub use frame::{
     split_frame, start_frame,
 };
 pub use lease::{
-    CachedMark, Granted, LeaseMarks, LeaseRequest, OwnMarks, Renewal, Renewed, WantedGrant,
-    pack_hashes, unpack_hashes,
+    CachedMark, GrantWish, Granted, LeaseMarks, LeaseRequest, OwnMarks, Renewal, Renewed,
+    WantedGrant, pack_hashes, unpack_hashes,
 };
 pub use listing::{KeyQuery, KeysRequest, ListedKeys};
 pub use merge::{DotsWanted, StatePart, StateWanted};
@@ -108,6 +108,10 @@ pub const ADDRESSES_SINCE: u32 = 16;
 pub const GEO_SORT_DUMP_SINCE: u32 = 16;
 /// The first version that has a close code for a name that is in use.
 pub const NAME_IN_USE_SINCE: u32 = 16;
+/// The first version whose grants last as long as their session.
+pub const LASTING_GRANTS_SINCE: u32 = 16;
+/// The first version whose homes can decline updates that came to them only because they are near.
+pub const NEAR_UPDATES_SINCE: u32 = 16;
 
 /// The maximum size of all values in one response frame, in bytes. For further values the replica
 /// replies with summaries. Many large values are then fetched a few at a time, so that the size of
@@ -258,6 +262,9 @@ pub struct WireUpdates<'a> {
     /// The encoded changes.
     #[serde(borrow)]
     pub changes: &'a Bytes,
+    /// The home was chosen because it is near. It declines if the key's first home should propose. Since wire version 16.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_near: bool,
 }
 
 /// An encoded record.

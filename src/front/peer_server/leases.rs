@@ -57,7 +57,9 @@ impl PeerServer {
     ) -> Result<call::LeaseReply<'r>, Refusal> {
         let is_renewal = matches!(
             request,
-            LeaseRequest::Renew(..) | LeaseRequest::RenewStanding(_)
+            LeaseRequest::Renew(..)
+                | LeaseRequest::RenewLasting(..)
+                | LeaseRequest::RenewStanding(_)
         );
         if is_renewal && self.host.coordinator().node().is_far_member(from) {
             return Err(Refusal::NoSession);

@@ -95,6 +95,9 @@ impl PeerServer {
         };
         let replica = &self.service.replica;
         let held = replica.summary(hashed).and_then(|held| held.value_bytes);
+        if updates.is_near && proposer.declines_near(hashed, held.unwrap_or(0), now) {
+            return Ok(Err(Err(Refusal::Busy)));
+        }
         // Only if the value is much larger than the coordinator expects: otherwise it would retry whenever an update
         // has made the value a little larger.
         if let Some(bytes) = held

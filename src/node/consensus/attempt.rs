@@ -18,6 +18,8 @@ use quorate_protocol::{QuorumNotMet, Updated, Updates};
 pub(crate) struct Attempt {
     pub(super) started: Instant,
     pub(super) is_own_first: bool,
+    /// The present try goes to a home because that is in this node's zone.
+    pub(super) is_near: bool,
     pub(crate) updates: Updates,
     /// The total length of the changes.
     pub(super) sent_bytes: usize,
@@ -83,6 +85,13 @@ impl Attempt {
     /// The timeout of these updates, where updates of small values have the timeout `small`.
     pub(crate) fn time(&self, small: Duration) -> Duration {
         budget::of_coordinator(small, self.value_bytes.saturating_add(self.sent_bytes))
+    }
+
+    /// Until when a home that is asked `now` is waited for. The rest is for another one, in case it answers but cannot finish.
+    pub(super) fn end_of_try(&self, now: Instant, small: Duration) -> Instant {
+        let time = self.time(small);
+        let share = if self.is_slow() { time } else { time * 2 / 3 };
+        (now + share).min(self.started + time)
     }
 
     /// Decides what to do after a home's answer.
@@ -187,6 +196,13 @@ pub(crate) enum CallOutcome {
     Unreached,
     /// The home has not replied, but may have received the updates.
     Silent,
+}
+
+impl CallOutcome {
+    /// Whether a home has not started the updates, for a reason that concerns no other home.
+    pub(super) fn is_declined(&self) -> bool {
+        matches!(self, Self::HomeReply(updated) if *updated == Updated::refused(Refusal::Busy))
+    }
 }
 
 /// A home's reply.

@@ -204,6 +204,7 @@ impl Updater {
                 is_open,
                 value_bytes: attempt.value_bytes as u64,
                 changes: ByteSlice::new(&changes),
+                is_near: attempt.is_near,
             },
         });
         operations.push_sharing(update, &changes);

@@ -3,7 +3,8 @@
 //! The client's node queues the updates of each key. All queued updates of a key are decided together, under one number;
 //! updates that arrive meanwhile are decided next.
 //!
-//! At first the client's node proposes them itself, together with those of other keys: see `proposer/batch.rs`. If another node
+//! At first the client's node proposes them itself, together with those of other keys: see `proposer/batch.rs`. In a ring
+//! with zones, a node that is no home leaves that to the home in its zone. If another node
 //! updates the same key, the two would preempt each other. Then both send their updates to the first reachable home, which proposes
 //! for all nodes: see `routes.rs`. If that home does not answer, the same updates go to the next one. The state of the
 //! key shows whether they were applied before (see [`quorate_protocol::Lineage`]).
@@ -50,7 +51,7 @@ use crate::handoff::Owed;
 use crate::trace::Wait;
 use quorate_command::{Change, Reply, StepReply};
 use quorate_core::model::{Backoff, HlcTime, KeyLock, LARGE_COLLECTION_BYTES, NodeTag, lock};
-use quorate_core::wire::Refusal;
+use quorate_core::wire::{NEAR_UPDATES_SINCE, Refusal};
 use quorate_protocol::times::{CUT_OFF_FOR, absent_after};
 use quorate_protocol::{Contact, Precedence, QuorumNotMet, UpdateId, Updated, Updates};
 
@@ -242,13 +243,14 @@ impl Updater {
         let fresh = self.take_fresh();
         let mut batch = Vec::with_capacity(fresh.len());
         let mut senders = Vec::with_capacity(fresh.len());
+        let are_few = fresh.len() <= FORWARDED_TOGETHER_MAX;
         for key in fresh {
             let (changes, reply_to) = self.take_changes(&key);
             if changes.is_empty() {
                 continue;
             }
             let mut attempt = self.attempt(&key, changes);
-            if attempt.is_alone() {
+            if attempt.is_alone() || (are_few && self.near_home(&key, &attempt).is_some()) {
                 attempt.is_own_first = true;
                 self.decide_alone(key, attempt, reply_to);
                 continue;
@@ -501,6 +503,7 @@ impl Updater {
         Attempt {
             started,
             is_own_first: false,
+            is_near: false,
             // This node's own copy may be a different one, but usually has about that length.
             value_bytes: self.0.proposer.known_bytes(key, started),
             sent_bytes: updates.changes.iter().map(Change::bytes).sum(),
@@ -522,6 +525,9 @@ impl Updater {
         let mut tried = Vec::new();
         let mut backoff = BACKOFF;
         let mut cut_off_at = None;
+        let mut near = self
+            .near_home(key, &attempt)
+            .filter(|_| attempt.is_own_first);
         let mut unanswered = Vec::new();
         loop {
             let now = node.env.clock.monotonic();
@@ -538,10 +544,14 @@ impl Updater {
                 attempt.not_applied = reach;
                 break;
             }
+            attempt.is_near = near.is_some();
             // If this node is cut off, no other home could reach a majority either.
             let home = cut_off_at
                 .is_none()
-                .then(|| self.next_proposer(key, &attempt, &tried))
+                .then(|| {
+                    near.take()
+                        .or_else(|| self.next_proposer(key, &attempt, &tried))
+                })
                 .flatten();
             let Some(home) = home else {
                 if attempt.refused_for_good > 0 && attempt.refused_for_good == tried.len() {
@@ -558,20 +568,18 @@ impl Updater {
                 continue;
             };
             self.probe_passed_over(key, home, now);
-            let is_own = home == node.self_tag;
-            let end = if is_own || attempt.is_slow() {
-                deadline
-            } else {
-                // The rest is for another home, in case this one answers but cannot finish.
-                (now + attempt.time(node.timeout) * 2 / 3).min(deadline)
-            };
-            let mut outcome = match is_own {
+            let mut outcome = match home == node.self_tag {
                 true => self.submit_here(key, &attempt).await,
                 false => {
+                    let end = attempt.end_of_try(now, node.timeout);
                     self.forward(home, key, &attempt, end, &mut unanswered)
                         .await
                 }
             };
+            if attempt.is_near && outcome.is_declined() {
+                self.0.proposer.hand_over(key);
+                continue;
+            }
             tried.push(home);
             self.avoid(
                 home,
@@ -623,6 +631,24 @@ impl Updater {
         let is_early = now < attempt.started + attempt.time(node.timeout) / 2;
         home.filter(|home| is_early && liveness.contact(*home) >= Contact::Late)
             .or(own)
+    }
+
+    /// A home in the zone of this node, which is none itself. That one needs one round trip to other zones, and this node two.
+    fn near_home(&self, key: &Bytes, attempt: &Attempt) -> Option<NodeTag> {
+        let node = &self.0.node;
+        let view = node.view.borrow();
+        let is_plain = |change: &Change| !change.is_step() && !change.only_reads();
+        if !view.has_zones()
+            || !node.versions.all_know(NEAR_UPDATES_SINCE)
+            || attempt.updates.is_open
+            || attempt.updates.has_unrecorded_replies()
+            || attempt.value_bytes >= LARGE_COLLECTION_BYTES
+            || !attempt.updates.changes.iter().all(is_plain)
+        {
+            return None;
+        }
+        node.liveness(&view, attempt.started)
+            .near_proposer(node.hashed(&view, key).partition)
     }
 
     /// Whether homes have refused updates for a reason that will not pass in a moment.
@@ -764,6 +790,8 @@ const PENDING_MAX: usize = 16_384;
 /// Updates that are sent together.
 const TOGETHER_MAX: usize = 256;
 const TOGETHER_BYTES_MAX: usize = 1024 * 1024;
+/// With more keys, this node proposes even if a home is near: their shared messages save more than a round trip costs.
+const FORWARDED_TOGETHER_MAX: usize = 32;
 const BACKOFF: Backoff = Backoff::millis(10, 100);
 
 #[cfg(test)]

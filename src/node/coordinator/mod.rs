@@ -23,11 +23,10 @@ pub mod staleness;
 mod state_read;
 mod stats;
 mod stream;
-mod uses;
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -85,6 +84,8 @@ pub(crate) struct Inner {
     transactions: Transactions,
     staleness: StalenessMeter,
     local_reads: Option<Arc<LocalReads>>,
+    /// See [`Coordinator::writes_ended`].
+    writes_ended: AtomicU64,
     /// Sends the messages of scripts.
     channels: Arc<Channels>,
 }
@@ -102,7 +103,7 @@ impl Coordinator {
         let updater = Updater::new(Arc::clone(&shared), owed.clone());
         node.env
             .tasks
-            .spawn_named("the reporter of uses", uses::report(Arc::clone(&shared)));
+            .spawn_named("the reporter of uses", Arc::clone(&shared).report_uses());
         node.env.tasks.spawn_named(
             "the sender of notices",
             Arc::clone(&shared).send_late_notices(),
@@ -117,6 +118,7 @@ impl Coordinator {
             stats: CoordinatorStats::default(),
             routes: RouteCounts::default(),
             gathering: Gathering::default(),
+            writes_ended: AtomicU64::new(0),
             final_odds: FinalOdds::default(),
             updater,
             staleness: StalenessMeter::default(),
@@ -291,6 +293,11 @@ impl Coordinator {
         let homes = view.homes(partition).iter().filter_map(member);
         let homes = homes.map(|member| (member.id.to_string(), member.reachable));
         (partition, homes.collect())
+    }
+
+    /// A number that grows before a client of this node is told of a write. Not on a node that is alone.
+    pub(crate) fn writes_ended(&self) -> u64 {
+        self.0.writes_ended.load(Ordering::Relaxed)
     }
 
     /// Measurements of how stale reads may be.

@@ -1,5 +1,7 @@
 //! The loop that runs every request: each takes its [`Route`], until it has an outcome or is deferred.
 
+use std::sync::atomic::Ordering;
+
 use futures_util::future::{BoxFuture, join_all};
 
 use super::Coordinator;
@@ -57,11 +59,19 @@ impl<'a> Router<'a> {
         } else {
             Vec::new()
         };
+        let updated = lease::before_updates(self.coordinator, &open);
         self.follow_routes(open).await;
         shared::fill_replaced_writes(self.coordinator, slots);
         if let Some(closed) = self.recalls_closed(slots) {
             Box::pin(self.wait(Wait::Recall, closed)).await;
         }
+        if slots.iter().any(|slot| !slot.request.is_read()) {
+            self.coordinator
+                .0
+                .writes_ended
+                .fetch_add(1, Ordering::Relaxed);
+        }
+        lease::after_writes(self.coordinator, slots, &updated);
     }
 
     /// Takes one route after the other, for as long as a request names one.

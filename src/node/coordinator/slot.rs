@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 use super::request::{Outcome, Request, RequestError};
 use super::state_read::StateRead;
 use crate::context::NodeContext;
-use quorate_core::model::{Millis, Record, Stamp};
+use quorate_core::model::{Millis, Record, Stamp, Version};
 use quorate_protocol::{Combination, FirstTry, Route, WriteOp};
 
 /// One request, from the moment at which it is taken until its outcome is. Routes change it in place.
@@ -33,6 +33,8 @@ pub(super) struct Slot {
     pub(super) has_reached_homes: bool,
     /// Whether the request is a read that the final answer of one home may complete.
     pub(super) may_be_final: bool,
+    /// The version of a plain write that has succeeded, and may have taken a lease.
+    pub(super) written: Option<Version>,
     /// What the last attempt of a batch has left for the next one, if there is to be one.
     pub(super) earlier: Option<Box<Earlier>>,
     /// The states of a mergeable value, if the request reads those.
@@ -91,6 +93,7 @@ impl Slot {
             was_sloppy: false,
             has_reached_homes: false,
             may_be_final: false,
+            written: None,
             earlier: None,
             states: None,
         }

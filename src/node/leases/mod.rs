@@ -25,7 +25,8 @@ use quorate_core::model::{
 use quorate_core::wire::CachedMark;
 use quorate_env::Clock;
 use quorate_protocol::{
-    ALL_KEYS, Grantor, Holder, SESSION_AT_HOME, StandingGrantor, Uptime, grants_needed,
+    ALL_KEYS, GrantRequest, Grantor, Holder, SESSION_AT_HOME, StandingGrantor, Uptime,
+    grants_needed,
 };
 use quorate_store::ChangeObserver;
 
@@ -56,6 +57,8 @@ pub struct Leases {
     pub(crate) wake: Notify,
     /// Signals that recalls were acknowledged.
     pub(crate) acknowledged: Notify,
+    /// Signals that a call of the holder has ended.
+    pub(crate) renewed: Notify,
     pub(crate) waits: Arc<RecallWaits>,
     pub(crate) stats: LeaseStats,
 }
@@ -101,6 +104,7 @@ impl Leases {
             is_stopping: AtomicBool::new(false),
             wake: Notify::new(),
             acknowledged: Notify::new(),
+            renewed: Notify::new(),
             waits: Arc::default(),
             stats: LeaseStats::default(),
         }
@@ -129,28 +133,20 @@ impl Leases {
             || read_lock(&self.keyspaces).of(Database::split(key).1) != Some(false)
     }
 
-    /// Grants a key. Returns whether the grant is a long one.
-    pub(crate) fn grant(
-        &self,
-        session: u64,
-        key_hash: u64,
-        expires_at: Option<Millis>,
-        is_optional: bool,
-    ) -> Option<bool> {
-        if self.is_standing_open(key_hash) {
-            return None;
+    /// Grants a key, if that is possible.
+    pub(crate) fn grant(&self, request: GrantRequest) -> bool {
+        if !request.is_writer && self.is_standing_open(request.key_hash) {
+            return false;
         }
-        let bytes_max = self.single_keys_max().saturating_sub(
-            self.cached_bytes.load(Ordering::Relaxed) + self.kept_free(is_optional),
-        );
+        let cached = self.cached_bytes.load(Ordering::Relaxed);
+        let bytes_max = self.single_keys_max().saturating_sub(cached);
         let mut grantor = lock(&self.grantor);
-        let is_long = grantor.grants_long(bytes_max);
-        let is_granted = grantor.grant(session, key_hash, expires_at, self.now(), bytes_max);
+        let is_granted = grantor.grant(request, self.now(), bytes_max);
         self.grants_bytes.store(grantor.bytes(), Ordering::Relaxed);
         self.stats
             .grants
             .fetch_add(is_granted.into(), Ordering::Relaxed);
-        is_granted.then_some(is_long)
+        is_granted
     }
 
     /// The memory for the recalls of standing grants.
@@ -168,13 +164,20 @@ impl Leases {
             .saturating_sub(self.standing_max() + self.watches.bytes())
     }
 
-    /// Ordinary reads leave some memory for the leases that clients need in order to cache.
-    pub(crate) fn kept_free(&self, is_optional: bool) -> usize {
-        if is_optional {
-            self.memory.bytes() / 4
-        } else {
-            0
-        }
+    /// Ordinary requests leave some memory for the leases that clients need in order to cache, and for long values.
+    pub(crate) fn optional_max(&self) -> usize {
+        self.cached_max().saturating_sub(self.memory.bytes() / 4)
+    }
+
+    /// Whether leases take more than their memory, which has become less.
+    pub(crate) fn is_overfull(&self) -> bool {
+        let used = [&self.cached_bytes, &self.grants_bytes].map(|of| of.load(Ordering::Relaxed));
+        used[0] + used[1] > self.single_keys_max()
+    }
+
+    /// Whether this node has any cached value, or has asked for one.
+    pub(crate) fn has_copies(&self) -> bool {
+        self.cached_bytes.load(Ordering::Relaxed) > 0
     }
 
     pub(crate) fn cached_max(&self) -> usize {
@@ -301,7 +304,7 @@ impl Leases {
     }
 
     /// Runs `recall`, which recalls grants and returns their number. This node's own cached values end at once.
-    fn recall_with(&self, recall: impl FnOnce(&mut Grantor, Uptime) -> u64) {
+    pub(crate) fn recall_with(&self, recall: impl FnOnce(&mut Grantor, Uptime) -> u64) {
         let now = self.now();
         let mut grantor = lock(&self.grantor);
         let count = recall(&mut grantor, now);
@@ -322,7 +325,7 @@ impl Leases {
     /// Drops what a home has recalled.
     pub(crate) fn on_recall(&self, home: NodeTag, hashes: Option<&[u64]>) {
         self.with_holder(|holder| match hashes {
-            Some(hashes) => hashes.iter().for_each(|hash| holder.on_recall(*hash)),
+            Some(hashes) => hashes.iter().for_each(|hash| holder.on_recall(home, *hash)),
             None => holder.end_session(home),
         });
     }
@@ -426,3 +429,5 @@ pub const LEASES_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// How many keys one request may ask for.
 pub(crate) const KEYS_MAX: usize = 256;
+/// A longer value never comes with a grant.
+pub(crate) const GRANTED_BYTES_MAX: u32 = 128 * 1024;

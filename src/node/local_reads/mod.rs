@@ -1,40 +1,35 @@
 //! Answers reads from this node's cached values, and renews their sessions.
 
+mod joint;
 pub(crate) mod requests;
 mod settling;
 mod standing;
 mod upkeep;
+mod value;
+mod waiting;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
 use tokio::sync::watch;
 
+use self::requests::{ReadyCall, ready};
 use self::settling::UnsettledReads;
+pub(crate) use self::value::LocalValue;
 use crate::context::NodeContext;
 use crate::handoff::Owed;
 use crate::leases::{Leases, TIMEOUT_MIN};
 use crate::service::ReplicaService;
-use quorate_core::model::{Body, HashedKey, Kind, Millis, NodeTag, Summary, lock};
+use quorate_core::model::{HashedKey, Millis, NodeTag, lock};
 use quorate_core::ring::View;
-use quorate_core::wire::{Granted, LeaseRequest, WantedGrant};
-use quorate_net::LARGE_BYTES;
-use quorate_protocol::{Holder, LeaseCall, Lookup};
+use quorate_protocol::{Holder, Lookup};
 
 /// A node as a holder of leases.
 pub(crate) struct LocalReads {
-    pub(super) node: Arc<NodeContext>,
+    pub(crate) node: Arc<NodeContext>,
     pub(super) service: Arc<ReplicaService>,
     owed: watch::Receiver<Arc<Owed>>,
     unsettled: UnsettledReads,
-}
-
-/// A valid cached value of a key.
-pub(crate) struct LocalValue<'a> {
-    service: &'a ReplicaService,
-    key: HashedKey<'a>,
-    state: Granted,
 }
 
 /// Why a read has to ask the homes.
@@ -69,7 +64,7 @@ impl LocalReads {
         (this.node.timeout >= TIMEOUT_MIN).then_some(this)
     }
 
-    pub(super) fn leases(&self) -> &Arc<Leases> {
+    pub(crate) fn leases(&self) -> &Arc<Leases> {
         &self.service.leases
     }
 
@@ -88,11 +83,19 @@ impl LocalReads {
             Lookup::Hit(hit) => hit,
             Lookup::Requested => return Err(NotCached::Coming),
             Lookup::Missing => return Err(NotCached::Wanted),
+            Lookup::Lapsed(homes) => {
+                drop(holder);
+                homes.into_iter().for_each(|home| self.renew(home));
+                return Err(NotCached::Coming);
+            }
         };
+        if !leases.is_ticking.load(Ordering::SeqCst) && holder.next_renewal(now).is_some() {
+            leases.is_ticking.store(true, Ordering::SeqCst);
+            leases.wake.notify_one();
+        }
         drop(holder);
         hit.to_renew.into_iter().for_each(|home| self.renew(home));
         if hit
-            .state
             .held
             .is_some_and(|held| self.node.flushes.covers(bytes, held.stamp))
         {
@@ -107,7 +110,8 @@ impl LocalReads {
         let value = LocalValue {
             service: &self.service,
             key,
-            state: hit.state,
+            held: hit.held,
+            value: hit.value,
         };
         if hit.is_to_report && value.summary().is_some() {
             let view = self.node.view.borrow();
@@ -118,6 +122,12 @@ impl LocalReads {
             self.node.uses.note(others.map(|home| (*home, hash)));
         }
         Ok(value)
+    }
+
+    /// See [`Holder::is_to_fetch`].
+    pub(crate) fn is_to_fetch(&self, key_hash: u64) -> bool {
+        let leases = self.leases();
+        lock(&leases.holder).is_to_fetch(key_hash, self.node.self_tag, leases.cached_max())
     }
 
     /// See [`Holder::has`].
@@ -132,12 +142,17 @@ impl LocalReads {
         self.leases().allows(key) && self.node.merging.conflicts.kind_of(key).is_none()
     }
 
-    /// Drops the cached values whose homes change.
-    pub(super) fn follow_ring(&self, holder: &mut Holder, view: &View) {
-        holder.on_ring(view.version(), |hash, home| {
-            let partition = self.service.partitions.of(hash);
-            view.others(partition).is_none() && view.homes(partition).contains(&home)
-        });
+    /// Changes the cached values, after those whose homes change were dropped.
+    fn with_holder_in_ring<T>(&self, change: impl FnOnce(&mut Holder, &View) -> T) -> T {
+        self.leases().with_holder(|holder| {
+            // Read under the lock, so that the holder never goes back to an earlier ring.
+            let view = self.node.view.borrow().clone();
+            holder.on_ring(view.version(), |hash, home| {
+                let partition = self.service.partitions.of(hash);
+                view.others(partition).is_none() && view.homes(partition).contains(&home)
+            });
+            change(holder, &view)
+        })
     }
 
     /// Whether a home may have missed an acknowledged write.
@@ -161,30 +176,24 @@ impl LocalReads {
         if self.is_owed(home) {
             return leases.with_holder(|holder| holder.end_session(home));
         }
+        let call = self.with_holder_in_ring(|holder, _| holder.call(home, [], leases.now()));
         if self.is_silent(home) {
-            return;
+            return leases.on_renewed(&call, None);
         }
-        let call = leases.with_holder(|holder| {
-            let view = self.node.view.borrow().clone();
-            self.follow_ring(holder, &view);
-            holder.call(home, [], leases.now())
-        });
-        self.send(call, Vec::new());
+        self.send(ready(call, Vec::new()));
     }
 
-    pub(super) fn send(&self, call: LeaseCall, keys: Vec<WantedGrant>) {
+    fn send(&self, ready: ReadyCall) {
+        let (call, request) = ready;
         let home = call.home;
-        let renewal = call.renewal;
         let leases = Arc::clone(self.leases());
         if home == self.node.self_tag {
-            return leases.on_renewed(&call, self.service.renew(home, renewal, &keys));
+            return leases.on_renewed(&call, self.service.renew(home, request));
         }
         let unsent = call.clone();
-        let sent =
-            self.node
-                .lease_request(home, &LeaseRequest::Renew(renewal, keys), move |answer| {
-                    leases.on_answer(&call, answer)
-                });
+        let sent = self.node.lease_request(home, &request, move |answer| {
+            leases.on_answer(&call, answer)
+        });
         if sent.is_err() {
             self.leases().on_renewed(&unsent, None);
         }
@@ -192,88 +201,5 @@ impl LocalReads {
 
     pub(super) fn clock(&self) -> Millis {
         self.node.clock.read(self.node.env.clock.wall()).millis()
-    }
-}
-
-impl<'a> LocalValue<'a> {
-    /// A state whose value is in this node's store.
-    pub(super) fn stored(service: &'a ReplicaService, key: HashedKey<'a>, held: Summary) -> Self {
-        Self {
-            service,
-            key,
-            state: Granted {
-                held: Some(held),
-                ..Granted::default()
-            },
-        }
-    }
-
-    /// The summary of a string in this node's store that is too long to be copied at once.
-    pub(crate) fn long_string(&self) -> Option<Summary> {
-        self.summary().filter(|held| {
-            held.kind == Kind::String
-                && held.value_bytes >= Some(LARGE_BYTES as u64)
-                && self.service.replica.summary(self.key) == Some(*held)
-        })
-    }
-
-    /// The summary of the value, if there is one.
-    pub(crate) fn summary(&self) -> Option<Summary> {
-        self.state.held.filter(|held| held.value_bytes.is_some())
-    }
-
-    /// Shows the value. `None`: it is large, or has just changed.
-    pub(crate) fn show<T>(&self, show: impl FnOnce(Option<(&[u8], Kind)>) -> T) -> Option<T> {
-        match (self.summary(), &self.state.value) {
-            (None, _) => Some(show(None)),
-            (Some(held), Some(value)) => Some(show(Some((value, held.kind)))),
-            (Some(held), None) if held.value_bytes >= Some(LARGE_BYTES as u64) => None,
-            (Some(held), None) => self.service.replica.read(self.key, |record| {
-                let value = record
-                    .filter(|record| record.stamp() == held.stamp)?
-                    .value?;
-                Some(show(Some((value, held.kind))))
-            }),
-        }
-    }
-
-    /// The value, shared rather than copied where that is possible. `None`: as for [`Self::show`].
-    pub(crate) fn body(&self) -> Option<Body> {
-        if let Some(value) = &self.state.value {
-            return Some(Body::Value(value.clone()));
-        }
-        if self.summary().is_some_and(|held| held.kind != Kind::String)
-            && let Some(shared) = self.shared()
-        {
-            return Some(shared);
-        }
-        self.show(|found| {
-            found.map_or(Body::Tombstone, |(value, _)| {
-                Body::Value(Bytes::copy_from_slice(value))
-            })
-        })
-    }
-
-    /// A large value in this node's store, which is not copied.
-    pub(crate) fn shared(&self) -> Option<Body> {
-        let held = self.summary().filter(|_| self.state.value.is_none())?;
-        let record = self.service.replica.collection(self.key)?;
-        (record.stamp() == held.stamp).then_some(record.body)
-    }
-
-    /// True if the value is short enough to be kept, but is neither kept nor in this node's store.
-    pub(crate) fn lacks_value(&self) -> bool {
-        self.summary()
-            .is_some_and(|held| held.value_bytes < Some(LARGE_BYTES as u64))
-            && self.show(|_| ()).is_none()
-    }
-
-    /// A read was answered with it.
-    pub(crate) fn count(&self) {
-        self.service
-            .leases
-            .stats
-            .local_reads
-            .fetch_add(1, Ordering::Relaxed);
     }
 }

@@ -1,129 +1,220 @@
-//! Asks for leases. A read that finds no cached value makes a slot, and its batch takes the request to the homes.
+//! Asks for leases. A request that is to take one makes a slot, and its batch takes the wish to the homes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::LocalReads;
-use crate::leases::{KEYS_MAX, Leases};
-use quorate_core::model::{NodeTag, PartitionId, Stamp};
+use crate::leases::{GRANTED_BYTES_MAX, KEYS_MAX, Leases};
+use quorate_core::model::{Body, Kind, NodeTag, Stamp, StoredCollection, Summary};
 use quorate_core::ring::View;
-use quorate_core::wire::{FrameError, FrameReader, Renewed, WantedGrant, call};
-use quorate_protocol::{LeaseCall, Voters, Wish, grants_needed};
+use quorate_core::wire::{
+    FrameError, FrameReader, GrantWish, LASTING_GRANTS_SINCE, LeaseRequest, Renewed, WantedGrant,
+    call,
+};
+use quorate_net::LARGE_BYTES;
+use quorate_protocol::{Holder, KeyUse, LeaseCall, Voters, grants_needed};
 
-/// A read that is about to be sent.
-pub(crate) struct StartedRead<'a> {
+/// A request that is about to be sent.
+#[derive(Clone, Copy)]
+pub(crate) struct StartedRequest<'a> {
     pub(crate) key: &'a Bytes,
     pub(crate) hash: u64,
-    pub(crate) partition: PartitionId,
+    /// The homes that it goes to anyway.
     pub(crate) asked: Voters,
+    /// What it writes, if that may be leased.
+    pub(crate) written: Option<(Stamp, &'a Bytes)>,
 }
 
 /// What the homes have answered to a read.
 pub(crate) struct FoundState<'a> {
     pub(crate) hash: u64,
-    pub(crate) stamp: Option<Stamp>,
-    /// The value, if it was fetched and is short enough to be cached.
+    pub(crate) held: Option<Summary>,
+    /// The value, if all of it was fetched.
     pub(crate) value: Option<&'a Bytes>,
 }
 
-/// Why a key is to get a cached value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CacheReason {
-    Read,
-    /// A part of the value is read again, and the cached value has only its summary.
-    LacksValue,
-    Followed,
+/// The hashes and keys of dropped cached values, each with a home that does not know that yet.
+pub(crate) type Dropped = Vec<(NodeTag, u64, Bytes)>;
+
+/// A call to a home that is ready to be sent.
+pub(crate) type ReadyCall = (LeaseCall, LeaseRequest);
+
+/// What one call asks for.
+#[derive(Default)]
+struct Wishes {
+    hashes: Vec<u64>,
+    keys: Vec<(Bytes, GrantWish)>,
 }
 
 impl LocalReads {
-    /// Makes the slots for those of these keys and their hashes whose next reads are to ask for a lease.
-    pub(crate) fn reserve(&self, keys: &[(Bytes, u64, CacheReason)]) {
+    /// Makes slots for those of these keys and their hashes whose reads are to take a lease.
+    pub(crate) fn reserve(&self, keys: &[(Bytes, u64)]) {
+        self.consider(keys, KeyUse::Read);
+    }
+
+    /// Makes slots for keys whose values a client is about to read and cache.
+    pub(crate) fn reserve_followed(&self, keys: &[Bytes]) {
         let leases = self.leases();
-        let clock = self.clock();
-        leases.with_holder(|holder| {
-            // Read under the lock, so that the holder never goes back to an earlier ring.
-            let view = self.node.view.borrow().clone();
-            let now = leases.now();
-            self.follow_ring(holder, &view);
-            for (key, hash, reason) in keys.iter().filter(|(key, ..)| self.allows(key)) {
-                let wish = match reason {
-                    CacheReason::Read | CacheReason::Followed
-                        if holder.has(key, *hash, clock, now) =>
-                    {
-                        None
-                    }
-                    CacheReason::Read => holder.wish(*hash, now),
-                    CacheReason::LacksValue | CacheReason::Followed => Some(Wish::Value),
-                };
-                if let Some(wish) = wish {
-                    holder.reserve(
-                        key,
-                        *hash,
-                        wish,
-                        now,
-                        leases
-                            .cached_max()
-                            .saturating_sub(leases.kept_free(*reason != CacheReason::Followed)),
-                    );
-                }
+        let wish = GrantWish::Read(GRANTED_BYTES_MAX);
+        self.with_holder_in_ring(|holder, _| {
+            for key in keys {
+                let hash = self.node.hasher.hash(key);
+                holder.reserve(key, hash, wish, leases.now(), leases.cached_max());
             }
         });
     }
 
-    /// Asks for the keys of these reads that have new slots. `attach` adds a request to the frame of the reads, or returns it.
+    fn consider(&self, keys: &[(Bytes, u64)], usage: KeyUse) -> bool {
+        let leases = self.leases();
+        let clock = self.clock();
+        self.with_holder_in_ring(|holder, view| {
+            let now = leases.now();
+            let mut is_any = false;
+            for (key, hash) in keys {
+                is_any |= self.allows(key)
+                    && !(usage == KeyUse::Update && self.is_home(view, *hash))
+                    && !holder.has(key, *hash, clock, now)
+                    && holder.consider(key, *hash, usage, now, leases.optional_max());
+            }
+            is_any
+        })
+    }
+
+    /// Asks for leases and short values in calls of their own, for keys that were used in another way than by a plain read or write.
+    pub(crate) fn lease_aside(&self, keys: &[(Bytes, u64)], usage: KeyUse) {
+        if self.consider(keys, usage) {
+            // Until a home has these, it takes the recalls of its standing grants for open.
+            self.node.send_notices();
+            let started = Vec::from_iter(keys.iter().map(|(key, hash)| StartedRequest {
+                key,
+                hash: *hash,
+                asked: Voters::NOBODY,
+                written: None,
+            }));
+            self.ask_with(&started, Dropped::new(), Some);
+        }
+    }
+
+    /// Drops the cached values of keys that this node is about to change. If their homes learn that in time, they need not recall them.
+    pub(crate) fn drop_copies<'a>(&self, keys: impl Iterator<Item = (&'a Bytes, u64)>) -> Dropped {
+        let leases = self.leases();
+        let mut dropped = Dropped::new();
+        let mut keys = keys.peekable();
+        if keys.peek().is_some() && leases.has_copies() {
+            leases.with_holder(|holder| {
+                for (key, hash) in keys {
+                    let homes = holder.remove(hash).into_iter();
+                    dropped.extend(homes.map(|home| (home, hash, key.clone())));
+                }
+            });
+        }
+        dropped
+    }
+
+    /// Asks for the keys of these requests that are to take a lease, and reports what was `dropped`. `attach` adds a call to the frame
+    /// of the requests, or returns it.
     pub(crate) fn ask_with(
         &self,
-        reads: &[StartedRead<'_>],
-        mut attach: impl FnMut(LeaseCall, Vec<WantedGrant>) -> Option<(LeaseCall, Vec<WantedGrant>)>,
+        requests: &[StartedRequest<'_>],
+        dropped: Dropped,
+        mut attach: impl FnMut(ReadyCall) -> Option<ReadyCall>,
     ) {
-        let leases = self.leases();
-        for reads in reads.chunks(KEYS_MAX) {
-            let calls =
-                leases.with_holder(|holder| {
-                    let view = self.node.view.borrow().clone();
-                    self.follow_ring(holder, &view);
-                    let mut wanted = BTreeMap::<NodeTag, (Vec<u64>, Vec<WantedGrant>)>::new();
-                    for read in reads {
-                        let Some(wish) = holder.take_wish(read.key, read.hash) else {
-                            continue;
-                        };
-                        let Some(homes) = self.homes_to_ask(&view, read) else {
-                            holder.remove(read.hash);
-                            continue;
-                        };
-                        for (number, home) in homes.into_iter().enumerate() {
-                            let grant = WantedGrant {
-                                key: read.key.clone(),
-                                // A home reads the value from its own store. A grant in a frame of its own may come after the read.
-                                with_value: wish == Wish::Value
-                                    && number == 0
-                                    && home != self.node.self_tag,
-                                only_live: wish == Wish::Live,
-                            };
-                            wanted.entry(home).or_default().extend([(read.hash, grant)]);
-                        }
-                    }
-                    Vec::from_iter(wanted.into_iter().map(|(home, (hashes, keys))| {
-                        (holder.call(home, hashes, leases.now()), keys)
-                    }))
-                });
-            for (call, keys) in calls {
-                if let Some((call, keys)) = attach(call, keys) {
-                    self.send(call, keys);
+        if requests.is_empty() && dropped.is_empty() {
+            return;
+        }
+        let is_lasting = self.node.versions.all_know(LASTING_GRANTS_SINCE);
+        // Under one lock, so that the tickets of the calls are in the order of the slots.
+        let calls = self.with_holder_in_ring(|holder, view| {
+            let mut wishes = BTreeMap::<NodeTag, Vec<Wishes>>::new();
+            for request in requests {
+                if let Some((stamp, value)) = request.written.filter(|_| is_lasting) {
+                    self.reserve_written(holder, view, request, stamp, value);
                 }
+                let homes = || self.homes_to_ask(view, request);
+                let Some((wish, homes)) = holder.take_wish(request.key, request.hash, homes) else {
+                    continue;
+                };
+                // A home reads the value from its own store.
+                let mut has_value = homes.contains(&self.node.self_tag);
+                for home in homes {
+                    let wish = match wish {
+                        GrantWish::Read(_) if has_value => GrantWish::Read(0),
+                        wish => wish,
+                    };
+                    has_value = true;
+                    let of_call = Wishes::last_of(wishes.entry(home).or_default());
+                    of_call.hashes.push(request.hash);
+                    of_call.keys.push((request.key.clone(), wish));
+                }
+            }
+            for (home, hash, key) in dropped {
+                // A new wish says the same, and must not be taken back.
+                if is_lasting && !holder.has_asked(home, hash) {
+                    let of_call = Wishes::last_of(wishes.entry(home).or_default());
+                    of_call.keys.push((key, GrantWish::Nothing));
+                }
+            }
+            let mut calls = Vec::new();
+            for (home, all) in wishes {
+                for Wishes { hashes, keys } in all {
+                    let mut call = holder.call(home, hashes, self.leases().now());
+                    call.is_lasting = is_lasting;
+                    calls.push(ready(call, keys));
+                }
+            }
+            calls
+        });
+        for call in calls {
+            if let Some(call) = attach(call) {
+                self.send(call);
             }
         }
     }
 
-    /// The homes to ask for a lease: those that the read asks, this node first. More are needed only if r is below a
-    /// majority.
-    fn homes_to_ask(&self, view: &View, read: &StartedRead<'_>) -> Option<SmallVec<[NodeTag; 3]>> {
-        if view.others(read.partition).is_some() || self.leases().is_stopping.load(Ordering::SeqCst)
-        {
+    fn reserve_written(
+        &self,
+        holder: &mut Holder,
+        view: &View,
+        request: &StartedRequest<'_>,
+        stamp: Stamp,
+        value: &[u8],
+    ) {
+        let StartedRequest { key, hash, .. } = *request;
+        if self.is_home(view, hash) || !self.allows(key) {
+            return;
+        }
+        let leases = self.leases();
+        let bytes_max = leases.optional_max();
+        let now = leases.now();
+        if holder.consider(key, hash, KeyUse::Write, now, bytes_max) {
+            // A slice would keep the input of its client in memory.
+            let value = Body::Value(Bytes::copy_from_slice(value));
+            if !holder.on_value(hash, stamp, value, bytes_max) {
+                holder.remove(hash);
+            }
+        }
+    }
+
+    /// The writes of a home need no lease: they settle its record.
+    fn is_home(&self, view: &View, key_hash: u64) -> bool {
+        let homes = view.homes(self.service.partitions.of(key_hash));
+        homes.contains(&self.node.self_tag)
+    }
+
+    /// The homes to ask for a lease: this node, those that the request asks, and then near ones. Of equal ones a node always prefers the
+    /// same, so that it needs few sessions.
+    fn homes_to_ask(
+        &self,
+        view: &View,
+        request: &StartedRequest<'_>,
+    ) -> Option<SmallVec<[NodeTag; 2]>> {
+        let partition = self.service.partitions.of(request.hash);
+        if view.others(partition).is_some() || self.leases().is_stopping.load(Ordering::SeqCst) {
             return None;
         }
         let own = self.node.self_tag;
@@ -131,42 +222,104 @@ impl LocalReads {
         let may_grant = |home| {
             !self.is_owed(home)
                 && if home == own {
-                    self.service.replica.is_complete(read.partition)
+                    self.service.replica.is_complete(partition)
                 } else {
                     view.is_reachable(home) && !self.node.contacts.is_late(home, now)
                 }
         };
         let mut homes: SmallVec<[_; 3]> = view
-            .homes(read.partition)
+            .homes(partition)
             .iter()
             .copied()
             .enumerate()
             .filter(|(_, home)| may_grant(*home))
             .collect();
-        homes.sort_by_key(|(number, home)| Reverse((*home == own, read.asked.contains(*number))));
-        Some(
-            homes
-                .get(..grants_needed(self.node.quorum))?
-                .iter()
-                .map(|(_, home)| *home)
-                .collect(),
-        )
+        let liveness = self.node.liveness(view, now);
+        homes.sort_by_key(|(number, home)| {
+            let is_asked = request.asked.contains(*number);
+            let distance = liveness.distance(*home);
+            let nearness = distance.map(|of| (of.is_in_zone, Reverse(of.rank)));
+            Reverse((*home == own, is_asked, nearness))
+        });
+        let needed = homes.get(..grants_needed(self.node.quorum))?;
+        Some(needed.iter().map(|(_, home)| *home).collect())
     }
 
-    /// Completes cached values with what reads have found, and notes whether leases would have paid.
+    /// Notes what reads have found, and completes cached values with it.
     pub(crate) fn on_found(&self, states: &[FoundState<'_>]) {
         let leases = self.leases();
-        let own = self.node.self_tag;
-        let bytes_max = leases.cached_max();
+        if states.is_empty() {
+            return;
+        }
         leases.with_holder(|holder| {
-            for found in states {
-                holder.on_found(found.hash, found.stamp);
-                if let Some((stamp, value)) = found.stamp.zip(found.value) {
-                    holder.on_value(found.hash, stamp, value, own, bytes_max);
+            for &FoundState { hash, held, value } in states {
+                let is_wanted = holder.on_found(hash, held.map(|of| of.stamp), self.node.self_tag);
+                let Some((held, value)) = held.zip(value).filter(|_| is_wanted) else {
+                    continue;
+                };
+                if value.len() >= LARGE_BYTES && held.kind != Kind::String {
+                    self.index(hash, held, value.clone());
+                } else {
+                    let value = Body::Value(value.clone());
+                    holder.on_value(hash, held.stamp, value, leases.cached_max());
                 }
             }
         });
     }
+
+    /// Completes a cached value with a long collection, in the form in which a read costs what it touches.
+    fn index(&self, key_hash: u64, held: Summary, value: Bytes) {
+        let leases = Arc::clone(self.leases());
+        if !Holder::may_keep(value.len(), leases.cached_max()) {
+            return;
+        }
+        let tasks = self.node.env.tasks.clone();
+        self.node.env.tasks.spawn(async move {
+            let index = move || Some(StoredCollection::decode(held.kind, &value)?.owned().into());
+            if let Ok(Some(large)) = tasks.compute(index).await {
+                let value = Body::Large(Box::new(large));
+                let bytes_max = leases.cached_max();
+                leases
+                    .with_holder(|holder| holder.on_value(key_hash, held.stamp, value, bytes_max));
+            }
+        });
+    }
+
+    /// Writes of these states are acknowledged, and their recalls have closed.
+    pub(crate) fn on_written(&self, writes: impl Iterator<Item = (u64, Stamp)>) {
+        let leases = self.leases();
+        if leases.has_copies() {
+            leases.with_holder(|holder| {
+                writes.for_each(|(hash, stamp)| holder.on_written(hash, stamp));
+            });
+        }
+    }
+}
+
+impl Wishes {
+    /// The last call to a home, or a new one if that is full.
+    fn last_of(calls: &mut Vec<Self>) -> &mut Self {
+        if calls.last().is_none_or(|last| last.keys.len() >= KEYS_MAX) {
+            calls.push(Self::default());
+        }
+        let last = calls.len() - 1;
+        &mut calls[last]
+    }
+}
+
+/// A call in the form that its home knows.
+pub(super) fn ready(call: LeaseCall, keys: Vec<(Bytes, GrantWish)>) -> ReadyCall {
+    let timed = |(key, wish)| WantedGrant {
+        key,
+        with_value: matches!(wish, GrantWish::Read(1..)),
+        only_live: false,
+    };
+    let request = if call.is_lasting && !keys.is_empty() {
+        LeaseRequest::RenewLasting(call.renewal, call.ticket, keys)
+    } else {
+        LeaseRequest::Renew(call.renewal, keys.into_iter().map(timed).collect())
+    };
+    (call, request)
 }
 
 impl Leases {
@@ -185,12 +338,7 @@ impl Leases {
     }
 
     pub(crate) fn on_renewed(&self, call: &LeaseCall, reply: Option<Renewed>) {
-        let must_wake = self.with_holder(|holder| {
-            holder.on_reply(call, reply, self.cached_max());
-            !self.is_ticking.load(Ordering::SeqCst) && holder.is_warm(self.now())
-        });
-        if must_wake {
-            self.wake.notify_one();
-        }
+        self.with_holder(|holder| holder.on_reply(call, reply, self.cached_max()));
+        self.renewed.notify_waiters();
     }
 }

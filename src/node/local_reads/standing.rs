@@ -47,6 +47,18 @@ impl LocalReads {
         })
     }
 
+    /// Like [`Self::look_up_settled`], for a caller that has only the key.
+    pub(crate) fn look_up_now<'a>(&'a self, key: &'a [u8]) -> Result<LocalValue<'a>, NotCached> {
+        self.look_up_settled(key, self.node.hasher.hash(key), self.node.env.clock.wall())
+    }
+
+    /// A key was read in a way that cannot settle its record.
+    pub(crate) fn note_unsettled(&self, key_hash: u64) {
+        if self.node.replica().is_some() {
+            self.unsettled.note(key_hash);
+        }
+    }
+
     /// Like [`Self::look_up_settled`] followed by [`LocalValue::show`] and [`LocalValue::count`], with one look into
     /// the store for a short value.
     pub(crate) fn show_settled<T>(

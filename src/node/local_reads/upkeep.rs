@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::LocalReads;
 use crate::leases::Leases;
-use quorate_core::model::lock;
+use quorate_core::model::{Millis, lock};
 use quorate_core::wire::{LeaseRequest, call};
 use quorate_protocol::Holder;
 
@@ -26,7 +26,7 @@ impl Leases {
         }
     }
 
-    fn sweep(&self) {
+    fn sweep(&self, clock: Millis) {
         lock(&self.waits.tally).clear_if_idle(self.clock.monotonic());
         self.with_standing(|grantor, now| {
             grantor.sweep(now);
@@ -34,9 +34,15 @@ impl Leases {
                 .has_granted
                 .store(!grantor.is_empty(), Ordering::SeqCst);
         });
-        self.with_holder(|holder| holder.sweep(self.now()));
-        let mut grantor = lock(&self.grantor);
-        grantor.sweep(self.now());
+        // Both sides share their memory, so both make room.
+        let is_short = lock(&self.holder).take_lack_of_room();
+        let is_short = lock(&self.grantor).take_lack_of_room() || is_short || self.is_overfull();
+        self.with_holder(|holder| holder.sweep(self.now(), is_short));
+        self.recall_with(|grantor, now| {
+            grantor.sweep(clock, now, is_short);
+            0
+        });
+        let grantor = lock(&self.grantor);
         self.grants_bytes.store(grantor.bytes(), Ordering::Relaxed);
         self.has_sessions
             .store(!grantor.is_empty(), Ordering::SeqCst);
@@ -46,12 +52,12 @@ impl Leases {
     fn next_work(&self) -> Option<Duration> {
         // First, so that a session that is granted meanwhile wakes the task.
         self.is_ticking.store(false, Ordering::SeqCst);
-        let is_standing_warm = lock(&self.standing.holder).is_warm(self.now());
+        let now = self.now();
+        let standing = lock(&self.standing.holder).next_renewal(now);
         let holder = lock(&self.holder);
-        let ticks = is_standing_warm || holder.is_warm(self.now());
-        self.is_ticking.store(ticks, Ordering::SeqCst);
-        if ticks {
-            return Some(TICK);
+        if let Some(due) = standing.into_iter().chain(holder.next_renewal(now)).min() {
+            self.is_ticking.store(true, Ordering::SeqCst);
+            return Some(due.saturating_sub(now).max(WAIT_MIN));
         }
         (!holder.is_empty()
             || self.standing.has_granted.load(Ordering::SeqCst)
@@ -75,12 +81,12 @@ impl LocalReads {
                 self.end_sessions();
             }
             let now = leases.now();
-            for home in leases.with_holder(|holder| holder.keep_warm(self.node.self_tag, now)) {
+            for home in leases.with_holder(|holder| holder.keep_warm(now)) {
                 self.renew(home);
             }
             if now >= swept + SWEEP_EVERY {
                 swept = now;
-                leases.sweep();
+                leases.sweep(self.clock());
             }
         }
     }
@@ -143,6 +149,5 @@ impl LocalReads {
     }
 }
 
-/// Short enough to renew a session in the second half of its time.
-const TICK: Duration = Duration::from_millis(40);
+const WAIT_MIN: Duration = Duration::from_millis(5);
 const SWEEP_EVERY: Duration = Duration::from_secs(10);

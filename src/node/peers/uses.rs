@@ -1,14 +1,16 @@
 //! Tells homes of the reads that they were not asked for. Any home may evict for all, so each must know what is in use.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use crate::context::NodeContext;
 use quorate_core::model::{NodeTag, lock};
-use quorate_core::wire::OPERATIONS_MAX;
+use quorate_core::wire::{OPERATIONS_MAX, call, pack_hashes};
+use quorate_net::Lane;
 
 /// The key hashes that wait to be sent, by home.
 #[derive(Debug, Default)]
@@ -38,10 +40,31 @@ impl UseReports {
     }
 
     /// Waits until there are enough key hashes for a message, or the first has waited long enough.
-    pub(crate) async fn take(&self) -> BTreeMap<NodeTag, Vec<u64>> {
+    async fn until_due(&self) {
         self.first.notified().await;
         let _elapsed = timeout(WAIT_MAX, self.many.notified()).await;
-        std::mem::take(&mut *lock(&self.unsent))
+    }
+}
+
+impl NodeContext {
+    /// Sends the reports of reads that wait. The replies also show how fast these homes are.
+    pub(crate) fn send_uses(&self) {
+        let unsent = std::mem::take(&mut *lock(&self.uses.unsent));
+        for (home, hashes) in unsent {
+            let hashes = pack_hashes(&hashes);
+            let hashes = serde_bytes::Bytes::new(&hashes);
+            let deadline = self.env.clock.monotonic() + self.timeout;
+            let call = self.call(home, Lane::Foreground, deadline).timed();
+            call.notify(call::Touch { hashes });
+        }
+    }
+
+    /// Sends the reports for as long as the tasks of the node run.
+    pub(crate) async fn report_uses(self: Arc<Self>) {
+        loop {
+            self.uses.until_due().await;
+            self.send_uses();
+        }
     }
 }
 

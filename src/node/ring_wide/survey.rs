@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt, stream};
 use serde::de::DeserializeOwned;
 use serde_bytes::ByteBuf;
+use tokio::time::Instant;
 
 use crate::broadcast::Respondents;
 use crate::calls::collector::Collector;
@@ -24,6 +25,8 @@ pub struct RingKeys {
     is_counted: Vec<bool>,
     counted: usize,
     flushes: Option<Bytes>,
+    /// If other nodes were asked: when, and how far this node's writes were by then.
+    asked: Option<(Instant, u64)>,
 }
 
 impl RingKeys {
@@ -48,6 +51,15 @@ impl RingKeys {
     #[must_use]
     pub fn is_outdated(&self, coordinator: &Coordinator) -> bool {
         self.flushes != RingSurvey(coordinator).own_flushes()
+    }
+
+    /// Whether other nodes need not be asked again for a rough count: they were within a second, and this node has not written since.
+    #[must_use]
+    pub fn is_recent(&self, coordinator: &Coordinator) -> bool {
+        let now = coordinator.node().env.clock.monotonic();
+        self.asked.is_some_and(|(at, writes)| {
+            now < at + RECENT_FOR && writes == coordinator.writes_ended()
+        }) && !self.is_outdated(coordinator)
     }
 
     const fn is_whole(&self) -> bool {
@@ -166,6 +178,7 @@ impl RingSurvey<'_> {
         Box::pin(async move {
             let mut keys = self.own_keys(own);
             if !keys.is_whole() {
+                keys.asked = Some((self.0.node().env.clock.monotonic(), self.0.writes_ended()));
                 let mut replies = self.survey::<Vec<PartitionKeys>>(SurveyTopic::Keyspace);
                 while !keys.is_whole()
                     && let Some((_, report)) = replies.next().await
@@ -212,3 +225,4 @@ impl RingSurvey<'_> {
 
 /// Well below the time for which commands wait on the admin socket.
 const WAIT_MAX: Duration = Duration::from_secs(2);
+const RECENT_FOR: Duration = Duration::from_secs(1);

@@ -20,6 +20,7 @@ use quorate_protocol::times::late_after;
 #[must_use]
 pub fn key_usage<'f>(node: &'f NodeContext, key: &'f [u8]) -> BoxFuture<'f, Option<KeyUsage>> {
     Box::pin(async move {
+        node.send_uses();
         let view = Arc::clone(&node.view.borrow());
         let now = node.env.clock.now();
         let hashed = node.hashed(&view, key);

@@ -7,17 +7,16 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use super::ReplicaService;
-use crate::leases::KEYS_MAX;
+use crate::leases::{GRANTED_BYTES_MAX, KEYS_MAX};
 use quorate_core::model::cache_line::PREFETCH_KEYS;
 use quorate_core::model::{DatabaseSet, HlcTime, NodeTag, lock};
 use quorate_core::ring::View;
 use quorate_core::wire::{
-    Granted, HoldWords, LeaseMarks, LeaseRequest, Operation, OperationRole, OwnMarks,
-    RESPONSE_VALUES_BYTES_MAX, Refusal, Renewal, Renewed, WantedGrant, call, encode, unpack_hashes,
+    GrantWish, Granted, HoldWords, LeaseMarks, LeaseRequest, Operation, OperationRole, OwnMarks,
+    RESPONSE_VALUES_BYTES_MAX, Refusal, Renewed, WantedGrant, call, encode, unpack_hashes,
 };
 use quorate_env::Now;
-use quorate_net::LARGE_BYTES;
-use quorate_protocol::{ALL_KEYS, as_granted, may_serve};
+use quorate_protocol::{ALL_KEYS, GrantRequest, as_granted, may_serve};
 
 impl ReplicaService {
     /// Carries out a node's request. The reply to a renewal is written to `encoded`, which must be empty.
@@ -29,9 +28,9 @@ impl ReplicaService {
     ) -> Result<call::LeaseReply<'r>, Refusal> {
         let leases = &self.leases;
         match request {
-            LeaseRequest::Renew(renewal, keys) => {
+            LeaseRequest::Renew(..) | LeaseRequest::RenewLasting(..) => {
                 encode(
-                    &self.renew(from, renewal, &keys).ok_or(Refusal::NoSession)?,
+                    &self.renew(from, request).ok_or(Refusal::NoSession)?,
                     encoded,
                 );
             }
@@ -71,13 +70,20 @@ impl ReplicaService {
         })
     }
 
-    /// Renews a session, and grants what it can of these keys.
-    pub(crate) fn renew(
-        &self,
-        from: NodeTag,
-        renewal: Renewal,
-        keys: &[WantedGrant],
-    ) -> Option<Renewed> {
+    /// Renews a session, and grants what it can of the keys of a request.
+    pub(crate) fn renew(&self, from: NodeTag, request: LeaseRequest) -> Option<Renewed> {
+        let (renewal, ticket, mut keys) = match request {
+            LeaseRequest::RenewLasting(renewal, ticket, keys) => (renewal, Some(ticket), keys),
+            LeaseRequest::Renew(renewal, keys) => {
+                let wish = |wanted: WantedGrant| {
+                    let bytes_max = u32::from(wanted.with_value) * GRANTED_BYTES_MAX;
+                    (wanted.key, GrantWish::Read(bytes_max))
+                };
+                (renewal, None, keys.into_iter().map(wish).collect())
+            }
+            _ => return None,
+        };
+        keys.truncate(KEYS_MAX);
         let leases = &self.leases;
         let versions = &self.replica.versions;
         if leases.standing.has_granted.load(Ordering::Relaxed)
@@ -97,6 +103,11 @@ impl ReplicaService {
         }
         let view = self.view.borrow().clone();
         let renewed = grantor.renew(from, renewal, view.version(), leases.now());
+        if let Some((ticket, renewed)) = ticket.zip(renewed.as_ref()) {
+            for (key, _) in &keys {
+                grantor.release(renewed.session, ticket, self.hasher.hash(key), leases.now());
+            }
+        }
         if !leases.has_sessions.swap(true, Ordering::SeqCst) {
             leases.wake.notify_one();
         }
@@ -105,8 +116,12 @@ impl ReplicaService {
         let mut renewed = renewed?;
         let mut room = RESPONSE_VALUES_BYTES_MAX / 4;
         let now = self.clock.now();
-        for wanted in keys.iter().take(KEYS_MAX) {
-            let granted = self.grant(renewed.session, wanted, &view, now);
+        let ticket = ticket.unwrap_or(u64::MAX);
+        for wanted in keys
+            .iter()
+            .take_while(|(_, wish)| *wish != GrantWish::Nothing)
+        {
+            let granted = self.grant(renewed.session, ticket, wanted, &view, now);
             let bytes = granted
                 .as_ref()
                 .and_then(|granted| granted.value.as_ref())
@@ -120,8 +135,16 @@ impl ReplicaService {
         Some(renewed)
     }
 
-    fn grant(&self, session: u64, wanted: &WantedGrant, view: &View, now: Now) -> Option<Granted> {
-        let key = self.hashed(&wanted.key).ok()?;
+    fn grant(
+        &self,
+        session: u64,
+        ticket: u64,
+        wanted: &(Bytes, GrantWish),
+        view: &View,
+        now: Now,
+    ) -> Option<Granted> {
+        let (key, wish) = wanted;
+        let key = self.hashed(key).ok()?;
         let leases = &self.leases;
         if view.others(key.partition).is_some()
             || !view.homes(key.partition).contains(&self.self_tag)
@@ -132,20 +155,24 @@ impl ReplicaService {
         self.replica
             .vouch_for(key, now.monotonic, |held, copy_value| {
                 let held = held.map(|held| as_granted(held, clock));
-                let expires_at = held.and_then(|held| held.expires_at);
-                if held.is_some_and(|held| !may_serve(held, clock))
-                    || (wanted.only_live && held.is_none_or(|held| held.value_bytes.is_none()))
-                {
+                let request = GrantRequest {
+                    session,
+                    ticket,
+                    key_hash: key.hash,
+                    expires_at: held.and_then(|held| held.expires_at),
+                    is_writer: *wish == GrantWish::Written,
+                };
+                if held.is_some_and(|held| !may_serve(held, clock)) || !leases.grant(request) {
                     return None;
                 }
-                let is_long = leases.grant(session, key.hash, expires_at, wanted.only_live)?;
-                let is_small = held
-                    .and_then(|held| held.value_bytes)
-                    .is_some_and(|bytes| bytes < LARGE_BYTES as u64);
+                let is_wanted = |bytes| {
+                    matches!(*wish, GrantWish::Read(most) if bytes < most.min(GRANTED_BYTES_MAX).into())
+                };
+                let has_value = held.and_then(|held| held.value_bytes).is_some_and(is_wanted);
                 Some(Granted {
                     held,
-                    is_long,
-                    value: (wanted.with_value && is_small).then(copy_value).flatten(),
+                    is_long: true,
+                    value: has_value.then(copy_value).flatten(),
                 })
             })
     }

@@ -56,6 +56,7 @@ mod group;
 mod guesses;
 mod hot_keys;
 mod key_usage;
+mod leased;
 mod locks;
 mod messages;
 mod placement;

@@ -8,7 +8,6 @@ use futures_util::future::{BoxFuture, join};
 use super::Watching;
 use crate::context::NodeContext;
 use crate::coordinator::Coordinator;
-use crate::local_reads::requests::CacheReason;
 use crate::watches::{Follower, WatchEnd};
 use quorate_protocol::WatchTable;
 
@@ -87,13 +86,7 @@ impl Followers {
                 .filter(|key| reads.allows(key) && !reads.has(key))
                 .cloned(),
         );
-        reads.reserve(&Vec::from_iter(keys.iter().map(|key| {
-            (
-                key.clone(),
-                self.coordinator.node().hasher.hash(key),
-                CacheReason::Followed,
-            )
-        })));
+        reads.reserve_followed(&keys);
         self.coordinator.summaries(&keys, is_sloppy).await;
     }
 }

@@ -6,11 +6,11 @@ use std::ops::RangeInclusive;
 use smallvec::SmallVec;
 
 use super::delays::HolderDelays;
-use super::{ALL_KEYS, GRANT_AT_HOME, LONG_GRANT_FACTOR, SESSION_AT_HOME, Uptime};
+use super::{ALL_KEYS, SESSION_AT_HOME, SLEEP_MAX, Uptime, oldest_quarter};
 use quorate_core::model::{ByKeyHash, Millis, NodeTag};
 use quorate_core::wire::{CachedMark, Renewal, Renewed};
 
-/// The grants of one home. It forgets none that may be in use: when it is full, it grants nothing.
+/// The grants of one home. It forgets none that may be in use: when it is full, it grants nothing until a sweep has made room.
 #[derive(Debug, Default)]
 pub struct Grantor {
     sessions: BTreeMap<u64, Session>,
@@ -27,6 +27,24 @@ pub struct Grantor {
     open_until: Uptime,
     /// No granted value expires before this.
     first_expiry: Option<Millis>,
+    /// Some grants may belong to sessions that have ended.
+    has_orphans: bool,
+    lacks_room: bool,
+}
+
+/// A key that a holder asks for.
+#[derive(Debug, Clone, Copy)]
+pub struct GrantRequest {
+    /// The holder's session.
+    pub session: u64,
+    /// The ticket of its call, or [`u64::MAX`] if that has none.
+    pub ticket: u64,
+    /// The hash of the key.
+    pub key_hash: u64,
+    /// When the value expires.
+    pub expires_at: Option<Millis>,
+    /// The holder waits for the open recalls itself, because it is writing the key.
+    pub is_writer: bool,
 }
 
 #[derive(Debug, Default)]
@@ -46,7 +64,7 @@ struct Session {
 
 #[derive(Debug, Default)]
 struct GrantedKey {
-    grants: SmallVec<[Grant; 2]>,
+    grants: SmallVec<[Grant; 1]>,
     /// See [`CachedMark::number`].
     last_recall: u64,
     expires_at: Option<Millis>,
@@ -55,9 +73,19 @@ struct GrantedKey {
 #[derive(Debug)]
 struct Grant {
     session: u64,
-    until: Uptime,
-    /// The number of its recall.
-    recall: Option<u64>,
+    /// See [`GrantRequest::ticket`].
+    ticket: u64,
+    granted_at: Uptime,
+    /// The number of its recall, and until when that is open.
+    recall: Option<(u64, Uptime)>,
+}
+
+impl Grant {
+    /// Until when its recall is open, if it is.
+    fn open_until(&self, now: Uptime) -> Option<Uptime> {
+        let (_, until) = self.recall?;
+        (now < until).then_some(until)
+    }
 }
 
 /// Recalls to be sent to a holder, once. If they are lost, the next renewal carries them.
@@ -131,7 +159,9 @@ impl Grantor {
             self.end(holder, id);
         }
         if self.sessions.len() >= SESSIONS_MAX {
-            return None;
+            let (id, oldest) = self.sessions.iter().min_by_key(|(_, of)| of.until)?;
+            (oldest.until <= now).then_some(())?;
+            self.end(oldest.holder, *id);
         }
         self.last_session = self.last_session.wrapping_add(1);
         self.of_holders.insert(holder, self.last_session);
@@ -148,45 +178,71 @@ impl Grantor {
     }
 
     /// Grants a key, if that is possible. It must not change between reading its state and this call.
-    pub fn grant(
-        &mut self,
-        session: u64,
-        key_hash: u64,
-        expires_at: Option<Millis>,
-        now: Uptime,
-        bytes_max: usize,
-    ) -> bool {
+    pub fn grant(&mut self, request: GrantRequest, now: Uptime, bytes_max: usize) -> bool {
+        let GrantRequest { session, .. } = request;
         let is_valid = self.sessions.get(&session).is_some_and(|of| !of.is_revoked);
-        if !is_valid
-            || self.open_until(key_hash, now).is_some()
-            || self.bytes() + ENTRY_BYTES > bytes_max
-        {
+        let is_in_the_way = |grant: &Grant| {
+            let is_others = grant.session != session;
+            grant.open_until(now).is_some()
+                && !(is_others && request.is_writer)
+                && self.sessions.contains_key(&grant.session)
+        };
+        let known = self.keys.get(&request.key_hash);
+        if !is_valid || known.is_some_and(|key| key.grants.iter().any(is_in_the_way)) {
             return false;
         }
-        let factor = if self.grants_long(bytes_max) {
-            LONG_GRANT_FACTOR
-        } else {
-            1
-        };
-        let key = self.keys.entry(key_hash).or_default();
+        if self.bytes() + ENTRY_BYTES > bytes_max {
+            self.lacks_room = true;
+            return false;
+        }
+        let key = self.keys.entry(request.key_hash).or_default();
+        let mut ticket = request.ticket;
         self.entries -= key.grants.len();
-        key.grants
-            .retain(|grant| grant.session != session && grant.recall.is_none());
+        key.grants.retain(|grant| {
+            if grant.session == session {
+                // This call may be the earlier one.
+                ticket = ticket.max(grant.ticket);
+            }
+            grant.session != session && grant.recall.is_none_or(|(_, until)| now < until)
+        });
         key.grants.push(Grant {
             session,
-            until: now + GRANT_AT_HOME * factor,
+            ticket,
+            granted_at: now,
             recall: None,
         });
         self.entries += key.grants.len();
-        key.expires_at = earlier(key.expires_at, expires_at);
-        self.first_expiry = earlier(self.first_expiry, expires_at);
+        key.expires_at = earlier(key.expires_at, request.expires_at);
+        self.first_expiry = earlier(self.first_expiry, request.expires_at);
         true
     }
 
-    /// Whether the next grant is a long one.
-    #[must_use]
-    pub const fn grants_long(&self, bytes_max: usize) -> bool {
-        self.bytes() < bytes_max / 2
+    /// The holder of a session does not use its grant of a key any more, if a call before this `ticket` has asked for that.
+    pub fn release(&mut self, id: u64, ticket: u64, key_hash: u64, now: Uptime) {
+        let is_released = |grant: &Grant| grant.session == id && grant.ticket < ticket;
+        let Some((number, _)) = self
+            .take_grant(key_hash, is_released)
+            .and_then(|of| of.recall)
+        else {
+            return;
+        };
+        if let Some(session) = self.sessions.get_mut(&id) {
+            self.entries -= usize::from(session.recalls.remove(&number).is_some());
+            if session.recalls.is_empty() && !session.is_revoked {
+                self.unpushed.remove(&id);
+            }
+        }
+        self.calm_down(now);
+    }
+
+    fn take_grant(&mut self, key_hash: u64, is_it: impl Fn(&Grant) -> bool) -> Option<Grant> {
+        let key = self.keys.get_mut(&key_hash)?;
+        let grant = key.grants.remove(key.grants.iter().position(is_it)?);
+        self.entries -= 1;
+        if key.grants.is_empty() {
+            self.keys.remove(&key_hash);
+        }
+        Some(grant)
     }
 
     /// The open recalls of a key.
@@ -196,7 +252,7 @@ impl Grantor {
         let mut open = key
             .grants
             .iter()
-            .filter(|grant| grant.recall.is_some() && now < grant.until)
+            .filter(|grant| grant.open_until(now).is_some())
             .filter_map(|grant| self.sessions.get(&grant.session));
         let first = open.next()?;
         Some(CachedMark {
@@ -228,17 +284,12 @@ impl Grantor {
         };
         key.expires_at = None;
         let mut count = 0;
-        for grant in key
-            .grants
-            .iter_mut()
-            .filter(|grant| grant.recall.is_none() && now < grant.until)
-        {
+        for grant in key.grants.iter_mut().filter(|grant| grant.recall.is_none()) {
             let Some(session) = self.sessions.get_mut(&grant.session) else {
                 continue;
             };
             session.last_recall += 1;
-            grant.recall = Some(session.last_recall);
-            grant.until = session.until;
+            grant.recall = Some((session.last_recall, session.until));
             let is_open = now < session.until;
             session.is_revoked |= session.recalls.len() >= RECALLS_MAX;
             if !session.is_revoked {
@@ -289,9 +340,11 @@ impl Grantor {
             .get(&key_hash)
             .into_iter()
             .flat_map(|key| &key.grants);
-        let recalled = grants
-            .filter(|grant| grant.recall.is_some() && self.sessions.contains_key(&grant.session));
-        let mut until = recalled.map(|grant| grant.until).max();
+        let until_of = |grant: &Grant| {
+            let until = grant.open_until(now)?;
+            self.sessions.contains_key(&grant.session).then_some(until)
+        };
+        let mut until = grants.filter_map(until_of).max();
         if key_hash == ALL_KEYS {
             let revoked = self.sessions.values().filter(|session| session.is_revoked);
             until = until.max(revoked.map(|session| session.until).max());
@@ -349,25 +402,21 @@ impl Grantor {
         let Some(session) = self.sessions.get_mut(&id) else {
             return;
         };
-        let mut first_opened = None;
-        for (number, (hash, opened)) in session.recalls.extract_if(numbers, |_, _| true) {
-            first_opened = first_opened.or(opened);
-            self.entries -= 1;
-            let Some(key) = self.keys.get_mut(&hash) else {
-                continue;
-            };
-            self.entries -= key.grants.len();
-            key.grants
-                .retain(|grant| (grant.session, grant.recall) != (id, Some(number)));
-            self.entries += key.grants.len();
-            if key.grants.is_empty() {
-                self.keys.remove(&hash);
-            }
-        }
-        if let Some(opened) = first_opened {
+        let closed = Vec::from_iter(session.recalls.extract_if(numbers, |_, _| true));
+        if let Some(opened) = closed.iter().find_map(|(_, (_, opened))| *opened) {
             session.delays.on_wait(opened, now);
             session.delays.on_round_trip(now.saturating_sub(opened));
         }
+        for (number, (hash, _)) in closed {
+            self.entries -= 1;
+            self.take_grant(hash, |grant| {
+                grant.session == id && grant.recall.is_some_and(|(of, _)| of == number)
+            });
+        }
+        self.calm_down(now);
+    }
+
+    fn calm_down(&mut self, now: Uptime) {
         let is_quiet = |of: &Session| of.until <= now || (of.recalls.is_empty() && !of.is_revoked);
         if now < self.open_until && self.sessions.values().all(is_quiet) {
             self.open_until = now;
@@ -380,11 +429,18 @@ impl Grantor {
             self.of_holders.remove(&holder);
             self.sessions.remove(&session);
             self.unpushed.remove(&session);
+            self.has_orphans = true;
         }
     }
 
-    /// Frees what has run out.
-    pub fn sweep(&mut self, now: Uptime) {
+    /// Whether a grant has found no room since the last call.
+    pub fn take_lack_of_room(&mut self) -> bool {
+        std::mem::take(&mut self.lacks_room)
+    }
+
+    /// Frees what is of no use any more, and recalls what has expired at `clock`. If memory is short, the oldest quarter of the
+    /// grants goes too: it is recalled, or its sessions are forgotten if they have lapsed since.
+    pub fn sweep(&mut self, clock: Millis, now: Uptime, is_short: bool) {
         assert_eq!(
             self.of_holders.len(),
             self.sessions.len(),
@@ -398,9 +454,37 @@ impl Grantor {
                     .all(|hash| self.open_until(*hash, now).is_none()),
             "a grantor with an open recall is not calm"
         );
+        let grants = self.keys.values().flat_map(|key| &key.grants);
+        let oldest =
+            is_short.then(|| oldest_quarter(grants.map(|of| of.granted_at)).unwrap_or(now));
+        let sessions = self.sessions.len();
+        self.sessions.retain(|_, of| {
+            let is_old = oldest.is_some_and(|oldest| of.until <= oldest + SESSION_AT_HOME);
+            let is_over = of.is_revoked || is_old || now >= of.until + SLEEP_MAX;
+            now < of.until || !is_over || of.delays.is_barred(now)
+        });
+        self.has_orphans |= self.sessions.len() < sessions;
+        if self.has_orphans || is_short || self.first_expiry.is_some_and(|at| at <= clock) {
+            self.recall_old(clock, oldest, now);
+            self.drop_unused(now);
+        }
+    }
+
+    /// Recalls the keys that have expired, or have a grant that is no younger than `oldest`.
+    fn recall_old(&mut self, clock: Millis, oldest: Option<Uptime>, now: Uptime) {
+        let is_old = |key: &GrantedKey| {
+            let mut times = key.grants.iter().map(|grant| grant.granted_at);
+            key.expires_at.is_some_and(|at| at <= clock) || times.any(|at| Some(at) <= oldest)
+        };
+        let old = self.keys.iter().filter(|(_, key)| is_old(key));
+        for hash in BTreeSet::from_iter(old.map(|(hash, _)| *hash).take(RECALLS_MAX / 2)) {
+            self.recall(hash, now);
+        }
+    }
+
+    fn drop_unused(&mut self, now: Uptime) {
         let counted = self.entries;
-        self.sessions
-            .retain(|_, session| now < session.until + GRANT_AT_HOME);
+        self.has_orphans = false;
         self.of_holders
             .retain(|_, id| self.sessions.contains_key(id));
         self.unpushed.retain(|id| self.sessions.contains_key(id));
@@ -411,8 +495,10 @@ impl Grantor {
             .sum();
         self.first_expiry = None;
         self.keys.retain(|_, key| {
-            key.grants
-                .retain(|grant| now < grant.until && self.sessions.contains_key(&grant.session));
+            key.grants.retain(|grant| {
+                grant.recall.is_none_or(|(_, until)| now < until)
+                    && self.sessions.contains_key(&grant.session)
+            });
             self.entries += key.grants.len();
             self.first_expiry = earlier(self.first_expiry, key.expires_at);
             !key.grants.is_empty()

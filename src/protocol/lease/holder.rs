@@ -1,19 +1,15 @@
-//! A holder's side of read leases: its cached values, and the sessions that make them valid.
+//! A holder's side of read leases: its cached values, and the calls that get them and keep them valid.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeSet;
 
-use bytes::Bytes;
-use smallvec::SmallVec;
-
-use super::payoff::{Payoff, Wish};
+use super::copy::{Slot, memory_of};
+use super::payoff::{KeyUse, Payoff};
+use super::sessions::{HeldSessions, HomeList, Session};
 use super::{
-    EXPIRY_MARGIN, GRANT_AT_HOLDER, HITS_REPORTED, LONG_GRANT_FACTOR, RENEWAL_GAP, REPORT_EVERY,
-    SESSION_AT_HOLDER, Uptime, WARM_FOR, WARM_SESSIONS,
+    HITS_REPORTED, REPORT_EVERY, SESSION_AT_HOLDER, TIMED_GRANT_AT_HOLDER, Uptime, oldest_quarter,
 };
-use quorate_core::model::{ByKeyHash, Millis, NodeTag, Stamp};
-use quorate_core::wire::{Granted, Renewal, Renewed};
+use quorate_core::model::{Body, ByKeyHash, Millis, NodeTag, Stamp, Summary};
+use quorate_core::wire::{GrantWish, Renewal, Renewed};
 
 /// The values that one node caches under read leases, and its sessions with their homes.
 #[derive(Debug)]
@@ -24,39 +20,12 @@ pub struct Holder {
     ring: u64,
     /// Numbers slots and calls in the order of their creation.
     last_ticket: u64,
-    sessions: BTreeMap<NodeTag, Session>,
+    sessions: HeldSessions,
     slots: ByKeyHash<Box<Slot>>,
     bytes: usize,
-}
-
-#[derive(Debug, Default)]
-struct Session {
-    id: Option<u64>,
-    until: Uptime,
-    applied: u64,
-    /// Replies to calls up to this ticket are void: the home has since learned that the session is over.
-    void_up_to: u64,
-    renewed_at: Uptime,
-    /// Until then the session is renewed even without hits, if it is one of those that were used last.
-    warm_until: Uptime,
-}
-
-/// A cached value, or the place for one that has been requested.
-#[derive(Debug)]
-struct Slot {
-    key: Bytes,
-    ticket: u64,
-    /// The homes have not been asked yet.
-    wish: Option<Wish>,
-    /// The lease was taken at the first read of its key.
-    is_early: bool,
-    asked_at: Uptime,
-    until: Uptime,
-    /// Homes and sessions.
-    grants: SmallVec<[(NodeTag, u64); 2]>,
-    state: Granted,
-    hits: u8,
-    reported_at: Uptime,
+    /// The next sweep would find no slot that is of no use.
+    is_tidy: bool,
+    lacks_room: bool,
 }
 
 /// A request to a home that is on its way.
@@ -66,7 +35,10 @@ pub struct LeaseCall {
     pub home: NodeTag,
     /// The renewal that is sent to the home.
     pub renewal: Renewal,
-    ticket: u64,
+    /// The calls of a holder have rising tickets.
+    pub ticket: u64,
+    /// Whether the home keeps its grants for as long as the session. Homes before wire version 16 end them after a minute.
+    pub is_lasting: bool,
     sent: Uptime,
     /// The hashes of the requested keys, and the tickets of their slots.
     slots: Vec<(u64, u64)>,
@@ -77,6 +49,8 @@ pub struct LeaseCall {
 pub enum Lookup {
     /// A valid cached value.
     Hit(LeaseHit),
+    /// A cached value whose sessions have lapsed. These homes should be called now.
+    Lapsed(HomeList),
     /// Grants are on their way.
     Requested,
     /// There is no valid cached value, and no grant is on its way.
@@ -87,11 +61,13 @@ pub enum Lookup {
 #[derive(Debug, PartialEq, Eq)]
 pub struct LeaseHit {
     /// The state of the key.
-    pub state: Granted,
+    pub held: Option<Summary>,
+    /// The value, unless the holder has only the state.
+    pub value: Option<Body>,
     /// The homes should learn that the key is in use, so that they do not evict it.
     pub is_to_report: bool,
     /// The homes whose sessions should be renewed now.
-    pub to_renew: SmallVec<[NodeTag; 2]>,
+    pub to_renew: HomeList,
 }
 
 impl Holder {
@@ -104,65 +80,97 @@ impl Holder {
             need,
             ring: 0,
             last_ticket: 0,
-            sessions: BTreeMap::new(),
+            sessions: HeldSessions::default(),
             slots: ByKeyHash::default(),
             bytes: 0,
+            is_tidy: true,
+            lacks_room: false,
         }
     }
 
     /// Looks for a cached value. `now` must be read after the request has arrived. `clock` is the time by which values
     /// expire.
     pub fn look_up(&mut self, key: &[u8], key_hash: u64, clock: Millis, now: Uptime) -> Lookup {
-        let Some(slot) = self
-            .slots
-            .get_mut(&key_hash)
-            .filter(|slot| slot.key == key && now < slot.until)
+        let is_of_use = |slot: &&mut Box<Slot>| slot.key == key && slot.lasts(self.need, now);
+        let Some(slot) = self.slots.get_mut(&key_hash).filter(is_of_use) else {
+            return Lookup::Missing;
+        };
+        if !slot.is_complete(self.need) {
+            return Lookup::Requested;
+        }
+        let Some(until) = valid_until(slot, &self.sessions).filter(|_| !slot.is_expiring(clock))
         else {
             return Lookup::Missing;
         };
-        if slot.grants.len() < self.need {
-            return Lookup::Requested;
+        if until <= now {
+            return Lookup::Lapsed(self.sessions.wake(slot.homes(), now));
         }
-        if !slot.is_valid(&self.sessions, clock, now) {
-            return Lookup::Missing;
-        }
-        slot.hits = slot.hits.saturating_add(1);
-        let is_to_report = slot.hits <= HITS_REPORTED || now >= slot.reported_at + REPORT_EVERY;
+        self.payoff.on_hit(key, key_hash, &mut slot.earnings);
+        let is_to_report =
+            slot.earnings.hits <= HITS_REPORTED.into() || now >= slot.used_at + REPORT_EVERY;
         if is_to_report {
-            slot.reported_at = now;
+            slot.used_at = now;
         }
-        self.payoff.on_hit(slot.is_early && slot.hits == 1, now);
-        let is_due = |home: &NodeTag| {
-            self.sessions.get_mut(home).is_some_and(|session| {
-                if self.payoff.pays() {
-                    session.warm_until = now + WARM_FOR;
-                }
-                session.take_turn(now)
-            })
-        };
-        let to_renew = slot
-            .grants
-            .iter()
-            .map(|(home, _)| *home)
-            .filter(is_due)
-            .collect();
         Lookup::Hit(LeaseHit {
-            state: slot.state.clone(),
+            held: slot.held,
+            value: slot.value().map(|(_, value)| value.clone()),
             is_to_report,
-            to_renew,
+            to_renew: self.sessions.on_hit(slot.homes(), now),
         })
     }
 
-    /// Whether the holder has a valid cached value for a key, or one is on its way. This does not count as a read.
+    /// Whether the holder has a cached value for a key that is valid or has only lapsed, or one is on its way. This does not
+    /// count as a read.
     #[must_use]
     pub fn has(&self, key: &[u8], key_hash: u64, clock: Millis, now: Uptime) -> bool {
-        let slot = self
-            .slots
-            .get(&key_hash)
-            .filter(|slot| slot.key == key && now < slot.until);
-        slot.is_some_and(|slot| {
-            slot.grants.len() < self.need || slot.is_valid(&self.sessions, clock, now)
+        self.slots.get(&key_hash).is_some_and(|slot| {
+            slot.key == key
+                && slot.lasts(self.need, now)
+                && !slot.is_expiring(clock)
+                && valid_until(slot, &self.sessions).is_some()
         })
+    }
+
+    /// If a cached value lacks only replies that are on their way: since when they are, and the length of the value if that is here.
+    #[must_use]
+    pub fn awaited(&self, key_hash: u64, now: Uptime) -> Option<(Uptime, Option<usize>)> {
+        let slot = self.slots.get(&key_hash).filter(|slot| !slot.is_writing)?;
+        let bytes = slot.value().map(|(_, value)| memory_of(value));
+        if !slot.is_complete(self.need) {
+            let is_missing = !slot.grants.is_empty() && slot.held.is_none();
+            return Some((slot.used_at, bytes.or(is_missing.then_some(0))));
+        }
+        let mut since = None;
+        for grant in &slot.grants {
+            let session = self.sessions.of(*grant)?;
+            if session.until <= now {
+                since = since.max(Some(session.awaited_since?));
+            }
+        }
+        Some((since?, bytes.or(Some(0))))
+    }
+
+    /// Whether a read of a part of a value should fetch all of it, for its cached value. That is true once.
+    pub fn is_to_fetch(&mut self, key_hash: u64, own: NodeTag, bytes_max: usize) -> bool {
+        self.slots.get_mut(&key_hash).is_some_and(|slot| {
+            let bytes = slot.held.and_then(|held| held.value_bytes?.try_into().ok());
+            bytes.is_some_and(|bytes| Self::may_keep(bytes, bytes_max))
+                && !slot.is_from(own)
+                && slot.is_to_fetch()
+        })
+    }
+
+    /// Whether a value of this length is kept, if there is room.
+    #[must_use]
+    pub const fn may_keep(bytes: usize, bytes_max: usize) -> bool {
+        bytes <= bytes_max / VALUE_SHARE
+    }
+
+    /// Whether a key has a slot for which this home was asked.
+    #[must_use]
+    pub fn has_asked(&self, home: NodeTag, key_hash: u64) -> bool {
+        let slot = self.slots.get(&key_hash);
+        slot.is_some_and(|slot| slot.asked.contains(&home))
     }
 
     /// Sets the version of the ring. A cached value is kept only if `stays` is true for the hash of its key and each home
@@ -176,8 +184,7 @@ impl Holder {
             self.end_all();
         }
         let moved = self.slots.iter().filter(|(hash, slot)| {
-            slot.grants.len() < self.need
-                || !slot.grants.iter().all(|(home, _)| stays(**hash, *home))
+            slot.grants.len() < self.need || !slot.homes().all(|home| stays(**hash, home))
         });
         for hash in BTreeSet::from_iter(moved.map(|(hash, _)| *hash)) {
             self.remove(hash);
@@ -190,92 +197,97 @@ impl Holder {
         &mut self,
         key: &[u8],
         key_hash: u64,
-        wish: Wish,
+        wish: GrantWish,
         now: Uptime,
         bytes_max: usize,
     ) -> bool {
         self.remove(key_hash);
-        if self.bytes + Slot::BYTES + key.len() > bytes_max {
+        if !self.has_room(Slot::BYTES + key.len(), bytes_max) {
             return false;
         }
         self.last_ticket += 1;
-        let slot = Slot {
-            // A slice would keep the input of its client in memory.
-            key: Bytes::copy_from_slice(key),
-            ticket: self.last_ticket,
-            wish: Some(wish),
-            is_early: wish == Wish::Live,
-            asked_at: now,
-            until: now + SESSION_AT_HOLDER,
-            grants: SmallVec::new(),
-            state: Granted::default(),
-            hits: 0,
-            reported_at: now,
-        };
+        let slot = Slot::new(key, self.last_ticket, wish, now);
         self.bytes += slot.bytes();
         self.slots.insert(key_hash, Box::new(slot));
+        self.is_tidy = false;
         true
     }
 
-    /// What a read without a cached value asks for.
-    pub fn wish(&mut self, key_hash: u64, now: Uptime) -> Option<Wish> {
-        self.payoff.wish(key_hash, now)
-    }
-
-    /// The homes have answered a read with this state.
-    pub fn on_found(&mut self, key_hash: u64, found: Option<Stamp>) {
-        self.payoff.on_found(key_hash, found);
-    }
-
-    /// What is to be asked for a key that has a new slot. It is returned once.
-    pub fn take_wish(&mut self, key: &[u8], key_hash: u64) -> Option<Wish> {
-        self.slots
-            .get_mut(&key_hash)
-            .filter(|slot| slot.key == key)?
-            .wish
-            .take()
-    }
-
-    /// A read has fetched a value. It completes a cached value of the same state, unless that rests on this node's `own`
-    /// store.
-    pub fn on_value(
+    /// Notes a request, and makes a slot if a lease is likely to pay. Returns whether it did.
+    pub fn consider(
         &mut self,
+        key: &[u8],
         key_hash: u64,
-        stamp: Stamp,
-        value: &Bytes,
-        own: NodeTag,
+        usage: KeyUse,
+        now: Uptime,
         bytes_max: usize,
-    ) {
-        // The length is compared because the record of a partial read has no value.
+    ) -> bool {
+        let Some(earnings) = self.payoff.wish(key, key_hash, usage) else {
+            return false;
+        };
+        let is_made = self.reserve(key, key_hash, usage.wish(), now, bytes_max);
+        if let Some(slot) = self.slots.get_mut(&key_hash) {
+            slot.earnings = earnings;
+        }
+        is_made
+    }
+
+    /// Takes what is to be asked for a key that has a new slot. `homes` chooses whom to ask; without any, the slot is dropped.
+    pub fn take_wish(
+        &mut self,
+        key: &[u8],
+        key_hash: u64,
+        homes: impl FnOnce() -> Option<HomeList>,
+    ) -> Option<(GrantWish, HomeList)> {
+        let slot = self.slots.get_mut(&key_hash).filter(|of| of.key == key)?;
+        let wish = slot.wish.take()?;
+        let Some(homes) = homes() else {
+            self.remove(key_hash);
+            return None;
+        };
+        slot.asked.clone_from(&homes);
+        Some((wish, homes))
+    }
+
+    /// The homes have answered a read with this state. Returns whether a slot lacks its value, and does not rest on this node's `own`
+    /// store.
+    pub fn on_found(&mut self, key_hash: u64, found: Option<Stamp>, own: NodeTag) -> bool {
+        self.payoff.on_found(key_hash, found);
+        let both = self.slots.get(&key_hash).zip(found);
+        both.is_some_and(|(slot, stamp)| slot.takes(stamp) && !slot.asked.contains(&own))
+    }
+
+    /// Completes a slot with the value of this state, if it lacks that and there is room. Returns whether it did.
+    pub fn on_value(&mut self, key_hash: u64, stamp: Stamp, value: Body, bytes_max: usize) -> bool {
+        let bytes = memory_of(&value);
+        let fits = Self::may_keep(bytes, bytes_max) && self.has_room(bytes, bytes_max);
+        let slot = self.slots.get_mut(&key_hash);
+        let Some(slot) = slot.filter(|slot| fits && slot.takes(stamp)) else {
+            return false;
+        };
+        self.bytes += bytes;
+        slot.set_value(stamp, value);
+        true
+    }
+
+    /// This node's write of this state is acknowledged, and no node serves an older one any more.
+    pub fn on_written(&mut self, key_hash: u64, stamp: Stamp) {
         if let Some(slot) = self.slots.get_mut(&key_hash)
-            && slot.state.held.is_some_and(|held| {
-                held.stamp == stamp && held.value_bytes == Some(value.len() as u64)
-            })
-            && slot.state.value.is_none()
-            && !slot.is_from(own)
-            && self.bytes + value.len() <= bytes_max
+            && slot.value().is_some_and(|(of, _)| of == stamp)
         {
-            self.bytes += value.len();
-            slot.state.value = Some(value.clone());
+            slot.is_writing = false;
         }
     }
 
-    /// The homes whose sessions are to be renewed because they were in use a moment ago. This node's `own` costs no message.
-    pub fn keep_warm(&mut self, own: NodeTag, now: Uptime) -> Vec<NodeTag> {
-        let mut warm = Vec::from_iter(self.sessions.iter_mut().filter(|(_, of)| of.is_warm(now)));
-        warm.sort_by_key(|(home, of)| (**home != own, Reverse(of.warm_until)));
-        let count =
-            WARM_SESSIONS + usize::from(warm.first().is_some_and(|(home, _)| **home == own));
-        warm.into_iter()
-            .take(count)
-            .filter_map(|(home, of)| of.take_turn(now).then_some(*home))
-            .collect()
+    /// The homes whose sessions are to be renewed because they were in use a moment ago.
+    pub fn keep_warm(&mut self, now: Uptime) -> HomeList {
+        self.sessions.keep_warm(now)
     }
 
-    /// Whether [`Self::keep_warm`] has anything to do.
+    /// When [`Self::keep_warm`] has something to do next.
     #[must_use]
-    pub fn is_warm(&self, now: Uptime) -> bool {
-        self.sessions.values().any(|of| of.is_warm(now))
+    pub fn next_renewal(&self, now: Uptime) -> Option<Uptime> {
+        self.sessions.next_renewal(now)
     }
 
     /// Begins a renewal, which also asks for the keys with these hashes.
@@ -287,11 +299,13 @@ impl Holder {
     ) -> LeaseCall {
         let void_up_to = self.last_ticket;
         self.last_ticket += 1;
-        let session = self.sessions.entry(home).or_insert_with(|| Session {
+        let session = self.sessions.all.entry(home).or_insert_with(|| Session {
             void_up_to,
+            used_at: now,
             ..Session::default()
         });
         session.renewed_at = now;
+        session.awaited_since.get_or_insert(now);
         let with_ticket = |hash| (hash, self.slots.get(&hash).map_or(0, |slot| slot.ticket));
         LeaseCall {
             home,
@@ -302,6 +316,7 @@ impl Holder {
                 applied: session.applied,
             },
             ticket: self.last_ticket,
+            is_lasting: true,
             sent: now,
             slots: hashes.into_iter().map(with_ticket).collect(),
         }
@@ -309,108 +324,118 @@ impl Holder {
 
     /// A call has ended. `None`: the home has refused it, or has not replied.
     pub fn on_reply(&mut self, call: &LeaseCall, reply: Option<Renewed>, bytes_max: usize) {
-        let reply = reply.filter(|reply| self.renew(call, reply));
+        let reply = self.renew(call, reply);
         let (session, grants) =
             reply.map_or_else(Default::default, |reply| (reply.session, reply.grants));
         let mut grants = grants.into_iter();
         for &(hash, ticket) in &call.slots {
-            let granted = grants.next().flatten().map(|granted| Granted {
-                is_long: granted.is_long && self.bytes < bytes_max / 2,
-                ..granted
-            });
-            let Some(slot) = self
-                .slots
-                .get_mut(&hash)
-                .filter(|slot| slot.ticket == ticket)
-            else {
+            let granted = grants.next().flatten();
+            let Some(slot) = self.slots.get_mut(&hash).filter(|of| of.ticket == ticket) else {
                 continue;
             };
             self.bytes -= slot.bytes();
-            let is_added =
-                granted.is_some_and(|granted| slot.add((call.home, session), granted, self.need));
+            let is_added = granted.is_some_and(|granted| slot.add((call.home, session), granted));
             self.bytes += slot.bytes();
-            if !is_added || self.bytes > bytes_max {
-                self.remove(hash);
+            if !call.is_lasting {
+                slot.until = slot.until.min(call.sent + TIMED_GRANT_AT_HOLDER);
+            }
+            if !is_added || !self.has_room(0, bytes_max) {
+                self.lose(hash);
             }
         }
     }
 
-    /// Prolongs a session, and applies its recalls in the same step. Returns whether the reply is valid.
-    fn renew(&mut self, call: &LeaseCall, reply: &Renewed) -> bool {
-        let Some(session) = self
-            .sessions
-            .get_mut(&call.home)
-            .filter(|of| call.ticket > of.void_up_to)
-        else {
-            return false;
+    /// Prolongs a session, and applies its recalls in the same step. Returns the reply if it is valid.
+    fn renew(&mut self, call: &LeaseCall, reply: Option<Renewed>) -> Option<Renewed> {
+        let session = self.sessions.all.get_mut(&call.home);
+        let session = session.filter(|of| call.ticket > of.void_up_to)?;
+        session.awaited_since = None;
+        let Some(reply) = reply else {
+            if session.until <= call.sent {
+                // Its keys are to be leased from other homes.
+                self.end_session(call.home);
+            }
+            return None;
         };
-        let is_new = session.id.replace(reply.session) != Some(reply.session);
-        if is_new {
+        if session.id.replace(reply.session) != Some(reply.session) {
             session.until = Uptime::ZERO;
             session.applied = 0;
+            self.is_tidy = false;
         }
         // Counted from the reply, a late one would revive a session that the home has waited out.
         session.until = session.until.max(call.sent + SESSION_AT_HOLDER);
-        if reply.grants.iter().any(Option::is_some) {
-            session.warm_until = session.warm_until.max(call.sent + WARM_FOR);
-        }
         let applied = session.applied;
-        session.applied = reply
-            .recalls
-            .last()
-            .map_or(0, |(number, _)| *number)
-            .max(applied);
+        let last = reply.recalls.last().map_or(0, |(number, _)| *number);
+        session.applied = last.max(applied);
         for &(_, hash) in reply.recalls.iter().filter(|(number, _)| *number > applied) {
             // The grants in this reply are newer than its recalls.
-            if self
-                .slots
-                .get(&hash)
-                .is_some_and(|slot| !call.slots.contains(&(hash, slot.ticket)))
-            {
-                self.remove(hash);
+            let slot = self.slots.get(&hash);
+            if slot.is_some_and(|slot| !call.slots.contains(&(hash, slot.ticket))) {
+                self.on_recall(call.home, hash);
             }
         }
-        true
+        Some(reply)
     }
 
     /// A home has recalled a key.
-    pub fn on_recall(&mut self, key_hash: u64) {
-        if self.slots.contains_key(&key_hash) {
-            self.payoff.on_recall();
+    pub fn on_recall(&mut self, home: NodeTag, key_hash: u64) {
+        if self.has_asked(home, key_hash) {
+            self.lose(key_hash);
+        }
+    }
+
+    fn lose(&mut self, key_hash: u64) {
+        if let Some(slot) = self.slots.get(&key_hash) {
+            self.payoff.on_loss(key_hash, slot.earnings);
             self.remove(key_hash);
         }
     }
 
-    /// Drops the cached value of a key, or its slot.
-    pub fn remove(&mut self, key_hash: u64) {
-        if let Some(slot) = self.slots.remove(&key_hash) {
-            self.bytes -= slot.bytes();
-        }
+    /// Drops the cached value of a key, or its slot. Returns the homes that were asked for it.
+    pub fn remove(&mut self, key_hash: u64) -> HomeList {
+        self.slots
+            .remove(&key_hash)
+            .map_or_else(HomeList::new, |slot| {
+                self.bytes -= slot.bytes();
+                slot.asked
+            })
     }
 
     /// Ends the session with a home, and with it all its grants.
     pub fn end_session(&mut self, home: NodeTag) {
-        self.sessions.remove(&home);
+        self.is_tidy &= self.sessions.all.remove(&home).is_none();
     }
 
     /// Drops everything. Returns the homes and their sessions.
     pub fn end_all(&mut self) -> Vec<(NodeTag, u64)> {
         self.slots = ByKeyHash::default();
         self.bytes = 0;
-        let sessions = std::mem::take(&mut self.sessions).into_iter();
+        let sessions = std::mem::take(&mut self.sessions).all.into_iter();
         sessions
             .filter_map(|(home, session)| Some((home, session.id?)))
             .collect()
     }
 
-    /// Frees what has run out.
-    pub fn sweep(&mut self, now: Uptime) {
-        self.sessions
-            .retain(|_, session| now < session.renewed_at + GRANT_AT_HOLDER);
+    /// Whether something has found no room since the last call.
+    pub fn take_lack_of_room(&mut self) -> bool {
+        std::mem::take(&mut self.lacks_room)
+    }
+
+    /// Frees what is of no use any more. If memory is short, also about a quarter of the rest: what was read longest ago.
+    pub fn sweep(&mut self, now: Uptime, is_short: bool) {
+        let has_ended = self.sessions.sweep(now);
+        if self.is_tidy && !has_ended && !is_short {
+            return;
+        }
+        let times = self.slots.values().map(|slot| slot.used_at);
+        let evicted = oldest_quarter(times).filter(|_| is_short);
+        self.is_tidy = true;
         self.slots.retain(|_, slot| {
-            // A session that has only lapsed can be renewed.
-            let stays = now < slot.until && slot.has_sessions(&self.sessions, Uptime::ZERO);
+            let stays = slot.lasts(self.need, now)
+                && valid_until(slot, &self.sessions).is_some()
+                && Some(slot.used_at) > evicted;
             self.bytes -= if stays { 0 } else { slot.bytes() };
+            self.is_tidy &= !stays || slot.lasts(self.need, Uptime::MAX - SESSION_AT_HOLDER);
             stays
         });
         self.slots.shrink_to(2 * self.slots.len());
@@ -424,7 +449,7 @@ impl Holder {
     /// Whether the holder has no sessions and no cached values.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.sessions.is_empty() && self.slots.is_empty()
+        self.sessions.all.is_empty() && self.slots.is_empty()
     }
 
     /// About how much memory the cached values take.
@@ -432,83 +457,23 @@ impl Holder {
     pub const fn bytes(&self) -> usize {
         self.bytes
     }
-}
 
-impl Session {
-    fn is_warm(&self, now: Uptime) -> bool {
-        now < self.warm_until.min(self.until)
-    }
-
-    /// Whether a renewal is due. If so, the next one is not due for a moment.
-    fn take_turn(&mut self, now: Uptime) -> bool {
-        let is_due =
-            self.until < now + SESSION_AT_HOLDER / 2 && now >= self.renewed_at + RENEWAL_GAP;
-        if is_due {
-            self.renewed_at = now;
-        }
-        is_due
+    const fn has_room(&mut self, bytes: usize, bytes_max: usize) -> bool {
+        let has_room = self.bytes + bytes <= bytes_max;
+        self.lacks_room |= !has_room;
+        has_room
     }
 }
 
-impl Slot {
-    /// The size of a slot, with its entry in the table and the headers of its allocations.
-    const BYTES: usize = size_of::<Self>() + 64;
-
-    fn bytes(&self) -> usize {
-        let value = self.state.value.as_ref().map_or(0, Bytes::len);
-        Self::BYTES + self.key.len() + value
-    }
-
-    /// Adds a grant, unless it is for another state than those before: a state that too few homes hold may never be decided.
-    fn add(&mut self, grant: (NodeTag, u64), granted: Granted, need: usize) -> bool {
-        if self.is_from(grant.0) || (!self.grants.is_empty() && self.state.held != granted.held) {
-            return false;
-        }
-        self.state = Granted {
-            held: granted.held,
-            is_long: granted.is_long && (self.grants.is_empty() || self.state.is_long),
-            value: granted.value.or_else(|| self.state.value.take()),
-        };
-        self.grants.push(grant);
-        if self.grants.len() == need {
-            self.until = self.asked_at
-                + GRANT_AT_HOLDER
-                    * if self.state.is_long {
-                        LONG_GRANT_FACTOR
-                    } else {
-                        1
-                    };
-        }
-        true
-    }
-
-    fn is_valid(&self, sessions: &BTreeMap<NodeTag, Session>, clock: Millis, now: Uptime) -> bool {
-        !self.time_to_live(clock).is_zero() && self.has_sessions(sessions, now)
-    }
-
-    fn has_sessions(&self, sessions: &BTreeMap<NodeTag, Session>, now: Uptime) -> bool {
-        self.grants.iter().all(|(home, id)| {
-            sessions
-                .get(home)
-                .is_some_and(|of| of.id == Some(*id) && now < of.until)
-        })
-    }
-
-    fn is_from(&self, home: NodeTag) -> bool {
-        self.grants.iter().any(|(of, _)| *of == home)
-    }
-
-    /// For how long the expiry of its value allows hits.
-    fn time_to_live(&self, clock: Millis) -> Duration {
-        let left = |at: Millis| {
-            Duration::from_millis(at.0.saturating_sub(clock.0)).saturating_sub(EXPIRY_MARGIN)
-        };
-        self.state
-            .held
-            .and_then(|held| held.expires_at)
-            .map_or(Duration::MAX, left)
-    }
+/// Until when the sessions of a slot's grants count, unless they are renewed. `None`: one has ended.
+fn valid_until(slot: &Slot, sessions: &HeldSessions) -> Option<Uptime> {
+    let mut grants = slot.grants.iter();
+    grants.try_fold(Uptime::MAX, |until, grant| {
+        Some(until.min(sessions.of(*grant)?.until))
+    })
 }
 
 /// A partition that moves away and back takes more.
 const EPOCHS_SKIPPED_MAX: u64 = 3;
+/// One value may take this part of the memory for cached values.
+const VALUE_SHARE: usize = 4;

@@ -1,9 +1,9 @@
 //! Read leases: a node answers repeated reads of a key from its own memory, and keeps the promise of `quorum`.
 //!
 //! A *holder* caches the value of a key when a majority of the homes, and at least r, have *granted* it the same state. A
-//! hit is therefore a quorum read whose replies are still true. Grants last long, but count only within a short *session*
-//! between the holder and the home, which one message renews for all of them (Yin, Alvisi, Dahlin, Lin, *Volume Leases for
-//! Consistency in Large-Scale Systems*, 1999).
+//! hit is therefore a quorum read whose replies are still true. A grant lasts until it is recalled, but counts only within a
+//! short *session* between the holder and the home, which one message renews for all of them (Yin, Alvisi, Dahlin, Lin,
+//! *Volume Leases for Consistency in Large-Scale Systems*, 1999).
 //!
 //! Between homes, a session grants all keys at once: see `standing`.
 //!
@@ -23,6 +23,26 @@
 //! and this home has recalled it. A transaction waits in the same way after it has locked its keys, and so before it
 //! commits.
 //!
+//! # A holder that sleeps
+//!
+//! A session that is not renewed *lapses*. The holder then serves nothing, so a recall is not open: no writer waits, and
+//! nothing is sent. The home queues it, and the reply to the next renewal carries all that are queued. A home may also forget a
+//! lapsed session, or end any. The next one then has another ID, and the grants of the old one never count again.
+//!
+//! # A holder's own writes
+//!
+//! A write can ask for a lease on its own state, and gets it even while recalls are open. That is safe because the holder
+//! uses it only once the write is acknowledged, and so after those recalls have closed. If a home holds another state by then,
+//! there is no lease.
+//!
+//! A holder drops its cached value before it writes the key or asks for it again, and its request says so. The home then
+//! needs no recall. But a request can be late or arrive twice, so it *releases* only grants of calls with a lower ticket.
+//!
+//! # Transactions that only read
+//!
+//! These look up each key twice: before and after they run. If all hits of a key have shown one state, it had that state in
+//! between. So all keys had theirs at one moment.
+//!
 //! # Where quorums need not meet
 //!
 //! - *Stand-ins and restarted homes* know of no grants. If a request has replies from too few other homes, it waits until the
@@ -35,17 +55,19 @@
 //! - *Expiry.* A cached value stops being served shortly before it expires. If a clock that is further ahead reaches a
 //!   home, it recalls the key.
 
+mod copy;
 pub(super) mod delays;
 mod grantor;
 mod holder;
 mod payoff;
+mod sessions;
 mod standing;
 
 use std::time::Duration;
 
-pub use grantor::{Grantor, RecallPush};
+pub use grantor::{GrantRequest, Grantor, RecallPush};
 pub use holder::{Holder, LeaseCall, LeaseHit, Lookup};
-pub use payoff::Wish;
+pub use payoff::KeyUse;
 pub use standing::{
     GrantScope, MarkTally, Settlement, StandingCall, StandingGrantor, StandingHolder, StandingPush,
     StandingState, has_standing_grants,
@@ -68,13 +90,12 @@ pub(crate) const EXPIRY_MARGIN: Duration = Duration::from_millis(500);
 /// In place of a key hash: the recalls of whole sessions.
 pub const ALL_KEYS: u64 = 0;
 
-const GRANT_AT_HOME: Duration = Duration::from_secs(60);
-const GRANT_AT_HOLDER: Duration = Duration::from_secs(50);
-/// While less than half of the memory for leases is used, grants last so many times as long.
-const LONG_GRANT_FACTOR: u32 = 10;
+/// A session that has lapsed for so long is forgotten: its holder is probably gone.
+const SLEEP_MAX: Duration = Duration::from_secs(60 * 60);
+/// A home before wire version 16 remembers a grant for at least 60 s.
+const TIMED_GRANT_AT_HOLDER: Duration = Duration::from_secs(50);
 
-/// At most 16 calls a second for cached values and as many for standing grants, whatever the size of the ring.
-const WARM_SESSIONS: usize = 2;
+/// For so long at most, sessions are renewed although nothing is read.
 const WARM_FOR: Duration = Duration::from_secs(2);
 /// A renewal without a reply is repeated after this time.
 const RENEWAL_GAP: Duration = Duration::from_millis(50);
@@ -110,6 +131,13 @@ pub fn as_granted(held: Summary, clock: Millis) -> Summary {
         value_bytes: None,
         kind: Kind::String,
     }
+}
+
+/// About a quarter of these are no greater than the result, judged by the first thousand.
+fn oldest_quarter<T: Ord + Copy>(all: impl Iterator<Item = T>) -> Option<T> {
+    let mut some = Vec::from_iter(all.take(1_000));
+    some.sort_unstable();
+    some.get(some.len() / 4).copied()
 }
 
 #[cfg(test)]

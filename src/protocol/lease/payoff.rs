@@ -1,190 +1,270 @@
-//! Which reads ask for a lease: repeated ones, for as long as hits make up for grants, recalls and renewals.
+//! Which reads and writes of a node take a lease.
 //!
-//! A grant is charged when it is requested, so one that is never used stays a loss. While leases do not pay, none is taken.
-//! The account is then kept for the leases that would have been, from the states that repeated reads find.
+//! 1. *The key must be likely to be read again.* After a second read it is, and after two writes in a row it is not. Otherwise
+//!    its kind decides: at least one in four of such reads, or of such writes, must have been followed by a read.
+//! 2. *Its leases must have paid.* After each one that has not, the key goes without for twice as many requests.
+//! 3. *So must those of its kind.* Keys whose last lease has not paid, or that have changed between two reads, are *doubted*. They
+//!    have an account of their own, so they cannot spoil it for the others.
+//!
+//! No rule depends on the time.
 
-use std::time::Duration;
-
-use super::{Uptime, WARM_FOR};
 use quorate_core::model::Stamp;
+use quorate_core::wire::GrantWish;
 
-/// What a read asks of the homes.
+/// What a request without a cached value does with a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wish {
-    /// A lease if the key exists. One that is missing at its first read is usually about to be written.
-    Live,
-    /// A lease in any case.
-    Any,
-    /// A lease in any case, together with the value, which the read itself does not fetch.
-    Value,
+pub enum KeyUse {
+    /// A plain read, which fetches the value by itself.
+    Read,
+    /// A read by a script or a transaction.
+    JointRead,
+    /// A plain write, which knows the value.
+    Write,
+    /// An update that has ended.
+    Update,
 }
 
-/// How well the leases of a node have paid lately.
-#[derive(Debug)]
-pub(super) struct Payoff {
-    /// What all leases have saved. They are taken while this is positive.
-    balance: i32,
-    /// What it would save to take them at the first read instead of the second.
-    first_balance: i32,
-    /// The renewals up to this time are charged.
-    charged_until: Uptime,
-    /// By key hash. Empty until the first read.
-    recent: Vec<RecentRead>,
-    draw: u32,
-}
-
-/// A key that was read without a cached value.
-#[derive(Debug, Clone, Copy, Default)]
-struct RecentRead {
-    hash: u64,
-    /// In seconds of uptime: a read before this time repeats the last one.
-    until: u32,
-    is_repeated: bool,
-    /// Some bits of the state that a lease would hold.
-    state: Option<u8>,
-}
-
-impl Default for Payoff {
-    fn default() -> Self {
-        Self {
-            balance: BALANCE_MAX,
-            first_balance: -FIRST_BALANCE_MAX,
-            charged_until: Uptime::ZERO,
-            recent: Vec::new(),
-            draw: 0,
+impl KeyUse {
+    /// What the homes are asked for.
+    pub(super) const fn wish(self) -> GrantWish {
+        match self {
+            Self::Read => GrantWish::Read(0),
+            Self::JointRead | Self::Update => GrantWish::Read(FETCHED_BYTES_MAX),
+            Self::Write => GrantWish::Written,
         }
     }
+
+    const fn is_write(self) -> bool {
+        matches!(self, Self::Write | Self::Update)
+    }
+}
+
+/// What a lease has earned, and whose account that goes to.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Earnings {
+    /// `None`: no rule has asked for the lease.
+    kind: Option<u8>,
+    /// The key is doubted.
+    pub(super) is_doubted: bool,
+    pub(super) hits: u16,
+    /// The hits that it needs beyond the usual ones, because its value was fetched only for them.
+    pub(super) debt: u16,
+}
+
+/// What a node remembers of its keys and their leases.
+#[derive(Debug, Default)]
+pub(super) struct Payoff {
+    /// Both are empty until the first request.
+    kinds: Vec<KindAccount>,
+    /// Each place holds the two keys that were used last, the later one first.
+    recent: Vec<[RecentKey; 2]>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct KindAccount {
+    /// After reads and after writes: positive if reads follow often enough.
+    reuse: [i16; 2],
+    /// What the leases of the other keys have saved, and what those of doubted keys have.
+    balance: [i16; 2],
+}
+
+/// A key that was used lately. Others can take its place at any time.
+#[derive(Debug, Clone, Copy, Default)]
+struct RecentKey {
+    /// Some bits of its hash; 0: the place is empty.
+    tag: u16,
+    /// After reads and after writes: no read has followed yet.
+    is_unread: [bool; 2],
+    /// How many leases in a row have not paid.
+    losses: u8,
+    /// How many more requests take no lease.
+    pause: u8,
+    /// Some bits of the state that its last read has found; 0: none is known.
+    state: u8,
 }
 
 impl Payoff {
-    pub(super) const fn pays(&self) -> bool {
-        self.balance > 0
-    }
-
-    /// A cached value has answered a read. `is_second_read`: only a lease from the first read could do that.
-    pub(super) fn on_hit(&mut self, is_second_read: bool, now: Uptime) {
-        self.charge_renewals(now);
-        self.add(HIT);
-        if is_second_read {
-            self.add_to_first(SECOND_READ);
+    /// Notes a request. Returns the earnings to begin with, if it is to take a lease.
+    pub(super) fn wish(&mut self, key: &[u8], key_hash: u64, usage: KeyUse) -> Option<Earnings> {
+        let kind = kind_of(key);
+        let is_known = self.remember(key_hash);
+        let recent = &mut self.recent[place_of(key_hash)][0];
+        let account = &mut self.kinds[usize::from(kind)];
+        if usage.is_write() {
+            recent.state = 0;
         }
-    }
-
-    pub(super) fn on_recall(&mut self) {
-        self.add(-RECALL);
-    }
-
-    /// What a read without a cached value asks for.
-    pub(super) fn wish(&mut self, key_hash: u64, now: Uptime) -> Option<Wish> {
-        self.recent.resize(RECENT_READS, RecentRead::default());
-        let second = u32::try_from(now.as_secs()).unwrap_or(u32::MAX);
-        let before = self.recent[place_of(key_hash)];
-        let is_recent = second < before.until;
-        let read = RecentRead {
-            hash: key_hash,
-            until: second.saturating_add(RECENT_FOR_SECONDS),
-            ..RecentRead::default()
+        let is_expected = if !usage.is_write() && is_known {
+            account.on_read(recent);
+            true
+        } else if std::mem::replace(&mut recent.is_unread[usize::from(usage.is_write())], true) {
+            false
+        } else {
+            let reuse = &mut account.reuse[usize::from(usage.is_write())];
+            *reuse = (*reuse - 1).max(REUSE_MIN);
+            // Most updates are of queues and counters, so a read must have followed one first.
+            *reuse >= i16::from(usage == KeyUse::Update) * REUSE_AT_FIRST[1]
         };
-        if !is_recent || before.hash != key_hash {
-            return self.wish_at_first(read, is_recent);
+        if !is_expected {
+            return None;
         }
-        if !before.is_repeated {
-            self.add_to_first(SECOND_READ);
+        let is_doubted = recent.losses > 0;
+        if recent.pause > 0 || account.balance[usize::from(is_doubted)] <= 0 {
+            recent.pause = recent.pause.saturating_sub(1);
+            account.add(false, RETRY);
+            account.add(true, RETRY);
+            return None;
         }
-        let pays = self.pays();
-        let state = before.state.filter(|_| !pays);
-        self.recent[place_of(key_hash)] = RecentRead {
-            is_repeated: true,
-            state,
-            ..read
-        };
-        self.charge_renewals(now);
-        if state.is_none() {
-            self.add(-GRANT);
-        }
-        pays.then_some(Wish::Any)
-    }
-
-    fn wish_at_first(&mut self, read: RecentRead, is_place_taken: bool) -> Option<Wish> {
-        // Steps of the golden ratio fall into no rhythm with a client's loop.
-        self.draw = self.draw.wrapping_add(0x9e37_79b9);
-        let is_remembered = !is_place_taken || self.draw < u32::MAX / REPLACED_ONE_IN;
-        if is_remembered {
-            self.recent[place_of(read.hash)] = read;
-        }
-        let is_leased = self.pays() && self.first_balance > 0;
-        if is_leased {
-            self.add(-GRANT);
-        }
-        if is_remembered || is_leased {
-            self.add_to_first(-FIRST_READ);
-        }
-        is_leased.then_some(Wish::Live)
+        Some(Earnings {
+            kind: Some(kind),
+            is_doubted,
+            ..Earnings::default()
+        })
     }
 
     /// The homes have answered a read with this state.
     pub(super) fn on_found(&mut self, key_hash: u64, found: Option<Stamp>) {
-        if self.pays() {
-            return;
-        }
-        let is_repeated = |read: &&mut RecentRead| read.hash == key_hash && read.is_repeated;
-        let Some(read) = self.recent.get_mut(place_of(key_hash)).filter(is_repeated) else {
+        let mut both = self
+            .recent
+            .get_mut(place_of(key_hash))
+            .into_iter()
+            .flatten();
+        let Some(recent) = both.find(|recent| recent.tag == tag_of(key_hash)) else {
             return;
         };
         let time = found.map_or(0, |stamp| stamp.newest().hlc.0);
-        let state = time.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes()[0];
-        match read.state.replace(state) {
-            Some(before) if before == state => self.add(HIT),
-            Some(_) => self.add(-RECALL - GRANT),
-            None => {}
+        let state = time.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes()[0].max(1);
+        if ![0, state].contains(&std::mem::replace(&mut recent.state, state)) {
+            recent.losses = recent.losses.max(1);
         }
     }
 
-    /// Each use of a lease keeps its sessions renewed for a while.
-    fn charge_renewals(&mut self, now: Uptime) {
-        if now >= self.charged_until + RENEWALS_COST_ONE_IN {
-            let renewed_for = WARM_FOR.min(now - self.charged_until);
-            let cost = renewed_for.as_millis() / RENEWALS_COST_ONE_IN.as_millis();
-            self.add(-i32::try_from(cost).unwrap_or(BALANCE_MAX));
-            self.charged_until = now;
+    /// A cached value has answered a read.
+    pub(super) fn on_hit(&mut self, key: &[u8], key_hash: u64, earnings: &mut Earnings) {
+        earnings.hits = earnings.hits.saturating_add(1);
+        if let Some(kind) = earnings.kind.filter(|_| earnings.hits <= HITS_COUNTED) {
+            self.kinds[usize::from(kind)].add(earnings.is_doubted, HIT);
+        }
+        let has_paid = earnings.hits == HITS_TO_PAY.saturating_add(earnings.debt);
+        if earnings.hits == 1 || has_paid {
+            self.remember(key_hash);
+            let recent = &mut self.recent[place_of(key_hash)][0];
+            self.kinds[usize::from(kind_of(key))].on_read(recent);
+            if has_paid {
+                recent.losses = 0;
+                recent.state = 0;
+            }
         }
     }
 
-    fn add(&mut self, saved: i32) {
-        self.balance = (self.balance + saved).clamp(BALANCE_MIN, BALANCE_MAX);
+    /// A home has refused or recalled a lease.
+    pub(super) fn on_loss(&mut self, key_hash: u64, earnings: Earnings) {
+        if let Some(kind) = earnings.kind {
+            self.kinds[usize::from(kind)].add(earnings.is_doubted, -LOSS);
+        }
+        if earnings.hits < HITS_TO_PAY.saturating_add(earnings.debt) {
+            self.remember(key_hash);
+            let recent = &mut self.recent[place_of(key_hash)][0];
+            recent.pause = (1 << recent.losses) - 1;
+            recent.losses = LOSSES_MAX.min(recent.losses + 1);
+        }
     }
 
-    fn add_to_first(&mut self, saved: i32) {
-        self.first_balance =
-            (self.first_balance + saved).clamp(-FIRST_BALANCE_MAX, FIRST_BALANCE_MAX);
+    /// Makes a key the first of its place. Returns whether it was there.
+    fn remember(&mut self, key_hash: u64) -> bool {
+        if self.recent.is_empty() {
+            self.recent = vec![[RecentKey::default(); 2]; PLACES];
+            self.kinds = vec![KindAccount::NEW; usize::from(u8::MAX) + 1];
+        }
+        let tag = tag_of(key_hash);
+        let both = &mut self.recent[place_of(key_hash)];
+        if both[0].tag != tag {
+            both.swap(0, 1);
+        }
+        let recent = &mut both[0];
+        let is_known = recent.tag == tag;
+        if !is_known {
+            *recent = RecentKey {
+                tag,
+                ..RecentKey::default()
+            };
+        }
+        is_known
     }
 }
 
-fn place_of(key_hash: u64) -> usize {
-    (key_hash % RECENT_READS as u64) as usize
+impl KindAccount {
+    const NEW: Self = Self {
+        reuse: REUSE_AT_FIRST,
+        balance: [BALANCE_MAX; 2],
+    };
+
+    fn on_read(&mut self, recent: &mut RecentKey) {
+        let were_unread = std::mem::take(&mut recent.is_unread);
+        for (reuse, was_unread) in self.reuse.iter_mut().zip(were_unread) {
+            *reuse = (*reuse + REUSED_ONE_IN * i16::from(was_unread)).min(REUSE_MAX);
+        }
+    }
+
+    fn add(&mut self, is_doubted: bool, saved: i16) {
+        let balance = &mut self.balance[usize::from(is_doubted)];
+        *balance = (*balance + saved).clamp(BALANCE_MIN, BALANCE_MAX);
+    }
 }
+
+/// The kind of a key is a hash of its first words. The last part, and any that looks like an ID, is no word: `user:17:name` and
+/// `user:ann` are both of the kind `user`.
+fn kind_of(key: &[u8]) -> u8 {
+    let mut parts = key[..key.len().min(PREFIX_BYTES)].split(|byte| !byte.is_ascii_alphanumeric());
+    parts.next_back();
+    let is_word = |part: &&[u8]| match part {
+        [first, rest @ ..] if first.is_ascii_alphabetic() => {
+            rest.iter().all(u8::is_ascii_lowercase) || part.iter().all(u8::is_ascii_uppercase)
+        }
+        _ => false,
+    };
+    let letters = parts.filter(is_word).take(WORDS_MAX).flatten();
+    let hash = letters.fold(0_u32, |hash, letter| {
+        (hash ^ u32::from(*letter)).wrapping_mul(0x9e37_79b1)
+    });
+    hash.to_be_bytes()[0]
+}
+
+fn tag_of(key_hash: u64) -> u16 {
+    let [.., high, low, _, _] = key_hash.to_be_bytes();
+    u16::from_be_bytes([high, low]).max(1)
+}
+
+const fn place_of(key_hash: u64) -> usize {
+    (key_hash % PLACES as u64) as usize
+}
+
+/// The table takes 512 KiB.
+const PLACES: usize = 1 << 15;
+/// From this length on, a command costs what it touches, and so must the lease that follows it.
+const FETCHED_BYTES_MAX: u32 = 8 * 1024;
+const PREFIX_BYTES: usize = 64;
+const WORDS_MAX: usize = 4;
+
+/// An early lease costs one call that nobody waits for. A second read without it costs two, and a round trip.
+const REUSED_ONE_IN: i16 = 4;
+/// Enough for the reads of an application's first request.
+const REUSE_AT_FIRST: [i16; 2] = [128, 8];
+const REUSE_MIN: i16 = -32;
+const REUSE_MAX: i16 = 1_024;
 
 /// A hit saves a call to one home.
-const HIT: i32 = 16;
-/// A grant costs a call to a second home.
-const GRANT: i32 = 16;
-/// A recall costs calls from two homes, which often share their frames with others, and it delays the writer.
-const RECALL: i32 = 24;
-/// Renewals are 16 calls a second. No client waits for them, so each costs half of what a hit saves.
-const RENEWALS_COST_ONE_IN: Duration = Duration::from_millis(8);
-const BALANCE_MAX: i32 = 256 * HIT;
-const BALANCE_MIN: i32 = -32 * HIT;
-
-/// Leases are taken at the first read while more than three keys in four are read again.
-const FIRST_READ: i32 = 3;
-const SECOND_READ: i32 = 4;
-const FIRST_BALANCE_MAX: i32 = 256;
-
-/// The table takes 128 KiB.
-const RECENT_READS: usize = 8_192;
-const RECENT_FOR_SECONDS: u32 = 10;
-/// If more keys are read than the table has places, some stay long enough to show whether keys are read again.
-const REPLACED_ONE_IN: u32 = 16;
+const HIT: i16 = 64;
+/// A lost lease has cost a call to a second home and the recalls of two, and it has delayed a writer.
+const LOSS: i16 = 5 * HIT / 2;
+/// What a request without a lease adds, so that one or two in a hundred try again.
+const RETRY: i16 = 1;
+const HITS_TO_PAY: u16 = 3;
+/// Otherwise one key that never changes would pay for any number of losses.
+const HITS_COUNTED: u16 = 8;
+const BALANCE_MIN: i16 = -32 * HIT;
+const BALANCE_MAX: i16 = 256 * HIT;
+/// A key that keeps changing takes a lease at one request in 128.
+const LOSSES_MAX: u8 = 7;
 
 #[cfg(test)]
 mod tests {
@@ -196,133 +276,137 @@ mod tests {
     use super::*;
 
     /// A node whose leases are always granted.
+    #[derive(Default)]
     struct Reader {
         payoff: Payoff,
-        /// The leased keys, and whether a hit would be their second read.
-        leased: BTreeMap<u64, bool>,
+        leased: BTreeMap<u64, Earnings>,
         writes: BTreeMap<u64, u64>,
-        now: Uptime,
+        grants: u64,
         drawn: u64,
     }
 
-    /// How many of 1,000 reads have taken a lease, and how many were hits.
-    #[derive(Debug, Default, PartialEq, Eq)]
-    struct Shares {
-        grants: u64,
-        hits: u64,
+    fn hash(of: impl std::hash::Hash) -> u64 {
+        BuildHasherDefault::<DefaultHasher>::default().hash_one(of)
     }
 
     impl Reader {
-        fn new() -> Self {
-            Self {
-                payoff: Payoff::default(),
-                leased: BTreeMap::new(),
-                writes: BTreeMap::new(),
-                now: Uptime::ZERO,
-                drawn: 0,
+        /// Returns whether it was a hit.
+        fn read(&mut self, key: &str) -> bool {
+            if let Some(earnings) = self.leased.get_mut(&hash(key)) {
+                self.payoff.on_hit(key.as_bytes(), hash(key), earnings);
+                return true;
             }
-        }
-
-        /// Reads random keys at this interval, while other nodes write `writes_percent` as often.
-        fn run(&mut self, reads: u64, keys: u64, writes_percent: u64, gap: Duration) -> Shares {
-            let mut counted = Shares::default();
-            for _ in 0..reads {
-                self.now += gap;
-                if self.below(100) < writes_percent {
-                    let key = self.below(keys);
-                    self.write(key);
-                }
-                let key = self.below(keys);
-                self.read(key, &mut counted);
-            }
-            Shares {
-                grants: 1_000 * counted.grants / reads,
-                hits: 1_000 * counted.hits / reads,
-            }
-        }
-
-        fn below(&mut self, bound: u64) -> u64 {
-            self.drawn += 1;
-            BuildHasherDefault::<DefaultHasher>::default().hash_one(self.drawn) % bound
-        }
-
-        fn write(&mut self, key: u64) {
-            *self.writes.entry(key).or_default() += 1;
-            if self.leased.remove(&key).is_some() {
-                self.payoff.on_recall();
-            }
-        }
-
-        fn read(&mut self, key: u64, counted: &mut Shares) {
-            if let Some(is_second_read) = self.leased.get_mut(&key) {
-                counted.hits += 1;
-                return self.payoff.on_hit(std::mem::take(is_second_read), self.now);
-            }
-            if let Some(wish) = self.payoff.wish(key, self.now) {
-                counted.grants += 1;
-                self.leased.insert(key, wish == Wish::Live);
-            }
+            self.ask(key, KeyUse::Read);
             let version = Version {
-                hlc: HlcTime(self.writes.get(&key).copied().unwrap_or(0)),
+                hlc: HlcTime(self.writes.get(&hash(key)).copied().unwrap_or(0)),
                 ..Version::default()
             };
-            self.payoff.on_found(key, Some(Stamp::fresh(version)));
+            self.payoff.on_found(hash(key), Some(Stamp::fresh(version)));
+            false
         }
-    }
 
-    const QUICK: Duration = Duration::from_micros(50);
-
-    #[test]
-    fn the_second_read_within_a_short_time_takes_the_lease() {
-        let mut payoff = Payoff::default();
-        let wishes = [0, 1, 20, 21].map(|second| payoff.wish(7, Duration::from_secs(second)));
-        assert_eq!(wishes, [None, Some(Wish::Any), None, Some(Wish::Any)]);
-    }
-
-    #[test]
-    fn the_first_read_takes_the_lease_only_while_most_keys_are_read_again() {
-        let mut reader = Reader::new();
-        let mut hits_of = |keys: std::ops::Range<u64>, reads| {
-            let mut counted = Shares::default();
-            for key in keys.flat_map(|key| std::iter::repeat_n(key, reads)) {
-                reader.read(key, &mut counted);
+        fn ask(&mut self, key: &str, usage: KeyUse) {
+            self.leased.remove(&hash(key));
+            if let Some(earnings) = self.payoff.wish(key.as_bytes(), hash(key), usage) {
+                self.grants += 1;
+                self.leased.insert(hash(key), earnings);
             }
-            counted
+        }
+
+        fn written_elsewhere(&mut self, key: &str) {
+            *self.writes.entry(hash(key)).or_default() += 1;
+            if let Some(earnings) = self.leased.remove(&hash(key)) {
+                self.payoff.on_loss(hash(key), earnings);
+            }
+        }
+
+        fn any(&mut self, keys: u64) -> String {
+            self.drawn += 1;
+            format!("key:{}", hash(self.drawn) % keys)
+        }
+    }
+
+    #[test]
+    fn ids_and_last_parts_make_no_kind() {
+        let kind = |key: &str| kind_of(key.as_bytes());
+        for key in ["user:ann", "user:17:name", "user_9f3a:aBcD-x", "user::"] {
+            assert_eq!(kind(key), kind("user:1"), "{key}");
+        }
+        for key in ["user", "User:1", "USER:1", "user:posts:1", "users:1", ""] {
+            assert_ne!(kind(key), kind("user:1"), "{key}");
+        }
+    }
+
+    #[test]
+    fn a_first_use_takes_a_lease_only_where_reads_follow() {
+        for usage in [KeyUse::Read, KeyUse::Write] {
+            let mut reader = Reader::default();
+            for number in 0..10_000 {
+                reader.ask(&format!("once:{number}"), usage);
+                reader.ask(&format!("again:{number}"), usage);
+                assert!(reader.read(&format!("again:{number}")), "{number}");
+            }
+            assert!(reader.grants < 10_200, "{}", reader.grants);
+            // The reads of such keys show that things have changed.
+            let hits = Vec::from_iter((10_000..10_050).map(|number| {
+                reader.ask(&format!("once:{number}"), usage);
+                reader.read(&format!("once:{number}"))
+            }));
+            assert!(!hits[0] && hits[49], "{hits:?}");
+        }
+    }
+
+    #[test]
+    fn a_second_read_takes_a_lease_among_keys_that_are_read_once() {
+        let mut reader = Reader::default();
+        let hits = [0, 1, 2].map(|round| {
+            (0..1_000).for_each(|number| _ = reader.read(&format!("key:{round}:{number}")));
+            reader.read("key:twice")
+        });
+        assert_eq!(hits, [false, false, true]);
+    }
+
+    #[test]
+    fn busy_keys_take_few_leases_and_leave_the_others_theirs() {
+        for busy in [1, 50, 1_000] {
+            let mut reader = Reader::default();
+            let run = |reader: &mut Reader, reads: u64| {
+                for _ in 0..reads {
+                    let key = reader.any(busy);
+                    reader.read(&key);
+                    reader.written_elsewhere(&key);
+                }
+            };
+            run(&mut reader, 10_000);
+            reader.grants = 0;
+            run(&mut reader, 10_000);
+            assert!(reader.grants < 300, "{busy}: {}", reader.grants);
+            for number in 0..100 {
+                let key = format!("key:calm{number}");
+                run(&mut reader, 10);
+                assert!([0; 3].map(|_| reader.read(&key))[2], "{busy}: {key}");
+            }
+        }
+    }
+
+    #[test]
+    fn leases_end_under_many_writes_and_return_afterwards() {
+        let mut reader = Reader::default();
+        let mut run = |has_writes: bool| {
+            let before = reader.grants;
+            let hits = (0..200_000).filter(|_| {
+                let [read, written] = [0; 2].map(|_| reader.any(20_000));
+                if has_writes {
+                    reader.written_elsewhere(&written);
+                }
+                reader.read(&read)
+            });
+            (hits.count(), reader.grants - before)
         };
-        assert_eq!(hits_of(0..100, 5).hits, 300);
-        hits_of(100..1_000, 5);
-        assert_eq!(hits_of(1_000..1_100, 5).hits, 400);
-        assert!(hits_of(2_000..3_000, 1).grants < 100);
-    }
-
-    #[test]
-    fn a_load_that_gains_nothing_takes_hardly_any_lease_until_it_changes() {
-        for (keys, writes_percent) in [(1_000_000, 0), (100, 100), (10_000, 100)] {
-            let mut reader = Reader::new();
-            reader.run(20_000, keys, writes_percent, QUICK);
-            let wasted = reader.run(100_000, keys, writes_percent, QUICK);
-            assert!(wasted.grants <= 10, "{keys} keys: {wasted:?}");
-            reader.run(500, 10, 0, QUICK);
-            assert_eq!(reader.run(1_000, 10, 0, QUICK).hits, 1_000, "{keys} keys");
-        }
-    }
-
-    #[test]
-    fn keys_that_are_read_much_more_than_written_are_cached() {
-        for (keys, writes_percent) in [(100, 5), (50_000, 0)] {
-            let mut reader = Reader::new();
-            reader.run(400_000, keys, writes_percent, QUICK);
-            let shares = reader.run(10_000, keys, writes_percent, QUICK);
-            assert!(shares.hits > 900, "{keys} keys: {shares:?}");
-        }
-    }
-
-    #[test]
-    fn rare_hits_do_not_make_up_for_the_renewals() {
-        for (gap_ms, pays) in [(1_000, false), (50, true)] {
-            let mut reader = Reader::new();
-            reader.run(1_000, 1, 0, Duration::from_millis(gap_ms));
-            assert_eq!(reader.payoff.pays(), pays, "{gap_ms} ms");
-        }
+        run(true);
+        let (_, grants) = run(true);
+        assert!(grants < 8_000, "{grants}");
+        let (hits, _) = run(false);
+        assert!(hits > 160_000, "{hits}");
     }
 }

@@ -2,8 +2,8 @@ use bytes::Bytes;
 
 use super::grantor::RECALLS_MAX;
 use super::*;
-use quorate_core::model::{HlcTime, Kind, Millis, NodeTag, Stamp, Summary, Version};
-use quorate_core::wire::{Granted, Renewed};
+use quorate_core::model::{Body, HlcTime, Kind, Millis, NodeTag, Stamp, Summary, Version};
+use quorate_core::wire::{GrantWish, Granted, Renewed};
 
 const KEY: u64 = 7;
 const HOLDER: NodeTag = NodeTag(9);
@@ -20,12 +20,31 @@ fn stamp(number: u64) -> Stamp {
     })
 }
 
+const fn request(session: u64, key_hash: u64) -> GrantRequest {
+    GrantRequest {
+        session,
+        ticket: 0,
+        key_hash,
+        expires_at: None,
+        is_writer: false,
+    }
+}
+
+/// Begins or renews the session of another holder.
+fn session_of(home: &mut Grantor, holder: u64, at: u64) -> Option<u64> {
+    let call = Holder::new(NodeTag(holder), 2).call(NodeTag(0), None, ms(at));
+    Some(
+        home.renew(NodeTag(holder), call.renewal, 0, ms(at))?
+            .session,
+    )
+}
+
 /// One holder and two homes. The tests carry the messages, with times in milliseconds.
 struct World {
     holder: Holder,
     homes: [Grantor; 2],
     stamps: [u64; 2],
-    is_long: bool,
+    wish: GrantWish,
     expires_at: Option<Millis>,
 }
 
@@ -37,7 +56,7 @@ impl World {
             holder: Holder::new(HOLDER, 2),
             homes: [1, 2].map(Grantor::new),
             stamps: [1, 1],
-            is_long: false,
+            wish: GrantWish::Nothing,
             expires_at: None,
         }
     }
@@ -50,8 +69,28 @@ impl World {
     }
 
     fn ask(&mut self, at: u64) -> [Exchange; 2] {
-        assert!(self.holder.reserve(b"key", KEY, Wish::Any, ms(at), ROOM));
+        self.reserve(GrantWish::Read(2), at);
         [0, 1].map(|home| self.call(home, Some(KEY), at))
+    }
+
+    fn reserve(&mut self, wish: GrantWish, at: u64) {
+        assert!(self.holder.reserve(b"key", KEY, wish, ms(at), ROOM));
+        let homes = || Some([NodeTag(0), NodeTag(1)].into());
+        assert!(self.holder.take_wish(b"key", KEY, homes).is_some());
+        self.wish = wish;
+    }
+
+    /// The holder writes a new state, and asks for a lease on it.
+    fn write(&mut self, number: u64, at: u64) {
+        self.reserve(GrantWish::Written, at);
+        let value = Body::Value(Bytes::from_static(b"v"));
+        assert!(self.holder.on_value(KEY, stamp(number), value, ROOM));
+        for home in [0, 1] {
+            self.stamps[home] = self.stamps[home].max(number);
+            self.homes[home].recall(KEY, ms(at));
+            let exchange = self.call(home, Some(KEY), at);
+            self.deliver(exchange);
+        }
     }
 
     fn call(&mut self, home: usize, key: Option<u64>, at: u64) -> Exchange {
@@ -64,11 +103,17 @@ impl World {
                 value_bytes: Some(1),
                 kind: Kind::String,
             };
-            let is_granted =
-                self.homes[home].grant(reply.session, key, self.expires_at, ms(at), ROOM);
+            let request = GrantRequest {
+                ticket: call.ticket,
+                expires_at: self.expires_at,
+                is_writer: self.wish == GrantWish::Written,
+                ..request(reply.session, key)
+            };
+            self.homes[home].release(reply.session, call.ticket, key, ms(at));
+            let is_granted = self.homes[home].grant(request, ms(at), ROOM);
             reply.grants.push(is_granted.then_some(Granted {
                 held: Some(held),
-                is_long: self.is_long,
+                is_long: true,
                 value: Some(Bytes::from_static(b"v")),
             }));
         }
@@ -91,7 +136,9 @@ impl World {
     fn push(&mut self, at: u64) {
         let push = self.homes[0].take_push(None).unwrap();
         match &push.hashes {
-            Some(hashes) => hashes.iter().for_each(|hash| self.holder.remove(*hash)),
+            Some(hashes) => hashes
+                .iter()
+                .for_each(|hash| self.holder.on_recall(NodeTag(0), *hash)),
             None => self.holder.end_session(NodeTag(0)),
         }
         self.homes[0].on_acknowledged(&push, ms(at));
@@ -121,8 +168,6 @@ fn a_cached_value_needs_all_its_grants_and_live_sessions() {
             .look_up(b"same hash", KEY, Millis(0), ms(1_001)),
         Lookup::Missing
     );
-    world.renew(50_000);
-    assert!(!world.hits(50_000));
 }
 
 #[test]
@@ -131,7 +176,7 @@ fn a_recall_that_overtakes_a_grant_voids_it() {
     let late = world.ask(0);
     world.homes[0].recall(KEY, ms(1));
     world.push(2);
-    assert!(world.holder.reserve(b"key", KEY, Wish::Any, ms(3), ROOM));
+    world.reserve(GrantWish::Read(0), 3);
     for exchange in late {
         world.deliver(exchange);
     }
@@ -185,8 +230,9 @@ fn a_new_session_voids_the_grants_of_its_home() {
 fn a_recall_stays_open_for_every_writer_until_the_session_of_its_time_ends() {
     let mut world = World::new().with_cached_value(0);
     assert_eq!(world.homes[0].recall(KEY, ms(10)), 1);
-    let (_, lost) = world.call(0, Some(KEY), 200);
-    assert_eq!(lost.unwrap().grants, [None]);
+    let other = session_of(&mut world.homes[0], 10, 200).unwrap();
+    assert!(!world.homes[0].grant(request(other, KEY), ms(200), ROOM));
+    let _lost = world.call(0, None, 200);
     assert_eq!(world.homes[0].recall(KEY, ms(210)), 0);
     assert_eq!(world.homes[0].open_until(KEY, ms(299)), Some(ms(300)));
     assert!(!world.homes[0].is_calm(Millis(0), ms(299)));
@@ -269,29 +315,151 @@ fn tables_are_bounded_and_empty_themselves() {
     let session = world.call(0, None, 1).1.unwrap().session;
     let home = &mut world.homes[0];
     let holder = &mut world.holder;
-    assert!(!home.grant(session, 8, None, ms(1), home.bytes()) && home.is_granted(KEY));
-    assert!(!holder.reserve(b"other", 8, Wish::Any, ms(1), holder.bytes()));
+    assert!(!home.grant(request(session, 8), ms(1), home.bytes()) && home.is_granted(KEY));
+    assert!(!holder.reserve(b"other", 8, GrantWish::Written, ms(1), holder.bytes()));
     for hash in (100..).take(RECALLS_MAX + 1) {
-        assert!(home.grant(session, hash, None, ms(1), ROOM));
+        assert!(home.grant(request(session, hash), ms(1), ROOM));
         home.recall(hash, ms(1));
     }
     assert_eq!(home.take_push(None).unwrap().hashes, None);
-    home.sweep(ms(61_000));
-    holder.sweep(ms(61_000));
+    home.sweep(Millis(0), ms(301), false);
+    holder.sweep(ms(1) + SLEEP_MAX, false);
     assert!(home.is_empty() && holder.is_empty());
     assert_eq!((home.bytes(), holder.bytes()), (0, 0));
 }
 
 #[test]
-fn a_long_grant_ends_at_its_holder_first() {
-    let mut world = World {
-        is_long: true,
-        ..World::new()
+fn one_renewal_ends_a_long_sleep_unless_the_home_is_of_an_earlier_version() {
+    for is_lasting in [true, false] {
+        let mut world = World::new();
+        for (mut call, reply) in world.ask(0) {
+            call.is_lasting = is_lasting;
+            world.deliver((call, reply));
+        }
+        let later = 50 * 60_000;
+        world.holder.sweep(ms(later), false);
+        world.homes[0].sweep(Millis(0), ms(later), false);
+        assert_eq!(world.holder.next_renewal(ms(later)), None);
+        let found = world.holder.look_up(b"key", KEY, Millis(0), ms(later));
+        assert_eq!(
+            found == Lookup::Lapsed([NodeTag(0), NodeTag(1)].into()),
+            is_lasting
+        );
+        world.renew(later);
+        assert_eq!(world.hits(later), is_lasting);
     }
-    .with_cached_value(0);
-    world.renew(499_900);
-    assert!(world.hits(499_999) && !world.hits(500_000));
-    assert_eq!(world.homes[0].recall(KEY, ms(599_999)), 1);
+}
+
+#[test]
+fn sessions_are_renewed_after_hits_for_as_long_as_these_pay_for_it() {
+    for (hits, last_rounds) in [(0, 0), (1, 0), (16, 15)] {
+        let mut world = World::new().with_cached_value(0);
+        let mut rounds = Vec::new();
+        for at in (0..500_000).step_by(10_000) {
+            world.renew(at);
+            assert!((0..hits).all(|_| world.hits(at)));
+            let mut times = vec![ms(at)];
+            while let Some(due) = world.holder.next_renewal(times[times.len() - 1]) {
+                assert_eq!(world.holder.keep_warm(due).len(), 2);
+                world.renew(due.as_millis().try_into().unwrap());
+                times.push(due);
+            }
+            rounds.push(times.len() - 1);
+        }
+        assert_eq!(
+            [rounds[0], rounds[49]],
+            [hits.min(1) * 15, last_rounds],
+            "{hits}"
+        );
+    }
+}
+
+#[test]
+fn a_writer_gets_its_lease_during_recalls_and_uses_it_after_its_write() {
+    let mut world = World::new().with_cached_value(0);
+    let other = session_of(&mut world.homes[0], 10, 0).unwrap();
+    assert!(world.homes[0].grant(request(other, KEY), ms(0), ROOM));
+    world.write(2, 10);
+    assert!(!world.homes[1].has_pushes() && world.homes[1].is_calm(Millis(0), ms(10)));
+    assert_eq!(
+        world.homes[0].mark(KEY, ms(10)).unwrap().holder,
+        Some(NodeTag(10))
+    );
+    world.holder.on_written(KEY, stamp(1));
+    assert!(!world.hits(11));
+    world.holder.on_written(KEY, stamp(2));
+    assert!(world.hits(11));
+    assert_eq!(world.homes[1].recall(KEY, ms(12)), 1);
+
+    world.stamps = [4, 4];
+    world.write(3, 20);
+    world.holder.on_written(KEY, stamp(3));
+    assert!(!world.hits(21), "a newer write came between");
+}
+
+#[test]
+fn a_late_or_repeated_call_releases_no_grant() {
+    let mut world = World::new();
+    let [early, _] = world.ask(0);
+    let [(call, reply), _] = world.ask(1);
+    let session = reply.unwrap().session;
+    let home = &mut world.homes[0];
+    let late = GrantRequest {
+        ticket: early.0.ticket,
+        ..request(session, KEY)
+    };
+    assert!(home.grant(late, ms(2), ROOM));
+    home.recall(KEY, ms(2));
+    for ticket in [early.0.ticket, call.ticket] {
+        home.release(session, ticket, KEY, ms(3));
+        assert!(home.open_until(KEY, ms(3)).is_some());
+    }
+    home.release(session, call.ticket + 1, KEY, ms(3));
+    assert_eq!((home.open_until(KEY, ms(3)), home.bytes()), (None, 0));
+}
+
+#[test]
+fn a_full_holder_makes_room_by_dropping_what_it_has_not_read() {
+    let mut world = World::new().with_cached_value(0);
+    let holder = &mut world.holder;
+    let room = 100 * holder.bytes();
+    let mut keys = (100..).map(|hash| (hash, ms(hash / 2)));
+    while keys
+        .next()
+        .is_some_and(|(hash, at)| holder.reserve(b"key", hash, GrantWish::Read(0), at, room))
+    {}
+    assert!(world.hits(200) && world.holder.take_lack_of_room());
+    world.holder.sweep(ms(200), true);
+    assert!((room / 2..room * 4 / 5).contains(&world.holder.bytes()));
+    assert!(world.hits(201) && !world.holder.take_lack_of_room());
+}
+
+#[test]
+fn a_thousand_holders_keep_a_home_within_its_memory_and_leave_room_for_new_ones() {
+    let room = 1 << 20;
+    let mut home = Grantor::new(1);
+    let mut granted = Vec::new();
+    for round in 0..8 {
+        let at = round * 10_000;
+        let mut count = 0;
+        // Most of them fall asleep, and none acknowledges a recall.
+        for holder in round * 900..round * 900 + 1_000 {
+            let session = session_of(&mut home, holder, at + holder - round * 900).unwrap();
+            for key in 1..50 {
+                let request = request(session, key + holder % 7 * 40);
+                count += u64::from(home.grant(request, ms(at + holder - round * 900), room));
+            }
+            assert!(home.bytes() <= room);
+        }
+        granted.push(count);
+        let is_short = home.take_lack_of_room();
+        home.sweep(Millis(0), ms(at + 5_000), is_short);
+        assert!(is_short && home.bytes() < room);
+    }
+    assert!(
+        granted.iter().all(|count| *count > granted[0] / 8),
+        "{granted:?}"
+    );
 }
 
 #[test]

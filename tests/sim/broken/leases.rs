@@ -1,13 +1,17 @@
 //! The marks of read leases in responses, and the breakages of recalls.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use quorate::model::{NodeTag, RecordRef};
+use quorate::net::PeerService;
 use quorate::wire::{
-    FrameReader, LENGTH_BYTES, LeaseMarks, LeaseRequest, Operation, ResponseHeader, call,
+    Answer, FrameReader, GrantWish, LENGTH_BYTES, LeaseMarks, LeaseRequest, Operation, Renewed,
+    RequestHeader, ResponseHeader, call,
 };
 use serde_bytes::Bytes as ByteSlice;
 
-use super::{encoded, parse};
+use super::{Served, encoded, parse, serve_from};
 use crate::breakage::Breakage;
 
 pub(super) fn marks_of(header: &ResponseHeader<'_>) -> LeaseMarks {
@@ -117,4 +121,65 @@ pub(super) fn without_recall(breakage: Breakage, request: &Bytes) -> Bytes {
         .into();
     }
     request.clone()
+}
+
+/// Serves a request about leases.
+pub(super) fn serve(
+    breakage: Breakage,
+    from: NodeTag,
+    service: &Arc<dyn PeerService>,
+    header: &RequestHeader<'_>,
+    request: &[u8],
+) -> Served {
+    let serve = |request: &LeaseRequest| {
+        let request = encoded(request);
+        let request = ByteSlice::new(&request);
+        serve_from(
+            from,
+            service,
+            header,
+            Operation::Lease(call::Lease { request }),
+        )
+    };
+    let mut request: LeaseRequest = FrameReader::new(request)
+        .read()
+        .expect("a well-formed request");
+    if let LeaseRequest::RenewLasting(_, _, keys) = &mut request
+        && breakage == Breakage::ReadGrantedAsWritten
+    {
+        let reads = keys
+            .iter_mut()
+            .filter(|(_, wish)| *wish == GrantWish::Read(0));
+        reads.for_each(|(_, wish)| *wish = GrantWish::Written);
+    }
+    let mut served = serve(&request);
+    let (LeaseRequest::Renew(renewal, _) | LeaseRequest::RenewLasting(renewal, ..)) = request
+    else {
+        return served;
+    };
+    if let LeaseRequest::RenewLasting(_, ticket, keys) = request
+        && breakage == Breakage::ReleasedWhileHeld
+    {
+        let written = keys
+            .into_iter()
+            .filter(|(_, wish)| *wish == GrantWish::Written);
+        let released = written.map(|(key, _)| (key, GrantWish::Nothing));
+        serve(&LeaseRequest::RenewLasting(
+            renewal,
+            ticket + 1,
+            released.collect(),
+        ));
+    }
+    if let Ok(Answer::Renewed(reply)) = FrameReader::new(&served.answer).read() {
+        let mut reply: Renewed = FrameReader::new(reply).read().expect("a well-formed reply");
+        match breakage {
+            Breakage::SleeperNotTold => reply.recalls.clear(),
+            Breakage::ForgottenSessionGoesOn => {
+                reply.session = renewal.session.unwrap_or(reply.session)
+            }
+            _ => {}
+        }
+        served.answer = encoded(&Answer::Renewed(ByteSlice::new(&encoded(&reply))));
+    }
+    served
 }

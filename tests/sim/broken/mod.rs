@@ -216,8 +216,8 @@ pub(crate) fn broken_serve(
         let is_left_out = breakage == Breakage::DecoderOffByOne && number == last;
         let served = if is_left_out && sent.lane == Lane::Bulk {
             leave_out(&header, operation, service)
-        } else if matches!(operation, Operation::Lease(_)) {
-            serve_from(sent.from, service, &header, operation)
+        } else if let Operation::Lease(call::Lease { request }) = operation {
+            leases::serve(breakage, sent.from, service, &header, request)
         } else {
             order::serve(breakage, network, sent, &header, operation, service)
                 .or_else(|| stand_ins::serve(breakage, network, sent, &header, operation, service))

@@ -46,7 +46,9 @@ fn a_script_computes_with_many_large_values_in_few_round_trips() {
         for (name, bytes) in [("small", 200), ("large", 12_000)] {
             let hash = format!("HSET {name}# tries 1 data {}", "x".repeat(bytes));
             ring.must(0, &repeated(&hash, 0..100, ";")).await;
-            let script = "local~n=0~for~_,key~in~ipairs(KEYS)~do~n=n+redis.call('hget',key,'tries')~end~return~n";
+            // One that names no write would take leases instead.
+            let script = "local~n=0~for~_,key~in~ipairs(KEYS)~do~n=n+redis.call('hget',key,'tries')~end~\
+                return~n>0~and~n~or~redis.call('del',KEYS[1])";
             let keys = repeated(&format!("{name}#"), 0..100, " ");
             let begun = crate::cluster::now();
             let sum = ring

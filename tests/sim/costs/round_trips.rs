@@ -73,8 +73,7 @@ fn each_operation_takes_at_most_its_round_trips() {
                         Holder::OtherProxy => Some(ring.proxies[1]),
                     };
                     if let Some(reader) = reader {
-                        // A proxy takes its lease at the second read.
-                        for trips in [u128::from(reader > 2), u128::from(reader > 2), 0] {
+                        for trips in [u128::from(reader > 2), 0] {
                             assert_eq!(
                                 ring.timed(reader, &format!("GET {key}")).await,
                                 (trips, "1".into()),
@@ -176,14 +175,14 @@ fn reads_and_listings_see_an_acknowledged_transaction() {
 
 impl Deployed {
     /// Lets all nodes learn the latency of the others.
-    async fn warm_up(&self) {
+    pub(crate) async fn warm_up(&self) {
         self.set_delay(DELAY_MS);
         for node in (0..self.spare).cycle().take(200) {
             self.must(node, &format!("SET w{node} 1")).await;
         }
     }
 
-    async fn timed(&self, node: usize, commands: &str) -> (u128, String) {
+    pub(crate) async fn timed(&self, node: usize, commands: &str) -> (u128, String) {
         let begun = now();
         let reply = self.must(node, commands).await;
         (

@@ -115,8 +115,8 @@ fn requests_through_a_proxy_share_their_frames_and_allocate_a_few_times() {
                 (["SET plain:# v", "+OK\r\n"], [8.0, 2.0]),
                 (["GET plain:#", "$1\r\nv\r\n"], [11.0, 4.5]),
                 (["SET # v", "+OK\r\n"], [8.0, 2.0]),
-                // The records are from before the sessions, so two homes answer, and one settles them.
-                (["GET #", "$1\r\nv\r\n"], [17.0, 9.5]),
+                // The records are from before the sessions, so two homes answer, and one settles them. The first reads take leases.
+                (["GET #", "$1\r\nv\r\n"], [17.0, 9.7]),
             ] {
                 // The standing grants that reads have caused run out.
                 sleep(3 * SECOND).await;

@@ -23,7 +23,8 @@ fn with_zones(zones: &'static [&str], test: impl AsyncFnOnce(Deployed) + Send + 
 }
 
 impl Deployed {
-    /// The time of some work, and the nodes that `from` has called meanwhile or soon afterwards, apart from its check-ins.
+    /// The time of some work, and the nodes that `from` has called meanwhile or soon afterwards, apart from its check-ins and its
+    /// wishes for leases, for which no client waits.
     async fn calls_of(&self, from: NodeTag, work: impl Future) -> (Duration, Vec<usize>) {
         self.cluster().network.lock().calls = Some(Vec::new());
         let begun = now();
@@ -34,7 +35,10 @@ impl Deployed {
         let own = calls.into_iter().filter(|(sent, request)| {
             let is_check_in = matches!(
                 parse(request).1[0],
-                Operation::Proxy(_) | Operation::Describe(_) | Operation::Clock
+                Operation::Proxy(_)
+                    | Operation::Describe(_)
+                    | Operation::Clock
+                    | Operation::Lease(_)
             );
             sent.from == from && !is_check_in
         });
@@ -100,11 +104,11 @@ fn a_first_read_of_a_settled_key_sends_one_message_within_its_zone() {
 }
 
 #[test]
-fn the_second_read_takes_a_lease_without_waiting_for_it() {
+fn the_first_read_takes_a_lease_without_waiting_for_it() {
     with_zones(&ZONES, async |ring| {
         ring.open_sessions(READER).await;
         ring.write_settled("SET k v").await;
-        for expected in [SHORT, SHORT, Duration::ZERO] {
+        for expected in [SHORT, Duration::ZERO] {
             assert_eq!(ring.took(READER, "GET k").await, expected);
             sleep(2 * LONG).await;
         }
@@ -151,7 +155,7 @@ fn a_few_reads_settle_all_records_from_before_the_sessions() {
             .await;
         sleep(SECOND).await;
         assert_eq!(ring.calls(READER, "GET k000000", "v").await.0, SHORT + LONG);
-        assert_eq!(ring.took(READER, "GET k000000").await, SHORT);
+        assert_eq!(ring.took(READER, "GET k000000").await, Duration::ZERO);
         let mut crossed = 0;
         for key in (1..2_000).step_by(19) {
             let took = ring.took(READER, &format!("GET k{key:06}")).await;
@@ -216,6 +220,59 @@ fn reads_return_to_the_near_home_after_its_absence() {
                 sleep(LONG).await;
             }
             assert_eq!(took, expected);
+        }
+    });
+}
+
+#[test]
+fn an_update_through_a_proxy_crosses_zones_once() {
+    with_zones(&ZONES, async |ring| {
+        for node in (0..ring.spare).cycle().take(100) {
+            ring.must(node, &format!("SET w{node} 1")).await;
+        }
+        let script = "EVAL return~redis.call('INCR',KEYS[1]) 1 @";
+        for (number, update) in ["EXPIRE @ 60", "INCR @", "DEL @", "SET @m 1 NX", script]
+            .into_iter()
+            .cycle()
+            .take(20)
+            .enumerate()
+        {
+            let key = format!("k:{number}");
+            ring.write_settled(&format!("SET {key} 1")).await;
+            // The lease of the writer lapses.
+            sleep(SECOND / 3).await;
+            // With and without a lease of its own, as for a session that slides.
+            for _ in 0..number / 10 * 3 * usize::from(update != script) {
+                ring.must(READER, &format!("GET {key}")).await;
+                sleep(LONG).await;
+            }
+            let took = ring.took(READER, &update.replace('@', &key)).await;
+            assert!(took <= LONG + 2 * SHORT, "{number}: {update}: {took:?}");
+        }
+        for turn in 0..10 {
+            let took =
+                ring.took(READER, "GET k:1").await + ring.took(READER, "EXPIRE k:1 60").await;
+            assert!(turn < 2 || took <= LONG + 3 * SHORT, "{turn}: {took:?}");
+            sleep(2 * LONG).await;
+        }
+    });
+}
+
+#[test]
+fn proxies_of_two_zones_that_share_a_counter_leave_it_to_one_home() {
+    with_zones(&ZONES, async |ring| {
+        for key in ["a", "b", "c"] {
+            let count = async |node| {
+                let mut longest = Duration::ZERO;
+                for turn in 0..60 {
+                    let took = ring.took(node, &format!("INCR {key}")).await;
+                    longest = longest.max(took * u32::from(turn >= 20));
+                }
+                longest
+            };
+            let longest = tokio::join!(count(READER), count(WRITER));
+            assert!(longest.0.max(longest.1) <= 4 * LONG, "{key}: {longest:?}");
+            assert_eq!(ring.must(0, &format!("GET {key}")).await, "120");
         }
     });
 }

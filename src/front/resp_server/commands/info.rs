@@ -19,7 +19,14 @@ pub(crate) async fn text(shared: &Shared, wanted: &[&[u8]]) -> String {
     let mut keys = None;
     if is_wanted(KEYSPACE, wanted) {
         let own = shared.collect_counters().await;
-        keys = Some(shared.ring_keys(&own).await);
+        let is_named = wanted
+            .iter()
+            .any(|word| word.eq_ignore_ascii_case(KEYSPACE.as_bytes()));
+        let last = shared.surveys.keys.last();
+        keys = match last.filter(|last| !is_named && last.is_recent(&shared.coordinator)) {
+            Some(last) => Some(last),
+            None => Some(shared.ring_keys(&own).await),
+        };
     } else if is_wanted(STATS, wanted) {
         shared.collect_counters().await;
     }

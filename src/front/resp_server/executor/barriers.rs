@@ -81,6 +81,11 @@ impl Executor<'_> {
         {
             return false;
         }
+        let database = self.session.database();
+        let in_database = Vec::from_iter(joints().map(|joint| (database, joint)));
+        if !is_single && self.has_leases_for(&in_database).await {
+            return false;
+        }
         if is_single {
             self.plan.begin_exec(commands.len());
         }

@@ -1,11 +1,13 @@
 //! Commands that are answered at once, without a plan: on the routes `SingleNode` and `Lease`.
 
+use bytes::Bytes;
+
 use super::Executor;
 use super::local::{RequestFacts, run_local};
 use crate::resp_server::state::levels::level_of;
 use crate::resp_server::{Shared, replies};
-use quorate_command::{CommandKind, DataCommand, WRONG_TYPE};
-use quorate_core::model::{Kind, Level};
+use quorate_command::{CommandKind, Commands, DataCommand, Joint, Reply, WRONG_TYPE};
+use quorate_core::model::{Database, Kind, Level};
 use quorate_protocol::{RequestKind, Route};
 
 impl Executor<'_> {
@@ -80,6 +82,49 @@ impl Executor<'_> {
             replica.filter(|_| self.local.is_some() || self.plan.is_empty()),
             rest,
         );
+    }
+
+    /// Whether commands that are executed together may do so on this node's cached values. See [`Self::read_leased`].
+    pub(super) async fn has_leases_for(&mut self, commands: &[(Database, &Joint)]) -> bool {
+        let takes_leases = |key: &Bytes| {
+            let level = self.session.levels().of(key, &self.config.levels).read;
+            matches!(level, Level::Quorum | Level::One)
+        };
+        self.plan.is_empty()
+            && self.local.is_none()
+            && !self.is_tracking()
+            && commands
+                .iter()
+                .all(|(_, joint)| joint.keys.iter().all(takes_leases))
+            && self
+                .shared
+                .coordinator
+                .has_leases_for(commands, &mut self.may_await_leases)
+                .await
+    }
+
+    /// Executes commands together on this node's cached values. `None`: nothing was done.
+    pub(super) async fn read_leased(&mut self, commands: Commands) -> Option<Vec<Reply>> {
+        self.output.await_room().await;
+        let replies = self.shared.coordinator.read_together(commands).await?;
+        self.output.hold(replies.iter().map(Reply::memory).sum());
+        Some(replies)
+    }
+
+    /// Runs a script or a command on several keys, if it only reads and they are leased. Returns whether it did.
+    pub(super) async fn run_leased(&mut self, kind: CommandKind, joint: &Joint) -> bool {
+        let database = self.session.database();
+        if !self.has_leases_for(&[(database, joint)]).await {
+            return false;
+        }
+        let replies = self.read_leased(vec![(database, joint.clone())]).await;
+        let Some(reply) = replies.and_then(|mut replies| replies.pop()) else {
+            return false;
+        };
+        self.count(kind, !matches!(reply, Reply::Error(_)));
+        replies::send(&reply, &mut self.output, self.session.protocol()).await;
+        self.output.release();
+        true
     }
 
     /// Answers a `GET` if this node has a lease on the key. Returns whether it did.

@@ -83,6 +83,8 @@ pub(super) struct Executor<'a> {
     pub(super) local: Option<Local<'a>>,
     pub(super) prefetched: Prefetched,
     checked_tags: CheckedTags,
+    /// No command of the present input has waited for leases. If each did, a pipeline would take a round trip for each.
+    may_await_leases: bool,
     /// The microsecond at which the present blocking command first ran.
     pub(super) waits_since: Option<u64>,
     /// What `$` stood for when the present `XREAD` first ran.
@@ -135,6 +137,7 @@ impl<'a> Executor<'a> {
             local: None,
             prefetched: Prefetched::default(),
             checked_tags: CheckedTags::default(),
+            may_await_leases: true,
             waits_since: None,
             last_ids: None,
             reached: Reached::default(),
@@ -172,6 +175,7 @@ impl Executor<'_> {
             Box::pin(self.push_invalidations()).await;
         }
         self.local = None;
+        self.may_await_leases = true;
     }
 
     /// Replies to the earlier commands, then reports the error.
@@ -580,6 +584,11 @@ impl Executor<'_> {
         if is_transaction {
             Box::pin(self.run_prepared(kind, Joint::of_script(script))).await;
         } else if let Some(name) = key {
+            if script.seems_to_read()
+                && Box::pin(self.run_leased(kind, &Joint::of_script(script.clone()))).await
+            {
+                return;
+            }
             if self.tracks_reads() {
                 self.track_keys(Some(self.session.database().key(name).into_owned().into()));
             }

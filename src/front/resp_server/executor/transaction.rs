@@ -131,6 +131,9 @@ impl Executor<'_> {
 
     /// Runs a command on several keys whose script, if it has one, is known by its source.
     pub(super) async fn run_prepared(&mut self, kind: CommandKind, joint: Joint) {
+        if joint.seems_to_read() && Box::pin(self.run_leased(kind, &joint)).await {
+            return;
+        }
         if self.may_plan(&joint) {
             self.plan.push_joint(kind, joint);
             return self.flush_if_full().await;
@@ -254,7 +257,10 @@ impl Executor<'_> {
             let (mut part, commands) = self.gather(queued, reader.clone(), grouping).await;
             let count = commands.len();
             if count > 0 || grouping == Grouping::Whole {
-                part.replies = match self.transact(commands, std::mem::take(&mut watched)).await {
+                part.replies = match self
+                    .read_or_transact(commands, std::mem::take(&mut watched))
+                    .await
+                {
                     Ok(replies) => Some(replies.into()),
                     Err(NotExecuted::Unfit(_) | NotExecuted::Refused(_))
                         if grouping == Grouping::Parts =>
@@ -515,6 +521,23 @@ impl Executor<'_> {
         if self.output.closed().is_some() {
             tokio::task::consume_budget().await;
         }
+    }
+
+    /// Executes commands together: on this node's cached values if that is possible.
+    async fn read_or_transact(
+        &mut self,
+        commands: Commands,
+        watched: Vec<WatchedKey>,
+    ) -> Result<Vec<Reply>, NotExecuted> {
+        let joints = Vec::from_iter(commands.iter().map(|(database, joint)| (*database, joint)));
+        if !joints.is_empty()
+            && watched.is_empty()
+            && self.has_leases_for(&joints).await
+            && let Some(replies) = self.read_leased(commands.clone()).await
+        {
+            return Ok(replies);
+        }
+        self.transact(commands, watched).await
     }
 
     /// Executes commands together.

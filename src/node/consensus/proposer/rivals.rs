@@ -14,7 +14,7 @@ use super::routes::ProposerChoice;
 use crate::consensus::budget::ROUNDS;
 use crate::context::NodeContext;
 use crate::peers::ring_wait::wait_for_ring;
-use quorate_core::model::{Stamp, Version, lock};
+use quorate_core::model::{HashedKey, LARGE_COLLECTION_BYTES, Stamp, Version, lock};
 use quorate_protocol::UpdateOp;
 use quorate_protocol::times::late_after;
 
@@ -42,6 +42,17 @@ impl Proposer {
         lock(&self.0.routes).on_update(key_hash, now)
     }
 
+    /// Whether updates that have come to this home only because it is near are for the key's first home instead.
+    #[must_use]
+    pub fn declines_near(&self, key: HashedKey<'_>, held_bytes: u64, now: Instant) -> bool {
+        let node = &self.0.node;
+        (held_bytes >= LARGE_COLLECTION_BYTES as u64
+            || self.route(key.bytes, now) == ProposerChoice::FirstHome)
+            && node
+                .liveness(&node.view.borrow(), now)
+                .is_preceded(key.partition)
+    }
+
     /// Another proposer has preempted updates of this node's clients.
     pub(crate) fn on_preempted(&self, key: &[u8]) {
         self.0.stats.preemptions.fetch_add(1, Ordering::Relaxed);
@@ -49,7 +60,7 @@ impl Proposer {
     }
 
     /// Leaves the next updates of a key to its first home, which serves all nodes in turn.
-    pub(super) fn hand_over(&self, key: &[u8]) {
+    pub(in crate::consensus) fn hand_over(&self, key: &[u8]) {
         let node = &self.0.node;
         let is_new =
             lock(&self.0.routes).on_preempted(node.hasher.hash(key), node.env.clock.monotonic());

@@ -55,6 +55,7 @@ impl Batch {
                 }
             } else {
                 slot.fill(outcome);
+                slot.written = self.leasable_write(item).map(|(stamp, _)| stamp.value);
                 // No recall can concern a state that a home serves by itself.
                 slot.has_reached_homes &= !item.is_final();
                 self.keep_records(&mut items[number], slot);

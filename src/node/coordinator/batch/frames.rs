@@ -8,12 +8,10 @@ use tokio::time::Instant;
 use super::reply::ReplicaReply;
 use super::{Batch, State, Turn};
 use crate::calls::outbox::{FrameKeys, FrameKind, OpenFrame, Outbox};
+use crate::local_reads::requests::ReadyCall;
 use crate::service::own::{SlowOperation, transfers_large};
 use quorate_core::model::{NodeTag, Version};
-use quorate_core::wire::{
-    Answer, FrameError, LeaseRequest, Operation, RESPONSE_VALUES_BYTES_MAX, WantedGrant, call,
-    encode,
-};
+use quorate_core::wire::{Answer, FrameError, Operation, RESPONSE_VALUES_BYTES_MAX, call, encode};
 use quorate_net::{CallError, FrameContext, LARGE_BYTES, Lane, Response};
 use quorate_protocol::LeaseCall;
 
@@ -125,13 +123,10 @@ impl Unsent {
     }
 
     /// Ends the frame for a home with a request for leases. Returns the request if there is no such frame.
-    pub(super) fn attach(
-        &mut self,
-        call: LeaseCall,
-        keys: Vec<WantedGrant>,
-    ) -> Option<(LeaseCall, Vec<WantedGrant>)> {
+    pub(super) fn attach(&mut self, ready: ReadyCall) -> Option<ReadyCall> {
+        let (call, request) = ready;
         let kind = FrameKind {
-            lane: Lane::Foreground,
+            lane: self.lane,
             is_alone: false,
             is_timed: true,
             is_measured: true,
@@ -142,10 +137,10 @@ impl Unsent {
             frame.operations.bytes() < LARGE_BYTES && !matches!(last, Some(Purpose::Leases))
         };
         let Some(frame) = self.outbox.last_frame(call.home, kind, 0).filter(has_room) else {
-            return Some((call, keys));
+            return Some((call, request));
         };
-        let mut encoded = Vec::with_capacity((keys.len() + 1) * OPERATION_BYTES);
-        encode(&LeaseRequest::Renew(call.renewal, keys), &mut encoded);
+        let mut encoded = Vec::with_capacity(2 * OPERATION_BYTES);
+        encode(&request, &mut encoded);
         frame.operations.push(call::Lease {
             request: serde_bytes::Bytes::new(&encoded),
         });

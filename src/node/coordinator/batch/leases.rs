@@ -1,37 +1,68 @@
 //! What the outcomes of a batch mean for leases, and for the homes that were not asked.
 
+use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::time::{Instant, timeout_at};
 
-use super::item::{Item, Op};
+use super::item::{Item, Mode, Op};
 use super::{Batch, State};
 use crate::leases::TIMEOUT_MIN;
-use crate::local_reads::requests::{FoundState, StartedRead};
+use crate::local_reads::requests::{Dropped, FoundState, StartedRequest};
 use crate::trace::{self, Wait, Waits};
-use quorate_core::model::{Body, Kind, Level, NodeTag};
+use quorate_core::model::{Body, Kind, Level, NodeTag, Stamp};
 use quorate_net::LARGE_BYTES;
 use quorate_protocol::{ReadOp, SESSION_AT_HOME, Voters, grants_needed};
 
 impl Batch {
-    /// Adds the requests for leases to the frames of the reads that have just started.
-    pub(super) fn ask_for_leases(&self, state: &mut State) {
+    /// Drops this node's cached values of the keys that are about to be written.
+    pub(super) fn drop_copies(&self, state: &State) -> Dropped {
+        let writes = state
+            .items
+            .iter()
+            .filter(|item| !matches!(item.operation, Op::Read(_)));
+        let reads = self.shared.local_reads.as_ref();
+        reads.map_or_else(Dropped::new, |reads| {
+            reads.drop_copies(writes.map(|item| (&item.key, item.hash)))
+        })
+    }
+
+    /// Adds the wishes for leases to the frames of the requests that have just started.
+    pub(super) fn ask_for_leases(&self, state: &mut State, dropped: Dropped) {
         let Some(reads) = &self.shared.local_reads else {
             return;
         };
         let started = state.items.iter().filter_map(|item| {
-            let Op::Read(op) = &item.operation else {
-                return None;
+            let written = self.leasable_write(item);
+            let asked = match &item.operation {
+                Op::Read(op) => Voters::those(op.homes(), |home| op.is_planned(home)),
+                _ => written.map(|_| Voters::EVERYONE)?,
             };
-            Some(StartedRead {
+            Some(StartedRequest {
                 key: &item.key,
                 hash: item.hash,
-                partition: item.partition,
-                asked: Voters::those(op.homes(), |home| op.is_planned(home)),
+                asked,
+                written,
             })
         });
-        reads.ask_with(&SmallVec::<[_; 4]>::from_iter(started), |call, keys| {
-            state.unsent.attach(call, keys)
-        });
+        let started = SmallVec::<[_; 4]>::from_iter(started);
+        reads.ask_with(&started, dropped, |ready| state.unsent.attach(ready));
+    }
+
+    /// The state and the value of a write that may take a lease: its acknowledgement waits for all recalls, and its frames have room for the wish.
+    pub(super) fn leasable_write<'a>(&self, item: &'a Item) -> Option<(Stamp, &'a Bytes)> {
+        let Op::Write { op, payload } = &item.operation else {
+            return None;
+        };
+        let is_plain = self.mode == Mode::Ordered
+            && matches!(item.level(), Level::Quorum | Level::All)
+            && payload.kind == Kind::String
+            && payload.expiry_version.is_none()
+            && !item.was_sloppy();
+        let value = payload
+            .value
+            .as_ref()
+            .filter(|of| is_plain && of.len() < LARGE_BYTES)?;
+        Some((Stamp::fresh(op.version()), value))
     }
 
     /// Completes cached values with what the reads have fetched, and reports reads to the homes that were spared. That
@@ -48,21 +79,18 @@ impl Batch {
         });
         if let Some(reads) = &self.shared.local_reads {
             let states = found.clone().map(|(item, op, held)| {
-                let stamp = held.map(|held| held.stamp);
-                let record = op.answered().filter(|record| Some(record.stamp()) == stamp);
-                FoundState {
-                    hash: item.hash,
-                    stamp,
-                    value: record.and_then(|record| match &record.body {
-                        Body::Value(value) if value.len() < LARGE_BYTES => Some(value),
-                        Body::Value(_) | Body::Large(_) | Body::Tombstone => None,
-                    }),
-                }
+                let value = held.zip(op.answered()).and_then(|(held, record)| {
+                    let Body::Value(value) = &record.body else {
+                        return None;
+                    };
+                    // The record of a partial read has no value.
+                    let is_whole = held.value_bytes == Some(value.len() as u64);
+                    (is_whole && record.stamp() == held.stamp).then_some(value)
+                });
+                let hash = item.hash;
+                FoundState { hash, held, value }
             });
-            let states = SmallVec::<[_; 4]>::from_iter(states);
-            if !states.is_empty() {
-                reads.on_found(&states);
-            }
+            reads.on_found(&SmallVec::<[_; 4]>::from_iter(states));
         }
         // A home that has answered by itself tells the others. But only a call shows that a silent one is back.
         let is_to_tell = |op: &ReadOp, home: &NodeTag| !op.is_final() || self.down.contains(home);

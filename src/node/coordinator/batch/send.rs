@@ -22,6 +22,7 @@ impl Batch {
     pub(super) fn start_all(&self, state: &mut State) {
         self.shared.updater.proposer().flush_notices();
         self.shared.node.send_notices();
+        let dropped = self.drop_copies(state);
         for number in 0..state.items.len() {
             if number % PREFETCH_KEYS == 0 && number + 1 < state.items.len() {
                 let next = state.items[number..].iter().take(PREFETCH_KEYS);
@@ -35,7 +36,7 @@ impl Batch {
             }
             self.start_item(state, number);
         }
-        self.ask_for_leases(state);
+        self.ask_for_leases(state, dropped);
     }
 
     pub(super) fn start_item(&self, state: &mut State, number: usize) {

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use crate::admission::of_plain;
 use crate::coordinator::Coordinator;
 use crate::coordinator::request::{Action, Outcome, Request, RequestError};
 use crate::coordinator::slot::{Deferred, Next, Slot};
-use crate::local_reads::requests::CacheReason;
 use crate::local_reads::{LocalReads, LocalValue, NotCached};
-use quorate_core::model::{Body, HashedKey, Kind, Level, Millis, Summary};
-use quorate_protocol::Route;
+use quorate_core::model::{Body, HashedKey, Kind, Level, Millis, Stamp, Summary};
+use quorate_protocol::{KeyUse, Route};
 
 /// Answers those of these requests that take this route, or sends them on to their homes. Their values count against `room`.
 pub(in crate::coordinator) async fn run(
@@ -19,6 +19,9 @@ pub(in crate::coordinator) async fn run(
     slots: &mut [&mut Slot],
     room: &mut usize,
 ) {
+    let Some(reads) = coordinator.local_reads() else {
+        return;
+    };
     if let [slot] = slots
         && slot.large_bytes.is_some()
         && slot.route() == Some(Route::Lease)
@@ -29,15 +32,71 @@ pub(in crate::coordinator) async fn run(
             slot.fill(outcome);
         }
     }
-    answer(coordinator, slots, room);
+    let coming = answer(coordinator, slots, room);
+    let is_open = |slot: &Slot| slot.route().is_some_and(|route| route != Route::Shared);
+    // If other requests go to the homes, these may as well go with them.
+    if !coming.is_empty()
+        && coming.len() == slots.iter().filter(|slot| is_open(slot)).count()
+        && Box::pin(reads.await_copies(&coming, false)).await
+    {
+        for slot in slots.iter_mut().filter(|slot| is_open(slot)) {
+            slot.next = Next::Take(Route::Lease);
+        }
+        answer(coordinator, slots, room);
+    }
 }
 
-/// Answers the reads whose values can be had at once, and reserves leases for those that have none.
-fn answer(coordinator: &Coordinator, slots: &mut [&mut Slot], room: &mut usize) {
+/// Gives up the cached values of keys that these requests are about to update. Returns those keys and their hashes.
+pub(in crate::coordinator) fn before_updates(
+    coordinator: &Coordinator,
+    slots: &[&mut Slot],
+) -> Vec<(Bytes, u64)> {
+    let is_update = |slot: &&&mut Slot| {
+        matches!(slot.route(), Some(Route::Update | Route::AsUpdate))
+            && slot.request.level == Level::Quorum
+            && !matches!(&slot.request.action, Action::Update(change) if change.only_reads() || change.is_script())
+    };
+    let Some(reads) = coordinator.local_reads() else {
+        return Vec::new();
+    };
+    let updates = slots.iter().filter(is_update);
+    let keys = Vec::from_iter(updates.map(|slot| (slot.request.key.clone(), slot.hash)));
+    let dropped = reads.drop_copies(keys.iter().map(|(key, hash)| (key, *hash)));
+    reads.ask_with(&[], dropped, Some);
+    keys
+}
+
+/// These requests have their outcomes, and their recalls have closed. Completes the leases of plain writes, and asks for those of
+/// the `updated` keys.
+pub(in crate::coordinator) fn after_writes(
+    coordinator: &Coordinator,
+    slots: &mut [&mut Slot],
+    updated: &[(Bytes, u64)],
+) {
     let Some(reads) = coordinator.local_reads() else {
         return;
     };
-    let mut wanted = Vec::new();
+    if slots.iter().any(|slot| slot.written.is_some()) {
+        let written = |slot: &mut &mut Slot| Some((slot.hash, Stamp::fresh(slot.written.take()?)));
+        reads.on_written(slots.iter_mut().filter_map(written));
+    }
+    if !updated.is_empty() && slots.iter().all(|slot| slot.error().is_none()) {
+        reads.lease_aside(updated, KeyUse::Update);
+    }
+}
+
+/// Answers the reads whose values can be had at once, and reserves leases for those that have none. Returns the hashes of the keys
+/// whose cached values may be valid in a moment.
+fn answer(
+    coordinator: &Coordinator,
+    slots: &mut [&mut Slot],
+    room: &mut usize,
+) -> SmallVec<[u64; 4]> {
+    let Some(reads) = coordinator.local_reads() else {
+        return SmallVec::new();
+    };
+    let mut wanted = SmallVec::<[_; 2]>::new();
+    let mut coming = SmallVec::new();
     let mut wall = None;
     let mut hits = 0;
     for slot in slots
@@ -46,8 +105,9 @@ fn answer(coordinator: &Coordinator, slots: &mut [&mut Slot], room: &mut usize) 
     {
         let request = &slot.request;
         let wall = *wall.get_or_insert_with(|| coordinator.node().env.clock.wall());
-        let mut want = |reason| wanted.push((request.key.clone(), slot.hash, reason));
+        let is_quorum = request.level == Level::Quorum;
         let mut next = Next::Take(Route::Quorum);
+        let mut is_whole = false;
         match look_up(reads, &request.key, slot.hash, request.level, wall) {
             Ok(cached) if let Some(outcome) = outcome_of(&cached, &request.action, room) => {
                 cached.count();
@@ -55,24 +115,25 @@ fn answer(coordinator: &Coordinator, slots: &mut [&mut Slot], room: &mut usize) 
                 slot.outcome = Some(outcome);
                 next = Next::Done;
             }
-            // It has to wait for its turn among the large values.
-            Ok(cached)
-                if matches!(request.action, Action::Get)
-                    && let Some(held) = cached.long_string() =>
-            {
-                let bytes = held.value_bytes.and_then(|bytes| bytes.try_into().ok());
-                next = Next::Deferred(
-                    Deferred::Large {
-                        bytes: bytes.unwrap_or(usize::MAX),
-                    },
-                    None,
-                );
+            Ok(cached) => {
+                is_whole = matches!(request.action, Action::Query(_))
+                    && is_quorum
+                    && reads.is_to_fetch(slot.hash);
+                // It has to wait for its turn among the large values.
+                if (is_whole || cached.is_kept() || matches!(request.action, Action::Get))
+                    && let Some(held) = cached.long_string()
+                {
+                    let bytes = held.value_bytes.and_then(|bytes| bytes.try_into().ok());
+                    let bytes = bytes.unwrap_or(usize::MAX);
+                    next = Next::Deferred(Deferred::Large { bytes }, None);
+                }
             }
-            Err(NotCached::Wanted) if request.level == Level::Quorum => want(CacheReason::Read),
-            Ok(cached) if matches!(request.action, Action::Query(_)) && cached.lacks_value() => {
-                want(CacheReason::LacksValue);
-            }
-            Ok(_) | Err(_) => {}
+            Err(NotCached::Wanted) if is_quorum => wanted.push((request.key.clone(), slot.hash)),
+            Err(NotCached::Coming) if is_quorum => coming.push(slot.hash),
+            Err(_) => {}
+        }
+        if is_whole {
+            slot.request.action = Action::Get;
         }
         slot.next = next;
     }
@@ -80,14 +141,13 @@ fn answer(coordinator: &Coordinator, slots: &mut [&mut Slot], room: &mut usize) 
     if !wanted.is_empty() {
         reads.reserve(&wanted);
     }
+    coming
 }
 
-/// Copies a long string out of this node's store, if a lease allows it.
+/// Takes a long string from the cached values or copies it out of this node's store, if a lease allows it.
 async fn read_long(coordinator: &Coordinator, slot: &Slot) -> Option<Outcome> {
     let request = &slot.request;
-    let reads = coordinator
-        .local_reads()
-        .filter(|_| matches!(request.action, Action::Get))?;
+    let reads = coordinator.local_reads()?;
     let node = Arc::clone(&coordinator.0.node);
     let key = request.key.clone();
     let env = &coordinator.node().env;
@@ -100,6 +160,14 @@ async fn read_long(coordinator: &Coordinator, slot: &Slot) -> Option<Outcome> {
     )
     .ok()?;
     let held = cached.long_string()?;
+    if cached.is_kept() {
+        return outcome_of(&cached, &request.action, &mut { usize::MAX })
+            .inspect(|_| cached.count());
+    }
+    let stored = node
+        .replica()?
+        .summary(node.hashed(&node.view.borrow(), &key));
+    (matches!(request.action, Action::Get) && stored == Some(held)).then_some(())?;
     let demand = of_plain(1, usize::try_from(held.value_bytes?).ok()?);
     let Ok(_admitted) = node.admission.admit(demand).await else {
         return Some(Outcome::Failed(RequestError::Overloaded));

@@ -5,6 +5,7 @@
 pub(super) mod as_update;
 pub(super) mod combined;
 pub(super) mod lease;
+mod leased_together;
 pub(super) mod merge;
 pub(super) mod shared;
 pub(super) mod transaction;

@@ -1,6 +1,7 @@
 //! The routes `Transaction` and `Publish`: commands on several keys, scripts that turn out to use several, and messages.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -209,7 +210,9 @@ impl Coordinator {
         };
         let notes = Arc::clone(&work.notes);
         adjust(&mut work);
-        Ok((self.transact(work).await, notes))
+        let replied = self.transact(work).await;
+        self.0.writes_ended.fetch_add(1, Ordering::Relaxed);
+        Ok((replied, notes))
     }
 
     /// Reads the versions of keys for `WATCH`.
@@ -293,7 +296,7 @@ impl Coordinator {
     }
 
     /// The transaction, and about how many bytes of values it reads.
-    fn work(&self, together: Together) -> (Work, usize) {
+    pub(super) fn work(&self, together: Together) -> (Work, usize) {
         let work = Work::new(
             together.commands,
             together.watched,

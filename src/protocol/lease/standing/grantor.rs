@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::lease::delays::HolderDelays;
 use crate::lease::grantor::RECALLS_MAX;
-use crate::lease::{EXPIRY_MARGIN, GRANT_AT_HOME, LONG_GRANT_FACTOR, SESSION_AT_HOME, Uptime};
+use crate::lease::{EXPIRY_MARGIN, SESSION_AT_HOME, SLEEP_MAX, Uptime};
 use quorate_core::model::{
     ByKeyHash, Database, HashedKey, Keyspaces, Millis, NodeTag, PartitionId, Stamp, Version,
 };
@@ -347,9 +347,9 @@ impl StandingGrantor {
 
     /// Frees what has run out.
     pub fn sweep(&mut self, now: Uptime) {
-        self.sessions.retain(|of| {
-            now < of.until + GRANT_AT_HOME * if of.is_revoked { 1 } else { LONG_GRANT_FACTOR }
-        });
+        let kept_for = |is_revoked| if is_revoked { REVOKED_FOR } else { SLEEP_MAX };
+        self.sessions
+            .retain(|of| now < of.until + kept_for(of.is_revoked));
     }
 
     /// Whether the grantor knows of no session.
@@ -458,3 +458,5 @@ const ABOVE_ALL: Stamp = Stamp::fresh(Version::MAX);
 const SESSIONS_MAX: usize = u64::BITS as usize;
 /// The memory of a queued recall, including the unused part of its table.
 const RECALL_BYTES: usize = 96;
+/// As long as a holder can be barred.
+const REVOKED_FOR: Duration = Duration::from_secs(60);

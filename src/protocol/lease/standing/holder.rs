@@ -7,7 +7,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use super::payoff::StandingPayoff;
-use crate::lease::{RENEWAL_GAP, REPORT_EVERY, SESSION_AT_HOLDER, Uptime, WARM_FOR, WARM_SESSIONS};
+use crate::lease::{RENEWAL_GAP, REPORT_EVERY, SESSION_AT_HOLDER, Uptime, WARM_FOR};
 use quorate_core::model::{Database, HlcTime, Keyspaces, Millis, NodeTag, Stamp};
 use quorate_core::wire::{RecallPosition, StandingRenewal, StandingRenewed};
 
@@ -167,21 +167,32 @@ impl StandingHolder {
 
     /// The homes whose sessions are to be renewed because they were in use a moment ago. For `changes` see [`Self::is_for`].
     pub fn keep_warm(&mut self, changes: u64, now: Uptime) -> Vec<NodeTag> {
-        if !self.is_warm(now) || !self.pays(changes, now) {
+        let mut warm = self.warm(now);
+        if warm.is_empty() || !self.pays(changes, now) {
             return Vec::new();
         }
-        let mut warm = Vec::from_iter(self.sessions.iter_mut().filter(|(_, of)| of.is_warm(now)));
-        warm.sort_by_key(|(_, of)| Reverse(of.warm_until));
-        warm.into_iter()
-            .take(WARM_SESSIONS)
-            .filter_map(|(home, of)| of.take_turn(now).then_some(*home))
-            .collect()
+        warm.retain(|home| {
+            self.sessions
+                .get_mut(home)
+                .is_some_and(|of| of.take_turn(now))
+        });
+        warm
     }
 
-    /// Whether [`Self::keep_warm`] has anything to do.
+    /// When [`Self::keep_warm`] has something to do next, unless a renewal gets lost.
     #[must_use]
-    pub fn is_warm(&self, now: Uptime) -> bool {
-        self.sessions.values().any(|of| of.is_warm(now))
+    pub fn next_renewal(&self, now: Uptime) -> Option<Uptime> {
+        let times = self.warm(now).into_iter();
+        let last = times.map(|home| self.sessions[&home].next_call).min()?;
+        Some(last + (SESSION_AT_HOLDER / 2).saturating_sub(RENEWAL_GAP))
+    }
+
+    fn warm(&self, now: Uptime) -> Vec<NodeTag> {
+        let warm = self.sessions.iter().filter(|(_, of)| of.is_warm(now));
+        let mut warm = Vec::from_iter(warm.map(|(home, _)| *home));
+        warm.sort_by_key(|home| Reverse(self.sessions[home].warm_until));
+        warm.truncate(WARM_SESSIONS);
+        warm
     }
 
     /// Begins a renewal. `clock` is the time by which values expire.
@@ -309,7 +320,7 @@ impl HeldSession {
     }
 
     fn take_turn(&mut self, now: Uptime) -> bool {
-        let is_due = now >= self.next_call && self.until < now + SESSION_AT_HOLDER / 2;
+        let is_due = now >= self.next_call && self.until <= now + SESSION_AT_HOLDER / 2;
         if is_due {
             self.next_call = now + RENEWAL_GAP;
         }
@@ -321,5 +332,7 @@ fn bucket(hash: u64, count: usize) -> usize {
     (hash % count as u64) as usize
 }
 
+/// At most 16 calls a second, whatever the size of the ring.
+const WARM_SESSIONS: usize = 2;
 const DOUBT_BUCKETS: usize = 64;
 const REPORTED_WORDS: usize = 1_024;
