@@ -156,7 +156,18 @@ async fn publish_until_news(status: &NodeStatus, changes: Option<&watch::Receive
         return sleep(PUBLISH_INTERVAL).await;
     };
     for _ in 0..UNCHANGED_INTERVALS_MAX {
-        sleep(until_tick(&*status.env.clock, PUBLISH_INTERVAL)).await;
+        let tick = |period| sleep(until_tick(&*status.env.clock, period));
+        if status.membership.attachment().is_some() {
+            // A proxy tells the members of itself only when it checks in.
+            let mut changes = changes.clone();
+            tokio::select! {
+                biased;
+                () = tick(2 * PUBLISH_INTERVAL) => {}
+                _ = changes.changed() => tick(PUBLISH_INTERVAL).await,
+            }
+        } else {
+            tick(PUBLISH_INTERVAL).await;
+        }
         if changes.has_changed().unwrap_or(true) {
             return;
         }

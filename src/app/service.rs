@@ -702,8 +702,13 @@ async fn measure_memory(status: NodeStatus) {
     let mut is_steady = false;
     loop {
         let idle_max = until_tick(&*status.env.clock, IDLE_INTERVAL);
+        let input = if is_close {
+            CLOSE_INPUT_BYTES
+        } else {
+            INPUT_BYTES
+        };
         if !is_steady
-            || timeout(idle_max, status.env.tasks.activity().input())
+            || timeout(idle_max, status.env.tasks.activity().input(input))
                 .await
                 .is_ok()
         {
@@ -744,9 +749,12 @@ async fn measure_memory(status: NodeStatus) {
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 /// The time between measurements of memory while the process is close to its memory limit.
 const CLOSE_INTERVAL: Duration = Duration::from_millis(20);
-/// The time between measurements of memory while there is no input, and the memory changes by less than
-/// [`STEADY_BYTES_MAX`].
+/// The time between measurements of memory while there is less input than [`INPUT_BYTES`], and the memory changes by less
+/// than [`STEADY_BYTES_MAX`].
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+const INPUT_BYTES: usize = 256 * 1024;
+/// Close to the limit, any command counts, but not the probes of idle peers.
+const CLOSE_INPUT_BYTES: usize = 1_024;
 const STEADY_BYTES_MAX: u64 = 64 * 1024;
 /// Returning less is not worth the time that it takes. Twice as much can take 4 ms, during which allocations may wait.
 const FREED_BYTES_MIN: u64 = 2 * 1024 * 1024;

@@ -511,10 +511,10 @@ fn plan(args: &DevArgs, dir: &Path, number: u16) -> anyhow::Result<Planned> {
     })
 }
 
-/// Divides the machine's cores among the nodes: more threads than cores only slow each other down.
+/// Divides the machine's cores among the nodes, each of which counts as a member on a machine of its own: more threads than cores only slow each other down.
 fn threads_each(nodes: u16) -> usize {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    (cores / usize::from(nodes)).max(1)
+    (cores / usize::from(nodes) / 2).clamp(1, 4)
 }
 
 /// Starts a node with its file, and perhaps one more setting.

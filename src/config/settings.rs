@@ -360,8 +360,9 @@ settings! {
         /// Empty: none.
         pub notify_keyspace_events: EventClasses = "", like "Ex";
 
-        /// How many threads serve requests. 0: one per processor, but only one with two processors.
-        /// A single thread needs the least processor time, so set 1 unless it would be fully busy.
+        /// How many threads serve requests. 0: one on a proxy; on a member, one for every two
+        /// processors, but at most four. A single thread needs the least processor time.
+        /// `quorate doctor` says when more would help.
         pub threads: u32 = 0, like 2, within 0 to 1024;
 
         /// The niceness of the threads for large values, repairs and copies. With 10 they get a tenth
@@ -396,6 +397,18 @@ pub struct TlsFiles<'a> {
 }
 
 impl Settings {
+    /// How many threads serve requests on a machine with so many processors.
+    #[must_use]
+    pub fn request_threads(&self, processors: usize) -> usize {
+        match (self.threads, self.role) {
+            (0, Role::Proxy) => 1,
+            // The other processors are for the application, the kernel's network code and background work. Each further thread
+            // also spends time on being woken.
+            (0, _) => (processors / 2).clamp(1, THREADS_MAX_BY_DEFAULT),
+            (threads, _) => usize::try_from(threads).unwrap_or(usize::MAX),
+        }
+    }
+
     /// The greatest `weight` that a node can have.
     #[must_use]
     pub fn weight_max() -> u32 {
@@ -524,3 +537,5 @@ impl Settings {
         (!self.client_timeout.is_zero()).then_some(self.client_timeout)
     }
 }
+
+const THREADS_MAX_BY_DEFAULT: usize = 4;

@@ -10,30 +10,34 @@ use super::Clock;
 /// Wakes one task when clients or peers send something.
 #[derive(Debug, Default)]
 pub struct Activity {
-    /// The input since the task was last woken. It is not counted beyond [`BYTES_MIN`], so a busy node only reads it.
-    bytes: AtomicUsize,
+    /// How much more input wakes the task. It stays at 0, so a busy node only reads it.
+    missing: AtomicUsize,
     wake: Notify,
 }
 
 impl Activity {
-    /// A client has sent something.
-    pub fn on_command(&self) {
-        self.on_input(BYTES_MIN);
+    /// A client has sent so many bytes. Even a short command can need some memory.
+    pub fn on_command(&self, bytes: usize) {
+        self.on_input(bytes.max(COMMAND_BYTES));
     }
 
     /// A peer has sent so many bytes.
     pub fn on_input(&self, bytes: usize) {
-        if self.bytes.load(Ordering::Relaxed) < BYTES_MIN
-            && self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes >= BYTES_MIN
-        {
+        let less = |missing: usize| (missing > 0).then(|| missing.saturating_sub(bytes));
+        let before = self
+            .missing
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+        if before.is_ok_and(|missing| missing <= bytes) {
             self.wake.notify_one();
         }
     }
 
-    /// Resolves when there has been input since it last resolved.
-    pub async fn input(&self) {
-        self.wake.notified().await;
-        self.bytes.store(0, Ordering::Relaxed);
+    /// Resolves when there has been about so much input from now on.
+    pub async fn input(&self, bytes: usize) {
+        self.missing.store(bytes.max(1), Ordering::Relaxed);
+        while self.missing.load(Ordering::Relaxed) > 0 {
+            self.wake.notified().await;
+        }
     }
 }
 
@@ -45,8 +49,7 @@ pub fn until_tick(clock: &dyn Clock, period: Duration) -> Duration {
     Duration::from_millis(period_ms - clock.machine_wall().0 % period_ms)
 }
 
-/// Far more than an idle peer sends with a probe.
-const BYTES_MIN: usize = 1_024;
+const COMMAND_BYTES: usize = 1_024;
 
 #[cfg(test)]
 mod tests {
@@ -55,14 +58,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn input_is_remembered_until_the_task_waits() {
+    fn only_enough_input_wakes_the_task() {
         let activity = Activity::default();
         for _ in 0..2 {
-            activity.on_input(BYTES_MIN / 2);
-            assert!(activity.input().now_or_never().is_none());
-            activity.on_input(BYTES_MIN / 2);
-            activity.on_command();
-            assert!(activity.input().now_or_never().is_some());
+            let mut woken = Box::pin(activity.input(2 * COMMAND_BYTES));
+            assert!(woken.as_mut().now_or_never().is_none());
+            activity.on_input(COMMAND_BYTES - 1);
+            activity.on_command(1);
+            assert!(woken.as_mut().now_or_never().is_none());
+            activity.on_input(1);
+            activity.on_input(1);
+            assert!(woken.now_or_never().is_some());
         }
     }
 }

@@ -22,6 +22,7 @@ use quorate_core::model::{HistogramFamily, HistogramSeries, Metric, lock};
 /// The measured delays.
 #[derive(Debug)]
 pub struct SchedulerWatch {
+    threads: usize,
     /// Delays of single workers.
     workers: Delays,
     /// Delays of the watching thread itself: the process got no processor time.
@@ -29,6 +30,8 @@ pub struct SchedulerWatch {
     /// The longest current delay, in microseconds.
     stalled_us: AtomicU64,
     long: Mutex<VecDeque<LongDelay>>,
+    /// When the workers were last fully busy for [`SATURATED_FOR`].
+    saturated_at: Mutex<Option<Instant>>,
 }
 
 /// A histogram of delays.
@@ -52,13 +55,15 @@ pub struct LongDelay {
 impl SchedulerWatch {
     /// Watches the runtime of the caller until the returned value is dropped.
     pub fn start(clock: Arc<dyn Clock>) -> io::Result<Arc<Self>> {
+        let metrics = Handle::current().metrics();
         let watch = Arc::new(Self {
+            threads: metrics.num_workers(),
             workers: Delays::default(),
             process: Delays::default(),
             stalled_us: AtomicU64::new(0),
             long: Mutex::default(),
+            saturated_at: Mutex::default(),
         });
-        let metrics = Handle::current().metrics();
         let weak = Arc::downgrade(&watch);
         let mut samples = Samples::new(&metrics, clock.monotonic());
         let run = move || {
@@ -126,6 +131,18 @@ impl SchedulerWatch {
         long.iter().copied().collect()
     }
 
+    /// How many workers there are.
+    #[must_use]
+    pub const fn threads(&self) -> usize {
+        self.threads
+    }
+
+    /// When all workers were last busy nearly all of the time, for five seconds in a row.
+    #[must_use]
+    pub fn saturated_at(&self) -> Option<Instant> {
+        *lock(&self.saturated_at)
+    }
+
     fn note(&self, delay: LongDelay) {
         let of = if delay.is_of_process {
             &self.process
@@ -173,9 +190,36 @@ struct Samples {
     last: Instant,
     /// The time until the next check.
     pause: Duration,
-    /// When the workers were last seen to be busy.
-    busy_at: Instant,
+    load: Load,
     workers: Vec<Worker>,
+}
+
+/// How busy the workers are, judged over windows that are long enough for single requests not to count.
+#[derive(Debug, Default)]
+struct Load {
+    /// The length of the present window so far, and for how long the workers together have run in it.
+    window: Duration,
+    busy: Duration,
+    /// What the last window has shown.
+    is_busy: bool,
+    saturated_for: Duration,
+}
+
+impl Load {
+    fn add(&mut self, passed: Duration, busy: Duration, workers: usize) {
+        self.window += passed;
+        self.busy += busy;
+        if self.window < WINDOW {
+            return;
+        }
+        let capacity = self.window * u32::try_from(workers).unwrap_or(u32::MAX);
+        let is_saturated = self.busy >= capacity * SATURATED_PERCENT / 100;
+        *self = Self {
+            is_busy: self.busy >= self.window / BUSY_SHARE,
+            saturated_for: (self.saturated_for + self.window) * u32::from(is_saturated),
+            ..Self::default()
+        };
+    }
 }
 
 /// The state of a worker when it last returned to the scheduler.
@@ -202,7 +246,7 @@ impl Samples {
         Self {
             last: now,
             pause: SAMPLE_INTERVAL,
-            busy_at: now,
+            load: Load::default(),
             workers: workers.collect(),
         }
     }
@@ -215,6 +259,7 @@ impl Samples {
             at: now,
             length: passed.saturating_sub(self.pause),
         });
+        let whole = passed;
         // If this thread was delayed as well, the workers are not the cause of the whole delay.
         let passed = passed.min(2 * SAMPLE_INTERVAL);
         let mut stalled = Duration::ZERO;
@@ -234,10 +279,11 @@ impl Samples {
             stalled = stalled.max(worker.without);
         }
         watch.stalled_us.store(micros(stalled), Ordering::Relaxed);
-        if busy >= self.pause / BUSY_SHARE {
-            self.busy_at = now;
+        self.load.add(whole, busy, self.workers.len());
+        if self.load.saturated_for >= SATURATED_FOR {
+            *lock(&watch.saturated_at) = Some(now);
         }
-        let is_idle = !is_running && now >= self.busy_at + IDLE_INTERVAL;
+        let is_idle = !is_running && !self.load.is_busy;
         self.pause = if is_idle {
             IDLE_INTERVAL
         } else {
@@ -284,9 +330,12 @@ pub const LONG_DELAY: Duration = Duration::from_millis(100);
 const LONG_DELAYS_KEPT: usize = 64;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 /// Frequent checks would cost more than all other work of an idle node.
-const IDLE_INTERVAL: Duration = Duration::from_millis(250);
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
+const WINDOW: Duration = Duration::from_millis(500);
+const SATURATED_PERCENT: u32 = 85;
+const SATURATED_FOR: Duration = Duration::from_secs(5);
 /// The workers are busy if they run for more than one part in so many.
-const BUSY_SHARE: u32 = 20;
+const BUSY_SHARE: u32 = 10;
 
 #[cfg(test)]
 mod tests {
@@ -315,6 +364,22 @@ mod tests {
             (worker.sample(turns(2, 40), ms(10)), worker.without),
             (None, ms(0))
         );
+    }
+
+    #[test]
+    fn single_requests_make_no_load_and_saturation_needs_all_workers_without_a_break() {
+        let ms = Duration::from_millis;
+        let mut load = Load::default();
+        let mut run = |seconds: u64, busy_us, workers| {
+            for _ in 0..100 * seconds {
+                load.add(ms(10), Duration::from_micros(busy_us), workers);
+            }
+            (load.is_busy, load.saturated_for.as_secs())
+        };
+        assert_eq!(run(1, 600, 1), (false, 0));
+        assert_eq!(run(3, 9_000, 1), (true, 3));
+        assert_eq!(run(3, 18_000, 2), (true, 6));
+        assert_eq!(run(1, 9_000, 2), (true, 0));
     }
 
     /// One of two workers is blocked, and the other one runs all tasks.

@@ -329,7 +329,7 @@ fn prepare(settings: &Settings) -> anyhow::Result<Process> {
     Ok(Process {
         env: system_env(settings, Arc::clone(&disk))?,
         disk,
-        runtime: runtime(settings.threads)?,
+        runtime: runtime(settings.request_threads(processors()))?,
         background: background_runtime(settings)?,
     })
 }
@@ -392,6 +392,7 @@ async fn serve(
     notify::feed_watchdog(node.admin_socket(), &env.tasks);
     let first_tick = env.clock.monotonic() + until_tick(&*env.clock, CHECK_INTERVAL);
     let mut ticks = tokio::time::interval_at(first_tick, CHECK_INTERVAL);
+    let mut memory_ticks = tokio::time::interval_at(first_tick, MEMORY_INTERVAL);
     loop {
         tokio::select! {
             biased;
@@ -417,9 +418,9 @@ async fn serve(
             }
             _ = ticks.tick() => {
                 node.check_certificates();
-                node.check_memory_limit();
                 notify::status(&node.summary());
             }
+            _ = memory_ticks.tick() => node.check_memory_limit(),
         }
     }
     notify::stopping(node.stop_time_max());
@@ -480,12 +481,7 @@ fn system_env(settings: &Settings, disk: Arc<RealDisk>) -> anyhow::Result<Env> {
 }
 
 /// One thread gets the single-threaded runtime, which never hands a request from one thread to another.
-fn runtime(setting: u32) -> anyhow::Result<Runtime> {
-    let threads = match thread_count(setting)? {
-        // The application needs the other processor, and a second thread would spend much of it on being woken.
-        2 if setting == 0 => 1,
-        threads => threads,
-    };
+fn runtime(threads: usize) -> anyhow::Result<Runtime> {
     let mut builder = match threads {
         1 => tokio::runtime::Builder::new_current_thread(),
         _ => tokio::runtime::Builder::new_multi_thread(),
@@ -505,7 +501,10 @@ fn runtime(setting: u32) -> anyhow::Result<Runtime> {
 fn background_runtime(settings: &Settings) -> anyhow::Result<Runtime> {
     let nice = i32::try_from(settings.background_nice)?;
     tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(thread_count(settings.threads)?)
+        .worker_threads(match settings.threads {
+            0 => processors(),
+            threads => usize::try_from(threads)?,
+        })
         .thread_name("background")
         .on_thread_start(move || {
             if let Err(error) = become_background(nice) {
@@ -517,14 +516,13 @@ fn background_runtime(settings: &Settings) -> anyhow::Result<Runtime> {
         .context("cannot start the runtime for background work")
 }
 
-fn thread_count(setting: u32) -> anyhow::Result<usize> {
-    Ok(match usize::try_from(setting)? {
-        0 => std::thread::available_parallelism().map_or(1, usize::from),
-        threads => threads,
-    })
+fn processors() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// How long running computations may take to finish after the node has stopped.
 const COMPUTING_MAX: Duration = Duration::from_secs(1);
-/// How often certificate files and the memory of the container are checked for changes, and the status is sent to systemd.
+/// How often certificate files are checked for changes, and the status is sent to systemd.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the memory of the container is checked for changes. That reads about eight files.
+const MEMORY_INTERVAL: Duration = Duration::from_secs(5);

@@ -119,7 +119,7 @@ impl ClockProbe {
                     () = sleep(pause) => false,
                 };
                 let view = Arc::clone(&views.borrow_and_update());
-                let interval = if view.members().len() <= FEW {
+                let interval = if view.members().len() <= FEW && !self.node.neighbours.is_proxy() {
                     INTERVAL_OF_FEW
                 } else {
                     INTERVAL
@@ -482,11 +482,11 @@ impl Reading {
 }
 
 const INTERVAL: Duration = Duration::from_secs(10);
-/// In a small ring, frequent probes cost nearly nothing.
+/// The members of a small ring are few, so their probes cost nearly nothing.
 const INTERVAL_OF_FEW: Duration = Duration::from_secs(2);
 const FEW: usize = 32;
 /// How often to check whether the machine's clock was stepped.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Requests wait for the first agreed time, so a failed probe is repeated soon.
 const RETRY: Duration = Duration::from_millis(100);
 const STEP_MS: u64 = 500;

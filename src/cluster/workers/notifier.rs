@@ -58,6 +58,10 @@ impl Notifier {
     /// Finds keys that have expired, for as long as the environment's tasks run.
     pub fn find_expired(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
+            if self.node.neighbours.is_proxy() {
+                // It holds no keys.
+                return std::future::pending().await;
+            }
             let events = self.channels.key_events();
             let recent = Arc::new(Mutex::new(Arc::clone(&self.node.view.borrow())));
             self.store.observe_expiries(Box::new(Overwrites {

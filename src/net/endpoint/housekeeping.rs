@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout_at};
+use tokio::time::{sleep, timeout, timeout_at};
 
 use super::hub::Hub;
 use super::peers::Link;
@@ -24,10 +24,14 @@ impl Hub {
 
     /// Fails calls after their deadline, and probes the connections on which calls wait.
     pub(super) async fn expire_calls(self: Arc<Self>) {
+        let mut now = self.env.clock.monotonic();
         loop {
             self.has_busy.notified().await;
-            sleep(EXPIRE_INTERVAL).await;
-            let now = self.env.clock.monotonic();
+            let is_rare = self.env.clock.monotonic() >= now + RARE_AFTER;
+            self.frames.is_watched.store(is_rare, Ordering::Relaxed);
+            // A timer that outlasts its calls would wake a quiet node once more for each. A busy one is awake anyway.
+            let _elapsed = timeout(EXPIRE_INTERVAL, self.all_answered(is_rare)).await;
+            now = self.env.clock.monotonic();
             let busy = std::mem::take(&mut *lock(&self.busy));
             for link in busy {
                 // Cleared first: a concurrent call is either seen below, or adds the connection again.
@@ -38,6 +42,13 @@ impl Hub {
                     self.on_call(&link);
                 }
             }
+        }
+    }
+
+    /// Resolves when no call waits any more, if that `is_watched`.
+    async fn all_answered(&self, is_watched: bool) {
+        while !is_watched || !lock(&self.busy).iter().rev().all(|link| link.is_idle()) {
+            self.frames.answered.notified().await;
         }
     }
 
@@ -80,3 +91,5 @@ impl Hub {
 const EXPIRE_INTERVAL: Duration = Duration::from_millis(20);
 /// The pause between attempts to replace a connection.
 const OUTDATED_INTERVAL: Duration = Duration::from_secs(1);
+/// Calls are rare if none was made for so long.
+const RARE_AFTER: Duration = Duration::from_micros(250);

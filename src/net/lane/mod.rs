@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -61,6 +61,9 @@ pub(super) struct Frames {
     answers_of_lane: usize,
     /// How long a caller may take to send a large frame or to read a response; `None`: as long as it is connected.
     transfer_max: Option<Duration>,
+    /// Signals that the last call of a lane was answered, while `is_watched` is set.
+    pub(super) answered: Notify,
+    pub(super) is_watched: AtomicBool,
 }
 
 /// The memory that is reserved for a large frame while one lane receives it.
@@ -279,7 +282,12 @@ impl LaneQueue {
     fn on_response(&self, frame: &Bytes) -> Result<(), FrameError> {
         let mut answers = FrameReader::new(frame);
         let header: ResponseHeader<'_> = answers.read()?;
-        let waiting = self.lock().take(header.id);
+        let mut state = self.lock();
+        let waiting = state.take(header.id);
+        if state.waiting.is_empty() && self.frames.is_watched.load(Ordering::Relaxed) {
+            self.frames.answered.notify_one();
+        }
+        drop(state);
         // `None`: the call has timed out.
         let Some(waiting) = waiting else {
             return Ok(());
@@ -337,6 +345,8 @@ impl Frames {
             answering: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
             answers_of_lane: BULK_AT_ONCE,
             transfer_max: None,
+            answered: Notify::new(),
+            is_watched: AtomicBool::new(false),
         }
     }
 

@@ -250,8 +250,8 @@ impl Updater {
                 continue;
             }
             let mut attempt = self.attempt(&key, changes);
+            attempt.is_own_first = true;
             if attempt.is_alone() || (are_few && self.near_home(&key, &attempt).is_some()) {
-                attempt.is_own_first = true;
                 self.decide_alone(key, attempt, reply_to);
                 continue;
             }
@@ -525,9 +525,7 @@ impl Updater {
         let mut tried = Vec::new();
         let mut backoff = BACKOFF;
         let mut cut_off_at = None;
-        let mut near = self
-            .near_home(key, &attempt)
-            .filter(|_| attempt.is_own_first);
+        let mut near = self.near_home(key, &attempt);
         let mut unanswered = Vec::new();
         loop {
             let now = node.env.clock.monotonic();
@@ -581,11 +579,8 @@ impl Updater {
                 continue;
             }
             tried.push(home);
-            self.avoid(
-                home,
-                &outcome,
-                now + attempt.time(absent_after(node.timeout)),
-            );
+            let late_from = now + attempt.time(absent_after(node.timeout));
+            self.avoid(home, &outcome, late_from);
             if matches!(outcome, CallOutcome::HomeReply(Updated::Lost(_))) {
                 let late = self.late_replies(std::mem::take(&mut unanswered));
                 outcome = late.await.unwrap_or(outcome);
@@ -639,6 +634,7 @@ impl Updater {
         let view = node.view.borrow();
         let is_plain = |change: &Change| !change.is_step() && !change.only_reads();
         if !view.has_zones()
+            || !attempt.is_own_first
             || !node.versions.all_know(NEAR_UPDATES_SINCE)
             || attempt.updates.is_open
             || attempt.updates.has_unrecorded_replies()

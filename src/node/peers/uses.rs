@@ -70,4 +70,5 @@ impl NodeContext {
 
 /// The number of key hashes that is worth a message at once. A home counts them in about a tenth of a millisecond.
 const MANY: usize = 512;
-const WAIT_MAX: Duration = Duration::from_millis(100);
+/// A report wakes both nodes, which costs a quiet one more than the reads did.
+const WAIT_MAX: Duration = Duration::from_secs(1);

@@ -138,7 +138,7 @@ impl Holder {
         let bytes = slot.value().map(|(_, value)| memory_of(value));
         if !slot.is_complete(self.need) {
             let is_missing = !slot.grants.is_empty() && slot.held.is_none();
-            return Some((slot.used_at, bytes.or(is_missing.then_some(0))));
+            return Some((slot.used_at, bytes.or_else(|| is_missing.then_some(0))));
         }
         let mut since = None;
         for grant in &slot.grants {

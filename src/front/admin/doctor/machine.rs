@@ -233,7 +233,7 @@ impl Doctor {
         }
     }
 
-    /// Whether threads that serve requests were blocked lately.
+    /// Whether threads that serve requests were blocked lately, or too few.
     pub(super) fn threads(&self) -> Vec<Finding> {
         const CHECK: &str = "threads";
         let now = self.status.env.clock.monotonic();
@@ -271,6 +271,23 @@ impl Doctor {
             );
             let advice = "give it more CPU (CPUWeight=, CPUQuota= in the unit, resources in the \
                           manifest), or move other programs to another machine";
+            findings.push(Finding::warning(CHECK, found, advice));
+        }
+        let saturated_at = self.scheduler.saturated_at();
+        if saturated_at.is_some_and(|at| now.saturating_duration_since(at) < lately) {
+            let processors = std::thread::available_parallelism().map_or(1, usize::from);
+            let threads = self.scheduler.threads();
+            let found = format!(
+                "the threads that serve requests ({threads}) were fully busy in the last five minutes"
+            );
+            let advice = if threads < processors {
+                format!(
+                    "set threads = {} and restart the node",
+                    processors.min(2 * threads)
+                )
+            } else {
+                "give this node more processors, or spread its clients over more nodes".to_owned()
+            };
             findings.push(Finding::warning(CHECK, found, advice));
         }
         if findings.is_empty() {

@@ -304,7 +304,7 @@ impl<'a> Connection<'a> {
                 () = session.client().invalidations.filled() => Event::Invalidation,
                 delivery = listening.next() => Event::Delivery(delivery),
             };
-            activity.on_command();
+            activity.on_command(input.len());
             let is_over = match event {
                 Event::Killed => {
                     self.explain().await;
