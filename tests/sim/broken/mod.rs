@@ -702,8 +702,11 @@ pub(crate) struct Sent {
 
 /// Whether the response to a request may be delayed: by a disk, by other homes or by a long scan. Requests about
 /// leases and the ring count too, because their answers depend on the sender.
-pub(crate) fn has_to_wait(request: &Bytes) -> bool {
+pub(crate) fn has_to_wait(breakage: Breakage, request: &Bytes) -> bool {
     let (_, operations) = parse(request);
+    if Breakage::OF_SLEEPERS.contains(&breakage) && matches!(operations[..], [Operation::Lease(_)]) {
+        return false;
+    }
     let waits = |operation: &Operation<'_>| {
         matches!(
             operation,

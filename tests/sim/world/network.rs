@@ -407,7 +407,7 @@ impl Network {
             None => request,
         };
         if let Some(breakage) = breakage
-            && !has_to_wait(request)
+            && !has_to_wait(breakage, request)
         {
             let link = Sent { from, to, lane };
             let response = broken_serve(breakage, self, link, request, &service);
