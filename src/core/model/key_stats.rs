@@ -101,6 +101,17 @@ pub struct PartitionKeys {
 }
 
 impl PartitionKeys {
+    /// Adds the keys of another partition. The sum goes by the lower of the two.
+    pub fn add(&mut self, other: &Self) {
+        self.partition = self.partition.min(other.partition);
+        for (number, counts) in &other.databases {
+            match self.databases.iter_mut().find(|(of, _)| of == number) {
+                Some((_, sum)) => sum.add(*counts),
+                None => self.databases.push((*number, *counts)),
+            }
+        }
+    }
+
     /// How many keys a database has in it.
     #[must_use]
     pub fn count(&self, database: Database) -> u32 {

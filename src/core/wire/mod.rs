@@ -110,6 +110,8 @@ pub const GEO_SORT_DUMP_SINCE: u32 = 16;
 pub const NAME_IN_USE_SINCE: u32 = 16;
 /// The first version whose grants last as long as their session.
 pub const LASTING_GRANTS_SINCE: u32 = 16;
+/// The first version that has [`SurveyTopic::KeySums`].
+pub const KEY_SUMS_SINCE: u32 = 16;
 /// The first version whose homes can decline updates that came to them only because they are near.
 pub const NEAR_UPDATES_SINCE: u32 = 16;
 

@@ -10,6 +10,10 @@ pub enum SurveyTopic {
     /// A list of [`PartitionKeys`](crate::model::PartitionKeys), for the partitions of which the node is a complete home.
     #[serde(rename = "k")]
     Keyspace,
+    /// The version of the node's ring, and a list like that of `Keyspace`. Each entry is the sum of all partitions with the same homes:
+    /// it names the first of them, and is followed by their number. Since version 16.
+    #[serde(rename = "ks")]
+    KeySums,
     /// A list of [`LargeKey`](crate::model::LargeKey).
     #[serde(rename = "l")]
     Largest,
@@ -37,7 +41,7 @@ impl SurveyTopic {
     pub const fn is_about_clients(self) -> bool {
         match self {
             Self::Traffic | Self::Frequencies | Self::Addresses | Self::NamedClients => true,
-            Self::Keyspace | Self::Largest | Self::Evictions => false,
+            Self::Keyspace | Self::KeySums | Self::Largest | Self::Evictions => false,
         }
     }
 }

@@ -48,12 +48,23 @@ async fn report(topic: SurveyTopic, service: &ReplicaService, tasks: &Tasks) -> 
         }
         SurveyTopic::Addresses => encode(&source()?.addresses()?, &mut out),
         SurveyTopic::NamedClients => encode(&source()?.named_clients(), &mut out),
-        SurveyTopic::Keyspace | SurveyTopic::Largest if service.is_barred() => return None,
+        SurveyTopic::Keyspace | SurveyTopic::KeySums | SurveyTopic::Largest
+            if service.is_barred() =>
+        {
+            return None;
+        }
         SurveyTopic::Largest => {
             encode(
                 &replica.largest(&service.clock, tasks).await.largest,
                 &mut out,
             );
+        }
+        SurveyTopic::KeySums => {
+            let inventory = replica.inventory(service.clock.wall()).await;
+            let view = Arc::clone(&service.view.borrow());
+            let mut sums = replica.key_sums(&inventory, &view, service.self_tag);
+            sums.truncate(PARTITIONS_MAX);
+            encode(&(view.version(), sums), &mut out);
         }
         SurveyTopic::Keyspace => {
             let inventory = replica.inventory(service.clock.wall()).await;

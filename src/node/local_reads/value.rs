@@ -40,6 +40,12 @@ impl<'a> LocalValue<'a> {
         })
     }
 
+    /// Whether there is a value, and it is not large.
+    pub(crate) fn is_short(&self) -> bool {
+        self.summary()
+            .is_some_and(|held| held.value_bytes < Some(LARGE_BYTES as u64))
+    }
+
     /// The summary of the value, if there is one.
     pub(crate) fn summary(&self) -> Option<Summary> {
         self.held.filter(|held| held.value_bytes.is_some())

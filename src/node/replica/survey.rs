@@ -1,5 +1,6 @@
 //! What this node reports in surveys. Nothing here runs unless somebody asks.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -153,6 +154,39 @@ impl Replica {
         all.filter(move |keys| {
             view.homes(keys.partition).contains(&own) && self.is_complete(keys.partition)
         })
+    }
+
+    /// Like [`Self::complete_keys`], but partitions with the same homes are added up under the first of them, and come with their number.
+    /// They are left out unless all of them are complete.
+    #[must_use]
+    pub fn key_sums(
+        &self,
+        inventory: &Inventory,
+        view: &View,
+        own: NodeTag,
+    ) -> Vec<(PartitionKeys, u32)> {
+        let mut sums = BTreeMap::<u64, (PartitionKeys, u32, bool)>::new();
+        for keys in &inventory.partitions {
+            let homes = view.homes(keys.partition);
+            if !homes.contains(&own) {
+                continue;
+            }
+            let first = || PartitionKeys {
+                partition: keys.partition,
+                databases: Vec::new(),
+            };
+            // Tags are hashes.
+            let id = homes
+                .iter()
+                .fold(0, |id: u64, home| id.wrapping_add(home.0));
+            let (sum, count, is_complete) = sums.entry(id).or_insert_with(|| (first(), 0, true));
+            sum.add(keys);
+            *count += 1;
+            *is_complete &= self.is_complete(keys.partition);
+        }
+        let sums = sums.into_values();
+        sums.filter_map(|(sum, count, is_complete)| is_complete.then_some((sum, count)))
+            .collect()
     }
 
     async fn scan_if_due(&self, clock: &dyn Clock) -> Arc<Inventory> {

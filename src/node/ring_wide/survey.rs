@@ -15,7 +15,7 @@ use crate::calls::collector::Collector;
 use crate::coordinator::Coordinator;
 use crate::replica::survey::TrafficSource;
 use quorate_core::model::{Database, KeyCounts, NodeTag, PartitionKeys};
-use quorate_core::wire::{Answer, FrameReader, Operation, SurveyTopic, call};
+use quorate_core::wire::{Answer, FrameReader, KEY_SUMS_SINCE, Operation, SurveyTopic, call};
 use quorate_store::Inventory;
 
 /// The live keys of the ring. Each partition is counted on one of its homes.
@@ -63,16 +63,17 @@ impl RingKeys {
     }
 
     const fn is_whole(&self) -> bool {
-        self.counted == self.is_counted.len()
+        self.counted >= self.is_counted.len()
     }
 
-    fn add(&mut self, keys: &PartitionKeys) {
+    /// Adds the keys of so many partitions, unless that was done already.
+    fn add(&mut self, keys: &PartitionKeys, partitions: u32) {
         let Some(is_counted @ false) = self.is_counted.get_mut(usize::from(keys.partition.0))
         else {
             return;
         };
         *is_counted = true;
-        self.counted += 1;
+        self.counted += partitions as usize;
         for (database, counts) in &keys.databases {
             if let Some(sum) = self.counts.get_mut(*database) {
                 sum.add(*counts);
@@ -179,15 +180,44 @@ impl RingSurvey<'_> {
             let mut keys = self.own_keys(own);
             if !keys.is_whole() {
                 keys.asked = Some((self.0.node().env.clock.monotonic(), self.0.writes_ended()));
+                if let Some(summed) = self.summed_keys(own, &keys).await {
+                    return summed;
+                }
                 let mut replies = self.survey::<Vec<PartitionKeys>>(SurveyTopic::Keyspace);
                 while !keys.is_whole()
                     && let Some((_, report)) = replies.next().await
                 {
-                    report.iter().flatten().for_each(|of| keys.add(of));
+                    report.iter().flatten().for_each(|of| keys.add(of, 1));
                 }
             }
             keys
         })
+    }
+
+    /// Counts with short reports, which is possible while all nodes have the same ring. `begun` has this node's keys.
+    async fn summed_keys(&self, own: &Inventory, begun: &RingKeys) -> Option<RingKeys> {
+        let node = self.0.node();
+        let view = self.0.view();
+        (view.is_whole() && node.versions.all_know(KEY_SUMS_SINCE)).then_some(())?;
+        let mut keys = RingKeys {
+            is_counted: vec![false; begun.is_counted.len()],
+            flushes: begun.flushes.clone(),
+            asked: begun.asked,
+            ..RingKeys::default()
+        };
+        let mut replies = self.survey::<(u64, Vec<(PartitionKeys, u32)>)>(SurveyTopic::KeySums);
+        let replica = node.replica().filter(|_| !node.is_barred());
+        let mut sums = replica.map_or_else(Vec::new, |of| of.key_sums(own, &view, node.self_tag));
+        loop {
+            sums.iter()
+                .for_each(|(sum, partitions)| keys.add(sum, *partitions));
+            if keys.is_whole() {
+                return Some(keys);
+            }
+            let report = replies.next().await?.1;
+            let of_this_ring = report.filter(|(ring, _)| *ring == view.version());
+            sums = of_this_ring.map(|(_, sums)| sums).unwrap_or_default();
+        }
     }
 
     /// For a caller that cannot wait: the keys of the ring, judged by some of this node's partitions.
@@ -213,7 +243,7 @@ impl RingSurvey<'_> {
         if let Some(replica) = node.replica().filter(|_| !node.is_barred()) {
             replica
                 .complete_keys(own, &view, node.self_tag)
-                .for_each(|of| keys.add(of));
+                .for_each(|of| keys.add(of, 1));
         }
         keys
     }

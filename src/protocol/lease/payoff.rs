@@ -75,6 +75,7 @@ struct RecentKey {
     tag: u16,
     /// After reads and after writes: no read has followed yet.
     is_unread: [bool; 2],
+    was_read: bool,
     /// How many leases in a row have not paid.
     losses: u8,
     /// How many more requests take no lease.
@@ -87,14 +88,16 @@ impl Payoff {
     /// Notes a request. Returns the earnings to begin with, if it is to take a lease.
     pub(super) fn wish(&mut self, key: &[u8], key_hash: u64, usage: KeyUse) -> Option<Earnings> {
         let kind = kind_of(key);
-        let is_known = self.remember(key_hash);
+        self.remember(key_hash);
         let recent = &mut self.recent[place_of(key_hash)][0];
         let account = &mut self.kinds[usize::from(kind)];
+        let was_read = recent.was_read;
         if usage.is_write() {
             recent.state = 0;
-        }
-        let is_expected = if !usage.is_write() && is_known {
+        } else {
             account.on_read(recent);
+        }
+        let is_expected = if !usage.is_write() && was_read {
             true
         } else if std::mem::replace(&mut recent.is_unread[usize::from(usage.is_write())], true) {
             false
@@ -169,8 +172,8 @@ impl Payoff {
         }
     }
 
-    /// Makes a key the first of its place. Returns whether it was there.
-    fn remember(&mut self, key_hash: u64) -> bool {
+    /// Makes a key the first of its place.
+    fn remember(&mut self, key_hash: u64) {
         if self.recent.is_empty() {
             self.recent = vec![[RecentKey::default(); 2]; PLACES];
             self.kinds = vec![KindAccount::NEW; usize::from(u8::MAX) + 1];
@@ -181,14 +184,12 @@ impl Payoff {
             both.swap(0, 1);
         }
         let recent = &mut both[0];
-        let is_known = recent.tag == tag;
-        if !is_known {
+        if recent.tag != tag {
             *recent = RecentKey {
                 tag,
                 ..RecentKey::default()
             };
         }
-        is_known
     }
 }
 
@@ -199,6 +200,7 @@ impl KindAccount {
     };
 
     fn on_read(&mut self, recent: &mut RecentKey) {
+        recent.was_read = true;
         let were_unread = std::mem::take(&mut recent.is_unread);
         for (reuse, was_unread) in self.reuse.iter_mut().zip(were_unread) {
             *reuse = (*reuse + REUSED_ONE_IN * i16::from(was_unread)).min(REUSE_MAX);
@@ -364,6 +366,15 @@ mod tests {
             reader.read("key:twice")
         });
         assert_eq!(hits, [false, false, true]);
+    }
+
+    #[test]
+    fn a_node_that_has_filled_the_cache_leases_no_more_than_another() {
+        let mut reader = Reader::default();
+        for usage in [KeyUse::Write, KeyUse::Read] {
+            (0..10_000).for_each(|number| reader.ask(&format!("key:{number}"), usage));
+        }
+        assert!(reader.grants < 200, "{}", reader.grants);
     }
 
     #[test]

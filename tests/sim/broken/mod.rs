@@ -704,7 +704,8 @@ pub(crate) struct Sent {
 /// leases and the ring count too, because their answers depend on the sender.
 pub(crate) fn has_to_wait(breakage: Breakage, request: &Bytes) -> bool {
     let (_, operations) = parse(request);
-    if Breakage::OF_SLEEPERS.contains(&breakage) && matches!(operations[..], [Operation::Lease(_)]) {
+    if Breakage::OF_SLEEPERS.contains(&breakage) && matches!(operations[..], [Operation::Lease(_)])
+    {
         return false;
     }
     let waits = |operation: &Operation<'_>| {

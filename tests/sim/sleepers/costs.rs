@@ -99,6 +99,20 @@ fn a_proxy_reads_what_it_has_written_and_a_busy_counter_does_not_change_that() {
 }
 
 #[test]
+fn copies_are_local_although_a_new_connection_has_no_room_for_all_of_them() {
+    with_ring(0, 3, &[], async |ring| {
+        ring.warm_up().await;
+        let write = format!("SET k:# {}#", "v".repeat(5_000));
+        ring.must(0, &repeated(&write, 0..60, ";")).await;
+        sleep(SECOND).await;
+        let read = format!("MGET {}", repeated("k:#", 0..60, " "));
+        for node in [ring.proxies[0], 1] {
+            assert_eq!(ring.trips::<3>(node, &read, "v000059").await[2], 0);
+        }
+    });
+}
+
+#[test]
 fn long_values_become_local() {
     with_ring(0, 3, &["max_memory=204MiB"], async |ring| {
         ring.warm_up().await;
@@ -172,7 +186,7 @@ fn scripts_and_transactions_that_only_read_become_local() {
 
 #[test]
 fn a_bare_info_asks_no_peer_for_a_second_unless_the_node_has_written() {
-    with_ring(0, 3, &[], async |ring| {
+    with_ring(0, 5, &[], async |ring| {
         ring.set_delay(10);
         let [proxy, other] = ring.proxies;
         let keys = async |command| {

@@ -11,6 +11,7 @@ use crate::coordinator::request::{Action, Outcome, Request, RequestError};
 use crate::coordinator::slot::{Deferred, Next, Slot};
 use crate::local_reads::{LocalReads, LocalValue, NotCached};
 use quorate_core::model::{Body, HashedKey, Kind, Level, Millis, Stamp, Summary};
+use quorate_net::LARGE_BYTES;
 use quorate_protocol::{KeyUse, Route};
 
 /// Answers those of these requests that take this route, or sends them on to their homes. Their values count against `room`.
@@ -114,6 +115,9 @@ fn answer(
                 hits += 1;
                 slot.outcome = Some(outcome);
                 next = Next::Done;
+            }
+            Ok(cached) if cached.is_short() && cached.is_here() && *room < LARGE_BYTES => {
+                next = Next::Deferred(Deferred::NoRoom, None);
             }
             Ok(cached) => {
                 is_whole = matches!(request.action, Action::Query(_))

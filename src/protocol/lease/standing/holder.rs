@@ -183,8 +183,10 @@ impl StandingHolder {
     #[must_use]
     pub fn next_renewal(&self, now: Uptime) -> Option<Uptime> {
         let times = self.warm(now).into_iter();
-        let last = times.map(|home| self.sessions[&home].next_call).min()?;
-        Some(last + (SESSION_AT_HOLDER / 2).saturating_sub(RENEWAL_GAP))
+        let due = |session: &HeldSession| {
+            (session.next_call + SESSION_AT_HOLDER).saturating_sub(RENEWAL_GAP + session.margin())
+        };
+        times.map(|home| due(&self.sessions[&home])).min()
     }
 
     fn warm(&self, now: Uptime) -> Vec<NodeTag> {
@@ -319,8 +321,19 @@ impl HeldSession {
         now < self.warm_until.min(self.until)
     }
 
+    /// How long before its end it is renewed. Round trips grow with the load, and so does the risk of being late.
+    fn margin(&self) -> Duration {
+        let round_trip = self.round_trip.unwrap_or(SESSION_AT_HOLDER);
+        // In steps, so that the sessions of a quiet node are renewed together.
+        if round_trip <= QUICK_MAX {
+            SESSION_AT_HOLDER / 4
+        } else {
+            SESSION_AT_HOLDER / 2
+        }
+    }
+
     fn take_turn(&mut self, now: Uptime) -> bool {
-        let is_due = now >= self.next_call && self.until <= now + SESSION_AT_HOLDER / 2;
+        let is_due = now >= self.next_call && self.until <= now + self.margin();
         if is_due {
             self.next_call = now + RENEWAL_GAP;
         }
@@ -334,5 +347,6 @@ fn bucket(hash: u64, count: usize) -> usize {
 
 /// At most 16 calls a second, whatever the size of the ring.
 const WARM_SESSIONS: usize = 2;
+const QUICK_MAX: Duration = Duration::from_millis(2);
 const DOUBT_BUCKETS: usize = 64;
 const REPORTED_WORDS: usize = 1_024;
