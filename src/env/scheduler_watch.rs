@@ -246,7 +246,10 @@ impl Samples {
         Self {
             last: now,
             pause: SAMPLE_INTERVAL,
-            load: Load::default(),
+            load: Load {
+                is_busy: true,
+                ..Load::default()
+            },
             workers: workers.collect(),
         }
     }
@@ -330,7 +333,7 @@ pub const LONG_DELAY: Duration = Duration::from_millis(100);
 const LONG_DELAYS_KEPT: usize = 64;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 /// Frequent checks would cost more than all other work of an idle node.
-const IDLE_INTERVAL: Duration = Duration::from_millis(500);
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const WINDOW: Duration = Duration::from_millis(500);
 const SATURATED_PERCENT: u32 = 85;
 const SATURATED_FOR: Duration = Duration::from_secs(5);

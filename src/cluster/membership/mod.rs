@@ -69,6 +69,7 @@ use tokio::sync::{Notify, watch};
 use tracing::{error, info, warn};
 
 pub use self::attachment::Attachment;
+pub(crate) use self::attachment::check_ins::until_check_in;
 pub use self::birth::{Birth, BirthWait, Seeds};
 pub use self::briefing::{AttachedProxy, Outline, WholeLoad};
 pub use self::config::Config;

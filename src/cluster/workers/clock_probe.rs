@@ -19,6 +19,7 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::lead_file::store_leads;
+use crate::membership::until_check_in;
 use quorate_core::model::{HlcTime, Lead, Millis, NodeTag, lock};
 use quorate_core::ring::{Role, View};
 use quorate_core::wire::call;
@@ -111,7 +112,11 @@ impl ClockProbe {
             let mut difference = self.correction_ms();
             loop {
                 let is_urgent = !trust.is_set() && !lock(&self.unanswered).is_empty();
-                let pause = until_tick(clock, if is_urgent { RETRY } else { POLL_INTERVAL });
+                let pause = match (is_urgent, self.node.neighbours.is_proxy()) {
+                    (true, _) => until_tick(clock, RETRY),
+                    (false, true) => until_check_in(&self.node),
+                    (false, false) => until_tick(clock, POLL_INTERVAL),
+                };
                 let is_changed = tokio::select! {
                     biased;
                     changed = views.changed() => if changed.is_ok() { true } else { return },
@@ -119,12 +124,12 @@ impl ClockProbe {
                     () = sleep(pause) => false,
                 };
                 let view = Arc::clone(&views.borrow_and_update());
-                let interval = if view.members().len() <= FEW && !self.node.neighbours.is_proxy() {
+                let interval = if view.members().len() <= FEW {
                     INTERVAL_OF_FEW
                 } else {
                     INTERVAL
                 };
-                let is_due = requested.elapsed() + POLL_INTERVAL / 2 >= interval;
+                let is_due = requested.elapsed() + POLL_INTERVAL * 3 / 4 >= interval;
                 if is_due {
                     requested = clock.monotonic();
                 }
@@ -482,10 +487,10 @@ impl Reading {
 }
 
 const INTERVAL: Duration = Duration::from_secs(10);
-/// The members of a small ring are few, so their probes cost nearly nothing.
+/// In a small ring, frequent probes cost nearly nothing.
 const INTERVAL_OF_FEW: Duration = Duration::from_secs(2);
 const FEW: usize = 32;
-/// How often to check whether the machine's clock was stepped.
+/// How often a member checks whether its machine's clock was stepped. A proxy does so when it checks in, and is awake anyway.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Requests wait for the first agreed time, so a failed probe is repeated soon.
 const RETRY: Duration = Duration::from_millis(100);

@@ -58,3 +58,30 @@ impl Script {
 
 /// Also the end of `pcall(`, and of the short names that libraries give these.
 const CALL: &[u8] = b"call(";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_script_seems_to_read_unless_it_calls_a_write_by_name() {
+        for (source, is_reader) in [
+            ("return redis.call('GET', KEYS[1]) .. 'set'", true),
+            ("return redis.call(ARGV[1], KEYS[1])", true),
+            ("redis.call(", true),
+            ("redis.call('get', 'a') redis.pcall( \"hSet\", 'a')", false),
+            ("rcall('PUBLISH', 'a', 'b')", false),
+        ] {
+            let script = |is_read_only| Script {
+                source: source.into(),
+                is_read_only,
+                key: None,
+                args: Packed::default(),
+                is_named: false,
+                rights: None,
+            };
+            assert_eq!(script(false).seems_to_read(), is_reader, "{source}");
+            assert!(script(true).seems_to_read());
+        }
+    }
+}

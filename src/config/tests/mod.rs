@@ -86,6 +86,17 @@ fn the_default_text_is_the_defaults() {
 }
 
 #[test]
+fn a_proxy_has_one_thread_by_default_and_a_member_at_most_four() {
+    let mut settings = Settings::load(&file("")).unwrap().settings;
+    let threads = |settings: &Settings| [1, 2, 4, 64].map(|count| settings.request_threads(count));
+    assert_eq!(threads(&settings), [1, 1, 2, 4]);
+    settings.role = Role::Proxy;
+    assert_eq!(threads(&settings), [1; 4]);
+    settings.threads = 8;
+    assert_eq!(threads(&settings), [8; 4]);
+}
+
+#[test]
 fn every_key_is_in_the_default_text_and_explained() {
     let text = Settings::render_default();
     for key in keys() {

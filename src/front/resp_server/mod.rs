@@ -695,12 +695,16 @@ impl Shared {
                 .id
                 .scope(trace::scope(Box::pin(connection.run())))
                 .await;
+            let has_asked_info = connection.has_asked_info();
             let stream = connection.into_stream();
             if let Some(moved) = moves {
                 return shared.moving.add(stream, &moved);
             }
             // It counts as open until its file descriptor is closed.
             shared.closing.close((stream, open), &shared.env.tasks);
+            if has_asked_info {
+                Box::pin(shared.recount_after_writes()).await;
+            }
         });
     }
 }

@@ -56,10 +56,20 @@ impl RingKeys {
     /// Whether other nodes need not be asked again for a rough count: they were within a second, and this node has not written since.
     #[must_use]
     pub fn is_recent(&self, coordinator: &Coordinator) -> bool {
+        self.has_writes_since(coordinator) == Some(false) && !self.is_outdated(coordinator)
+    }
+
+    /// Whether the count would be [recent](Self::is_recent) if this node had not written since.
+    #[must_use]
+    pub fn is_overtaken(&self, coordinator: &Coordinator) -> bool {
+        self.has_writes_since(coordinator) == Some(true)
+    }
+
+    /// `None`: no other node was asked within a second.
+    fn has_writes_since(&self, coordinator: &Coordinator) -> Option<bool> {
+        let (at, writes) = self.asked?;
         let now = coordinator.node().env.clock.monotonic();
-        self.asked.is_some_and(|(at, writes)| {
-            now < at + RECENT_FOR && writes == coordinator.writes_ended()
-        }) && !self.is_outdated(coordinator)
+        (now < at + RECENT_FOR).then(|| writes != coordinator.writes_ended())
     }
 
     const fn is_whole(&self) -> bool {

@@ -175,7 +175,7 @@ pub(super) fn serve(
         match breakage {
             Breakage::SleeperNotTold => reply.recalls.clear(),
             Breakage::ForgottenSessionGoesOn => {
-                reply.session = renewal.session.unwrap_or(reply.session)
+                reply.session = renewal.session.unwrap_or(reply.session);
             }
             _ => {}
         }

@@ -192,7 +192,7 @@ fn a_bare_info_asks_no_peer_for_a_second_unless_the_node_has_written() {
         let keys = async |command| {
             let (trips, text) = ring.timed(proxy, command).await;
             let counted = text.split_once("db0:keys=").unwrap().1;
-            (trips, counted[..1].to_owned())
+            (trips, counted.split_once(',').unwrap().0.to_owned())
         };
         ring.must(other, "SET a 1").await;
         assert_eq!(keys("INFO").await, (1, "1".into()));
@@ -207,8 +207,12 @@ fn a_bare_info_asks_no_peer_for_a_second_unless_the_node_has_written() {
             ring.must(proxy, write).await;
             assert_eq!(keys("INFO").await, (1, count.into()), "{write}");
         }
-        ring.must(other, "SET g 1").await;
+        // A client that asks on each connection finds its last writes counted.
+        ring.must(proxy, "INFO;SET g 1").await;
+        sleep(2 * TRIP).await;
+        assert_eq!(keys("INFO").await, (0, "7".into()));
+        ring.must(other, "SET h 1").await;
         sleep(SECOND).await;
-        assert_eq!(keys("INFO").await, (1, "7".into()));
+        assert_eq!(keys("INFO").await, (1, "8".into()));
     });
 }

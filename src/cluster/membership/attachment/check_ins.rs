@@ -143,7 +143,7 @@ impl Attending {
                         biased;
                         () = wake.notified() => {}
                         () = self.channels.offer_due(member) => {}
-                        () = sleep(self.until_check_in()) => {}
+                        () = sleep(until_check_in(&self.node)) => {}
                     }
                 }
                 failed @ (Ok(false) | Err(_)) => {
@@ -167,16 +167,6 @@ impl Attending {
         backoff
             .take()
             .mul_f64(1.0 - self.node.env.rng.fraction() / 2.0)
-    }
-
-    /// All check-ins of a proxy share one wake-up, and those of different proxies are spread out.
-    fn until_check_in(&self) -> Duration {
-        let offset = Duration::from_millis(self.node.self_tag.0 % CHECK_IN_MS);
-        let interval = Duration::from_millis(CHECK_IN_MS);
-        let wait = until_tick(&*self.node.env.clock, interval) + offset;
-        wait.checked_sub(interval)
-            .filter(|left| !left.is_zero())
-            .unwrap_or(wait)
     }
 
     /// Returns whether there is a connection. A dial that takes long begins again if there is news of the node.
@@ -321,6 +311,16 @@ impl Attending {
             .get(&member)
             .is_some_and(|node| sightings.is_foreign(node))
     }
+}
+
+/// All check-ins of a proxy share one wake-up, and those of different proxies are spread out.
+pub(crate) fn until_check_in(node: &NodeContext) -> Duration {
+    let offset = Duration::from_millis(node.self_tag.0 % CHECK_IN_MS);
+    let interval = Duration::from_millis(CHECK_IN_MS);
+    let wait = until_tick(&*node.env.clock, interval) + offset;
+    wait.checked_sub(interval)
+        .filter(|left| !left.is_zero())
+        .unwrap_or(wait)
 }
 
 /// The time between a proxy's check-ins: as often as a quiet ring gossips.

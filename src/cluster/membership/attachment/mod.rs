@@ -1,6 +1,6 @@
 //! The [`Directory`] of a proxy. It does not gossip or vote: members brief it. `docs/design/proxies.md` has the argument.
 
-mod check_ins;
+pub(super) mod check_ins;
 mod search;
 mod sightings;
 

@@ -88,6 +88,19 @@ impl Shared {
             .await
     }
 
+    /// Counts the keys again if only this node's writes have outdated the last count. Some clients send `INFO` on each of their short
+    /// connections, and the next one then need not wait.
+    pub(crate) async fn recount_after_writes(&self) {
+        let keys = &self.surveys.keys;
+        if !keys.is_busy()
+            && keys
+                .last()
+                .is_some_and(|last| last.is_overtaken(&self.coordinator))
+        {
+            self.ring_keys(&self.collect_counters().await).await;
+        }
+    }
+
     /// For `OBJECT FREQ`: a logarithmic count of a key's recent requests on all nodes, up to 255. 0 if there were few.
     pub(crate) async fn key_frequency(&self, database: Database, key: &[u8]) -> u8 {
         let survey = async {

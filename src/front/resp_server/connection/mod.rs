@@ -81,6 +81,11 @@ impl<'a> Connection<'a> {
         connection
     }
 
+    /// Whether the client has sent `INFO` without a section.
+    pub(super) const fn has_asked_info(&self) -> bool {
+        self.executor.has_asked_info
+    }
+
     /// A client that has not logged in takes one of few places, and may send no more than a login needs.
     fn follow_login(&mut self) {
         let Executor {

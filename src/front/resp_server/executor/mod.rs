@@ -85,6 +85,8 @@ pub(super) struct Executor<'a> {
     checked_tags: CheckedTags,
     /// No command of the present input has waited for leases. If each did, a pipeline would take a round trip for each.
     may_await_leases: bool,
+    /// The client has sent `INFO` without a section.
+    pub(super) has_asked_info: bool,
     /// The microsecond at which the present blocking command first ran.
     pub(super) waits_since: Option<u64>,
     /// What `$` stood for when the present `XREAD` first ran.
@@ -138,6 +140,7 @@ impl<'a> Executor<'a> {
             prefetched: Prefetched::default(),
             checked_tags: CheckedTags::default(),
             may_await_leases: true,
+            has_asked_info: false,
             waits_since: None,
             last_ids: None,
             reached: Reached::default(),
@@ -389,8 +392,7 @@ impl Executor<'_> {
                 if !self.begin_alone(WORK_OF_OTHERS).await {
                     return Next::Close;
                 }
-                self.publish_earlier_calls();
-                let is_ok = Box::pin(server::run(command, self.shared, self.replier())).await;
+                let is_ok = Box::pin(self.run_server(command)).await;
                 self.count(kind, is_ok);
             }
             Command::Session(kind, command) => {
@@ -444,6 +446,13 @@ impl Executor<'_> {
                 }
             }
         }
+    }
+
+    async fn run_server(&mut self, command: ServerCommand<'_>) -> bool {
+        self.publish_earlier_calls();
+        self.has_asked_info |=
+            matches!(&command, ServerCommand::Info { sections } if sections.is_empty());
+        server::run(command, self.shared, self.replier()).await
     }
 
     async fn run_ring(&mut self, command: RingCommand<'_>) -> bool {
