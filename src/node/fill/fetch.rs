@@ -1,8 +1,8 @@
 //! `QUORATE FETCH`. However many clients of a node want a key, one of them reads, claims or polls it at a time.
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either, select};
@@ -13,7 +13,7 @@ use super::access::ring_key;
 use super::flights::{FlightMember, POLLS};
 use crate::coordinator::{Outcome, RequestError};
 use quorate_command::{FetchArgs, FillClaim, FillUpdate, Reply, WRONG_TYPE};
-use quorate_core::model::{CacheEntry, Database, FillId, Kind, TagList};
+use quorate_core::model::{CacheEntry, Database, FillId, Kind, TagList, lock};
 
 /// A fetch in progress.
 #[derive(Debug)]
@@ -23,6 +23,8 @@ pub struct Fetching<'a> {
     args: FetchArgs<'a>,
     member: FlightMember<'a, Result<EntryState, RequestError>>,
     deadline: Instant,
+    /// The tags that this caller has pinned for a token that another one has got.
+    pinned: Mutex<Bytes>,
 }
 
 /// The state of an entry, as one caller has found it on behalf of all that want the key.
@@ -42,6 +44,7 @@ impl<'a> Fetching<'a> {
             args,
             member: fills.fetches.join(ring_key(database, args.key)),
             deadline: fills.coordinator.node().env.clock.monotonic() + args.wait,
+            pinned: Mutex::default(),
         }
     }
 
@@ -87,14 +90,23 @@ impl<'a> Fetching<'a> {
     }
 
     async fn poll(&self) -> Result<(EntryState, Option<FillId>), RequestError> {
-        match self.member.result_or_round().await {
-            Ok(shared) => Ok((shared?, None)),
+        let (state, token) = match self.member.result_or_round().await {
+            Ok(shared) => (shared?, None),
             Err(round) => {
                 let found = Box::pin(self.read_and_claim()).await;
                 round.finish(found.clone().map(|(state, _)| state));
-                found
+                found?
+            }
+        };
+        // The fill may have come before the pins, and then has not released them.
+        if matches!(state, EntryState::Fresh(_) | EntryState::WrongType) {
+            let pinned = std::mem::take(&mut *lock(&self.pinned));
+            if !pinned.is_empty() {
+                let records = self.fills.records();
+                Box::pin(records.unpin_tags(self.member.key(), TagList(&pinned))).await;
             }
         }
+        Ok((state, token))
     }
 
     async fn read_and_claim(&self) -> Result<(EntryState, Option<FillId>), RequestError> {
@@ -104,16 +116,10 @@ impl<'a> Fetching<'a> {
         };
         match self.claim(void).await {
             Ok((Some(token), _)) => Ok((state, Some(token))),
-            // Another node was faster. If it is done already, no fill will release the pins.
+            // Another node was faster.
             Ok((None, tags)) => {
-                let (state, _) = self.read().await?;
-                if matches!(state, EntryState::Fresh(_) | EntryState::WrongType) {
-                    self.fills
-                        .records()
-                        .unpin_tags(self.member.key(), TagList(&tags))
-                        .await;
-                }
-                Ok((state, None))
+                *lock(&self.pinned) = tags;
+                Ok((self.read().await?.0, None))
             }
             Err(_) if matches!(state, EntryState::Stale(_)) => Ok((state, None)),
             Err(error) => Err(error),
