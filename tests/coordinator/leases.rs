@@ -33,7 +33,8 @@ impl Leased {
             value: "old".into(),
             expiry: expires_at.map(Into::into),
         };
-        assert_eq!(ring.run(others[1], set).await, Outcome::Written);
+        // Any other node would take a lease with its write.
+        assert_eq!(ring.run(homes[0], set).await, Outcome::Written);
         ring.warm(others[0]).await;
         let has_granted =
             |home: &usize| ring.leases(*home).stats().grants.load(Ordering::Relaxed) > 0;

@@ -67,8 +67,8 @@ pub(in crate::coordinator) fn before_updates(
     keys
 }
 
-/// These requests have their outcomes, and their recalls have closed. Completes the leases of plain writes, and asks for those of
-/// the `updated` keys.
+/// Completes the leases of plain writes, and asks for those of the `updated` keys. Call it when the requests have their outcomes, and
+/// their recalls have closed.
 pub(in crate::coordinator) fn after_writes(
     coordinator: &Coordinator,
     slots: &mut [&mut Slot],

@@ -15,23 +15,25 @@ impl Coordinator {
     /// Whether commands may run with [`Self::read_together`]: they seem to only read, and their keys are leased. Leases that are
     /// missing are taken now, if they are likely to pay. That takes a round trip, which is waited for only if `may_wait`, and then
     /// clears it.
-    pub async fn has_leases_for(
-        &self,
-        commands: &[(Database, &Joint)],
-        may_wait: &mut bool,
-    ) -> bool {
-        let joints = || commands.iter().map(|(_, joint)| *joint);
-        let Some(reads) = self.local_reads().filter(|_| {
-            joints().all(Joint::seems_to_read)
-                && joints().map(Joint::uses).sum::<usize>() <= KEYS_MAX
-                && !self.is_notifying()
-        }) else {
-            return false;
-        };
-        let keys = commands
-            .iter()
-            .flat_map(|(database, joint)| joint.ring_keys(*database));
-        Box::pin(self.lease_all(reads, &Vec::from_iter(keys), may_wait)).await
+    pub fn has_leases_for<'f>(
+        &'f self,
+        commands: &'f [(Database, &Joint)],
+        may_wait: &'f mut bool,
+    ) -> BoxFuture<'f, bool> {
+        Box::pin(async move {
+            let joints = || commands.iter().map(|(_, joint)| *joint);
+            let Some(reads) = self.local_reads().filter(|_| {
+                joints().all(Joint::seems_to_read)
+                    && joints().map(Joint::uses).sum::<usize>() <= KEYS_MAX
+                    && !self.is_notifying()
+            }) else {
+                return false;
+            };
+            let keys = commands
+                .iter()
+                .flat_map(|(database, joint)| joint.ring_keys(*database));
+            self.lease_all(reads, &Vec::from_iter(keys), may_wait).await
+        })
     }
 
     /// Executes commands together on cached values. `None`: nothing was done, and they need another route.
@@ -40,15 +42,16 @@ impl Coordinator {
             let watched = Vec::new();
             let (mut work, _) = self.work(Together { commands, watched });
             let reads = self.0.local_reads.as_ref()?;
-            for _ in 0..RUNS_MAX {
+            for runs in 1..=RUNS_MAX {
                 let known = work.read_keys().count();
                 if let Some(replies) = self.0.transactions.read_leased(&mut work, reads).await {
                     self.count_route(Route::Lease, 1);
                     return Some(replies);
                 }
-                // A script may have come upon a key that it has not declared.
+                // A script may have come upon keys that it has not declared.
                 let keys = Vec::from_iter(work.read_keys().cloned());
-                if keys.len() == known || !self.lease_all(reads, &keys, &mut true).await {
+                let has_more = runs < RUNS_MAX && (known + 1..=KEYS_MAX).contains(&keys.len());
+                if !has_more || !self.lease_all(reads, &keys, &mut true).await {
                     break;
                 }
             }
@@ -91,7 +94,7 @@ impl Coordinator {
 
 /// So many keys are looked up in less than a millisecond.
 const KEYS_MAX: usize = 1_024;
-/// Each run but the last finds one key that is not leased yet.
-const RUNS_MAX: usize = 4;
+/// Each run but the last finds keys that are not leased yet, and takes a round trip for them.
+const RUNS_MAX: usize = 3;
 /// Commands on more large values are better evaluated by their homes.
 const FETCHED_MAX: usize = 4;
