@@ -36,6 +36,7 @@ mod key_event;
 mod number;
 mod queries;
 pub mod rdb;
+mod readers;
 mod refusals;
 mod reply;
 mod roles;

@@ -291,12 +291,6 @@ impl Joint {
         self
     }
 
-    /// Whether the command is a read, or a script that [seems to be one](Script::seems_to_read).
-    #[must_use]
-    pub fn seems_to_read(&self) -> bool {
-        self.is_read() || self.script().is_some_and(Script::seems_to_read)
-    }
-
     /// Whether the command never changes anything.
     #[must_use]
     pub const fn is_read(&self) -> bool {

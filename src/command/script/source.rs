@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::CommandKind;
 use quorate_core::model::Packed;
 
 /// A script and its arguments.
@@ -32,56 +31,11 @@ impl Script {
         self.source.windows(4).any(|part| part == b"call")
     }
 
-    /// Whether the script names no command that writes or publishes where it calls one. Only a run can tell for certain.
-    #[must_use]
-    pub fn seems_to_read(&self) -> bool {
-        let names_write = |at: usize| {
-            let rest = self.source[at + CALL.len()..].trim_ascii_start();
-            let name = rest.get(1..).unwrap_or_default();
-            let name = name.split(|byte| matches!(byte, b'"' | b'\'')).next();
-            matches!(rest, [b'"' | b'\'', ..])
-                && name.and_then(CommandKind::of).is_some_and(|kind| {
-                    kind.is_write() || matches!(kind, CommandKind::Publish | CommandKind::SPublish)
-                })
-        };
-        self.is_read_only || !memchr::memmem::find_iter(&self.source, CALL).any(names_write)
-    }
-
     /// The approximate size of the script and its arguments in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.source.len()
             + self.key.as_ref().map_or(0, Bytes::len)
             + self.args.bytes()
             + self.rights.as_deref().map_or(0, Bytes::len)
-    }
-}
-
-/// Also the end of `pcall(`, and of the short names that libraries give these.
-const CALL: &[u8] = b"call(";
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_script_seems_to_read_unless_it_calls_a_write_by_name() {
-        for (source, is_reader) in [
-            ("return redis.call('GET', KEYS[1]) .. 'set'", true),
-            ("return redis.call(ARGV[1], KEYS[1])", true),
-            ("redis.call(", true),
-            ("redis.call('get', 'a') redis.pcall( \"hSet\", 'a')", false),
-            ("rcall('PUBLISH', 'a', 'b')", false),
-        ] {
-            let script = |is_read_only| Script {
-                source: source.into(),
-                is_read_only,
-                key: None,
-                args: Packed::default(),
-                is_named: false,
-                rights: None,
-            };
-            assert_eq!(script(false).seems_to_read(), is_reader, "{source}");
-            assert!(script(true).seems_to_read());
-        }
     }
 }

@@ -9,6 +9,7 @@ pub(crate) mod outbox;
 mod queueing;
 mod silence;
 mod standing_marks;
+mod uses;
 
 use std::pin::Pin;
 use std::sync::Arc;

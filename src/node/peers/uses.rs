@@ -1,16 +1,14 @@
 //! Tells homes of the reads that they were not asked for. Any home may evict for all, so each must know what is in use.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use crate::context::NodeContext;
 use quorate_core::model::{NodeTag, lock};
-use quorate_core::wire::{OPERATIONS_MAX, call, pack_hashes};
-use quorate_net::Lane;
+use quorate_core::wire::OPERATIONS_MAX;
 
 /// The key hashes that wait to be sent, by home.
 #[derive(Debug, Default)]
@@ -39,32 +37,15 @@ impl UseReports {
         }
     }
 
+    /// Takes all key hashes out.
+    pub(crate) fn take(&self) -> BTreeMap<NodeTag, Vec<u64>> {
+        std::mem::take(&mut *lock(&self.unsent))
+    }
+
     /// Waits until there are enough key hashes for a message, or the first has waited long enough.
-    async fn until_due(&self) {
+    pub(crate) async fn until_due(&self) {
         self.first.notified().await;
         let _elapsed = timeout(WAIT_MAX, self.many.notified()).await;
-    }
-}
-
-impl NodeContext {
-    /// Sends the reports of reads that wait. The replies also show how fast these homes are.
-    pub(crate) fn send_uses(&self) {
-        let unsent = std::mem::take(&mut *lock(&self.uses.unsent));
-        for (home, hashes) in unsent {
-            let hashes = pack_hashes(&hashes);
-            let hashes = serde_bytes::Bytes::new(&hashes);
-            let deadline = self.env.clock.monotonic() + self.timeout;
-            let call = self.call(home, Lane::Foreground, deadline).timed();
-            call.notify(call::Touch { hashes });
-        }
-    }
-
-    /// Sends the reports for as long as the tasks of the node run.
-    pub(crate) async fn report_uses(self: Arc<Self>) {
-        loop {
-            self.uses.until_due().await;
-            self.send_uses();
-        }
     }
 }
 

@@ -13,7 +13,7 @@ use quorate_core::wire::{GrantWish, Granted};
 
 /// A cached value, or the place for one that has been requested.
 #[derive(Debug)]
-pub(super) struct Slot {
+pub(super) struct CopySlot {
     pub(super) key: Bytes,
     pub(super) ticket: u64,
     /// The homes have not been asked yet.
@@ -33,7 +33,7 @@ pub(super) struct Slot {
     pub(super) earnings: Earnings,
 }
 
-impl Slot {
+impl CopySlot {
     /// The size of a slot, with its entry in the table and the headers of its allocations.
     pub(super) const BYTES: usize = size_of::<Self>() + 64;
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::copy::{Slot, memory_of};
+use super::copy::{CopySlot, memory_of};
 use super::payoff::{KeyUse, Payoff};
-use super::sessions::{HeldSessions, HomeList, Session};
+use super::sessions::{HeldSessions, HomeList, HomeSession};
 use super::{
     HITS_REPORTED, REPORT_EVERY, SESSION_AT_HOLDER, TIMED_GRANT_AT_HOLDER, Uptime, oldest_quarter,
 };
@@ -21,7 +21,7 @@ pub struct Holder {
     /// Numbers slots and calls in the order of their creation.
     last_ticket: u64,
     sessions: HeldSessions,
-    slots: ByKeyHash<Box<Slot>>,
+    slots: ByKeyHash<Box<CopySlot>>,
     bytes: usize,
     /// The next sweep would find no slot that is of no use.
     is_tidy: bool,
@@ -91,7 +91,7 @@ impl Holder {
     /// Looks for a cached value. `now` must be read after the request has arrived. `clock` is the time by which values
     /// expire.
     pub fn look_up(&mut self, key: &[u8], key_hash: u64, clock: Millis, now: Uptime) -> Lookup {
-        let is_of_use = |slot: &&mut Box<Slot>| slot.key == key && slot.lasts(self.need, now);
+        let is_of_use = |slot: &&mut Box<CopySlot>| slot.key == key && slot.lasts(self.need, now);
         let Some(slot) = self.slots.get_mut(&key_hash).filter(is_of_use) else {
             return Lookup::Missing;
         };
@@ -144,7 +144,7 @@ impl Holder {
         for grant in &slot.grants {
             let session = self.sessions.of(*grant)?;
             if session.until <= now {
-                since = since.max(Some(session.awaited_since?));
+                since = since.max(Some(session.unanswered_since?));
             }
         }
         Some((since?, bytes.or(Some(0))))
@@ -202,11 +202,11 @@ impl Holder {
         bytes_max: usize,
     ) -> bool {
         self.remove(key_hash);
-        if !self.has_room(Slot::BYTES + key.len(), bytes_max) {
+        if !self.has_room(CopySlot::BYTES + key.len(), bytes_max) {
             return false;
         }
         self.last_ticket += 1;
-        let slot = Slot::new(key, self.last_ticket, wish, now);
+        let slot = CopySlot::new(key, self.last_ticket, wish, now);
         self.bytes += slot.bytes();
         self.slots.insert(key_hash, Box::new(slot));
         self.is_tidy = false;
@@ -299,13 +299,17 @@ impl Holder {
     ) -> LeaseCall {
         let void_up_to = self.last_ticket;
         self.last_ticket += 1;
-        let session = self.sessions.all.entry(home).or_insert_with(|| Session {
-            void_up_to,
-            used_at: now,
-            ..Session::default()
-        });
+        let session = self
+            .sessions
+            .all
+            .entry(home)
+            .or_insert_with(|| HomeSession {
+                void_up_to,
+                used_at: now,
+                ..HomeSession::default()
+            });
         session.renewed_at = now;
-        session.awaited_since.get_or_insert(now);
+        session.unanswered_since.get_or_insert(now);
         let with_ticket = |hash| (hash, self.slots.get(&hash).map_or(0, |slot| slot.ticket));
         LeaseCall {
             home,
@@ -349,7 +353,7 @@ impl Holder {
     fn renew(&mut self, call: &LeaseCall, reply: Option<Renewed>) -> Option<Renewed> {
         let session = self.sessions.all.get_mut(&call.home);
         let session = session.filter(|of| call.ticket > of.void_up_to)?;
-        session.awaited_since = None;
+        session.unanswered_since = None;
         let Some(reply) = reply else {
             if session.until <= call.sent {
                 // Its keys are to be leased from other homes.
@@ -466,7 +470,7 @@ impl Holder {
 }
 
 /// Until when the sessions of a slot's grants count, unless they are renewed. `None`: one has ended.
-fn valid_until(slot: &Slot, sessions: &HeldSessions) -> Option<Uptime> {
+fn valid_until(slot: &CopySlot, sessions: &HeldSessions) -> Option<Uptime> {
     let mut grants = slot.grants.iter();
     grants.try_fold(Uptime::MAX, |until, grant| {
         Some(until.min(sessions.of(*grant)?.until))

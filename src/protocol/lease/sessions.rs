@@ -15,7 +15,7 @@ pub(super) type HomeList = SmallVec<[NodeTag; 2]>;
 /// The sessions by their homes.
 #[derive(Debug, Default)]
 pub(super) struct HeldSessions {
-    pub(super) all: BTreeMap<NodeTag, Session>,
+    pub(super) all: BTreeMap<NodeTag, HomeSession>,
     /// Until then, some sessions are renewed even without hits.
     warm_until: Uptime,
     /// For how long that was done without hits that pay for it.
@@ -23,7 +23,7 @@ pub(super) struct HeldSessions {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Session {
+pub(super) struct HomeSession {
     pub(super) id: Option<u64>,
     pub(super) until: Uptime,
     pub(super) applied: u64,
@@ -31,13 +31,13 @@ pub(super) struct Session {
     pub(super) void_up_to: u64,
     pub(super) renewed_at: Uptime,
     /// When the first call was sent that has not ended.
-    pub(super) awaited_since: Option<Uptime>,
+    pub(super) unanswered_since: Option<Uptime>,
     pub(super) used_at: Uptime,
 }
 
 impl HeldSessions {
     /// The session in which a home has made a grant, unless that has ended. It may have lapsed.
-    pub(super) fn of(&self, grant: (NodeTag, u64)) -> Option<&Session> {
+    pub(super) fn of(&self, grant: (NodeTag, u64)) -> Option<&HomeSession> {
         self.all.get(&grant.0).filter(|of| of.id == Some(grant.1))
     }
 
@@ -108,7 +108,7 @@ impl HeldSessions {
     }
 }
 
-impl Session {
+impl HomeSession {
     /// Whether a renewal is due. If so, the next one is not due for a moment.
     fn take_turn(&mut self, now: Uptime) -> bool {
         let is_due =
