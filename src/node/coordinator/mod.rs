@@ -295,7 +295,7 @@ impl Coordinator {
         (partition, homes.collect())
     }
 
-    /// A number that grows before a client of this node is told of a write. Not on a node that is alone.
+    /// A counter that grows before each reply to a write. A node that is alone does not count.
     pub(crate) fn writes_ended(&self) -> u64 {
         self.0.writes_ended.load(Ordering::Relaxed)
     }

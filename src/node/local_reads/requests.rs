@@ -153,7 +153,7 @@ impl LocalReads {
                 }
             }
             for (home, hash, key) in dropped {
-                // A new wish says the same, and must not be taken back.
+                // A new request for the key releases the old grant too, and its own grant must stay.
                 if is_lasting && !holder.has_asked(home, hash) {
                     let of_call = Wishes::last_of(wishes.entry(home).or_default());
                     of_call.keys.push((key, GrantWish::Nothing));

@@ -22,7 +22,7 @@ pub(super) struct CopySlot {
     pub(super) asked: HomeList,
     /// The state is that of this node's own write, which is not acknowledged yet.
     pub(super) is_writing: bool,
-    /// When the slot was made, and later when the homes were last told of a hit.
+    /// When the slot was made, and later when a hit was last reported to the homes.
     pub(super) used_at: Uptime,
     pub(super) until: Uptime,
     /// Homes and sessions.
