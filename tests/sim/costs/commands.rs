@@ -266,8 +266,15 @@ impl Bench {
             if reply.len() > ENTRIES[1] {
                 return None;
             }
-            let small = small.least(self.run(case, ENTRIES[0]).await.0);
+            let mut small = small.least(self.run(case, ENTRIES[0]).await.0);
             let mut cost = cost.least(self.run(case, ENTRIES[1]).await.0);
+            if small.sent == 0 && cost.sent > 0 {
+                // A lease has answered for the small value alone. The routes must be the same.
+                let wrapper = &format!("QUORATE LEVEL READ linearizable;{}", case.wrapper);
+                let unleased = Case { wrapper, ..case };
+                let first = self.run(unleased, ENTRIES[0]).await.0;
+                small = first.least(self.run(unleased, ENTRIES[0]).await.0);
+            }
             if !cost.is_near(small) {
                 // The two measurements are milliseconds apart, so one round of background work can add to both.
                 tokio::time::sleep(crate::deployed::SECOND / 7).await;
