@@ -4,7 +4,6 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::protocol::SESSION_AT_HOME;
 use tokio::time::sleep;
 
 use crate::bystanders::with_ring;
@@ -78,9 +77,11 @@ fn assert_no_job_is_lost(seed: u64, bytes: usize, jobs: usize, turns: u64) {
                 .await;
         }
         let first = ring.places("jobs")[0];
-        // A large job takes longer on the simulated links. A lost member adds the time in which its leases run out.
+        // The limit is for short jobs. A large one adds its time on the simulated links.
+        ring.must(0, "RPUSH short 0 1 2 3 4 5 6 7 8 9").await;
+        let short = circulate(&ring, "BLPOP short 0", "RPUSH short", sleep(SECOND)).await;
         let usual = circulate(&ring, "BLPOP jobs 0", "RPUSH jobs", sleep(SECOND)).await;
-        let wait_max = STALL_MAX.max(usual + SESSION_AT_HOME);
+        let wait_max = STALL_MAX + usual.saturating_sub(short);
         for member in ring.members.clone() {
             for turn in 0..if member == first { turns } else { 2 } {
                 let fault = interrupt(&ring, member, turn % 2 == 0, turn / 2 * 3);
