@@ -337,7 +337,8 @@ impl Joint {
             ) && self.keys.len() > hyperloglog::KEYS_AT_ONCE)
     }
 
-    /// The approximate size of the command's arguments in bytes.
+    /// The approximate size of the command's arguments in bytes. The source of a script does not count: it is shared, and
+    /// other nodes get only its name.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let keys: usize = self.keys.iter().map(Bytes::len).sum();
@@ -346,7 +347,7 @@ impl Joint {
             JointOperation::Set(values) | JointOperation::SetAll(SetAll { values, .. }) => {
                 values.iter().map(Bytes::len).sum()
             }
-            JointOperation::Script(script) => script.bytes(),
+            JointOperation::Script(script) => script.bytes() - script.source.len(),
             JointOperation::StorePlaces(search, _) => search.bytes(),
             JointOperation::Sort(sort) => sort.bytes(),
             JointOperation::Get

@@ -10,7 +10,9 @@ use tokio::time::{Instant, sleep};
 use super::{UpdateError, Updater};
 use crate::context::NodeContext;
 use quorate_command::{Change, Reply, State, Step};
-use quorate_core::model::{HashedKey, KeyLock, LARGE_COLLECTION_BYTES, Record, Summary, Version};
+use quorate_core::model::{
+    HashedKey, KeyLock, Kind, LARGE_COLLECTION_BYTES, Record, Summary, Version,
+};
 use quorate_net::LARGE_BYTES;
 
 impl Updater {
@@ -100,6 +102,16 @@ impl Updater {
             })?,
         };
         Some(State::of(record.as_ref(), self.0.proposer.now()))
+    }
+
+    /// About how much of this node's copy of a value a transaction copies. A large collection shares the memory of the store.
+    pub(crate) fn copied_bytes(&self, key: &Bytes) -> usize {
+        let node = &self.0.node;
+        let bytes = self.0.proposer.held_bytes(key);
+        let shared = || node.replica()?.collection(hashed(node, key));
+        let is_shared = bytes >= LARGE_COLLECTION_BYTES
+            && shared().is_some_and(|record| record.kind != Kind::String);
+        if is_shared { 0 } else { bytes }
     }
 
     fn has_large_copy(&self, key: &Bytes) -> bool {

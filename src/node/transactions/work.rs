@@ -117,7 +117,9 @@ impl Work {
         }
         let bytes = joints().map(|joint| joint.bytes()).sum();
         let uses: usize = joints().map(|joint| joint.uses()).sum();
-        let is_long = uses > SLICE_COMMANDS || bytes > FEW_BYTES;
+        let sources = joints().filter_map(|joint| Some(joint.script()?.source.len()));
+        // A script may have to be compiled.
+        let is_long = uses > SLICE_COMMANDS || bytes + sources.max().unwrap_or(0) > FEW_BYTES;
         Self {
             keys,
             watched: watched.into(),

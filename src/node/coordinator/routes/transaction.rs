@@ -295,7 +295,7 @@ impl Coordinator {
         })
     }
 
-    /// The transaction, and about how many bytes of values it reads.
+    /// The transaction, and about how many bytes of values it copies.
     pub(super) fn work(&self, together: Together) -> (Work, usize) {
         let work = Work::new(
             together.commands,
@@ -307,8 +307,8 @@ impl Coordinator {
             }),
         );
         lock(&work.notes).host = Host::new(self.is_notifying());
-        let proposer = self.0.updater.proposer();
-        let held: usize = work.read_keys().map(|key| proposer.held_bytes(key)).sum();
+        let updater = &self.0.updater;
+        let held: usize = work.read_keys().map(|key| updater.copied_bytes(key)).sum();
         (work, held.min(self.0.node.value_bytes_max))
     }
 
