@@ -10,10 +10,10 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Updater;
 use super::attempt::{Attempt, CallOutcome, Replied, read_updated};
-use quorate_command::Change;
+use quorate_command::{Change, Reply};
 use quorate_core::model::NodeTag;
 use quorate_core::wire::{FrameReader, Operation, Refusal, WireUpdates, call, encode};
-use quorate_net::{CallError, LARGE_BYTES, Lane, Operations, time_budget};
+use quorate_net::{CallError, LARGE_BYTES, Lane, Operations, Response, time_budget};
 use quorate_protocol::times::{SILENCE_MIN, late_after, probe_patience, transfer_patience};
 use quorate_protocol::{Updated, Updates};
 
@@ -55,6 +55,45 @@ impl Updater {
                 outcome => return outcome,
             }
         }
+    }
+
+    /// Sends short steps of one transaction to a home, all in one frame. `None`: that step may have to be repeated.
+    pub(super) async fn forward_together(
+        &self,
+        home: NodeTag,
+        steps: &[(&Bytes, Attempt)],
+    ) -> Vec<Option<Reply>> {
+        let node = &self.0.node;
+        let now = node.env.clock.now();
+        let mut operations = node.frame(now.wall);
+        for (key, attempt) in steps {
+            self.probe_passed_over(key, home, now.monotonic);
+            let changes = encoded(&attempt.updates.changes);
+            self.push_update(&mut operations, key, attempt, &changes);
+        }
+        let read_all = |response: &mut Response<'_>| {
+            let replies = (0..response.count).map(|_| read_updated(response));
+            replies.collect::<Result<Vec<_>, _>>()
+        };
+        let lane = Lane::for_requests(steps.len(), operations.bytes());
+        let first = &steps[0].1;
+        let end = first.end_of_try(now.monotonic, node.timeout);
+        let call = node.call_on_keys(home, lane, end).measured(true);
+        let mut replies = Vec::new();
+        if let Ok(replied) = call.send(&operations, read_all) {
+            if lane.shows_latency() {
+                node.contacts.on_sent(home, now.monotonic);
+            }
+            if let Some(Ok(all)) = self.reply_while_alive(home, first, end, replied).await {
+                node.contacts.on_sign(home);
+                replies.extend(all.into_iter().map(|replied| match replied {
+                    Replied::Read(CallOutcome::HomeReply(Updated::Applied(mut one))) => one.pop(),
+                    Replied::Read(_) | Replied::Long(_) => None,
+                }));
+            }
+        }
+        replies.resize(steps.len(), None);
+        replies
     }
 
     async fn send(
@@ -180,17 +219,18 @@ impl Updater {
         all: Vec<Change>,
     ) -> Option<Operations> {
         let node = &self.0.node;
-        let encode_all = move || {
-            let mut changes = Vec::new();
-            encode(&all, &mut changes);
-            Bytes::from(changes)
-        };
+        let encode_all = move || encoded(&all);
         let changes = match attempt.sent_bytes {
             // This takes milliseconds. Large updates are subject to admission control, so there are few.
             LARGE_BYTES.. => node.env.tasks.offload(encode_all).await.ok()?,
             _ => encode_all(),
         };
         let mut operations = node.frame(node.env.clock.wall());
+        self.push_update(&mut operations, key, attempt, &changes);
+        Some(operations)
+    }
+
+    fn push_update(&self, to: &mut Operations, key: &Bytes, attempt: &Attempt, changes: &Bytes) {
         let Updates {
             id, begun, is_open, ..
         } = attempt.updates;
@@ -203,13 +243,18 @@ impl Updater {
                 until: self.until(attempt),
                 is_open,
                 value_bytes: attempt.value_bytes as u64,
-                changes: ByteSlice::new(&changes),
+                changes: ByteSlice::new(changes),
                 is_near: attempt.is_near,
             },
         });
-        operations.push_sharing(update, &changes);
-        Some(operations)
+        to.push_sharing(update, changes);
     }
+}
+
+fn encoded(changes: &[Change]) -> Bytes {
+    let mut encoded = Vec::new();
+    encode(&changes, &mut encoded);
+    encoded.into()
 }
 
 /// A probe gets past this much of a request in time, even on a link of 100 Mbit/s.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
@@ -79,28 +79,34 @@ impl Updater {
 
     /// Carries out steps, each on a key of its own, all at the same time. Returns the replies in the same order.
     pub(crate) async fn steps(&self, steps: Vec<(Bytes, Step)>, until: Instant) -> Vec<Stepped> {
-        let locks = steps
-            .iter()
-            .filter(|(_, step)| matches!(step, Step::Lock(_) | Step::LockUpTo(..)));
-        let behind = locks
-            .map(|(key, _)| (key, self.sloppy_holders(key)))
-            .filter(|(_, holders)| !holders.is_empty());
-        join_all(behind.map(|(key, holders)| Box::pin(self.catch_up(key, holders)))).await;
+        self.catch_up_for_locks(&steps).await;
         let now = self.0.node.env.clock.monotonic();
         // Without a reply, the node is stopping.
         let mut results = vec![Err(UpdateError::Uncertain); steps.len()];
         let mut batch = Vec::new();
         let mut places = Vec::new();
         let mut aside = Vec::new();
+        let mut forwarded = BTreeMap::<NodeTag, (Vec<usize>, Vec<_>)>::new();
         for (place, (key, step)) in steps.iter().enumerate() {
             let attempt = self.step_attempt(key, step.clone());
-            if attempt.is_alone() || self.0.proposer.route(key, now) == ProposerChoice::FirstHome {
-                aside.push((place, self.step_aside(key.clone(), step.clone(), until)));
-            } else {
+            let is_short = !attempt.is_alone();
+            if is_short && self.0.proposer.route(key, now) == ProposerChoice::Together {
                 batch.push((key.clone(), attempt.updates));
                 places.push(place);
+            } else if is_short
+                && let Some(home) = self.next_proposer(key, &attempt, &[])
+                && home != self.0.node.self_tag
+            {
+                let (places, steps) = forwarded.entry(home).or_default();
+                places.push(place);
+                steps.push((key, attempt));
+            } else {
+                aside.push((place, self.step_aside(key.clone(), step.clone(), until)));
             }
         }
+        let to_homes = forwarded
+            .iter()
+            .map(|(home, (_, steps))| Box::pin(self.forward_together(*home, steps)));
         let report = |number: usize, tried| {
             let place = places[number];
             let (key, step) = &steps[place];
@@ -122,7 +128,16 @@ impl Updater {
             }
         };
         // Boxed: its state is large.
-        Box::pin(self.0.proposer.try_together(batch, report)).await;
+        let own = Box::pin(self.0.proposer.try_together(batch, report));
+        let ((), replies) = join(own, join_all(to_homes)).await;
+        let places = forwarded.values().flat_map(|(places, _)| places);
+        for (&place, reply) in places.zip(replies.into_iter().flatten()) {
+            let (key, step) = &steps[place];
+            match reply {
+                Some(reply) => results[place] = Ok(reply),
+                None => aside.push((place, self.step_aside(key.clone(), step.clone(), until))),
+            }
+        }
         for (place, reply) in aside {
             if let Ok(reply) = reply.await {
                 results[place] = reply;
@@ -133,6 +148,17 @@ impl Updater {
             closed.await;
         }
         results
+    }
+
+    /// Brings the sloppy writes of the keys that these steps lock.
+    async fn catch_up_for_locks(&self, steps: &[(Bytes, Step)]) {
+        let locks = steps
+            .iter()
+            .filter(|(_, step)| matches!(step, Step::Lock(_) | Step::LockUpTo(..)));
+        let behind = locks
+            .map(|(key, _)| (key, self.sloppy_holders(key)))
+            .filter(|(_, holders)| !holders.is_empty());
+        join_all(behind.map(|(key, holders)| Box::pin(self.catch_up(key, holders)))).await;
     }
 
     /// Carries out a step in a task of its own.
