@@ -30,6 +30,17 @@ pub fn transfer_patience(timeout: Duration) -> Duration {
     timeout / 5
 }
 
+/// For how long a transaction may hold its locks without a sign of life, where a majority answers in this time.
+pub fn holder_patience(round_trip: Duration, timeout: Duration) -> Duration {
+    (10 * round_trip).max(HOLDER_PATIENCE).min(timeout / 2)
+}
+
+/// For how long a sign of life of a transaction counts. One that has run for long has more to lose, and one that was
+/// aborted before may be slow.
+pub fn heartbeat_lasts(patience: Duration, age: Duration, aborts: u32) -> Duration {
+    patience.max((age / 8).min(HEARTBEAT_MAX)) * (1 << aborts.min(3))
+}
+
 /// Whether a member with this round trip is much further away than at least half of the `others`.
 pub fn is_far(round_trip: Duration, others: impl FnOnce() -> Vec<Duration>) -> bool {
     if round_trip <= NEAR_MAX {
@@ -43,6 +54,10 @@ pub fn is_far(round_trip: Duration, others: impl FnOnce() -> Vec<Duration>) -> b
 /// The longest round trip between nodes that the defaults are made for. A holder of leases that is further away always counts
 /// as slow.
 pub const ROUND_TRIP_MAX: Duration = Duration::from_millis(45);
+/// The least time for which others wait for a silent transaction.
+const HOLDER_PATIENCE: Duration = Duration::from_millis(150);
+/// With the time that others need to end a transaction, this is the longest that a lost node may stall them.
+const HEARTBEAT_MAX: Duration = Duration::from_millis(250);
 /// More than between the zones of a region.
 const NEAR_MAX: Duration = Duration::from_millis(5);
 /// The shortest wait before a peer counts as slow. The timers are no more precise than this.

@@ -1,6 +1,6 @@
 //! Waits for the transaction that holds the lock of a key, and ends it if its coordinator is gone.
 //!
-//! A transaction may hold its locks for half of the request timeout. For more it needs a *heartbeat*: a small record
+//! A transaction may hold its locks for 150 ms, or for ten round trips. For more it needs a *heartbeat*: a small record
 //! that its coordinator renews. Safety does not depend on heartbeats; without one, a transaction is only aborted
 //! sooner.
 
@@ -15,7 +15,8 @@ use super::Updater;
 use super::steps::Unlocked;
 use crate::trace::{self, Wait};
 use quorate_command::{Change, Reply, Step, StepReply, Write, committed_writes};
-use quorate_core::model::{KeyLock, Kind, Millis, TransactionId, lock};
+use quorate_core::model::{KeyLock, Kind, Millis, NodeTag, TransactionId, lock};
+use quorate_protocol::times::holder_patience;
 
 /// How long a task has waited for locks.
 #[derive(Debug, Default)]
@@ -179,12 +180,32 @@ impl Updater {
         }
     }
 
-    /// Renews the heartbeat of this node's transaction for one timeout, without waiting for the result. `is_blocked`:
-    /// it waits for a younger one.
-    pub(crate) fn renew_heartbeat(&self, id: TransactionId, is_blocked: bool) {
+    /// For how long others wait for a transaction that gives no sign of life.
+    pub(crate) fn patience_for(&self, id: TransactionId) -> Duration {
+        holder_patience(self.round_trip(&heartbeat_key(id)), self.0.node.timeout)
+    }
+
+    /// How soon a majority of a key's homes nearly always answers this node.
+    pub(crate) fn round_trip(&self, key: &[u8]) -> Duration {
+        let node = &self.0.node;
+        let view = Arc::clone(&node.view.borrow());
+        let homes = view.homes(node.hashed(&view, key).partition);
+        let time_of = |home: &NodeTag| match *home == node.self_tag {
+            true => Some(Duration::ZERO),
+            false => node.contacts.known_slow_after([*home].into_iter()),
+        };
+        let mut times = Vec::from_iter(homes.iter().filter_map(time_of));
+        times.sort_unstable();
+        let deciding = times.get(homes.len() / 2).or_else(|| times.last());
+        deciding.copied().unwrap_or_default().max(PAUSE_MIN)
+    }
+
+    /// Renews the heartbeat of this node's transaction, without waiting for the result. `is_blocked`: it waits for a
+    /// younger one.
+    pub(crate) fn renew_heartbeat(&self, id: TransactionId, is_blocked: bool, lasts: Duration) {
         let node = &self.0.node;
         let now = node.clock.read(node.env.clock.wall()).millis();
-        let expires_at = Some(now.saturating_add(node.timeout));
+        let expires_at = Some(now.saturating_add(lasts));
         let renewal = Change::Set(heartbeat_value(id, is_blocked), expires_at);
         drop(self.submit(&heartbeat_key(id), renewal));
     }
@@ -267,7 +288,10 @@ impl Updater {
     fn is_overdue(&self, lock: KeyLock) -> bool {
         let node = &self.0.node;
         let now = node.clock.read(node.env.clock.wall()).millis();
-        now > lock.begun.millis().saturating_add(node.timeout / 2)
+        now > lock
+            .begun
+            .millis()
+            .saturating_add(self.patience_for(lock.id))
     }
 
     /// Reads what a committed transaction has written. If its coordinator seems to be gone, all these keys are unlocked in the

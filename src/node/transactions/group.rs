@@ -9,7 +9,8 @@ use tokio::time::sleep;
 
 use super::allowance::LargeTurn;
 use super::evaluation::{Basis, Effect};
-use super::locks::{Heartbeat, LockSet, SHARED_KEYS_MAX};
+use super::heartbeat::Heartbeat;
+use super::locks::{LockSet, SHARED_KEYS_MAX};
 use super::messages::AfterCommit;
 use super::placement::KEYS_CONSIDERED;
 use super::queues::{QueueId, Ticket};
@@ -150,11 +151,9 @@ impl CommitGroup<'_> {
     /// Locks, evaluates, commits and unlocks. Returns the reply of each transaction that is still in the group.
     async fn attempt(&mut self) -> Result<Vec<Reply>, Setback> {
         let transactions = self.transactions;
-        let updater = &transactions.0.updater;
         let env = &transactions.0.node.env;
         let clock = &transactions.0.node.clock;
         let writer = &transactions.0.node.writer;
-        let timeout = &transactions.0.node.timeout;
         let slot = transactions
             .slot(&self.common_keys())
             .await
@@ -169,8 +168,8 @@ impl CommitGroup<'_> {
         let begun = *self
             .begun
             .get_or_insert_with(|| clock.tick(env.clock.wall()));
-        let heartbeat = Heartbeat::new(updater, KeyLock { id, begun });
-        if is_aged {
+        let heartbeat = Heartbeat::new(transactions, KeyLock { id, begun }, self.conflicts);
+        if is_aged || self.conflicts > 0 {
             heartbeat.renew();
         }
         let mut locks = LockSet::new(transactions, &heartbeat, self.turn);
@@ -213,9 +212,7 @@ impl CommitGroup<'_> {
                 }
             }
         });
-        heartbeat
-            .during(attempt, *timeout / RENEWALS_PER_TIMEOUT)
-            .await
+        heartbeat.during(attempt).await
     }
 
     /// Some keys of the first transaction: if possible, those that all others have too.
@@ -452,8 +449,6 @@ const GROUP_KEYS_MAX: usize = 1_024;
 /// Up to this size, a group that waits for a lock takes in further transactions. With many keys, one of theirs would
 /// probably be held by a group that waits for this one.
 const OPEN_KEYS_MAX: usize = 64;
-/// Three renewals can be late before others may abort an attempt.
-const RENEWALS_PER_TIMEOUT: u32 = 8;
 /// After this part of the timeout, the remaining transactions are left to the next group.
 const EVALUATIONS_PER_TIMEOUT: u32 = 8;
 const PAUSES_MAX: u32 = 8;

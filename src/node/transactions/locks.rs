@@ -11,67 +11,19 @@
 //! one, so the member that waits for it gives way. Nobody aborts a transaction whose coordinator is alive.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::allowance::LargeTurn;
+use super::heartbeat::Heartbeat;
 use super::remote::Needed;
 use super::snapshot::bytes_wanted;
 use super::work::Need;
 use super::{KEYS_AT_ONCE, Setback, Transactions, not_applied};
-use crate::consensus::{INQUIRE_AFTER, LockWait, UpdateError, Updater, Waited};
+use crate::consensus::{INQUIRE_AFTER, LockWait, UpdateError, Waited};
 use quorate_command::{Reply, State, States, Step, StepReply};
 use quorate_core::model::{Database, HlcTime, KeyLock, Kind, Millis, NodeTag};
-
-/// The heartbeat of an attempt, which shows other nodes that the attempt is alive.
-pub(super) struct Heartbeat<'a> {
-    updater: &'a Updater,
-    lock: KeyLock,
-    /// True if the attempt waits for a younger transaction.
-    is_blocked: AtomicBool,
-}
-
-impl<'a> Heartbeat<'a> {
-    pub(super) const fn new(updater: &'a Updater, lock: KeyLock) -> Self {
-        Self {
-            updater,
-            lock,
-            is_blocked: AtomicBool::new(false),
-        }
-    }
-
-    /// Runs the attempt, and renews the heartbeat meanwhile. Most attempts end before the first renewal.
-    pub(super) async fn during<T>(
-        &self,
-        attempt: impl Future<Output = T>,
-        every: std::time::Duration,
-    ) -> T {
-        let renewing = async {
-            loop {
-                sleep(every).await;
-                self.renew();
-            }
-        };
-        tokio::select! {
-            biased;
-            result = attempt => result,
-            never = renewing => never,
-        }
-    }
-
-    pub(super) fn renew(&self) {
-        let is_blocked = self.is_blocked.load(Ordering::Relaxed);
-        self.updater.renew_heartbeat(self.lock.id, is_blocked);
-    }
-
-    fn set_blocked(&self, is_blocked: bool) {
-        if self.is_blocked.swap(is_blocked, Ordering::Relaxed) != is_blocked {
-            self.renew();
-        }
-    }
-}
 
 /// The locks that an attempt holds and wants.
 pub(super) struct LockSet<'a> {

@@ -54,6 +54,7 @@ mod evaluation;
 mod forgotten;
 mod group;
 mod guesses;
+mod heartbeat;
 mod hot_keys;
 mod key_usage;
 mod leased;
