@@ -135,7 +135,14 @@ impl Host {
         std::mem::take(&mut self.run.events)
     }
 
-    pub(super) const fn wants_events(&self) -> bool {
+    /// Replaces the events by those of a run on another node.
+    pub fn set_events(&mut self, events: Vec<(KeyEvent, Bytes)>) {
+        self.run.events = events;
+    }
+
+    /// Whether the host collects keyspace events.
+    #[must_use]
+    pub const fn wants_events(&self) -> bool {
         self.wants_events
     }
 

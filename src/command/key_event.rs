@@ -42,7 +42,8 @@ events! {
 
 impl KeyEvent {
     /// The event with this number. `None`: only a later version knows it.
-    pub(super) fn of_number(number: u8) -> Option<Self> {
+    #[must_use]
+    pub fn of_number(number: u8) -> Option<Self> {
         EVENTS.get(usize::from(number)).map(|row| row.0)
     }
 

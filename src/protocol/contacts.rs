@@ -45,6 +45,23 @@ impl<T: TimePoint> Contacts<T> {
         peer.last_sent = Some(now);
     }
 
+    /// Another node has had no reply from a peer since this time. Returns whether that is news, and this node has had none either.
+    pub fn on_silent_for_other(&self, peer: NodeTag, since: T, now: T) -> bool {
+        let mut peers = self.peers();
+        let peer = peers.entry(peer).or_default();
+        let is_news = peer.last_answer.is_none_or(|(at, _)| at < since)
+            && peer
+                .silent_since
+                .and(peer.watched_since)
+                .is_none_or(|own| since + LATE_MIN < own);
+        if is_news {
+            peer.silent_since = Some(peer.silent_since.map_or(since, |own| own.min(since)));
+            peer.watched_since = Some(since);
+            peer.last_sent = Some(now);
+        }
+        is_news
+    }
+
     /// Drops what is known of a peer.
     pub fn forget(&self, peer: NodeTag) {
         self.peers().remove(&peer);

@@ -26,6 +26,7 @@ mod quorum;
 mod read;
 mod ring_change;
 mod route;
+pub mod runner;
 mod staleness;
 mod time_point;
 pub mod times;
@@ -77,4 +78,4 @@ pub use watch::{
 };
 pub use write::{WriteAction, WriteOp, WritePlan};
 
-quorate_core::decodable!(Updated);
+quorate_core::decodable!(Updated, runner::Order, runner::Served);

@@ -287,6 +287,13 @@ impl Store {
         self.summary_with_floor(key, now).0
     }
 
+    /// The lock that a transaction has on a key.
+    #[must_use]
+    pub fn lock_of(&self, key: HashedKey<'_>) -> Option<quorate_core::model::KeyLock> {
+        let group = self.groups.get(&Self::group(key.partition))?;
+        self.find_in(&group, key)?.lock()
+    }
+
     /// The state of a key without its value, and the eviction floor of its partition: see [`Store::eviction_floor`].
     #[must_use]
     pub fn summary_with_floor(

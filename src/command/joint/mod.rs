@@ -13,6 +13,7 @@ pub(super) mod hyperloglog;
 pub(super) mod keys;
 pub(super) mod operands;
 pub(super) mod pop;
+mod sent;
 pub(super) mod sets;
 mod single;
 pub(super) mod sort;
@@ -20,10 +21,13 @@ pub(super) mod sorted_sets;
 mod states;
 pub(super) mod streams;
 pub(super) mod subsequence;
+mod term_writes;
 
 use bytes::Bytes;
 
+pub use self::sent::SentJoint;
 pub use self::states::{Guess, Listing, Listings, States};
+pub use self::term_writes::TermWrites;
 
 use self::bits::BitsJoint;
 use self::events::Before;

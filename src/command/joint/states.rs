@@ -221,6 +221,16 @@ impl States {
         writes.collect()
     }
 
+    /// The keys that [`Self::writes`] would list, each with its state, and the one at the beginning if it can be a base.
+    pub(super) fn changed_mut(
+        &mut self,
+    ) -> impl Iterator<Item = (&Bytes, &mut State, Option<&State>)> {
+        self.of
+            .iter_mut()
+            .filter(|(_, state)| state.is_changed() || state.needs_tombstone())
+            .map(|(key, state)| (key, state, self.before.get(key)))
+    }
+
     /// The state of a key. Its value may be remote, and is then only for `Update::apply`.
     ///
     /// # Errors

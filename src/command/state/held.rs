@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 
-use quorate_core::model::{KeyLock, Kind, Millis, Summary};
+use quorate_core::model::{HlcTime, KeyLock, Kind, Millis, Summary};
 
 /// The value of a key with its type and expiry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +32,9 @@ pub enum Write {
     /// A long value, as its [`difference`](quorate_core::model::difference) from the one that is locked.
     #[serde(rename = "c")]
     Change(WrittenValue),
+    /// A term has created, overwritten or removed the key at this time, which may be well after its lock.
+    #[serde(rename = "r")]
+    Replace(HlcTime, Option<WrittenValue>),
 }
 
 /// A value or a difference that a transaction writes.
@@ -47,14 +50,14 @@ pub struct WrittenValue {
 
 impl WrittenValue {
     /// As a difference, it leaves a missing key as it is, but with a new origin.
-    pub(super) const NO_VALUE: Self = Self {
+    pub(crate) const NO_VALUE: Self = Self {
         value: Bytes::new(),
         kind: Kind::String,
         expires_at: Some(Millis(0)),
         is_edit: false,
     };
 
-    pub(super) fn new(held: Held, is_edit: bool) -> Self {
+    pub(crate) fn new(held: Held, is_edit: bool) -> Self {
         Self {
             value: held.value,
             kind: held.kind,
@@ -112,6 +115,9 @@ pub enum StepReply {
     /// as its stamp.
     #[serde(rename = "s")]
     Omitted(Box<Summary>),
+    /// So many groups of the term are committed.
+    #[serde(rename = "n")]
+    Commits(u32),
 }
 
 impl Held {
@@ -127,16 +133,29 @@ impl Write {
     #[must_use]
     pub const fn bytes(&self) -> usize {
         match self {
-            Self::Nothing | Self::Delete => 0,
-            Self::Set(written) | Self::Change(written) => written.value.len(),
+            Self::Nothing | Self::Delete | Self::Replace(_, None) => 0,
+            Self::Set(written) | Self::Change(written) | Self::Replace(_, Some(written)) => {
+                written.value.len()
+            }
         }
+    }
+
+    /// Writes a string that expires.
+    #[must_use]
+    pub fn of_string(value: Bytes, expires_at: Millis) -> Self {
+        let held = Held {
+            value,
+            kind: Kind::String,
+            expires_at: Some(expires_at),
+        };
+        Self::Set(WrittenValue::new(held, false))
     }
 
     /// Whether nothing of the earlier value is left.
     pub(super) const fn replaces(&self) -> bool {
         match self {
             Self::Nothing => false,
-            Self::Delete => true,
+            Self::Delete | Self::Replace(..) => true,
             Self::Set(written) | Self::Change(written) => !written.is_edit,
         }
     }
@@ -148,6 +167,7 @@ impl StepReply {
             Self::Committed(write) => write.bytes(),
             Self::Omitted(_) => size_of::<Summary>(),
             Self::Locked(_) | Self::Unlocked(_) | Self::Open | Self::Aborted | Self::Finished => 0,
+            Self::Commits(_) => 0,
         }
     }
 }

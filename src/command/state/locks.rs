@@ -6,11 +6,11 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::LOCKED_MS_MAX;
+use super::decision;
 use super::remote::RemoteCalls;
-use crate::{Context, Held, Reply, SloppyWrite, State, StepReply, Write};
-use quorate_core::model::{KeyLock, Kind, Millis, StoredCollection, TransactionId, changes};
-use quorate_core::wire::{FrameReader, ROOMY_SINCE, encode};
+use crate::{Context, Flaw, Reply, SloppyWrite, State, StepReply, Write};
+use quorate_core::model::{KeyLock, StoredCollection, TransactionId, changes};
+use quorate_core::wire::{ROOMY_SINCE, RUNNERS_SINCE};
 
 /// A step of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,7 +31,8 @@ pub enum Step {
     /// On a decision record: commit the transaction with this number and these writes, unless it was aborted.
     #[serde(rename = "c")]
     Commit(u64, Vec<(Bytes, Write)>),
-    /// On a decision record: abort the transaction, unless it was committed. Replies like `Inspect`.
+    /// On a decision record: abort the transaction, unless it was committed. A term keeps its commits, and gets no more. Replies
+    /// like `Inspect`.
     #[serde(rename = "a")]
     Abort(u64, Bytes),
     /// On a decision record: forget what the transaction has written, because all keys are unlocked.
@@ -46,15 +47,16 @@ pub enum Step {
     /// Evaluate commands on a copy of the value, whether it is locked or not.
     #[serde(rename = "e")]
     Evaluate(Box<RemoteCalls>),
-}
-
-/// The value of a decision record.
-#[derive(Debug, Serialize, Deserialize)]
-struct Decision {
-    /// The last transaction that was decided.
-    number: u64,
-    /// What the transaction has written; `None`: it is aborted.
-    writes: Option<Vec<(Bytes, Write)>>,
+    /// On a decision record: commit this group of the term with this number, unless the term is closed. The writes are
+    /// those of all its groups so far. Replies with [`StepReply::Commits`].
+    #[serde(rename = "t")]
+    Extend(u64, u32, Vec<(Bytes, Write)>),
+    /// On a decision record: close the term, as `Abort` does. Replies with [`StepReply::Commits`].
+    #[serde(rename = "T")]
+    Close(u64),
+    /// On a ledger: admit no further orders, and return its value. Unlike other steps, it waits for a lock.
+    #[serde(rename = "s")]
+    Seal,
 }
 
 impl Step {
@@ -78,7 +80,9 @@ impl Step {
             Self::LockUpTo(lock, bytes_max) => return lock_key(state, *lock, *bytes_max),
             Self::Unlock(id, write) => {
                 let is_locked = state.lock().is_some_and(|lock| lock.id == *id);
-                if is_locked && let Err(damaged) = state.unlock(write, context.now) {
+                if (is_locked || state.is_outlasted_by(write))
+                    && let Err(damaged) = state.unlock(write, context.now)
+                {
                     return Reply::Error(damaged.to_string());
                 }
                 StepReply::Unlocked(is_locked)
@@ -93,18 +97,15 @@ impl Step {
                     after
                 };
             }
-            Self::Commit(number, writes) => decide(state, *number, Some(writes), None, context.now),
-            Self::Abort(number, key) => decide(state, *number, None, Some(key), context.now),
-            Self::Finish(number) => {
-                if decision(state).is_some_and(|decision| decision.is_of(*number)) {
-                    write_decision(state, *number, Some(Vec::new()), context.now);
-                }
-                StepReply::Finished
+            Self::Seal => return seal(state),
+            Self::Commit(number, writes) => decision::commit(state, *number, writes, context.now),
+            Self::Abort(number, key) => decision::abort(state, *number, key, context.now),
+            Self::Finish(number) => decision::finish(state, *number, context.now),
+            Self::Inspect(number, key) => decision::inspect(state, *number, key),
+            Self::Extend(number, group, writes) => {
+                decision::extend(state, *number, *group, writes, context.now)
             }
-            Self::Inspect(number, key) => match decision(state) {
-                Some(decision) if decision.number >= *number => decision.about(*number, Some(key)),
-                _ => StepReply::Open,
-            },
+            Self::Close(number) => decision::close(state, *number, context.now),
         };
         Reply::Step(reply)
     }
@@ -123,6 +124,7 @@ impl Step {
             Self::Unlock(_, write) | Self::UnlockAndShow(_, write) => write.bytes() == 0,
             Self::Lock(_) | Self::Commit(..) | Self::Abort(..) => false,
             Self::Finish(_) | Self::Inspect(..) | Self::Replay(_) => false,
+            Self::Extend(..) | Self::Close(_) | Self::Seal => false,
         }
     }
 
@@ -134,6 +136,8 @@ impl Step {
                 let of_updates = calls.updates().map(|update| update.wire_version());
                 of_updates.fold(own, u32::max)
             }
+            Self::Extend(..) | Self::Close(_) | Self::Seal => RUNNERS_SINCE,
+            Self::Unlock(_, Write::Replace(..)) => RUNNERS_SINCE,
             Self::LockUpTo(..)
             | Self::Lock(_)
             | Self::Unlock(..)
@@ -149,49 +153,17 @@ impl Step {
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Lock(_) | Self::LockUpTo(..) | Self::Finish(_) => 0,
+            Self::Close(_) | Self::Seal => 0,
             Self::Unlock(_, write) | Self::UnlockAndShow(_, write) => write.bytes(),
             Self::Evaluate(calls) => calls.bytes(),
             Self::Replay(write) => write.value.as_ref().map_or(0, Bytes::len),
-            Self::Commit(_, writes) => {
+            Self::Commit(_, writes) | Self::Extend(_, _, writes) => {
                 let bytes = writes.iter().map(|(key, write)| key.len() + write.bytes());
                 bytes.sum()
             }
             Self::Abort(_, key) | Self::Inspect(_, key) => key.len(),
         }
     }
-}
-
-impl Decision {
-    /// Whether this decision is the commit of the transaction with this number.
-    const fn is_of(&self, number: u64) -> bool {
-        self.number == number && self.writes.is_some()
-    }
-
-    fn about(self, number: u64, key: Option<&Bytes>) -> StepReply {
-        if self.number > number {
-            return StepReply::Finished;
-        }
-        let Some(writes) = self.writes else {
-            return StepReply::Aborted;
-        };
-        let mut writes = writes.into_iter();
-        let write = writes.find_map(|(of, write)| (Some(&of) == key).then_some(write));
-        StepReply::Committed(write.unwrap_or(Write::Nothing))
-    }
-}
-
-/// Decides a transaction, unless it is decided, and returns what is decided.
-fn decide(
-    state: &mut State,
-    number: u64,
-    writes: Option<&Vec<(Bytes, Write)>>,
-    key: Option<&Bytes>,
-    now: Millis,
-) -> StepReply {
-    if let Some(decision) = decision(state).filter(|decision| decision.number >= number) {
-        return decision.about(number, key);
-    }
-    write_decision(state, number, writes.cloned(), now).about(number, key)
 }
 
 fn lock_key(state: &mut State, lock: KeyLock, bytes_max: u32) -> Reply {
@@ -203,39 +175,21 @@ fn lock_key(state: &mut State, lock: KeyLock, bytes_max: u32) -> Reply {
     state.show(bytes_max)
 }
 
-/// What the transaction with this number has written, if the value of its decision record says that it is committed.
-#[must_use]
-pub fn committed_writes(decision: &[u8], number: u64) -> Option<Vec<(Bytes, Write)>> {
-    let decision: Decision = FrameReader::new(decision).read_own().ok()?;
-    decision.writes.filter(|_| decision.number == number)
-}
-
-fn write_decision(
-    state: &mut State,
-    number: u64,
-    writes: Option<Vec<(Bytes, Write)>>,
-    now: Millis,
-) -> Decision {
-    let is_finish = writes.as_ref().is_some_and(Vec::is_empty);
-    debug_assert!(
-        decision(state)
-            .is_none_or(|last| last.number < number || (is_finish && last.is_of(number))),
-        "a transaction is decided once"
-    );
-    let decision = Decision { number, writes };
-    let mut value = Vec::new();
-    encode(&decision, &mut value);
-    state.set(Some(Held {
-        value: value.into(),
-        kind: Kind::String,
-        expires_at: Some(Millis(now.0.saturating_add(LOCKED_MS_MAX))),
-    }));
-    decision
-}
-
-fn decision(state: &mut State) -> Option<Decision> {
-    let held = state.held()?;
-    FrameReader::new(&held.value).read_own().ok()
+/// Clears the first byte of a ledger, and returns its value.
+fn seal(state: &mut State) -> Reply {
+    if let Some(lock) = state.lock() {
+        return Reply::Step(StepReply::Locked(lock));
+    }
+    let Some(mut held) = state.whole() else {
+        return Reply::Nil;
+    };
+    if let [1, rest @ ..] = &held.value[..]
+        && !Flaw::ResendWithoutSeal.is_injected()
+    {
+        held.value = [&[0], rest].concat().into();
+        state.edit(Some(held.clone()));
+    }
+    Reply::Bulk(held.value)
 }
 
 /// Entries of this total length are copied or changed in less than a millisecond.
@@ -245,7 +199,7 @@ pub(crate) const LOCAL_BYTES: usize = 8 * 1024;
 mod tests {
     use super::*;
     use crate::{Change, Limit};
-    use quorate_core::model::{HlcTime, NodeTag};
+    use quorate_core::model::{HlcTime, Kind, Millis, NodeTag};
 
     #[test]
     fn a_read_waits_for_one_transaction_only() {

@@ -3,6 +3,7 @@
 mod call_log;
 pub(crate) mod content;
 pub(crate) mod content_version;
+pub(crate) mod decision;
 pub(crate) mod held;
 pub(crate) mod locks;
 pub(crate) mod origin;
@@ -251,9 +252,15 @@ impl State {
     pub(super) fn unlock(&mut self, write: &Write, now: Millis) -> Result<(), Damaged> {
         let content = match write {
             Write::Nothing => None,
-            Write::Change(change) if *change == WrittenValue::NO_VALUE && self.is_missing() => None,
-            Write::Delete => Some(Content::default()),
-            Write::Set(written) => Some(Some(written.held()).into()),
+            Write::Change(change) | Write::Replace(_, Some(change))
+                if *change == WrittenValue::NO_VALUE && self.is_missing() =>
+            {
+                None
+            }
+            Write::Delete | Write::Replace(_, None) => Some(Content::default()),
+            Write::Set(written) | Write::Replace(_, Some(written)) => {
+                Some(Some(written.held()).into())
+            }
             // An expiry that was set since the key was locked has passed.
             Write::Change(_) if self.is_missing() && self.has_new_expiry => {
                 Some(Content::default())
@@ -273,7 +280,9 @@ impl State {
             self.on_write();
             self.drop_if_expired(now);
         }
-        if let Some(lock) = lock.filter(|_| write.replaces()) {
+        if let Write::Replace(at, _) = write {
+            self.origin = self.origin.max(ContentOrigin::At(*at));
+        } else if let Some(lock) = lock.filter(|_| write.replaces()) {
             // Not now: after a fault, the unlock may come long after the commit.
             self.origin = self.origin.max(ContentOrigin::At(lock.begun));
         }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::State;
-use crate::{Held, Reply, StepReply};
+use crate::{Held, Reply, StepReply, Write};
 use quorate_core::model::{HlcTime, Kind, Millis, Record, Stamp, Version};
 
 /// See [`RecordRef::origin`](quorate_core::model::RecordRef::origin).
@@ -60,6 +60,24 @@ impl State {
     /// Whether a command has deleted the key. Even if it found no value, a tombstone must hide older writes that wait in hints.
     pub fn needs_tombstone(&self) -> bool {
         self.origin == ContentOrigin::New && self.is_missing()
+    }
+
+    /// Whether a command has created, overwritten or removed the key.
+    pub(crate) fn is_replaced(&self) -> bool {
+        self.origin == ContentOrigin::New
+    }
+
+    /// The changes so far are committed, and the key stays locked for further ones.
+    pub(crate) fn on_commit(&mut self) {
+        self.is_changed = false;
+        self.origin = ContentOrigin::default();
+    }
+
+    /// Whether a plain write that no majority has decided has removed the lock of a term, before the term made this write.
+    pub(super) fn is_outlasted_by(&self, write: &Write) -> bool {
+        matches!(*write, Write::Replace(at, _) if self.origin < ContentOrigin::At(at))
+            && self.lock.is_none()
+            && self.version.first.is_some()
     }
 
     /// Whether the key's content originates from this write.
@@ -125,7 +143,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Context, Limit, Write};
+    use crate::{Context, Limit};
     use quorate_core::model::Database;
     use quorate_core::wire::{FrameReader, encode, from_wire};
 

@@ -18,7 +18,7 @@ pub enum ChannelKind {
 }
 
 /// A message for the subscribers of a channel.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Published {
     /// Whether the channel is sharded. It cannot be a pattern.
     pub kind: ChannelKind,

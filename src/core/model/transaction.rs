@@ -18,6 +18,36 @@ pub struct TransactionId {
 }
 
 impl TransactionId {
+    /// This bit is set in the slot of every term. Other transactions need such a slot only in a very large ring.
+    pub const TERM_SLOT: u16 = 0x8000;
+
+    /// The coordinator's tag in the terms of a member. It shows the member, and still differs between two starts.
+    #[must_use]
+    pub const fn runner_tag(member: NodeTag, writer: NodeTag) -> NodeTag {
+        NodeTag(member.0 & MEMBER_BITS | (writer.0 ^ writer.0 >> 24) & !MEMBER_BITS)
+    }
+
+    /// Whether this may be a term of any member.
+    #[must_use]
+    pub const fn may_be_term(self) -> bool {
+        self.slot & Self::TERM_SLOT != 0
+    }
+
+    /// Whether this is a term of the member. Very rarely, that is true of the wrong one.
+    #[must_use]
+    pub const fn is_term_of(self, member: NodeTag) -> bool {
+        self.may_be_term() && (self.coordinator.0 ^ member.0) & MEMBER_BITS == 0
+    }
+
+    /// Whether a key may be that of a term's decision record.
+    #[must_use]
+    pub fn may_decide_term(key: &[u8]) -> bool {
+        let (database, key) = Database::split(key);
+        database == Database::SYSTEM
+            && matches!(*key, [_, _, _, _, _, _, _, _, high, low]
+                if u16::from_be_bytes([high, low]) & Self::TERM_SLOT != 0)
+    }
+
     /// The key of the record that decides whether the transaction is committed.
     #[must_use]
     pub fn decision_key(self) -> Bytes {
@@ -34,6 +64,8 @@ impl TransactionId {
         }
     }
 }
+
+const MEMBER_BITS: u64 = !(u64::MAX >> 24);
 
 /// The lock of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -126,10 +126,10 @@ impl<'a> Operation<'a> {
             Self::Keys(_) => keyless(open | C::SCANS),
             Self::Scan(_) | Self::ScanDiffering(_) | Self::Count(_) => keyless(C::SCANS),
             Self::List(_) => keyless(open | C::SCANS | C::ALONE),
-            Self::Touch(_) | Self::Settled(_) => keyless(open | C::ALONE),
+            Self::Touch(_) | Self::Settled(_) | Self::EndTerm(_) => keyless(open | C::ALONE),
             Self::Report(_) | Self::Watch(_) | Self::Lease(_) => keyless(C::ALONE),
             Self::Census | Self::StopCensus => keyless(C::ALONE),
-            Self::Proxy(_) | Self::Gather(_) => keyless(C::ALONE),
+            Self::Proxy(_) | Self::Gather(_) | Self::Run(_) => keyless(C::ALONE),
             Self::AwaitRecalls(_)
             | Self::AwaitCopies(_)
             | Self::Publish(_)

@@ -114,6 +114,8 @@ pub const LASTING_GRANTS_SINCE: u32 = 16;
 pub const KEY_SUMS_SINCE: u32 = 16;
 /// The first version whose homes can decline updates that came to them only because they are near.
 pub const NEAR_UPDATES_SINCE: u32 = 16;
+/// The first version whose members run the transactions of other nodes, and keep their locks for a term.
+pub const RUNNERS_SINCE: u32 = 16;
 
 /// The maximum size of all values in one response frame, in bytes. For further values the replica
 /// replies with summaries. Many large values are then fetched a few at a time, so that the size of

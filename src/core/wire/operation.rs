@@ -86,6 +86,8 @@ operations! {
         "kr" KeepReplies(call::KeepReplies<'a>),
         "kf" FetchReplies(call::FetchReplies<'a>),
         "pl" HasLost(call::HasLost),
+        "rn" Run(call::Run<'a>),
+        "et" EndTerm(call::EndTerm),
         "c" Compare(call::Compare),
         "y" Symbols(call::Symbols),
         "t" States(call::States),

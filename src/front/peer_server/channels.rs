@@ -45,7 +45,7 @@ impl PeerServer {
                     Onward::Clients if broadcast.node.neighbours.is_proxy() => {
                         channels.publish_relayed(from, *id, message, *is_probe, now)
                     }
-                    Onward::Clients => channels.reach(message, *is_probe, now),
+                    Onward::Clients => channels.reach_once(*id, message, *is_probe, now),
                 };
                 let is_wanted = clients > 0
                     || *onward == Onward::Nobody

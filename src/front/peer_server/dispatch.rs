@@ -98,6 +98,12 @@ impl PeerServer {
                 .ok_or(Refusal::Busy)
         };
         Ok(match *operation {
+            Operation::Prepare(call::Prepare { key, .. })
+            | Operation::Promise(call::Promise { key, .. })
+                if self.hides_term(key, from) =>
+            {
+                Served::Refused(Refusal::Busy)
+            }
             on_replica!() => self.on_replica(operation, incoming, finals, out),
             _ if context.room == 0 && operation.class().has(OperationClass::NEEDS_ROOM) => {
                 Served::Refused(Refusal::Busy)
@@ -129,6 +135,11 @@ impl PeerServer {
                 };
                 respond(call, Ok(loss), out)
             }
+            Operation::Run(call) => {
+                let order = FrameReader::new(call.order).read()?;
+                incoming.if_alone(|header| self.run(order, call.order.len(), header))
+            }
+            Operation::EndTerm(call) => incoming.if_alone(|header| self.end_term(call, header)),
 
             // Repair
             Operation::Compare(call) => {

@@ -14,6 +14,7 @@ mod load;
 mod pages;
 mod proxies;
 mod ring;
+mod runs;
 mod survey;
 mod updates;
 mod watches;

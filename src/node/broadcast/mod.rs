@@ -23,7 +23,7 @@ use crate::pubsub::{Audience, Channels};
 use quorate_command::CHANNEL_BYTES_MAX;
 use quorate_core::model::{NodeTag, Published};
 use quorate_core::ring::View;
-use quorate_core::wire::{FrameError, Onward, WireMessage, call};
+use quorate_core::wire::{FrameError, MessageId, Onward, WireMessage, call};
 use quorate_net::{Operations, Response};
 
 /// The subscribers on the other nodes.
@@ -41,22 +41,38 @@ impl Broadcast<'_> {
     where
         Self: 'f,
     {
-        Box::pin(async move { self.reach(messages, false).await })
+        Box::pin(async move { self.reach(messages, &[], false).await })
+    }
+
+    /// Like [`Self::deliver`], for messages of which some have their IDs already.
+    pub(super) async fn deliver_as(
+        self,
+        messages: &[Published],
+        ids: &[Option<MessageId>],
+    ) -> Vec<u64> {
+        self.reach(messages, ids, false).await
     }
 
     /// How many clients would receive each of these messages.
     pub(super) async fn count(self, messages: &[Published]) -> Vec<u64> {
-        self.reach(messages, true).await
+        self.reach(messages, &[], true).await
     }
 
-    async fn reach(self, mut messages: &[Published], is_probe: bool) -> Vec<u64> {
+    async fn reach(
+        self,
+        mut messages: &[Published],
+        ids: &[Option<MessageId>],
+        is_probe: bool,
+    ) -> Vec<u64> {
         let mut received = Vec::with_capacity(messages.len());
         while let Some(some) = next_frame(&mut messages) {
             let first = received.len();
             let mut turn = self.node.env.clock.monotonic();
-            for message in some {
+            let ids = ids.get(first..).unwrap_or_default();
+            for (place, message) in some.iter().enumerate() {
                 let now = self.node.env.clock.monotonic();
-                received.push(self.channels.reach(message, is_probe, now) as u64);
+                let id = ids.get(place).copied().flatten();
+                received.push(self.channels.reach_once(id, message, is_probe, now) as u64);
                 if now > turn + TURN {
                     tokio::task::yield_now().await;
                     turn = self.node.env.clock.monotonic();
@@ -64,7 +80,7 @@ impl Broadcast<'_> {
             }
             for (sum, others) in received[first..]
                 .iter_mut()
-                .zip(self.publish_in_one_frame(some, is_probe).await)
+                .zip(self.publish_in_one_frame(some, ids, is_probe).await)
             {
                 *sum += others;
             }
@@ -74,17 +90,25 @@ impl Broadcast<'_> {
     }
 
     /// Frames that wait for a busy peer may overtake each other, so each peer gets only one.
-    async fn publish_in_one_frame(self, messages: &[Published], is_probe: bool) -> Vec<u64> {
+    async fn publish_in_one_frame(
+        self,
+        messages: &[Published],
+        ids: &[Option<MessageId>],
+        is_probe: bool,
+    ) -> Vec<u64> {
         let view = Arc::clone(&self.node.view.borrow());
         let bits = Vec::from_iter(
             messages
                 .iter()
                 .map(|message| ChannelBits::of(message.kind, &message.channel)),
         );
-        let letters = Vec::from_iter(messages.iter().map(|message| Letter {
+        let mut letters = Vec::from_iter(messages.iter().map(|message| Letter {
             is_probe,
             ..self.numbered(message.clone())
         }));
+        for (letter, id) in letters.iter_mut().zip(ids) {
+            letter.id = id.or(letter.id);
+        }
         let frames = Vec::from_iter(self.peers(&view).into_iter().filter_map(|peer| {
             let routed = |place: usize| {
                 Some((

@@ -44,7 +44,7 @@ impl Hinted {
 
 impl Updater {
     /// The nodes that may hold a sloppy write of a key, and answer. Usually there are none.
-    pub(super) fn sloppy_holders(&self, key: &[u8]) -> Vec<NodeTag> {
+    pub(crate) fn sloppy_holders(&self, key: &[u8]) -> Vec<NodeTag> {
         let node = &self.0.node;
         let owed = self.0.owed.borrow();
         if owed.sloppy().is_empty() {

@@ -3,31 +3,49 @@
 //! A transaction may hold its locks for 150 ms, or for ten round trips. For more it needs a *heartbeat*: a small record
 //! that its coordinator renews. Safety does not depend on heartbeats; without one, a transaction is only aborted
 //! sooner.
+//!
+//! The runner of a term is asked to end it, and says when it has.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Updater;
 use super::steps::Unlocked;
+use super::terms::TermEnd;
 use crate::trace::{self, Wait};
 use quorate_command::{Change, Reply, Step, StepReply, Write, committed_writes};
 use quorate_core::model::{KeyLock, Kind, Millis, NodeTag, TransactionId, lock};
+use quorate_protocol::runner::gap_for;
 use quorate_protocol::times::holder_patience;
 
 /// How long a task has waited for locks.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct LockWait {
+    pub(crate) waiter: Waiter,
     since: Option<Instant>,
     holder: Option<Holder>,
 }
 
+/// Who waits for a lock.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Waiter {
+    /// It can look behind the next lock.
+    #[default]
+    Reader,
+    /// It must find the key free.
+    Writer,
+    /// A writer with locks of its own, which must notice a deadlock soon.
+    Holder,
+}
+
 /// The transaction that a task waits for.
-#[derive(Debug)]
 struct Holder {
+    /// Resolves when the runner has ended its term.
+    term_end: Option<TermEnd>,
     id: TransactionId,
     found_at: Instant,
     /// When the transaction was last known to be running.
@@ -64,6 +82,13 @@ type Inquiry = tokio::sync::Mutex<Option<(Status, Instant)>>;
 #[derive(Debug, Default)]
 pub(crate) struct Inquiries(Mutex<HashMap<TransactionId, Weak<Inquiry>>>);
 
+impl LockWait {
+    /// For how long the task has waited.
+    pub(crate) fn time(&self, now: Instant) -> Duration {
+        self.since.map_or(Duration::ZERO, |since| now - since)
+    }
+}
+
 impl Inquiries {
     fn about(&self, id: TransactionId) -> Arc<Inquiry> {
         // std Mutex: never held across an await.
@@ -99,39 +124,34 @@ impl Updater {
     ) -> Waited {
         let node = &self.0.node;
         let now = node.env.clock.monotonic();
-        let end = *waited.since.get_or_insert(now) + self.lock_wait_max();
+        let since = *waited.since.get_or_insert(now);
+        let end = since + self.lock_wait_max();
+        let waiter = waited.waiter;
         waited.holder.take_if(|holder| holder.id != lock.id);
-        let holder = waited.holder.get_or_insert(Holder {
-            id: lock.id,
-            found_at: now,
-            alive_at: now,
-            inquiry: None,
+        let holder = waited.holder.get_or_insert_with(|| {
+            let gap = match keys.first().filter(|_| waiter != Waiter::Reader) {
+                Some(key) if lock.id.may_be_term() => gap_for(self.round_trip(key), now - since),
+                Some(_) | None => Duration::ZERO,
+            };
+            let runner = self.runner_of(lock.id);
+            Holder {
+                term_end: runner.map(|runner| self.ask_to_end(runner, lock.id, gap)),
+                id: lock.id,
+                found_at: now,
+                alive_at: now,
+                inquiry: None,
+            }
         });
         let held_for = now - holder.found_at;
-        // A node whose own copy is locked is woken by the unlock, and need not poll for it.
-        let is_locked_here = keys.first().is_some_and(|key| self.is_locked_here(key));
-        let pause = if is_locked_here {
-            held_for.max(INQUIRE_AFTER)
-        } else {
-            held_for / 4
-        };
-        let pause = pause.clamp(PAUSE_MIN, PAUSE_MAX);
-        let pause = pause.mul_f64(0.5 + node.env.rng.fraction());
-        let key_hash = keys.first().map_or(0, |key| node.hasher.hash(key));
-        let unlocked = async {
-            match node.replica() {
-                Some(replica) => replica.unlocks.next(key_hash).await,
-                None => std::future::pending().await,
-            }
-        };
-        let is_woken = timeout(pause, unlocked).await.is_ok();
+        let is_woken = self.pause(keys, lock, holder, waiter, held_for).await;
         trace::note_wait(Wait::Lock, node.env.clock.monotonic() - now);
         let patience = if is_woken {
             INSPECT_AFTER
         } else {
             INQUIRE_AFTER
         };
-        if held_for >= patience {
+        // A term is short, so an old one has probably lost its runner.
+        if held_for >= patience || (lock.id.may_be_term() && self.is_overdue(lock)) {
             let inquiry = holder
                 .inquiry
                 .get_or_insert_with(|| self.0.inquiries.about(lock.id));
@@ -156,6 +176,50 @@ impl Updater {
             return Waited::TimedOut;
         }
         Waited::Retry
+    }
+
+    /// Sleeps before the next try. Returns whether the keys are probably free.
+    async fn pause(
+        &self,
+        keys: &[Bytes],
+        lock: KeyLock,
+        holder: &mut Holder,
+        waiter: Waiter,
+        held_for: Duration,
+    ) -> bool {
+        let node = &self.0.node;
+        let is_asked = holder.term_end.is_some() && !self.is_overdue(lock);
+        // A node whose own copy is locked is woken by the unlock, and need not poll for it.
+        let is_locked_here = keys.first().is_some_and(|key| self.is_locked_here(key));
+        let pause = if is_asked && waiter != Waiter::Holder {
+            PAUSE_MAX / 2
+        } else if is_asked || is_locked_here {
+            held_for.max(INQUIRE_AFTER)
+        } else {
+            held_for / 4
+        };
+        let pause = pause.clamp(PAUSE_MIN, PAUSE_MAX);
+        let pause = pause.mul_f64(0.5 + node.env.rng.fraction());
+        let key_hash = keys.first().map_or(0, |key| node.hasher.hash(key));
+        let unlocked = async {
+            match node.replica() {
+                Some(replica) => replica.unlocks.next(key_hash).await,
+                None => std::future::pending().await,
+            }
+        };
+        let term_ended = async {
+            match &mut holder.term_end {
+                Some(end) => end.await,
+                None => std::future::pending().await,
+            }
+            holder.term_end = None;
+        };
+        tokio::select! {
+            biased;
+            () = term_ended => true,
+            () = unlocked => true,
+            () = sleep(pause) => false,
+        }
     }
 
     /// The time by which keys expire.
@@ -241,7 +305,7 @@ impl Updater {
         let status = match self.read_heartbeat(lock.id).await {
             Some(status) => status,
             None if held_for < INSPECT_AFTER && !self.is_overdue(lock) => Status::Unknown,
-            None => self.read_decision(lock, until).await,
+            None => self.read_decision(lock, self.is_overdue(lock), until).await,
         };
         *latest = Some((status.clone(), clock.monotonic()));
         status
@@ -260,10 +324,10 @@ impl Updater {
     }
 
     /// Reads the decision of a transaction without a heartbeat. If there is none and it is overdue, aborts it.
-    async fn read_decision(&self, lock: KeyLock, until: Instant) -> Status {
+    async fn read_decision(&self, lock: KeyLock, is_overdue: bool, until: Instant) -> Status {
         let number = lock.id.number;
         let decision = lock.id.decision_key();
-        let step = if self.is_overdue(lock) {
+        let step = if is_overdue {
             Step::Abort(number, decision.clone())
         } else {
             Step::Inspect(number, decision.clone())
@@ -285,7 +349,7 @@ impl Updater {
     }
 
     /// Whether a transaction is so old that it needs a heartbeat.
-    fn is_overdue(&self, lock: KeyLock) -> bool {
+    pub(crate) fn is_overdue(&self, lock: KeyLock) -> bool {
         let node = &self.0.node;
         let now = node.clock.read(node.env.clock.wall()).millis();
         now > lock
@@ -327,6 +391,22 @@ impl Updater {
         let write = |key| writes.get(key).unwrap_or(rest).clone();
         let writes = Vec::from_iter(keys.iter().map(|key| (key.clone(), write(key))));
         self.unlock(id, &writes).await != Unlocked::Unknown
+    }
+}
+
+#[cfg(any(debug_assertions, feature = "testing"))]
+impl Updater {
+    /// Ends the transaction that has locked the first of these keys, as a node does that wrongly takes it for silent.
+    pub async fn suspect_holder(&self, keys: &[Bytes]) {
+        let Ok(pending) = self.submit(&keys[0], Change::UnlessLocked(Vec::new())) else {
+            return;
+        };
+        let until = self.0.node.env.clock.monotonic() + self.0.node.timeout;
+        if let Ok(Ok(Reply::Step(StepReply::Locked(lock)))) = pending.await
+            && let Status::Ended(writes, rest) = self.read_decision(lock, true, until).await
+        {
+            self.unlock_for(keys, lock.id, &writes, &rest).await;
+        }
     }
 }
 

@@ -22,6 +22,7 @@ mod references;
 mod reply_store;
 mod script_names;
 mod steps;
+mod terms;
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
@@ -35,7 +36,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::attempt::{Attempt, CallOutcome, Judged, Results, applied, lost};
-pub(crate) use self::holders::{INQUIRE_AFTER, LockWait, Waited};
+pub(crate) use self::holders::{INQUIRE_AFTER, LockWait, Waited, Waiter};
 pub use self::kept_replies::KeptReplies;
 pub(crate) use self::pending::{PendingUpdate, ReplyTo, reply_channel};
 use self::proposer::batch::{KEYS_TOGETHER_MAX, Tried};
@@ -43,14 +44,17 @@ pub use self::proposer::large::UPDATED_BYTES_MAX;
 use self::proposer::routes::ProposerChoice;
 pub use self::proposer::{Proposer, ProposerStats};
 pub use self::script_names::ScriptNames;
-pub(crate) use self::steps::Unlocked;
+pub(crate) use self::steps::{Recalls, Unlocked};
+pub(crate) use self::terms::OpenTerm;
 use super::peers::ring_wait::wait_for_ring;
 use crate::clock::writer_after;
 use crate::context::NodeContext;
 use crate::handoff::Owed;
 use crate::trace::Wait;
 use quorate_command::{Change, Reply, StepReply};
-use quorate_core::model::{Backoff, HlcTime, KeyLock, LARGE_COLLECTION_BYTES, NodeTag, lock};
+use quorate_core::model::{
+    Backoff, Database, HlcTime, KeyLock, LARGE_COLLECTION_BYTES, NodeTag, lock,
+};
 use quorate_core::wire::{NEAR_UPDATES_SINCE, Refusal};
 use quorate_protocol::times::{CUT_OFF_FOR, absent_after};
 use quorate_protocol::{Contact, Precedence, QuorumNotMet, UpdateId, Updated, Updates};
@@ -122,6 +126,7 @@ struct Inner {
     sequence: AtomicU64,
     begun: Mutex<Begun>,
     inquiries: holders::Inquiries,
+    terms: terms::OpenTerms,
 }
 
 /// An update that waits to be sent.
@@ -144,6 +149,7 @@ impl Updater {
             sequence: AtomicU64::new(0),
             begun: Mutex::default(),
             inquiries: holders::Inquiries::default(),
+            terms: Mutex::default(),
         }))
     }
 
@@ -368,6 +374,12 @@ impl Updater {
                     _ => queue.push_back(pending),
                 }
             }
+            let only_reads = queue.iter().all(|pending| pending.change.is_read());
+            waited.waiter = if only_reads {
+                Waiter::Reader
+            } else {
+                Waiter::Writer
+            };
         }
         let is_in_time = self.wait_for_unlock(key, lock, waited).await;
         let time = clock.monotonic() - begun;
@@ -457,7 +469,10 @@ impl Updater {
         keys: impl IntoIterator<Item: AsRef<[u8]>>,
     ) -> Option<BoxFuture<'static, ()>> {
         let node = &self.0.node;
-        node.recalls_closed(keys.into_iter().map(|key| node.hasher.hash(key.as_ref())))
+        // No lease serves the records of the nodes themselves. So a lost holder does not delay the end of its transactions.
+        let keys = keys.into_iter();
+        let leased = keys.filter(|key| Database::split(key.as_ref()).0 != Database::SYSTEM);
+        node.recalls_closed(leased.map(|key| node.hasher.hash(key.as_ref())))
     }
 
     /// Puts back updates that were not started because the replies to the earlier ones are long.

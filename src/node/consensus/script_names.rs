@@ -2,6 +2,8 @@
 
 use std::sync::Mutex;
 
+use bytes::Bytes;
+
 use quorate_command::{Change, KnownScripts};
 use quorate_core::model::lock;
 use quorate_core::wire::Refusal;
@@ -17,6 +19,16 @@ impl Default for ScriptNames {
 }
 
 impl ScriptNames {
+    /// Makes a script known, and returns its name.
+    pub(crate) fn name(&self, source: &[u8]) -> Bytes {
+        lock(&self.0).add(source)
+    }
+
+    /// The source of a script that is known.
+    pub(crate) fn source(&self, name: &[u8]) -> Option<Bytes> {
+        lock(&self.0).source(name)
+    }
+
     /// Replaces long sources by their names. Returns whether there were any.
     pub(super) fn shorten(&self, changes: &mut [Change]) -> bool {
         let mut has_names = false;

@@ -1,10 +1,11 @@
 //! The steps of transactions.
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{join, join_all};
+use futures_util::future::{BoxFuture, join, join_all};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
@@ -12,8 +13,8 @@ use super::attempt::Attempt;
 use super::proposer::batch::{KEYS_TOGETHER_MAX, Tried};
 use super::proposer::routes::ProposerChoice;
 use super::{UpdateError, Updater};
-use quorate_command::{Change, Reply, Sighting, Step, StepReply, Write};
-use quorate_core::model::{Backoff, NodeTag, TransactionId};
+use quorate_command::{Change, Flaw, Reply, Sighting, Step, StepReply, Write};
+use quorate_core::model::{Backoff, KeyLock, NodeTag, TransactionId, lock};
 use quorate_core::wire::Refusal;
 use quorate_protocol::Updated;
 
@@ -28,6 +29,18 @@ pub(crate) enum Unlocked {
     Some,
     /// Some may still be locked.
     Unknown,
+}
+
+/// The leases that steps have recalled. A transaction waits for them once, after all its rounds. So if a holder is lost, these
+/// rounds and the time in which its leases run out overlap.
+#[derive(Default)]
+pub(crate) struct Recalls(Mutex<Vec<BoxFuture<'static, ()>>>);
+
+impl Recalls {
+    pub(crate) async fn closed(&self) {
+        let open = std::mem::take(&mut *lock(&self.0));
+        join_all(open).await;
+    }
 }
 
 impl Updater {
@@ -50,12 +63,13 @@ impl Updater {
         };
         let node = &self.0.node;
         let mut unlocked = Unlocked::All;
+        let recalls = Recalls::default();
         for round in writes.chunks(KEYS_TOGETHER_MAX) {
             let steps = round
                 .iter()
                 .map(|(key, write)| (key.clone(), step(id, write.clone())));
             let until = node.env.clock.monotonic() + node.timeout;
-            let replies = self.steps(steps.collect(), until).await;
+            let replies = self.steps(steps.collect(), until, &recalls).await;
             if replies.iter().all(Result::is_err) {
                 // This node is probably cut off, and each further round would take a timeout.
                 return Unlocked::Unknown;
@@ -74,11 +88,26 @@ impl Updater {
                 });
             }
         }
+        let has_recalls = !lock(&recalls.0).is_empty();
+        if has_recalls && id.may_be_term() {
+            // No client waits for this, and the locks have ended all leases before the commit. This lets new ones begin.
+            node.env.tasks.spawn(async move { recalls.closed().await });
+        } else {
+            recalls.closed().await;
+        }
         unlocked
     }
 
     /// Carries out steps, each on a key of its own, all at the same time. Returns the replies in the same order.
-    pub(crate) async fn steps(&self, steps: Vec<(Bytes, Step)>, until: Instant) -> Vec<Stepped> {
+    ///
+    /// Nothing that follows from them may be shown to a client, or committed, before the leases of these keys have ended too:
+    /// see [`Recalls`].
+    pub(crate) async fn steps(
+        &self,
+        steps: Vec<(Bytes, Step)>,
+        until: Instant,
+        recalls: &Recalls,
+    ) -> Vec<Stepped> {
         self.catch_up_for_locks(&steps).await;
         let now = self.0.node.env.clock.monotonic();
         // Without a reply, the node is stopping.
@@ -88,7 +117,7 @@ impl Updater {
         let mut aside = Vec::new();
         let mut forwarded = BTreeMap::<NodeTag, (Vec<usize>, Vec<_>)>::new();
         for (place, (key, step)) in steps.iter().enumerate() {
-            let attempt = self.step_attempt(key, step.clone());
+            let attempt = self.step_attempt(key, Change::Step(step.clone()));
             let is_short = !attempt.is_alone();
             if is_short && self.0.proposer.route(key, now) == ProposerChoice::Together {
                 batch.push((key.clone(), attempt.updates));
@@ -143,10 +172,7 @@ impl Updater {
                 results[place] = reply;
             }
         }
-        let closed = self.recalls_closed(steps.iter().map(|(key, _)| key));
-        if let Some(closed) = closed {
-            closed.await;
-        }
+        lock(&recalls.0).extend(self.recalls_closed(steps.iter().map(|(key, _)| key)));
         results
     }
 
@@ -173,10 +199,28 @@ impl Updater {
 
     /// Carries out a step. While its result is unknown, it is repeated, which does no harm.
     pub(crate) async fn step(&self, key: Bytes, step: Step, until: Instant) -> Stepped {
+        self.repeat(key, Change::Step(step), until).await
+    }
+
+    /// Reads a key that this node's transaction has locked. To lock it again would be wrong for a term: others may have ended
+    /// that, and then its writes would be applied twice.
+    pub(crate) async fn read_locked(&self, key: Bytes, own: KeyLock, until: Instant) -> Stepped {
+        if Flaw::LockAgain.is_injected() {
+            return self.step(key, Step::Lock(own), until).await;
+        }
+        // Such a read waits only for the transaction that it names.
+        let nobody = TransactionId {
+            number: 0,
+            ..own.id
+        };
+        self.repeat(key, Change::ReadAfter(nobody), until).await
+    }
+
+    async fn repeat(&self, key: Bytes, change: Change, until: Instant) -> Stepped {
         let env = &self.0.node.env;
         let mut backoff = BACKOFF;
         loop {
-            let attempt = self.step_attempt(&key, step.clone());
+            let attempt = self.step_attempt(&key, change.clone());
             let result = match Box::pin(self.carry_out(&key, attempt)).await {
                 Ok(results) => results.into_iter().next(),
                 Err(error) => Some(Err(error)),
@@ -197,8 +241,8 @@ impl Updater {
     }
 
     /// Steps have an identity of their own: they do not wait for the other updates of their key that this node sends.
-    fn step_attempt(&self, key: &Bytes, step: Step) -> Attempt {
-        let mut attempt = self.attempt(key, vec![Change::Step(step)]);
+    fn step_attempt(&self, key: &Bytes, step: Change) -> Attempt {
+        let mut attempt = self.attempt(key, vec![step]);
         let id = &mut attempt.updates.id;
         id.coordinator = NodeTag(id.coordinator.0.rotate_left(32));
         attempt

@@ -7,7 +7,9 @@ use futures_util::future::{BoxFuture, join_all};
 use super::Coordinator;
 use super::batch::{self, Mode, beyond_majority};
 use super::request::{Action, Barrier, RequestError};
-use super::routes::{as_update, combined, lease, merge, shared, transaction, update, write_back};
+use super::routes::{
+    as_update, combined, in_term, lease, merge, shared, transaction, update, write_back,
+};
 use super::slot::{Next, Slot, Slots, reborrow, refuse_all};
 use crate::admission::Admitted;
 use crate::consensus::proposer::batch::ALONE_BYTES;
@@ -127,7 +129,16 @@ impl<'a> Router<'a> {
                 }
                 Box::pin(batch::run(node, slots, Mode::Unordered, usize::MAX)).await;
             }
-            Route::Update => return update::run(node, slots).await,
+            Route::Update => {
+                // Several at once keep their order and share their messages as updates.
+                if node.transactions.has_runners()
+                    && let [slot] = slots
+                    && Box::pin(in_term::run(coordinator, slot)).await
+                {
+                    return None;
+                }
+                return update::run(node, slots).await;
+            }
             Route::AsUpdate => Box::pin(as_update::run(node, slots, admitted)).await,
             Route::WriteBack => Box::pin(write_back::run(node, slots)).await,
             Route::Merge => Box::pin(merge::run(node, slots)).await,

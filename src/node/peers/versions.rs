@@ -10,7 +10,8 @@ use tokio::sync::watch;
 use quorate_core::model::{NodeTag, lock};
 use quorate_core::ring::View;
 use quorate_core::wire::{
-    FILL_SINCE, LEASES_SINCE, OlderClient, ROOMY_SINCE, WIRE_VERSION, WIRE_VERSION_OLDEST,
+    FILL_SINCE, LEASES_SINCE, OlderClient, ROOMY_SINCE, RUNNERS_SINCE, WIRE_VERSION,
+    WIRE_VERSION_OLDEST,
 };
 
 /// The oldest versions among the other members, and among the native clients.
@@ -121,6 +122,24 @@ impl WireVersions {
     pub fn oldest_caller(&self) -> u32 {
         self.oldest()
             .min(self.oldest_client.load(Ordering::Relaxed))
+    }
+
+    /// Whether every node and native client that may propose an update can read the record of a term.
+    #[must_use]
+    pub(crate) fn callers_know_terms(&self) -> bool {
+        let are_new = |(_, version): &(NodeTag, u32)| *version >= RUNNERS_SINCE;
+        self.oldest_caller().min(self.own()) >= RUNNERS_SINCE
+            && lock(&self.older_peers).iter().all(are_new)
+    }
+
+    /// Whether this peer, or any native client, may take the record of a term for an empty one.
+    #[must_use]
+    pub fn may_misread_terms(&self, peer: Option<NodeTag>) -> bool {
+        let is_older = |of: &(NodeTag, u32)| Some(of.0) == peer && of.1 < RUNNERS_SINCE;
+        match peer {
+            Some(_) => lock(&self.older_peers).iter().any(is_older),
+            None => self.oldest_client.load(Ordering::Relaxed) < RUNNERS_SINCE,
+        }
     }
 
     /// Whether all connected native clients can read the marks of leases in a response.

@@ -6,7 +6,7 @@ use super::StreamId;
 use quorate_core::model::NodeTag;
 use quorate_core::wire::MessageId;
 
-/// The messages that a proxy has received.
+/// The messages that may reach this node twice: all on a proxy, and those of orders on a member.
 #[derive(Debug, Default)]
 pub(super) struct Arrivals {
     recent: BTreeSet<MessageId>,

@@ -32,6 +32,7 @@ pub use self::mailbox::{
 use self::mailbox::{Room, SHORT_QUEUE_BYTES, Waiting};
 use self::relays::Relays;
 use self::streams::MessageNumbers;
+pub(crate) use self::streams::repeatable_id;
 pub use self::streams::{MessageStream, StreamId};
 use quorate_command::{CHANNEL_BYTES_MAX, PATTERN_BYTES_MAX, Pattern};
 pub use quorate_command::{EventClasses, KeyEvent};

@@ -65,6 +65,25 @@ impl Channels {
         }
     }
 
+    /// Like [`Self::reach`], but a message that may be published twice is delivered only once.
+    pub fn reach_once(
+        &self,
+        id: Option<MessageId>,
+        message: &Published,
+        is_probe: bool,
+        now: Instant,
+    ) -> usize {
+        let Some(id) = id.filter(|id| super::streams::is_repeatable(*id)) else {
+            return self.reach(message, is_probe, now);
+        };
+        let mut arrivals = lock(&self.arrivals);
+        if arrivals.is_first(id) {
+            self.reach(message, is_probe, now)
+        } else {
+            0
+        }
+    }
+
     /// On a proxy: chooses the relays among these members, the best first, and forgets those that are gone.
     pub fn choose_relays(&self, ranked: Vec<NodeTag>, gone: &[NodeTag]) {
         self.relays.send_if_modified(|relays| {

@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex};
 
 use tokio::task::futures::TaskLocalFuture;
 
-use quorate_core::model::lock;
+use quorate_core::model::{NodeTag, lock};
+use quorate_core::wire::MessageId;
 
 tokio::task_local! {
     static STREAM: StreamId;
@@ -28,6 +29,20 @@ pub(super) struct MessageNumbers {
 struct Streams {
     opened: u16,
     free: Vec<StreamId>,
+}
+
+/// The ID of a message of an order, by the hash of its ledger and its number in that. A runner publishes it, and after a fault the
+/// sender does so again.
+pub(crate) const fn repeatable_id(ledger: u64, number: u64) -> MessageId {
+    (
+        NodeTag(ledger),
+        HAS_STREAM | REPEATABLE | number << u16::BITS | 1,
+    )
+}
+
+/// Whether the message with this ID may be published twice.
+pub(super) const fn is_repeatable(id: MessageId) -> bool {
+    id.1 & REPEATABLE != 0
 }
 
 /// The stream of a connection, until this is dropped.
@@ -87,3 +102,4 @@ impl Drop for MessageStream {
 }
 
 const HAS_STREAM: u64 = 1 << 63;
+const REPEATABLE: u64 = 1 << 62;

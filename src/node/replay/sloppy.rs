@@ -15,6 +15,7 @@ use serde_bytes::Bytes as ByteSlice;
 use tokio::time::{sleep_until, timeout};
 
 use super::{BATCH_BYTES, MOVE_PAUSE_MAX, MOVE_PAUSE_MIN, PAUSE_FACTOR, Replay};
+use crate::consensus::Recalls;
 use crate::consensus::{UpdateError, Updater};
 use crate::handoff::{Handoff, STRANDED_AFTER};
 use crate::peers::ring_wait::wait_for_ring;
@@ -253,7 +254,9 @@ impl Replay {
                 .iter()
                 .map(|hint| (hint.key.clone(), updater.replay_step(hint.record)));
             let steps: Vec<(Bytes, Step)> = steps.collect();
-            let replies = Box::pin(updater.steps(steps, self.node.env.clock.monotonic())).await;
+            let (now, recalls) = (self.node.env.clock.monotonic(), Recalls::default());
+            let replies = Box::pin(updater.steps(steps, now, &recalls)).await;
+            recalls.closed().await;
             for (hint, reply) in others.into_iter().zip(replies) {
                 // What no home will ever take is dropped by the usual replay.
                 let is_too_big = matches!(reply, Err(UpdateError::NotApplied(why)) if why.refusal == Some(Refusal::TooBig));

@@ -13,6 +13,7 @@ mod seals;
 mod sizes;
 pub mod survey;
 mod sync_state;
+pub(crate) mod terms;
 mod unlocks;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -82,6 +83,7 @@ pub struct Replica {
     lost: Notify,
     pub(crate) holds: Holds,
     pub(crate) unlocks: unlocks::Unlocks,
+    terms: terms::LockingTerms,
 }
 
 /// The outcome of a write or of a change of expiry.
@@ -130,6 +132,7 @@ impl Replica {
             lost: Notify::new(),
             holds: Holds::default(),
             unlocks: unlocks::Unlocks::default(),
+            terms: terms::LockingTerms::default(),
         }
     }
 
@@ -506,7 +509,9 @@ impl Replica {
         let accepted = self
             .store
             .accept_ready(key, proposal, ready, self.clock.read(wall));
-        if !is_locked {
+        if is_locked {
+            self.note_lock(key);
+        } else {
             self.unlocks.on_unlocked(key.hash);
         }
         Ok(accepted)

@@ -87,6 +87,7 @@ impl Replica {
         wall: Millis,
         visit: fn(&Store, u16, Millis, &mut Inventory),
     ) -> Inventory {
+        self.await_terms().await;
         let mut inventory = Inventory::default();
         let mut yielded_at = 0;
         for group in 0..self.store.groups() {

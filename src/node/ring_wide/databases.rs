@@ -18,6 +18,7 @@ use quorate_core::model::{
 use quorate_core::ring::View;
 use quorate_core::wire::{FrameReader, HoldWords, Refusal, call, to_wire};
 use quorate_env::Now;
+use quorate_protocol::runner::TERM_MAX;
 use quorate_protocol::times::absent_after;
 use quorate_protocol::{ALL_KEYS, Presence, QuorumNotMet, Standing};
 
@@ -229,16 +230,28 @@ impl Databases {
         }
         let mut lacking = self.lacking(view, &flushed);
         let mut round_end = deadline;
+        let mut known_since = clock.monotonic();
+        let others = view
+            .members()
+            .iter()
+            .filter(|of| of.tag != self.node.self_tag);
+        let mut unconfirmed = others.count();
         while let Ok(Some((node, is_done))) = timeout_at(round_end, replies.recv()).await {
             if is_done {
+                unconfirmed = unconfirmed.saturating_sub(1);
                 note(node, &mut flushed);
             }
             let was_lacking = lacking.is_some();
             lacking = self.lacking(view, &flushed);
             if was_lacking && lacking.is_none() {
                 // Wait a little for the other homes as well: a read at level `one` asks only one of them.
-                round_end = (clock.monotonic() + STRAGGLERS).min(deadline);
+                known_since = clock.monotonic();
+                round_end = (known_since + STRAGGLERS).min(deadline);
             }
+        }
+        if lacking.is_none() && unconfirmed > 0 {
+            // One of them may be a runner that still holds the flushed values.
+            sleep_until(known_since + TERM_MAX).await;
         }
         lacking.map_or(Ok(()), |(need, got)| Err(NotFlushed::new(need, got, true)))
     }

@@ -44,6 +44,7 @@ impl ReplicaService {
             ) else {
                 return (ListedKeys::default(), false);
             };
+            self.replica.await_terms().await;
             let mut search = Search {
                 request,
                 database,

@@ -56,10 +56,7 @@ impl Transactions {
                 Unlocked::Some | Unlocked::Unknown => Err(Setback::Conflict),
             };
         }
-        let sizes = writes
-            .iter()
-            .map(|(key, write)| key.len() + write.bytes() + WRITE_BYTES);
-        let bytes = WRITE_BYTES + sizes.sum::<usize>();
+        let bytes = decision_bytes(writes.iter().map(|(key, write)| (key, write)));
         if let Err(setback) = self.decide(id, writes.clone(), bytes).await {
             if matches!(setback, Setback::Failed(UpdateError::Uncertain)) {
                 // A node that finds a lock asks the decision record, so nobody may use it again.
@@ -84,11 +81,23 @@ impl Transactions {
             .unlocking
             .during(if may_reply { &keys } else { &[] }, unlock)
             .await;
-        if bytes > kept_bytes(&slot) || unlocked == Unlocked::Unknown {
-            env.tasks
-                .spawn(self.clone().finish(all, id, slot, unlocked));
-        }
+        self.after_unlock(all, bytes, id, slot, unlocked);
         Ok(())
+    }
+
+    /// Frees a decision record with so many bytes for the next transaction, as soon as all its keys are unlocked.
+    pub(super) fn after_unlock(
+        &self,
+        writes: Vec<(Bytes, Write)>,
+        bytes: usize,
+        id: TransactionId,
+        slot: DecisionSlot,
+        unlocked: Unlocked,
+    ) {
+        if bytes > kept_bytes(&slot) || unlocked == Unlocked::Unknown {
+            let finish = self.clone().finish(writes, id, slot, unlocked);
+            self.0.node.env.tasks.spawn(finish);
+        }
     }
 
     async fn unlock_committed(
@@ -110,7 +119,7 @@ impl Transactions {
         unlocked
     }
 
-    fn abandon(&self, slot: DecisionSlot) {
+    pub(super) fn abandon(&self, slot: DecisionSlot) {
         slot.abandon(self.0.node.env.clock.monotonic() + Duration::from_millis(2 * LOCKED_MS_MAX));
     }
 
@@ -175,9 +184,15 @@ impl Transactions {
     }
 }
 
+/// The most that a decision record with these writes takes.
+pub(super) fn decision_bytes<'a>(writes: impl Iterator<Item = (&'a Bytes, &'a Write)>) -> usize {
+    let sizes = writes.map(|(key, write)| key.len() + write.bytes() + WRITE_BYTES);
+    WRITE_BYTES + sizes.sum::<usize>()
+}
+
 /// A large ring has thousands of decision records for each node.
 const fn kept_bytes(slot: &DecisionSlot) -> usize {
-    if slot.number() > FEW_SLOTS {
+    if slot.number() & !TransactionId::TERM_SLOT > FEW_SLOTS {
         KEPT_BYTES / 16
     } else {
         KEPT_BYTES

@@ -33,7 +33,11 @@ impl Transactions {
     ) -> Result<Option<Reply>, UpdateError> {
         let node = &self.0.node;
         // The caches of clients need to know what was read and written.
-        if !self.is_alone() || work.notes_writes || lock(&work.notes).host.wants_reads() {
+        if !self.is_alone()
+            || work.order.is_some()
+            || work.notes_writes
+            || lock(&work.notes).host.wants_reads()
+        {
             return Ok(None);
         }
         for _ in 0..TRIES_MAX {
@@ -92,7 +96,7 @@ impl Transactions {
         }
     }
 
-    fn is_alone(&self) -> bool {
+    pub(super) fn is_alone(&self) -> bool {
         let node = &self.0.node;
         node.alone_in(&node.view.borrow()).is_some()
     }

@@ -1,10 +1,15 @@
-//! Unlocks keys that nobody uses, and that a node had locked before it was gone.
+//! Ends locks that no request on their keys waits for: those of a node that is gone, and those that listings look behind.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use futures_util::future::join_all;
+use tokio::time::{sleep, timeout};
 
 use super::Transactions;
+use crate::consensus::LockWait;
+use crate::replica::Replica;
+use crate::replica::terms::LockingTerm;
 use quorate_core::model::Millis;
 
 impl Transactions {
@@ -14,6 +19,7 @@ impl Transactions {
         loop {
             // Not all nodes at the same time.
             sleep(EVERY.mul_f64(0.5 + node.env.rng.fraction())).await;
+            self.0.kept_values.sweep(node.env.clock.monotonic());
             let Some(replica) = node.replica() else {
                 continue;
             };
@@ -26,6 +32,31 @@ impl Transactions {
                 }
                 sleep(PAUSE).await;
             }
+        }
+    }
+
+    /// Ends the terms that listings wait for, for as long as the tasks of the node run.
+    pub(super) async fn end_awaited_terms(self, replica: Arc<Replica>) {
+        loop {
+            let (terms, _listings) = replica.awaited_terms().await;
+            join_all(terms.iter().map(|term| self.end_awaited(&replica, term))).await;
+        }
+    }
+
+    async fn end_awaited(&self, replica: &Replica, term: &LockingTerm) {
+        let ended = async {
+            let mut wait = LockWait::default();
+            while let keys @ [_, ..] = &replica.locked_by(term)[..] {
+                let updater = &self.0.updater;
+                updater.wait_for_holder(keys, term.lock, &mut wait).await;
+            }
+        };
+        // The rest of the timeout is for the listing.
+        if timeout(self.0.node.timeout / 2, Box::pin(ended))
+            .await
+            .is_err()
+        {
+            replica.give_up_on(term);
         }
     }
 }

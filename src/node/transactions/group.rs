@@ -10,12 +10,13 @@ use tokio::time::sleep;
 use super::allowance::LargeTurn;
 use super::evaluation::{Basis, Effect};
 use super::heartbeat::Heartbeat;
-use super::locks::{LockSet, SHARED_KEYS_MAX};
+use super::locks::{LockSet, OnLock, SHARED_KEYS_MAX};
 use super::messages::AfterCommit;
 use super::placement::KEYS_CONSIDERED;
 use super::queues::{QueueId, Ticket};
 use super::remote::Needed;
-use super::work::{Need, Work};
+use super::slots::DecisionSlot;
+use super::work::{Need, Place, Work};
 use super::{PAUSE, SHORT_BYTES, Setback, Transactions};
 use crate::consensus::UpdateError;
 use crate::trace;
@@ -23,10 +24,10 @@ use quorate_command::{Pace, ReceiverCounts, Reply, States};
 use quorate_core::model::{HlcTime, KeyLock, Millis, TransactionId, lock};
 
 /// Transactions that are committed together.
-struct CommitGroup<'a> {
-    transactions: &'a Transactions,
-    queue: QueueId,
-    tickets: Vec<Ticket>,
+pub(super) struct CommitGroup<'a> {
+    pub(super) transactions: &'a Transactions,
+    pub(super) queue: QueueId,
+    pub(super) tickets: Vec<Ticket>,
     /// How many attempts others have prevented.
     conflicts: u32,
     /// When the attempt began. One that has given way passes this on, so that the group becomes the oldest in the end.
@@ -35,7 +36,7 @@ struct CommitGroup<'a> {
     asked_at: Option<Millis>,
     /// How often later transactions may still be run on guesses, to find their keys.
     rehearsals_left: u32,
-    turn: &'a LargeTurn,
+    pub(super) turn: &'a LargeTurn,
 }
 
 impl Transactions {
@@ -69,9 +70,26 @@ impl Transactions {
     }
 }
 
-impl CommitGroup<'_> {
+impl<'a> CommitGroup<'a> {
     /// Ends when each transaction has its reply or is in a queue again.
     async fn run(&mut self) {
+        self.fill();
+        loop {
+            let now = self.transactions.0.node.env.clock.monotonic();
+            self.fail(UpdateError::Overloaded, |ticket| now >= ticket.until);
+            let attempted = match self.tickets.first() {
+                None => return,
+                Some(first) if first.work.is_of_term() => Box::pin(self.run_term()).await,
+                Some(_) => self.attempt().await.map(|replies| self.reply(replies)),
+            };
+            if let Err(setback) = attempted {
+                self.on_setback(setback).await;
+            }
+        }
+    }
+
+    /// Adds the transactions that wait behind the first one.
+    pub(super) fn fill(&mut self) {
         let inner = &self.transactions.0;
         inner
             .queues
@@ -80,20 +98,10 @@ impl CommitGroup<'_> {
         self.tickets
             .iter_mut()
             .for_each(|ticket| ticket.on_turn(now));
-        loop {
-            let now = inner.node.env.clock.monotonic();
-            self.fail(UpdateError::Overloaded, |ticket| now >= ticket.until);
-            if self.tickets.is_empty() {
-                return;
-            }
-            match self.attempt().await {
-                Ok(replies) => self.reply(replies),
-                Err(setback) => self.on_setback(setback).await,
-            }
-        }
+        self.rehearsals_left = REHEARSALS_MAX;
     }
 
-    fn reply(&mut self, replies: Vec<Reply>) {
+    pub(super) fn reply(&mut self, replies: Vec<Reply>) {
         for (ticket, reply) in self.tickets.drain(..).zip(replies) {
             ticket.reply(Ok(reply));
         }
@@ -115,11 +123,23 @@ impl CommitGroup<'_> {
                 // A read waits for the end of the older transaction. If it fails, so will the next attempt.
                 let _ended = self.transactions.sightings(&[key]).await;
             }
+            Setback::Busy(key, runner) => {
+                self.transactions
+                    .on_busy(&[inner.node.hasher.hash(&key)], runner);
+                let may_leave = |ticket: &mut Ticket| ticket.work.place != Place::Here;
+                for ticket in self.tickets.extract_if(.., may_leave) {
+                    self.transactions.redirect(&ticket.work, runner);
+                    ticket.detour(Place::Runner(runner));
+                }
+            }
+            Setback::TermOver => {}
             Setback::Unavailable(keys, error) => {
                 // It may be a key that none of them needs.
                 self.rehearsals_left = 0;
                 self.fail(error, |ticket| {
-                    ticket.work.keys.keys().any(|key| keys.contains(key))
+                    let ledger = ticket.work.order.iter().map(|(key, _)| key);
+                    let mut used = ticket.work.keys.keys().chain(ledger);
+                    used.any(|key| keys.contains(key))
                 });
             }
             Setback::TooLarge(result) if self.tickets.len() == 1 => {
@@ -144,22 +164,25 @@ impl CommitGroup<'_> {
 
     fn fail(&mut self, error: UpdateError, is_affected: impl Fn(&Ticket) -> bool) {
         for ticket in self.tickets.extract_if(.., |ticket| is_affected(ticket)) {
-            ticket.reply(Err(error));
+            if error == UpdateError::Locked && ticket.work.is_of_term() {
+                // It may wait for longer than a term does.
+                ticket.detour(Place::Here);
+            } else {
+                ticket.reply(Err(error));
+            }
         }
     }
 
-    /// Locks, evaluates, commits and unlocks. Returns the reply of each transaction that is still in the group.
-    async fn attempt(&mut self) -> Result<Vec<Reply>, Setback> {
+    /// Takes a decision record, and gives the attempt its ID.
+    pub(super) async fn begin(
+        &mut self,
+        is_term: bool,
+    ) -> Result<(DecisionSlot, Heartbeat<'a>), Setback> {
         let transactions = self.transactions;
-        let env = &transactions.0.node.env;
-        let clock = &transactions.0.node.clock;
-        let writer = &transactions.0.node.writer;
-        let slot = transactions
-            .slot(&self.common_keys())
-            .await
-            .map_err(Setback::Failed)?;
+        let node = &transactions.0.node;
+        let slot = transactions.slot(&self.common_keys(), is_term).await?;
         let id = TransactionId {
-            coordinator: *writer,
+            coordinator: transactions.coordinator_tag(is_term),
             slot: slot.number(),
             // Only now: it must be greater than that of the slot's last user.
             number: transactions.0.last.fetch_add(1, Ordering::Relaxed) + 1,
@@ -167,22 +190,30 @@ impl CommitGroup<'_> {
         let is_aged = self.begun.is_some();
         let begun = *self
             .begun
-            .get_or_insert_with(|| clock.tick(env.clock.wall()));
+            .get_or_insert_with(|| node.clock.tick(node.env.clock.wall()));
         let heartbeat = Heartbeat::new(transactions, KeyLock { id, begun }, self.conflicts);
         if is_aged || self.conflicts > 0 {
             heartbeat.renew();
         }
-        let mut locks = LockSet::new(transactions, &heartbeat, self.turn);
+        Ok((slot, heartbeat))
+    }
+
+    /// Locks, evaluates, commits and unlocks. Returns the reply of each transaction that is still in the group.
+    async fn attempt(&mut self) -> Result<Vec<Reply>, Setback> {
+        let transactions = self.transactions;
+        let (slot, heartbeat) = self.begin(false).await?;
+        let id = heartbeat.lock.id;
+        let may_leave = self.tickets.iter().any(|of| of.work.place == Place::Any);
+        let on_lock = if may_leave {
+            OnLock::Leave
+        } else {
+            OnLock::Wait
+        };
+        let mut locks = LockSet::new(transactions, &heartbeat, self.turn, on_lock);
         let attempt = Box::pin(async {
             match self.prepare(&mut locks).await {
                 Ok(mut replies) => {
-                    let applied = self
-                        .tickets
-                        .iter()
-                        .zip(&replies)
-                        .filter(|(_, reply)| matches!(reply, Reply::Array(_)));
-                    let mut after = AfterCommit::default();
-                    applied.for_each(|(ticket, _)| after.add(&ticket.work));
+                    let after = self.after_commit(&replies);
                     if (after.has_messages() || after.writer.is_some()) && !locks.held.is_empty() {
                         // Without a heartbeat, others would soon unlock the keys of a committed transaction.
                         heartbeat.renew();
@@ -215,8 +246,20 @@ impl CommitGroup<'_> {
         heartbeat.during(attempt).await
     }
 
-    /// Some keys of the first transaction: if possible, those that all others have too.
+    /// What has to follow the commit of the transactions that have these replies.
+    pub(super) fn after_commit(&self, replies: &[Reply]) -> AfterCommit {
+        let both = self.tickets.iter().zip(replies);
+        let applied = both.filter(|(_, reply)| matches!(reply, Reply::Array(_)));
+        let mut after = AfterCommit::default();
+        applied.for_each(|(ticket, _)| after.add(&ticket.work));
+        after
+    }
+
+    /// Some keys of the first transaction: if possible, those that all others have too. A ledger is beside one of them.
     fn common_keys(&self) -> Vec<Bytes> {
+        if let Some((ledger, _)) = &self.tickets[0].work.order {
+            return vec![ledger.clone()];
+        }
         let keys = self.tickets[0].work.keys.keys();
         let is_common = |key: &&Bytes| {
             self.tickets
@@ -237,7 +280,7 @@ impl CommitGroup<'_> {
     }
 
     /// Locks the keys and evaluates the transactions.
-    async fn prepare(&mut self, locks: &mut LockSet<'_>) -> Result<Vec<Reply>, Setback> {
+    pub(super) async fn prepare(&mut self, locks: &mut LockSet<'_>) -> Result<Vec<Reply>, Setback> {
         let inner = &self.transactions.0;
         let mut wanted = 0;
         self.asked_at = None;
@@ -245,13 +288,25 @@ impl CommitGroup<'_> {
             for ticket in &self.tickets[wanted..] {
                 locks.want(&mut ticket.work.needs());
             }
+            if wanted == 0 && self.rehearsals_left > 0 {
+                locks.want_next();
+            }
             wanted = self.tickets.len();
             if locks.advance().await? {
                 break;
             }
-            inner
-                .queues
-                .fill(self.queue, &mut self.tickets, OPEN_KEYS_MAX);
+            if locks.on_lock == OnLock::Wait {
+                inner
+                    .queues
+                    .fill(self.queue, &mut self.tickets, OPEN_KEYS_MAX);
+            }
+        }
+        if self
+            .tickets
+            .iter()
+            .any(|ticket| ticket.work.order.is_some())
+        {
+            self.read_ledgers(locks);
         }
         let clock = &inner.node.env.clock;
         let end = clock.monotonic() + inner.node.timeout / EVALUATIONS_PER_TIMEOUT;
@@ -278,6 +333,7 @@ impl CommitGroup<'_> {
             tokio::task::consume_budget().await;
         }
         while locks.supply(Needed::Writes).await? {}
+        locks.recalls.closed().await;
         if locks.was_flushed() {
             return Err(Setback::Conflict);
         }
@@ -293,14 +349,10 @@ impl CommitGroup<'_> {
         let transactions = self.transactions;
         let queues = &transactions.0.queues;
         loop {
-            let is_alone = self.tickets.len() == 1;
-            let ticket = &mut self.tickets[place];
-            if ticket.work.pace == Pace::Long && !is_alone {
-                // The others, and their keys, must not wait for it.
-                ticket.is_alone = true;
-                queues.put_back(self.queue, vec![self.tickets.remove(place)]);
+            if self.sets_aside(place, locks) {
                 return Ok(None);
             }
+            let ticket = &mut self.tickets[place];
             let now = self
                 .asked_at
                 .unwrap_or_else(|| transactions.0.updater.expiry_time());
@@ -321,6 +373,10 @@ impl CommitGroup<'_> {
                     return Ok(None);
                 }
             };
+            if !transactions.add_receipt(&ticket.work, &trial.effect, locks) {
+                self.tickets.remove(place).detour(Place::Here);
+                return Ok(None);
+            }
             if matches!(trial.effect, Effect::Applied(..) | Effect::Refused(_)) {
                 trial.report();
             }
@@ -357,6 +413,25 @@ impl CommitGroup<'_> {
         }
     }
 
+    /// Takes the transaction at this place out of the group, if it cannot run in it. Returns whether it did.
+    fn sets_aside(&mut self, place: usize, locks: &LockSet<'_>) -> bool {
+        let work = &self.tickets[place].work;
+        if let Some(elsewhere) = locks.refuses(work) {
+            self.tickets.remove(place).detour(elsewhere);
+        } else if work.pace == Pace::Long && self.tickets.len() > 1 {
+            // The others, and their keys, must not wait for it.
+            let mut ticket = self.tickets.remove(place);
+            ticket.is_alone = true;
+            self.transactions
+                .0
+                .queues
+                .put_back(self.queue, vec![ticket]);
+        } else {
+            return false;
+        }
+        true
+    }
+
     /// Locks the keys that the transaction at this place has found, and those that later ones will probably use.
     async fn lock_undeclared(
         &mut self,
@@ -369,6 +444,7 @@ impl CommitGroup<'_> {
             self.rehearsals_left = left;
             let found = Box::pin(self.rehearse(place + 1, locks, made_up, now)).await;
             locks.want(&mut found.iter().map(|key| (key, Need::Value)));
+            locks.want_next();
         }
         self.asked_at = None;
         locks
@@ -432,7 +508,7 @@ impl CommitGroup<'_> {
         found
     }
 
-    fn count(&self, replies: &[Reply]) {
+    pub(super) fn count(&self, replies: &[Reply]) {
         let stats = &self.transactions.0.stats;
         let both = self.tickets.iter().zip(replies);
         let writers =

@@ -21,12 +21,29 @@ use super::remote::Needed;
 use super::snapshot::bytes_wanted;
 use super::work::Need;
 use super::{KEYS_AT_ONCE, Setback, Transactions, not_applied};
-use crate::consensus::{INQUIRE_AFTER, LockWait, UpdateError, Waited};
+use crate::consensus::{INQUIRE_AFTER, LockWait, Recalls, UpdateError, Waited, Waiter};
 use quorate_command::{Reply, State, States, Step, StepReply};
 use quorate_core::model::{Database, HlcTime, KeyLock, Kind, Millis, NodeTag};
+use quorate_protocol::runner::Ledger;
+
+/// What an attempt does when it meets the lock of another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnLock {
+    Wait,
+    /// Its transactions go to a runner.
+    Leave,
+    /// It is the first group of a term. It leaves for a runner that it defers to, and waits for others, but not for long.
+    Defer,
+    /// It is a later group, which begins a new term instead. So a term is short, and is in no deadlock once it has committed.
+    EndTerm,
+}
 
 /// The locks that an attempt holds and wants.
 pub(super) struct LockSet<'a> {
+    pub(super) on_lock: OnLock,
+    pub(super) recalls: Recalls,
+    /// The ledgers among the keys, once they are needed. `None`: the key holds none.
+    pub(super) ledgers: BTreeMap<Bytes, Option<Ledger>>,
     transactions: &'a Transactions,
     heartbeat: &'a Heartbeat<'a>,
     /// The keys that the attempt may have locked, and what it knows of them.
@@ -53,6 +70,8 @@ pub(super) struct LockSet<'a> {
 struct WantedKey {
     need: Need,
     is_hot: bool,
+    /// No transaction needs it yet, so nothing waits for it.
+    is_guess: bool,
     /// The lock that was last found on it.
     holder: Option<KeyLock>,
 }
@@ -62,8 +81,12 @@ impl<'a> LockSet<'a> {
         transactions: &'a Transactions,
         heartbeat: &'a Heartbeat<'a>,
         turn: &'a LargeTurn,
+        on_lock: OnLock,
     ) -> Self {
         Self {
+            on_lock,
+            recalls: Recalls::default(),
+            ledgers: BTreeMap::new(),
             transactions,
             heartbeat,
             held: BTreeMap::new(),
@@ -93,10 +116,31 @@ impl<'a> LockSet<'a> {
             }
             let wanted = self.wanted.entry(key.clone()).or_insert_with(|| WantedKey {
                 need,
-                is_hot: inner.hot_keys.contains(inner.node.hasher.hash(key), now),
+                is_hot: self.on_lock == OnLock::Wait
+                    && inner.hot_keys.contains(inner.node.hasher.hash(key), now),
+                is_guess: false,
                 holder: None,
             });
             wanted.need = wanted.need.max(need);
+        }
+    }
+
+    /// In a term: also wants the keys that will probably follow those that are wanted.
+    pub(super) fn want_next(&mut self) {
+        let is_term = matches!(self.on_lock, OnLock::Defer | OnLock::EndTerm);
+        let inner = &self.transactions.0;
+        let wanted = self.wanted.keys().take_while(|_| is_term);
+        let next = Vec::from_iter(wanted.flat_map(|key| inner.sequences.after(key)));
+        for key in next {
+            let has_room = self.held.len() + self.wanted.len() < KEYS_AT_ONCE;
+            if has_room && !self.held.contains_key(&key) && inner.updater.check_key(&key).is_ok() {
+                self.wanted.entry(key).or_insert(WantedKey {
+                    need: Need::Value,
+                    is_hot: false,
+                    is_guess: true,
+                    holder: None,
+                });
+            }
         }
     }
 
@@ -114,6 +158,7 @@ impl<'a> LockSet<'a> {
             }
         }
         self.try_lock(&first).await?;
+        self.wanted.retain(|_, wanted| !wanted.is_guess);
         if gate.is_some_and(|gate| !self.wanted.contains_key(&gate)) {
             self.try_lock(&hot).await?;
         }
@@ -122,6 +167,7 @@ impl<'a> LockSet<'a> {
             return Ok(true);
         };
         if let Some(holder) = wanted.holder {
+            self.may_wait_for(key, holder)?;
             Box::pin(self.wait_for(key.clone(), holder)).await?;
         }
         Ok(false)
@@ -202,7 +248,9 @@ impl<'a> LockSet<'a> {
                 let step = Step::LockUpTo(lock, if is_lazy { 0 } else { bytes_wanted(*need) });
                 (key.clone(), step)
             }));
-            let replies = updater.steps(steps, transactions.step_deadline()).await;
+            let replies = updater
+                .steps(steps, transactions.step_deadline(), &self.recalls)
+                .await;
             let mut failed = BTreeSet::new();
             let mut error = None;
             for ((key, need), reply) in round.iter().zip(replies) {
@@ -238,12 +286,18 @@ impl<'a> LockSet<'a> {
         let lock = Some(self.heartbeat.lock);
         let has_value = matches!(reply, Ok(Reply::Seen(..)));
         let room = self.transactions.room_for_copies(self.moved, self.turn);
-        let state = self
-            .transactions
-            .state_of(key, need, reply?, lock, room)
-            .await?;
+        let reply = reply?;
+        let may_be_kept = !has_value && self.heartbeat.lock.id.may_be_term();
+        let kept = may_be_kept.then(|| self.transactions.0.kept_values.state_of(key, &reply));
+        let state = match kept.flatten() {
+            Some(kept) => kept,
+            None => {
+                let found = self.transactions.state_of(key, need, reply, lock, room);
+                found.await?
+            }
+        };
         if has_value {
-            self.held.insert(key.clone(), Need::Value);
+            self.held.insert(key.clone(), need.max(Need::Value));
         }
         if self
             .states
@@ -259,6 +313,26 @@ impl<'a> LockSet<'a> {
         // Each transaction of the group applies expiry at its own time.
         self.states.insert(key.clone(), state, Millis(0));
         Ok(())
+    }
+
+    fn may_wait_for(&self, key: &Bytes, holder: KeyLock) -> Result<(), Setback> {
+        let transactions = self.transactions;
+        let node = &transactions.0.node;
+        let runner = match self.on_lock {
+            OnLock::Wait => None,
+            OnLock::EndTerm => return Err(Setback::TermOver),
+            // The last transaction of the same client may still be unlocking its keys.
+            OnLock::Leave if holder.id.coordinator == node.writer => None,
+            OnLock::Leave => transactions.runner_after(key, holder),
+            // The other transactions of its senders wait too, whatever their keys are.
+            OnLock::Defer if self.wait.time(node.env.clock.monotonic()) > node.timeout / 2 => {
+                let locked = self.wanted.iter().filter(|(_, of)| of.holder.is_some());
+                let locked = locked.map(|(key, _)| key.clone()).collect();
+                return Err(Setback::Unavailable(locked, UpdateError::Locked));
+            }
+            OnLock::Defer => transactions.senior_runner(holder),
+        };
+        runner.map_or(Ok(()), |runner| Err(Setback::Busy(key.clone(), runner)))
     }
 
     async fn wait_for(&mut self, key: Bytes, holder: KeyLock) -> Result<(), Setback> {
@@ -282,6 +356,11 @@ impl<'a> LockSet<'a> {
         let holds_some = !self.held.is_empty();
         self.heartbeat
             .set_blocked(is_older && holds_some && now >= since + INQUIRE_AFTER);
+        self.wait.waiter = if holds_some {
+            Waiter::Holder
+        } else {
+            Waiter::Writer
+        };
         let of_holder = self
             .wanted
             .iter()

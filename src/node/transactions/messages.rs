@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 
 use super::work::{Messenger, Notes, Work};
+use crate::pubsub::repeatable_id;
 use quorate_command::Reply;
 use quorate_core::model::{Published, lock};
 
@@ -45,7 +46,13 @@ impl AfterCommit {
                 .iter()
                 .flat_map(|notes| lock(notes).messages.clone()),
         );
-        let mut counts = messenger.deliver(&messages).await.into_iter();
+        let ids = Vec::from_iter(self.publishers.iter().flat_map(|notes| {
+            let notes = lock(notes);
+            let first = notes.first_message;
+            (0..notes.messages.len() as u64)
+                .map(move |place| first.map(|(ledger, first)| repeatable_id(ledger, first + place)))
+        }));
+        let mut counts = messenger.deliver(&messages, &ids).await.into_iter();
         for notes in &self.publishers {
             let mut notes = lock(notes);
             notes.receivers = counts.by_ref().take(notes.messages.len()).collect();

@@ -46,6 +46,9 @@
 //! is one transaction to the homes. Groups wait for each other's locks (`locks.rs`). A transaction that only reads usually
 //! needs no locks (`snapshot.rs`), and neither does a short one on a node that is alone (`direct.rs`). Keys that a script
 //! declares but has never used are not locked (`key_usage.rs`).
+//!
+//! Nodes do not take turns on busy keys. They send such transactions to one member (`routing.rs`, `sender.rs`, `orders.rs`), whose
+//! groups keep their locks for a term (`term.rs`): see [`quorate_protocol::runner`].
 
 mod allowance;
 mod commit;
@@ -56,22 +59,28 @@ mod group;
 mod guesses;
 mod heartbeat;
 mod hot_keys;
+mod kept_values;
 mod key_usage;
 mod leased;
 mod locks;
 mod messages;
+mod orders;
 mod placement;
 mod queues;
 mod remote;
+mod routing;
+mod sender;
+mod sequences;
 mod slots;
 mod snapshot;
+mod term;
 mod unlocking;
 mod work;
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -79,17 +88,23 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use self::hot_keys::HotKeys;
+use self::kept_values::KeptValues;
 use self::key_usage::UsedKeys;
 use self::queues::{Queues, Ticket};
+use self::sender::Accounts;
+use self::sequences::Sequences;
 use self::slots::Slots;
 use self::unlocking::Unlocking;
+use self::work::Place;
 pub(crate) use self::work::SLICE_COMMANDS;
 pub use self::work::WatchedKey;
 pub(crate) use self::work::{Messenger, Notes, Work};
 use super::consensus::{UpdateError, Updater, reply_channel};
 use crate::context::NodeContext;
 use quorate_command::Reply;
-use quorate_core::model::{Metric, counters};
+use quorate_core::model::{MemoryShare, Metric, NodeTag, counters, lock};
+use quorate_env::ByteSemaphore;
+use quorate_protocol::runner::Runners;
 
 counters! {
     /// What is counted about transactions.
@@ -98,6 +113,9 @@ counters! {
         groups = "transaction_groups", "Groups in which transactions on several keys were committed";
         repeated = "transactions_repeated", "Attempts of transactions on several keys that others have prevented";
         reruns = "transaction_reruns", "Times that a transaction was evaluated again because a script had used undeclared keys";
+        sent = "transactions_sent", "Transactions on busy keys that another member has run for this node";
+        terms = "transaction_terms", "Terms in which this member has kept its locks for the groups on busy keys";
+        seals = "transaction_runners_lost", "Times that a member left transactions of this node unanswered, so that their receipts had to be read";
         not_atomic = "transactions_not_atomic", "Transactions that exceeded a limit and ran in parts. The log names the client and the limit";
     } and {}
 }
@@ -111,6 +129,15 @@ struct Inner {
     updater: Updater,
     queues: Queues,
     slots: Arc<Slots>,
+    term_slots: Arc<Slots>,
+    runners: Mutex<Runners<Instant>>,
+    /// Set while this node may know of a busy key, so that single updates need not look.
+    has_runners: AtomicBool,
+    accounts: Mutex<Accounts>,
+    kept_values: KeptValues,
+    sequences: Sequences,
+    /// The memory for the transactions of other nodes.
+    orders: ByteSemaphore,
     hot_keys: HotKeys,
     key_usage: UsedKeys,
     /// See [`Transactions::turn_to_publish`].
@@ -129,6 +156,10 @@ enum Setback {
     Conflict,
     /// The attempt gives way to the older transaction that has locked this key, and is tried again after that.
     Deadlock(Bytes),
+    /// This key is busy, and the transactions are to go to this runner.
+    Busy(Bytes, NodeTag),
+    /// The group needs a term of its own.
+    TermOver,
     /// The attempt cannot lock these keys.
     Unavailable(BTreeSet<Bytes>, UpdateError),
     /// The transactions may fit one by one. A single one gets this result.
@@ -148,9 +179,20 @@ impl Transactions {
     pub(crate) fn new(node: Arc<NodeContext>, updater: Updater) -> Self {
         let this = Self(Arc::new(Inner {
             queues: Queues::new(node.hasher),
+            orders: ByteSemaphore::new(
+                &node.memory,
+                MemoryShare::Updates,
+                orders::ORDERS_BYTES_MAX,
+            ),
+            kept_values: KeptValues::new(&node.memory),
             node,
             updater,
             slots: Arc::default(),
+            term_slots: Arc::default(),
+            runners: Mutex::default(),
+            has_runners: AtomicBool::new(false),
+            accounts: Mutex::default(),
+            sequences: Sequences::default(),
             hot_keys: HotKeys::default(),
             key_usage: UsedKeys::default(),
             publishing: tokio::sync::Mutex::default(),
@@ -160,11 +202,12 @@ impl Transactions {
             stats: TransactionStats::default(),
         }));
         let unlocking = this.clone().unlock_forgotten();
-        this.0
-            .node
-            .env
-            .tasks
-            .spawn_named("the unlocker", Box::pin(unlocking));
+        let tasks = &this.0.node.env.tasks;
+        tasks.spawn_named("the unlocker", Box::pin(unlocking));
+        if let Some(service) = &this.0.node.service {
+            let ending = this.clone().end_awaited_terms(Arc::clone(&service.replica));
+            tasks.spawn_named("the closer of terms", Box::pin(ending));
+        }
         this
     }
 
@@ -185,7 +228,7 @@ impl Transactions {
 
     /// Runs a transaction and returns the array of its replies. With any other reply, nothing was changed:
     /// [`Reply::NoArray`] if a watched key has changed, an error if a limit was exceeded, and [`Reply::Nil`] if a script
-    /// needs something that is in its notes.
+    /// needs something that is in its notes, or if it [takes a detour](Work::takes_detour).
     ///
     /// # Errors
     /// If it was not committed, or this is not known.
@@ -198,7 +241,14 @@ impl Transactions {
         if let Some(reply) = self.run_directly(&mut work, until).await? {
             return Ok(reply);
         }
-        if work.is_read {
+        work.place = self.place(&work);
+        if let Place::Runner(runner) = work.place {
+            if runner != self.0.node.self_tag {
+                return Box::pin(self.send(runner, work)).await;
+            }
+        } else if work.is_update {
+            return Ok(Reply::Nil);
+        } else if work.is_read {
             if let Some(reply) = Box::pin(self.read(&mut work, until)).await? {
                 return Ok(reply);
             }

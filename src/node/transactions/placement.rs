@@ -1,7 +1,7 @@
 //! Chooses a decision record that has the same homes as a key of its transaction.
 //!
 //! Without a majority of that record's homes, nobody can tell a commit from an abort, and all its keys stay locked. This way,
-//! that happens only if one of the keys has lost its own majority.
+//! that happens only if one of the keys has lost its own majority. A runner that is no home of the keys uses a record of its own.
 
 use std::sync::Arc;
 
@@ -13,16 +13,24 @@ use tokio::time::Instant;
 use super::slots::DecisionSlot;
 use super::{PAUSE, Transactions};
 use crate::consensus::UpdateError;
-use quorate_core::model::{NodeTag, PartitionId, TransactionId};
+use quorate_core::model::{Database, NodeTag, PartitionId, TransactionId};
 use quorate_protocol::Liveness;
 
 impl Transactions {
     /// Waits for a free decision record that can be written, beside one of these keys.
-    pub(super) async fn slot(&self, keys: &[Bytes]) -> Result<DecisionSlot, UpdateError> {
+    pub(super) async fn slot(
+        &self,
+        keys: &[Bytes],
+        is_term: bool,
+    ) -> Result<DecisionSlot, UpdateError> {
         let node = &self.0.node;
         let until = self.step_deadline();
+        let (slots, mark) = match is_term {
+            true => (&self.0.term_slots, TransactionId::TERM_SLOT),
+            false => (&self.0.slots, 0),
+        };
         let first = TransactionId {
-            coordinator: node.writer,
+            coordinator: self.coordinator_tag(is_term),
             slot: 0,
             number: 0,
         }
@@ -33,15 +41,16 @@ impl Transactions {
             let partitions = keys.iter().map(|key| node.hashed(&view, key).partition);
             let mut key = first.to_vec();
             let partition_of = |slot| {
-                TransactionId::set_slot(&mut key, slot);
+                TransactionId::set_slot(&mut key, slot | mark);
                 node.hashed(&view, &key).partition
             };
             let numbers = candidates(
                 node.liveness(&view, now),
                 partitions.collect(),
+                is_term,
                 partition_of,
             );
-            let taken = Arc::clone(&self.0.slots).take(numbers, now);
+            let taken = Arc::clone(slots).take(numbers.map(|slot| slot | mark), now);
             match timeout(self.0.updater.lock_wait_max(), taken).await {
                 Ok(Some(slot)) => return Ok(slot),
                 Ok(None) if now < until && node.contacts.is_settling(now) => {
@@ -52,6 +61,41 @@ impl Transactions {
             }
         }
     }
+
+    /// What stands for this node in the IDs of its transactions, or of its terms.
+    pub(super) fn coordinator_tag(&self, is_term: bool) -> NodeTag {
+        let node = &self.0.node;
+        match is_term {
+            true => TransactionId::runner_tag(node.self_tag, node.writer),
+            false => node.writer,
+        }
+    }
+
+    /// The key of this node's ledger with this number: beside one of these keys, and if possible on the runner.
+    pub(super) fn ledger_key(&self, number: u32, runner: NodeTag, hashes: &[u64]) -> Option<Bytes> {
+        let node = &self.0.node;
+        let view = Arc::clone(&node.view.borrow());
+        let name = [
+            &node.writer.0.to_be_bytes()[..],
+            &number.to_be_bytes(),
+            &[0, 0],
+        ]
+        .concat();
+        let mut key = Database::SYSTEM.key(&name).into_owned();
+        let of_runner = Liveness {
+            own: runner,
+            ..node.liveness(&view, node.env.clock.monotonic())
+        };
+        let hashes = hashes.iter().take(KEYS_CONSIDERED);
+        let partitions = hashes.map(|hash| view.params().partitions.of(*hash));
+        let partition_of = |slot| {
+            TransactionId::set_slot(&mut key, slot);
+            node.hashed(&view, &key).partition
+        };
+        let slot = candidates(of_runner, partitions.collect(), true, partition_of).next()?;
+        TransactionId::set_slot(&mut key, slot);
+        Some(key.into())
+    }
 }
 
 /// What a search asks of a decision record.
@@ -59,6 +103,8 @@ impl Transactions {
 enum Fit {
     /// Like `Beside`, and this node proposes its updates, which saves a round trip.
     Near,
+    /// This node proposes its updates. A runner needs that, because its whole queue waits for each commit.
+    Own,
     /// The record has the same homes as a key of the transaction.
     Beside,
     /// The record can be written. That is for keys that cannot be locked anyway.
@@ -69,6 +115,7 @@ enum Fit {
 fn candidates(
     liveness: Liveness<'_, Instant>,
     mut partitions: Vec<PartitionId>,
+    is_of_runner: bool,
     mut partition_of: impl FnMut(u16) -> PartitionId,
 ) -> impl Iterator<Item = u16> {
     let Liveness { view, own, .. } = liveness;
@@ -82,6 +129,7 @@ fn candidates(
         .any(|partition| view.homes(*partition).contains(&own));
     let searches = [
         is_home.then_some((Fit::Near, FEW_SLOTS)),
+        is_of_runner.then_some((Fit::Own, FEW_SLOTS)),
         (!partitions.is_empty()).then_some((Fit::Beside, u16::MAX)),
         Some((Fit::Writable, FEW_SLOTS)),
     ];
@@ -99,6 +147,7 @@ fn candidates(
         };
         let fits = match fit {
             Fit::Near => view.homes(partition).first() == Some(&own) && is_beside(),
+            Fit::Own => view.homes(partition).first() == Some(&own),
             Fit::Beside => is_beside(),
             Fit::Writable => true,
         };

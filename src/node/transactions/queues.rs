@@ -7,9 +7,10 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::work::Work;
+use super::work::{Place, Work};
 use crate::consensus::{ReplyTo, UpdateError};
 use crate::trace::{self, Wait};
 use quorate_command::Reply;
@@ -41,16 +42,37 @@ pub(super) struct Queues {
 #[derive(Default)]
 struct OpenQueues {
     waiting: BTreeMap<QueueId, VecDeque<Ticket>>,
+    /// Wakes the terms that wait for the next transaction of their queue.
+    bells: BTreeMap<QueueId, Arc<Notify>>,
     last: QueueId,
 }
 
-/// By the hash of a key: the queue of the last ticket that has claimed it, and how many tickets use it.
-type Users = Mutex<HashMap<u64, (QueueId, usize)>>;
+/// By the hash of a key.
+type Users = Mutex<HashMap<u64, KeyUsers>>;
+
+#[derive(Default)]
+struct KeyUsers {
+    /// The queue of the last ticket that has claimed the key.
+    queue: QueueId,
+    claims: usize,
+    /// How many of the claims are those of transactions without a reply.
+    unanswered: usize,
+}
 
 /// Counts a ticket among the users of its keys until it is dropped.
-struct KeyClaim {
+pub(super) struct KeyClaim {
     hashes: Vec<u64>,
+    is_answered: bool,
     users: Arc<Users>,
+}
+
+/// What a term finds in its queue.
+pub(super) enum NextInTerm {
+    Ticket(Box<Ticket>),
+    /// A transaction that takes locks of its own.
+    Other,
+    /// Nothing. This rings for the next transaction.
+    Nothing(Arc<Notify>),
 }
 
 impl Ticket {
@@ -76,6 +98,24 @@ impl Ticket {
         self.reply_to.waits.add_all(trace::current_waits());
         self.reply_to.send(result);
     }
+
+    /// Nothing was done, and the transaction is to run elsewhere.
+    pub(super) fn detour(self, to: Place) {
+        let reply = self.work.detour(to);
+        self.reply(Ok(reply));
+    }
+
+    /// Lets the keys draw later transactions to this queue after the reply too, for as long as the claim is kept.
+    pub(super) fn keep_claim(&mut self) -> Option<KeyClaim> {
+        let mut claim = self.claim.take()?;
+        let mut users = lock(&claim.users);
+        for hash in &claim.hashes {
+            users.entry(*hash).and_modify(|of| of.unanswered -= 1);
+        }
+        drop(users);
+        claim.is_answered = true;
+        Some(claim)
+    }
 }
 
 impl Queues {
@@ -96,6 +136,9 @@ impl Queues {
         let queue = found.unwrap_or(open.last);
         ticket.claim = Some(self.claim(queue, hashes));
         open.waiting.entry(queue).or_default().push_back(ticket);
+        if let Some(bell) = open.bells.remove(&queue) {
+            bell.notify_one();
+        }
         found.is_none().then_some(queue)
     }
 
@@ -118,8 +161,39 @@ impl Queues {
         let first = open.waiting.get_mut(&queue)?.pop_front();
         if first.is_none() {
             open.waiting.remove(&queue);
+            open.bells.remove(&queue);
         }
         first
+    }
+
+    /// Takes the first transaction of a queue, if it can join a term.
+    pub(super) fn next_in_term(&self, queue: QueueId) -> NextInTerm {
+        let mut open = lock(&self.open);
+        let waiting = open.waiting.entry(queue).or_default();
+        match waiting.pop_front_if(|ticket| ticket.work.is_of_term()) {
+            Some(ticket) => NextInTerm::Ticket(Box::new(ticket)),
+            None if waiting.is_empty() => {
+                NextInTerm::Nothing(Arc::clone(open.bells.entry(queue).or_default()))
+            }
+            None => NextInTerm::Other,
+        }
+    }
+
+    /// Shows the transactions that have last joined a queue.
+    pub(super) fn show_latest(&self, queue: QueueId, mut show: impl FnMut(&Work)) {
+        let open = lock(&self.open);
+        let waiting = open.waiting.get(&queue).into_iter().flatten();
+        waiting
+            .rev()
+            .take(LATEST)
+            .for_each(|ticket| show(&ticket.work));
+    }
+
+    /// Those of these keys that transactions without a reply use.
+    pub(super) fn busy(&self, hashes: &[u64]) -> Vec<u64> {
+        let users = lock(&self.users);
+        let is_busy = |hash: &u64| users.get(hash).is_some_and(|of| of.unanswered > 0);
+        hashes.iter().copied().filter(is_busy).collect()
     }
 
     /// Moves waiting transactions into a group, while it names at most `keys_max` keys.
@@ -128,12 +202,16 @@ impl Queues {
         let Some(waiting) = open.waiting.get_mut(&queue) else {
             return;
         };
+        let is_of_term = group.first().is_some_and(|first| first.work.is_of_term());
         let mut keys = 0;
         let mut bytes = 0;
         let fitting = group.iter().chain(&*waiting).take_while(|ticket| {
             keys += ticket.work.keys.len().max(1);
             bytes += ticket.work.bytes;
-            !ticket.is_alone && keys <= keys_max && bytes <= GROUP_BYTES_MAX
+            !ticket.is_alone
+                && ticket.work.is_of_term() == is_of_term
+                && keys <= keys_max
+                && bytes <= GROUP_BYTES_MAX
         });
         let count = fitting.count().saturating_sub(group.len());
         group.extend(waiting.drain(..count));
@@ -149,12 +227,16 @@ impl Queues {
     }
 
     fn hashes(&self, work: &Work) -> Vec<u64> {
-        work.keys.keys().map(|key| self.hasher.hash(key)).collect()
+        let ledger = work.order.iter().map(|(key, _)| key);
+        let keys = work.keys.keys().chain(ledger);
+        keys.map(|key| self.hasher.hash(key)).collect()
     }
 
     fn oldest(&self, open: &OpenQueues, hashes: &[u64]) -> Option<QueueId> {
         let users = lock(&self.users);
-        let queues = hashes.iter().filter_map(|hash| Some(users.get(hash)?.0));
+        let queues = hashes
+            .iter()
+            .filter_map(|hash| Some(users.get(hash)?.queue));
         queues
             .filter(|queue| open.waiting.contains_key(queue))
             .min()
@@ -164,10 +246,13 @@ impl Queues {
         let mut users = lock(&self.users);
         for hash in &hashes {
             let of_key = users.entry(*hash).or_default();
-            *of_key = (queue, of_key.1 + 1);
+            of_key.queue = queue;
+            of_key.claims += 1;
+            of_key.unanswered += 1;
         }
         KeyClaim {
             hashes,
+            is_answered: false,
             users: Arc::clone(&self.users),
         }
     }
@@ -178,8 +263,9 @@ impl Drop for KeyClaim {
         let mut users = lock(&self.users);
         for hash in &self.hashes {
             if let Entry::Occupied(mut of_key) = users.entry(*hash) {
-                of_key.get_mut().1 -= 1;
-                if of_key.get().1 == 0 {
+                of_key.get_mut().claims -= 1;
+                of_key.get_mut().unanswered -= usize::from(!self.is_answered);
+                if of_key.get().claims == 0 {
                     of_key.remove();
                 }
             }
@@ -189,3 +275,5 @@ impl Drop for KeyClaim {
 
 /// With longer commands, a commit costs little compared with their transfer.
 const GROUP_BYTES_MAX: usize = 256 * 1024;
+/// These probably include the latest order of each sender.
+const LATEST: usize = 64;

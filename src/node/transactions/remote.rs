@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 
 use super::allowance::LargeTurn;
 use super::{KEYS_AT_ONCE, Setback, Transactions, Work, not_applied};
-use crate::consensus::UpdateError;
+use crate::consensus::{Recalls, UpdateError};
 use quorate_command::{Asker, Change, Context, Lack, Limit, RemoteCalls, State, States, Step};
 use quorate_core::model::{Database, Headroom, KeyLock, Millis};
 
@@ -90,11 +90,22 @@ impl Transactions {
             return Ok(false);
         }
         let mut moved = states.moved_bytes();
-        let Lacks { asked, fetched } = Lacks::of(
+        let Lacks {
+            mut asked,
+            mut fetched,
+        } = Lacks::of(
             states,
             wanted,
             self.read_bytes_max(turn).saturating_sub(moved),
         );
+        if lock.is_some_and(|lock| lock.id.may_be_term()) {
+            let (kept, now) = (&self.0.kept_values, self.0.node.env.clock.monotonic());
+            let dear = asked.extract_if(.., |(key, state, _)| {
+                moved + state.held_bytes() <= self.read_bytes_max(turn) / 4
+                    && kept.is_worth_fetching(key, state.held_bytes(), now)
+            });
+            fetched.extend(dear.map(|(key, state, _)| (key, state)));
+        }
         if asked.is_empty() && fetched.is_empty() {
             return Ok(false);
         }
@@ -141,7 +152,13 @@ impl Transactions {
                 steps.push((key.clone(), Step::Evaluate(Box::new(calls))));
                 round.push((key, state));
             }
-            let replies = self.0.updater.steps(steps, self.step_deadline()).await;
+            // The answers are about a value that a read or a lock has found before, and that waits for the leases.
+            let recalls = Recalls::default();
+            let replies = self
+                .0
+                .updater
+                .steps(steps, self.step_deadline(), &recalls)
+                .await;
             for ((key, state), reply) in round.iter().zip(replies) {
                 if !state.on_answers(&reply.map_err(|error| unavailable(key, error))?) {
                     return Err(Setback::Conflict);
@@ -195,7 +212,7 @@ impl Transactions {
         let reply = match lock {
             Some(lock) => {
                 updater
-                    .step(key.clone(), Step::Lock(lock), self.step_deadline())
+                    .read_locked(key.clone(), lock, self.step_deadline())
                     .await
             }
             None => {

@@ -50,7 +50,12 @@ impl Transactions {
                 Err(Setback::TooLarge(result)) => return result.map(Some),
                 Err(Setback::Unavailable(_, error) | Setback::Failed(error)) => return Err(error),
                 Err(Setback::NoTurn) => self.await_turn(&turn, until).await,
-                Err(Setback::Conflict | Setback::Deadlock(_)) => {}
+                Err(
+                    Setback::Conflict
+                    | Setback::Deadlock(_)
+                    | Setback::Busy(..)
+                    | Setback::TermOver,
+                ) => {}
             }
             self.0.stats.repeated.fetch_add(1, Ordering::Relaxed);
         }
@@ -193,6 +198,7 @@ impl Transactions {
 pub(super) fn bytes_wanted(need: Need) -> u32 {
     match need {
         Need::Version => 0,
+        Need::Whole => u32::MAX,
         Need::Value => u32::try_from(LARGE_COLLECTION_BYTES - 1).unwrap_or(u32::MAX),
     }
 }

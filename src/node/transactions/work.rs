@@ -7,11 +7,16 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
-use quorate_command::{Commands, Host, Listing, Listings, Pace, Sighting, States, is_unchanged};
-use quorate_core::model::Published;
+use quorate_command::{
+    Commands, Host, Listing, Listings, Pace, Reply, Sighting, States, is_unchanged,
+};
+use quorate_core::model::{NodeTag, Published, lock};
+use quorate_core::wire::MessageId;
+use quorate_protocol::runner::OrderNumber;
 
 /// A transaction. It may be evaluated several times, each time on other states.
 #[derive(Debug, Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Work {
     /// The keys that the transaction uses, as the ring knows them. Those that scripts use without declaring them are
     /// added.
@@ -50,12 +55,35 @@ pub(crate) struct Work {
     pub(super) messenger: Arc<dyn Messenger>,
     /// True if the transaction fills in [`Notes::written`], and therefore joins no group.
     pub(crate) notes_writes: bool,
+    /// True if it stands for an update of one key, and is of use only in a term. Otherwise its reply is nil.
+    pub(crate) is_update: bool,
+    /// Where the transaction runs.
+    pub(super) place: Place,
+    /// How often it was told to run elsewhere.
+    pub(super) detours: u32,
+    /// Set if another node has sent it: the key of its ledger, and its number in that.
+    pub(super) order: Option<(Bytes, OrderNumber)>,
+}
+
+/// Where a transaction runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Place {
+    /// On the node of its client, unless it meets another transaction.
+    Any,
+    /// On the node of its client, whatever it meets.
+    Here,
+    /// In a term of this member.
+    Runner(NodeTag),
 }
 
 /// Reaches the subscribers of all nodes.
 pub(crate) trait Messenger: fmt::Debug + Send + Sync {
-    /// Delivers messages in their order. Returns how many clients have received each.
-    fn deliver<'a>(&'a self, messages: &'a [Published]) -> BoxFuture<'a, Vec<u64>>;
+    /// Delivers messages in their order; those without an ID get a new one. Returns how many clients have received each.
+    fn deliver<'a>(
+        &'a self,
+        messages: &'a [Published],
+        ids: &'a [Option<MessageId>],
+    ) -> BoxFuture<'a, Vec<u64>>;
     /// How many clients would receive each.
     fn count<'a>(&'a self, messages: &'a [Published]) -> BoxFuture<'a, Vec<u64>>;
 }
@@ -66,6 +94,8 @@ pub(super) enum Need {
     /// The key's content version, and whether it exists.
     Version,
     Value,
+    /// The value itself, even if it is large.
+    Whole,
 }
 
 /// What the last evaluation has left for the coordinator.
@@ -78,6 +108,10 @@ pub(crate) struct Notes {
     pub(crate) messages: Vec<Published>,
     /// How many clients have received each of the messages.
     pub(super) receivers: Vec<u64>,
+    /// For an order: the hash of its ledger, and the number of its first message in that.
+    pub(super) first_message: Option<(u64, u64)>,
+    /// Set if nothing was done, and the transaction is to run in this place.
+    pub(super) detour: Option<Place>,
     /// The keys that the transaction has changed, as they were right afterwards.
     pub(crate) written: BTreeMap<Bytes, Sighting>,
 }
@@ -139,6 +173,10 @@ impl Work {
             replies_max: None,
             messenger,
             notes_writes: false,
+            is_update: false,
+            place: Place::Any,
+            detours: 0,
+            order: None,
             slices: sliced(commands),
         }
     }
@@ -160,6 +198,35 @@ impl Work {
             .extend(keys.into_iter().map(|key| (key, Need::Value)));
     }
 
+    /// Prepares the next run, if the last one has said that the transaction is to run elsewhere. Returns whether it has.
+    pub(crate) fn takes_detour(&mut self) -> bool {
+        let Some(place) = lock(&self.notes).detour.take() else {
+            return false;
+        };
+        self.detours += 1;
+        self.place = if self.detours > DETOURS_MAX {
+            Place::Here
+        } else {
+            place
+        };
+        true
+    }
+
+    /// Ends a run that has done nothing.
+    pub(super) fn detour(&self, to: Place) -> Reply {
+        lock(&self.notes).detour = Some(to);
+        Reply::Nil
+    }
+
+    /// Whether keys stay with their runner if this transaction finds them busy. The others are better off without one.
+    pub(super) const fn keeps_routes(&self) -> bool {
+        !self.is_read && !self.is_update
+    }
+
+    pub(super) const fn is_of_term(&self) -> bool {
+        matches!(self.place, Place::Runner(_))
+    }
+
     /// The keys whose values it reads.
     pub(crate) fn read_keys(&self) -> impl Iterator<Item = &Bytes> {
         let keys = self.keys.iter();
@@ -172,7 +239,15 @@ impl Work {
             .keys
             .iter()
             .filter(|(key, _)| !self.unused.contains(*key));
-        used.map(|(key, need)| (key, *need))
+        let ledger = self.order.iter().map(|(key, _)| (key, Need::Whole));
+        // A term locks each key once, and a later group may need its value.
+        let least = if self.is_of_term() {
+            Need::Value
+        } else {
+            Need::Version
+        };
+        used.map(move |(key, need)| (key, least.max(*need)))
+            .chain(ledger)
     }
 
     /// Whether no watched key has changed, not even by an earlier transaction of the same group.
@@ -201,3 +276,5 @@ fn sliced(commands: Commands) -> Arc<[Commands]> {
 /// The number of commands in a slice. That many short commands take less than a millisecond.
 pub(crate) const SLICE_COMMANDS: usize = 256;
 const FEW_BYTES: usize = 128 * 1024;
+/// Enough to be referred twice after the loss of a runner.
+const DETOURS_MAX: u32 = 6;

@@ -4,7 +4,7 @@
 use serde_bytes::Bytes;
 
 use super::Noted;
-use crate::model::{HlcTime, PartitionId, Stamp, Summary, Version};
+use crate::model::{HlcTime, PartitionId, Stamp, Summary, TransactionId, Version};
 use crate::wire::{RepliesId, WireLineage, WireProposal, WireRecord, WireUpdates, WireVersion};
 
 calls! {
@@ -34,6 +34,12 @@ calls! {
     FetchReplies<'a> { key: &'a Bytes, id: RepliesId } -> KeptOutcome<'r>;
     /// Reply whether writes of this partition since that time may be lost. Since wire version 13.
     HasLost { partition: PartitionId, since: HlcTime } -> Loss;
+
+    /// Run the transaction of this encoded `Order`. This is the only operation in its frame. Since wire version 16.
+    Run<'a> { order: &'a Bytes } -> Ran<'r>;
+    /// End this term, and reply when its keys are unlocked. Then leave them to others for so many microseconds. This is the only
+    /// operation in its frame. Since wire version 16.
+    EndTerm { id: TransactionId, gap_us: u32 } -> Noted;
 }
 
 replies! {
@@ -75,6 +81,9 @@ replies! {
         /// A ballot must exceed this one.
         Preempted { by: Version } = Preempted,
     }
+
+    /// The encoded `Served`.
+    struct Ran<'r> { outcome: &'r Bytes } = Updated;
 
     /// The home keeps the outcome.
     struct RepliesKept = Released;

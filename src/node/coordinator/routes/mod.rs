@@ -4,6 +4,7 @@
 
 pub(super) mod as_update;
 pub(super) mod combined;
+pub(super) mod in_term;
 pub(super) mod lease;
 mod leased_together;
 pub(super) mod merge;

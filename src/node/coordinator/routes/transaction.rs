@@ -19,8 +19,9 @@ use quorate_command::{
     Change, Commands, Host, Joint, Pattern, Reply, RingQuery, Script, ScriptReads, Sighting, Update,
 };
 use quorate_core::model::{Database, Level, Published, lock};
-use quorate_core::wire::Refusal;
+use quorate_core::wire::{MessageId, Refusal};
 use quorate_protocol::Route;
+use quorate_protocol::runner::{Order, Served};
 
 /// Runs one transaction after the other. `_admitted` is the turn of scripts that have begun as updates.
 pub(in crate::coordinator) async fn run(
@@ -301,10 +302,7 @@ impl Coordinator {
             together.commands,
             together.watched,
             self.random(),
-            Arc::new(ConnectionMessenger {
-                coordinator: self.clone(),
-                stream: StreamId::current(),
-            }),
+            self.messenger(),
         );
         lock(&work.notes).host = Host::new(self.is_notifying());
         let updater = &self.0.updater;
@@ -312,11 +310,33 @@ impl Coordinator {
         (work, held.min(self.0.node.value_bytes_max))
     }
 
+    fn messenger(&self) -> Arc<dyn Messenger> {
+        Arc::new(ConnectionMessenger {
+            coordinator: self.clone(),
+            stream: StreamId::current(),
+        })
+    }
+
+    /// Runs a transaction of another node, which has arrived in so many bytes.
+    ///
+    /// # Errors
+    /// If this node takes no orders now.
+    pub fn run_order(&self, order: Order, bytes: usize) -> BoxFuture<'_, Result<Served, Refusal>> {
+        Box::pin(
+            self.0
+                .transactions
+                .run_order(order, bytes, self.messenger()),
+        )
+    }
+
     /// Runs a transaction until its scripts have all that they need from the ring.
     async fn transact(&self, mut work: Work) -> Result<Reply, UpdateError> {
         self.count_route(Route::Transaction, 1);
         loop {
             let mut reply = self.0.transactions.run(work.clone()).await?;
+            if work.takes_detour() {
+                continue;
+            }
             let unlisted = std::mem::take(&mut lock(&work.notes).unlisted);
             let query = lock(&work.notes).host.take_query();
             if let Some(query) = query {
@@ -366,10 +386,14 @@ struct ConnectionMessenger {
 }
 
 impl Messenger for ConnectionMessenger {
-    fn deliver<'a>(&'a self, messages: &'a [Published]) -> BoxFuture<'a, Vec<u64>> {
+    fn deliver<'a>(
+        &'a self,
+        messages: &'a [Published],
+        ids: &'a [Option<MessageId>],
+    ) -> BoxFuture<'a, Vec<u64>> {
         Box::pin(
             self.stream
-                .scope(self.coordinator.broadcast().deliver(messages)),
+                .scope(self.coordinator.broadcast().deliver_as(messages, ids)),
         )
     }
 
