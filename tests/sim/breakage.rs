@@ -1,6 +1,7 @@
 //! Deliberate breakages of the protocol. The simulator must detect each of them. Most are injected between a node and the
 //! network: see `broken`.
 
+use quorate::command::Flaw;
 use quorate::model::{Level, Quorum};
 use serde::Deserialize;
 
@@ -261,6 +262,32 @@ pub(crate) enum Breakage {
     CollectedOnlyForMostHomes,
     /// A change of expiry without a majority gives the value a new version.
     SloppyExpireRewrites,
+    /// See [`Flaw::CommitAfterClose`].
+    CommitAfterClose,
+    /// See [`Flaw::CloseErases`].
+    CloseErases,
+    /// See [`Flaw::LastWritesOnly`].
+    LastWritesOnly,
+    /// See [`Flaw::ReadsSkipCommit`].
+    ReadsSkipCommit,
+    /// See [`Flaw::UnlockWithoutClose`].
+    UnlockWithoutClose,
+    /// See [`Flaw::UnlockFromMemory`].
+    UnlockFromMemory,
+    /// See [`Flaw::EarlyNextTerm`].
+    EarlyNextTerm,
+    /// See [`Flaw::LockAgain`].
+    LockAgain,
+    /// See [`Flaw::ResendWithoutSeal`].
+    ResendWithoutSeal,
+    /// See [`Flaw::SealIgnored`].
+    SealIgnored,
+    /// See [`Flaw::ReceiptsEndWithTerm`].
+    ReceiptsEndWithTerm,
+    /// See [`Flaw::LostLedgerIsEmpty`].
+    LostLedgerIsEmpty,
+    /// See [`Flaw::ReadBehindFirstLock`].
+    ReadBehindFirstLock,
     /// Messages are taken apart and rebuilt as for any breakage, but unchanged. This one must not be noticed.
     Nothing,
 }
@@ -327,6 +354,23 @@ impl Breakage {
         Self::ForgottenSessionGoesOn,
         Self::ReadGrantedAsWritten,
         Self::ReleasedWhileHeld,
+    ];
+
+    /// Breakages of terms and ledgers. They are within the nodes.
+    pub(crate) const OF_RUNNERS: [(Self, Flaw); 13] = [
+        (Self::CommitAfterClose, Flaw::CommitAfterClose),
+        (Self::CloseErases, Flaw::CloseErases),
+        (Self::LastWritesOnly, Flaw::LastWritesOnly),
+        (Self::ReadsSkipCommit, Flaw::ReadsSkipCommit),
+        (Self::UnlockWithoutClose, Flaw::UnlockWithoutClose),
+        (Self::UnlockFromMemory, Flaw::UnlockFromMemory),
+        (Self::EarlyNextTerm, Flaw::EarlyNextTerm),
+        (Self::LockAgain, Flaw::LockAgain),
+        (Self::ResendWithoutSeal, Flaw::ResendWithoutSeal),
+        (Self::SealIgnored, Flaw::SealIgnored),
+        (Self::ReceiptsEndWithTerm, Flaw::ReceiptsEndWithTerm),
+        (Self::LostLedgerIsEmpty, Flaw::LostLedgerIsEmpty),
+        (Self::ReadBehindFirstLock, Flaw::ReadBehindFirstLock),
     ];
 
     /// Breakages of standing grants.

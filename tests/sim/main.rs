@@ -35,6 +35,7 @@ mod outages;
 mod pages;
 mod previous;
 mod purges;
+mod queues;
 mod races;
 #[cfg(test)]
 mod reconnects;
@@ -209,6 +210,7 @@ fn one_seed() {
         Family::Losses => seeds::show(losses::run(seed, breakage)),
         Family::Fills => seeds::show(fills::run(seed, breakage)),
         Family::Finals => seeds::show(finals::run(seed, breakage)),
+        Family::Queues => seeds::show(queues::run(seed, breakage)),
         Family::Sleepers => seeds::show(sleepers::run(seed, breakage)),
         Family::Standing => seeds::show(standing::run(seed, breakage)),
         Family::Leases => seeds::show(leases::run(seed, breakage)),
@@ -481,6 +483,13 @@ fn breakages_of_final_answers_are_noticed() {
 #[ignore = "slow: many breakages"]
 fn breakages_of_lasting_leases_are_noticed() {
     are_noticed_alone(Family::Sleepers, Breakage::OF_SLEEPERS);
+}
+
+#[test]
+#[ignore = "slow: many breakages"]
+fn breakages_of_runners_are_noticed() {
+    let breakages = Breakage::OF_RUNNERS.map(|(breakage, _)| breakage);
+    are_noticed_alone(Family::Queues, breakages);
 }
 
 #[test]

@@ -43,10 +43,11 @@ pub(crate) enum Family {
     Lifetimes,
     Backlogs,
     Stops,
+    Queues,
 }
 
 impl Family {
-    const ALL: [Self; 21] = [
+    const ALL: [Self; 22] = [
         Self::Levels,
         Self::Zombies,
         Self::Updates,
@@ -68,6 +69,7 @@ impl Family {
         Self::Lifetimes,
         Self::Backlogs,
         Self::Stops,
+        Self::Queues,
     ];
 
     /// The family that `one_seed` runs.
@@ -144,7 +146,7 @@ impl Family {
             | Self::Sleepers
             | Self::Lifetimes => true,
             // So do native clients for their own.
-            Self::Fills | Self::Stops => true,
+            Self::Fills | Self::Stops | Self::Queues => true,
         };
         has_gossip
             || (variant.breakage().is_none() && crate::world::sidecars::are_in(seed))
@@ -232,6 +234,7 @@ impl Family {
             Self::Sleepers => crate::sleepers::run(seed, breakage).err(),
             Self::Backlogs => crate::backlogs::run(seed).err(),
             Self::Stalls => stalls::run(seed).err(),
+            Self::Queues => crate::queues::run(seed, breakage).err(),
             Self::Stops => crate::stops::run(seed).err(),
             Self::Lifetimes => crate::lifetimes::run(seed).err(),
             Self::StandIns => crate::stand_ins::cases::run(seed, breakage).err(),

@@ -714,6 +714,8 @@ pub(crate) fn has_to_wait(breakage: Breakage, request: &Bytes) -> bool {
             Operation::Hint(_)
                 | Operation::HintExpiry(_)
                 | Operation::Update(_)
+                | Operation::Run(_)
+                | Operation::EndTerm(_)
                 | Operation::Flush(_)
                 | Operation::Keys(_)
                 | Operation::Count(_)

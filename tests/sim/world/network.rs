@@ -79,6 +79,10 @@ pub(crate) struct State {
     pub(crate) newer_dropped: Option<usize>,
     /// See [`BelowFloor`]. `None`: they are not counted.
     pub(crate) taken_below_floor: Option<usize>,
+    /// The requests of these nodes about these keys are lost.
+    pub(crate) lost_keys: BTreeSet<(NodeTag, Bytes)>,
+    /// This node gets no replies about the decision records of terms.
+    pub(crate) in_doubt: Option<NodeTag>,
     /// Requests are never duplicated, as over QUIC.
     is_once: bool,
 }
@@ -141,6 +145,8 @@ pub(crate) struct SimTransport {
 impl Network {
     pub(crate) fn new(seed: u64, breakage: Option<Breakage>) -> Self {
         Self(Arc::new(Mutex::new(State {
+            lost_keys: BTreeSet::new(),
+            in_doubt: None,
             is_once: false,
             calls: None,
             rng: SeededRng::from_seed(seed ^ 0x006e_6574),
@@ -273,6 +279,8 @@ impl Network {
         state.cut_links.clear();
         state.slow_links.clear();
         state.believed_away.clear();
+        state.lost_keys.clear();
+        state.in_doubt = None;
         state.weather = Weather::USUAL;
         for peer in state.peers.values_mut() {
             peer.is_paused = false;
@@ -311,6 +319,17 @@ impl Network {
 
     /// Delivers a request and returns the response. Never completes if either is lost.
     async fn carry(&self, from: NodeTag, to: NodeTag, lane: Lane, request: Bytes) -> Bytes {
+        let [is_lost, is_unanswered] = self.lock().loses_by_key(from, &request);
+        if !is_lost {
+            let response = self.carry_any(from, to, lane, request).await;
+            if !is_unanswered {
+                return response;
+            }
+        }
+        std::future::pending().await
+    }
+
+    async fn carry_any(&self, from: NodeTag, to: NodeTag, lane: Lane, request: Bytes) -> Bytes {
         if let Some(breakage) = self.breakage() {
             crate::broken::offers::on_sent(breakage, self, from, &request);
         }
@@ -517,6 +536,21 @@ impl Network {
 }
 
 impl State {
+    /// Whether a request is lost because of its keys, and whether its response is.
+    fn loses_by_key(&self, from: NodeTag, request: &Bytes) -> [bool; 2] {
+        if self.lost_keys.is_empty() && self.in_doubt.is_none() {
+            return [false; 2];
+        }
+        let (_, operations) = crate::broken::parse(request);
+        let keys = || operations.iter().filter_map(|of| of.class().key);
+        let is_lost = |key| self.lost_keys.contains(&(from, request.slice_ref(key)));
+        let is_of_term = quorate::model::TransactionId::may_decide_term;
+        [
+            keys().any(is_lost),
+            self.in_doubt == Some(from) && keys().any(is_of_term),
+        ]
+    }
+
     fn service_for<'a>(&self, caller: NodeTag, peer: &'a Peer) -> &'a Arc<dyn PeerService> {
         match self.clients.contains(&caller) {
             true => &peer.client_service,
@@ -765,7 +799,7 @@ fn is_update(request: &Bytes) -> bool {
             | Operation::AcceptChange(call::AcceptChange { proposal, .. }) => {
                 proposal.own.is_some()
             }
-            _ => matches!(operation, Operation::Update(_)),
+            _ => matches!(operation, Operation::Update(_) | Operation::Run(_)),
         })
 }
 
