@@ -23,6 +23,7 @@ mod probes;
 pub(crate) mod queues;
 pub(crate) mod races;
 pub(crate) mod replies;
+mod runners;
 pub(crate) mod saved_files;
 pub(crate) mod scripts;
 mod sort;
