@@ -1,6 +1,6 @@
-"""Measures scripts, job queues, streams and blocking pops beside Valkey.
+"""Measures scripts, streams and blocking pops beside Valkey.
 
-Needs Linux with two processors, and what `tests/clients/install` installs: redis-py, Valkey and Bull. The sides of a
+Needs Linux with two processors, and what `tests/clients/install` installs: redis-py and Valkey. The sides of a
 ratio take turns, and each ratio is the median of the ratios of the turns.
 """
 
@@ -9,7 +9,6 @@ import itertools
 import shutil
 import subprocess
 import time
-import uuid
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import cached_property, partial
@@ -18,37 +17,12 @@ from pathlib import Path
 import redis
 from nodes import cluster
 from paired import in_turns, report
-from results import record
 from speed import LOAD_CORE, SERVER_CORE, Server, Servers
 
 HERE = Path(__file__).resolve().parent
 CLIENTS, POPPERS = 10, 30
-BULL_JOBS, POPPED_JOBS, STREAM_LENGTH = 500, 3_000, 10_000
+POPPED_JOBS, STREAM_LENGTH = 3_000, 10_000
 STOP = b"stop"
-
-# As in Bull, the hash and the lock of a job are not among the declared keys. ARGV[1] is the prefix of their names.
-QUEUE_KEYS = "id", "wait", "active", "completed", "paused"
-ADD = """
-local id = redis.call('incr', KEYS[1])
-redis.call('hset', ARGV[1] .. id, 'data', ARGV[2])
-redis.call('lpush', KEYS[2], id)
-return id
-"""
-TAKE = """
-if redis.call('exists', KEYS[5]) == 1 then return false end
-local id = redis.call('rpoplpush', KEYS[2], KEYS[3])
-if not id then return false end
-redis.call('set', ARGV[1] .. id .. ':lock', ARGV[2], 'PX', 30000)
-return {id, redis.call('hget', ARGV[1] .. id, 'data')}
-"""
-FINISH = """
-local job = ARGV[1] .. ARGV[3]
-if redis.call('get', job .. ':lock') ~= ARGV[2] then return 0 end
-redis.call('del', job .. ':lock')
-redis.call('lrem', KEYS[3], -1, ARGV[3])
-redis.call('hset', job, 'result', 'done')
-return redis.call('zadd', KEYS[4], ARGV[3], ARGV[3])
-"""
 
 
 class Systems(Servers):
@@ -66,10 +40,6 @@ class Systems(Servers):
     @cached_property
     def valkey(self) -> Server:
         return self.start_valkey()
-
-    @cached_property
-    def node(self) -> Server:
-        return self.start_quorate("one node", 1)
 
     @cached_property
     def proxies(self) -> Server:
@@ -113,49 +83,6 @@ def one_node(args: argparse.Namespace, systems: Systems) -> None:
     }.items():
         ours, theirs = in_turns(args, [partial(processor_us, args, each, args.requests, words, LOAD_CORE) for each in servers])
         report(f"{title}, node : Valkey", ours, theirs, "us", "of processor time")
-
-
-def jobs_per_second(args: argparse.Namespace, server: Server) -> float:
-    """Each worker adds a job, takes one and finishes it, again and again."""
-    prefix = f"queue:{uuid.uuid4().hex[:8]}:"
-    keys, clients = [prefix + name for name in QUEUE_KEYS], connect(server, CLIENTS)
-
-    def work(client: redis.Redis) -> int:
-        add, take, finish = map(client.register_script, (ADD, TAKE, FINISH))
-        token, count = uuid.uuid4().hex, 0
-        while time.monotonic() < start + args.seconds:
-            add(keys, [prefix, "x" * 100])
-            job = take(keys, [prefix, token])
-            if not job or finish(keys, [prefix, token, job[0]]) != 1:
-                raise SystemExit(f"{server.name}: a job or its lock is lost")
-            count += 1
-        return count
-
-    start = time.monotonic()
-    with ThreadPoolExecutor(CLIENTS) as pool:
-        count = sum(pool.map(work, clients))
-    rate = count / (time.monotonic() - start)
-    if clients[0].zcard(f"{prefix}completed") != count:
-        raise SystemExit(f"{server.name}: not all {count} jobs are recorded as finished")
-    return rate
-
-
-def queue(args: argparse.Namespace, systems: Systems) -> None:
-    servers = systems.node, systems.proxies
-    *ours, theirs = in_turns(args, [partial(jobs_per_second, args, server) for server in (*servers, systems.valkey)])
-    for server, rates in zip(servers, ours, strict=True):
-        report(f"jobs of three scripts, {server.name} : Valkey", rates, theirs, "/s", "Python limits Valkey")
-        record(queue="three scripts", layout=server.name, ours=rates, theirs=theirs)
-
-
-def bull(args: argparse.Namespace, systems: Systems) -> None:
-    def time_ms(server: Server) -> float:
-        return float(subprocess.check_output(["node", HERE / "jobs.mjs", str(BULL_JOBS), *server.addresses], timeout=60))
-
-    ours, theirs = in_turns(args, [partial(time_ms, server) for server in (systems.proxies, systems.valkey)])
-    report(f"{BULL_JOBS} jobs of Bull, two proxies : Valkey", ours, theirs, "ms", "")
-    rates = [[1000 * BULL_JOBS / time for time in times] for times in (ours, theirs)]
-    record(queue="Bull", layout=systems.proxies.name, ours=rates[0], theirs=rates[1])
 
 
 def xadd(args: argparse.Namespace, systems: Systems) -> None:
@@ -218,7 +145,7 @@ def pops(args: argparse.Namespace, systems: Systems) -> None:
 
 
 def main() -> None:
-    sections = {run.__name__.replace("_", "-"): run for run in (one_node, queue, bull, xadd, pops)}
+    sections = {run.__name__.replace("_", "-"): run for run in (one_node, xadd, pops)}
     valkey = shutil.which("valkey-server") or HERE.parent / "target/clients/valkey/bin/valkey-server"
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("sections", nargs="+", choices=sections)
@@ -227,7 +154,7 @@ def main() -> None:
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a setting for all nodes")
     parser.add_argument("--turns", type=int, default=3)
     parser.add_argument("--requests", type=int, default=5_000, help="of a turn in `one-node` and `xadd`")
-    parser.add_argument("--seconds", type=float, default=2, help="of a turn in `queue`, and at most in `pops`")
+    parser.add_argument("--seconds", type=float, default=2, help="of a turn in `pops`, at most")
     parser.add_argument("--port", type=int, default=18379, help="the first RESP port")
     parser.set_defaults(cgroup=None)
     args = parser.parse_args()

@@ -109,8 +109,8 @@ def queue(results: list[Result]) -> str:
     for result in results:
         rates = [f"{median(result[side]):,.0f}" for side in ("ours", "theirs")]
         ratio = median(ours / theirs for ours, theirs in zip(result["ours"], result["theirs"], strict=True))
-        rows.append([result["queue"], result["layout"], *rates, f"{ratio:.2f}"])
-    return table(["queue", "layout", "Quorate", "Valkey", "ratio"], rows)
+        rows.append([result["queue"], str(result["proxies"]), *rates, f"{ratio:.2f}", f"{median(result['packets']):.0f}"])
+    return table(["queue", "proxies", "Quorate", "Valkey", "ratio", "packets per job"], rows)
 
 
 def throughput(results: list[Result]) -> str:
