@@ -1,5 +1,5 @@
 // For `queues.py`: LIBRARY COUNT HOST:PORT... Adds jobs to a queue of Bull or BullMQ through the first address, one after the
-// other, while a worker at the first and one at the last take them. Prints the milliseconds until all are finished.
+// other, while a worker at each address takes them; a single address has two. Prints the milliseconds until all are finished.
 
 import assert from "node:assert/strict";
 import { createRequire } from "node:module";
@@ -8,7 +8,8 @@ import { createRequire } from "node:module";
 const require = createRequire(new URL("../target/clients/", import.meta.url));
 
 const [library, count] = [process.argv[2], Number(process.argv[3])];
-const [near, far] = [process.argv[4], process.argv.at(-1)];
+const [near, ...others] = process.argv.slice(4);
+const hosts = [near, ...(others.length ? others : [near])];
 const name = `jobs-${process.pid}`;
 const concurrency = 5;
 let [runs, finished] = [0, 0];
@@ -16,7 +17,7 @@ const run = async () => ++runs;
 
 function ofBull() {
   const Bull = require("bull");
-  const [producer, ...workers] = [near, near, far].map((address) => new Bull(name, `redis://${address}`));
+  const [producer, ...workers] = [near, ...hosts].map((address) => new Bull(name, `redis://${address}`));
   workers.forEach((worker) => worker.process(concurrency, run));
   const ready = [producer, ...workers].map((queue) => queue.getJobCounts());
   return { producer, workers, ready, add: (data) => producer.add(data) };
@@ -26,7 +27,7 @@ function ofBullMQ() {
   const { Queue, Worker } = require("bullmq");
   const at = (address) => ({ host: address.split(":")[0], port: Number(address.split(":")[1]) });
   const producer = new Queue(name, { connection: at(near) });
-  const workers = [near, far].map((address) => new Worker(name, run, { connection: at(address), concurrency }));
+  const workers = hosts.map((address) => new Worker(name, run, { connection: at(address), concurrency }));
   const ready = [producer, ...workers].map((each) => each.waitUntilReady());
   return { producer, workers, ready, add: (data) => producer.add("job", data) };
 }
