@@ -25,7 +25,7 @@ SECTIONS: dict[str, tuple[list[str], Callable[[list[results.Result]], str]]] = {
     "sidecar": (["sidecar.py --trace {trace} --zones"], tables.sidecar),
     "zones": (["sidecar.py --trace {trace} --nodes --proxies --reads 95"], tables.zones),
     "overload": ([f"{OVERLOAD} --valkey valkey-server", f"{OVERLOAD} --proxies 2"], tables.overload),
-    "queue": (["queues.py"], tables.queue),
+    "queue": (["queues.py --turns 5"], tables.queue),
     "throughput": (["speed.py one-node three-nodes leased-reads --pipeline 1 --pipeline 16"], tables.throughput),
     "lease-cost": (["speed.py lease-cost"], tables.lease_cost),
     "restart": (["restart.py"], tables.restart),

@@ -106,7 +106,7 @@ def overload(results: list[Result]) -> str:
 
 def queue(results: list[Result]) -> str:
     rows = []
-    for result in results:
+    for result in (result for own in grouped(results, "queue").values() for result in own):
         rates = [f"{median(result[side]):,.0f}" for side in ("ours", "theirs")]
         ratio = median(ours / theirs for ours, theirs in zip(result["ours"], result["theirs"], strict=True))
         rows.append([result["queue"], str(result["proxies"]), *rates, f"{ratio:.2f}", f"{median(result['packets']):.0f}"])
