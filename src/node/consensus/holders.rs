@@ -33,10 +33,10 @@ pub(crate) struct LockWait {
 /// Who waits for a lock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Waiter {
-    /// It can look behind the next lock.
+    /// A reader can look behind the next lock.
     #[default]
     Reader,
-    /// It must find the key free.
+    /// A writer must find the key free.
     Writer,
     /// A writer with locks of its own, which must notice a deadlock soon.
     Holder,
@@ -397,16 +397,21 @@ impl Updater {
 #[cfg(any(debug_assertions, feature = "testing"))]
 impl Updater {
     /// Ends the transaction that has locked the first of these keys, as a node does that wrongly takes it for silent.
-    pub async fn suspect_holder(&self, keys: &[Bytes]) {
-        let Ok(pending) = self.submit(&keys[0], Change::UnlessLocked(Vec::new())) else {
-            return;
-        };
-        let until = self.0.node.env.clock.monotonic() + self.0.node.timeout;
-        if let Ok(Ok(Reply::Step(StepReply::Locked(lock)))) = pending.await
-            && let Status::Ended(writes, rest) = self.read_decision(lock, true, until).await
-        {
-            self.unlock_for(keys, lock.id, &writes, &rest).await;
-        }
+    pub fn suspect_holder<'f>(
+        &'f self,
+        keys: &'f [Bytes],
+    ) -> futures_util::future::BoxFuture<'f, ()> {
+        Box::pin(async move {
+            let Ok(pending) = self.submit(&keys[0], Change::UnlessLocked(Vec::new())) else {
+                return;
+            };
+            let until = self.0.node.env.clock.monotonic() + self.0.node.timeout;
+            if let Ok(Ok(Reply::Step(StepReply::Locked(lock)))) = pending.await
+                && let Status::Ended(writes, rest) = self.read_decision(lock, true, until).await
+            {
+                self.unlock_for(keys, lock.id, &writes, &rest).await;
+            }
+        })
     }
 }
 

@@ -254,7 +254,8 @@ impl Replay {
                 .iter()
                 .map(|hint| (hint.key.clone(), updater.replay_step(hint.record)));
             let steps: Vec<(Bytes, Step)> = steps.collect();
-            let (now, recalls) = (self.node.env.clock.monotonic(), Recalls::default());
+            let now = self.node.env.clock.monotonic();
+            let recalls = Recalls::default();
             let replies = Box::pin(updater.steps(steps, now, &recalls)).await;
             recalls.closed().await;
             for (hint, reply) in others.into_iter().zip(replies) {

@@ -98,7 +98,8 @@ impl Replica {
         known.open_last > 0
     }
 
-    fn has(&self, held: KeyLock, (bytes, hash, partition): &(Bytes, u64, PartitionId)) -> bool {
+    fn has(&self, held: KeyLock, located: &(Bytes, u64, PartitionId)) -> bool {
+        let (bytes, hash, partition) = located;
         let key = HashedKey {
             bytes,
             hash: *hash,

@@ -16,7 +16,7 @@ use super::placement::KEYS_CONSIDERED;
 use super::queues::{QueueId, Ticket};
 use super::remote::Needed;
 use super::slots::DecisionSlot;
-use super::work::{Need, Place, Work};
+use super::work::{Need, Venue, Work};
 use super::{PAUSE, SHORT_BYTES, Setback, Transactions};
 use crate::consensus::UpdateError;
 use crate::trace;
@@ -126,10 +126,10 @@ impl<'a> CommitGroup<'a> {
             Setback::Busy(key, runner) => {
                 self.transactions
                     .on_busy(&[inner.node.hasher.hash(&key)], runner);
-                let may_leave = |ticket: &mut Ticket| ticket.work.place != Place::Here;
+                let may_leave = |ticket: &mut Ticket| ticket.work.place != Venue::Here;
                 for ticket in self.tickets.extract_if(.., may_leave) {
                     self.transactions.redirect(&ticket.work, runner);
-                    ticket.detour(Place::Runner(runner));
+                    ticket.detour(Venue::Runner(runner));
                 }
             }
             Setback::TermOver => {}
@@ -166,7 +166,7 @@ impl<'a> CommitGroup<'a> {
         for ticket in self.tickets.extract_if(.., |ticket| is_affected(ticket)) {
             if error == UpdateError::Locked && ticket.work.is_of_term() {
                 // It may wait for longer than a term does.
-                ticket.detour(Place::Here);
+                ticket.detour(Venue::Here);
             } else {
                 ticket.reply(Err(error));
             }
@@ -203,7 +203,7 @@ impl<'a> CommitGroup<'a> {
         let transactions = self.transactions;
         let (slot, heartbeat) = self.begin(false).await?;
         let id = heartbeat.lock.id;
-        let may_leave = self.tickets.iter().any(|of| of.work.place == Place::Any);
+        let may_leave = self.tickets.iter().any(|of| of.work.place == Venue::Any);
         let on_lock = if may_leave {
             OnLock::Leave
         } else {
@@ -374,7 +374,7 @@ impl<'a> CommitGroup<'a> {
                 }
             };
             if !transactions.add_receipt(&ticket.work, &trial.effect, locks) {
-                self.tickets.remove(place).detour(Place::Here);
+                self.tickets.remove(place).detour(Venue::Here);
                 return Ok(None);
             }
             if matches!(trial.effect, Effect::Applied(..) | Effect::Refused(_)) {

@@ -30,11 +30,11 @@ use quorate_protocol::runner::Ledger;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OnLock {
     Wait,
-    /// Its transactions go to a runner.
+    /// The group's transactions go to a runner.
     Leave,
-    /// It is the first group of a term. It leaves for a runner that it defers to, and waits for others, but not for long.
+    /// The first group of a term leaves for a runner that it defers to, and waits for others, but not for long.
     Defer,
-    /// It is a later group, which begins a new term instead. So a term is short, and is in no deadlock once it has committed.
+    /// A later group begins a new term instead. So a term is short, and is in no deadlock once it has committed.
     EndTerm,
 }
 

@@ -95,8 +95,8 @@ use self::sender::Accounts;
 use self::sequences::Sequences;
 use self::slots::Slots;
 use self::unlocking::Unlocking;
-use self::work::Place;
 pub(crate) use self::work::SLICE_COMMANDS;
+use self::work::Venue;
 pub use self::work::WatchedKey;
 pub(crate) use self::work::{Messenger, Notes, Work};
 use super::consensus::{UpdateError, Updater, reply_channel};
@@ -242,7 +242,7 @@ impl Transactions {
             return Ok(reply);
         }
         work.place = self.place(&work);
-        if let Place::Runner(runner) = work.place {
+        if let Venue::Runner(runner) = work.place {
             if runner != self.0.node.self_tag {
                 return Box::pin(self.send(runner, work)).await;
             }

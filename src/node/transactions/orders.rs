@@ -9,7 +9,7 @@ use super::evaluation::Effect;
 use super::group::CommitGroup;
 use super::locks::LockSet;
 use super::queues::Ticket;
-use super::work::{Messenger, Notes, Place, Work};
+use super::work::{Messenger, Notes, Venue, Work};
 use super::{Transactions, lock};
 use crate::consensus::{UpdateError, reply_channel};
 use quorate_command::{Flaw, Host, Pace, Reply, SentJoint, State, Write};
@@ -54,8 +54,8 @@ impl Transactions {
         let reply = reply.await.unwrap_or(Err(UpdateError::Uncertain));
         let mut notes = lock(&notes);
         Ok(match (reply, notes.detour) {
-            (_, Some(Place::Runner(other))) => Served::Referred(other),
-            (_, Some(Place::Any)) => Served::Sealed,
+            (_, Some(Venue::Runner(other))) => Served::Referred(other),
+            (_, Some(Venue::Any)) => Served::Sealed,
             (Ok(Reply::Array(replies)), None) => Served::Done {
                 receipt: Receipt {
                     replies,
@@ -87,7 +87,7 @@ impl Transactions {
         lock(&work.notes).host = Host::new(order.wants_events);
         work.replies_max = order.replies_max;
         work.keys_max = self.keys_max();
-        work.place = Place::Runner(node.self_tag);
+        work.place = Venue::Runner(node.self_tag);
         work.order = Some((order.ledger, order.number));
         if !work.may_move() || self.check(&work).is_err() {
             return Err(Served::Back);
@@ -174,15 +174,15 @@ impl CommitGroup<'_> {
 
 impl LockSet<'_> {
     /// Where a transaction has to go, if it cannot run in this term.
-    pub(super) fn refuses(&self, work: &Work) -> Option<Place> {
+    pub(super) fn refuses(&self, work: &Work) -> Option<Venue> {
         if work.is_of_term() && work.pace == Pace::Long {
             // All senders would wait for it, and only its client's node could kill it.
-            return Some(Place::Here);
+            return Some(Venue::Here);
         }
         let (key, number) = work.order.as_ref()?;
         let ledger = self.ledgers.get(key).and_then(Option::as_ref);
         let is_admitted = ledger.is_some_and(|ledger| ledger.admits(*number));
-        (!is_admitted).then_some(Place::Any)
+        (!is_admitted).then_some(Venue::Any)
     }
 }
 

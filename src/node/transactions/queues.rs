@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::work::{Place, Work};
+use super::work::{Venue, Work};
 use crate::consensus::{ReplyTo, UpdateError};
 use crate::trace::{self, Wait};
 use quorate_command::Reply;
@@ -100,7 +100,7 @@ impl Ticket {
     }
 
     /// Nothing was done, and the transaction is to run elsewhere.
-    pub(super) fn detour(self, to: Place) {
+    pub(super) fn detour(self, to: Venue) {
         let reply = self.work.detour(to);
         self.reply(Ok(reply));
     }
@@ -189,7 +189,7 @@ impl Queues {
             .for_each(|ticket| show(&ticket.work));
     }
 
-    /// Those of these keys that transactions without a reply use.
+    /// The keys among these that transactions without a reply use.
     pub(super) fn busy(&self, hashes: &[u64]) -> Vec<u64> {
         let users = lock(&self.users);
         let is_busy = |hash: &u64| users.get(hash).is_some_and(|of| of.unanswered > 0);
@@ -275,5 +275,5 @@ impl Drop for KeyClaim {
 
 /// With longer commands, a commit costs little compared with their transfer.
 const GROUP_BYTES_MAX: usize = 256 * 1024;
-/// These probably include the latest order of each sender.
+/// So many transactions at the end of a queue probably include the latest order of each sender.
 const LATEST: usize = 64;

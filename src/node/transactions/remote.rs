@@ -99,7 +99,8 @@ impl Transactions {
             self.read_bytes_max(turn).saturating_sub(moved),
         );
         if lock.is_some_and(|lock| lock.id.may_be_term()) {
-            let (kept, now) = (&self.0.kept_values, self.0.node.env.clock.monotonic());
+            let kept = &self.0.kept_values;
+            let now = self.0.node.env.clock.monotonic();
             let dear = asked.extract_if(.., |(key, state, _)| {
                 moved + state.held_bytes() <= self.read_bytes_max(turn) / 4
                     && kept.is_worth_fetching(key, state.held_bytes(), now)

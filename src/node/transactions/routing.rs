@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::work::{Place, Work};
+use super::work::{Venue, Work};
 use super::{Transactions, lock};
 use quorate_command::Pace;
 use quorate_core::model::{KeyLock, NodeTag, Published};
@@ -37,40 +37,40 @@ impl Work {
 
 impl Transactions {
     /// The place of a transaction that is about to begin.
-    pub(super) fn place(&self, work: &Work) -> Place {
+    pub(super) fn place(&self, work: &Work) -> Venue {
         let node = &self.0.node;
         // A native client may exit at any time, and its ledgers would stay.
-        let may_move = work.place != Place::Here
+        let may_move = work.place != Venue::Here
             && node.service.is_some()
             && node.versions.all_know(RUNNERS_SINCE)
             && work.may_move()
             && !self.is_alone();
         if !may_move {
-            return Place::Here;
+            return Venue::Here;
         }
         let now = node.env.clock.monotonic();
         let hashes = self.hashes(work);
         let busy = self.0.queues.busy(&hashes);
         let known = match work.place {
-            Place::Runner(named) => Some(named),
-            Place::Any | Place::Here => lock(&self.0.runners)
+            Venue::Runner(named) => Some(named),
+            Venue::Any | Venue::Here => lock(&self.0.runners)
                 .find(&hashes, now)
                 .map(|(runner, _)| runner),
         };
         let runner = match (known, busy.first()) {
             (Some(known), _) => self.or_successor(known),
-            (None, None) => return Place::Any,
+            (None, None) => return Venue::Any,
             (None, Some(_)) if self.may_run_terms() => Some(node.self_tag),
             (None, Some(key)) => self.first_home(*key),
         };
         let Some(runner) = runner else {
-            return Place::Here;
+            return Venue::Here;
         };
         lock(&self.0.runners).redirect(&hashes, runner);
         if work.keeps_routes() {
             self.on_busy(&busy, runner);
         }
-        Place::Runner(runner)
+        Venue::Runner(runner)
     }
 
     /// The runner for transactions that have found this lock on a key.

@@ -10,7 +10,7 @@ use tokio::sync::OnceCell;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::work::{Place, Work};
+use super::work::{Venue, Work};
 use super::{Transactions, lock};
 use crate::consensus::{UpdateError, reply_channel};
 use crate::pubsub::repeatable_id;
@@ -45,7 +45,7 @@ struct Account {
 /// What a runner has answered.
 enum Answer {
     Served(Served),
-    /// It has not got the order, or takes none.
+    /// The runner has not got the order, or takes none.
     Unwilling,
     Silent,
 }
@@ -67,7 +67,7 @@ impl Transactions {
 
     async fn send_now(&self, runner: NodeTag, work: &Work) -> Result<Reply, UpdateError> {
         let Some(account) = self.account(runner, work).await else {
-            return Ok(work.detour(Place::Here));
+            return Ok(work.detour(Venue::Here));
         };
         let number = lock(&account.orders).begin();
         let mut answer = self.call(&account, number, work, true).await;
@@ -93,12 +93,12 @@ impl Transactions {
                 }
                 return Ok(self.reply_of(work, receipt, receivers));
             }
-            Answer::Unwilling => Place::Any,
-            Answer::Served(Served::Back | Served::NoScript) => Place::Here,
-            Answer::Served(Served::Referred(other)) => Place::Runner(other),
+            Answer::Unwilling => Venue::Any,
+            Answer::Served(Served::Back | Served::NoScript) => Venue::Here,
+            Answer::Served(Served::Referred(other)) => Venue::Runner(other),
             Answer::Served(Served::Sealed) => {
                 self.retire(&account);
-                Place::Runner(runner)
+                Venue::Runner(runner)
             }
         };
         lock(&account.orders).end(number);
@@ -237,7 +237,7 @@ impl Transactions {
         let sealed = account.sealed.get_or_init(|| self.seal(account, work));
         let receipts = sealed.await.as_ref().ok_or(UpdateError::Uncertain)?;
         let Some(receipt) = receipts.get(&number.own).cloned() else {
-            return Ok(work.detour(Place::Any));
+            return Ok(work.detour(Venue::Any));
         };
         let receivers = work.messenger.count(&receipt.messages).await;
         Ok(self.reply_of(work, receipt, receivers))
@@ -246,7 +246,8 @@ impl Transactions {
     /// Also publishes the messages of the open orders, because the runner may not have. Nodes that have them drop them.
     async fn seal(&self, account: &Account, work: &Work) -> Option<BTreeMap<u64, Receipt>> {
         self.0.stats.seals.fetch_add(1, Ordering::Relaxed);
-        let (key, seal) = (&account.key, Change::Step(Step::Seal));
+        let key = &account.key;
+        let seal = Change::Step(Step::Seal);
         let pending = self.0.updater.submit(key, seal.clone());
         let sealed = self.finish_read(key, seal, pending, self.step_deadline());
         let mut receipts = match sealed.await {
@@ -256,7 +257,8 @@ impl Transactions {
         };
         receipts.retain(|(order, ..)| lock(&account.orders).is_open(*order));
         let ledger = self.0.node.hasher.hash(key);
-        let (mut messages, mut ids) = (Vec::new(), Vec::new());
+        let mut messages = Vec::new();
+        let mut ids = Vec::new();
         for (_, first, receipt) in &receipts {
             let numbers = (*first..).take(receipt.messages.len());
             ids.extend(numbers.map(|number| Some(repeatable_id(ledger, number))));

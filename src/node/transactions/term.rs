@@ -12,7 +12,7 @@ use super::group::CommitGroup;
 use super::locks::{LockSet, OnLock};
 use super::queues::{KeyClaim, NextInTerm, Ticket};
 use super::slots::DecisionSlot;
-use super::work::Place;
+use super::work::Venue;
 use super::{SHORT_BYTES, Setback, Transactions, not_applied};
 use crate::consensus::{OpenTerm, Unlocked, UpdateError};
 use quorate_command::{Flaw, Reply, State, States, StepReply, TermWrites, Write};
@@ -26,7 +26,7 @@ impl CommitGroup<'_> {
         let transactions = self.transactions;
         if !transactions.may_run_terms() {
             let tickets = self.tickets.drain(..);
-            tickets.for_each(|ticket| ticket.detour(Place::Here));
+            tickets.for_each(|ticket| ticket.detour(Venue::Here));
             return Ok(());
         }
         let (slot, heartbeat) = self.begin(true).await?;
@@ -160,7 +160,8 @@ impl Transactions {
             writes.add(&mut locks.states, begun);
         }
         writes.0.extend(self.ledger_writes(locks));
-        let (bytes, bytes_max) = (decision_bytes(writes.0.iter()), self.written_bytes_max());
+        let bytes = decision_bytes(writes.0.iter());
+        let bytes_max = self.written_bytes_max();
         if bytes > bytes_max {
             return Err(Setback::TooLarge(Ok(Reply::writes_too_much(
                 bytes, bytes_max,
@@ -232,7 +233,8 @@ impl Transactions {
         writes: &[(Bytes, Write)],
         states: &States,
     ) -> Unlocked {
-        let (updater, kept) = (&self.0.updater, &self.0.kept_values);
+        let updater = &self.0.updater;
+        let kept = &self.0.kept_values;
         let state_of = |key| states.of(key).filter(|state| kept.wants(key, state));
         let (shown, others): (Vec<_>, Vec<_>) =
             writes.iter().partition(|of| state_of(&of.0).is_some());

@@ -58,7 +58,7 @@ pub(crate) struct Work {
     /// True if it stands for an update of one key, and is of use only in a term. Otherwise its reply is nil.
     pub(crate) is_update: bool,
     /// Where the transaction runs.
-    pub(super) place: Place,
+    pub(super) place: Venue,
     /// How often it was told to run elsewhere.
     pub(super) detours: u32,
     /// Set if another node has sent it: the key of its ledger, and its number in that.
@@ -67,7 +67,7 @@ pub(crate) struct Work {
 
 /// Where a transaction runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum Venue {
     /// On the node of its client, unless it meets another transaction.
     Any,
     /// On the node of its client, whatever it meets.
@@ -111,7 +111,7 @@ pub(crate) struct Notes {
     /// For an order: the hash of its ledger, and the number of its first message in that.
     pub(super) first_message: Option<(u64, u64)>,
     /// Set if nothing was done, and the transaction is to run in this place.
-    pub(super) detour: Option<Place>,
+    pub(super) detour: Option<Venue>,
     /// The keys that the transaction has changed, as they were right afterwards.
     pub(crate) written: BTreeMap<Bytes, Sighting>,
 }
@@ -174,7 +174,7 @@ impl Work {
             messenger,
             notes_writes: false,
             is_update: false,
-            place: Place::Any,
+            place: Venue::Any,
             detours: 0,
             order: None,
             slices: sliced(commands),
@@ -205,7 +205,7 @@ impl Work {
         };
         self.detours += 1;
         self.place = if self.detours > DETOURS_MAX {
-            Place::Here
+            Venue::Here
         } else {
             place
         };
@@ -213,7 +213,7 @@ impl Work {
     }
 
     /// Ends a run that has done nothing.
-    pub(super) fn detour(&self, to: Place) -> Reply {
+    pub(super) fn detour(&self, to: Venue) -> Reply {
         lock(&self.notes).detour = Some(to);
         Reply::Nil
     }
@@ -224,7 +224,7 @@ impl Work {
     }
 
     pub(super) const fn is_of_term(&self) -> bool {
-        matches!(self.place, Place::Runner(_))
+        matches!(self.place, Venue::Runner(_))
     }
 
     /// The keys whose values it reads.

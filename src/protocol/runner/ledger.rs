@@ -15,7 +15,7 @@ pub struct OrderNumber {
     /// The number of the order. Later ones are greater.
     pub own: u64,
     /// The sender needs no receipt with a lower number than this.
-    pub awaited_from: u64,
+    pub open_from: u64,
 }
 
 /// The result of an order that is committed.
@@ -23,7 +23,7 @@ pub struct OrderNumber {
 pub struct Receipt {
     /// The replies to its commands.
     pub replies: Vec<Reply>,
-    /// Its keyspace events, by their numbers.
+    /// The keyspace events, by their numbers.
     pub events: Vec<(u8, Bytes)>,
     /// What it publishes.
     pub messages: Vec<Published>,
@@ -34,7 +34,7 @@ pub struct Receipt {
 pub struct Ledger {
     #[serde(skip)]
     is_sealed: bool,
-    awaited_from: u64,
+    open_from: u64,
     /// How many messages all its orders have published.
     published: u64,
     /// In the order of their commits.
@@ -70,9 +70,8 @@ impl Ledger {
 
     /// Drops the receipts that the sender of this order no longer needs.
     pub fn acknowledge(&mut self, order: OrderNumber) {
-        self.awaited_from = self.awaited_from.max(order.awaited_from);
-        self.entries
-            .retain(|entry| entry.order >= self.awaited_from);
+        self.open_from = self.open_from.max(order.open_from);
+        self.entries.retain(|entry| entry.order >= self.open_from);
     }
 
     /// Drops all receipts, which is wrong: see [`Flaw::ReceiptsEndWithTerm`].
@@ -84,7 +83,7 @@ impl Ledger {
     #[must_use]
     pub fn admits(&self, order: OrderNumber) -> bool {
         (!self.is_sealed || Flaw::SealIgnored.is_injected())
-            && order.own >= self.awaited_from
+            && order.own >= self.open_from
             && self.entries.iter().all(|entry| entry.order != order.own)
     }
 
@@ -135,8 +134,8 @@ impl OpenOrders {
         let own = self.next;
         self.next += 1;
         self.open.insert(own);
-        let awaited_from = self.open.first().copied().unwrap_or(own);
-        OrderNumber { own, awaited_from }
+        let open_from = self.open.first().copied().unwrap_or(own);
+        OrderNumber { own, open_from }
     }
 
     /// The runner has said what has become of an order.
@@ -167,7 +166,8 @@ mod tests {
 
     #[test]
     fn a_receipt_stays_until_all_earlier_orders_are_answered() {
-        let (mut sender, mut ledger) = (OpenOrders::default(), Ledger::default());
+        let mut sender = OpenOrders::default();
+        let mut ledger = Ledger::default();
         let [first, second] = [sender.begin(), sender.begin()];
         for order in [second, first] {
             assert_eq!(ledger.add(order, &receipt(1)), Some(0));
@@ -184,7 +184,8 @@ mod tests {
 
     #[test]
     fn a_sealed_ledger_admits_nothing_and_keeps_its_receipts() {
-        let (mut sender, mut ledger) = (OpenOrders::default(), Ledger::default());
+        let mut sender = OpenOrders::default();
+        let mut ledger = Ledger::default();
         ledger.add(sender.begin(), &receipt(1));
         let mut value = ledger.encode().to_vec();
         let next = sender.begin();
@@ -197,7 +198,8 @@ mod tests {
 
     #[test]
     fn a_receipt_that_does_not_fit_changes_nothing() {
-        let (mut sender, mut ledger) = (OpenOrders::default(), Ledger::default());
+        let mut sender = OpenOrders::default();
+        let mut ledger = Ledger::default();
         assert!(
             ledger
                 .add(sender.begin(), &receipt(BYTES_MAX / 2))

@@ -59,7 +59,7 @@ impl<T: TimePoint> Runners<T> {
         self.last_busy.is_none_or(|at| now >= at + TERM_MAX)
     }
 
-    /// Those of these keys that are busy have another runner.
+    /// Gives the busy keys among these another runner.
     pub fn redirect(&mut self, keys: &[u64], runner: NodeTag) {
         for key in keys {
             self.routes.entry(*key).and_modify(|route| route.0 = runner);

@@ -271,7 +271,7 @@ impl World {
 
     async fn suspect_from(&self, node: usize, keys: &[Bytes]) {
         let status = self.ring.cluster().status(node).unwrap().clone();
-        Box::pin(status.coordinator.updater().suspect_holder(keys)).await;
+        status.coordinator.updater().suspect_holder(keys).await;
     }
 
     /// The member that commits the most groups at the moment.
