@@ -47,7 +47,7 @@ enum Trouble {
     Once,
     /// The runner is slow, cut off or dead again and again, on a network that loses and reorders.
     Often,
-    /// The same, while the nodes evict other keys and a member joins.
+    /// Like `Often`, while the nodes evict other keys and a member joins.
     OnFullNodes,
     /// Nodes end terms at any time, as if their runner were silent.
     Suspicion,
