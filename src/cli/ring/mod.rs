@@ -13,8 +13,8 @@ use serde_json::{Map, Value, json};
 
 use self::plan::{PlanArgs, plan};
 use self::text::{
-    cancelled_joins, change_text, few_copies_text, nodes_text, outside_text, pending_titles,
-    shortage_text,
+    cancelled_joins, change_text, few_copies_text, outside_text, pending_titles, shortage_text,
+    size_text,
 };
 use super::admin::AdminArgs;
 use super::table::{
@@ -432,10 +432,15 @@ fn finish(args: &ChangeArgs, awaited: &Awaited, out: &mut dyn Write) -> anyhow::
         let ring = wait(args, awaited, out)?;
         let count = ring.nodes.len();
         if !args.admin.json {
-            if let Some(warning) = few_copies_text(holding_data(&ring, &[]), ring.n.into()) {
+            let members = holding_data(&ring, &[]);
+            if let Some(warning) = few_copies_text(members, ring.n.into()) {
                 writeln!(out, "warning: {warning}")?;
             }
-            return Ok(writeln!(out, "done: the ring has {}", nodes_text(count))?);
+            return Ok(writeln!(
+                out,
+                "done: {}",
+                size_text(members, count - members)
+            )?);
         }
         fields.insert("nodes".to_owned(), count.into());
     }

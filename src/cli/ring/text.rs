@@ -91,6 +91,16 @@ pub(super) fn nodes_text(count: usize) -> String {
     }
 }
 
+/// The size of a ring. Proxies use a ring, but are not part of it.
+pub(super) fn size_text(members: usize, proxies: usize) -> String {
+    let ring = format!("the ring has {}", nodes_text(members));
+    match proxies {
+        0 => ring,
+        1 => format!("{ring}, and 1 proxy uses it"),
+        _ => format!("{ring}, and {proxies} proxies use it"),
+    }
+}
+
 /// What follows if only `rest` nodes hold data, and requests need `need`; `None` if they are enough.
 pub(super) fn shortage_text(rest: usize, need: usize) -> Option<String> {
     (rest < need).then(|| {
@@ -130,6 +140,16 @@ mod tests {
             }]
         }))
         .unwrap()
+    }
+
+    #[test]
+    fn proxies_do_not_count_in_the_size_of_a_ring() {
+        assert_eq!(size_text(1, 0), "the ring has 1 node");
+        assert_eq!(size_text(3, 1), "the ring has 3 nodes, and 1 proxy uses it");
+        assert_eq!(
+            size_text(5, 2),
+            "the ring has 5 nodes, and 2 proxies use it"
+        );
     }
 
     #[test]
