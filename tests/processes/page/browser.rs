@@ -71,17 +71,19 @@ impl Browser {
         eventually(&test, PATIENCE, || self.evaluate(&test) == true);
     }
 
-    /// Saves the page at two widths, light and dark, and checks that it fits each width.
+    /// Saves the page at three widths, light and dark, and checks that it fits each width.
     pub(super) fn photograph(&mut self, name: &str) {
         let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("page");
         std::fs::create_dir_all(&dir).unwrap();
-        for width in [360, 1200] {
+        for width in [360, 1100, 1200] {
             self.resize(width, &json!(600));
             assert_eq!(
                 self.evaluate("document.documentElement.scrollWidth"),
                 width,
                 "{name}"
             );
+            let at = format!("{name} at {width} pixels");
+            assert_eq!(self.evaluate(CHARTS_FIT_AND_ALIGN), true, "{at}");
             let height = self.evaluate("document.documentElement.scrollHeight");
             self.resize(width, &height);
             for scheme in ["light", "dark"] {
@@ -155,3 +157,10 @@ impl Drop for Browser {
 const COMMAND: &str = "exec chromium --headless --no-sandbox --disable-gpu --disable-dev-shm-usage --hide-scrollbars \
     --disable-background-networking --no-proxy-server --host-resolver-rules='MAP * ~NOTFOUND, EXCLUDE 127.0.0.1' \
     --user-data-dir=\"$HOME/profile\" --remote-debugging-pipe about:blank 3<&0 4>&0";
+
+/// Whether the text of each chart stays within its card, and all plots are equally far from the foot of theirs.
+const CHARTS_FIT_AND_ALIGN: &str = "(cards => {
+    const foot = element => element.getBoundingClientRect().bottom;
+    const gaps = cards.map(card => Math.round(foot(card) - foot(card.querySelector('svg'))));
+    return cards.every(card => card.scrollWidth <= card.clientWidth) && new Set(gaps).size <= 1;
+})([...document.querySelectorAll('.chart')])";

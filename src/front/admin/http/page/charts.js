@@ -106,7 +106,9 @@ function card({ title, lines, unit, note }, recent, points) {
     }
   });
   const headline = recent[lines[0]];
-  const legend = html("small", lines[1] ? `legend ${lines[1]}` : "", note);
+  // A note may wrap after a comma, but never between a number and its unit.
+  const clauses = note.split(/(?<=,) /).flatMap((clause) => [html("span", "clause", clause), " "]);
+  const legend = html("small", lines[1] ? `legend ${lines[1]}` : "", ...clauses);
   return html(
     "article",
     "card chart",
