@@ -112,6 +112,9 @@ const TYPES: [[&str; 3]; 7] = [
     ],
 ];
 
+/// A script that runs the command and nothing else.
+const BARE_SCRIPT: &str = "EVAL return~redis.call(unpack(ARGV)) 1 $k $c";
+
 /// Both sizes are stored and sent as large values, and scanned in pages.
 const ENTRIES: [usize; 2] = [600, 60_000];
 
@@ -250,7 +253,7 @@ impl Bench {
         let wrappers = [
             "$c",
             "MULTI;$c;INCR second;EXEC",
-            "EVAL return~redis.call(unpack(ARGV)) 1 $k $c",
+            BARE_SCRIPT,
             "EVAL redis.call('incr',KEYS[2])~return~redis.call(unpack(ARGV)) 2 $k second $c",
         ];
         for case in wrappers.into_iter().flat_map(|wrapper| {
@@ -268,7 +271,9 @@ impl Bench {
             }
             let mut small = small.least(self.run(case, ENTRIES[0]).await.0);
             let mut cost = cost.least(self.run(case, ENTRIES[1]).await.0);
-            if small.sent == 0 && cost.sent > 0 {
+            // A script that only reads takes no locks if it has copies of its values, although it may have to fetch some.
+            let may_lack_locks = case.wrapper == BARE_SCRIPT && !cost.is_near(small);
+            if (small.sent == 0 && cost.sent > 0) || may_lack_locks {
                 // A lease has answered for the small value alone. The routes must be the same.
                 let wrapper = &format!("QUORATE LEVEL READ linearizable;{}", case.wrapper);
                 let unleased = Case { wrapper, ..case };
