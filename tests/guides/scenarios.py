@@ -89,19 +89,14 @@ await new Promise((resume) => process.stdin.once("data", resume));
 process.exit((await cache.get("node")) === "1" ? 0 : 1);
 """
 OUTLIVE_THE_NODE = """
-import contextlib, sys, time
+import contextlib, sys
 cache.set("kept", 1)
 assert cache.connection_pool.master_address == nodes[0][:1] + (7379,)
 print("connected")
 sys.stdin.read()
-# The guide gives the other nodes three seconds to notice the death, and clients five to leave.
-end = time.monotonic() + 5
-while time.monotonic() < end:
-    with contextlib.suppress(redis.ConnectionError):
-        assert cache.get("kept") == b"1"
-        sys.exit()
-    time.sleep(0.05)
-sys.exit("it has not left the dead node")
+with contextlib.suppress(redis.ConnectionError):
+    cache.get("kept")
+assert cache.get("kept") == b"1"
 """
 
 

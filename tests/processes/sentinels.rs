@@ -262,6 +262,27 @@ fn clients_leave(own: usize, order: &[u16]) {
 
 #[test]
 #[ignore = "slow: real processes"]
+fn no_sentinel_names_a_killed_node_to_the_clients_on_its_host() {
+    let hosts = Hosts::start(3, &[0, 1, 2, 3], &[]);
+    for node in [3, 0] {
+        let own = &hosts.cluster.nodes[node].resp;
+        hosts.cluster.kill(node);
+        eventually("its port is closed", PATIENCE, || {
+            TcpStream::connect(own).is_err()
+        });
+        let mut named = hosts.primaries([127, 0, 0, u8::try_from(node).unwrap() + 1]);
+        named.dedup();
+        let others = &hosts.cluster.nodes[..3];
+        let is_other = |member: &String| member != own && named == [&**member];
+        assert!(
+            others.iter().any(|member| is_other(&member.resp)),
+            "{named:?}"
+        );
+    }
+}
+
+#[test]
+#[ignore = "slow: real processes"]
 fn all_sentinels_give_a_client_the_same_answer_and_its_subscribers_cost_no_messages() {
     let hosts = Hosts::start(3, &[0, 1, 2, 3, 4], &[]);
     let nodes = &hosts.cluster.nodes;

@@ -40,7 +40,7 @@ pub(super) fn is_on(server: &ListedServer, host: IpAddr) -> bool {
     [announced_ip(server), machine].contains(&Some(host))
 }
 
-fn announced_ip(server: &ListedServer) -> Option<IpAddr> {
+pub(super) fn announced_ip(server: &ListedServer) -> Option<IpAddr> {
     let (host, _port) = &server.addresses.resp;
     host.parse::<IpAddr>().ok().map(|ip| ip.to_canonical())
 }

@@ -132,7 +132,7 @@ impl Executor<'_> {
         }
     }
 
-    pub(crate) fn answer_topology(&self, query: TopologyQuery<'_>) -> Reply {
+    pub(crate) async fn answer_topology(&self, query: TopologyQuery<'_>) -> Reply {
         match query {
             TopologyQuery::Role if self.reached.is_sentinel => Reply::Array(vec![
                 text("sentinel"),
@@ -161,7 +161,9 @@ impl Executor<'_> {
             }
             TopologyQuery::Cluster(_) => Reply::error(NO_CLUSTER),
             TopologyQuery::Sentinel(query, name) if self.reached.is_sentinel => {
-                self.answer_sentinel(query, name)
+                let origin = self.shared.on_asked(self.session.client().id);
+                let ended = self.shared.ended_neighbour(origin).await;
+                self.answer_sentinel(query, name, &self.monitored(origin, ended))
             }
             TopologyQuery::Sentinel(..) => Reply::error(NO_SENTINEL),
             TopologyQuery::SentinelInfo => self.sentinel_info(),

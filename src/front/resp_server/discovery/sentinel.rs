@@ -12,7 +12,7 @@ use quorate_command::{
     Command, CommandError, CommandKind, REDIS_VERSION, Reply, SentinelQuery, SessionCommand,
     TopologyQuery,
 };
-use quorate_core::model::lock;
+use quorate_core::model::{NodeTag, lock};
 
 impl Shared {
     /// The names of the primaries: the configured ones, and those that clients have asked for.
@@ -27,7 +27,12 @@ impl Shared {
 }
 
 impl Executor<'_> {
-    pub(super) fn answer_sentinel(&self, query: SentinelQuery, name: &[u8]) -> Reply {
+    pub(super) fn answer_sentinel(
+        &self,
+        query: SentinelQuery,
+        name: &[u8],
+        shard: &Monitored,
+    ) -> Reply {
         if let Ok(name) = str::from_utf8(name)
             && is_primary_name(name)
             && !matches!(query, SentinelQuery::Other)
@@ -37,7 +42,6 @@ impl Executor<'_> {
                 asked.insert(name.to_owned());
             }
         }
-        let shard = self.monitored();
         let Server { host, port, .. } = &shard.primary;
         match query {
             // The client then asks its next Sentinel.
@@ -75,7 +79,7 @@ impl Executor<'_> {
     }
 
     pub(super) fn sentinel_info(&self) -> Reply {
-        let shard = self.monitored();
+        let shard = self.monitored(self.shared.on_asked(self.session.client().id), None);
         let primaries = self.shared.primaries();
         let mut info = format!(
             "# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:sentinel\r\nrun_id:{}\r\n\r\n# Sentinel\r\nsentinel_masters:{}\r\n",
@@ -96,10 +100,11 @@ impl Executor<'_> {
         verbatim(info)
     }
 
-    fn monitored(&self) -> Monitored {
-        let origin = self.shared.on_asked(self.session.client().id);
+    /// `ended`: a node to leave out, although gossip still lists it.
+    pub(super) fn monitored(&self, origin: Origin, ended: Option<NodeTag>) -> Monitored {
         let offer = self.shared.discovery.offer();
         let mut nodes = offer.ranked(origin);
+        nodes.retain(|(node, _)| Some(*node) != ended);
         nodes.truncate(1 + LISTED_MAX);
         let own = self.shared.coordinator.node().self_tag;
         let sentinel = |fellow: &&Fellow| {
@@ -126,7 +131,7 @@ impl Executor<'_> {
 }
 
 /// What the Sentinel claims to monitor, under any name.
-struct Monitored {
+pub(super) struct Monitored {
     primary: Server,
     /// This node knows of no node that serves, or has just started and does not know the others yet.
     is_down: bool,

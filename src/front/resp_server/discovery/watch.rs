@@ -13,10 +13,12 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::Offer;
+use super::choice::announced_ip;
 use super::fellows::{Fellow, Fellows, Knock};
+use super::switches::Origin;
 use crate::resp_server::Shared;
 use quorate_cluster::membership::ListedServer;
-use quorate_core::model::lock;
+use quorate_core::model::{NodeTag, lock};
 use quorate_core::wire::{ClientAddresses, SurveyTopic};
 use quorate_node::ring_wide::RingSurvey;
 
@@ -153,12 +155,30 @@ impl Shared {
             let knocks = join_all(
                 nodes
                     .iter()
-                    .map(async |fellow| (fellow.0, knock(fellow).await)),
+                    .map(async |fellow| (fellow.0, knock(fellow, KNOCK_MAX).await)),
             )
             .await;
             lock(fellows).on_knocks(knocks.into_iter().collect());
             sleep(KNOCK_PAUSE).await;
         }
+    }
+
+    /// The node at a client's own address, if its process has ended. That client is the first to notice, and asks another
+    /// Sentinel seconds before gossip can tell.
+    pub(super) async fn ended_neighbour(&self, origin: Origin) -> Option<NodeTag> {
+        let Origin::Host(peer) = origin else {
+            return None;
+        };
+        let offer = self.discovery.offer();
+        let is_neighbour = |fellow: &&Fellow| announced_ip(&fellow.1) == Some(peer.to_canonical());
+        let primary = offer
+            .ranked(origin)
+            .into_iter()
+            .next()
+            .filter(is_neighbour)?;
+        let has_ended = primary.0 != self.coordinator.node().self_tag
+            && knock(primary, CLIENT_KNOCK_MAX).await == Knock::Refused;
+        has_ended.then_some(primary.0)
     }
 
     /// During an upgrade, asks for the addresses of the nodes that do not publish them.
@@ -185,9 +205,9 @@ impl Shared {
     }
 }
 
-async fn knock(fellow: &Fellow) -> Knock {
+async fn knock(fellow: &Fellow, wait_max: Duration) -> Knock {
     let (host, port) = &fellow.1.addresses.resp;
-    match timeout(KNOCK_MAX, TcpStream::connect((host.as_str(), *port))).await {
+    match timeout(wait_max, TcpStream::connect((host.as_str(), *port))).await {
         Ok(Ok(_)) => Knock::Accepted,
         Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Knock::Refused,
         Ok(Err(_)) | Err(_) => Knock::Unanswered,
@@ -199,6 +219,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const RETURN_CHECKS: u32 = 10;
 /// A knock ends about when this node is sure that it is shut out.
 const KNOCK_MAX: Duration = Duration::from_millis(300);
+/// A client waits for such a knock. Twice the longest round trip that the defaults support.
+const CLIENT_KNOCK_MAX: Duration = Duration::from_millis(90);
 const KNOCK_PAUSE: Duration = Duration::from_secs(1);
 const SURVEY_PAUSE: Duration = Duration::from_secs(1);
 /// After so many seconds, the nodes of which a new node has not heard are taken to be down.

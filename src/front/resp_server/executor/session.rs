@@ -61,7 +61,7 @@ impl Executor<'_> {
             }
             C::Topology(query) => {
                 shared.await_offer(query).await;
-                let reply = self.answer_topology(query);
+                let reply = Box::pin(self.answer_topology(query)).await;
                 self.replier().send(&reply).await
             }
             C::Quit => {
