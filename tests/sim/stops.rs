@@ -5,6 +5,9 @@
 //!
 //! No kill may keep more keys than a stop in its place. But if all members are told to stop, they do not wait for each other,
 //! whereas they cannot know at once that a killed one is gone. Such a run need only be as good as killing all of them.
+//!
+//! A stop that waits also delays that member's start. If the last member is told to stop meanwhile, the nodes cannot tell this
+//! from the end of the cluster, which must be quick. Only two images save such a run, whereas the kills never left the ring empty.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -102,8 +105,8 @@ struct Run<'a> {
     killed: &'a [usize],
     /// Since when each member runs, unless it was told to stop.
     goes_on: [Cell<Option<Instant>>; 3],
-    /// Since when no member goes on.
-    all_stop_since: Cell<Option<Instant>>,
+    /// While no member goes on: until when a stop may still wait.
+    waits_end_by: Cell<Option<Instant>>,
     /// At some time no member went on, or only one that had not connected to the others yet.
     has_stopped_all: Cell<bool>,
     /// A stop has waited for as long as it may.
@@ -137,14 +140,16 @@ impl Run<'_> {
     fn start(&self, member: usize) {
         self.ring.cluster_mut().start_node(member, &Memory::Kept);
         self.goes_on[member].set(Some(now()));
-        self.all_stop_since.set(None);
+        self.waits_end_by.set(None);
     }
 
     async fn take_down(&self, member: usize) {
         self.goes_on[member].set(None);
         let longest = self.goes_on.iter().filter_map(Cell::get).min();
         if longest.is_none() {
-            self.all_stop_since.set(Some(now()));
+            let is_killed = self.killed.contains(&member);
+            let wait_max = if is_killed { NOTICED_WITHIN } else { QUICK };
+            self.waits_end_by.set(Some(now() + wait_max));
         }
         if longest.is_none_or(|since| now() < since + CONNECTED_WITHIN) {
             self.has_stopped_all.set(true);
@@ -166,11 +171,7 @@ impl Run<'_> {
             self.violation
                 .set(Some(format!("n{member} has waited for {waited:?}")));
         }
-        if self
-            .all_stop_since
-            .get()
-            .is_some_and(|since| now() > since + QUICK)
-        {
+        if self.waits_end_by.get().is_some_and(|end| now() > end) {
             self.violation.set(Some(format!(
                 "n{member} has waited although no member goes on"
             )));
@@ -229,7 +230,7 @@ async fn kept_keys(seed: u64, schedule: &Schedule, killed: &[usize]) -> Result<O
         killed,
         goes_on: [Some(started); 3].map(Cell::new),
         has_stopped_all: false.into(),
-        all_stop_since: None.into(),
+        waits_end_by: None.into(),
         has_given_up: false.into(),
         violation: None.into(),
     };
@@ -296,7 +297,10 @@ pub(crate) fn run(seed: u64) -> Result<Vec<usize>, String> {
     for crashed in 0..=all {
         // Some of its kills become stops.
         let stopped = (0..crashed).filter(|set| set & !crashed == 0);
-        let mut compared = stopped.filter(|set| crashed == all || !outcomes[*set].has_stopped_all);
+        let has_two_images = |set: usize| schedule.persists && set.count_ones() < 2;
+        let is_fair =
+            |set| crashed == all && (outcomes[all].has_stopped_all || has_two_images(set));
+        let mut compared = stopped.filter(|set| is_fair(*set) || !outcomes[*set].has_stopped_all);
         if let Some(worse) = compared.find(|set| kept[*set] < kept[crashed]) {
             return Err(format!(
                 "{} keys are left if {:?} are killed, but {} if only {:?} are; {schedule:?}",
@@ -361,3 +365,6 @@ const CONNECTED_WITHIN: Duration = Duration::from_millis(200);
 const KEYS: usize = 40;
 /// A stop that does not wait takes no longer.
 const QUICK: Duration = Duration::from_secs(3);
+/// A killed member seems slow until gossip has noticed, for three seconds. A stop then ends with its present census
+/// or the next, and each waits half a second for that member.
+const NOTICED_WITHIN: Duration = Duration::from_secs(4);
