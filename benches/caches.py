@@ -10,7 +10,7 @@ import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
@@ -19,6 +19,8 @@ from network import Host
 
 RESP_PORT, QUIC_PORT, HTTP_PORT = 7379, 7479, 7579
 WAIT_MAX_S = 120
+# Each client pauses for so long per client, so that all together send about 300 requests a second in any layout.
+PAUSE_PER_CLIENT_MS = 3
 
 
 @dataclass(frozen=True)
@@ -146,6 +148,17 @@ def valkey(args: argparse.Namespace, hosts: list[Host], directory: Path) -> Iter
 def idle_s() -> float:
     """The average of all processors."""
     return float(Path("/proc/uptime").read_text().split()[1]) / (os.cpu_count() or 1)
+
+
+@dataclass(frozen=True)
+class Machine:
+    """Measures from its creation on. On a busy machine, latencies include waits for processors that real hosts would not share."""
+
+    idle_before_s: float = field(default_factory=idle_s)
+    start: float = field(default_factory=time.monotonic)
+
+    def busy_percent(self) -> float:
+        return 100 * (1 - (idle_s() - self.idle_before_s) / (time.monotonic() - self.start))
 
 
 def print_row(cells: list[str]) -> None:

@@ -45,10 +45,14 @@ def bar_chart(title: str, note: str, series: list[str], panels: list[str], rows:
             for number, value in enumerate(row.values[panel]):
                 length, y = max(1, round(BAR_WIDTH_MAX * value / largest)), top + 8 + number * (BAR_HEIGHT + 2)
                 parts.append(box(left, y, length, BAR_HEIGHT, f"series{number}"))
-                parts.append(text(left + length + 5, y + 10, f"{value:,.0f}"))
+                parts.append(text(left + length + 5, y + 10, figure(value)))
     size = f'width="{width}" height="{height}" viewBox="0 0 {width} {height}"'
     head = f'<svg xmlns="http://www.w3.org/2000/svg" {size} role="img"><title>{escape(title)}</title>'
     return "\n".join([head, f"<style>{STYLE}</style>", *parts, "</svg>\n"])
+
+
+def figure(value: float) -> str:
+    return f"{value:.1f}" if value < 9.95 and value % 1 else f"{value:,.0f}"
 
 
 def box(x: int, y: int, width: int, height: int, style: str) -> str:

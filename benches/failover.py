@@ -23,7 +23,7 @@ from functools import partial
 from pathlib import Path
 
 import redis
-from caches import RESP_PORT, expect, program, sidecars, valkey_server
+from caches import RESP_PORT, Machine, expect, program, sidecars, valkey_server
 from network import Host, network
 from results import Result, record
 from tables import failover
@@ -125,10 +125,10 @@ def run(args: argparse.Namespace, fault: str, timeout_s: int) -> Result:
             clients = [pool.submit(work, host, connect, number, histories, stop) for number, host in homes]
             try:
                 time.sleep(3)
-                start = time.monotonic()
+                start, machine = time.monotonic(), Machine()
                 inflict(fault, hosts[0], pid, FAULTS[fault])
                 time.sleep(3)
-                end = time.monotonic()
+                end, busy_percent = time.monotonic(), machine.busy_percent()
             finally:
                 stop.set()
         for client in clients:
@@ -143,6 +143,7 @@ def run(args: argparse.Namespace, fault: str, timeout_s: int) -> Result:
         "own_failed": sum(own.failed for own in faulty),
         "lost": lost,
         "stale": sum(own.stale for own in histories),
+        "machine_busy_percent": busy_percent,
     }
 
 

@@ -1,7 +1,8 @@
 """Goodput and p99 against the offered load, for a ring and for Valkey.
 
-Needs Linux and redis-py. For each size and command, a few clients first find the capacity. Then many clients offer multiples
-of it, each with one request at a time, while a bystander sends `INCR`s of other keys.
+Needs Linux and redis-py. For each size and command, growing numbers of clients first find the peak. Then many clients offer
+multiples of it, each with one request at a time, while a bystander sends `INCR`s of other keys. The best number of clients
+runs again at the end, because a cache may have become faster. Shares are of the highest rate in any of these runs.
 """
 
 import argparse
@@ -17,10 +18,11 @@ from chart import Row, bar_chart
 from launcher import launched
 from nodes import Load, cluster
 from results import record
+from speed import Server
 
 # The size of the values, and how many clients overload a server with them.
 CLIENTS = {100: 3_000, 16_000: 3_000, 100_000: 600, 1_000_000: 100}
-FEW_CLIENTS = (8, 50)
+PEAK_CLIENTS = (8, 30, 100, 400)
 DATA_BYTES = 50_000_000
 
 
@@ -33,6 +35,8 @@ class Bystander:
 @dataclass(frozen=True)
 class Point:
     goodput: float
+    # The processors that the servers have used.
+    cores: float
     p99_ms: float
     errors: dict[str, int]
     bystander: Bystander
@@ -65,40 +69,45 @@ def bystander(address: str, report: list[Bystander]) -> Iterator[None]:
     report.append(Bystander(1000 * sorted(times)[len(times) * 99 // 100], len(failures)))
 
 
-def measure(args: argparse.Namespace, addresses: list[str], options: str) -> Point:
+def measure(args: argparse.Namespace, server: Server, options: str) -> Point:
     report: list[Bystander] = []
-    with bystander(addresses[0], report):
-        result = Load(args.program, addresses, f"{options} --no-populate --warmup 0s").result()
-    return Point(result["goodput"], result["p99_ms"], result["errors"], report[0])
+    with bystander(server.addresses[0], report):
+        before = server.processor_seconds()
+        result = Load(args.program, server.addresses, f"{options} --no-populate --warmup 0s").result()
+        cores = (server.processor_seconds() - before) / result["elapsed_s"]
+    return Point(result["goodput"], cores, result["p99_ms"], result["errors"], report[0])
 
 
-def series(args: argparse.Namespace, name: str, addresses: list[str], size: int, command: str) -> list[Point]:
-    """The capacity, and then each multiple of it."""
+def series(args: argparse.Namespace, server: Server, size: int, command: str) -> list[Point]:
+    """The peak, and then each multiple of it."""
     values = f"--value-size {size} --keys {min(100_000, DATA_BYTES // size)}"
     options = f"{values} --ratio {'1:0' if command == 'GET' else '0:1'}"
-    Load(args.program, addresses, f"{values} --populate --connections 8 --requests 1000 --ratio 1:0").result()
-    tries = [measure(args, addresses, f"{options} --connections {few} --duration 1s") for few in FEW_CLIENTS]
-    points = [max(tries, key=lambda point: point.goodput)]
-    print(f"{name} {command} {size} B: capacity {points[0].goodput:,.0f}/s", flush=True)
-    for factor in args.factors:
-        offered = f"--connections {CLIENTS[size]} --rate {round(factor * points[0].goodput)} --duration {args.seconds}s"
-        point = measure(args, addresses, f"{options} {offered}")
-        share = point.goodput / points[0].goodput
-        other = point.bystander
+    Load(args.program, server.addresses, f"{values} --populate --connections 8 --requests 1000 --ratio 1:0").result()
+
+    def at_full_speed(clients: int) -> Point:
+        return measure(args, server, f"{options} --connections {clients} --duration 2s")
+
+    tries = {clients: at_full_speed(clients) for clients in PEAK_CLIENTS if clients <= CLIENTS[size]}
+    best = max(tries, key=lambda clients: tries[clients].goodput)
+    crowd = f"{options} --connections {CLIENTS[size]} --duration {args.seconds}s"
+    points = [measure(args, server, f"{crowd} --rate {round(factor * tries[best].goodput)}") for factor in args.factors]
+    peak = max(tries[best], at_full_speed(best), *points, key=lambda point: point.goodput)
+    print(f"{server.name} {command} {size} B: peak {peak.goodput:,.0f}/s on {peak.cores:.2f} cores", flush=True)
+    request = f"`{command}`, {size // 1000:,} kB" if size >= 1000 else f"`{command}`, {size} B"
+    for factor, point in zip(args.factors, points, strict=True):
+        share, other = point.goodput / peak.goodput, point.bystander
         print(f"  x{factor:g}: {share:.2f}, p99 {point.p99_ms:.0f} ms", point.errors or "", end=" ")
         print(f"bystander p99 {other.p99_ms:.0f} ms, {other.failed} failed")
-        request = f"`{command}`, {size // 1000:,} kB" if size >= 1000 else f"`{command}`, {size} B"
-        failed = sum(point.errors.values()) + other.failed
-        record(system=name, request=request, goodput=point.goodput, share=share, p99_ms=other.p99_ms, failed=failed)
-        points.append(point)
-    return points
+        figures = {"peak": peak.goodput, "cores": peak.cores, "share": share, "p99_ms": other.p99_ms}
+        record(system=server.name, request=request, failed=sum(point.errors.values()) + other.failed, **figures)
+    return [peak, *points]
 
 
 @contextlib.contextmanager
-def valkey(args: argparse.Namespace) -> Iterator[list[str]]:
+def valkey(args: argparse.Namespace) -> Iterator[Server]:
     port = args.port + 50
-    with launched(args.valkey, port):
-        yield [f"127.0.0.1:{port}"]
+    with launched(args.valkey, port) as pid:
+        yield Server("Valkey", [f"127.0.0.1:{port}"], [pid])
 
 
 def main() -> None:
@@ -116,20 +125,21 @@ def main() -> None:
     rows = []
     with contextlib.ExitStack() as stack:
         ring = stack.enter_context(cluster(args, 3, 1024, proxies=args.proxies))
-        targets = {"proxies" if args.proxies else "members": ring.addresses[3:] or ring.addresses}
+        pids = [node["pid"] for node in ring.nodes]
+        servers = [Server("proxies" if args.proxies else "members", ring.addresses[3:] or ring.addresses, pids)]
         if args.valkey:
-            targets["Valkey"] = stack.enter_context(valkey(args))
+            servers.append(stack.enter_context(valkey(args)))
         for size in args.sizes:
             for command in args.commands:
-                both = [series(args, name, addresses, size, command) for name, addresses in targets.items()]
+                both = [series(args, server, size, command) for server in servers]
                 for place, factor in enumerate(args.factors, 1):
                     shares = [100 * points[place].goodput / points[0].goodput for points in both]
                     panels = [[points[place].goodput for points in both], shares, [points[place].p99_ms for points in both]]
-                    rows.append(Row(f"{command} of {size:,} bytes", f"{factor:g} x its capacity offered", panels))
+                    rows.append(Row(f"{command} of {size:,} bytes", f"{factor:g} x its peak offered", panels))
     if args.chart:
         note = "p99 counts from the time at which a request was due"
-        panels_named = ["requests per second", "% of the capacity", "p99, ms"]
-        args.chart.write_text(bar_chart("Overload", note, list(targets), panels_named, rows))
+        panels_named = ["requests per second", "% of the peak", "p99, ms"]
+        args.chart.write_text(bar_chart("Overload", note, [server.name for server in servers], panels_named, rows))
 
 
 if __name__ == "__main__":

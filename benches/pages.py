@@ -24,7 +24,7 @@ from itertools import islice, product
 from pathlib import Path
 from statistics import mean, median
 
-from caches import Cache, print_row, program, sidecars, valkey
+from caches import Cache, Machine, print_row, program, sidecars, valkey
 from network import Host, network
 from resp import Replies, encode
 from results import record
@@ -65,10 +65,10 @@ BUSY = Pace("busy", 0.05, 1_000)
 PACES = {"busy": BUSY, "quiet": Pace("quiet", 3, 100), "very-quiet": Pace("very quiet", 30, 20)}
 REMOTE = Layout("remote Valkey", 1 + APPLICATION_HOSTS)
 LAYOUTS = {
-    "proxies-3": Layout("proxies of 3 members", 3 + APPLICATION_HOSTS, 3),
-    "proxies-10": Layout("proxies of 10 members", 10 + APPLICATION_HOSTS, 10),
     "members-3": Layout("3 members", 3, 3),
     "members-10": Layout("10 members", 10, 10),
+    "proxies-3": Layout("proxies of 3 members", 3 + APPLICATION_HOSTS, 3),
+    "proxies-10": Layout("proxies of 10 members", 10 + APPLICATION_HOSTS, 10),
     "localhost": Layout("Valkey on localhost", 1),
 }
 
@@ -86,6 +86,7 @@ class Site:
     served: int = 0
     waits_ms: list[float] = field(default_factory=list)
     remote_reads: float = 0
+    machine_busy_percent: float = 0
 
     def load_scripts(self) -> None:
         """The trace loads a script once, but an application would load it on each node that lacks it."""
@@ -176,9 +177,12 @@ def measure(sites: list[Site], pause_s: float, pages: int) -> None:
     # Metrics are not read between pages, because that would wake the nodes.
     before = [site.cache.metric(REMOTE_READS) for site in sites]
     time.sleep(pause_s)
+    machine = Machine()
     for site, wait_ms in in_turns(sites, [min(site.served + pages, len(site.pages)) for site in sites], pause_s):
         site.waits_ms.append(wait_ms)
+    busy_percent = machine.busy_percent()
     for site, earlier in zip(sites, before, strict=True):
+        site.machine_busy_percent = busy_percent
         site.remote_reads = site.cache.metric(REMOTE_READS) - earlier
 
 
@@ -190,8 +194,9 @@ def show(sites: list[Site], pace: Pace) -> None:
         ratio = median(waits) / remote_ms[site.trace]
         reads = f"{site.remote_reads / len(waits):.1f}" if site.layout.members else ""
         cells = [str(len(waits)), *(f"{time_ms:.1f}" for time_ms in times.values()), f"{ratio:.3f}", reads]
-        print_row([site.trace, pace.name, site.name, *cells])
-        record(trace=site.trace, pace=pace.name, layout=site.name, pages=len(waits), ratio=ratio, **times)
+        print_row([site.trace, pace.name, site.name, *cells, f"{site.machine_busy_percent:.0f}%"])
+        case = {"trace": site.trace, "pace": pace.name, "layout": site.name}
+        record(**case, pages=len(waits), machine_busy_percent=site.machine_busy_percent, **times)
 
 
 def main() -> None:
@@ -212,7 +217,7 @@ def main() -> None:
         parser.error("--pages must be at least 1")
     if os.geteuid() != 0:
         parser.error("only root can create network namespaces")
-    headings = ["trace", "pace", "layout", "pages", "median ms", "mean ms", "p95 ms", "median : remote", "remote reads a page"]
+    headings = ["trace", "pace", "layout", "pages", "median ms", "mean ms", "p95 ms", "median : remote", "remote reads a page", "busy"]
     print_row(headings)
     print_row(["---"] * len(headings))
     batches = [args.traces] if args.together else [[trace] for trace in args.traces]

@@ -5,29 +5,34 @@ is the median of the ratios of the turns.
 """
 
 import argparse
+import contextlib
+import select
 import shutil
+import socket
 import subprocess
 import time
 import uuid
 from collections import defaultdict
-from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Generator
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import cycle, islice
 from statistics import median
 
-import redis
 from nodes import Cluster, cluster
 from paired import in_turns, report
+from resp import encode
 from results import record
 from scripts import HERE, Systems, connect
 from speed import Server
 
 MEMBERS, WORKERS = 5, 12
+REPLY_WAIT_MAX_S = 60
+PROCESSOR = "ms of processor time"
 COUNTED = {"packets": "peer_packets_sent_total", "updates": "updates_applied_total"}
 
 # As in Bull, the hash and the lock of a job are not among the declared keys. ARGV[1] is the prefix of their names.
-QUEUE_KEYS = "id", "wait", "active", "completed", "paused"
+QUEUE_KEYS = b"id", b"wait", b"active", b"completed", b"paused"
 ADD = """
 local id = redis.call('incr', KEYS[1])
 redis.call('hset', ARGV[1] .. id, 'data', ARGV[2])
@@ -51,27 +56,47 @@ return redis.call('zadd', KEYS[4], ARGV[3], ARGV[3])
 """
 
 
+def worker(shas: list[bytes], prefix: bytes, deadline: float) -> Generator[bytes, bytes, None]:
+    """Adds a job, takes one and finishes it, again and again. Yields each request, and receives its reply."""
+    keys, token = [b"%d" % len(QUEUE_KEYS), *(prefix + name for name in QUEUE_KEYS)], uuid.uuid4().hex.encode()
+    add = encode([b"EVALSHA", shas[0], *keys, prefix, b"x" * 100])
+    take = encode([b"EVALSHA", shas[1], *keys, prefix, token])
+    finish = encode([b"EVALSHA", shas[2], *keys, prefix, token, b"ID"]).removesuffix(b"$2\r\nID\r\n")
+    while time.monotonic() < deadline:
+        if not (reply := (yield add)).startswith(b":") or not (reply := (yield take)).startswith(b"*2"):
+            raise SystemExit(f"a job is lost: {reply!r}")
+        _, length, job, _ = reply.split(b"\r\n", 3)
+        if (reply := (yield b"%b%b\r\n%b\r\n" % (finish, length, job))) != b":1\r\n":
+            raise SystemExit(f"a lock is lost: {reply!r}")
+
+
 def three_scripts(args: argparse.Namespace, server: Server) -> tuple[int, float]:
-    """The jobs and the seconds. Each worker adds a job, takes one and finishes it, again and again."""
-    prefix = f"queue:{uuid.uuid4().hex[:8]}:"
-    keys, clients = [prefix + name for name in QUEUE_KEYS], connect(server, WORKERS)
-
-    def work(client: redis.Redis) -> int:
-        add, take, finish = map(client.register_script, (ADD, TAKE, FINISH))
-        token, count = uuid.uuid4().hex, 0
-        while time.monotonic() < start + args.seconds:
-            add(keys, [prefix, "x" * 100])
-            job = take(keys, [prefix, token])
-            if not job or finish(keys, [prefix, token, job[0]]) != 1:
-                raise SystemExit(f"{server.name}: a job or its lock is lost")
-            count += 1
-        return count
-
-    start = time.monotonic()
-    with ThreadPoolExecutor(WORKERS) as pool:
-        count = sum(pool.map(work, clients))
-    seconds = time.monotonic() - start
-    if clients[0].zcard(f"{prefix}completed") != count:
+    """The jobs and the seconds. The workers share one loop over bare sockets, because a library could not keep Valkey busy."""
+    prefix, clients = f"queue:{uuid.uuid4().hex[:8]}:".encode(), connect(server, len(server.addresses))
+    [shas] = {tuple(str(client.script_load(script)).encode() for script in (ADD, TAKE, FINISH)) for client in clients}
+    with contextlib.ExitStack() as stack:
+        poll, workers, start = stack.enter_context(select.epoll()), {}, time.monotonic()
+        for address in islice(cycle(server.addresses), WORKERS):
+            host, port = address.split(":")
+            connection = stack.enter_context(socket.create_connection((host, int(port))))
+            steps = worker(list(shas), prefix, start + args.seconds)
+            workers[connection.fileno()] = connection, steps
+            poll.register(connection, select.EPOLLIN)
+            connection.sendall(next(steps))
+        replies = 0
+        while workers:
+            if not (ready := poll.poll(REPLY_WAIT_MAX_S)):
+                raise SystemExit(f"{server.name} does not reply")
+            for number, _ in ready:
+                connection, steps = workers[number]
+                replies += 1
+                try:
+                    # On loopback, so short a reply arrives in one piece.
+                    connection.sendall(steps.send(connection.recv(4096)))
+                except StopIteration:
+                    del workers[number]
+        seconds, count = time.monotonic() - start, replies // 3
+    if clients[0].zcard(prefix + b"completed") != count:
         raise SystemExit(f"{server.name}: not all {count} jobs are recorded as finished")
     return count, seconds
 
@@ -98,7 +123,7 @@ class Side:
 
     def counts(self) -> dict[str, float]:
         counted = {name: float(sum(self.ring.metric(row))) for name, row in COUNTED.items()} if self.ring else {}
-        return counted | {"ms of processor time": 1000 * self.server.processor_seconds()}
+        return counted | {PROCESSOR: 1000 * self.server.processor_seconds()}
 
     def jobs_per_second(self, args: argparse.Namespace, queue: str) -> float:
         before = self.counts()
@@ -121,7 +146,11 @@ def measure(args: argparse.Namespace, proxies: int) -> None:
             rates = in_turns(args, [partial(side.jobs_per_second, args, queue) for side in sides])
             for side, theirs in zip(sides[1:], rates[1:], strict=True):
                 report(f"{queue}, {proxies} proxies, new : {side.server.name}", rates[0], theirs, "/s", "")
-            record(queue=queue, proxies=proxies, ours=rates[0], theirs=rates[-1], packets=sides[0].costs["packets"])
+            for side, turns in zip(sides, rates, strict=True):
+                processor_ms = side.costs[PROCESSOR]
+                cores = median(rate * cost / 1000 for rate, cost in zip(turns, processor_ms, strict=True))
+                figures = {"goodput": median(turns), "processor_ms": median(processor_ms), "cores": cores}
+                record(queue=queue, proxies=proxies, server=side.server.name, **figures)
             for side in sides:
                 costs = ", ".join(f"{median(turns):.1f} {name}" for name, turns in side.costs.items())
                 print(f"  per job, {side.server.name}: {costs}", flush=True)

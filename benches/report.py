@@ -1,6 +1,6 @@
-"""Runs the benchmarks of docs/benchmarks.md on one release build, and writes their tables into that page.
+"""Runs the benchmarks of docs/benchmarks.md on one release build, and writes that page's tables and the README's charts.
 
-Needs root, and all that the scripts need. Run it in the repository, on a machine that does nothing else. It takes about
+Needs root, and all that the scripts need. Run it in the repository, on a machine that does nothing else. It takes over
 an hour. The figures behind the tables stay in target/benchmarks, in a directory for each commit.
 """
 
@@ -15,22 +15,27 @@ from pathlib import Path
 import results
 import tables
 
-PAGE, CHART = Path("docs/benchmarks.md"), Path("docs/failover.svg")
+PAGE = Path("docs/benchmarks.md")
 SOURCE = "src", "Cargo.toml", "Cargo.lock"
-OVERLOAD = "overload.py target/release/quorate --factors 10"
+OVERLOAD = "overload.py target/release/quorate --factors 10 --sizes 100 16000 1000000"
+PAGES = [*["pages.py --traces wordpress mediawiki superset --paces busy"] * 3, "pages.py --paces quiet"]
 # The page has a block for each: the scripts that measure it, and what makes its text.
 SECTIONS: dict[str, tuple[list[str], Callable[[list[results.Result]], str]]] = {
+    "pages": ([*PAGES, "pages.py --traces wordpress --paces very-quiet"], tables.pages),
     "failover": (["failover.py"], tables.failover),
-    "pages": (["pages.py --traces wordpress mediawiki superset --layouts proxies-3 proxies-10 localhost"], tables.pages),
     "sidecar": (["sidecar.py --trace {trace} --zones"], tables.sidecar),
     "zones": (["sidecar.py --trace {trace} --nodes --proxies --reads 95"], tables.zones),
     "overload": ([f"{OVERLOAD} --valkey valkey-server", f"{OVERLOAD} --proxies 2"], tables.overload),
-    "queue": (["queues.py --turns 5"], tables.queue),
-    "throughput": (["speed.py one-node three-nodes leased-reads --pipeline 1 --pipeline 16"], tables.throughput),
+    "queue": (["queues.py --turns 5 --proxies 2 6"], tables.queue),
+    "throughput": (["speed.py one-node three-nodes --pipeline 1 --pipeline 16"], tables.throughput),
     "lease-cost": (["speed.py lease-cost"], tables.lease_cost),
     "restart": (["restart.py"], tables.restart),
     "records": (["full.py records"], tables.records),
 }
+# By their sections.
+CHARTS = {"pages": tables.pages_chart, "failover": tables.failover_chart}
+# Latencies from a busier machine would describe the machine, and not the caches.
+BUSY_PERCENT_MAX = 50
 
 
 def output_of(*command: str) -> str:
@@ -53,15 +58,17 @@ def method(commit: str) -> str:
     return f"Commit {commit}, {servers}, on Linux with {len(os.sched_getaffinity(0))} cores ({processor})."
 
 
-def measure(commands: list[str], trace: Path, file: Path) -> None:
-    """The file appears only when all commands have succeeded."""
+def measure(command: str, trace: Path, file: Path) -> None:
+    """The file appears only if the command has succeeded, on a machine with time to spare."""
     partial = file.with_suffix(".partial")
     partial.unlink(missing_ok=True)
-    for command in commands:
-        script, *arguments = (word.format(trace=trace) for word in command.split())
-        print(f"== {script}", *arguments, flush=True)
-        variables = {**os.environ, results.VARIABLE: str(partial.absolute())}
-        subprocess.run([sys.executable, f"benches/{script}", *arguments], check=True, env=variables)
+    script, *arguments = (word.format(trace=trace) for word in command.split())
+    print(f"== {script}", *arguments, flush=True)
+    variables = {**os.environ, results.VARIABLE: str(partial.absolute())}
+    subprocess.run([sys.executable, f"benches/{script}", *arguments], check=True, env=variables)
+    busy_percent = max(result.get("machine_busy_percent", 0) for result in results.read(partial))
+    if busy_percent >= BUSY_PERCENT_MAX:
+        raise SystemExit(f"the machine was {busy_percent:.0f} % busy during {script}: stop its other work, and use --resume")
     partial.rename(file)
 
 
@@ -74,24 +81,28 @@ def write_block(name: str, text: str) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("trace", type=Path, help="web07, with one key per line; may be compressed with zstd")
-    parser.add_argument("--resume", action="store_true", help="keep the sections that were measured on this commit")
+    parser.add_argument("--resume", action="store_true", help="keep what was measured on this commit")
     args = parser.parse_args()
     if output_of("git", "status", "--porcelain", *SOURCE):
         raise SystemExit("commit the source first: the page names the commit of its figures")
     commit = output_of("git", "log", "-1", "--format=%h", "--", *SOURCE)
     blocks = {"method": method(commit)}
+    measured: dict[str, list[results.Result]] = {name: [] for name in SECTIONS}
     subprocess.run(["cargo", "build", "--locked", "--release", "--bin", "quorate"], check=True)
     directory = Path("target/benchmarks", commit)
     directory.mkdir(parents=True, exist_ok=True)
     for name, (commands, text_of) in SECTIONS.items():
-        file = directory / f"{name}.jsonl"
-        if not (args.resume and file.exists()):
-            measure(commands, args.trace, file)
-        blocks[name] = text_of(results.read(file))
+        for number, command in enumerate(commands):
+            file = directory / f"{name}-{number}.jsonl"
+            if not (args.resume and file.exists()):
+                measure(command, args.trace, file)
+            measured[name] += results.read(file)
+        blocks[name] = text_of(measured[name])
     # Only now, so that the page never mixes two commits.
     for name, text in blocks.items():
         write_block(name, text)
-    CHART.write_text(tables.failover_chart(results.read(directory / "failover.jsonl")), encoding="utf-8")
+    for name, chart_of in CHARTS.items():
+        PAGE.with_name(f"{name}.svg").write_text(chart_of(measured[name]), encoding="utf-8")
 
 
 if __name__ == "__main__":

@@ -15,18 +15,26 @@ import random
 import subprocess
 import sys
 import tempfile
-import time
 from dataclasses import dataclass, fields
 from pathlib import Path
 from statistics import median
 from typing import Any
 
 import zones
-from caches import WAIT_MAX_S, Cache, idle_s, print_row, program, sidecars, valkey
+from caches import (
+    PAUSE_PER_CLIENT_MS,
+    WAIT_MAX_S,
+    Cache,
+    Machine,
+    print_row,
+    program,
+    sidecars,
+    valkey,
+)
 from network import Host, measure_round_trip, network
 from results import record
 
-TRACE_TURN_REQUESTS, TRACE_WARM_UP_MAX = 3_000, 100_000
+TRACE_TURN_REQUESTS, TRACE_WARM_UP_MAX = 1_500, 100_000
 # The options of `quorate bench` for each host.
 Step = list[list[str]]
 
@@ -49,7 +57,6 @@ class Figures:
     cpu_us_per_request: float
     requests_per_s: float
     local_reads_percent: float
-    # Near 100, latencies include waiting for a processor that real hosts would not share.
     machine_busy_percent: float
     # Leases that are refused to slow nodes.
     sessions_barred: float
@@ -126,15 +133,15 @@ def send(args: argparse.Namespace, hosts: list[Host], cache: Cache, workload: Wo
 
 def think_ms(args: argparse.Namespace, count: int) -> int:
     """Without pauses, many hosts would saturate a small machine, and latencies would show only that."""
-    return count - 3 if args.think_ms is None else int(args.think_ms)
+    return PAUSE_PER_CLIENT_MS * count if args.think_ms is None else int(args.think_ms)
 
 
 def measure(args: argparse.Namespace, hosts: list[Host], cache: Cache, workload: Workload, step: Step) -> Figures:
     if pause := think_ms(args, len(hosts)):
         step = [[*options, "--think-time", f"{pause}ms"] for options in step]
-    local_before, cpu_before, idle_before, start = cache.metric("local_reads"), cache.cpu_s(), idle_s(), time.monotonic()
+    local_before, cpu_before, machine = cache.metric("local_reads"), cache.cpu_s(), Machine()
     reports = send(args, hosts, cache, workload, step)
-    cpu_s, idle_share = cache.cpu_s() - cpu_before, (idle_s() - idle_before) / (time.monotonic() - start)
+    cpu_s, busy_percent = cache.cpu_s() - cpu_before, machine.busy_percent()
     reads, writes = (sum(report[kind]["count"] for report in reports) for kind in ("get", "set"))
 
     def latency(kind: str, percentile: str) -> float:
@@ -148,7 +155,7 @@ def measure(args: argparse.Namespace, hosts: list[Host], cache: Cache, workload:
         cpu_us_per_request=1e6 * cpu_s / (reads + writes),
         requests_per_s=sum(report["throughput"] for report in reports),
         local_reads_percent=100 * (cache.metric("local_reads") - local_before) / max(reads, 1),
-        machine_busy_percent=100 * (1 - idle_share),
+        machine_busy_percent=busy_percent,
         sessions_barred=cache.metric("lease_sessions_barred"),
     )
 
@@ -206,7 +213,7 @@ def main() -> None:
     parser.add_argument("--think-ms", type=int, help="each client's pause between requests; default: by the number of hosts")
     parser.add_argument("--round-trip-ms", type=float, default=1)
     parser.add_argument("--turns", type=int, default=3)
-    parser.add_argument("--turn", default="2s", help="the duration of a turn of a Zipf workload")
+    parser.add_argument("--turn", default="5s", help="the duration of a turn, except of a trace")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a line of TOML for all nodes")
     args = parser.parse_args()
     if os.geteuid() != 0:

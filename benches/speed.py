@@ -68,7 +68,9 @@ class Server:
         if result["failed"]:
             raise SystemExit(f"{self.name}: {result['failed']} failed: {result['errors']}")
         result["count"] = result["get"]["count"] + result["set"]["count"]
-        result["processor_us"] = (self.processor_seconds() - before) * 1e6 / result["count"]
+        seconds = self.processor_seconds() - before
+        result["processor_us"] = seconds * 1e6 / result["count"]
+        result["cores"] = seconds / result["elapsed_s"]
         result["local_share"] = (self.local_reads() - local_before) / max(result["get"]["count"], 1)
         return result
 
@@ -131,7 +133,8 @@ def compare(args, title, servers, options, wrapper=()):
         if local_share := median(own, "local_share"):
             line += f", {local_share:.0%} local reads"
         ratio = statistics.median(turn[0]["goodput"] / turn[number]["goodput"] for turn in turns)
-        record(command=args.command, title=title, server=server.name, goodput=median(own, "goodput"), ratio=ratio)
+        figures = {field: median(own, field) for field in ("goodput", "cores", "local_share")}
+        record(command=args.command, title=title, server=server.name, ratio=ratio, **figures)
         if number:
             cost = statistics.median(turn[0]["processor_us"] / turn[number]["processor_us"] for turn in turns)
             line += f"; the first has {ratio:.2f} x, for {cost:.2f} x the processor time"
@@ -212,11 +215,21 @@ def linearizable(args):
             compare(args, f"half GET, half SET, pipeline {pipeline}", servers, f"--no-populate --pipeline {pipeline}")
 
 
+def read_until_local(args: argparse.Namespace, server: Server, options: str) -> None:
+    """After heavy writes, members take a while to resume local reads. Gives up after 30 turns."""
+    for _ in range(30):
+        if server.measure(args, options)["local_share"] >= 0.99:
+            return
+
+
 def plain(args, servers, pipelines, wrapper=()):
     populate(args, servers, args.keys)
     for pipeline in args.pipeline or pipelines:
         for name, options in [("SET", SET), ("GET", GET)]:
             options += f" --keys {args.keys} --pipeline {pipeline}"
+            for server in servers:
+                if name == "GET" and len(server.addresses) > 1:
+                    read_until_local(args, server, options)
             compare(args, f"{name}, pipeline {pipeline}", servers, options, wrapper)
 
 

@@ -20,7 +20,16 @@ from pathlib import Path
 from statistics import median
 
 import web_mix
-from caches import RESP_PORT, WAIT_MAX_S, Cache, idle_s, print_row, sidecars, valkey
+from caches import (
+    PAUSE_PER_CLIENT_MS,
+    RESP_PORT,
+    WAIT_MAX_S,
+    Cache,
+    Machine,
+    print_row,
+    sidecars,
+    valkey,
+)
 from network import Host, measure_round_trip, network
 from results import record
 from zone_client import Connection, Event, ZoneClient, is_read, stale_reads
@@ -118,9 +127,9 @@ def measure(everyone: list[Host], layout: Layout, run: Callable[[], list[Event]]
     cache = layout.cache
     counted = [cache.metric("local_reads"), cache.metric("cross_zone_reads")]
     crossed = sum(host.bytes_to_other_zones.value for host in everyone)
-    cpu_before, idle_before, start = cache.cpu_s(), idle_s(), time.monotonic()
+    cpu_before, machine = cache.cpu_s(), Machine()
     log = run()
-    busy = 1 - (idle_s() - idle_before) / (time.monotonic() - start)
+    busy_percent = machine.busy_percent()
     cpu_s = cache.cpu_s() - cpu_before
     crossed = sum(host.bytes_to_other_zones.value for host in everyone) - crossed
     reads, writes = (web_mix.summary([1e6 * (of.end - of.start) for of in log if is_read(of) == kind]) for kind in (True, False))
@@ -136,14 +145,14 @@ def measure(everyone: list[Host], layout: Layout, run: Callable[[], list[Event]]
         "reads within zone percent": 100 * in_zone,
         "bytes across zones per request": crossed / len(log),
         "cpu us per request": 1e6 * cpu_s / len(log),
-        "machine busy percent": 100 * busy,
+        "machine busy percent": busy_percent,
     }
     return figures, log
 
 
 def compare(args: argparse.Namespace, everyone: list[Host], layouts: list[Layout], load: Load) -> list[dict[str, str]]:
     hosts = layouts[0].cache.sidecars[len(ZONES) :]
-    pause_s = (2 * len(hosts) if args.think_ms is None else args.think_ms) / 1000
+    pause_s = (PAUSE_PER_CLIENT_MS * len(hosts) if args.think_ms is None else args.think_ms) / 1000
     # A view of the web mix has about six requests.
     warm_up, steps = (requests if load.keys else requests // 6 for requests in (WARM_UP, args.zone_requests))
     logs = []
@@ -166,7 +175,7 @@ def compare(args: argparse.Namespace, everyone: list[Host], layouts: list[Layout
         medians = {column: median(figures[column] for figures in own) for column in own[0]}
         stale, reads = stale_reads(log) - stale_before, sum(map(is_read, log)) - reads_before
         ratio = median(a["read p50 us"] / b["read p50 us"] for a, b in zip(own, turns[1], strict=True))
-        record(load=load.name, cache=layout.name, stale=stale, **medians)
+        record(load=load.name, cache=layout.name, stale=stale, machine_busy_percent=medians["machine busy percent"], **medians)
         rows.append(
             {
                 "workload": load.name,
