@@ -13,6 +13,7 @@ import scenarios
 from combined import combined
 from machines import Network
 from pages import guides
+from recipes import applications
 
 # The blocks that no scenario runs, by their page or their heading.
 ELSEWHERE = {
@@ -25,7 +26,7 @@ ELSEWHERE = {
 }
 # The scenarios that belong to no single page. They get all pages.
 OTHERS = {"container": scenarios.container, "combined": combined}
-TOOLS = "ip", "nsenter", "node", "openssl", "redis-cli", "redis-server", "unshare"
+TOOLS = "ip", "nsenter", "node", "openssl", "php", "redis-cli", "redis-server", "ruby", "unshare"
 # All processes end with this one, and nothing outside is reachable.
 UNSHARE = ["unshare", "--map-root-user", "--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child"]
 CANNOT_RUN = 77
@@ -56,7 +57,8 @@ def prepare(directory, program):
 
 
 def follow(page, network, args):
-    getattr(scenarios, page.name.replace("-", "_"))(page, network, args)
+    scenario = applications if page.name == "applications" else getattr(scenarios, page.name.replace("-", "_"))
+    scenario(page, network, args)
     unused = [block for block in page.blocks if not block.is_used and block.heading not in ELSEWHERE]
     assert not unused, f"no scenario runs {unused}"
 
