@@ -35,5 +35,15 @@ fn setting_row(block: &str) -> String {
     };
     let reload = if form.contains("SIGHUP") { "yes" } else { "no" };
     let meaning = cell(&meaning.trim_start_matches("# ").replace("\n#", ""));
-    format!("| `{name}` | {default} | {reload} | {meaning} |")
+    let range = range(form).map_or(String::new(), |range| format!(" From {range}."));
+    format!("| `{name}` | {default} | {reload} | {meaning}{range} |")
+}
+
+/// The range in a form such as "a duration in ms, s, m, h, d, 1ms to 10s; for example ...".
+fn range(form: &str) -> Option<String> {
+    let (kind, _) = form.split_once("; for example")?;
+    let (_, last) = kind.rsplit_once(", ")?;
+    let (least, most) = last.split_once(" to ")?;
+    let is_number = least.starts_with(|c: char| c.is_ascii_digit());
+    is_number.then(|| format!("`{least}` to `{most}`"))
 }
