@@ -24,6 +24,7 @@ mod target;
 mod topology;
 mod values;
 mod verify;
+mod write_gate;
 
 pub use export::{ExportArgs, export};
 #[cfg(any(debug_assertions, feature = "testing"))]

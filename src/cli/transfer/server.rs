@@ -1,6 +1,7 @@
 //! A connection to Redis or to a node.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cli::redis::ServerConnection;
@@ -11,6 +12,7 @@ use tokio::time::Instant;
 use super::fingerprint::Precision;
 use super::key_copy::{BATCH_KEYS, SizeLimits, encoded};
 use super::login::ServerLogin;
+use super::write_gate::WriteGate;
 use crate::cli::redis::FromReply;
 use quorate_core::model::Backoff;
 use quorate_core::resp::Reply;
@@ -33,6 +35,8 @@ pub(super) struct RespClient {
     /// Whether the server has each command that was asked for.
     known: BTreeMap<&'static [u8], bool>,
     database: u32,
+    /// Set if other threads may end the program while this connection writes.
+    pub(super) gate: Option<Arc<WriteGate>>,
 }
 
 impl RespClient {
@@ -48,6 +52,7 @@ impl RespClient {
             has_transactions: None,
             known: BTreeMap::new(),
             database: 0,
+            gate: None,
         };
         client.refresh_info()?;
         client.set_level()?;
@@ -91,7 +96,16 @@ impl RespClient {
         if !commands.is_empty() {
             self.reopen_if_closed()?;
         }
-        self.exchange(commands)
+        let Some(gate) = self.gate.clone() else {
+            return self.exchange(commands);
+        };
+        let may_arrive_late = |replies: &anyhow::Result<Vec<Reply>>| {
+            replies.as_ref().map_or(true, |replies| {
+                let mut refusals = replies.iter().filter_map(ServerRefusal::of);
+                refusals.any(|refusal| refusal.is_temporary())
+            })
+        };
+        gate.pass(|| self.exchange(commands), may_arrive_late)
     }
 
     fn exchange(&mut self, commands: &[impl AsRef<[u8]>]) -> anyhow::Result<Vec<Reply>> {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::Write;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use anyhow::{Context, ensure};
@@ -17,7 +18,7 @@ use super::repairs::{RepairState, Repairs};
 use super::source_reader::SourceReader;
 use super::standing::Position;
 use super::stream::StreamWrite;
-use super::{LATE_MAX, REPAIRS_BYTES_MAX, groups};
+use super::{REPAIRS_BYTES_MAX, groups};
 use crate::cli::transfer::files::SavedKeys;
 use crate::cli::transfer::key_copy::{BATCH_BYTES, BATCH_KEYS, DATABASES, Scanned, encoded};
 use crate::cli::transfer::progress::TransferProgress;
@@ -25,6 +26,7 @@ use crate::cli::transfer::scope::Key;
 use crate::cli::transfer::server::{RespClient, ServerRefusal, parsed};
 use crate::cli::transfer::target::ImportTarget;
 use crate::cli::transfer::values::ValueReader;
+use crate::cli::transfer::write_gate::LATE_MAX;
 use quorate_core::text::excerpt;
 use quorate_env::{Clock, SystemClock};
 
@@ -51,10 +53,12 @@ impl<'a> Copier<'a> {
     ) -> anyhow::Result<Self> {
         let mut progress = TransferProgress::new(out);
         progress.refused = Some(Vec::new());
+        let mut node = RespClient::connect(&job.node)?;
+        node.gate = Some(Arc::clone(&job.gate));
         Ok(Self {
             job,
             source: SourceReader::new(link),
-            target: ImportTarget::new(RespClient::connect(&job.node)?, progress),
+            target: ImportTarget::new(node, progress),
             repairs: Repairs::default(),
             ledger: Ledger::new(replaced)?,
             listed: BTreeSet::new(),

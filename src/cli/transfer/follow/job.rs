@@ -14,6 +14,7 @@ use super::link::Link;
 use super::standing::Position;
 use crate::cli::transfer::login::ServerLogin;
 use crate::cli::transfer::scope::{Key, Scope};
+use crate::cli::transfer::write_gate::WriteGate;
 use quorate_core::model::lock;
 
 /// One import.
@@ -24,6 +25,7 @@ pub(super) struct Job {
     pub(super) tracks: Vec<Track>,
     /// The keys that the cluster had before the import, and that the source lacks. Its commands must not build on them.
     pub(super) extra_keys: Mutex<KeySet>,
+    pub(super) gate: Arc<WriteGate>,
     /// Whether the user has asked the import to catch up and end.
     pub(super) is_ending: AtomicBool,
     /// How often the cluster may have lost keys.
@@ -89,9 +91,11 @@ impl Job {
         let job = Arc::clone(self);
         std::thread::spawn(move || {
             let done = catch_unwind(AssertUnwindSafe(|| work(&job)));
-            job.report(Event::Ended(
-                done.unwrap_or_else(|_panic| Err(anyhow!("a thread has crashed"))),
-            ));
+            let done = done.unwrap_or_else(|_panic| Err(anyhow!("a thread has crashed")));
+            if done.is_err() && !job.gate.close(LAST_OUTAGE_MAX) {
+                job.say(UNANSWERED);
+            }
+            job.report(Event::Ended(done));
         });
     }
 
@@ -153,6 +157,7 @@ impl Write for &Job {
     }
 }
 
+const UNANSWERED: &str = "warning: the node may still apply the last writes: restart it, or close their connection with CLIENT KILL, before you import again";
 /// For how long the source or the cluster may be out of reach.
 const OUTAGE_MAX: Duration = Duration::from_mins(5);
 /// For how long the source or the cluster may be out of reach while the user waits for the import to end.

@@ -67,6 +67,7 @@ pub(super) fn follow(
         node: node.login.clone(),
         tracks: links.into_iter().map(Track::new).collect(),
         extra_keys: Mutex::new(KeySet::new().map_err(link::no_room)?),
+        gate: Arc::default(),
         is_ending: AtomicBool::new(false),
         losses: AtomicU64::new(0),
         doubt: Mutex::default(),
@@ -156,7 +157,5 @@ const OUTRUN: &str =
 const EVENTS_MAX: usize = 256;
 const SHOWN_EVERY: Duration = Duration::from_secs(1);
 const LOGGED_EVERY: Duration = Duration::from_secs(2);
-/// Twice the default `request_timeout`: an update whose outcome was unknown has taken effect by then, or never will.
-const LATE_MAX: Duration = Duration::from_secs(2);
 /// The memory for the names of keys that are skipped or copied again, for each primary.
 const REPAIRS_BYTES_MAX: usize = 128 << 20;

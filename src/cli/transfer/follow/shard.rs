@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use tokio::time::Instant;
 
+use super::REPAIRS_BYTES_MAX;
 use super::batch::{CLOCKS_APART_MS, WriteBatch};
 use super::copier::Copier;
 use super::effect::{Effect, Replayable};
@@ -19,9 +20,9 @@ use super::link::{Session, no_room};
 use super::repairs::RepairState;
 use super::spool::Spool;
 use super::stream::{StreamCommands, StreamWrite};
-use super::{LATE_MAX, REPAIRS_BYTES_MAX};
 use crate::cli::transfer::scope::Key;
 use crate::cli::transfer::source::SLOTS_HAVE_MOVED;
+use crate::cli::transfer::write_gate::LATE_MAX;
 use quorate_core::model::lock;
 use quorate_env::{Clock, SystemClock};
 

@@ -6,7 +6,7 @@ use support::redis_server::Redis;
 use support::transfer::{run, succeeds};
 use support::{Cluster, FEW_PARTITIONS, PATIENCE, QUICK_RESTART, eventually, skipped};
 
-use super::{Follower, Monitored, NO_VALKEY, assert_equal, attempt, replicate, run_all};
+use super::{Follower, Monitored, NO_VALKEY, assert_equal, attempt, overfill, replicate, run_all};
 use crate::commands::following::WRITES;
 
 #[test]
@@ -154,7 +154,7 @@ impl Scene {
             Fault::MemberDies => self.restart(1),
             Fault::TwoMembersDie => self.restart(2),
             Fault::RingIsFlushed => run::<()>(&mut self.cluster.connect(2), "FLUSHALL"),
-            Fault::RingEvicts => self.overfill(),
+            Fault::RingEvicts => overfill(&mut self.cluster.connect(1)),
         }
     }
 
@@ -165,21 +165,6 @@ impl Scene {
         self.write();
         members.for_each(|member| self.cluster.restart(member));
         eventually("the ring is whole", PATIENCE, || self.cluster.settled());
-    }
-
-    fn overfill(&self) {
-        let node = &mut self.cluster.connect(1);
-        let evicted = |node: &mut Connection| -> u64 {
-            let info: redis::InfoDict = run(node, "QUORATE INFO");
-            info.get("ring_evicted_keys").unwrap()
-        };
-        let before = evicted(node);
-        let mut keys = 0;
-        while evicted(node) <= before {
-            keys += 1;
-            drop(attempt(node, &format!("SETRANGE filler{keys} 500000 x")));
-        }
-        (1..=keys).for_each(|key| drop(attempt(node, &format!("DEL filler{key}"))));
     }
 }
 

@@ -167,6 +167,21 @@ fn set_keys(server: &mut Connection, numbers: std::ops::Range<u32>, value: &str)
     pipeline.exec(server).unwrap();
 }
 
+/// Makes the ring evict keys, and then frees the room again.
+fn overfill(node: &mut Connection) {
+    let evicted = |node: &mut Connection| -> u64 {
+        let info: InfoDict = run(node, "QUORATE INFO");
+        info.get("ring_evicted_keys").unwrap()
+    };
+    let before = evicted(node);
+    let mut keys = 0;
+    while evicted(node) <= before {
+        keys += 1;
+        drop(attempt(node, &format!("SETRANGE filler{keys} 500000 x")));
+    }
+    (1..=keys).for_each(|key| drop(attempt(node, &format!("DEL filler{key}"))));
+}
+
 /// Compares two servers without the code of `verify`.
 fn assert_equal(source: &mut Connection, node: &mut Connection, context: &str) {
     let [expected, found] = [source, node].map(everything);

@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
+use std::time::Duration;
 
 use support::redis_server::Redis;
 use support::transfer::{NO_REDIS, run, succeeds};
@@ -10,7 +11,7 @@ use support::{
     signal, skipped,
 };
 
-use super::{Follower, SOURCE, assert_equal, run_all, set_keys};
+use super::{Follower, SOURCE, assert_equal, overfill, run_all, set_keys};
 
 #[test]
 #[ignore = "slow: real processes"]
@@ -63,6 +64,27 @@ fn evictions_end_it_at_once() {
     let cluster = Cluster::start(1, &["max_memory=64MiB", FEW_PARTITIONS, LOAD_TIMEOUT]);
     run::<()>(&mut connect(&redis.address), "DEBUG POPULATE 800 k 100000");
     Follower::start(&redis, &cluster, &[]).assert_fails("has evicted keys");
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn no_write_arrives_after_it_has_failed() {
+    let Some(redis) = Redis::start_with(SOURCE) else {
+        return skipped("the writes of a failed import", NO_REDIS);
+    };
+    let cluster = Cluster::start(3, &["max_memory=64MiB", FEW_PARTITIONS, LOAD_TIMEOUT]);
+    let [own, other] = &mut [0, 1].map(|node| cluster.connect(node));
+    let mut follower = Follower::following(&redis, &cluster, &[]);
+    run::<()>(own, "CLIENT PAUSE 60000 WRITE");
+    run::<()>(&mut connect(&redis.address), "INCR late");
+    overfill(other);
+    // It looks for evictions twice a second.
+    std::thread::sleep(Duration::from_millis(1500));
+    let has_ended = follower.process.try_wait().unwrap().is_some();
+    assert!(!has_ended, "its write still waits: {}", follower.text());
+    run::<()>(own, "CLIENT UNPAUSE");
+    follower.assert_fails("has evicted keys");
+    assert_eq!(run::<u64>(other, "GET late"), 1);
 }
 
 #[test]
