@@ -3,7 +3,7 @@
 Needs Linux, root, `ip`, valkey-server and redis-py. Quorate has three members. Valkey has three primaries and three
 replicas, each on its own host. On the host of each member or primary, redis-py clients with default retries and a timeout
 of 2 s each write one new key after the other. In between, they raise and read counters that all hosts share, so that
-Quorate's nodes hold leases. The three systems run at the same time, each on a network of its own, and a fault lasts equally
+Quorate's nodes hold leases. The systems mostly run at the same time, each on a network of its own, and a fault lasts equally
 long for all. Stalls and errors are counted for the two healthy hosts, and apart from those for the host of the fault.
 """
 
@@ -33,6 +33,8 @@ FAULTS = {"killed": 30, "paused": 30, "cut off": 30, "throttled": 8}
 # With Valkey's node timeout in seconds.
 SYSTEMS = {"Quorate": 0, "Valkey, tuned": 2, "Valkey, default": 15}
 CLIENTS_PER_HOST, SLOTS = 3, 16_384
+# Between the turns of a client. It keeps two cores less than half busy.
+PAUSE_S = 0.05
 ERRORS = (redis.RedisError, redis.exceptions.RedisClusterException)
 Connect = Callable[[], redis.Redis | redis.RedisCluster]
 
@@ -75,7 +77,7 @@ def work(host: Host, connect: Connect, number: int, histories: list[History], st
     tags = "bca"
     tag = tags[number % len(tags)]
     with host.entered(), contextlib.closing(connect()) as client:
-        for turn in itertools.takewhile(lambda _: not stop.wait(0.02), itertools.count(1)):
+        for turn in itertools.takewhile(lambda _: not stop.wait(PAUSE_S), itertools.count(1)):
             key, other = f"{{{tag}}}:{number}:{turn}", (number + turn * len(tags)) % len(histories)
             try:
                 known = histories[other].counter
@@ -159,7 +161,9 @@ def main() -> None:
         parser.error("only root can create network namespaces")
     results = []
     for fault, number in itertools.product(args.faults, range(args.runs)):
-        with ProcessPoolExecutor(len(SYSTEMS), multiprocessing.get_context("spawn")) as pool:
+        # The clients of a killed primary take a core for their retries, until its replica is promoted.
+        at_once = len(SYSTEMS) - (fault == "killed")
+        with ProcessPoolExecutor(at_once, multiprocessing.get_context("spawn")) as pool:
             for system, figures in zip(SYSTEMS, pool.map(partial(run, args, fault), SYSTEMS.values()), strict=True):
                 results.append({"fault": fault, "seconds": FAULTS[fault], "run": number, "system": system, **figures})
                 record(**results[-1])
