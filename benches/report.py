@@ -1,6 +1,6 @@
-"""Runs the benchmarks of docs/benchmarks.md on one release build, and writes that page's tables and the README's charts.
+"""Runs the benchmarks of the manual on one release build, and writes its tables and the README's charts.
 
-Needs root, and all that the scripts need. Run it in the repository, on a machine that does nothing else. It takes over
+Needs root, and all that the scripts need. Run it in the repository, on a machine that does nothing else. It takes about
 an hour. The figures behind the tables stay in target/benchmarks, in a directory for each commit.
 """
 
@@ -15,14 +15,15 @@ from pathlib import Path
 import results
 import tables
 
-PAGE = Path("docs/benchmarks.md")
+DOCS = Path("docs")
+MANUAL = DOCS / "benchmarks.md", DOCS / "reference/capacity.md"
 SOURCE = "src", "Cargo.toml", "Cargo.lock"
 OVERLOAD = "overload.py target/release/quorate --factors 10 --sizes 100 16000 1000000"
 PAGES = [*["pages.py --traces wordpress mediawiki superset --paces busy"] * 3, "pages.py --paces quiet"]
-# The page has a block for each: the scripts that measure it, and what makes its text.
+# The manual has a block for each: the scripts that measure it, and what makes its text.
 SECTIONS: dict[str, tuple[list[str], Callable[[list[results.Result]], str]]] = {
     "pages": ([*PAGES, "pages.py --traces wordpress --paces very-quiet"], tables.pages),
-    "failover": (["failover.py"], tables.failover),
+    "failover": (["failover.py --runs 3"], tables.failover),
     "sidecar": (["sidecar.py --trace {trace} --zones"], tables.sidecar),
     "zones": (["sidecar.py --trace {trace} --nodes --proxies --reads 95"], tables.zones),
     "overload": ([f"{OVERLOAD} --valkey valkey-server", f"{OVERLOAD} --proxies 2"], tables.overload),
@@ -74,8 +75,9 @@ def measure(command: str, trace: Path, file: Path) -> None:
 
 def write_block(name: str, text: str) -> None:
     start, end = f"<!-- {name} -->\n", "<!-- end -->\n"
-    before, rest = PAGE.read_text(encoding="utf-8").split(start)
-    PAGE.write_text(f"{before}{start}{text}\n{end}{rest.split(end, 1)[1]}", encoding="utf-8")
+    [page] = (page for page in MANUAL if start in page.read_text(encoding="utf-8"))
+    before, rest = page.read_text(encoding="utf-8").split(start)
+    page.write_text(f"{before}{start}{text}\n{end}{rest.split(end, 1)[1]}", encoding="utf-8")
 
 
 def main() -> None:
@@ -84,7 +86,7 @@ def main() -> None:
     parser.add_argument("--resume", action="store_true", help="keep what was measured on this commit")
     args = parser.parse_args()
     if output_of("git", "status", "--porcelain", *SOURCE):
-        raise SystemExit("commit the source first: the page names the commit of its figures")
+        raise SystemExit("commit the source first: the manual names the commit of its figures")
     commit = output_of("git", "log", "-1", "--format=%h", "--", *SOURCE)
     blocks = {"method": method(commit)}
     measured: dict[str, list[results.Result]] = {name: [] for name in SECTIONS}
@@ -98,11 +100,11 @@ def main() -> None:
                 measure(command, args.trace, file)
             measured[name] += results.read(file)
         blocks[name] = text_of(measured[name])
-    # Only now, so that the page never mixes two commits.
+    # Only now, so that the manual never mixes two commits.
     for name, text in blocks.items():
         write_block(name, text)
     for name, chart_of in CHARTS.items():
-        PAGE.with_name(f"{name}.svg").write_text(chart_of(measured[name]), encoding="utf-8")
+        (DOCS / f"{name}.svg").write_text(chart_of(measured[name]), encoding="utf-8")
 
 
 if __name__ == "__main__":

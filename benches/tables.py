@@ -1,4 +1,4 @@
-"""Turns the results of the benchmarks into the tables and the charts of docs/benchmarks.md."""
+"""Turns the results of the benchmarks into the tables and the charts of the manual."""
 
 from collections.abc import Callable, Iterable, Sequence
 from statistics import median

@@ -85,9 +85,17 @@ impl Reader<'_> {
                 let reply = Command::new(words[0]).args(&words[1..]).output().unwrap();
                 assert_eq!(String::from_utf8_lossy(&reply.stdout), output, "{line}");
             }
+            ["pkill", "-9", "-f", pattern] => self.kill(pattern),
             _ => panic!("this test cannot run {line:?}"),
         }
         self.commands += 1;
+    }
+
+    /// Kills only a process of this reader's directory.
+    fn kill(&self, pattern: &str) {
+        let mut pkill = Command::new("pkill");
+        pkill.args(["-9", "-f"]).arg(self.dir.join(pattern));
+        expect(&mut pkill, 0, "");
     }
 
     fn start(&mut self, args: &[&str], port_option: &str) {
