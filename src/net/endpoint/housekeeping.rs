@@ -27,7 +27,9 @@ impl Hub {
         let mut now = self.env.clock.monotonic();
         loop {
             self.has_busy.notified().await;
-            let is_rare = self.env.clock.monotonic() >= now + RARE_AFTER;
+            // Calls expire by this time, so that after a pause of this process their responses are read first.
+            let before = self.env.clock.monotonic();
+            let is_rare = before >= now + RARE_AFTER;
             self.frames.is_watched.store(is_rare, Ordering::Relaxed);
             // A timer that outlasts its calls would wake a quiet node once more for each. A busy one is awake anyway.
             let _elapsed = timeout(EXPIRE_INTERVAL, self.all_answered(is_rare)).await;
@@ -38,7 +40,7 @@ impl Hub {
                 link.is_busy.store(false, Ordering::SeqCst);
                 if !link.is_idle() {
                     link.probe();
-                    link.look_after_calls(now);
+                    link.look_after_calls(before);
                     self.on_call(&link);
                 }
             }
@@ -87,7 +89,7 @@ impl Hub {
     }
 }
 
-/// How late a call may fail.
+/// A call fails at most twice as long after its deadline.
 const EXPIRE_INTERVAL: Duration = Duration::from_millis(20);
 /// The pause between attempts to replace a connection.
 const OUTDATED_INTERVAL: Duration = Duration::from_secs(1);

@@ -149,18 +149,23 @@ impl Attempt {
         Judged::Next
     }
 
-    /// The error when no other home is tried. `late`: the replies that have come after their homes were given up.
-    pub(super) fn last_error(mut self, late: impl Iterator<Item = CallOutcome>) -> UpdateError {
+    /// The result when no other home is tried. `late`: the replies that have come after their homes were given up.
+    pub(super) fn last_result(mut self, late: Vec<CallOutcome>) -> Result<Results, UpdateError> {
         for outcome in late {
-            if let CallOutcome::HomeReply(Updated::NotApplied(_)) = outcome {
-                self.doubts = self.doubts.saturating_sub(1);
+            match outcome {
+                CallOutcome::HomeReply(Updated::Applied(replies)) if !replies.is_empty() => {
+                    return Ok(applied(replies));
+                }
+                CallOutcome::HomeReply(Updated::NotApplied(_)) => {
+                    self.doubts = self.doubts.saturating_sub(1);
+                }
+                _ => {}
             }
         }
-        if self.doubts > 0 {
-            UpdateError::Uncertain
-        } else {
-            UpdateError::NotApplied(self.not_applied)
-        }
+        Err(match self.doubts {
+            0 => UpdateError::NotApplied(self.not_applied),
+            _ => UpdateError::Uncertain,
+        })
     }
 
     /// For how long other homes are preferred after this outcome. `is_late`: it has taken long.

@@ -20,16 +20,6 @@ use quorate_protocol::{Updated, Updates};
 /// Requests that were given up, but may still get a reply. There is one for each try within the timeout.
 pub(crate) type Unanswered = Vec<BoxFuture<'static, Result<Replied, CallError>>>;
 
-/// The short replies to such requests that have come by now.
-pub(super) fn arrived(unanswered: Unanswered) -> impl Iterator<Item = CallOutcome> {
-    unanswered
-        .into_iter()
-        .filter_map(|reply| match reply.now_or_never()?.ok()? {
-            Replied::Read(outcome) => Some(outcome),
-            Replied::Long(_) => None,
-        })
-}
-
 impl Updater {
     /// Sends updates to a home, and waits for its reply until `end`.
     pub(super) async fn forward(
@@ -163,6 +153,26 @@ impl Updater {
             unanswered = rest;
         }
         None
+    }
+
+    /// The replies that have come to requests that were given up. `is_overdue`: their deadline has passed, so the transport
+    /// is about to end them. It first reads the replies that have come during a pause of this process.
+    pub(super) async fn arrived(
+        &self,
+        unanswered: Unanswered,
+        is_overdue: bool,
+    ) -> Vec<CallOutcome> {
+        let mut outcomes = Vec::new();
+        for reply in unanswered {
+            let replied = match is_overdue {
+                true => Some(reply.await),
+                false => reply.now_or_never(),
+            };
+            if let Some(replied) = replied {
+                outcomes.push(self.outcome_of(replied).await);
+            }
+        }
+        outcomes
     }
 
     async fn outcome_of(&self, replied: Result<Replied, CallError>) -> CallOutcome {

@@ -607,7 +607,8 @@ impl Updater {
                 Judged::Next => {}
             }
         }
-        Err(attempt.last_error(forward::arrived(unanswered)))
+        let is_overdue = node.env.clock.monotonic() >= attempt.started + attempt.time(node.timeout);
+        attempt.last_result(Box::pin(self.arrived(unanswered, is_overdue)).await)
     }
 
     /// The node that is to propose these updates after those that were `tried`.

@@ -1,6 +1,6 @@
 //! Blocking pops while nodes die or are replaced.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use quorate::env::{Clock, SystemClock};
@@ -8,6 +8,37 @@ use redis::{Commands, Direction};
 use support::{Cluster, LOAD_TIMEOUT, PATIENCE, call, eventually, expect, signal, suspend};
 
 use crate::deployed::{Deployed, OTHER_PROXY, PROXY};
+
+/// The proxies share the queue, so a home decides their updates. Its replies wait in the socket of the paused one.
+#[test]
+#[ignore = "slow: real processes"]
+fn a_pop_keeps_its_element_although_its_proxy_is_paused_beyond_the_timeout() {
+    let cluster = &*Deployed::own(&[]);
+    let is_over = &AtomicBool::new(false);
+    // Returns how many elements it has added, less those that it has taken.
+    let work = move |node: usize| {
+        let mut worker = cluster.connect(node);
+        let mut balance = 0;
+        while !is_over.load(Ordering::Relaxed) {
+            let pushed = worker.rpush::<_, _, usize>("todo", "job");
+            let popped = worker.blpop::<_, Option<[String; 2]>>("todo", 0.1);
+            balance += i64::from(pushed.is_ok()) - i64::from(matches!(popped, Ok(Some(_))));
+        }
+        balance
+    };
+    let balance: i64 = std::thread::scope(|scope| {
+        let workers = [PROXY, OTHER_PROXY].map(|node| scope.spawn(move || work(node)));
+        for _ in 0..4 {
+            std::thread::sleep(Duration::from_millis(500));
+            suspend(cluster.nodes[OTHER_PROXY].pid);
+            std::thread::sleep(Duration::from_millis(1200));
+            signal(cluster.nodes[OTHER_PROXY].pid, "-CONT");
+        }
+        is_over.store(true, Ordering::Relaxed);
+        workers.map(|worker| worker.join().unwrap()).iter().sum()
+    });
+    assert_eq!(cluster.connect(PROXY).llen("todo"), Ok(balance));
+}
 
 #[test]
 #[ignore = "slow: real processes"]
