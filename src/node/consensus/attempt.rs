@@ -150,22 +150,23 @@ impl Attempt {
     }
 
     /// The result when no other home is tried. `late`: the replies that have come after their homes were given up.
-    pub(super) fn last_result(mut self, late: Vec<CallOutcome>) -> Result<Results, UpdateError> {
+    pub(super) fn last_result(&self, late: Vec<CallOutcome>) -> Result<Results, UpdateError> {
+        let mut doubts = self.doubts;
+        let mut replies = Vec::new();
         for outcome in late {
             match outcome {
-                CallOutcome::HomeReply(Updated::Applied(replies)) if !replies.is_empty() => {
-                    return Ok(applied(replies));
-                }
-                CallOutcome::HomeReply(Updated::NotApplied(_)) => {
-                    self.doubts = self.doubts.saturating_sub(1);
-                }
+                CallOutcome::HomeReply(Updated::Applied(its)) => replies = its,
+                CallOutcome::HomeReply(Updated::NotApplied(_)) => doubts = doubts.saturating_sub(1),
                 _ => {}
             }
         }
-        Err(match self.doubts {
-            0 => UpdateError::NotApplied(self.not_applied),
-            _ => UpdateError::Uncertain,
-        })
+        match doubts {
+            0 => Err(UpdateError::NotApplied(self.not_applied)),
+            // Only the sole try counts. The first home does not record updates that change nothing, or that it leaves for
+            // later, so another try may still apply them.
+            1 if !replies.is_empty() => Ok(applied(replies)),
+            _ => Err(UpdateError::Uncertain),
+        }
     }
 
     /// For how long other homes are preferred after this outcome. `is_late`: it has taken long.
@@ -236,4 +237,58 @@ pub(super) fn read_updated(response: &mut Response<'_>) -> Result<Replied, Frame
             Err(call::NoReply::Unexpected) => CallOutcome::HomeReply(Updated::Unknown),
         },
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::model::NodeTag;
+    use quorate_env::{Clock, SystemClock};
+    use quorate_protocol::UpdateId;
+
+    /// The result after `silent` tries without a reply in time, of which the first ones have replied `late`.
+    fn result_after(silent: usize, late: Vec<Updated>) -> Result<Results, UpdateError> {
+        let mut attempt = Attempt {
+            started: SystemClock.monotonic(),
+            is_own_first: false,
+            is_near: false,
+            updates: Updates {
+                id: UpdateId {
+                    coordinator: NodeTag(1),
+                    sequence: 1,
+                },
+                begun: HlcTime(1),
+                is_open: false,
+                proposed: Vec::new(),
+                changes: vec![Change::of("LPOP queue")],
+            },
+            sent_bytes: 0,
+            value_bytes: 0,
+            is_renewed: false,
+            refused_for_good: 0,
+            doubts: 0,
+            not_applied: QuorumNotMet {
+                need: 2,
+                got: 0,
+                refusal: None,
+            },
+        };
+        for _ in 0..silent {
+            attempt.judge(CallOutcome::Silent, 0, || HlcTime(2));
+        }
+        attempt.last_result(late.into_iter().map(CallOutcome::HomeReply).collect())
+    }
+
+    #[test]
+    fn a_late_reply_counts_only_if_no_other_try_may_apply_the_updates() {
+        let empty = || Updated::Applied(vec![Reply::Nil]);
+        let refused = || Updated::refused(Refusal::Busy);
+        let known = Ok(vec![Ok(Reply::Nil)]);
+        assert_eq!(result_after(1, vec![empty()]), known);
+        assert_eq!(result_after(2, vec![empty(), refused()]), known);
+        assert_eq!(result_after(2, vec![empty()]), Err(UpdateError::Uncertain));
+        assert_eq!(result_after(1, Vec::new()), Err(UpdateError::Uncertain));
+        let result = result_after(1, vec![refused()]);
+        assert!(matches!(result, Err(UpdateError::NotApplied(_))));
+    }
 }

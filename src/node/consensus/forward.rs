@@ -155,13 +155,15 @@ impl Updater {
         None
     }
 
-    /// The replies that have come to requests that were given up. `is_overdue`: their deadline has passed, so the transport
-    /// is about to end them. It first reads the replies that have come during a pause of this process.
+    /// The replies that have come to requests that were given up. After their deadline this waits for the transport,
+    /// which is about to end them, but first reads the replies that have come during a pause of this process.
     pub(super) async fn arrived(
         &self,
         unanswered: Unanswered,
-        is_overdue: bool,
+        attempt: &Attempt,
     ) -> Vec<CallOutcome> {
+        let node = &self.0.node;
+        let is_overdue = node.env.clock.monotonic() >= attempt.started + attempt.time(node.timeout);
         let mut outcomes = Vec::new();
         for reply in unanswered {
             let replied = match is_overdue {

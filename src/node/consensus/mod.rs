@@ -607,8 +607,7 @@ impl Updater {
                 Judged::Next => {}
             }
         }
-        let is_overdue = node.env.clock.monotonic() >= attempt.started + attempt.time(node.timeout);
-        attempt.last_result(Box::pin(self.arrived(unanswered, is_overdue)).await)
+        attempt.last_result(Box::pin(self.arrived(unanswered, &attempt)).await)
     }
 
     /// The node that is to propose these updates after those that were `tried`.
