@@ -47,6 +47,28 @@ fn a_node_that_stops_while_it_syncs_seals_nothing() {
 }
 
 #[test]
+fn an_epoch_that_is_stored_during_the_stop_voids_no_seal() {
+    run_seed(0, async {
+        let mut cluster = filled(3).await;
+        let keepers = [0, 1, 2].map(|node| cluster.status(node).unwrap().membership.keeper());
+        let first = keepers[0].as_ref().unwrap();
+        let record = first.record().unwrap();
+        let next = record.with_disk(&cluster.nodes[0].id, first.disk_id());
+        // No task runs in between, so no node acts by the epoch.
+        for (node, keeper) in keepers.into_iter().enumerate() {
+            keeper.unwrap().receive(next.clone());
+            cluster.kill(node);
+        }
+        (0..3).for_each(|node| cluster.start_node(node, &Memory::Kept));
+        agree(&mut cluster).await;
+        for node in 0..3 {
+            assert_eq!(cluster.status(node).unwrap().restart.problem(), None);
+        }
+        check_keys(&cluster, 0).await;
+    });
+}
+
+#[test]
 fn a_seal_is_broken_before_the_node_runs() {
     run_seed(0, async {
         let mut cluster = filled(3).await;

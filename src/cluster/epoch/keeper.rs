@@ -5,6 +5,7 @@
 //! epoch names its new directory.
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use tokio::time::Instant;
 
@@ -41,6 +42,8 @@ pub struct RingKeeper {
     forgotten: Mutex<Option<u64>>,
     /// Why the last epoch that this node has received is not on its disk.
     unstored: Mutex<Option<String>>,
+    /// See [`Self::close`]. Used only while `vote` is locked.
+    is_closed: AtomicBool,
 }
 
 /// The names of the members, for the log.
@@ -150,6 +153,7 @@ impl RingKeeper {
             confirmations: Mutex::default(),
             forgotten: Mutex::default(),
             unstored: Mutex::default(),
+            is_closed: AtomicBool::new(false),
             vote: Mutex::new(vote),
             record: watch::Sender::new(record.map(Arc::new)),
             on_gain: OnceLock::new(),
@@ -276,6 +280,7 @@ impl RingKeeper {
         let vote = self.vote_lock();
         let known = self.record();
         let is_news = match known.as_deref() {
+            _ if self.is_closed.load(Ordering::Relaxed) => false,
             _ if *lock(&self.forgotten) == Some(record.ring) => false,
             None => true,
             Some(known)
@@ -314,6 +319,14 @@ impl RingKeeper {
                 warn!(%error, "cannot store the new epoch of the ring: this node stays in the old one");
             }
         }
+    }
+
+    /// Takes over no more epochs, and returns the one that the next start will find. It waits for one that is being stored:
+    /// such work outlives the task that has begun it.
+    pub(crate) fn close(&self) -> Option<Arc<RingRecord>> {
+        let _vote = self.vote_lock();
+        self.is_closed.store(true, Ordering::Relaxed);
+        self.record()
     }
 
     /// The error of the disk that keeps this node in an old epoch. Peers send the new one again and again.
@@ -546,6 +559,17 @@ mod tests {
         assert!(keeper.may_receive(&own, || false));
         keeper.receive(emptied.clone());
         assert!(keeper.may_receive(&emptied.advance(), || false));
+    }
+
+    #[test]
+    fn the_next_start_finds_the_epoch_with_which_the_keeper_was_closed() {
+        let disk = Arc::new(MemoryDisk::default());
+        let keeper = open(&disk);
+        let first = RingRecord::first(1, vec![member(keeper.disk_id())]);
+        keeper.receive(first.clone());
+        assert_eq!(keeper.close().unwrap().epoch, 1);
+        keeper.receive(first.with_disk(&"a".parse().unwrap(), 77));
+        assert_eq!(open(&disk).record().unwrap().epoch, 1);
     }
 
     #[test]

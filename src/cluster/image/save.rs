@@ -28,7 +28,7 @@ impl Saving {
     /// The node must have stopped: a seal promises that the image has all that it has acknowledged.
     #[must_use]
     pub(crate) fn new(restart: Arc<Restart>, store: Arc<Store>, directory: &dyn Directory) -> Self {
-        let view = Arc::clone(&directory.view().borrow());
+        let view = directory.last_view();
         let label = Label {
             owner: owner(restart.owner.node, &view, directory),
             epoch: view.version(),

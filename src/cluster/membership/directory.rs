@@ -119,6 +119,12 @@ pub trait Directory: DigestGossip {
     /// Stops gossiping. The node stays in the ring.
     fn stop(&self) {}
 
+    /// The view in which a node that has stopped will start again. An epoch may have reached the disk too late for
+    /// [`Self::view`]; no later one does. It blocks for the disk.
+    fn last_view(&self) -> Arc<View> {
+        Arc::clone(&self.view().borrow())
+    }
+
     /// How this node is attached to the members, if it is a proxy.
     fn attachment(&self) -> Option<&dyn ProxySide> {
         None

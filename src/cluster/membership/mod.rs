@@ -417,6 +417,18 @@ impl Directory for Membership {
         drop(self.0.gossip().chitchat.initiate_shutdown());
     }
 
+    fn last_view(&self) -> Arc<View> {
+        let record = self.0.keeper.close();
+        let view = Arc::clone(&self.0.view.borrow());
+        match record.filter(|record| view.epoch() != Some(record.epoch)) {
+            Some(record) => {
+                let members = self.0.roster().members_in(&record);
+                Arc::new(self.0.next_view(&view, Some(&record), members))
+            }
+            None => view,
+        }
+    }
+
     fn connected_nodes(&self) -> Vec<MemberEntry> {
         self.0.roster().connected()
     }
