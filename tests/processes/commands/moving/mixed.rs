@@ -132,7 +132,11 @@ impl Scene {
                 replicate(former, &self.source.primary().address);
             }
             Fault::SourceRestarts => {
-                run_all(source, "SAVE;INCR count1;CONFIG REWRITE");
+                // The server refuses this while it sends a snapshot to a replica or to the import.
+                eventually("the source has saved", PATIENCE, || {
+                    attempt(source, "SAVE").is_ok()
+                });
+                run_all(source, "INCR count1;CONFIG REWRITE");
                 drop(attempt(source, "DEBUG CRASH-AND-RECOVER"));
             }
             Fault::SourceEvicts => {
