@@ -57,6 +57,9 @@ fn values_reach_a_proxy_from_its_own_zone_for_as_long_as_a_home_is_there() {
     ];
     let mut cluster = Cluster::start_dev(3, &zones, &[LOAD_TIMEOUT, FEW_PARTITIONS]);
     cluster.join_with(1, &[("QUORATE_ROLE", "proxy"), ("QUORATE_ZONE", "c")]);
+    eventually("the proxy has started", PATIENCE, || {
+        cluster.metric(PROXY, "quorate_final_reads_total").is_some()
+    });
     let mut keys = 0..0;
     eventually("first reads stay in the zone", PATIENCE, || {
         keys = keys.end..keys.end + KEYS;
