@@ -8,6 +8,7 @@ use quorate::model::{
     Epoch, KeyLock, Kind, Level, LockedValue, NodeTag, Quorum, RecordRef, TransactionId,
 };
 use quorate::node::coordinator::{Action, Outcome, Request};
+use quorate::ring::Difference;
 use quorate::store::ScanSlice;
 use tokio::time::sleep;
 
@@ -64,6 +65,48 @@ fn an_epoch_that_is_stored_during_the_stop_voids_no_seal() {
         for node in 0..3 {
             assert_eq!(cluster.status(node).unwrap().restart.problem(), None);
         }
+        check_keys(&cluster, 0).await;
+    });
+}
+
+#[test]
+fn a_partition_that_is_gained_during_the_stop_is_not_sealed() {
+    run_seed(0, async {
+        let mut cluster = filled(4).await;
+        let before = cluster.status(0).unwrap().coordinator.view();
+        let keepers = [0, 1, 2, 3].map(|node| cluster.status(node).unwrap().membership.keeper());
+        let record = keepers[0].as_ref().unwrap().record().unwrap();
+        let leave = Difference {
+            leaving: vec![cluster.nodes[3].id.clone()],
+            ..Difference::default()
+        };
+        let next = record.begin(leave).unwrap();
+        for (node, keeper) in keepers.into_iter().enumerate() {
+            keeper.unwrap().receive(next.clone());
+            cluster.kill(node);
+        }
+        // Alone, it has nobody to copy from.
+        cluster.start_node(0, &Memory::Kept);
+        sleep(3 * SECOND).await;
+        let status = cluster.status(0).unwrap();
+        assert_eq!(status.restart.problem(), None);
+        let partitions = before.params().partitions.all();
+        let gained =
+            Vec::from_iter(partitions.filter(|of| !before.homes(*of).contains(&cluster.tag(0))));
+        assert!(!gained.is_empty());
+        for partition in gained {
+            assert!(
+                status
+                    .coordinator
+                    .view()
+                    .writers(partition)
+                    .contains(&cluster.tag(0))
+            );
+            assert!(!status.replica.is_complete(partition), "{partition}");
+        }
+        (1..4).for_each(|node| cluster.start_node(node, &Memory::Kept));
+        agree(&mut cluster).await;
+        assert_eq!(cluster.difference(), None);
         check_keys(&cluster, 0).await;
     });
 }
