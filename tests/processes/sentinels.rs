@@ -260,6 +260,55 @@ fn clients_leave(own: usize, order: &[u16]) {
     applications.are_back(&address, 5.0);
 }
 
+/// Another Sentinel may name a node that has already closed its connections.
+#[test]
+#[ignore = "slow: real processes"]
+fn a_client_that_comes_back_to_a_node_that_is_cut_off_is_sent_away_again() {
+    in_namespace(
+        "sentinels::a_client_that_comes_back_to_a_node_that_is_cut_off_is_sent_away_again",
+        || {
+            for mode in ["cluster_mode=emulated", "cluster_mode=off"] {
+                let hosts = Hosts::start(3, &[0, 1, 2], &[mode, "keyspace_levels=page:=one"]);
+                let own = &hosts.cluster.nodes[0].resp;
+                let () = hosts.cluster.connect(0).set("page:1", "html").unwrap();
+                let before = sending(own, "PING\r\n");
+                cut(&hosts.cluster, &[0], &[1, 2]);
+                assert_eq!(until_closed(before), "+PONG\r\n");
+
+                let mut stays = hosts.cluster.connect(0);
+                for (command, reply) in [
+                    ("INCR other", "-"),
+                    ("SUBSCRIBE news", "*3\r\n$9\r\nsubscribe"),
+                    ("PUBLISH news 1", ":0"),
+                ] {
+                    assert_eq!(stays.get("page:1"), Ok("html".to_owned()));
+                    assert!(redis::cmd("INFO").exec(&mut stays).is_ok());
+                    let replies = until_closed(sending(own, &format!("{command}\r\nPING end\r\n")));
+                    assert!(
+                        replies.starts_with(reply) && replies.ends_with("end\r\n"),
+                        "{mode}, {command}: {replies}"
+                    );
+                }
+                run("nft", &["flush table ip cuts"]);
+            }
+        },
+    );
+}
+
+fn sending(address: &str, commands: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(address).unwrap();
+    stream.write_all(commands.as_bytes()).unwrap();
+    stream
+}
+
+fn until_closed(mut stream: TcpStream) -> String {
+    let mut replies = String::new();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let read = stream.read_to_string(&mut replies);
+    assert!(read.is_ok(), "{read:?} after {replies:?}");
+    replies
+}
+
 #[test]
 #[ignore = "slow: real processes"]
 fn no_sentinel_names_a_killed_node_to_the_clients_on_its_host() {

@@ -414,6 +414,7 @@ impl<'a> Connection<'a> {
         let mut next = Next::Go;
         let mut has_logged_in_or_out = false;
         let mut has_taken_large = false;
+        let mut after_input = Next::Go;
         executor.prefetched.begin();
         while next == Next::Go && executor.output.closed().is_none() {
             executor.prefetch(&input[at..]);
@@ -439,7 +440,7 @@ impl<'a> Connection<'a> {
                     executor.output.spend(consumed / BYTES_PER_COMMAND);
                     if !args.is_empty() {
                         let mut command = Command::parse(args);
-                        executor.authorize(&mut command, args);
+                        after_input = after_input.max(executor.authorize(&mut command, args));
                         *is_setting_up = is_setup(command.as_ref().ok());
                         if let Ok(command) = &command
                             && shared.pause.is_set()
@@ -494,7 +495,7 @@ impl<'a> Connection<'a> {
             (true, 0, Some(since)) if !has_taken_large => Some(since),
             (true, ..) => Some(ended),
         };
-        next
+        next.max(after_input)
     }
 
     /// How to wait for the next input.

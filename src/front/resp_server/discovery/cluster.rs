@@ -8,7 +8,10 @@ use crate::resp_server::Shared;
 use crate::resp_server::executor::Executor;
 use crate::resp_server::state::levels::level_of;
 use quorate_cluster::status::ShutOut;
-use quorate_command::{ClusterQuery, Command, CommandError, DataCommand, Needs, Reply, keys_in};
+use quorate_command::{
+    ClusterQuery, Command, CommandError, DataCommand, Needs, Reply, RingCommand, SessionCommand,
+    keys_in,
+};
 use quorate_core::model::Level;
 use quorate_core::resp::Args;
 
@@ -49,22 +52,34 @@ impl Shared {
 }
 
 impl Executor<'_> {
-    /// Replaces a command on keys with a redirection, if this node cannot serve it and there is a node to go to.
+    /// Sends a client away if this node cannot serve its command and there is a node to go to. In cluster mode, a command on keys
+    /// is replaced with a redirection. Returns whether the connection must end after the replies to its present input.
     #[cold]
-    pub(crate) fn redirect(&self, command: &mut Result<Command<'_>, CommandError>, args: Args<'_>) {
-        if let Ok(parsed) = command
-            && self.session.is_logged_in()
-            && self.peer_ip.is_some()
-            && let Ok(keys) = keys_in(args)
-            && let Some(first) = keys.first()
-            && !self.serves_alone(parsed, &keys)
+    pub(crate) fn send_away(
+        &self,
+        command: &mut Result<Command<'_>, CommandError>,
+        args: Args<'_>,
+    ) -> bool {
+        let Ok(parsed) = command else { return false };
+        if !self.session.is_logged_in() || self.peer_ip.is_none() {
+            return false;
+        }
+        let keys = keys_in(args).unwrap_or_default();
+        let unserved = keys.first().filter(|_| !self.serves_alone(parsed, &keys));
+        let is_for_messages = matches!(
+            parsed,
+            Command::Ring(_, RingCommand::Publish { .. })
+                | Command::Session(_, SessionCommand::Subscribe(..))
+        );
+        if let Some(key) = unserved
             && let Some(Server { host, port, .. }) = self.shared.refuge()
         {
-            *command = Err(CommandError::Moved(
-                slot_of(first),
-                format!("{host}:{port}"),
-            ));
+            *command = Err(CommandError::Moved(slot_of(key), format!("{host}:{port}")));
         }
+        // Other Sentinels name this node until gossip has told them, and their clients ask again only if the connection ends.
+        (unserved.is_some() || is_for_messages)
+            && self.config.topology.sentinel.is_some()
+            && !self.shared.discovery.offer().others.is_empty()
     }
 
     /// Whether a command needs no quorum, and this node serves such commands.

@@ -9,7 +9,7 @@ use super::discovery::sentinel::as_sentinel;
 use super::executor::Executor;
 use super::state::acl_log::Offence;
 use super::state::login::{Attempt, Login};
-use super::state::session::LoginError;
+use super::state::session::{LoginError, Next};
 use super::{Password, Shared};
 use quorate_command::{
     CallName, Command, CommandError, CommandKind, DEFAULT_USER, Denial, Rights, Users,
@@ -19,12 +19,13 @@ use quorate_core::resp::{Args, KeptRequest};
 
 impl Executor<'_> {
     /// Replaces a command with an error if the user may not run it, and gives a script the user's rights.
+    /// Returns what the connection does after its present input: it closes if the client is sent away.
     #[inline]
     pub(super) fn authorize(
         &self,
         command: &mut Result<Command<'_>, CommandError>,
         args: Args<'_>,
-    ) {
+    ) -> Next {
         if let Some(rights) = self.session.limits()
             && !rights.allows_plain(command)
         {
@@ -32,9 +33,10 @@ impl Executor<'_> {
         }
         if self.reached.is_sentinel {
             as_sentinel(command);
-        } else if self.shared.discovery.sends_away() {
-            self.redirect(command, args);
+        } else if self.shared.discovery.sends_away() && self.send_away(command, args) {
+            return Next::Close;
         }
+        Next::Go
     }
 
     #[inline(never)]
