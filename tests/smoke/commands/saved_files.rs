@@ -66,6 +66,7 @@ fn exports_go_through_pipes_and_are_compressed() {
         (b"[{\"key\": \"value\"}]", "it is JSON"),
         (b"REDIS0099\xf0", "from a newer server"),
         (b"VALKEY080\xf3", "migration of slots"),
+        (b"VALKEY080\xf3", "truncated or damaged"),
     ] {
         for bytes in [content.to_vec(), gzipped(content)] {
             fs::write(&file, bytes).unwrap();

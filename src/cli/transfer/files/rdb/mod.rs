@@ -77,9 +77,11 @@ fn read_one(
                 input.skip_string()?;
                 visit(Scanned::Unread(FUNCTIONS.to_owned()))?;
             }
+            // The checksum comes last, so damage that yields this code cannot be ruled out yet.
             op_code::KEY_META if input.dialect() == Dialect::Valkey => {
                 bail!(
-                    "it was saved during a migration of slots, and has only some of their keys: save it again afterwards"
+                    "it is truncated or damaged, or it was saved during a migration of slots and has only some of their keys: \
+                     save it again while no slots move"
                 )
             }
             op_code::KEY_META => input.skip_metadata()?,
