@@ -325,6 +325,12 @@ fn a_stop_waits_for_a_member_that_has_stopped_before() {
     Family::Stops.check(seed_of(1, 3, 1));
 }
 
+/// A removed member has just come back, and the only other one restarts. Gossip has not noticed either.
+#[test]
+fn a_stop_waits_for_a_removed_member_that_is_back() {
+    Family::Stops.check(seed_of(3, 23, 1));
+}
+
 #[test]
 #[ignore = "slow: many seeds"]
 fn restarts_that_do_not_wait_for_each_other_lose_nothing() {

@@ -90,11 +90,7 @@ impl NodeStatus {
             return (StopRisk::None, 0);
         }
         // A member that was removed while it was down may be back, and shows that the cluster goes on.
-        let nodes = self
-            .membership
-            .candidates()
-            .into_iter()
-            .filter(|node| node.is_reachable);
+        let nodes = self.membership.candidates().into_iter();
         let staying = nodes.filter(|node| {
             node.entry.role == Role::Member
                 && (node.entry.state != MemberState::Left || node.entry.is_lost())
@@ -104,7 +100,7 @@ impl NodeStatus {
                 .map(|node| node.entry.id.tag())
                 .filter(|tag| *tag != own),
         );
-        // Also those that seem to be down: gossip is slower than a restart.
+        // Also those that seem to be down: gossip is slower than a restart. Without a connection, a call fails at once.
         let present = self.ask_intents(&Vec::from_iter(others)).await;
         let copies = OtherCopies {
             own,
