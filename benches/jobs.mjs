@@ -1,4 +1,4 @@
-// For `queues.py`: LIBRARY COUNT HOST:PORT... Adds jobs to a queue of Bull or BullMQ through the first address, one after the
+// For `job_loads.py`: LIBRARY COUNT HOST:PORT... Adds jobs to a queue of Bull or BullMQ through the first address, one after the
 // other, while a worker at each address takes them; a single address has two. Prints the milliseconds until all are finished.
 
 import assert from "node:assert/strict";

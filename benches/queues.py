@@ -5,112 +5,22 @@ is the median of the ratios of the turns.
 """
 
 import argparse
-import contextlib
-import select
 import shutil
-import socket
-import subprocess
-import time
-import uuid
 from collections import defaultdict
-from collections.abc import Callable, Generator
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import cycle, islice
 from statistics import median
 
+from job_loads import QUEUES
 from nodes import Cluster, cluster
 from paired import in_turns, report
-from resp import encode
 from results import record
-from scripts import HERE, Systems, connect
+from scripts import HERE, Systems
 from speed import Server
 
-MEMBERS, WORKERS = 5, 12
-REPLY_WAIT_MAX_S = 60
+MEMBERS = 5
 PROCESSOR = "ms of processor time"
 COUNTED = {"packets": "peer_packets_sent_total", "updates": "updates_applied_total"}
-
-# As in Bull, the hash and the lock of a job are not among the declared keys. ARGV[1] is the prefix of their names.
-QUEUE_KEYS = b"id", b"wait", b"active", b"completed", b"paused"
-ADD = """
-local id = redis.call('incr', KEYS[1])
-redis.call('hset', ARGV[1] .. id, 'data', ARGV[2])
-redis.call('lpush', KEYS[2], id)
-return id
-"""
-TAKE = """
-if redis.call('exists', KEYS[5]) == 1 then return false end
-local id = redis.call('rpoplpush', KEYS[2], KEYS[3])
-if not id then return false end
-redis.call('set', ARGV[1] .. id .. ':lock', ARGV[2], 'PX', 30000)
-return {id, redis.call('hget', ARGV[1] .. id, 'data')}
-"""
-FINISH = """
-local job = ARGV[1] .. ARGV[3]
-if redis.call('get', job .. ':lock') ~= ARGV[2] then return 0 end
-redis.call('del', job .. ':lock')
-redis.call('lrem', KEYS[3], -1, ARGV[3])
-redis.call('hset', job, 'result', 'done')
-return redis.call('zadd', KEYS[4], ARGV[3], ARGV[3])
-"""
-
-
-def worker(shas: list[bytes], prefix: bytes, deadline: float) -> Generator[bytes, bytes, None]:
-    """Adds a job, takes one and finishes it, again and again. Yields each request, and receives its reply."""
-    keys, token = [b"%d" % len(QUEUE_KEYS), *(prefix + name for name in QUEUE_KEYS)], uuid.uuid4().hex.encode()
-    add = encode([b"EVALSHA", shas[0], *keys, prefix, b"x" * 100])
-    take = encode([b"EVALSHA", shas[1], *keys, prefix, token])
-    finish = encode([b"EVALSHA", shas[2], *keys, prefix, token, b"ID"]).removesuffix(b"$2\r\nID\r\n")
-    while time.monotonic() < deadline:
-        if not (reply := (yield add)).startswith(b":") or not (reply := (yield take)).startswith(b"*2"):
-            raise SystemExit(f"a job is lost: {reply!r}")
-        _, length, job, _ = reply.split(b"\r\n", 3)
-        if (reply := (yield b"%b%b\r\n%b\r\n" % (finish, length, job))) != b":1\r\n":
-            raise SystemExit(f"a lock is lost: {reply!r}")
-
-
-def three_scripts(args: argparse.Namespace, server: Server) -> tuple[int, float]:
-    """The jobs and the seconds. The workers share one loop over bare sockets, because a library could not keep Valkey busy."""
-    prefix, clients = f"queue:{uuid.uuid4().hex[:8]}:".encode(), connect(server, len(server.addresses))
-    [shas] = {tuple(str(client.script_load(script)).encode() for script in (ADD, TAKE, FINISH)) for client in clients}
-    with contextlib.ExitStack() as stack:
-        poll, workers, start = stack.enter_context(select.epoll()), {}, time.monotonic()
-        for address in islice(cycle(server.addresses), WORKERS):
-            host, port = address.split(":")
-            connection = stack.enter_context(socket.create_connection((host, int(port))))
-            steps = worker(list(shas), prefix, start + args.seconds)
-            workers[connection.fileno()] = connection, steps
-            poll.register(connection, select.EPOLLIN)
-            connection.sendall(next(steps))
-        replies = 0
-        while workers:
-            if not (ready := poll.poll(REPLY_WAIT_MAX_S)):
-                raise SystemExit(f"{server.name} does not reply")
-            for number, _ in ready:
-                connection, steps = workers[number]
-                replies += 1
-                try:
-                    # On loopback, so short a reply arrives in one piece.
-                    connection.sendall(steps.send(connection.recv(4096)))
-                except StopIteration:
-                    del workers[number]
-        seconds, count = time.monotonic() - start, replies // 3
-    if clients[0].zcard(prefix + b"completed") != count:
-        raise SystemExit(f"{server.name}: not all {count} jobs are recorded as finished")
-    return count, seconds
-
-
-def library(name: str, args: argparse.Namespace, server: Server) -> tuple[int, float]:
-    command = ["node", str(HERE / "jobs.mjs"), name, str(args.jobs), *server.addresses]
-    return args.jobs, float(subprocess.check_output(command, timeout=600)) / 1000
-
-
-QUEUES: dict[str, Callable[[argparse.Namespace, Server], tuple[int, float]]] = {
-    "three scripts": three_scripts,
-    "Bull": partial(library, "Bull"),
-    "BullMQ": partial(library, "BullMQ"),
-}
 
 
 @dataclass
@@ -168,7 +78,7 @@ def main() -> None:
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a setting for all nodes")
     parser.add_argument("--turns", type=int, default=3)
     parser.add_argument("--jobs", type=int, default=500, help="of a turn of Bull or BullMQ")
-    parser.add_argument("--seconds", type=float, default=2, help="of a turn of the three scripts")
+    parser.add_argument("--seconds", type=float, default=2, help="of a turn of the other queues")
     parser.add_argument("--port", type=int, default=18379, help="the first RESP port")
     parser.set_defaults(cgroup=None)
     args = parser.parse_args()

@@ -7,6 +7,7 @@ an hour. The figures behind the tables stay in target/benchmarks, in a directory
 import argparse
 import os
 import re
+import shlex
 import subprocess
 import sys
 from collections.abc import Callable
@@ -20,6 +21,8 @@ MANUAL = DOCS / "benchmarks.md", DOCS / "reference/capacity.md"
 SOURCE = "src", "Cargo.toml", "Cargo.lock"
 OVERLOAD = "overload.py target/release/quorate --factors 10 --sizes 100 16000 1000000"
 PAGES = [*["pages.py --traces wordpress mediawiki superset --paces busy"] * 3, "pages.py --paces quiet"]
+# The libraries themselves cannot keep Valkey busy.
+QUEUES = "three scripts", "Bull's scripts", "BullMQ's scripts"
 # The manual has a block for each: the scripts that measure it, and what makes its text.
 SECTIONS: dict[str, tuple[list[str], Callable[[list[results.Result]], str]]] = {
     "pages": ([*PAGES, "pages.py --traces wordpress --paces very-quiet"], tables.pages),
@@ -27,7 +30,7 @@ SECTIONS: dict[str, tuple[list[str], Callable[[list[results.Result]], str]]] = {
     "sidecar": (["sidecar.py --trace {trace} --zones"], tables.sidecar),
     "zones": (["sidecar.py --trace {trace} --nodes --proxies --reads 95"], tables.zones),
     "overload": ([f"{OVERLOAD} --valkey valkey-server", f"{OVERLOAD} --proxies 2"], tables.overload),
-    "queue": (["queues.py --turns 5 --proxies 2 6"], tables.queue),
+    "queue": ([f"queues.py --turns 5 --proxies 2 6 --queues {shlex.join(QUEUES)}"], tables.queue),
     "throughput": (["speed.py one-node three-nodes --pipeline 1 --pipeline 16"], tables.throughput),
     "lease-cost": (["speed.py lease-cost"], tables.lease_cost),
     "restart": (["restart.py"], tables.restart),
@@ -63,7 +66,7 @@ def measure(command: str, trace: Path, file: Path) -> None:
     """The file appears only if the command has succeeded, on a machine with time to spare."""
     partial = file.with_suffix(".partial")
     partial.unlink(missing_ok=True)
-    script, *arguments = (word.format(trace=trace) for word in command.split())
+    script, *arguments = (word.format(trace=trace) for word in shlex.split(command))
     print(f"== {script}", *arguments, flush=True)
     variables = {**os.environ, results.VARIABLE: str(partial.absolute())}
     subprocess.run([sys.executable, f"benches/{script}", *arguments], check=True, env=variables)
