@@ -13,9 +13,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+import long_writes
 import redis
 from chart import Row, bar_chart
 from launcher import launched
+from long_writes import Traffic
 from nodes import Load, cluster
 from results import record
 from speed import Server
@@ -24,12 +26,22 @@ from speed import Server
 CLIENTS = {100: 3_000, 16_000: 3_000, 100_000: 600, 1_000_000: 100}
 PEAK_CLIENTS = (8, 30, 100, 400)
 DATA_BYTES = 50_000_000
+# With such values, `quorate bench` cannot write as fast as Valkey reads.
+LONG_VALUE_BYTES = 1_000_000
 
 
 @dataclass(frozen=True)
 class Bystander:
     p99_ms: float
     failed: int
+
+
+@dataclass(frozen=True)
+class Served:
+    goodput: float
+    seconds: float
+    p99_ms: float
+    errors: dict[str, int]
 
 
 @dataclass(frozen=True)
@@ -40,6 +52,10 @@ class Point:
     p99_ms: float
     errors: dict[str, int]
     bystander: Bystander
+
+
+def p99_ms(latencies_s: list[float]) -> float:
+    return 1000 * sorted(latencies_s)[len(latencies_s) * 99 // 100]
 
 
 @contextlib.contextmanager
@@ -66,31 +82,44 @@ def bystander(address: str, report: list[Bystander]) -> Iterator[None]:
     finally:
         is_over.set()
         thread.join()
-    report.append(Bystander(1000 * sorted(times)[len(times) * 99 // 100], len(failures)))
+    report.append(Bystander(p99_ms(times), len(failures)))
 
 
-def measure(args: argparse.Namespace, server: Server, options: str) -> Point:
+def bench(args: argparse.Namespace, server: Server, command: str, traffic: Traffic) -> Served:
+    options = f"--value-size {traffic.value_bytes} --keys {traffic.keys} --ratio {'1:0' if command == 'GET' else '0:1'}"
+    options += f" --connections {traffic.clients} --duration {traffic.seconds}s --no-populate --warmup 0s"
+    options += f" --rate {traffic.rate}" if traffic.rate else ""
+    result = Load(args.program, server.addresses, options).result()
+    return Served(result["goodput"], result["elapsed_s"], result["p99_ms"], result["errors"])
+
+
+def write_long_values(server: Server, traffic: Traffic) -> Served:
+    outcome = long_writes.send(traffic, server.addresses)
+    return Served(len(outcome.latencies_s) / outcome.seconds, outcome.seconds, p99_ms(outcome.latencies_s), dict(outcome.errors))
+
+
+def measure(args: argparse.Namespace, server: Server, command: str, traffic: Traffic) -> Point:
     report: list[Bystander] = []
+    are_long_writes = command == "SET" and traffic.value_bytes >= LONG_VALUE_BYTES
     with bystander(server.addresses[0], report):
         before = server.processor_seconds()
-        result = Load(args.program, server.addresses, f"{options} --no-populate --warmup 0s").result()
-        cores = (server.processor_seconds() - before) / result["elapsed_s"]
-    return Point(result["goodput"], cores, result["p99_ms"], result["errors"], report[0])
+        served = write_long_values(server, traffic) if are_long_writes else bench(args, server, command, traffic)
+        cores = (server.processor_seconds() - before) / served.seconds
+    return Point(served.goodput, cores, served.p99_ms, served.errors, report[0])
 
 
 def series(args: argparse.Namespace, server: Server, size: int, command: str) -> list[Point]:
     """The peak, and then each multiple of it."""
-    values = f"--value-size {size} --keys {min(100_000, DATA_BYTES // size)}"
-    options = f"{values} --ratio {'1:0' if command == 'GET' else '0:1'}"
-    Load(args.program, server.addresses, f"{values} --populate --connections 8 --requests 1000 --ratio 1:0").result()
+    keys = min(100_000, DATA_BYTES // size)
+    Load(args.program, server.addresses, f"--value-size {size} --keys {keys} --populate --connections 8 --requests 1000 --ratio 1:0").result()
 
     def at_full_speed(clients: int) -> Point:
-        return measure(args, server, f"{options} --connections {clients} --duration 2s")
+        return measure(args, server, command, Traffic(size, keys, clients, seconds=2, rate=None))
 
     tries = {clients: at_full_speed(clients) for clients in PEAK_CLIENTS if clients <= CLIENTS[size]}
     best = max(tries, key=lambda clients: tries[clients].goodput)
-    crowd = f"{options} --connections {CLIENTS[size]} --duration {args.seconds}s"
-    points = [measure(args, server, f"{crowd} --rate {round(factor * tries[best].goodput)}") for factor in args.factors]
+    crowds = (Traffic(size, keys, CLIENTS[size], args.seconds, rate=round(factor * tries[best].goodput)) for factor in args.factors)
+    points = [measure(args, server, command, crowd) for crowd in crowds]
     peak = max(tries[best], at_full_speed(best), *points, key=lambda point: point.goodput)
     print(f"{server.name} {command} {size} B: peak {peak.goodput:,.0f}/s on {peak.cores:.2f} cores", flush=True)
     request = f"`{command}`, {size // 1000:,} kB" if size >= 1000 else f"`{command}`, {size} B"
