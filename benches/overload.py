@@ -25,6 +25,8 @@ from speed import Server
 # The size of the values, and how many clients overload a server with them.
 CLIENTS = {100: 3_000, 16_000: 3_000, 100_000: 600, 1_000_000: 100}
 PEAK_CLIENTS = (8, 30, 100, 400)
+# On a shared machine, the core of the clients may be slow for the whole of one turn.
+PEAK_TURNS = 3
 DATA_BYTES = 50_000_000
 # With such values, `quorate bench` cannot write as fast as Valkey reads.
 LONG_VALUE_BYTES = 1_000_000
@@ -116,11 +118,11 @@ def series(args: argparse.Namespace, server: Server, size: int, command: str) ->
     def at_full_speed(clients: int) -> Point:
         return measure(args, server, command, Traffic(size, keys, clients, seconds=2, rate=None))
 
-    tries = {clients: at_full_speed(clients) for clients in PEAK_CLIENTS if clients <= CLIENTS[size]}
-    best = max(tries, key=lambda clients: tries[clients].goodput)
-    crowds = (Traffic(size, keys, CLIENTS[size], args.seconds, rate=round(factor * tries[best].goodput)) for factor in args.factors)
+    tries = [(clients, at_full_speed(clients)) for clients in PEAK_CLIENTS * PEAK_TURNS if clients <= CLIENTS[size]]
+    best, fastest = max(tries, key=lambda tried: tried[1].goodput)
+    crowds = (Traffic(size, keys, CLIENTS[size], args.seconds, rate=round(factor * fastest.goodput)) for factor in args.factors)
     points = [measure(args, server, command, crowd) for crowd in crowds]
-    peak = max(tries[best], at_full_speed(best), *points, key=lambda point: point.goodput)
+    peak = max(fastest, at_full_speed(best), *points, key=lambda point: point.goodput)
     print(f"{server.name} {command} {size} B: peak {peak.goodput:,.0f}/s on {peak.cores:.2f} cores", flush=True)
     request = f"`{command}`, {size // 1000:,} kB" if size >= 1000 else f"`{command}`, {size} B"
     for factor, point in zip(args.factors, points, strict=True):
