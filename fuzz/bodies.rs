@@ -226,7 +226,7 @@ pub fn command(input: &[u8]) {
             let reply = change.make(&mut state, context(&limit));
             // A value, or an error that quotes the request. Each field of a hash has some overhead.
             assert!(reply.bytes() <= 64 * (VALUE_BYTES_MAX + rest.len()));
-            let held = state.held().map_or(0, |held| held.value.len());
+            let held = state.held().map_or_default(|held| held.value.len());
             assert!(held <= VALUE_BYTES_MAX, "a value of {held} bytes");
         }
         rest = &rest[consumed..];
@@ -472,7 +472,7 @@ pub fn script(input: &[u8]) {
         "a reply of {} bytes",
         reply.bytes()
     );
-    let held = state.held().map_or(0, |held| held.value.len());
+    let held = state.held().map_or_default(|held| held.value.len());
     assert!(held <= VALUE_BYTES_MAX, "a value of {held} bytes");
 }
 

@@ -21,7 +21,7 @@ jobs:
     # As root on Debian, .ci/run installs what the tests need. The init process reaps the nodes that tests kill.
     # The tests of cut links and full disks need network namespaces and mounts.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged
     env:
       CI_CACHE_DIR: /var/cache/quorate-ci
@@ -32,7 +32,7 @@ jobs:
           fetch-depth: 0
       - uses: actions/setup-node@v4
         with:
-          node-version: 20
+          node-version: 26
       # For Valkey, and for other versions of Redis.
       - uses: mamba-org/setup-micromamba@v2
         with:
@@ -55,4 +55,4 @@ jobs:
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4
-      - run: rustup toolchain install 1.95 --profile minimal && cargo +1.95 check --locked --bin quorate
+      - run: rustup toolchain install 1.100 --profile minimal && cargo +1.100 check --locked --bin quorate

@@ -41,7 +41,7 @@ jobs:
     timeout-minutes: 90
     # The program needs this system's C library, or a later one.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged
     steps:
       - uses: actions/checkout@v4
@@ -59,7 +59,7 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
-      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - run: rustup toolchain install 1.100 --profile minimal && rustup default 1.100
       # This runner has bash 3.2, and BSD's tar and sed.
       - run: deploy/archive
       - run: tar -xzf target/archive/*.tar.gz --strip-components=1 -C "$RUNNER_TEMP"

@@ -103,7 +103,7 @@ pub(super) fn own_credentials(
 }
 
 pub(super) fn membership_config(settings: &Settings) -> Result<membership::Config, RingError> {
-    let shown = |addr: Option<SocketAddr>| addr.map_or_else(String::new, |a| a.to_string());
+    let shown = |addr: Option<SocketAddr>| addr.map_or_default(|a| a.to_string());
     Ok(membership::Config {
         params: RingParams {
             cluster: settings.cluster.clone(),
@@ -350,7 +350,7 @@ fn read_password(path: &Path) -> anyhow::Result<Password> {
 fn resp_tls(cert: &Path, key: &Path) -> anyhow::Result<Arc<ServerConfig>> {
     let chain = load_chain(cert).context("resp_tls_cert")?;
     let key = load_key(key).context("resp_tls_key")?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = quorate_net::crypto_provider();
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()

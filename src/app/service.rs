@@ -656,7 +656,7 @@ impl NodeFacts for Facts {
             (MemoryUse::Messages, self.channels.bytes()),
             (
                 MemoryUse::Peers,
-                self.endpoint.as_ref().map_or(0, Endpoint::frame_bytes),
+                self.endpoint.as_ref().map_or_default(Endpoint::frame_bytes),
             ),
         ]);
         uses

@@ -203,7 +203,7 @@ fn bytes(bytes: usize) -> u64 {
 fn password_bytes(settings: &Settings) -> u64 {
     let file = settings.resp_password_file.as_deref();
     let password = file.and_then(|file| Password::read(file).ok());
-    password.map_or(0, |password| password.checks_bytes_max())
+    password.map_or_default(|password| password.checks_bytes_max())
 }
 
 impl fmt::Display for Bounds {

@@ -542,7 +542,7 @@ fn start(planned: Planned, set: Option<String>) -> anyhow::Result<Running> {
 
 fn cluster_node(Running { planned, child }: &Running) -> ClusterNode {
     let settings = &planned.settings;
-    let shown = |addr: Option<SocketAddr>| addr.map_or_else(String::new, |a| a.to_string());
+    let shown = |addr: Option<SocketAddr>| addr.map_or_default(|a| a.to_string());
     ClusterNode {
         id: planned.id.to_string(),
         pid: child.id().unwrap_or(0),

@@ -107,10 +107,7 @@ fn without_node_from(config: &Path) -> Vec<Finding> {
         (CHECK, check_other_files(&settings), advice),
         (CHECK, check_discovery_file(&settings), advice),
     ] {
-        let found = result
-            .err()
-            .map(|error| error.to_string())
-            .unwrap_or_default();
+        let found = result.err().map_or_default(|error| error.to_string());
         findings.extend(
             found
                 .lines()

@@ -122,9 +122,9 @@ fn shown(kind: Kind, parts: &[ByteBuf]) -> anyhow::Result<Value> {
     let parts = parts.context("the value contains bytes that are not UTF-8: use --json")?;
     Ok(match kind {
         Kind::Hash | Kind::TimedHash | Kind::SortedSet => {
-            let pairs = parts.chunks_exact(2);
+            let pairs = parts.as_chunks().0.iter();
             pairs
-                .map(|pair| (pair[0].to_owned(), Value::from(pair[1])))
+                .map(|&[name, value]| (name.to_owned(), Value::from(value)))
                 .collect()
         }
         Kind::Siblings | Kind::Counter | Kind::MergeableSet => bail!(OTHER_KEYSPACES),

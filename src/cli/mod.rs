@@ -150,7 +150,6 @@ fn without_password(mut error: clap::Error) -> clap::Error {
 const LIKENESS_MIN: f64 = 0.6;
 
 /// Runs the program with the arguments of the process.
-#[must_use]
 pub fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,

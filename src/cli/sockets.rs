@@ -124,7 +124,7 @@ fn real_sockets(dir: &Path) -> Vec<PathBuf> {
 pub(super) fn socket_of_config(config: &Path) -> Result<PathBuf, NoReply> {
     let mut sockets = Vec::from_iter(admin_socket_in(config));
     if let Some(alone) = single_node_settings(config) {
-        let port = alone.resp_listen.local().map_or(0, |at| at.port());
+        let port = alone.resp_listen.local().map_or_default(|at| at.port());
         // Unless the file names a socket, it is in a temporary directory.
         let named =
             Some(alone.admin_socket(Some(Path::new("")))).filter(|at| at != Path::new(SOCKET_FILE));

@@ -143,7 +143,7 @@ impl Table {
         let mut columns: Vec<_> = (0..count).map(|number| self.column(number)).collect();
         let Some(width) = width else { return columns };
         // The text gets the space that the other columns leave, but at least its minimum.
-        let wanted = self.text.map_or(0, |text| columns[text].width);
+        let wanted = self.text.map_or_default(|text| columns[text].width);
         if let Some(text) = self.text {
             columns[text].width = wanted.min(TEXT_CHARS_MIN);
         }
@@ -175,7 +175,7 @@ impl Table {
 
 impl Column {
     fn cell(self, row: &[String]) -> String {
-        let text = row.get(self.number).map_or("", String::as_str);
+        let text = row.get(self.number).map_or_default(String::as_str);
         let width = self.width;
         if text.chars().count() > width {
             let start: String = text.chars().take(width.saturating_sub(1)).collect();

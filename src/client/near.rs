@@ -226,15 +226,18 @@ impl State {
     }
 
     fn remove(&mut self, key_hash: u64) {
-        self.bytes -= self.slots.remove(&key_hash).map_or(0, |slot| slot.bytes());
+        self.bytes -= self
+            .slots
+            .remove(&key_hash)
+            .map_or_default(|slot| slot.bytes());
     }
 }
 
 impl Slot {
     fn bytes(&self) -> usize {
         let bytes =
-            |cached: &Cached| cached.key.len() + cached.value.as_ref().map_or(0, Bytes::len);
-        SLOT_BYTES + self.cached.as_ref().map_or(0, bytes)
+            |cached: &Cached| cached.key.len() + cached.value.as_ref().map_or_default(Bytes::len);
+        SLOT_BYTES + self.cached.as_ref().map_or_default(bytes)
     }
 }
 

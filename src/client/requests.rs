@@ -224,7 +224,7 @@ impl Shared {
     fn take_retry(&self) -> bool {
         let spend = |budget: u32| budget.checked_sub(RETRY_COST);
         self.retry_budget
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, spend)
             .is_ok()
     }
 }

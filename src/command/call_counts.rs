@@ -45,7 +45,7 @@ impl CallTally {
 
     /// Counts replies with this error.
     pub fn add_errors(&mut self, text: &str, count: u64) {
-        let code = text.split_once(' ').map_or("", |(code, _)| code);
+        let code = text.split_once(' ').map_or_default(|(code, _)| code);
         let is_code = (1..=CODE_BYTES_MAX).contains(&code.len())
             && code
                 .bytes()

@@ -227,7 +227,7 @@ fn exact(text: &str) -> Option<Option<i128>> {
     }
     let rest = &digits[first..];
     let mut number = (0..shown).fold(0_i128, |sum, at| {
-        let digit = rest.get(at).map_or(0, |digit| digit - b'0');
+        let digit = rest.get(at).map_or_default(|digit| digit - b'0');
         sum * 10 + i128::from(digit)
     });
     number += i128::from(rest.get(shown).is_some_and(|digit| *digit >= b'5'));

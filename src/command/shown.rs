@@ -147,7 +147,7 @@ impl Shown {
         match self.form {
             Form::Fields | Form::Names | Form::Times => Part::Bytes(value),
             Form::Pairs => {
-                let text = Score::decode(value).map_or_else(String::new, score_text);
+                let text = Score::decode(value).map_or_default(score_text);
                 match self.show {
                     Show::Flat => Part::Text(text),
                     Show::Names | Show::Values | Show::Set | Show::Map | Show::Pairs => {

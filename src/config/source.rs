@@ -319,9 +319,10 @@ fn is_service_link(name: &str, value: &str) -> bool {
 /// Line and column of a byte, both from 1.
 fn position(text: &str, byte: usize) -> (usize, usize) {
     let before = text.get(..byte).unwrap_or(text);
-    let line_start = before.rfind('\n').map_or(0, |newline| newline + 1);
+    let line_start = before.rfind('\n').map_or_default(|newline| newline + 1);
     let line = before.matches('\n').count() + 1;
-    let column = before.chars().count() - text.get(..line_start).map_or(0, |s| s.chars().count());
+    let column =
+        before.chars().count() - text.get(..line_start).map_or_default(|s| s.chars().count());
     (line, column + 1)
 }
 

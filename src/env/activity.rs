@@ -26,7 +26,7 @@ impl Activity {
         let less = |missing: usize| (missing > 0).then(|| missing.saturating_sub(bytes));
         let before = self
             .missing
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, less);
         if before.is_ok_and(|missing| missing <= bytes) {
             self.wake.notify_one();
         }

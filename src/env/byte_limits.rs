@@ -118,7 +118,7 @@ impl ByteBudget {
     pub fn take_within(self: &Arc<Self>, bytes: usize, limit: usize) -> Option<BudgetShare> {
         let more = |taken: usize| Some(taken.saturating_add(bytes)).filter(|taken| *taken <= limit);
         self.taken
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, more)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, more)
             .ok()?;
         let of = Arc::clone(self);
         Some(BudgetShare { of, bytes })

@@ -40,7 +40,7 @@ impl<T> Rationed<T> {
     ) -> Arc<T> {
         let mut paid_at = self.paid_at.lock().await;
         let begun = clock.monotonic();
-        let debt = paid_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(begun));
+        let debt = paid_at.map_or_default(|at| at.saturating_duration_since(begun));
         if let Some(last) = self.last().filter(|last| debt > DEBT_MAX && is_valid(last)) {
             return last;
         }

@@ -140,7 +140,7 @@ impl Disk for RealDisk {
         if !is_exchanged(&spare, &path) {
             fs::rename(&spare, &path).map_err(failed("replace", &path))?;
         }
-        if fs::metadata(&spare).map_or(0, |spare| spare.len()) < length {
+        if fs::metadata(&spare).map_or_default(|spare| spare.len()) < length {
             // Takes the room for the next write. Without it, that one needs free space.
             let _reserved = fs::write(&spare, content);
         }

@@ -137,7 +137,12 @@ impl Watchdog {
         let max_memory = self.0.memory.get().and_then(|memory| memory.bytes());
         let limit = Limit::watched(Arc::<Running>::clone(&running), script_max)
             .within(max_memory)
-            .with_spare(self.0.memory.get().map_or(0, |memory| memory.work_bytes()));
+            .with_spare(
+                self.0
+                    .memory
+                    .get()
+                    .map_or_default(|memory| memory.work_bytes()),
+            );
         Paced {
             limit: limit.at_pace(pace, counts_steps),
             running,

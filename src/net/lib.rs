@@ -48,5 +48,5 @@ pub use trust::{
     AuthorityError, CertificateAuthority, CertificateEnd, CertificateFacts, CredentialFiles,
     Credentials, DAYS_MAX, Existing, Holder, Identity, IdentityError, IssuedCertificate,
     IssuedFiles, PemFileError, REPLACED_DIR, ReplacedCertificate, Revocations, Role, TlsError,
-    days_left, load_chain, load_key, utc_text,
+    crypto_provider, days_left, load_chain, load_key, utc_text,
 };

@@ -106,14 +106,14 @@ impl MemoryNetwork {
     fn jitter(&self) -> Duration {
         let state = self.lock();
         let jitter = state.jitter.as_ref();
-        jitter.map_or(Duration::ZERO, |(most, rng)| most.mul_f64(rng.fraction()))
+        jitter.map_or_default(|(most, rng)| most.mul_f64(rng.fraction()))
     }
 
     /// Waits for as long as a frame of this size takes.
     async fn travel(&self, bytes: usize) {
         self.lock().carried_bytes += bytes;
         let rate = self.lock().bytes_per_s;
-        let transfer = rate.map_or(Duration::ZERO, |rate| {
+        let transfer = rate.map_or_default(|rate| {
             Duration::from_millis(bytes as u64 * 1_000 / u64::from(rate.max(1)))
         });
         sleep(self.delay + self.jitter() + transfer).await;

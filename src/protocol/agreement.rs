@@ -290,7 +290,7 @@ impl Agreement {
     #[must_use]
     pub fn with(&self, peer: NodeTag) -> PeerAgreement {
         let peer = self.peers.get(&peer);
-        peer.map_or_else(PeerAgreement::default, |peer| PeerAgreement {
+        peer.map_or_default(|peer| PeerAgreement {
             epoch: peer.compared,
             partitions: peer.partitions,
             differing: peer.differing.len(),

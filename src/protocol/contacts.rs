@@ -131,7 +131,7 @@ impl<T: TimePoint> Contacts<T> {
     }
 
     /// The peers that are still answering what was sent before this time. They are busy, and will get to later requests.
-    pub fn working_off(&self, before: T, now: T) -> SmallVec<[NodeTag; 2]> {
+    pub fn working_off(&self, before: T, now: T) -> SmallVec<NodeTag, 2> {
         let is_busy = |peer: &Peer<T>| {
             peer.last_answer.is_some_and(|(at, took)| {
                 at < before + took && now - at <= late_after(peer.latency.p95())
@@ -181,7 +181,7 @@ impl<T: TimePoint> Contacts<T> {
 
     /// Peers that have not replied to a request for longer than they usually take. They are probably
     /// down, and gossip has not noticed yet.
-    pub(super) fn silent(&self, now: T) -> SmallVec<[NodeTag; 2]> {
+    pub(super) fn silent(&self, now: T) -> SmallVec<NodeTag, 2> {
         let peers = self.peers();
         let silent = peers.iter().filter(|(_, peer)| peer.is_silent(now));
         silent.map(|(&tag, _)| tag).collect()
@@ -258,7 +258,7 @@ impl<T: TimePoint> Contacts<T> {
     /// never replied does not prolong the wait for the others.
     pub fn known_slow_after(&self, asked: impl Iterator<Item = NodeTag>) -> Option<Duration> {
         // A batch has many requests for the same few peers.
-        let mut distinct = SmallVec::<[NodeTag; 8]>::new();
+        let mut distinct = SmallVec::<NodeTag, 8>::new();
         for peer in asked {
             if !distinct.contains(&peer) {
                 distinct.push(peer);
@@ -291,11 +291,11 @@ impl<T: TimePoint> Contacts<T> {
         of: impl Iterator<Item = NodeTag>,
         count: usize,
         now: T,
-    ) -> Option<(SmallVec<[NodeTag; 2]>, Duration)> {
+    ) -> Option<(SmallVec<NodeTag, 2>, Duration)> {
         let peers = self.peers();
         let known = of.filter_map(|tag| Some((peers.get(&tag)?, tag)));
         let voting = known.filter(|(peer, _)| peer.is_voting(now));
-        let mut by_latency: SmallVec<[(Percentile, NodeTag); 4]> =
+        let mut by_latency: SmallVec<(Percentile, NodeTag), 4> =
             voting.map(|(peer, tag)| (peer.latency, tag)).collect();
         by_latency.sort_unstable_by(|a, b| a.0.micros.total_cmp(&b.0.micros));
         let fastest = by_latency.get(..count)?;

@@ -175,7 +175,7 @@ impl KeysReplies {
     /// For when no further reply will come: whether enough homes have replied for a partition. Homes
     /// that are not complete are counted too.
     pub fn check(&self, partition: PartitionId) -> Result<(), QuorumNotMet> {
-        let got = self.counts.get(&partition).map_or(0, |(_, all)| *all);
+        let got = self.counts.get(&partition).map_or_default(|(_, all)| *all);
         if got >= self.need {
             return Ok(());
         }

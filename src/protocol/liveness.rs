@@ -67,7 +67,7 @@ impl<T: TimePoint> Liveness<'_, T> {
     }
 
     /// The nodes that are late or worse. Usually there are none.
-    pub fn missing(&self) -> SmallVec<[NodeTag; 2]> {
+    pub fn missing(&self) -> SmallVec<NodeTag, 2> {
         let mut missing = self.contacts.silent(self.now);
         if !self.view.is_whole() {
             let members = self.view.members().iter();
@@ -109,7 +109,7 @@ impl<T: TimePoint> Liveness<'_, T> {
         let size = if view.continues() {
             view.params().n.into()
         } else {
-            homes.len().max(others.map_or(0, <[_]>::len))
+            homes.len().max(others.map_or_default(<[_]>::len))
         };
         QuorumNotMet {
             need: view.needed(u8::try_from(majority(size)).unwrap_or(u8::MAX)),
@@ -154,7 +154,7 @@ impl<T: TimePoint> Liveness<'_, T> {
         &self,
         homes: impl Iterator<Item = NodeTag>,
         count: usize,
-    ) -> Option<(SmallVec<[NodeTag; 2]>, Duration)> {
+    ) -> Option<(SmallVec<NodeTag, 2>, Duration)> {
         let peers =
             homes.filter(|home| *home != self.own && (self.view.is_whole() || self.is_up(*home)));
         self.contacts.fastest(peers, count, self.now)

@@ -41,7 +41,7 @@ impl NearestHomes {
     /// Chooses among the homes of a key, of which a quorum is `need`. `None`: too few are expected to vote, or one is a quorum.
     #[must_use]
     pub fn choose(homes: impl Iterator<Item = Option<HomeDistance>>, need: u8) -> Option<Self> {
-        let mut voting: SmallVec<[_; 4]> = homes
+        let mut voting: SmallVec<_, 4> = homes
             .enumerate()
             .filter_map(|(number, home)| Some((number, home?)))
             .collect();

@@ -112,7 +112,7 @@ impl JointVoters {
                 .filter(|number| voters.contains(*number))
                 .count()
         };
-        self.others.map_or(0, of).max(of(self.homes))
+        self.others.map_or_default(of).max(of(self.homes))
     }
 }
 
@@ -151,7 +151,7 @@ pub struct StandIn {
 }
 
 /// Replica states of one operation; three fit without an allocation.
-pub(super) type Replicas<T> = smallvec::SmallVec<[T; 3]>;
+pub(super) type Replicas<T> = smallvec::SmallVec<T, 3>;
 
 /// The number of replicas for which `is_so` is true.
 pub(super) fn count<T>(replicas: impl IntoIterator<Item = T>, is_so: impl Fn(T) -> bool) -> u8 {

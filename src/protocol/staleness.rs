@@ -17,12 +17,12 @@ use smallvec::SmallVec;
 
 /// When each home of a key acknowledged one write, measured from when it was sent; `None`: never.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WriteSample(pub SmallVec<[Option<Duration>; 3]>);
+pub struct WriteSample(pub SmallVec<Option<Duration>, 3>);
 
 impl WriteSample {
     /// When the write reached `w` acknowledgements; `None`: never.
     fn done(&self, w: usize) -> Option<Duration> {
-        let mut arrivals: SmallVec<[Duration; 3]> = self.0.iter().copied().flatten().collect();
+        let mut arrivals: SmallVec<Duration, 3> = self.0.iter().copied().flatten().collect();
         arrivals.sort_unstable();
         arrivals.get(w.checked_sub(1)?).copied()
     }

@@ -18,7 +18,7 @@ impl Store {
             evictions += group
                 .evictions
                 .as_ref()
-                .map_or(0, |evictions| evictions.bytes());
+                .map_or_default(|evictions| evictions.bytes());
         }
         let tombstones = self.tombstone_bytes();
         let remembered = evictions as u64 + self.estimate.bytes();

@@ -142,7 +142,7 @@ impl Store {
     pub fn digest(&self, partition: PartitionId) -> Digest {
         let at = place_in_group(partition);
         let group = self.groups.get(&group_of(partition));
-        group.map_or_else(Digest::default, |group| group.digests.at_epoch(at))
+        group.map_or_default(|group| group.digests.at_epoch(at))
     }
 
     /// The digest of everything that a partition holds now.
@@ -150,7 +150,7 @@ impl Store {
     pub fn present(&self, partition: PartitionId) -> Digest {
         let at = place_in_group(partition);
         let group = self.groups.get(&group_of(partition));
-        group.map_or_else(Digest::default, |group| group.digests.present(at))
+        group.map_or_default(|group| group.digests.present(at))
     }
 
     /// The newest digest epoch.

@@ -56,8 +56,7 @@ impl Store {
             rest = later;
             let floor = group
                 .as_ref()
-                .map(|group| group.eviction_floor(partition))
-                .unwrap_or_default();
+                .map_or_default(|group| group.eviction_floor(partition));
             take(&PartitionDump {
                 partition,
                 floor,

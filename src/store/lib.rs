@@ -856,13 +856,13 @@ impl Group {
     fn eviction_floor(&self, partition: PartitionId) -> Version {
         let floor = |evictions: &Evictions| evictions.floor(place_in_group(partition));
         let evictions = self.evictions.as_deref();
-        evictions.map_or_else(Version::default, floor)
+        evictions.map_or_default(floor)
     }
 
     /// See [`Store::purge_floor`].
     fn purge_floor(&self, partition: PartitionId) -> Version {
         let purges = self.purges.as_deref();
-        purges.map_or_else(Version::default, |purges| purges.floor(partition))
+        purges.map_or_default(|purges| purges.floor(partition))
     }
 
     #[inline(always)]

@@ -240,7 +240,7 @@ impl<'a> Packed<'a> {
     /// The memory that the record takes, without its share of the table.
     #[inline]
     pub(super) fn bytes(self) -> u64 {
-        (self.bytes.len() + self.entries.map_or(0, StoredCollection::memory)) as u64
+        (self.bytes.len() + self.entries.map_or_default(StoredCollection::memory)) as u64
     }
 
     /// The length of the packed record in bytes, without a collection that is stored apart.
@@ -400,12 +400,17 @@ impl ReadyRecord {
     /// The length of its value, if that is a large collection; otherwise 0.
     #[must_use]
     pub fn value_bytes(&self) -> usize {
-        self.entries.as_ref().map_or(0, |entries| entries.bytes())
+        self.entries
+            .as_ref()
+            .map_or_default(|entries| entries.bytes())
     }
 
     /// The memory that it takes.
     pub(super) fn bytes(&self) -> u64 {
-        let entries = self.entries.as_ref().map_or(0, |entries| entries.memory());
+        let entries = self
+            .entries
+            .as_ref()
+            .map_or_default(|entries| entries.memory());
         (self.bytes.len() + entries) as u64
     }
 
@@ -548,7 +553,7 @@ impl Layout {
         if flags & HAS_SHORT_VALUE != 0 {
             lengths += VALUE_LENGTH_BYTES;
         }
-        let value_len = record.value.map_or(0, <[u8]>::len);
+        let value_len = record.value.map_or_default(<[u8]>::len);
         Self {
             flags,
             kind,

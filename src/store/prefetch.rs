@@ -16,7 +16,7 @@ const CACHED_BYTES: u64 = 2 << 20;
 /// The result of [`Store::prefetch`].
 pub type PrefetchedHashes = Step<u64>;
 
-type Step<T> = SmallVec<[T; PREFETCH_KEYS]>;
+type Step<T> = SmallVec<T, PREFETCH_KEYS>;
 
 impl Store {
     /// Makes the next access to the first [`PREFETCH_KEYS`] of these keys faster. It changes nothing, and never waits for

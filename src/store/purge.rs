@@ -253,7 +253,7 @@ impl Store {
     #[must_use]
     pub fn purge_floor(&self, partition: PartitionId) -> Version {
         let group = self.groups.get(&group_of(partition));
-        group.map_or_else(Version::default, |group| group.purge_floor(partition))
+        group.map_or_default(|group| group.purge_floor(partition))
     }
 
     fn id_of(&self, packed: Packed<'_>) -> TombstoneId {

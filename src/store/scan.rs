@@ -222,7 +222,7 @@ impl Store {
             for slot in group.table.iter_hash(table_hash(hash)) {
                 let packed = group.slab.get(slot.place());
                 let key = packed.key();
-                bytes += packed.len() + packed.entries().map_or(0, StoredCollection::bytes);
+                bytes += packed.len() + packed.entries().map_or_default(StoredCollection::bytes);
                 // First, because the damage may be in the key.
                 if packed.is_unreadable() || !packed.is_intact() {
                     goes_on &= show(None);
@@ -254,7 +254,7 @@ impl Store {
                     partition: self.partition_of(self.hasher.hash(key)),
                     key,
                     record: packed.record(),
-                    collection_bytes: packed.entries().map_or(0, |all| all.bytes() as u64),
+                    collection_bytes: packed.entries().map_or_default(|all| all.bytes() as u64),
                     stored_bytes: packed.bytes(),
                 });
             }

@@ -147,7 +147,7 @@ impl Slot {
 pub(super) struct Slab {
     /// Boxed: no look-up needs it.
     pub(super) catalog: Box<Catalog>,
-    segments: SmallVec<[Segment; 1]>,
+    segments: SmallVec<Segment, 1>,
     /// The segment to which new records are added.
     open: usize,
     /// Data that most look-ups do not need.
@@ -361,7 +361,7 @@ impl Slab {
                 self.on_replaced(span, place)
             };
         }
-        let key: SmallVec<[u8; 64]> = self.get(place).key().into();
+        let key: SmallVec<u8, 64> = self.get(place).key().into();
         self.free(place);
         let place = self.store(&key, record);
         self.on_replaced(span, place)

@@ -193,7 +193,7 @@ proptest! {
             let k = key(&forward, name);
             prop_assert_eq!(held(&forward, name, 0), held(&shuffled, name, 0));
             prop_assert_eq!(forward.digest(k.partition), shuffled.digest(k.partition));
-            bytes += forward.groups.get(&group_of(k.partition)).map_or(0, |p| p.find(k).map_or(0, |(_, packed)| packed.bytes()));
+            bytes += forward.groups.get(&group_of(k.partition)).map_or_default(|p| p.find(k).map_or_default(|(_, packed)| packed.bytes()));
         }
         prop_assert_eq!(forward.bytes(), bytes);
         prop_assert_eq!(forward.keys() + forward.tombstones(), shuffled.keys() + shuffled.tombstones());
@@ -592,7 +592,7 @@ proptest! {
                 if Database::split(of.key).0 == database {
                     hashes.push(store.hasher.hash(of.key));
                     live += u64::from(Summary::of(of.record).is_live(now));
-                    ttls += of.record.expiry.at.map_or(0, |at| at.0.saturating_sub(time));
+                    ttls += of.record.expiry.at.map_or_default(|at| at.0.saturating_sub(time));
                 }
             });
             let mut counted = Vec::new();

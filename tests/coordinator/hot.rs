@@ -16,7 +16,7 @@ fn request(action: Action) -> Request {
 
 /// Writes the key through this node in one pipeline after the other.
 async fn storm(ring: &Ring, node: usize, pipeline: u64) {
-    for round in 0_u64.. {
+    for round in 0..u64::MAX {
         let set = |number: u64| {
             request(Action::Set {
                 value: Bytes::from((round * pipeline + number).to_string()),

@@ -73,7 +73,7 @@ fn arguments(command: &Command) -> impl Iterator<Item = &Arg> {
 }
 
 fn argument_row(arg: &Arg) -> String {
-    let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
+    let help = arg.get_help().map_or_default(ToString::to_string);
     let default = match arg.get_default_values() {
         [value] if arg.get_action().takes_values() => format!(" [default: {}]", value.display()),
         _ => String::new(),

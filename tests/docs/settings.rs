@@ -35,7 +35,7 @@ fn setting_row(block: &str) -> String {
     };
     let reload = if form.contains("SIGHUP") { "yes" } else { "no" };
     let meaning = cell(&meaning.trim_start_matches("# ").replace("\n#", ""));
-    let range = range(form).map_or(String::new(), |range| format!(" From {range}."));
+    let range = range(form).map_or_default(|range| format!(" From {range}."));
     format!("| `{name}` | {default} | {reload} | {meaning}{range} |")
 }
 

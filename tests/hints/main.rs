@@ -136,7 +136,10 @@ trait Numbers {
 
 impl Numbers for Handoff {
     fn numbers(&self, home: NodeTag) -> Vec<u64> {
-        let count = self.summaries().get(&home).map_or(0, |hints| hints.count);
+        let count = self
+            .summaries()
+            .get(&home)
+            .map_or_default(|hints| hints.count);
         // Numbers have no gaps. The margin covers a batch that was not stored completely.
         (0..count + 100)
             .filter(|&number| self.summary(&key(number)).is_some())

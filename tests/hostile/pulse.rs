@@ -258,11 +258,11 @@ impl Delays {
                 (label("of")? == of).then_some((bound, count))
             });
             let buckets: Vec<_> = buckets.collect();
-            let all = buckets.last().map_or(0, |(_, count)| *count);
+            let all = buckets.last().map_or_default(|(_, count)| *count);
             let up_to = buckets
                 .iter()
                 .find(|(is, _)| *is >= bound)
-                .map_or(0, |(_, count)| *count);
+                .map_or_default(|(_, count)| *count);
             all - up_to
         };
         Some(Self {

@@ -153,7 +153,7 @@ impl PeerService for Restarting {
         let step = |left: u64| left.checked_sub(1);
         let left = self
             .frames_left
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, step);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, step);
         match left {
             Ok(_) => self.before.serve(from, frame, out),
             Err(_) => self.after.serve(from, frame, out),

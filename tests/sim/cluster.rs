@@ -96,7 +96,7 @@ impl SimClock {
 
     fn present_standstill(&self) -> Duration {
         let (_, since) = *self.still.lock().unwrap_or_else(PoisonError::into_inner);
-        since.map_or(Duration::ZERO, |since| since.elapsed())
+        since.map_or_default(|since| since.elapsed())
     }
 
     fn drifted(&self) -> i64 {

@@ -401,7 +401,7 @@ fn sizes(cluster: &Cluster) -> Vec<usize> {
 /// The text of `/readyz`; empty if the node is ready.
 fn why_not_ready(cluster: &Cluster, node: usize) -> String {
     let why = cluster.status(node).unwrap().readiness().err();
-    why.map(|why| why.to_string()).unwrap_or_default()
+    why.map_or_default(|why| why.to_string())
 }
 
 pub(crate) async fn fill(cluster: &Cluster, node: usize) {

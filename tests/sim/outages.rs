@@ -360,5 +360,5 @@ fn stuck_metric(cluster: &Cluster, node: usize) -> MetricValue {
 /// What `doctor` says about the ring.
 fn stuck(cluster: &Cluster, node: usize) -> String {
     let stuck = cluster.status(node).unwrap().ring_admin().stuck_change();
-    stuck.map(|stuck| stuck.why).unwrap_or_default()
+    stuck.map_or_default(|stuck| stuck.why)
 }

@@ -1,10 +1,5 @@
 //! Prints at the end of `cargo test` which tests were skipped, and why.
 
-#![expect(
-    clippy::print_stdout,
-    reason = "a separate program without the test harness"
-)]
-
 use std::collections::BTreeSet;
 use std::os::unix::process::parent_id;
 

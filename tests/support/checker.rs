@@ -236,7 +236,7 @@ pub fn stale_reads(operations: &[Operation]) -> (u64, u64) {
         };
         reads += 1;
         let before = ended.partition_point(|(end, _)| *end < operation.call);
-        let newest = before.checked_sub(1).map_or(0, |index| ended[index].1);
+        let newest = before.checked_sub(1).map_or_default(|index| ended[index].1);
         stale += u64::from(writes.get(&value).is_some_and(|(_, end)| *end < newest));
     }
     (reads, stale)

@@ -175,8 +175,8 @@ impl Cluster {
 
     /// Prints the end of each log, which is deleted with the cluster.
     fn print_logs(&self) {
-        for node in 0..self.nodes.len() {
-            let log = self.nodes[node].config.with_file_name("log");
+        for (node, process) in self.nodes.iter().enumerate() {
+            let log = process.config.with_file_name("log");
             let log = std::fs::read_to_string(log).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
             let last = &lines[lines.len().saturating_sub(25)..];
@@ -246,7 +246,7 @@ impl Cluster {
             // A zombie until its parent waits for it. Its ports are free once all of its threads have ended.
             let process = Path::new("/proc").join(pid.to_string());
             let stat = std::fs::read_to_string(process.join("stat"));
-            let threads = std::fs::read_dir(process.join("task")).map_or(0, Iterator::count);
+            let threads = std::fs::read_dir(process.join("task")).map_or_default(Iterator::count);
             stat.map_or(true, |stat| threads <= 1 && stat.contains(") Z "))
         });
     }

@@ -1,13 +1,6 @@
 //! What the test programs and benchmarks share: real clusters, clients, and the checkers of histories.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::print_stdout,
-    missing_docs,
-    missing_debug_implementations,
-    reason = "parts of tests"
-)]
+#![expect(missing_docs, missing_debug_implementations, reason = "parts of tests")]
 
 pub mod changes;
 pub mod checker;

@@ -118,7 +118,7 @@ impl Rounds {
             .iter()
             .map(|(target, outcomes)| TargetReport::of(target, outcomes))
             .collect();
-        let first = targets.first().map_or(0.0, |target| target.throughput);
+        let first = targets.first().map_or_default(|target| target.throughput);
         let ratios = targets
             .iter()
             .map(|each| RatioReport {
@@ -322,7 +322,7 @@ impl Report {
         let names = self.targets.iter().map(|each| each.target.clone());
         row("requests/s", names.collect())?;
         for round in self.rounds.chunks(self.targets.len()) {
-            let number = round.first().map_or(0, |first| first.round);
+            let number = round.first().map_or_default(|first| first.round);
             let cells = round.iter().map(|each| rounded(each.figures.throughput));
             row(&format!("round {number}"), cells.collect())?;
         }

@@ -337,7 +337,7 @@ fn outcome(
     }
     let counted = tally
         .last_reply
-        .map_or(Duration::ZERO, |last| last - times.measure_from);
+        .map_or_default(|last| last - times.measure_from);
     let planned = match (dealt, times.schedule, times.until) {
         // A duration ends a trace early, which is expected.
         (Some(_), _, Some(_)) => None,

@@ -16,7 +16,7 @@ pub(in crate::cli) fn config(authority: Option<&[u8]>) -> io::Result<Arc<ClientC
             .map_err(io::Error::other)?,
         None => rustls_native_certs::load_native_certs().certs,
     });
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = quorate_net::crypto_provider();
     let builder =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(io::Error::other)?;

@@ -8,7 +8,7 @@ use quorate_core::text::{excerpt, parse_bool, unquoted};
 /// It does not for a node that gets its certificate from these: that needs no file, whatever is mounted at `/etc/quorate`.
 pub(super) fn is_implied(sources: &Sources) -> Result<bool, ConfigErrors> {
     let given = sources.env.iter().find(|(name, _)| name == VARIABLE);
-    let text = given.map_or("", |(_, value)| value.trim());
+    let text = given.map_or_default(|(_, value)| value.trim());
     let text = unquoted(text).unwrap_or(text);
     if text.is_empty() || sources.given("cert_file").is_some() {
         return Ok(false);

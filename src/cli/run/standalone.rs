@@ -39,7 +39,7 @@ impl Standalone {
             })
         });
         let resp = resp.collect::<anyhow::Result<Vec<_>>>()?;
-        let port = wanted.resp_listen.local().map_or(0, |at| at.port());
+        let port = wanted.resp_listen.local().map_or_default(|at| at.port());
         let http = listen_for_page(port, is_container)?;
 
         remove_abandoned();
@@ -123,7 +123,7 @@ pub(super) fn announce(settings: &Settings) {
          more nodes     `quorate dev` on this machine, `quorate init` for several\n\
          ready",
         String::from_iter(settings.resp_listen.all().iter().map(resp)),
-        settings.http_listen.map(page).unwrap_or_default(),
+        settings.http_listen.map_or_default(page),
     ));
 }
 

@@ -46,7 +46,7 @@ impl Screen {
     pub(super) fn on_key(&mut self, key: KeyCode) {
         match key {
             KeyCode::Tab => {
-                let next = self.zoomed.map_or(0, |panel| panel + 1);
+                let next = self.zoomed.map_or_default(|panel| panel + 1);
                 self.zoomed = (next < 3).then_some(next);
                 self.offset = 0;
             }

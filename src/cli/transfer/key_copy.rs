@@ -101,7 +101,7 @@ impl KeyCopy {
     /// Removes the commands of one kind, and returns them.
     pub(super) fn take(&mut self, verb: Verb) -> ArgumentList {
         let taken = self.place_of(verb).map(|place| self.commands.remove(place));
-        taken.map(|(_, list)| list).unwrap_or_default()
+        taken.map_or_default(|(_, list)| list)
     }
 
     pub(super) fn has(&self, verb: Verb) -> bool {

@@ -138,7 +138,7 @@ impl<'a> StreamPages<'a> {
                 let (rows, now) = with_retries(|| this.ask_with_time(&page))?;
                 // An entry that `XNACK` has released is idle for -1.
                 this.add_pending(rows, |idle| {
-                    u64::try_from(idle).map_or(0, |idle| now.saturating_sub(idle))
+                    u64::try_from(idle).map_or_default(|idle| now.saturating_sub(idle))
                 })
             })?;
         }

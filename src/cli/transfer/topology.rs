@@ -196,7 +196,7 @@ fn ask_sentinel(
     let login = login.at(&address)?;
     // Once a replica is promoted, it is named, although the failover goes on with the other replicas.
     let is_promoted = address_in(&known).is_some_and(|former| former != address);
-    let flags = known.get("flags").map_or("", String::as_str);
+    let flags = known.get("flags").map_or_default(String::as_str);
     let epoch = known.get("config-epoch").and_then(|text| text.parse().ok());
     Ok(Opinion {
         primaries: vec![Primary {

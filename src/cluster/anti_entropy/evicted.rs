@@ -366,7 +366,7 @@ impl Frames {
 fn read_all(response: &mut Response<'_>) -> Result<(Vec<EvictionReply>, usize), FrameError> {
     let mut replies = Vec::new();
     for _ in 0..response.count {
-        let state = |state| EvictionReply::State(Some(state).filter(|_| response.is_complete));
+        let state = |state| EvictionReply::State(response.is_complete.then_some(state));
         let answer = response.answers.read()?;
         replies.push(match ReadReply::of(answer) {
             Some(ReadReply::Summary { held }) => state(HomeState {

@@ -70,7 +70,7 @@ impl Responder {
         // The peer does not report the end of a comparison, so the oldest ones are dropped to make room.
         let mut states: u64 = sessions.iter().map(|session| session.states).sum();
         while sessions.len() > SESSIONS_MAX || (states > STATES_MAX && sessions.len() > 1) {
-            states -= sessions.pop_front().map_or(0, |oldest| oldest.states);
+            states -= sessions.pop_front().map_or_default(|oldest| oldest.states);
         }
     }
 
@@ -95,7 +95,7 @@ impl Responder {
         states.sort_unstable();
         let from = call
             .after
-            .map_or(0, |after| states.partition_point(|state| *state <= after));
+            .map_or_default(|after| states.partition_point(|state| *state <= after));
         let page = &states[from..states.len().min(from + STATES_A_PAGE)];
         let mut bytes = Vec::with_capacity(page.len() * STATE_BYTES);
         for (key, state) in page {

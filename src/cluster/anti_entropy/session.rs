@@ -525,14 +525,11 @@ fn read(response: &mut Response<'_>) -> Result<Got, FrameError> {
                     .rev()
                     .fold(0, |number, byte| number << 8 | u64::from(*byte))
             };
-            let item = |state: &[u8]| Item {
+            let item = |state: &[u8; STATE_BYTES]| Item {
                 key: number(&state[..8]),
                 state: number(&state[8..]),
             };
-            Got::States(
-                bytes.chunks_exact(STATE_BYTES).map(item).collect(),
-                has_more,
-            )
+            Got::States(bytes.as_chunks().0.iter().map(item).collect(), has_more)
         }
         _ if let Some(call::Fetched { count, records, .. }) = CallReply::of(answer) => {
             Got::Records(count, records.to_vec())

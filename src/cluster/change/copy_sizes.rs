@@ -93,7 +93,7 @@ impl CopySizes {
                     wanted
                         .partitions
                         .drain(..listed.covered - usize::from(listed.until.is_some()));
-                    wanted.from = listed.until.map_or(0, |until| until.saturating_add(1));
+                    wanted.from = listed.until.map_or_default(|until| until.saturating_add(1));
                 }
                 unfinished.retain(|wanted| !wanted.partitions.is_empty());
             }

@@ -168,11 +168,7 @@ impl RingPlan {
                 }
             }
         }
-        let name = |tag| {
-            change
-                .member(tag)
-                .map_or_else(String::new, |m| m.id.to_string())
-        };
+        let name = |tag| change.member(tag).map_or_default(|m| m.id.to_string());
         let after = view.turn(view.version().wrapping_add(2), Phase::Stable, after);
         Ok(Self {
             members: after.members().len(),

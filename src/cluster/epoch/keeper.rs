@@ -385,7 +385,7 @@ impl RingKeeper {
         let is_unanimous = epoch >= UNANIMOUS;
         let epoch = epoch & !UNANIMOUS;
         let known = self.record();
-        if epoch != known.as_ref().map_or(0, |known| known.epoch) + 1 {
+        if epoch != known.as_ref().map_or_default(|known| known.epoch) + 1 {
             return Err(Refusal::OtherRing);
         }
         let own = (self.own.tag(), self.disk_id);
@@ -427,7 +427,7 @@ impl RingKeeper {
             promised,
             accepted,
         } = vote;
-        let record = record.map_or_else(Vec::new, RingRecord::to_bytes);
+        let record = record.map_or_default(RingRecord::to_bytes);
         let accepted = accepted.as_ref().map(|(record, lineage)| {
             let mut encoded = Vec::new();
             encode(&WireRecord::from(RecordRef::from(record)), &mut encoded);

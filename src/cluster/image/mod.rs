@@ -135,9 +135,7 @@ impl Restart {
             // The clock of the last run is back, and no other home could vote meanwhile.
             self.replica.vote_at_once();
         }
-        let sealed = trusted
-            .map(|image| self.sealed_in(image))
-            .unwrap_or_default();
+        let sealed = trusted.map_or_default(|image| self.sealed_in(image));
         // First, because peers may read a sealed partition as soon as the image is there.
         for partition in self.held().filter(|of| !sealed.contains(of)) {
             self.replica.seals.set(partition, false);
@@ -377,8 +375,8 @@ fn owner(node: NodeTag, view: &View, directory: &dyn Directory) -> Owner {
         ring: keeper
             .as_ref()
             .and_then(|keeper| keeper.record())
-            .map_or(0, |record| record.ring),
-        disk: keeper.map_or(0, |keeper| keeper.disk_id()),
+            .map_or_default(|record| record.ring),
+        disk: keeper.map_or_default(|keeper| keeper.disk_id()),
     }
 }
 

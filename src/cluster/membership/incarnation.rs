@@ -10,7 +10,7 @@ use quorate_env::Env;
 
 /// Greater than the previous incarnation, even if the wall clock was set back.
 pub(super) fn next_incarnation(env: &Env, id: &NodeId, table: &MemberTable) -> u64 {
-    let before = table.get(id).map_or(0, |entry| entry.incarnation);
+    let before = table.get(id).map_or_default(|entry| entry.incarnation);
     env.clock.wall().0.max(before.saturating_add(1))
 }
 

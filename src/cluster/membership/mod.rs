@@ -199,7 +199,7 @@ impl Membership {
             let remembered = read_table(&*env.disk, params)?;
             let is_first_start = remembered.is_none();
             let mut table = plausible(&remembered.unwrap_or_default(), env.clock.wall());
-            let last_incarnation = table.get(&config.id).map_or(0, |own| own.incarnation);
+            let last_incarnation = table.get(&config.id).map_or_default(|own| own.incarnation);
             let own = own_entry(&config, next_incarnation(env, &config.id, &table));
             table.merge_entry(own.clone());
             let mut roster = Roster::new(config.id.clone(), params, table);

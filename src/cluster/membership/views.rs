@@ -79,7 +79,7 @@ pub(super) fn gained<'a>(
             before.turn(*epoch, Phase::Stable, members.collect())
         })
         .collect();
-    let oldest = record.past.last().map_or(0, |(epoch, _)| *epoch);
+    let oldest = record.past.last().map_or_default(|(epoch, _)| *epoch);
     // Earlier epochs are forgotten. A partition that moves away and back takes four.
     let is_unknown = known > 0 && known + 3 < oldest;
     let is_home = move |view: &View, partition| view.writers(partition).contains(&own);

@@ -29,8 +29,8 @@ impl SyncTask {
             });
             match copying.at.get(&source) {
                 Some(begun) => {
-                    room =
-                        room.saturating_sub(begun.known.as_ref().map_or(0, |of| of.states.len()));
+                    room = room
+                        .saturating_sub(begun.known.as_ref().map_or_default(|of| of.states.len()));
                 }
                 None if image.is_some()
                     || !copying.copied.is_empty()
@@ -91,8 +91,7 @@ fn sum_up(
             let (bytes, states) = match image {
                 Some(image) => image
                     .read(*partition)
-                    .map(|saved| (saved.bytes(), saved.states()))
-                    .unwrap_or_default(),
+                    .map_or_default(|saved| (saved.bytes(), saved.states())),
                 None => (
                     list.states.len().saturating_mul(replica.bytes_per_record()),
                     list.states,

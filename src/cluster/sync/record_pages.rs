@@ -321,9 +321,7 @@ impl PageReader {
                     read.pages.push(page);
                     continue;
                 }
-                let equal = buckets
-                    .map(|of| of.equal_in(&listing.keys.states))
-                    .unwrap_or_default();
+                let equal = buckets.map_or_default(|of| of.equal_in(&listing.keys.states));
                 let keys = match buckets {
                     Some(_) if of_sealed.is_some() && !listing.is_of_source => &KeyList::default(),
                     Some(buckets) => &differing(&listing.keys, buckets, &equal),

@@ -199,7 +199,7 @@ impl Purger {
         }
         self.ask(pass, PurgeStep::Remove(Epoch::of(self.now())), &lists)
             .await?;
-        Some(lists.get(&self.node.self_tag).map_or(0, Vec::len))
+        Some(lists.get(&self.node.self_tag).map_or_default(Vec::len))
     }
 
     /// Runs a step on several nodes at once. `None`: one of them has refused, or not replied.

@@ -213,7 +213,7 @@ impl HashUpdate {
             Self::Exists(field) => fields.get(field).is_some().into(),
             Self::Length => Reply::integer(fields.len()),
             Self::ValueLength(field) => {
-                Reply::integer(fields.get(field).map_or(0, |value| value.len()))
+                Reply::integer(fields.get(field).map_or_default(|value| value.len()))
             }
             Self::Scan(_) | Self::Pick(..) | Self::Set(..) | Self::SetAbsent(..) => Reply::Nil,
             Self::Delete(_) | Self::Add(..) | Self::AddDecimal(..) => Reply::Nil,

@@ -348,7 +348,7 @@ pub struct ScanPage {
 
 impl ScanPage {
     pub(crate) fn bytes(&self) -> usize {
-        self.pattern.as_ref().map_or(0, Bytes::len)
+        self.pattern.as_ref().map_or_default(Bytes::len)
     }
 
     /// Parses the arguments `key cursor [MATCH pattern] [COUNT count] [NOVALUES]`.

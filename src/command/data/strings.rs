@@ -223,7 +223,7 @@ impl StringUpdate {
                 Ok(Reply::bulk(sum.as_bytes()))
             }
             Self::Append(more) => {
-                let start = state.paged()?.map_or(0, |held| held.len());
+                let start = state.paged()?.map_or_default(|held| held.len());
                 state.write_at(start, more, context).map(Reply::integer)
             }
             Self::SetRange(offset, part) => set_part(state, *offset, part, context),
@@ -255,7 +255,9 @@ fn set_part(
     context: Context<'_>,
 ) -> Result<Reply, Reply> {
     if part.is_empty() {
-        return Ok(Reply::integer(state.paged()?.map_or(0, |held| held.len())));
+        return Ok(Reply::integer(
+            state.paged()?.map_or_default(|held| held.len()),
+        ));
     }
     state
         .write_at(usize::try_from(offset).unwrap_or(usize::MAX), part, context)

@@ -72,8 +72,7 @@ impl FillUpdate {
         let kind = record.as_ref().map(|record| record.kind);
         let mut entry = record
             .as_ref()
-            .map(decode)
-            .unwrap_or_default()
+            .map_or_default(decode)
             .valid(&[], context.now);
         let is_found = match (self, kind) {
             (Self::Claim(claim), _) if kind == Some(claim.kind()) => {

@@ -75,10 +75,11 @@ impl Joint {
         let mut keys = self.ring_keys(states.database());
         keys.sort_unstable();
         keys.dedup();
-        let before = Vec::from_iter(
-            keys.iter()
-                .map(|key| states.get_stored(key).map_or(0, |state| state.footprint())),
-        );
+        let before = Vec::from_iter(keys.iter().map(|key| {
+            states
+                .get_stored(key)
+                .map_or_default(|state| state.footprint())
+        }));
         let reply = apply(states);
         let arguments = if role == WriteRole::Producer && keys.len() == 1 {
             self.bytes()
@@ -136,7 +137,7 @@ impl Joint {
         context.check_read(
             sources
                 .iter()
-                .map(|key| states.get(key).map_or(0, |state| state.held_bytes()))
+                .map(|key| states.get(key).map_or_default(|state| state.held_bytes()))
                 .sum(),
         )?;
         if sources.len() > FEW_OPERANDS {

@@ -60,7 +60,7 @@ impl Joint {
         };
         let keys = self.ring_keys(states.database());
         keys.iter()
-            .map(|key| states.get_stored(key).map_or(0, here))
+            .map(|key| states.get_stored(key).map_or_default(here))
             .sum()
     }
 }

@@ -40,7 +40,7 @@ pub(super) fn with_key(key: &Bytes, reply: Reply) -> Reply {
     let popped = if popped.show == Show::Pairs {
         // Unlike those of `ZPOPMIN`, the pairs are nested in RESP2 too.
         let pairs = popped.entries().map(|(member, score)| {
-            let score = Score::decode(score).map(score_text).unwrap_or_default();
+            let score = Score::decode(score).map_or_default(score_text);
             Reply::Array(vec![
                 Reply::Bulk(popped.share(member)),
                 Reply::Decimal(score),

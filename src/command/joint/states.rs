@@ -189,10 +189,7 @@ impl States {
 
     /// What scripts have published. It must be sent when they have taken effect.
     pub fn messages(&mut self) -> Vec<Published> {
-        self.messages
-            .as_mut()
-            .map(std::mem::take)
-            .unwrap_or_default()
+        self.messages.as_mut().map_or_default(std::mem::take)
     }
 
     /// Adds the message of a `PUBLISH`, and replies with its place among all.
@@ -280,7 +277,7 @@ impl States {
     pub(super) fn bytes_of(&mut self, key: &[u8], kind: Kind) -> Result<usize, Reply> {
         match self.get(key)?.known() {
             Some(known) if known.kind != kind => Err(Reply::wrong_type()),
-            known => Ok(known.map_or(0, |known| known.bytes)),
+            known => Ok(known.map_or_default(|known| known.bytes)),
         }
     }
 
@@ -392,7 +389,7 @@ impl States {
     /// Begins changes that may be undone. Returns the number of messages so far, for [`Self::restore`].
     pub(crate) fn checkpoint(&mut self) -> usize {
         self.undo = Some(BTreeMap::new());
-        self.messages.as_ref().map_or(0, Vec::len)
+        self.messages.as_ref().map_or_default(Vec::len)
     }
 
     /// Undoes the changes since the checkpoint. Those of a run on guesses stay: nothing of it is written, and the next

@@ -31,7 +31,9 @@ impl<'r, S: RdbSource> ValueReader<'r, S> {
 
     /// Reads a string that may be so much longer than what it adds to the value. `None`: the value is too large.
     pub(super) fn block(&mut self, slack_bytes: usize) -> Result<Option<Vec<u8>>, S::Error> {
-        let bytes_max = self.room.map_or(0, |room| room.saturating_add(slack_bytes));
+        let bytes_max = self
+            .room
+            .map_or_default(|room| room.saturating_add(slack_bytes));
         let block = self.input.string(bytes_max)?;
         self.room = self.room.filter(|_| block.is_some());
         Ok(block.filter(|_| self.room.is_some()))

@@ -33,7 +33,6 @@ impl Rows {
     }
 
     /// Decodes one element after the other.
-    #[must_use]
     pub fn iter(&self) -> impl ExactSizeIterator<Item = Reply> {
         let mut reader = FrameReader::new(&self.encoded);
         (0..self.count).map(move |_| reader.read_own().expect("the rows were encoded here"))

@@ -21,7 +21,7 @@ pub(super) fn root(error: &Error) -> &Error {
 }
 
 pub(super) fn error_text(error: &Error, name: &str) -> String {
-    let at = |line: Option<usize>| line.map_or(String::new(), |line| format!(":{line}"));
+    let at = |line: Option<usize>| line.map_or_default(|line| format!(":{line}"));
     if let Some(Raised(text, line)) = root(error).downcast_ref::<Raised>() {
         return format!("{text} script: {name}, on @user_script{}.", at(*line));
     }

@@ -318,7 +318,7 @@ impl Limit {
 
     /// See [`Watch::nonce`].
     pub(super) fn nonce(&self) -> u64 {
-        self.watch.as_ref().map_or(0, |watch| watch.nonce())
+        self.watch.as_ref().map_or_default(|watch| watch.nonce())
     }
 
     /// See [`Watch::answer`].
@@ -428,14 +428,12 @@ impl Limit {
     }
 
     fn worked(&self) -> Duration {
-        self.watch
-            .as_ref()
-            .map_or(Duration::ZERO, |watch| watch.worked())
+        self.watch.as_ref().map_or_default(|watch| watch.worked())
     }
 
     pub(super) fn elapsed(&self) -> Duration {
         let watch = self.watch.as_ref();
-        watch.map_or(Duration::ZERO, |watch| watch.elapsed())
+        watch.map_or_default(|watch| watch.elapsed())
     }
 }
 

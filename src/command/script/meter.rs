@@ -147,9 +147,7 @@ impl Meter {
     /// The time since the last call of this function; zero without a watch.
     pub(super) fn lap(&self) -> Duration {
         let watch = self.watch.borrow();
-        let now = watch
-            .as_ref()
-            .map_or(Duration::ZERO, |watch| watch.elapsed());
+        let now = watch.as_ref().map_or_default(|watch| watch.elapsed());
         now.saturating_sub(self.last_lap.replace(now))
     }
 

@@ -280,7 +280,7 @@ impl<'a> Matcher<'a> {
             return Err(PatternError::Malformed("missing '[' after '%f' in pattern"));
         }
         let end = self.class_end(p)?;
-        let before = s.checked_sub(1).map_or(0, |before| self.text[before]);
+        let before = s.checked_sub(1).map_or_default(|before| self.text[before]);
         let here = self.text.get(s).copied().unwrap_or(0);
         let is_in = |byte: u8| self.is_in_set(byte, p, end - 1);
         Ok((!is_in(before) && is_in(here)).then_some(end))

@@ -34,8 +34,8 @@ impl Script {
     /// The approximate size of the script and its arguments in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.source.len()
-            + self.key.as_ref().map_or(0, Bytes::len)
+            + self.key.as_ref().map_or_default(Bytes::len)
             + self.args.bytes()
-            + self.rights.as_deref().map_or(0, Bytes::len)
+            + self.rights.as_deref().map_or_default(Bytes::len)
     }
 }

@@ -148,7 +148,7 @@ impl Content {
 
     /// The size of the value as it is stored.
     pub(super) fn stored_bytes(&self) -> usize {
-        self.bytes() + self.expiries.as_ref().map_or(0, |of| of.bytes())
+        self.bytes() + self.expiries.as_ref().map_or_default(|of| of.bytes())
     }
 
     /// The kind of the value as it is stored, and when it expires.
@@ -235,7 +235,7 @@ impl Content {
 
     /// See [`StoredCollection::head`].
     fn head(&self, lock: Option<&KeyLock>) -> Bytes {
-        let lock = lock.map_or_else(Bytes::new, |lock| LockedValue::header(lock, self.stored()));
+        let lock = lock.map_or_default(|lock| LockedValue::header(lock, self.stored()));
         match self.expiries.as_ref().zip(self.held.as_ref()) {
             Some((expiries, held)) => [&lock[..], &expiries.head(held.expires_at)].concat().into(),
             None => lock,

@@ -75,7 +75,7 @@ impl Decision {
 
     fn commits(&self, number: u64) -> u32 {
         let term = self.term.filter(|_| self.number == number);
-        term.map_or(0, |term| term.commits)
+        term.map_or_default(|term| term.commits)
     }
 
     fn about(self, number: u64, key: Option<&Bytes>) -> StepReply {
@@ -129,7 +129,7 @@ pub(super) fn extend(
     now: Millis,
 ) -> StepReply {
     let last = Decision::since(state, number);
-    let commits = last.as_ref().map_or(0, |last| last.commits(number));
+    let commits = last.as_ref().map_or_default(|last| last.commits(number));
     let is_open = last.is_none_or(|last| {
         let is_open = |term: Term| term.is_open || Flaw::CommitAfterClose.is_injected();
         last.number == number && last.term.is_some_and(is_open)

@@ -156,7 +156,7 @@ impl Step {
             Self::Close(_) | Self::Seal => 0,
             Self::Unlock(_, write) | Self::UnlockAndShow(_, write) => write.bytes(),
             Self::Evaluate(calls) => calls.bytes(),
-            Self::Replay(write) => write.value.as_ref().map_or(0, Bytes::len),
+            Self::Replay(write) => write.value.as_ref().map_or_default(Bytes::len),
             Self::Commit(_, writes) | Self::Extend(_, _, writes) => {
                 let bytes = writes.iter().map(|(key, write)| key.len() + write.bytes());
                 bytes.sum()

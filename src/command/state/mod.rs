@@ -533,7 +533,7 @@ impl State {
         self.drop_if_expired(now);
         let expired = self.expired_fields(now);
         let all = self.content.fields();
-        if expired > all.map_or(0, Fields::len) / REMOVAL_COST {
+        if expired > all.map_or_default(Fields::len) / REMOVAL_COST {
             self.expiring().retain_live_fields(now);
         } else {
             self.drop_earliest_fields(expired, now);
@@ -572,12 +572,15 @@ impl State {
     /// How many fields have expired, but are not removed yet.
     pub(super) fn expired_fields(&self, now: Millis) -> usize {
         let expiries = self.content.expiries.as_ref();
-        expiries.map_or(0, |expiries| expiries.count_passed(now))
+        expiries.map_or_default(|expiries| expiries.count_passed(now))
     }
 
     /// How many bytes the value has in addition to its fields, because some of them expire.
     pub(super) fn expiries_bytes(&self) -> usize {
-        self.content.expiries.as_ref().map_or(0, |of| of.bytes())
+        self.content
+            .expiries
+            .as_ref()
+            .map_or_default(|of| of.bytes())
     }
 
     /// When a field expires.

@@ -26,7 +26,7 @@ impl Default for ContentOrigin {
 
 impl ContentOrigin {
     pub(super) fn of(record: Option<&Record>) -> Self {
-        record.map_or_else(Self::default, |record| Self::At(record.header().origin()))
+        record.map_or_default(|record| Self::At(record.header().origin()))
     }
 }
 

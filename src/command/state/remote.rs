@@ -165,7 +165,7 @@ impl State {
         self.content
             .remote
             .as_ref()
-            .map_or(0, |remote| lock(&remote.log).received)
+            .map_or_default(|remote| lock(&remote.log).received)
     }
 
     /// Lets scripts wait for the replies to their first calls on the remote value.

@@ -39,7 +39,7 @@ impl DigestSet {
     #[must_use]
     pub fn pack(&self, before: Option<&Self>) -> PackedDigests {
         let now = pages(self);
-        let pages_before = before.map(pages).unwrap_or_default();
+        let pages_before = before.map_or_default(pages);
         let mut packed = PackedDigests {
             head: format!("{} {} {}", self.epoch.0, self.tombstone_age_ms, now.len()),
             pages: Vec::new(),

@@ -191,7 +191,7 @@ impl Hlc {
         // `step` always returns `Some`, so both arms hold the value before the change.
         let (Ok(last) | Err(last)) =
             self.last
-                .fetch_update(Ordering::AcqRel, Ordering::Acquire, step);
+                .try_update(Ordering::AcqRel, Ordering::Acquire, step);
         HlcTime(wall.max(last.saturating_add(1)))
     }
 

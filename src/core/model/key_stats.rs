@@ -119,7 +119,7 @@ impl PartitionKeys {
             .databases
             .iter()
             .find(|(number, _)| *number == database.number());
-        found.map_or(0, |(_, counts)| counts.keys.try_into().unwrap_or(u32::MAX))
+        found.map_or_default(|(_, counts)| counts.keys.try_into().unwrap_or(u32::MAX))
     }
 }
 

@@ -229,7 +229,7 @@ struct Deal {
     /// The maximum number of partitions of which each member may be a home.
     caps: Vec<u64>,
     held: Vec<u64>,
-    homes: Vec<SmallVec<[usize; 3]>>,
+    homes: Vec<SmallVec<usize, 3>>,
 }
 
 impl Deal {

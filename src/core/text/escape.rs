@@ -33,7 +33,11 @@ pub fn excerpt(text: &str) -> String {
     let public = url.map(|(scheme, host)| format!("{scheme}://...@{host}"));
     let mut chars = public.as_deref().unwrap_or(text).chars();
     let start: String = chars.by_ref().take(EXCERPT_CHARS).collect();
-    format!("{}{}", escaped(&start), chars.next().map_or("", |_| "..."))
+    format!(
+        "{}{}",
+        escaped(&start),
+        chars.next().map_or_default(|_| "...")
+    )
 }
 
 /// A writer that escapes formatted text (`write!`), except for its line breaks. Bytes (`write_all`) pass unchanged: they

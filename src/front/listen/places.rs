@@ -78,7 +78,7 @@ impl Places {
     /// Takes a place. `lost` becomes true when another connection needs it.
     pub(crate) fn take(self: &Arc<Self>, source: Source, lost: watch::Sender<bool>) -> Place {
         let mut taken = self.taken();
-        let own = taken.of_source.get(&source).map_or(0, BTreeSet::len);
+        let own = taken.of_source.get(&source).map_or_default(BTreeSet::len);
         if own >= self.source_max {
             taken.evict_from(source);
         } else if taken.all.len() >= self.all_max {

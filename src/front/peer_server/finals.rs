@@ -10,7 +10,7 @@ use quorate_node::service::{CallerRing, Context};
 /// Which answers of a response are final. They need no marks: a client of this node would not wait for any either.
 #[derive(Debug, Default)]
 pub(super) struct FinalAnswers {
-    bits: SmallVec<[u64; 2]>,
+    bits: SmallVec<u64, 2>,
     /// Whether the response is finished, and has no other answers.
     pub(super) are_all: bool,
 }

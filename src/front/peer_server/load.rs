@@ -41,7 +41,7 @@ impl FrameLoad {
     pub(super) fn pause(&self, begun: Instant, now: Instant) -> Duration {
         let frames = self.frames();
         let mut last = lock(&self.last);
-        let pause = last.map_or(Duration::ZERO, |last| {
+        let pause = last.map_or_default(|last| {
             let elapsed_ms = now.saturating_duration_since(last.at).as_millis().max(1);
             let served = u128::from(frames.saturating_sub(last.frames));
             let own = match served * 1_000 >= elapsed_ms * BUSY_PER_S {

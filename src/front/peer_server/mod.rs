@@ -299,7 +299,7 @@ fn first_operation(frame: &Bytes) -> Option<Operation<'_>> {
 }
 
 /// Operations that are decoded, and are served next.
-type Ahead<'a> = SmallVec<[Operation<'a>; PREFETCH_KEYS]>;
+type Ahead<'a> = SmallVec<Operation<'a>, PREFETCH_KEYS>;
 
 /// Completes a response with all flushes that this node knows of now. That includes every flush that its answers
 /// reflect, even one that arrived while they were written.

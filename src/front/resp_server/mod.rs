@@ -563,8 +563,7 @@ impl Shared {
                 peer_ip: Some(peer.ip()),
                 local: stream
                     .local_addr()
-                    .map(|local| local.to_string())
-                    .unwrap_or_default(),
+                    .map_or_default(|local| local.to_string()),
                 reached: Reached {
                     is_sentinel,
                     name: None,
@@ -650,7 +649,7 @@ impl Shared {
         let counted =
             stats
                 .connections_open
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more);
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, one_more);
         if counted.is_err() {
             stats.connections_refused.fetch_add(1, Ordering::Relaxed);
             // It fits in the send buffer of a new socket, so this does not wait for the client.

@@ -715,7 +715,7 @@ fn make_buffer_fit(input: &mut BytesMut, more: usize, frame_bytes_max: usize) {
 /// The length of the frame that is being received, limited to the allowed maximum.
 fn announced(input: &[u8], frame_bytes_max: usize) -> usize {
     let length = input.first_chunk::<LENGTH_BYTES>();
-    let length = length.map_or(0, |length| u32::from_le_bytes(*length) as usize);
+    let length = length.map_or_default(|length| u32::from_le_bytes(*length) as usize);
     length.min(frame_bytes_max)
 }
 

@@ -91,7 +91,7 @@ pub(crate) fn peer_identity(connection: &quinn::Connection) -> Result<Identity, 
 pub(crate) fn peer_chain(connection: &quinn::Connection) -> Vec<CertificateDer<'static>> {
     let shown = connection.peer_identity();
     let chain = shown.and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok());
-    chain.map_or_else(Vec::new, |chain| *chain)
+    chain.map_or_default(|chain| *chain)
 }
 
 /// The protocol that both sides agreed on.
@@ -587,7 +587,7 @@ mod tests {
         let verifier = NodeVerifier {
             cluster: "blue".to_owned(),
             authorities: Arc::new(authorities),
-            provider: Arc::new(rustls::crypto::ring::default_provider()),
+            provider: crate::crypto_provider(),
         };
         let verify = |uri: &str| {
             let mut params = CertificateParams::default();

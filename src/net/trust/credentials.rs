@@ -370,7 +370,7 @@ impl Credentials {
     }
 
     fn check(material: &Material, files: &CredentialFiles, now: Millis) -> Result<Self, TlsError> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = super::crypto_provider();
         let roots = pem_files::certificates(&material.ca, &files.ca)?;
         let chain = pem_files::certificates(&material.cert, &files.cert)?;
         let authorities = Arc::new(trusted(&roots, &chain, files)?);

@@ -4,6 +4,7 @@ mod authority;
 mod certificate;
 pub(super) mod claim;
 mod credentials;
+mod crypto;
 mod identity;
 pub(super) mod pem_files;
 mod replaced;
@@ -17,6 +18,7 @@ pub use authority::{AuthorityError, CertificateAuthority, IssuedCertificate, Iss
 pub use certificate::{CertificateEnd, CertificateFacts, Holder};
 pub use certificate::{days_left, utc_text};
 pub use credentials::{CredentialFiles, Credentials, TlsError};
+pub use crypto::crypto_provider;
 pub(super) use identity::SCHEME;
 pub use identity::{Identity, IdentityError, Role};
 pub use pem_files::{Existing, PemFileError};

@@ -227,7 +227,7 @@ impl Listed {
             (revoked.serial().to_bytes_be(), since)
         });
         Ok(Self {
-            number: number.map_or(0, |digits| digits.first().copied().unwrap_or(0)),
+            number: number.map_or_default(|digits| digits.first().copied().unwrap_or(0)),
             revoked: revoked.collect(),
         })
     }

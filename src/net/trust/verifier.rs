@@ -4,7 +4,6 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -14,6 +13,7 @@ use rustls::{
 };
 use thiserror::Error;
 
+use super::crypto::crypto_provider;
 use super::identity::Identity;
 use super::revocation::Revocations;
 use quorate_core::model::Millis;
@@ -164,8 +164,7 @@ impl ClientCertVerifier for CallerVerifier {
         let chains = if roots.len() == self.authorities.roots.len() {
             Arc::clone(&self.chains)
         } else {
-            let builder =
-                WebPkiClientVerifier::builder_with_provider(roots, Arc::new(default_provider()));
+            let builder = WebPkiClientVerifier::builder_with_provider(roots, crypto_provider());
             builder
                 .build()
                 .map_err(|_| Refused::error(end_entity, "no authority in ca_file is valid now"))?

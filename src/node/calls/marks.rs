@@ -96,7 +96,7 @@ impl NodeContext {
         {
             return None;
         }
-        let hashes = SmallVec::<[u64; 4]>::from_iter(hashes);
+        let hashes = SmallVec::<u64, 4>::from_iter(hashes);
         let marks = (follows_standing && !hashes.is_empty())
             .then(|| self.standing_marks(&hashes))
             .flatten()

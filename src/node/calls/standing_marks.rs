@@ -167,7 +167,7 @@ impl NodeContext {
                     .leases()
                     .is_some_and(|leases| leases.cached_mark(hash).is_some())
         };
-        let mut settlements = SmallVec::<[Settlement; 1]>::new();
+        let mut settlements = SmallVec::<Settlement, 1>::new();
         for &hash in hashes {
             if tally.has(hash) && !is_recalled(hash) {
                 settlements.extend(tally.settle(

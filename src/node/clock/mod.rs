@@ -102,7 +102,7 @@ impl NodeClock {
         let ttl_ms = record
             .expiry
             .at
-            .map_or(0, |at| at.0.saturating_sub(written.0));
+            .map_or_default(|at| at.0.saturating_sub(written.0));
         let allowed = Duration::from_millis((ttl_ms / 100).clamp(JUMP_MS, LAG_MS_MAX));
         let limit = written.saturating_add(time_budget(allowed, record.value_bytes()));
         (now.millis() > limit && self.refused_ahead_ms().is_none()).then_some(now)
@@ -144,7 +144,7 @@ impl NodeClock {
     /// Sets how far this node's clock is ahead of most peers, which refuse its writes; `None` if
     /// they accept them. Returns whether the state changed.
     pub fn set_refused(&self, ahead_ms: Option<u64>) -> bool {
-        let ahead_ms = ahead_ms.map_or(0, |ms| ms.max(1));
+        let ahead_ms = ahead_ms.map_or_default(|ms| ms.max(1));
         let before = self.refused_ahead_ms.swap(ahead_ms, Ordering::Relaxed);
         (before == 0) != (ahead_ms == 0)
     }

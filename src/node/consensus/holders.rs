@@ -85,7 +85,7 @@ pub(crate) struct Inquiries(Mutex<HashMap<TransactionId, Weak<Inquiry>>>);
 impl LockWait {
     /// For how long the task has waited.
     pub(crate) fn time(&self, now: Instant) -> Duration {
-        self.since.map_or(Duration::ZERO, |since| now - since)
+        self.since.map_or_default(|since| now - since)
     }
 }
 
@@ -200,7 +200,7 @@ impl Updater {
         };
         let pause = pause.clamp(PAUSE_MIN, PAUSE_MAX);
         let pause = pause.mul_f64(0.5 + node.env.rng.fraction());
-        let key_hash = keys.first().map_or(0, |key| node.hasher.hash(key));
+        let key_hash = keys.first().map_or_default(|key| node.hasher.hash(key));
         let unlocked = async {
             match node.replica() {
                 Some(replica) => replica.unlocks.next(key_hash).await,

@@ -65,7 +65,7 @@ pub enum UpdateError {
     /// The update was not applied.
     #[error(
         "{} of {} home nodes needed for the update answered{}; nothing was changed",
-        .0.got, .0.need, .0.refusal.map(|refusal| format!(" ({refusal})")).unwrap_or_default()
+        .0.got, .0.need, .0.refusal.map_or_default(|refusal| format!(" ({refusal})"))
     )]
     NotApplied(QuorumNotMet),
     /// The update was refused before any home was asked to vote.

@@ -48,7 +48,6 @@ impl Updater {
     }
 
     /// Ends a term of this node after its present group, and leaves its keys free for `gap`. Resolves when they are unlocked.
-    #[must_use]
     pub fn end_term(&self, id: TransactionId, gap: Duration) -> TermEnd {
         let Some(requests) = lock(&self.0.terms).get(&id).cloned() else {
             return Box::pin(std::future::ready(()));

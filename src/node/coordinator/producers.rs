@@ -90,7 +90,6 @@ pub(super) async fn check_transaction(
 
 impl Coordinator {
     /// Whether the members have room for producers that add so many bytes to keys all over the ring.
-    #[must_use]
     pub fn admits_spread(&self, bytes: usize) -> BoxFuture<'_, bool> {
         Box::pin(self.0.node.admits_spread(bytes))
     }

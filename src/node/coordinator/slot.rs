@@ -42,7 +42,7 @@ pub(super) struct Slot {
 }
 
 /// Requests that take a step together, in the order of their pipeline.
-pub(super) type Slots<'a> = SmallVec<[&'a mut Slot; 4]>;
+pub(super) type Slots<'a> = SmallVec<&'a mut Slot, 4>;
 
 /// What is to become of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

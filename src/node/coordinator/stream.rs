@@ -26,7 +26,7 @@ use quorate_net::LARGE_BYTES;
 pub struct Stream<'a> {
     requests: Requests<'a>,
     /// The requests that were taken from `requests`, in their order.
-    slots: SmallVec<[Slot; 1]>,
+    slots: SmallVec<Slot, 1>,
     /// How many of `slots` have given their outcomes to the caller.
     taken: usize,
     order: PipelineOrder,

@@ -30,10 +30,9 @@ impl Fills {
         show: impl FnOnce(&[u8]) -> T,
     ) -> Option<T> {
         // A separate buffer, because tags must not be read under the lock of the entry.
-        let mut record = SmallVec::<[u8; 512]>::new();
+        let mut record = SmallVec::<u8, 512>::new();
         self.read_here(key, alone, wall, |value, kind| {
-            (kind == Kind::Cached && value.len() < LARGE_BYTES)
-                .then(|| record.extend_from_slice(value))
+            (kind == Kind::Cached && value.len() < LARGE_BYTES).then(|| record.extend(value))
         })?;
         let filled =
             CacheEntry::decode(&record).fresh(self.coordinator.node().clock.read(wall).millis())?;

@@ -71,7 +71,7 @@ impl Handoff {
                 bytes: hints.bytes,
                 oldest_s: hints
                     .oldest
-                    .map_or(0, |since| now.0.saturating_sub(since.0) / 1_000),
+                    .map_or_default(|since| now.0.saturating_sub(since.0) / 1_000),
                 replayed: progress.replayed,
                 replay_bytes_per_s: speed,
                 eta_s: hints.bytes.checked_div(speed),

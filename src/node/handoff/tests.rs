@@ -584,7 +584,7 @@ async fn the_hints_for_a_removed_node_are_readdressed_in_small_batches() {
     tasks.spawn(replay.run());
     let moved = |handoff: &Handoff| {
         let summaries = handoff.summaries();
-        let of = |home: &NodeTag| summaries.get(home).map_or(0, |hints| hints.count);
+        let of = |home: &NodeTag| summaries.get(home).map_or_default(|hints| hints.count);
         (of(&HOME), homes.each_ref().map(of))
     };
     let mut seen = std::collections::BTreeSet::new();

@@ -221,7 +221,7 @@ impl Leases {
         };
         Some(CachedMark {
             hash,
-            number: number.rotate_left(32) ^ of_cached.map_or(0, |mark| mark.number),
+            number: number.rotate_left(32) ^ of_cached.map_or_default(|mark| mark.number),
             holder: None,
         })
     }

@@ -212,7 +212,7 @@ impl LocalReads {
         &self,
         view: &View,
         request: &StartedRequest<'_>,
-    ) -> Option<SmallVec<[NodeTag; 2]>> {
+    ) -> Option<SmallVec<NodeTag, 2>> {
         let partition = self.service.partitions.of(request.hash);
         if view.others(partition).is_some() || self.leases().is_stopping.load(Ordering::SeqCst) {
             return None;
@@ -227,7 +227,7 @@ impl LocalReads {
                     view.is_reachable(home) && !self.node.contacts.is_late(home, now)
                 }
         };
-        let mut homes: SmallVec<[_; 3]> = view
+        let mut homes: SmallVec<_, 3> = view
             .homes(partition)
             .iter()
             .copied()

@@ -33,7 +33,7 @@ impl Hedging {
     pub(crate) fn take(&self) -> bool {
         let spend = |credit: u32| credit.checked_sub(HEDGE_COST);
         self.credit
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, spend)
             .is_ok()
     }
 

@@ -386,7 +386,7 @@ impl Channels {
             listeners.remove(client, name, kind);
         }
         let subscribed = listeners.clients.get(&client);
-        subscribed.map_or(0, |subscribed| subscribed.count().with(kind))
+        subscribed.map_or_default(|subscribed| subscribed.count().with(kind))
     }
 
     /// The channels of one kind, or the patterns, that a client is subscribed to.
@@ -405,7 +405,7 @@ impl Channels {
     pub fn subscriptions(&self, client: u64) -> Subscriptions {
         let listeners = self.listeners();
         let subscribed = listeners.clients.get(&client);
-        subscribed.map_or_else(Subscriptions::default, Subscribed::count)
+        subscribed.map_or_default(Subscribed::count)
     }
 
     /// How many channels, patterns and sharded channels have subscribers, and how many clients these are.
@@ -485,7 +485,10 @@ impl Channels {
     /// The number of subscribers of a channel.
     pub fn count(&self, kind: ChannelKind, channel: &[u8]) -> usize {
         let listeners = self.listeners();
-        listeners.all(kind).get(channel).map_or(0, BTreeMap::len)
+        listeners
+            .all(kind)
+            .get(channel)
+            .map_or_default(BTreeMap::len)
     }
 
     /// Issues the filter of this node's subscriptions to a peer.
@@ -632,8 +635,8 @@ struct Cost {
 impl Cost {
     fn of(name: &[u8], compiled: Option<&Pattern>) -> Self {
         Self {
-            bytes: name.len() + SUBSCRIPTION_BYTES + compiled.map_or(0, Pattern::memory),
-            steps: compiled.map_or(0, |compiled| compiled.steps_max(CHANNEL_BYTES_MAX)),
+            bytes: name.len() + SUBSCRIPTION_BYTES + compiled.map_or_default(Pattern::memory),
+            steps: compiled.map_or_default(|compiled| compiled.steps_max(CHANNEL_BYTES_MAX)),
         }
     }
 }

@@ -605,7 +605,7 @@ impl Replay {
         progress.last_error = None;
         progress.lasted = progress
             .since
-            .map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
+            .map_or_default(|since| now.saturating_duration_since(since));
     }
 
     fn name(&self, home: NodeTag) -> String {

@@ -177,7 +177,7 @@ impl Replica {
 }
 
 fn rule_hash(prefix: &[u8], kind: Option<Kind>) -> u32 {
-    (xxh3_64_with_seed(prefix, kind.map_or(0, |kind| kind as u64)) >> 32) as u32
+    (xxh3_64_with_seed(prefix, kind.map_or_default(|kind| kind as u64)) >> 32) as u32
 }
 
 /// Replies with the requested part of a record.

@@ -331,7 +331,7 @@ impl Replica {
     ) -> Result<bool, Refusal> {
         let (record, ready) = ReadyRecord::if_large(key.bytes, record);
         self.admit(record, wall)?;
-        let bytes = ready.as_ref().map_or(0, ReadyRecord::value_bytes);
+        let bytes = ready.as_ref().map_or_default(ReadyRecord::value_bytes);
         self.check_room(key, record, bytes, wall)?;
         let now = self.clock.read(wall).millis();
         Ok(self.store.replace(key, held, record, ready, now))
@@ -479,7 +479,7 @@ impl Replica {
             monotonic: now,
         } = voting.now;
         self.admit(proposal.record, wall)?;
-        let bytes = ready.as_ref().map_or(0, ReadyRecord::value_bytes);
+        let bytes = ready.as_ref().map_or_default(ReadyRecord::value_bytes);
         self.check_room(key, proposal.record, bytes, wall)?;
         if !self.votes(key.partition, voting) {
             // This node may have promised another ballot before it restarted without its data, so

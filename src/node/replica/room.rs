@@ -435,8 +435,8 @@ impl Replica {
     fn take_credit(&self, bytes: u64) -> u64 {
         let less = |credit: u64| Some(credit.saturating_sub(bytes));
         let credit = &self.room.credit;
-        let before = credit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
-        before.map_or(0, |before| before.min(bytes))
+        let before = credit.try_update(Ordering::Relaxed, Ordering::Relaxed, less);
+        before.map_or_default(|before| before.min(bytes))
     }
 
     /// Evicts until there is room, or enough credit, which is then spent. Its time is linear in `growth`: a few

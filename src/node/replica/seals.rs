@@ -74,7 +74,7 @@ impl Seals {
     pub fn lost_until(&self, partition: PartitionId) -> HlcTime {
         HlcTime(
             self.of(partition)
-                .map_or(0, |of| of.lost_until.load(Ordering::Acquire)),
+                .map_or_default(|of| of.lost_until.load(Ordering::Acquire)),
         )
     }
 

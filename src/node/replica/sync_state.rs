@@ -152,7 +152,7 @@ impl Replica {
     #[must_use]
     pub fn is_source(&self, partition: PartitionId, ring: u64) -> bool {
         let former_in = self.sync_state.former_in.get(usize::from(partition.0));
-        let former_in = former_in.map_or(0, |ring| ring.load(Ordering::Acquire));
+        let former_in = former_in.map_or_default(|ring| ring.load(Ordering::Acquire));
         self.is_complete(partition) || (former_in != 0 && former_in == ring)
     }
 
@@ -192,7 +192,9 @@ impl Replica {
     /// A number that [`Self::begin`] and [`Self::set_lost`] change for a partition: what was copied before does not count.
     #[must_use]
     pub fn begun(&self, partition: PartitionId) -> u64 {
-        self.sync_state.begun(partition).map_or(0, |begun| *begun)
+        self.sync_state
+            .begun(partition)
+            .map_or_default(|begun| *begun)
     }
 
     /// Marks a partition as complete, unless [`Self::begun`] has changed since its sync began. Returns whether it did.

@@ -21,7 +21,6 @@ enum ChannelsError {
 }
 
 /// The reply to a query about the channels of all nodes.
-#[must_use]
 pub fn answer_channel_query<'f>(
     broadcast: Broadcast<'f>,
     query: ChannelQuery<'f>,

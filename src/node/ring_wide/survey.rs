@@ -217,7 +217,7 @@ impl RingSurvey<'_> {
         };
         let mut replies = self.survey::<(u64, Vec<(PartitionKeys, u32)>)>(SurveyTopic::KeySums);
         let replica = node.replica().filter(|_| !node.is_barred());
-        let mut sums = replica.map_or_else(Vec::new, |of| of.key_sums(own, &view, node.self_tag));
+        let mut sums = replica.map_or_default(|of| of.key_sums(own, &view, node.self_tag));
         loop {
             sums.iter()
                 .for_each(|(sum, partitions)| keys.add(sum, *partitions));
@@ -226,7 +226,7 @@ impl RingSurvey<'_> {
             }
             let report = replies.next().await?.1;
             let of_this_ring = report.filter(|(ring, _)| *ring == view.version());
-            sums = of_this_ring.map(|(_, sums)| sums).unwrap_or_default();
+            sums = of_this_ring.map_or_default(|(_, sums)| sums);
         }
     }
 
@@ -235,11 +235,7 @@ impl RingSurvey<'_> {
     pub fn ring_keys_at_once(&self) -> RingKeys {
         let replica = self.0.node().replica();
         let wall = self.0.node().env.clock.wall();
-        self.own_keys(
-            &replica
-                .map(|own| own.partial_inventory(wall))
-                .unwrap_or_default(),
-        )
+        self.own_keys(&replica.map_or_default(|own| own.partial_inventory(wall)))
     }
 
     fn own_keys(&self, own: &Inventory) -> RingKeys {

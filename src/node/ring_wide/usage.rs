@@ -17,7 +17,6 @@ use quorate_protocol::times::late_after;
 /// What the homes of a key know of its use. Unlike a read, this does not count as a use.
 ///
 /// `None`: the key has no value, or too few homes have answered. A read tells these apart.
-#[must_use]
 pub fn key_usage<'f>(node: &'f NodeContext, key: &'f [u8]) -> BoxFuture<'f, Option<KeyUsage>> {
     Box::pin(async move {
         node.send_uses();

@@ -163,7 +163,7 @@ impl ReplicaService {
                     held
                 }
             }
-            LargeOperation::HintedRead(found) => found.as_ref().map_or(0, Record::value_bytes),
+            LargeOperation::HintedRead(found) => found.as_ref().map_or_default(Record::value_bytes),
             LargeOperation::Write(key, record, _) | LargeOperation::WriteOnce(key, record, _) => {
                 record.value_bytes() + self.replica.mergeable_bytes(key.hashed())
             }

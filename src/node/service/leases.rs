@@ -125,7 +125,7 @@ impl ReplicaService {
             let bytes = granted
                 .as_ref()
                 .and_then(|granted| granted.value.as_ref())
-                .map_or(0, Bytes::len);
+                .map_or_default(Bytes::len);
             renewed.grants.push(granted);
             let Some(left) = room.checked_sub(bytes) else {
                 break;
@@ -242,8 +242,8 @@ impl ReplicaService {
         {
             return marks;
         }
-        let mut hashes = SmallVec::<[u64; 4]>::new();
-        let mut reported = SmallVec::<[_; 4]>::new();
+        let mut hashes = SmallVec::<u64, 4>::new();
+        let mut reported = SmallVec::<_, 4>::new();
         for operation in operations {
             let class = operation.class();
             let hash = match (class.role, class.key) {

@@ -28,7 +28,7 @@ impl ReplicaService {
         &self,
         view: &View,
         partition: PartitionId,
-    ) -> Option<SmallVec<[NodeTag; 2]>> {
+    ) -> Option<SmallVec<NodeTag, 2>> {
         let homes = view.homes(partition);
         let own = self.self_tag;
         let place = homes

@@ -95,7 +95,7 @@ impl ReplicaService {
                 watches.with_host(|host, now| {
                     host.add(writer, key.hash, wanted, now, watches.bytes_max())
                 })?;
-                Some(held.map(WatchedState::from).unwrap_or_default())
+                Some(held.map_or_default(WatchedState::from))
             })?;
         if state.kind == Some(Kind::TimedHash) {
             state

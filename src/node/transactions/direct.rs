@@ -158,7 +158,9 @@ fn stored_state(
         })?,
     };
     let state = State::of(record.as_ref(), now);
-    let bytes = state.listed().map_or(0, |_| key.len() + state.held_bytes());
+    let bytes = state
+        .listed()
+        .map_or_default(|_| key.len() + state.held_bytes());
     // A script may run again, and must then find the same.
     let stamp = record.as_ref().map(Record::stamp);
     let first = lock(found).entry(key.clone()).or_insert((stamp, bytes)).0;

@@ -323,7 +323,7 @@ impl<'a> CommitGroup<'a> {
             } else {
                 ReceiverCounts::new()
             };
-            bytes += reply.as_ref().map_or(0, Reply::bytes);
+            bytes += reply.as_ref().map_or_default(Reply::bytes);
             replies.extend(reply);
             if bytes > SHORT_BYTES || clock.monotonic() >= end {
                 inner

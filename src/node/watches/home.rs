@@ -31,7 +31,7 @@ impl Watches {
         before: Option<Summary>,
         after: Option<Summary>,
     ) {
-        let before = before.map(WatchedState::from).unwrap_or_default();
+        let before = before.map_or_default(WatchedState::from);
         let after = after.map(WatchedState::from);
         let now = after.unwrap_or_default();
         let is_change = !before.is_like(now);

@@ -8,7 +8,6 @@ pub(crate) mod prefixes;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, RwLock, Weak};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -177,9 +176,8 @@ impl Watches {
             loop {
                 let changed = self.changed.notified();
                 let since = self.table(|table| table.last_lock(follower.as_ref(), begun));
-                let left = since.map_or(Duration::ZERO, |since| {
-                    (since + SESSION_AT_HOME).saturating_sub(self.now())
-                });
+                let left = since
+                    .map_or_default(|since| (since + SESSION_AT_HOME).saturating_sub(self.now()));
                 if left.is_zero() || timeout(left, changed).await.is_err() {
                     return;
                 }

@@ -78,7 +78,10 @@ impl Watching {
         let weak = WeakFollower::of(follower);
         let ids = Vec::from_iter(keys.iter().map(|key| self.id(key, waits_since.is_some())));
         self.change(|table, ring| {
-            table.make_room(ids.first().map_or(0, |id| id.hash), watches.bytes_max());
+            table.make_room(
+                ids.first().map_or_default(|id| id.hash),
+                watches.bytes_max(),
+            );
             for (id, key) in ids.iter().zip(keys) {
                 table.follow(*id, key, waits_since, WeakFollower::of(follower), ring);
             }
@@ -140,7 +143,7 @@ impl Watching {
     fn note_flushes(&self) -> u64 {
         let mut known = lock(&self.flushes);
         let flushes = self.node.flushes.encoded();
-        let cause = flushes.as_deref().map_or(0, xxh3_64);
+        let cause = flushes.as_deref().map_or_default(xxh3_64);
         if *known != flushes {
             *known = flushes;
             self.watches()

@@ -134,7 +134,7 @@ impl<T: TimePoint> PeerDelays<T> {
             .peers
             .values()
             .filter(|of| now - of.closed <= memory + took);
-        let mut recent: SmallVec<[Delay; 8]> = recent.map(|of| of.last).collect();
+        let mut recent: SmallVec<Delay, 8> = recent.map(|of| of.last).collect();
         recent.sort_unstable();
         Some(Reading {
             own,

@@ -105,7 +105,7 @@ impl Evaluation {
             .on
             .record
             .as_ref()
-            .map_or(0, |record| match record.body {
+            .map_or_default(|record| match record.body {
                 Body::Large(_) => 0,
                 Body::Value(_) | Body::Tombstone => record.value_bytes(),
             });

@@ -271,7 +271,7 @@ impl Lineage {
             .rev()
             .filter(|applied| !stays(applied));
         for applied in dropped {
-            let rest = left.checked_sub(applied.replies.as_deref().map_or(0, bytes));
+            let rest = left.checked_sub(applied.replies.as_deref().map_or_default(bytes));
             left = rest.unwrap_or(0);
             if let Some(replies) = applied.replies.take_if(|_| rest.is_none()) {
                 let id = RepliesId {

@@ -126,7 +126,7 @@ pub struct UpdateOp {
     outcomes: Vec<Updated>,
     one_round: OneRound,
     /// Homes were asked to promise these ballots, but nothing was or will be proposed under them. One for each round.
-    unused: SmallVec<[Version; 1]>,
+    unused: SmallVec<Version, 1>,
     /// A home has reported the promise of another proposer.
     has_overtaken: bool,
     /// A home has declined the offer because of another proposer.

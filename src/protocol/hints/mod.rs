@@ -127,7 +127,8 @@ impl Missed {
     }
 
     fn value_bytes(&self) -> u64 {
-        self.write().map_or(0, |record| record.value_bytes() as u64)
+        self.write()
+            .map_or_default(|record| record.value_bytes() as u64)
     }
 
     fn prior(&self, now: Millis) -> Prior {
@@ -288,7 +289,7 @@ impl HintQueues {
         since: Millis,
     ) -> Kept {
         let held = self.get(home, key).map(|held| &held.missed);
-        let prior = held.map_or_else(Prior::default, |held| held.prior(since));
+        let prior = held.map_or_default(|held| held.prior(since));
         let write = held.and_then(Missed::write);
         if let Some(write) = write.filter(|_| record.kind.is_mergeable())
             && write.value_bytes() + record.value_bytes() > MERGED_BYTES_MAX
@@ -321,7 +322,7 @@ impl HintQueues {
         since: Millis,
     ) -> Kept {
         let held = self.get(home, key).map(|held| &held.missed);
-        let prior = held.map_or_else(Prior::default, |held| held.prior(since));
+        let prior = held.map_or_default(|held| held.prior(since));
         let missed = match held {
             Some(held) if held.stamp().newest() > expiry.expiry.version => {
                 return Kept::Superseded(Prior {
@@ -411,7 +412,7 @@ impl HintQueues {
     pub fn oldest(&self, home: NodeTag, bytes_max: u64) -> Vec<(Bytes, Missed)> {
         self.homes
             .get(&home)
-            .map_or_else(Vec::new, |queue| first(&queue.hints, bytes_max))
+            .map_or_default(|queue| first(&queue.hints, bytes_max))
     }
 
     /// The next sloppy hints for a home, up to about this many bytes. They move to the end of their queue.
@@ -590,7 +591,7 @@ impl HintQueues {
     }
 
     fn put(&mut self, home: NodeTag, key: &[u8], hint: Hint, prior: Prior) -> Kept {
-        let before = self.get(home, key).map_or(0, |held| size(key, held));
+        let before = self.get(home, key).map_or_default(|held| size(key, held));
         let after = size(key, &hint);
         if after > before && self.bytes - before + after > self.limits.bytes_max {
             return Kept::Full;

@@ -26,7 +26,7 @@ pub(super) struct CopySlot {
     pub(super) used_at: Uptime,
     pub(super) until: Uptime,
     /// Homes and sessions.
-    pub(super) grants: SmallVec<[(NodeTag, u64); 2]>,
+    pub(super) grants: SmallVec<(NodeTag, u64), 2>,
     pub(super) held: Option<Summary>,
     /// A value and its state. It may come before the grants.
     value: Option<(Stamp, Body)>,
@@ -55,7 +55,10 @@ impl CopySlot {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        let value = self.value.as_ref().map_or(0, |(_, body)| memory_of(body));
+        let value = self
+            .value
+            .as_ref()
+            .map_or_default(|(_, body)| memory_of(body));
         Self::BYTES + self.key.len() + value
     }
 

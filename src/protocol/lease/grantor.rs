@@ -64,7 +64,7 @@ struct Session {
 
 #[derive(Debug, Default)]
 struct GrantedKey {
-    grants: SmallVec<[Grant; 1]>,
+    grants: SmallVec<Grant, 1>,
     /// See [`CachedMark::number`].
     last_recall: u64,
     expires_at: Option<Millis>,

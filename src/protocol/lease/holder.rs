@@ -310,7 +310,12 @@ impl Holder {
             });
         session.renewed_at = now;
         session.unanswered_since.get_or_insert(now);
-        let with_ticket = |hash| (hash, self.slots.get(&hash).map_or(0, |slot| slot.ticket));
+        let with_ticket = |hash| {
+            (
+                hash,
+                self.slots.get(&hash).map_or_default(|slot| slot.ticket),
+            )
+        };
         LeaseCall {
             home,
             renewal: Renewal {
@@ -329,8 +334,7 @@ impl Holder {
     /// A call has ended. `None`: the home has refused it, or has not replied.
     pub fn on_reply(&mut self, call: &LeaseCall, reply: Option<Renewed>, bytes_max: usize) {
         let reply = self.renew(call, reply);
-        let (session, grants) =
-            reply.map_or_else(Default::default, |reply| (reply.session, reply.grants));
+        let (session, grants) = reply.map_or_default(|reply| (reply.session, reply.grants));
         let mut grants = grants.into_iter();
         for &(hash, ticket) in &call.slots {
             let granted = grants.next().flatten();
@@ -369,7 +373,7 @@ impl Holder {
         // Counted from the reply, a late one would revive a session that the home has waited out.
         session.until = session.until.max(call.sent + SESSION_AT_HOLDER);
         let applied = session.applied;
-        let last = reply.recalls.last().map_or(0, |(number, _)| *number);
+        let last = reply.recalls.last().map_or_default(|(number, _)| *number);
         session.applied = last.max(applied);
         for &(_, hash) in reply.recalls.iter().filter(|(number, _)| *number > applied) {
             // The grants in this reply are newer than its recalls.

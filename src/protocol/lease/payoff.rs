@@ -134,7 +134,7 @@ impl Payoff {
         let Some(recent) = both.find(|recent| recent.tag == tag_of(key_hash)) else {
             return;
         };
-        let time = found.map_or(0, |stamp| stamp.newest().hlc.0);
+        let time = found.map_or_default(|stamp| stamp.newest().hlc.0);
         let state = time.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes()[0].max(1);
         if ![0, state].contains(&std::mem::replace(&mut recent.state, state)) {
             recent.losses = recent.losses.max(1);

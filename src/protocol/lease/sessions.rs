@@ -10,7 +10,7 @@ use super::{RENEWAL_GAP, SESSION_AT_HOLDER, SLEEP_MAX, Uptime, WARM_FOR};
 use quorate_core::model::NodeTag;
 
 /// Some homes.
-pub(super) type HomeList = SmallVec<[NodeTag; 2]>;
+pub(super) type HomeList = SmallVec<NodeTag, 2>;
 
 /// The sessions by their homes.
 #[derive(Debug, Default)]

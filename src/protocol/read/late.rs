@@ -22,7 +22,8 @@ impl ReadOp {
         if !matches!(self.answered, Answered::Released) {
             return;
         }
-        let is_long = self.record.as_ref().map_or(0, Record::value_bytes) >= RELEASED_BYTES_MIN;
+        let is_long =
+            self.record.as_ref().map_or_default(Record::value_bytes) >= RELEASED_BYTES_MIN;
         if is_long && self.replicas.iter().all(|r| r.repairing.is_none()) {
             self.record = None;
         }

@@ -103,7 +103,7 @@ impl ReadOp {
     /// The driver sends the first requests, to the replicas for which [`ReadOp::is_contacted`] is true.
     #[must_use]
     pub fn new(homes: usize, plan: ReadPlan) -> Self {
-        let mut states = Replicas::from_elem(Replica::default(), homes);
+        let mut states = std::iter::repeat_n(Replica::default(), homes).collect::<Replicas<_>>();
         for (number, replica) in states.iter_mut().enumerate() {
             replica.state = if !plan.voters.contains(number) {
                 State::Out
@@ -618,7 +618,7 @@ impl ReadOp {
     /// read began.
     fn answer(&mut self) -> Option<Summary> {
         let newest = self.newest();
-        let first = newest.map(|held| held.stamp).unwrap_or_default();
+        let first = newest.map_or_default(|held| held.stamp);
         let at_first = *self.at_first.get_or_insert(first);
         let is_chased = self.fetches_left == 0 && self.outcome.is_none();
         let Some(known) = self.record.as_ref().filter(|_| is_chased) else {

@@ -62,7 +62,7 @@ pub enum WatchEnd {
 #[derive(Debug, Default)]
 pub(super) struct Reports {
     pub(super) base: Option<WatchedState>,
-    pub(super) homes: SmallVec<[HomeWatch; 3]>,
+    pub(super) homes: SmallVec<HomeWatch, 3>,
     /// The newest stamp, and since when that state has been known if it is a lock.
     newest: Stamp,
     pub(super) locked_since: Option<Uptime>,

@@ -142,7 +142,7 @@ type ChangeId = (u64, Option<Version>);
 #[derive(Debug)]
 struct Reported {
     since: Uptime,
-    homes: SmallVec<[NodeTag; 3]>,
+    homes: SmallVec<NodeTag, 3>,
     has_counted: bool,
 }
 

@@ -76,7 +76,7 @@ pub struct WriteOp {
     /// See [`Self::give_up_on`].
     given_up: u32,
     /// The versions that this write has had; the last is the current one.
-    versions: smallvec::SmallVec<[Version; 1]>,
+    versions: smallvec::SmallVec<Version, 1>,
     /// The newest state that this write replaced, except for its own earlier versions.
     prior: Prior,
     refusal: Option<Refusal>,
@@ -129,11 +129,11 @@ impl WriteOp {
             stage: Stage::Restamping,
             postponed: 0,
             absent: Voters::NOBODY,
-            replicas: Replicas::from_elem(Replica::default(), homes),
+            replicas: std::iter::repeat_n(Replica::default(), homes).collect(),
             homes,
             without_stand_in: 0,
             given_up: 0,
-            versions: smallvec::smallvec![version],
+            versions: [version].into(),
             prior: Prior::default(),
             refusal: None,
             refused_by: 0,
@@ -148,7 +148,7 @@ impl WriteOp {
     pub fn follow(&mut self, earlier: &Self) {
         let known = earlier.versions.len().min(FOLLOWED_MAX);
         let known = &earlier.versions[earlier.versions.len() - known..];
-        self.versions.insert_many(0, known.iter().copied());
+        self.versions.splice(..0, known.iter().copied());
         self.prior = earlier.prior;
         // It outlasts a rival that has not waited yet. Otherwise it would lose to one after the other.
         self.patience = 2 * SUPERSEDED_MAX;

@@ -414,7 +414,7 @@ impl Store {
     #[must_use]
     pub fn eviction_floor(&self, partition: PartitionId) -> Version {
         let group = self.groups.get(&Self::group(partition));
-        group.map_or_else(Version::default, |group| group.eviction_floor(partition))
+        group.map_or_default(|group| group.eviction_floor(partition))
     }
 
     /// Another home of this partition has this eviction floor, and holds the keys with these hashes. A store that is

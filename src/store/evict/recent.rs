@@ -23,7 +23,7 @@ impl RecentTurns {
     pub(super) fn take_pass(&self) -> bool {
         let fewer = |passes: usize| passes.checked_sub(1);
         self.passes
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, fewer)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, fewer)
             .is_ok()
     }
 

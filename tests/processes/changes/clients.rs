@@ -261,7 +261,7 @@ impl Work {
             let least = counter.incremented.load(Ordering::Relaxed);
             let most = least + counter.uncertain.load(Ordering::Relaxed);
             let found = connection.command(&format!("GET count:{number}")).unwrap();
-            let found: u64 = found.map_or(0, |text| text.parse().unwrap());
+            let found: u64 = found.map_or_default(|text| text.parse().unwrap());
             println!("count:{number} is {found}, incremented {least} to {most} times");
             if !(least..=most).contains(&found) {
                 self.fail(format!("count:{number} is {found}, not {least} to {most}"));

@@ -116,7 +116,8 @@ impl Run {
 
     /// Makes a change, and checks how it ends. Returns the number of kills during it, and whether it was aborted.
     fn change(&mut self) -> (Victim, u64, bool) {
-        let epoch = |ring: &Ring, node| ring.status(node).map_or(0, |status| status.ring_epoch);
+        let epoch =
+            |ring: &Ring, node| ring.status(node).map_or_default(|status| status.ring_epoch);
         let before = epoch(&self.ring, 0);
         let plan = self.begin();
         println!("{plan:?} in {:?}", self.ring.members);
@@ -284,8 +285,9 @@ impl Run {
         eventually("no acknowledged write is lost", SETTLED_MAX, || {
             let found = pipeline.query::<Vec<Option<String>>>(&mut connection);
             let lost = found.map(|found| {
-                let is_lost =
-                    |key: &usize| found[*key].as_ref().map_or(0, number) < self.acknowledged[*key];
+                let is_lost = |key: &usize| {
+                    found[*key].as_ref().map_or_default(number) < self.acknowledged[*key]
+                };
                 (0..KEYS).filter(is_lost).count()
             });
             let is_whole = matches!(lost, Ok(0));

@@ -116,5 +116,5 @@ impl<'a> Report<'a> {
 /// A quantile in milliseconds.
 fn ms(sorted: &[Duration], per_mille: usize) -> f64 {
     let place = (sorted.len() * per_mille / 1_000).min(sorted.len().saturating_sub(1));
-    sorted.get(place).map_or(0.0, Duration::as_secs_f64) * 1_000.0
+    sorted.get(place).map_or_default(Duration::as_secs_f64) * 1_000.0
 }

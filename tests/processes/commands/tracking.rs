@@ -71,7 +71,7 @@ fn transcript(dialogue: &str, near: &str, far: &str) -> Vec<Step> {
     let run = |step: &str| {
         let client = &mut clients["!>"
             .find(|mark| step.starts_with(mark))
-            .map_or(0, |place| place + 1)];
+            .map_or_default(|place| place + 1)];
         let pipeline = step.trim_start_matches(['!', '>']).replace(" | ", "\r\n");
         client.send(&pipeline.replace("TARGET", target.trim_start_matches(':')));
         let mut replies = Vec::from_iter(pipeline.lines().map(|_| client.reply()));

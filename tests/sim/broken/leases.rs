@@ -15,14 +15,11 @@ use super::{Served, encoded, parse, serve_from};
 use crate::breakage::Breakage;
 
 pub(super) fn marks_of(header: &ResponseHeader<'_>) -> LeaseMarks {
-    header
-        .leases
-        .map(|marks| {
-            FrameReader::new(marks)
-                .read_own()
-                .expect("well-formed marks")
-        })
-        .unwrap_or_default()
+    header.leases.map_or_default(|marks| {
+        FrameReader::new(marks)
+            .read_own()
+            .expect("well-formed marks")
+    })
 }
 
 pub(super) fn with_marks(response: &Bytes, marks: &LeaseMarks) -> Bytes {

@@ -392,7 +392,7 @@ impl Found {
         let number = |text: &[u8]| str::from_utf8(text).unwrap().parse::<i64>().unwrap();
         let (writes, context) = match outcome {
             Outcome::Value(count) => (
-                count.map_or(0, |count| number(&count).unsigned_abs()),
+                count.map_or_default(|count| number(&count).unsigned_abs()),
                 String::new(),
             ),
             Outcome::Collection(_, members) => {

@@ -501,7 +501,7 @@ impl Counter {
         calls.sort_unstable();
         for (call, end, value, is_increment) in all {
             let before = ends.partition_point(|(end, _)| *end < call);
-            let least = before.checked_sub(1).map_or(0, |index| ends[index].1);
+            let least = before.checked_sub(1).map_or_default(|index| ends[index].1);
             if value < least + u64::from(is_increment) {
                 return Err(format!("it was {least} before {call} and {value} after"));
             }

@@ -244,8 +244,8 @@ impl Faults {
                 cluster.cut(one, other, false);
             }
         }
-        for node in 0..cluster.nodes.len() {
-            cluster.nodes[node].clock.set_offset(0);
+        for node in &cluster.nodes {
+            node.clock.set_offset(0);
         }
     }
 

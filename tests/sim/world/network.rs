@@ -655,11 +655,7 @@ impl State {
     }
 
     fn delays(&self, from: NodeTag, to: NodeTag) -> (Duration, Duration) {
-        let slow = |tag| {
-            self.peers
-                .get(&tag)
-                .map_or(Duration::ZERO, |peer| peer.slow)
-        };
+        let slow = |tag| self.peers.get(&tag).map_or_default(|peer| peer.slow);
         let slow = slow(from) + slow(to);
         let delay = || {
             let straggles = self.weather.stragglers > 0.0 && self.chance(self.weather.stragglers);

@@ -26,7 +26,7 @@ fn redis_clients_connect_with_tls_1_2_and_1_3() {
     roots.add(issued.cert.der().clone()).unwrap();
     let mut spoken = Vec::new();
     for version in rustls::ALL_VERSIONS {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = quorate::net::crypto_provider();
         let config = rustls::ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[version])
             .unwrap()

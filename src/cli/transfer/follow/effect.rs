@@ -181,7 +181,7 @@ fn change_of(
 
 fn database_at(write: &StreamWrite, place: usize) -> u32 {
     let number = integer(write.word(place));
-    number.map_or(0, |number| number.try_into().unwrap_or(0))
+    number.map_or_default(|number| number.try_into().unwrap_or(0))
 }
 
 /// The first place of an option, from this one on.

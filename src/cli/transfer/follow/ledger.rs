@@ -48,7 +48,7 @@ impl Ledger {
         self.expiries.set(&key, copy.expires_at);
         for command in copy.commands_of(Verb::ExpireFields) {
             if let [at, .., name] = Vec::from_iter(command?.words())[..] {
-                let at = integer(at).map_or(0, i64::unsigned_abs);
+                let at = integer(at).map_or_default(i64::unsigned_abs);
                 self.expiries.set_of_field(&key, name, at);
             }
         }

@@ -106,7 +106,7 @@ impl Link {
     pub(super) fn oldest_unapplied(&self) -> Duration {
         lock(&self.present)
             .as_ref()
-            .map_or(Duration::ZERO, |(_, stream)| stream.oldest_unapplied())
+            .map_or_default(|(_, stream)| stream.oldest_unapplied())
     }
 
     /// Receives until that has become impossible. Returns why.

@@ -320,10 +320,8 @@ impl Shard<'_> {
         }
         self.wanted_since =
             (self.copier.repairs.wanted() > 0).then(|| self.wanted_since.unwrap_or(now));
-        *lock(&self.track.lag) = Lag::Behind(
-            self.wanted_since
-                .map_or(Duration::ZERO, |since| since.elapsed()),
-        );
+        *lock(&self.track.lag) =
+            Lag::Behind(self.wanted_since.map_or_default(|since| since.elapsed()));
         Ok(())
     }
 }

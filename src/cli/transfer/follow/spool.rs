@@ -118,7 +118,7 @@ impl Spool {
         lock(&self.state)
             .arrivals
             .front()
-            .map_or(Duration::ZERO, |(_, at)| at.elapsed())
+            .map_or_default(|(_, at)| at.elapsed())
     }
 }
 

@@ -54,7 +54,7 @@ impl Standing {
         let upstream = text("master_host").map(|host| Upstream {
             address: HostPort {
                 host: host.to_owned(),
-                port: number("master_port").map_or(0, |port| port.try_into().unwrap_or(0)),
+                port: number("master_port").map_or_default(|port| port.try_into().unwrap_or(0)),
             },
             silent_for: number("master_last_io_seconds_ago")
                 .filter(|_| text("master_link_status") == Some("up")),

@@ -292,7 +292,7 @@ impl RingChanges {
 
     /// Notes which nodes act by another epoch.
     fn note_lagging(&self, record: Option<&RingRecord>, lagging: &mut Lagging) {
-        let epoch = record.map_or(0, |record| record.epoch);
+        let epoch = record.map_or_default(|record| record.epoch);
         let loads = self.directory.loads().into_iter();
         let others = loads.filter(|(_, load)| epoch > 0 && load.ring != epoch);
         let before = std::mem::take(lagging);
@@ -323,7 +323,7 @@ impl RingChanges {
     /// count: it may have missed the news, and gets them only from a leader that has them.
     fn leads(&self, record: Option<&RingRecord>, nodes: &[Candidate], lagging: &Lagging) -> bool {
         let now = self.now();
-        let epoch = record.map_or(0, |record| record.epoch);
+        let epoch = record.map_or_default(|record| record.epoch);
         // An epoch that was forced is known only where that happened.
         let is_far = |lag: &Lag| epoch.saturating_sub(lag.epoch) >= FORCED_AHEAD;
         let is_long = |lag: &Lag| now >= lag.since + self.lag_max;
@@ -375,7 +375,7 @@ impl RingChanges {
         let NodeContext { env, .. } = &self.proposing.node;
         let keeper = &self.proposing.keeper;
         let encoded = record.map(RingRecord::to_bytes);
-        let epoch = record.map_or(0, |record| record.epoch);
+        let epoch = record.map_or_default(|record| record.epoch);
         let deadline = env.clock.monotonic() + PROGRESS_MAX;
         let mut calls = Vec::new();
         for node in nodes.iter().filter(|node| node.is_reachable) {

@@ -69,7 +69,9 @@ impl Attachment {
             &read_table(&*env.disk, &params)?.unwrap_or_default(),
             env.clock.wall(),
         );
-        let last_incarnation = remembered.get(&config.id).map_or(0, |own| own.incarnation);
+        let last_incarnation = remembered
+            .get(&config.id)
+            .map_or_default(|own| own.incarnation);
         let own = own_entry(&config, next_incarnation(env, &config.id, &remembered));
         let table_file = TableFile::new(Arc::clone(&env.disk), params.clone());
         remembered.merge_entry(own.clone());
@@ -159,7 +161,7 @@ impl Directory for Attachment {
     }
 
     fn loss_epoch(&self) -> u64 {
-        self.outline().map_or(0, |outline| outline.loss_epoch)
+        self.outline().map_or_default(|outline| outline.loss_epoch)
     }
 
     fn incarnation(&self) -> u64 {
@@ -223,8 +225,7 @@ impl Directory for Attachment {
 
     fn candidates(&self) -> Vec<Candidate> {
         self.outline()
-            .map(|outline| outline.candidates.clone())
-            .unwrap_or_default()
+            .map_or_default(|outline| outline.candidates.clone())
     }
 
     fn set_wanted(&self, id: &NodeId, wanted: Wanted) -> bool {

@@ -185,7 +185,7 @@ impl Roster {
     pub(super) fn new(self_id: NodeId, params: &RingParams, table: MemberTable) -> Self {
         let params = Params::of(params);
         Self {
-            incarnation: table.get(&self_id).map_or(0, |own| own.incarnation),
+            incarnation: table.get(&self_id).map_or_default(|own| own.incarnation),
             outbid_since: None,
             configured: table
                 .get(&self_id)

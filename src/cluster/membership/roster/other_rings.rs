@@ -42,7 +42,7 @@ impl Roster {
 
     pub(super) fn note_renaming(&mut self) {
         for (id, peer) in &mut self.peers {
-            let epoch = peer.load.as_ref().map_or(0, |load| load.ring);
+            let epoch = peer.load.as_ref().map_or_default(|load| load.ring);
             peer.is_renaming =
                 self.record
                     .as_ref()

@@ -89,7 +89,7 @@ impl Area {
             .zip(1..=Cell::LEVEL_MAX + 3)
             .take_while(|(reach, _)| *reach < HALF_EQUATOR_METERS)
             .last()
-            .map_or(0, |(_, count)| count);
+            .map_or_default(|(_, count)| count);
         // Cells get narrower towards the poles.
         let latitude = self.center.latitude.abs();
         let margin = 1 + u32::from(latitude > 66.0) + u32::from(latitude > 80.0);

@@ -130,7 +130,7 @@ impl AddOptions {
         let more = member.len() + SCORE_BYTES;
         change(state, more, context, |set: &mut Ranking| {
             let before = set.score(member);
-            let sum = before.map_or(0.0, Score::get) + by.get();
+            let sum = before.map_or_default(Score::get) + by.get();
             let sum = Score::new(sum).ok_or_else(|| Reply::error(NOT_A_NUMBER))?;
             if !self.allows(before, sum) {
                 return Err(Reply::Nil);

@@ -46,7 +46,7 @@ impl StreamEdit {
         let mut taken = Vec::new();
         for id in ids {
             let entry = self.stream.find(*id).filter(|_| !claim.shows_only_ids);
-            let Some(left) = room.checked_sub(entry.map_or(0, |entry| entry.0.1.len())) else {
+            let Some(left) = room.checked_sub(entry.map_or_default(|entry| entry.0.1.len())) else {
                 return Err(Reply::too_long(self.value_bytes_max));
             };
             if self.claim_one(group, claim, *id)? == Claimed::Taken {

@@ -267,7 +267,7 @@ impl StreamUpdate {
 
     pub(crate) fn bytes(&self) -> usize {
         use {GroupOperation as G, StreamOperation as S};
-        let of_ids = |ids: &Ids| ids.as_deref().map_or(0, size_of_val);
+        let of_ids = |ids: &Ids| ids.as_deref().map_or_default(size_of_val);
         match &*self.operation {
             S::Add(_, fields, ..) => fields.bytes(),
             S::Delete(ids) => of_ids(ids),
@@ -281,7 +281,7 @@ impl StreamUpdate {
                     G::Acknowledge(ids) => of_ids(ids),
                     G::Claim(claim, ids) => claim.consumer.len() + size_of_val(&ids[..]),
                     G::AutoClaim(claim, ..) => claim.consumer.len(),
-                    G::Pending(_, _, consumer) => consumer.as_ref().map_or(0, Bytes::len),
+                    G::Pending(_, _, consumer) => consumer.as_ref().map_or_default(Bytes::len),
                     G::Create(..) | G::Move(_) | G::Destroy | G::Check | G::Summary => 0,
                     G::Consumers => 0,
                 };

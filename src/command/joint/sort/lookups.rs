@@ -49,7 +49,7 @@ impl<'a> Lookups<'a> {
         for element in elements {
             for pattern in patterns {
                 let value = self.value(pattern, element)?;
-                self.spend(LOOKUP_BYTES + value.as_ref().map_or(0, Bytes::len))?;
+                self.spend(LOOKUP_BYTES + value.as_ref().map_or_default(Bytes::len))?;
                 values.push(value);
                 if values.len().is_multiple_of(LOOKUPS_PER_CHECK) {
                     in_time(self.context)?;

@@ -213,7 +213,7 @@ pub(super) fn count_in(value: &[u8]) -> Option<usize> {
 
 fn time_of(entry: Parts<'_>) -> Millis {
     let time = entry.1.first_chunk().copied();
-    Millis(time.map_or(0, u64::from_le_bytes))
+    Millis(time.map_or_default(u64::from_le_bytes))
 }
 
 pub(super) const HEAD_BYTES: usize = size_of::<u64>() + size_of::<u32>();

@@ -133,9 +133,9 @@ pub(super) fn scan_position(name: &[u8]) -> u64 {
     SipHasher13::new().hash(name) >> (64 - POSITION_BITS)
 }
 
-fn key_at(position: u64, name: &[u8]) -> SmallVec<[u8; 64]> {
-    let mut key = SmallVec::from_slice(&position.to_be_bytes()[8 - POSITION_BYTES..]);
-    key.extend_from_slice(name);
+fn key_at(position: u64, name: &[u8]) -> SmallVec<u8, 64> {
+    let mut key = SmallVec::from(&position.to_be_bytes()[8 - POSITION_BYTES..]);
+    key.extend(name);
     key
 }
 

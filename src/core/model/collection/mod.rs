@@ -204,8 +204,7 @@ impl Collection {
             return string.slice(0..entries.min(string.len()));
         }
         self.runs()
-            .map(|runs| runs.slice(runs.place(0), entries.min(runs.len())))
-            .unwrap_or_default()
+            .map_or_default(|runs| runs.slice(runs.place(0), entries.min(runs.len())))
     }
 
     /// The collection after the changes of a [`difference`](crate::model::difference); `None`: the difference is for another
@@ -257,7 +256,7 @@ impl Collection {
         if let Self::String(string) = self {
             return string.memory();
         }
-        self.runs().map_or(0, Runs::memory) + self.index().map_or(0, NameIndex::memory)
+        self.runs().map_or_default(Runs::memory) + self.index().map_or_default(NameIndex::memory)
     }
 
     /// The value in parts. Those that were not changed share the memory of the value that it was decoded from.
@@ -272,7 +271,7 @@ impl Collection {
         if let Self::String(string) = self {
             return string.len();
         }
-        self.runs().map_or(0, Runs::bytes)
+        self.runs().map_or_default(Runs::bytes)
     }
 
     /// The number of entries.

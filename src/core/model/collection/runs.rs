@@ -434,7 +434,7 @@ impl Runs {
         // Short neighbours are joined, so that there are never many short runs.
         let mut joins = |run: Option<&Bytes>| {
             let joined = run.filter(|run| size + run.len() <= RUN_BYTES);
-            size += joined.map_or(0, Bytes::len);
+            size += joined.map_or_default(Bytes::len);
             joined.cloned()
         };
         let before = first.checked_sub(1).and_then(|before| joins(run(before)));

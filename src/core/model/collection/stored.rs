@@ -175,7 +175,11 @@ impl StoredCollection {
     }
 
     fn entries_at(&self) -> usize {
-        self.head.len() + self.expiries.as_ref().map_or(0, |of| of.runs().bytes())
+        self.head.len()
+            + self
+                .expiries
+                .as_ref()
+                .map_or_default(|of| of.runs().bytes())
     }
 
     fn sections<'a>(&self, kind: Kind, difference: &'a [u8]) -> Option<(Layout, Sections<'a>)> {

@@ -48,7 +48,7 @@ impl Tree {
     }
 
     pub(super) fn extent(&self) -> Extent {
-        self.0.as_ref().map(Node::extent).unwrap_or_default()
+        self.0.as_ref().map_or_default(Node::extent)
     }
 
     /// The first run that ends behind `target` by some measure, or else the last one; and the extent of those before it.
@@ -179,7 +179,7 @@ impl Node {
     fn height(&self) -> usize {
         self.children()
             .first()
-            .map_or(0, |child| child.height() + 1)
+            .map_or_default(|child| child.height() + 1)
     }
 
     /// Nodes with the same identity have the same content.
@@ -275,7 +275,7 @@ fn balance(branches: &mut Vec<Node>, place: usize) {
 
 /// Adds the changes between two sequences of nodes, each of one height.
 fn compare<'a>(old: &[&'a Node], new: &[&'a Node], mut offset: usize, out: &mut BytesMut) {
-    let height = |nodes: &[&Node]| nodes.first().map_or(0, |node| node.height());
+    let height = |nodes: &[&Node]| nodes.first().map_or_default(|node| node.height());
     let highest = height(old).max(height(new));
     if highest == 0 {
         let [old, new] = [old, new]
@@ -328,7 +328,7 @@ mod tests {
                 prop_assert_eq!(&content(&before), &list);
                 list.splice(range, 0..added);
                 prop_assert_eq!(&content(&tree), &list);
-                prop_assert!(tree.0.as_ref().map_or(0, Node::height) <= 4);
+                prop_assert!(tree.0.as_ref().map_or_default(Node::height) <= 4);
                 let mut difference = BytesMut::new();
                 tree.put_difference(&before, 0, &mut difference);
                 prop_assert_eq!(&patched(&content(&before), &difference).unwrap(), &list);

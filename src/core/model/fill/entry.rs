@@ -76,8 +76,8 @@ impl<'a> CacheEntry<'a> {
 
     /// The tags of the value and of the fill token.
     pub fn tags(&self) -> impl Iterator<Item = (&'a [u8], FillId)> + use<'a> {
-        let of_value = self.filled.map(|filled| filled.tags).unwrap_or_default();
-        let of_token = self.token.map(|token| token.tags).unwrap_or_default();
+        let of_value = self.filled.map_or_default(|filled| filled.tags);
+        let of_token = self.token.map_or_default(|token| token.tags);
         of_value.iter().chain(of_token.iter())
     }
 

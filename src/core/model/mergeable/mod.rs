@@ -234,7 +234,10 @@ impl Mergeable {
         for time in [self.since, self.floor, self.expiry.0] {
             put_time(time, self.written, &mut out);
         }
-        put_unsigned(self.expiry.1.map_or(0, |at| at.0.wrapping_add(1)), &mut out);
+        put_unsigned(
+            self.expiry.1.map_or_default(|at| at.0.wrapping_add(1)),
+            &mut out,
+        );
         let is_counter = self.kind == Kind::Counter;
         self.seen.encode(is_counter, self.written, &mut out);
         if is_counter {

@@ -596,7 +596,7 @@ impl View {
     #[must_use]
     pub fn new_copies(&self) -> u64 {
         let others = self.homes.others.as_ref();
-        others.map_or(0, |others| others.new_copies.values().sum())
+        others.map_or_default(|others| others.new_copies.values().sum())
     }
 
     /// While the ring changes: how many partitions the node `tag` becomes a home of, and so has to copy.

@@ -238,7 +238,7 @@ fn a_damaged_journal_opens_with_all_that_is_intact() {
         let used = bytes
             .iter()
             .rposition(|&byte| byte != 0)
-            .map_or(0, |at| at + 1);
+            .map_or_default(|at| at + 1);
         if used == 0 {
             continue;
         }

@@ -110,7 +110,7 @@ fn machine_ticks() -> Option<Ticks> {
 }
 
 fn process_time() -> Duration {
-    CpuTime::of_process().map_or(Duration::ZERO, |time| time.user + time.system)
+    CpuTime::of_process().map_or_default(|time| time.user + time.system)
 }
 
 /// A full link delays packets or drops them, whereas a busy peer still acknowledges them.

@@ -56,7 +56,7 @@ impl<S: Socket> ReadAhead<S> {
             let room = self
                 .parts
                 .back()
-                .map_or(0, |last| last.bytes.capacity() - last.bytes.len());
+                .map_or_default(|last| last.bytes.capacity() - last.bytes.len());
             let share = match room {
                 0 if self.parts.len() < FIRST_PARTS => memory.take(PART_BYTES),
                 // A quarter stays free: one client must not slow down the pipelines of all others.

@@ -153,7 +153,7 @@ impl Unread {
         let longest = (rooms.other_bytes > allowed)
             .then(|| lengths.max())
             .flatten();
-        let rest = longest.map_or(0, |longest| rooms.other_bytes - longest);
+        let rest = longest.map_or_default(|longest| rooms.other_bytes - longest);
         self.is_overdrawn.store(rest > allowed, Ordering::Relaxed);
         if rest > 0 {
             rooms.close(false, allowed, OVERDRAWN_IDLE_MIN, now);

@@ -57,7 +57,7 @@ impl ClientProgress {
 impl OptionalCount {
     #[inline]
     fn set(&self, count: Option<usize>) {
-        let stored = count.map_or(0, |count| count + 1);
+        let stored = count.map_or_default(|count| count + 1);
         self.0.store(stored, Ordering::Relaxed);
     }
 

@@ -22,7 +22,9 @@ pub(super) async fn text(shared: &Shared) -> String {
         RingSurvey(&shared.coordinator).encoded_survey(Respondents::Others, SurveyTopic::Evictions);
     while let Some((member, report)) = reports.next().await {
         let view = shared.coordinator.view();
-        let start = view.member(member).map_or(0, |known| known.incarnation);
+        let start = view
+            .member(member)
+            .map_or_default(|known| known.incarnation);
         holdings.extend(decoded(&report, start).map(|holding| (member, holding)));
     }
     let view = shared.coordinator.view();

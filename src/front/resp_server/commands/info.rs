@@ -173,7 +173,11 @@ fn server(shared: &Shared, text: &mut String) {
     line!(
         text,
         "tcp_port:{}",
-        shared.config().listen.first().map_or(0, |addr| addr.port())
+        shared
+            .config()
+            .listen
+            .first()
+            .map_or_default(|addr| addr.port())
     );
     line!(text, "server_time_usec:{}", shared.env.clock.civil_micros());
     line!(text, "uptime_in_seconds:{uptime}");
@@ -317,7 +321,7 @@ fn stats(shared: &Shared, text: &mut String) {
             .gateway
             .followers
             .watching()
-            .map_or(0, Watching::prefix_count)
+            .map_or_default(Watching::prefix_count)
     );
     let errors: u64 = stats.calls.errors().iter().map(|(_, count)| count).sum();
     line!(text, "total_error_replies:{errors}");

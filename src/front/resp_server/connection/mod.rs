@@ -210,9 +210,7 @@ impl<'a> Connection<'a> {
             tracking: session.client().tracking(),
             rest: MovedRest {
                 is_sentinel: self.executor.reached.is_sentinel,
-                prefixes: tracking
-                    .map(|tracking| tracking.prefixes.clone())
-                    .unwrap_or_default(),
+                prefixes: tracking.map_or_default(|tracking| tracking.prefixes.clone()),
                 has_opted: tracking.is_some_and(|tracking| tracking.has_opted),
                 blocked: self
                     .executor

@@ -40,8 +40,9 @@ impl Plan {
     pub(crate) fn push_together(&mut self, commands: Vec<(CommandKind, Joint)>, is_exec: bool) {
         for (_, joint) in &commands {
             self.has_writes |= !joint.is_read();
-            self.apart_bytes +=
-                size_of::<Joint>() + joint.bytes() + joint.message().map_or(0, Published::bytes);
+            self.apart_bytes += size_of::<Joint>()
+                + joint.bytes()
+                + joint.message().map_or_default(Published::bytes);
         }
         let (kinds, commands) = commands
             .into_iter()
@@ -94,7 +95,8 @@ impl Run<'_, '_> {
                 replied,
                 Err(RequestError::Update(UpdateError::TooManyBytes(_)))
             );
-        self.output.hold(replied.as_ref().map_or(0, Reply::memory));
+        self.output
+            .hold(replied.as_ref().map_or_default(Reply::memory));
         match replied {
             replied if !is_exec => {
                 self.send_reply(kinds[0], &only_reply(replied, self.retry))

@@ -134,7 +134,7 @@ impl Run<'_, '_> {
             return None;
         }
         let outcome = self.stream.next().await;
-        self.read_bytes += outcome.as_ref().map_or(0, Outcome::value_bytes);
+        self.read_bytes += outcome.as_ref().map_or_default(Outcome::value_bytes);
         outcome
     }
 
@@ -176,7 +176,7 @@ impl Run<'_, '_> {
             let found = self.last_read.clone().and_then(Outcome::found);
             count_read(self.counters.stats, found.is_some());
             if !is_short {
-                let held_bytes = found.as_ref().map_or(0, State::held_bytes);
+                let held_bytes = found.as_ref().map_or_default(State::held_bytes);
                 self.output.spend(held_bytes / BYTES_PER_COMMAND);
             }
             match found {

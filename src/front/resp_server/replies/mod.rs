@@ -5,7 +5,7 @@ pub(crate) mod retry;
 mod streams;
 
 use futures_util::future::BoxFuture;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use self::retry::Retry;
 use crate::resp_server::buffers::output::Output;
@@ -157,7 +157,7 @@ pub(crate) fn number(number: u64) -> Reply {
 /// Sends the reply to an update or a read, in parts. It may contain the same value many times, and must not be copied
 /// faster than the client reads it.
 pub(crate) async fn send(update: &Reply, output: &mut Output, protocol: Protocol) {
-    let mut open: SmallVec<[_; 2]> = smallvec![std::slice::from_ref(update).iter()];
+    let mut open: SmallVec<_, 2> = SmallVec::from([std::slice::from_ref(update).iter()]);
     while let Some(replies) = open.last_mut() {
         match replies.next() {
             None => _ = open.pop(),
@@ -353,8 +353,8 @@ const fn looked(outcomes: &[Outcome]) -> Option<Summary> {
 }
 
 /// The outcomes of one command. One is stored inline, because most commands have one key.
-pub(crate) type Outcomes = SmallVec<[Outcome; 1]>;
+pub(crate) type Outcomes = SmallVec<Outcome, 1>;
 
 pub(crate) fn one(outcome: Outcome) -> Outcomes {
-    smallvec::smallvec![outcome]
+    SmallVec::from([outcome])
 }

@@ -219,7 +219,7 @@ impl Logins {
         let times = match source {
             // Clients of the Unix socket share one source: none of them may lock out the others.
             Source::Local => 0,
-            Source::Address(_) => before.map_or(0, |failed| failed.times),
+            Source::Address(_) => before.map_or_default(|failed| failed.times),
         };
         let wait = Backoff::new(DELAY_MIN, DELAY_MAX).after(times);
         tries.failed = Some(Failed {

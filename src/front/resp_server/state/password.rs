@@ -178,7 +178,7 @@ impl Password {
             .ok()
             .map(|hash| Params::try_from(&hash));
         // It was valid when it was parsed.
-        params.map_or(0, |params| params.map_or(0, |params| params.m_cost()))
+        params.map_or_default(|params| params.map_or_default(|params| params.m_cost()))
     }
 
     /// Whether the file contains the password itself and not its hash.

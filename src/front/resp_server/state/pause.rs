@@ -1,7 +1,6 @@
 //! `CLIENT PAUSE`: commands that wait until an administrator is done.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -78,7 +77,7 @@ impl Pause {
         let mut paused = self.paused.subscribe();
         let until = paused.borrow_and_update().until;
         let now = clock.monotonic();
-        let left = until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now));
+        let left = until.map_or_default(|until| until.saturating_duration_since(now));
         // Either way the caller checks again.
         drop(tokio::time::timeout(left, paused.changed()).await);
     }
@@ -91,7 +90,7 @@ mod tests {
     #[test]
     fn the_longer_and_the_stricter_pause_counts() {
         let start = quorate_env::SystemClock.monotonic();
-        let at = |ms| start + Duration::from_millis(ms);
+        let at = |ms| start + std::time::Duration::from_millis(ms);
         let pause = Pause::default();
         pause.set(at(100), false, at(0));
         assert!(pause.holds(true, at(99)) && !pause.holds(false, at(99)));

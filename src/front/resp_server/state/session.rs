@@ -399,7 +399,7 @@ impl Session {
             + self
                 .queue
                 .as_ref()
-                .map_or(0, |queue| queue.requests.allocated_bytes())
+                .map_or_default(|queue| queue.requests.allocated_bytes())
     }
 
     /// What the connection's user may do; `None`: nothing has to be checked.

@@ -80,7 +80,7 @@ const LEVELS: usize = Level::EVERY.len() + 1;
 
 /// Commands that ran together: how many of each, by level.
 #[derive(Debug, Default)]
-pub(super) struct Tally(SmallVec<[(CommandKind, Option<Level>, u64); TALLIED_INLINE]>);
+pub(super) struct Tally(SmallVec<(CommandKind, Option<Level>, u64), TALLIED_INLINE>);
 
 impl Tally {
     /// Counts one command.

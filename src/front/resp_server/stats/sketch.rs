@@ -87,7 +87,7 @@ impl KeySketch {
     pub(crate) fn requests(&self, hash: u64) -> f64 {
         let mut set = self.entries.iter().skip(set_of(hash)).take(WAYS);
         set.find(|entry| entry.key.label.hash == hash)
-            .map_or(0.0, |entry| entry.requests)
+            .map_or_default(|entry| entry.requests)
     }
 
     /// The hashes and recent requests of the keys that have more than one.

@@ -37,7 +37,7 @@ pub(crate) struct Homes<'a> {
     node: &'a Arc<NodeContext>,
     senders: &'a Senders,
     key: HashedKey<'a>,
-    homes: SmallVec<[NodeTag; 3]>,
+    homes: SmallVec<NodeTag, 3>,
     voters: JointVoters,
     /// The ring in which these are the homes.
     ring: u64,
@@ -57,7 +57,7 @@ impl<'a> Homes<'a> {
             now,
             node,
             senders,
-            homes: SmallVec::from_slice(view.writers(key.partition)),
+            homes: SmallVec::from(view.writers(key.partition)),
             voters: voters(view, key.partition),
             key,
             ring: view.version(),

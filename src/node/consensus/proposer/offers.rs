@@ -21,7 +21,7 @@ pub(crate) struct Offer {
     result: Outgoing,
     requests: Arc<RequestSender>,
     /// The homes that get the result as soon as one has accepted it. `None`: one has.
-    declined: Mutex<Option<SmallVec<[NodeTag; 2]>>>,
+    declined: Mutex<Option<SmallVec<NodeTag, 2>>>,
 }
 
 /// An offer to one home.
@@ -65,7 +65,7 @@ impl Offer {
         let mut encoded = Vec::with_capacity(size_of::<OwnPromise>());
         encode(&own, &mut encoded);
         let own = ByteSlice::new(&encoded);
-        let mut asked = SmallVec::<[_; 2]>::new();
+        let mut asked = SmallVec::<_, 2>::new();
         for (to, mut waiting) in homes {
             waiting.hook = Some(Arc::new(OfferTo(Arc::clone(self), to)));
             // Of a home that was not asked, it is certain that it has not accepted.
@@ -85,7 +85,7 @@ impl Offer {
                 declined.push(from);
                 None
             }
-            (_, None) => Some(SmallVec::from_slice(&[from])),
+            (_, None) => Some(SmallVec::from([from])),
         };
         if let Some(homes) = due.filter(|homes| !homes.is_empty()) {
             self.send_promised(&homes);

@@ -192,10 +192,10 @@ fn bytes(operation: &Operation<'_>) -> usize {
         Operation::Accept(call::Accept { key, proposal, .. }) => {
             let value = RecordRef::from(proposal.record)
                 .value
-                .map_or(0, <[u8]>::len);
+                .map_or_default(<[u8]>::len);
             key.len() + value + proposal.lineage.len() + OVERHEAD_BYTES
         }
-        _ => operation.class().key.map_or(0, <[u8]>::len) + OVERHEAD_BYTES,
+        _ => operation.class().key.map_or_default(<[u8]>::len) + OVERHEAD_BYTES,
     }
 }
 

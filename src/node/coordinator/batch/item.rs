@@ -573,7 +573,7 @@ impl Payload {
             ttl: None,
             kind: record.kind,
             origin_age: record.origin_age,
-            expiry_version: Some(record.expiry.version).filter(|_| !record.kind.is_mergeable()),
+            expiry_version: (!record.kind.is_mergeable()).then_some(record.expiry.version),
         }
     }
 }
@@ -627,7 +627,7 @@ impl ExpireOp {
 struct Homes<'a> {
     homes: &'a [NodeTag],
     /// Whether each is in the coordinator's own zone.
-    near: SmallVec<[bool; 3]>,
+    near: SmallVec<bool, 3>,
     /// The coordinator's own number, if it is one of them.
     own: Option<usize>,
     is_sloppy: bool,
@@ -643,7 +643,7 @@ struct Homes<'a> {
 struct BothSides {
     /// Which homes need a quorum, and whether each is in the coordinator's own zone.
     voters: JointVoters,
-    near: SmallVec<[bool; 6]>,
+    near: SmallVec<bool, 6>,
     of_reads: OtherHomes,
     /// The homes that leave the ring and cannot be reached.
     removed: Voters,

@@ -44,7 +44,7 @@ impl Batch {
                 written,
             })
         });
-        let started = SmallVec::<[_; 4]>::from_iter(started);
+        let started = SmallVec::<_, 4>::from_iter(started);
         reads.ask_with(&started, dropped, |ready| state.unsent.attach(ready));
     }
 
@@ -90,7 +90,7 @@ impl Batch {
                 let hash = item.hash;
                 FoundState { hash, held, value }
             });
-            reads.on_found(&SmallVec::<[_; 4]>::from_iter(states));
+            reads.on_found(&SmallVec::<_, 4>::from_iter(states));
         }
         // A home that has answered by itself tells the others. But only a call shows that a silent one is back.
         let is_to_tell = |op: &ReadOp, home: &NodeTag| !op.is_final() || self.down.contains(home);

@@ -53,7 +53,7 @@ struct Batch {
     owed: Arc<Owed>,
     mode: Mode,
     /// Nodes that are unreachable or silent, and not waited for.
-    down: SmallVec<[NodeTag; 2]>,
+    down: SmallVec<NodeTag, 2>,
     /// The timeout of the requests, which grows with their size.
     timeout: Duration,
     deadline: Instant,
@@ -72,7 +72,7 @@ struct State {
     /// When the current step began, or its frames were sent: the clock is read once for all of them.
     now: Now,
     items: Vec<Item>,
-    parts: SmallVec<[Part; 1]>,
+    parts: SmallVec<Part, 1>,
     unanswered: usize,
     unsent: Unsent,
     sample: Option<Sample>,
@@ -93,8 +93,8 @@ struct Part {
 /// The requests of a batch that has not started.
 #[derive(Default)]
 struct Gathered {
-    entries: SmallVec<[Entry; 1]>,
-    parts: SmallVec<[Part; 1]>,
+    entries: SmallVec<Entry, 1>,
+    parts: SmallVec<Part, 1>,
 }
 
 /// How the requests of a batch are run, and what they were admitted for.
@@ -261,7 +261,7 @@ impl Batch {
         let was_answered = state.unanswered == 0;
         change(self, &mut state);
         self.send_frames(&mut state, deadline);
-        let mut waiters = SmallVec::<[_; 8]>::new();
+        let mut waiters = SmallVec::<_, 8>::new();
         if !was_answered {
             let answered = state.parts.iter_mut().filter(|part| part.unanswered == 0);
             waiters.extend(answered.filter_map(|part| part.waiter.take()));
@@ -411,7 +411,7 @@ impl Sample {
         shared.staleness.wants_sample(sent).then(|| Self {
             item,
             sent,
-            arrivals: WriteSample(smallvec::smallvec![None; op.homes()]),
+            arrivals: WriteSample(std::iter::repeat_n(None, op.homes()).collect()),
         })
     }
 

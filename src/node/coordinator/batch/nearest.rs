@@ -16,7 +16,7 @@ use quorate_protocol::{HomeDistance, Liveness, NearestHomes, ReadOp, has_standin
 pub(super) struct Distances<'a> {
     node: &'a NodeContext,
     liveness: Liveness<'a, Instant>,
-    known: RefCell<SmallVec<[KnownDistance; 4]>>,
+    known: RefCell<SmallVec<KnownDistance, 4>>,
 }
 
 type KnownDistance = (NodeTag, Option<HomeDistance>);

@@ -111,10 +111,11 @@ pub(in crate::coordinator) async fn run_admitted(
         let retries = retries.get_or_insert_with(|| Retries::until(&shared.node, batch.deadline));
         let is_again = slots.iter().any(|slot| slot.earlier.is_some())
             && Box::pin(retries.pause_in(batch.view.version())).await;
-        slots.retain(|slot| {
+        slots.retain_mut(|slot| {
             slot.earlier.take_if(|_| !is_again);
             if slot.earlier.is_none() {
-                room = room.saturating_sub(slot.outcome.as_ref().map_or(0, Outcome::value_bytes));
+                room =
+                    room.saturating_sub(slot.outcome.as_ref().map_or_default(Outcome::value_bytes));
                 count_failure(shared, slot);
             }
             slot.earlier.is_some()

@@ -190,7 +190,9 @@ impl Batch {
         match homes.get(number) {
             Some(&home) => home,
             None => {
-                let place = item.stand_in(number).map_or(0, |stand_in| stand_in.place);
+                let place = item
+                    .stand_in(number)
+                    .map_or_default(|stand_in| stand_in.place);
                 let mut stand_ins = self.view.stand_ins(item.partition);
                 // The ring of a batch never changes: the place was taken from the same list.
                 stand_ins.nth(place).unwrap_or_default()

@@ -331,8 +331,8 @@ impl Barriers {
 /// The last request on each key, and its place.
 #[derive(Debug, Default)]
 struct LastAccesses {
-    first_hashes: SmallVec<[u64; SCANNED_MAX]>,
-    first: SmallVec<[Option<(Access, usize)>; SCANNED_MAX]>,
+    first_hashes: SmallVec<u64, SCANNED_MAX>,
+    first: SmallVec<Option<(Access, usize)>, SCANNED_MAX>,
     further: BTreeMap<u64, Option<(Access, usize)>>,
 }
 

@@ -92,11 +92,11 @@ fn answer(
     coordinator: &Coordinator,
     slots: &mut [&mut Slot],
     room: &mut usize,
-) -> SmallVec<[u64; 4]> {
+) -> SmallVec<u64, 4> {
     let Some(reads) = coordinator.local_reads() else {
         return SmallVec::new();
     };
-    let mut wanted = SmallVec::<[_; 2]>::new();
+    let mut wanted = SmallVec::<_, 2>::new();
     let mut coming = SmallVec::new();
     let mut wall = None;
     let mut hits = 0;

@@ -20,7 +20,7 @@ impl<'a> SharedReads<'a> {
     pub(in crate::coordinator) fn join(slots: &mut [&mut Slot], rereads: &'a [Reread]) -> Self {
         let queries_before = rereads
             .iter()
-            .map(|reread| queries(slots[reread.follows]).map_or(0, |all| all.len()))
+            .map(|reread| queries(slots[reread.follows]).map_or_default(|all| all.len()))
             .collect();
         let mut senders = BTreeMap::new();
         for reread in rereads.iter().filter(|reread| reread.is_shared) {

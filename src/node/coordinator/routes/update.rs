@@ -35,7 +35,7 @@ pub(in crate::coordinator) async fn run(
             take_change(&mut slot.request.action, shared.node.lead()),
         )
     };
-    let all_pending: SmallVec<[_; 2]> = slots.iter_mut().map(submit).collect();
+    let all_pending: SmallVec<_, 2> = slots.iter_mut().map(submit).collect();
     for (slot, pending) in slots.iter_mut().zip(all_pending) {
         match shared.wait_for_update(pending).await {
             // A script needs more than the key that it has named.

@@ -18,9 +18,7 @@ fn home(written: u64, value: &'static str, result: Option<&Proposed>) -> Promise
         newest: ballot.unwrap_or_default(),
         has_rival: false,
     };
-    let encoded = result
-        .map(|result| result.lineage.encode())
-        .unwrap_or_default();
+    let encoded = result.map_or_default(|result| result.lineage.encode());
     Promise {
         record: Some(Record::value(plain(written), None, value.into())),
         lineage: Lineage::of_home(&encoded, scope),

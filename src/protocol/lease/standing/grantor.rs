@@ -398,7 +398,7 @@ impl StandingSession {
         let applied = renewal
             .applied
             .filter(|of| of.session == self.id)
-            .map_or(0, |of| of.number);
+            .map_or_default(|of| of.number);
         self.queued.retain(|_, recall| recall.number > applied);
         self.queued.shrink_to(4 * self.queued.len() + 64);
         self.wanted

@@ -140,7 +140,7 @@ impl StandingHolder {
     }
 
     /// A client reads a key with these other homes. Returns those that should be [called](Self::call) now.
-    pub fn on_read(&mut self, others: &[NodeTag], now: Uptime) -> SmallVec<[NodeTag; 2]> {
+    pub fn on_read(&mut self, others: &[NodeTag], now: Uptime) -> SmallVec<NodeTag, 2> {
         let mut due = SmallVec::new();
         for home in others {
             let session = self.sessions.entry(*home).or_default();

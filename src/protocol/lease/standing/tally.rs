@@ -22,10 +22,10 @@ pub struct MarkTally<T, W> {
 #[derive(Debug)]
 struct TalliedKey<T, W> {
     /// The newest stamp that each home has reported.
-    held: SmallVec<[ReportedStamp; 3]>,
-    marks: SmallVec<[OpenMark<T>; 4]>,
+    held: SmallVec<ReportedStamp, 3>,
+    marks: SmallVec<OpenMark<T>, 4>,
     /// Each waits for the marks up to a ticket.
-    waiters: SmallVec<[(u64, W); 1]>,
+    waiters: SmallVec<(u64, W), 1>,
     reported_at: T,
     /// The other homes will report without being asked.
     is_written: bool,
@@ -64,7 +64,7 @@ pub struct Settlement {
     /// The other homes should get the notice.
     pub is_news: bool,
     /// The homes that have reported it within a session of this node.
-    pub reported: SmallVec<[(NodeTag, RecallPosition); 2]>,
+    pub reported: SmallVec<(NodeTag, RecallPosition), 2>,
 }
 
 impl<T, W> Default for MarkTally<T, W> {
@@ -80,7 +80,7 @@ impl<T, W> Default for MarkTally<T, W> {
 
 impl<T: Copy + Ord + Add<Duration, Output = T>, W> MarkTally<T, W> {
     /// Notes the reports of a response. Returns the keys whose requests have ended, and which may be settled now.
-    pub fn note(&mut self, reports: &HomeReports, now: T) -> SmallVec<[u64; 4]> {
+    pub fn note(&mut self, reports: &HomeReports, now: T) -> SmallVec<u64, 4> {
         if self.keys.len() >= self.sweep_at {
             self.sweep(now);
         }

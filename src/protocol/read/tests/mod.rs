@@ -511,7 +511,7 @@ proptest! {
                         prop_assert!(!finished);
                         finished = true;
                         let answer = op.outcome().unwrap().unwrap();
-                        let hlc = answer.map_or(0, |summary| summary.stamp.value.hlc.0);
+                        let hlc = answer.map_or_default(|summary| summary.stamp.value.hlc.0);
                         prop_assert!(held.iter().filter(|&&h| h >= hlc).count() >= r);
                         if wants_record && hlc > 0 {
                             prop_assert_eq!(op.record(), Some(&record(hlc)));

@@ -55,7 +55,11 @@ impl EntryId {
     /// The ID at the end of these bytes.
     #[must_use]
     pub fn at_end(bytes: &[u8]) -> Self {
-        Self::of_number(bytes.last_chunk().map_or(0, |id| u128::from_be_bytes(*id)))
+        Self::of_number(
+            bytes
+                .last_chunk()
+                .map_or_default(|id| u128::from_be_bytes(*id)),
+        )
     }
 
     const fn number(self) -> u128 {

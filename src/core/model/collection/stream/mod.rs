@@ -226,9 +226,7 @@ impl StreamLog {
                 .map(StreamEntry::block)
         };
         let ends = block(all.start).zip(block(all.end.saturating_sub(1)));
-        ends.map_or(0, |(first, last)| {
-            last.wrapping_sub(first).saturating_add(1)
-        })
+        ends.map_or_default(|(first, last)| last.wrapping_sub(first).saturating_add(1))
     }
 
     /// The number of the first record whose name is not less than this one.

@@ -67,7 +67,7 @@ impl RingVerdict {
             (1, _) => format!("1 of {all} nodes is unavailable"),
             (down, _) => format!("{down} of {all} nodes are unavailable"),
         };
-        let why = not_ready.map(|why| format!("; {why}")).unwrap_or_default();
+        let why = not_ready.map_or_default(|why| format!("; {why}"));
         Self {
             severity,
             title,

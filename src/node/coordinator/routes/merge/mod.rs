@@ -8,7 +8,6 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use serde_bytes::Bytes as ByteSlice;
-use smallvec::smallvec;
 use tokio::time::timeout_at;
 
 use self::intent::Intent;
@@ -232,7 +231,7 @@ impl Merger<'_> {
             lane: self.large.map_or(Lane::Foreground, |_| Lane::Large),
             takes_large: self.large.is_some(),
         };
-        batch::run_admitted(self.inner, smallvec![&mut slot], turn, usize::MAX, None).await;
+        batch::run_admitted(self.inner, [&mut slot].into(), turn, usize::MAX, None).await;
         if let Next::Deferred(Deferred::Large { bytes }, _) = slot.next {
             return Err(Stopped::Large(bytes));
         }
