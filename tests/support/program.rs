@@ -9,11 +9,13 @@ use crate::wait::{PATIENCE, eventually};
 
 /// The path of the program that was built with the tests.
 pub fn built_program() -> &'static str {
-    // Without cargo, it is found from the test program, which is in `deps`.
+    // Without cargo, it is found from the test program, which is some directories below it.
     static PATH: LazyLock<String> = LazyLock::new(|| {
         std::env::var("CARGO_BIN_EXE_quorate").unwrap_or_else(|_unset| {
             let tests = std::env::current_exe().unwrap();
-            let path = tests.parent().unwrap().with_file_name("quorate");
+            let mut paths = tests.ancestors().map(|dir| dir.join("quorate"));
+            let path = paths.find(|path| path.is_file());
+            let path = path.expect("the program is built with the tests");
             path.to_str().unwrap().to_owned()
         })
     });
