@@ -1,6 +1,6 @@
 # Build: docker build -f deploy/Dockerfile -t quorate .
 # Run:   docker run -p 127.0.0.1:7379:7379 quorate
-ARG BUILD_IMAGE=docker.io/library/rust:1.100-bookworm
+ARG BUILD_IMAGE=docker.io/library/rust:1.100-trixie
 # Contains only the C library, CA certificates and an unprivileged user: no shell, no package manager.
 ARG BASE_IMAGE=gcr.io/distroless/cc-debian13:nonroot
 

@@ -15,7 +15,7 @@ name: quorate
 
 # An idle container owns each network, as in a pod, so that an application keeps it when its node restarts.
 x-host: &host
-  image: busybox:1.37
+  image: busybox:1.38
   command: [sleep, infinity]
   init: true
   user: "65532"

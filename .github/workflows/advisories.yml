@@ -17,9 +17,9 @@ jobs:
   check:
     runs-on: ubuntu-latest
     timeout-minutes: 30
-    container: rust:1.100-bookworm
+    container: rust:1.100-trixie
     steps:
-      - uses: actions/checkout@v4
-      - run: cargo install --locked --debug cargo-deny --version 0.22.2
+      - uses: actions/checkout@v7
+      - run: cargo install --locked --debug cargo-deny --version 0.22.3
       # It downloads the database, and fails if it cannot.
       - run: cargo deny --locked check advisories

@@ -26,19 +26,19 @@ jobs:
     env:
       CI_CACHE_DIR: /var/cache/quorate-ci
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # The upgrade test builds earlier releases from the history.
           fetch-depth: 0
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v7
         with:
           node-version: 26
       # For Valkey, and for other versions of Redis.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - uses: actions/cache@v4
+      - uses: actions/cache@v6
         with:
           path: ${{ env.CI_CACHE_DIR }}
           key: ci-${{ hashFiles('Cargo.*', 'tests/upgrade/*') }}
@@ -54,5 +54,5 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup toolchain install 1.100 --profile minimal && cargo +1.100 check --locked --bin quorate

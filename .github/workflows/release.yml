@@ -16,7 +16,7 @@ jobs:
       version: ${{ steps.names.outputs.version }}
       registry: ${{ steps.names.outputs.registry }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - id: names
         run: |
           version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml | head -n 1)
@@ -44,11 +44,11 @@ jobs:
       image: rust:1.100-bookworm
       options: --init --privileged
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: apt-get update && apt-get install -y debootstrap libarchive-tools && cargo install --locked cargo-deb --version 3.8.0
       - run: deploy/archive && deploy/debian/build dist target/archive
       - run: tests/service/archive target/dist/quorate && tests/service/install target/archive/*.deb
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: files-${{ matrix.runner }}
           path: target/archive
@@ -58,7 +58,7 @@ jobs:
     runs-on: macos-15
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup toolchain install 1.100 --profile minimal && rustup default 1.100
       # This runner has bash 3.2, and BSD's tar and sed.
       - run: deploy/archive
@@ -72,7 +72,7 @@ jobs:
           printf 'SET greeting hello\r\nGET greeting\r\nQUIT\r\n' >&3
           grep -q hello <&3
           kill $!
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: files-macos
           path: target/archive
@@ -89,7 +89,7 @@ jobs:
     env:
       IMAGE: ${{ needs.version.outputs.registry }}:${{ needs.version.outputs.version }}-${{ matrix.architecture }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: docker build -f deploy/Dockerfile -t "$IMAGE" --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" .
       - name: It serves a key on a published port
         run: |
@@ -113,7 +113,7 @@ jobs:
           docker restart other
           request 'GET greeting' hello
       - run: docker save -o ${{ matrix.architecture }}.tar "$IMAGE"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: image-${{ matrix.architecture }}
           path: ${{ matrix.architecture }}.tar
@@ -130,10 +130,10 @@ jobs:
       REGISTRY: ${{ needs.version.outputs.registry }}
       VERSION: ${{ needs.version.outputs.version }}
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/download-artifact@v4
+      - uses: actions/checkout@v7
+      - uses: actions/download-artifact@v8
         with: {pattern: files-*, path: files, merge-multiple: true}
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with: {pattern: image-*, path: images, merge-multiple: true}
       - name: Image
         run: |

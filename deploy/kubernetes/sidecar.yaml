@@ -158,7 +158,7 @@ spec:
       containers:
         - name: app
           # The application, which connects to 127.0.0.1:7379 with any Redis client.
-          image: redis:7-alpine
+          image: redis:8-alpine
           command: ["sh", "-c", "while sleep 5; do redis-cli -p 7379 set seen \"$(hostname) $(date)\"; done"]
           resources:
             requests: {cpu: 50m, memory: 32Mi}

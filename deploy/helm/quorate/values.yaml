@@ -32,7 +32,7 @@ applications:
     replicas: 3
     containers:
       - name: example
-        image: redis:7-alpine
+        image: redis:8-alpine
         command: [sh, -c, 'trap exit TERM; while sleep 1; do redis-cli -p 7379 incr ticks; done']
         resources:
           requests: {cpu: 50m, memory: 32Mi}
