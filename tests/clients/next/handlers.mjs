@@ -1,10 +1,14 @@
-// The cache handlers of Next.js, against one node: HOST PORT. They need version 4 of node-redis.
+// The cache handlers of Next.js, against one node: HOST PORT. That of neshca needs version 4 of node-redis.
 
 import assert from "node:assert";
-import { createClient } from "redis";
+import { createRequire } from "node:module";
+import { setTimeout as sleep } from "node:timers/promises";
+import * as redis4 from "redis";
 import neshca from "@neshca/cache-handler/redis-strings";
 import fortedigital from "@fortedigital/nextjs-cache-handler/redis-strings";
 
+// That of the other clients, one directory above.
+const redisLatest = createRequire(new URL("..", import.meta.url))("redis");
 const [host, port] = [process.argv[2], Number(process.argv[3])];
 let done = 0;
 
@@ -15,10 +19,10 @@ const page = (tags) => ({
   value: { kind: "FETCH", data: {} },
 });
 
-for (const [name, createHandler] of Object.entries({ neshca, fortedigital })) {
-  const client = createClient({ url: `redis://${host}:${port}` });
+for (const [name, createHandler, redis] of [["neshca", neshca, redis4], ["fortedigital", fortedigital, redisLatest]]) {
+  const client = redis.createClient({ url: `redis://${host}:${port}` });
   await client.connect();
-  // Small pages, so that HSCAN needs several. A timeout corrupts the queue of this node-redis even after the reply.
+  // Small pages, so that HSCAN needs several. A timeout corrupts the queue of node-redis 4 even after the reply.
   const handler = createHandler({ client, keyPrefix: `next:${name}:`, revalidateTagQuerySize: 10, timeoutMs: 120_000 });
   for (let i = 0; i < 100; i++) {
     await handler.set(`/page/${i}`, page(["all", `shelf-${i % 10}`]));
@@ -32,7 +36,7 @@ for (const [name, createHandler] of Object.entries({ neshca, fortedigital })) {
   await handler.revalidateTag("all");
   assert.equal(await handler.get("/page/4", { implicitTags: [] }), null);
   await handler.set("/late", page(["_N_T_/late"]));
-  await new Promise((resolve) => setTimeout(resolve, 5));
+  await sleep(5);
   await handler.revalidateTag("_N_T_/late");
   assert.equal(await handler.get("/late", { implicitTags: ["_N_T_/late"] }), null);
   await client.disconnect();
