@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::state::locks::LOCAL_BYTES;
 use super::update::{REPLIES_BYTES_MAX, SLOW_BYTES, Update};
-use super::{Context, Flaw, Held, Reply, State, Step, StepReply};
+use super::{Context, Held, Reply, State, Step, StepReply};
 use crate::refusals::{OUT_OF_MEMORY, TOO_LONG};
 use quorate_core::model::{
     Database, Flushes, HlcTime, KeyLock, Kind, Millis, StoredCollection, TransactionId, Version,
@@ -130,7 +130,6 @@ impl Change {
     pub fn make(&self, state: &mut State, context: Context<'_>) -> Reply {
         let must_wait = |lock: &KeyLock| match self {
             Self::Step(_) => false,
-            _ if Flaw::ReadBehindFirstLock.is_injected() && self.is_read() => false,
             Self::ReadAfter(seen) => lock.id == *seen,
             Self::ReadUpTo(_, seen) => seen.is_none_or(|seen| lock.id == seen),
             Self::Read | Self::Set(..) | Self::Delete | Self::Put(_) | Self::Expire(_) => true,

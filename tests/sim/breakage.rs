@@ -1,7 +1,6 @@
 //! Deliberate breakages of the protocol. The simulator must detect each of them. Most are injected between a node and the
 //! network: see `broken`.
 
-use quorate::command::Flaw;
 use quorate::model::{Level, Quorum};
 use serde::Deserialize;
 
@@ -262,31 +261,31 @@ pub(crate) enum Breakage {
     CollectedOnlyForMostHomes,
     /// A change of expiry without a majority gives the value a new version.
     SloppyExpireRewrites,
-    /// See [`Flaw::CommitAfterClose`].
+    /// A commit ignores that its term is closed.
     CommitAfterClose,
-    /// See [`Flaw::CloseErases`].
+    /// To close a term erases its writes.
     CloseErases,
-    /// See [`Flaw::LastWritesOnly`].
+    /// The record of a term has only the writes of its last group.
     LastWritesOnly,
-    /// See [`Flaw::ReadsSkipCommit`].
+    /// A group that changes nothing replies without a commit.
     ReadsSkipCommit,
-    /// See [`Flaw::UnlockWithoutClose`].
+    /// Another node unlocks keys with the writes of a term that is still open.
     UnlockWithoutClose,
-    /// See [`Flaw::UnlockFromMemory`].
+    /// After a commit without a reply, the runner unlocks with what it believes.
     UnlockFromMemory,
-    /// See [`Flaw::EarlyNextTerm`].
+    /// The next term uses the record before all keys are unlocked.
     EarlyNextTerm,
-    /// See [`Flaw::LockAgain`].
+    /// A key that the term holds is locked again to fetch its value.
     LockAgain,
-    /// See [`Flaw::ResendWithoutSeal`].
+    /// The sender only reads its ledger before it sends an order again.
     ResendWithoutSeal,
-    /// See [`Flaw::SealIgnored`].
+    /// A runner ignores that a ledger is sealed.
     SealIgnored,
-    /// See [`Flaw::ReceiptsEndWithTerm`].
+    /// A new term drops the receipts of earlier ones.
     ReceiptsEndWithTerm,
-    /// See [`Flaw::LostLedgerIsEmpty`].
+    /// A ledger that is lost counts as one without receipts.
     LostLedgerIsEmpty,
-    /// See [`Flaw::ReadBehindFirstLock`].
+    /// A read returns the value behind the first lock that it finds.
     ReadBehindFirstLock,
     /// Messages are taken apart and rebuilt as for any breakage, but unchanged. This one must not be noticed.
     Nothing,
@@ -356,21 +355,21 @@ impl Breakage {
         Self::ReleasedWhileHeld,
     ];
 
-    /// Breakages of terms and ledgers. They are within the nodes.
-    pub(crate) const OF_RUNNERS: [(Self, Flaw); 13] = [
-        (Self::CommitAfterClose, Flaw::CommitAfterClose),
-        (Self::CloseErases, Flaw::CloseErases),
-        (Self::LastWritesOnly, Flaw::LastWritesOnly),
-        (Self::ReadsSkipCommit, Flaw::ReadsSkipCommit),
-        (Self::UnlockWithoutClose, Flaw::UnlockWithoutClose),
-        (Self::UnlockFromMemory, Flaw::UnlockFromMemory),
-        (Self::EarlyNextTerm, Flaw::EarlyNextTerm),
-        (Self::LockAgain, Flaw::LockAgain),
-        (Self::ResendWithoutSeal, Flaw::ResendWithoutSeal),
-        (Self::SealIgnored, Flaw::SealIgnored),
-        (Self::ReceiptsEndWithTerm, Flaw::ReceiptsEndWithTerm),
-        (Self::LostLedgerIsEmpty, Flaw::LostLedgerIsEmpty),
-        (Self::ReadBehindFirstLock, Flaw::ReadBehindFirstLock),
+    /// Breakages of terms and ledgers. They are within the nodes, so only a patched build has them: see `patches`.
+    pub(crate) const OF_RUNNERS: [Self; 13] = [
+        Self::CommitAfterClose,
+        Self::CloseErases,
+        Self::LastWritesOnly,
+        Self::ReadsSkipCommit,
+        Self::UnlockWithoutClose,
+        Self::UnlockFromMemory,
+        Self::EarlyNextTerm,
+        Self::LockAgain,
+        Self::ResendWithoutSeal,
+        Self::SealIgnored,
+        Self::ReceiptsEndWithTerm,
+        Self::LostLedgerIsEmpty,
+        Self::ReadBehindFirstLock,
     ];
 
     /// Breakages of standing grants.

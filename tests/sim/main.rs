@@ -33,6 +33,7 @@ mod newer;
 mod oracle;
 mod outages;
 mod pages;
+mod patches;
 mod previous;
 mod purges;
 mod queues;
@@ -483,13 +484,6 @@ fn breakages_of_final_answers_are_noticed() {
 #[ignore = "slow: many breakages"]
 fn breakages_of_lasting_leases_are_noticed() {
     are_noticed_alone(Family::Sleepers, Breakage::OF_SLEEPERS);
-}
-
-#[test]
-#[ignore = "slow: many breakages"]
-fn breakages_of_runners_are_noticed() {
-    let breakages = Breakage::OF_RUNNERS.map(|(breakage, _)| breakage);
-    are_noticed_alone(Family::Queues, breakages);
 }
 
 #[test]

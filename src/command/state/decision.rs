@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::LOCKED_MS_MAX;
-use crate::{Flaw, Held, State, StepReply, Write};
+use crate::{Held, State, StepReply, Write};
 use quorate_core::model::{Kind, Millis};
 use quorate_core::wire::{FrameReader, encode};
 
@@ -70,7 +70,7 @@ impl Decision {
     }
 
     fn is_open(&self) -> bool {
-        self.term.is_some_and(|term| term.is_open) && !Flaw::UnlockWithoutClose.is_injected()
+        self.term.is_some_and(|term| term.is_open)
     }
 
     fn commits(&self, number: u64) -> u32 {
@@ -114,7 +114,6 @@ fn closed(state: &mut State, number: u64, now: Millis) -> Decision {
         None => Decision::single(number, None).store(state, now),
         Some(mut open) if open.number == number && open.is_open() => {
             open.term.iter_mut().for_each(|term| term.is_open = false);
-            open.writes.take_if(|_| Flaw::CloseErases.is_injected());
             open.store(state, now)
         }
         Some(decided) => decided,
@@ -130,10 +129,8 @@ pub(super) fn extend(
 ) -> StepReply {
     let last = Decision::since(state, number);
     let commits = last.as_ref().map_or_default(|last| last.commits(number));
-    let is_open = last.is_none_or(|last| {
-        let is_open = |term: Term| term.is_open || Flaw::CommitAfterClose.is_injected();
-        last.number == number && last.term.is_some_and(is_open)
-    });
+    let is_open =
+        last.is_none_or(|last| last.number == number && last.term.is_some_and(|term| term.is_open));
     // If the record was lost, others may have closed the term before that.
     if !is_open || group.checked_sub(1) != Some(commits) {
         return StepReply::Commits(commits);

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::decision;
 use super::remote::RemoteCalls;
-use crate::{Context, Flaw, Reply, SloppyWrite, State, StepReply, Write};
+use crate::{Context, Reply, SloppyWrite, State, StepReply, Write};
 use quorate_core::model::{KeyLock, StoredCollection, TransactionId, changes};
 use quorate_core::wire::{ROOMY_SINCE, RUNNERS_SINCE};
 
@@ -183,9 +183,7 @@ fn seal(state: &mut State) -> Reply {
     let Some(mut held) = state.whole() else {
         return Reply::Nil;
     };
-    if let [1, rest @ ..] = &held.value[..]
-        && !Flaw::ResendWithoutSeal.is_injected()
-    {
+    if let [1, rest @ ..] = &held.value[..] {
         held.value = [&[0], rest].concat().into();
         state.edit(Some(held.clone()));
     }

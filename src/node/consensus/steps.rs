@@ -13,7 +13,7 @@ use super::attempt::Attempt;
 use super::proposer::batch::{KEYS_TOGETHER_MAX, Tried};
 use super::proposer::routes::ProposerChoice;
 use super::{UpdateError, Updater};
-use quorate_command::{Change, Flaw, Reply, Sighting, Step, StepReply, Write};
+use quorate_command::{Change, Reply, Sighting, Step, StepReply, Write};
 use quorate_core::model::{Backoff, KeyLock, NodeTag, TransactionId, lock};
 use quorate_core::wire::Refusal;
 use quorate_protocol::Updated;
@@ -205,9 +205,6 @@ impl Updater {
     /// Reads a key that this node's transaction has locked. To lock it again would be wrong for a term: others may have ended
     /// that, and then its writes would be applied twice.
     pub(crate) async fn read_locked(&self, key: Bytes, own: KeyLock, until: Instant) -> Stepped {
-        if Flaw::LockAgain.is_injected() {
-            return self.step(key, Step::Lock(own), until).await;
-        }
         // Such a read waits only for the transaction that it names.
         let nobody = TransactionId {
             number: 0,

@@ -12,7 +12,7 @@ use super::queues::Ticket;
 use super::work::{Messenger, Notes, Venue, Work};
 use super::{Transactions, lock};
 use crate::consensus::{UpdateError, reply_channel};
-use quorate_command::{Flaw, Host, Pace, Reply, SentJoint, State, Write};
+use quorate_command::{Host, Pace, Reply, SentJoint, State, Write};
 use quorate_core::wire::Refusal;
 use quorate_protocol::runner::{Ledger, Order, Receipt, Served};
 
@@ -150,11 +150,7 @@ impl CommitGroup<'_> {
         for (key, _) in self.tickets.iter().filter_map(|of| of.work.order.as_ref()) {
             locks.ledgers.entry(key.clone()).or_insert_with(|| {
                 let held = locks.states.of(key).and_then(State::whole)?;
-                let mut ledger = Ledger::decode(&held.value)?;
-                if Flaw::ReceiptsEndWithTerm.is_injected() {
-                    ledger.forget();
-                }
-                Some(ledger)
+                Ledger::decode(&held.value)
             });
         }
         let mut acknowledge = |work: &Work| {

@@ -15,7 +15,7 @@ use super::{Transactions, lock};
 use crate::consensus::{UpdateError, reply_channel};
 use crate::pubsub::repeatable_id;
 use crate::trace::{self, Wait};
-use quorate_command::{Change, Flaw, KeyEvent, Reply, SentJoint, Step};
+use quorate_command::{Change, KeyEvent, Reply, SentJoint, Step};
 use quorate_core::model::NodeTag;
 use quorate_core::wire::{FrameReader, call, encode};
 use quorate_net::Lane;
@@ -252,7 +252,6 @@ impl Transactions {
         let sealed = self.finish_read(key, seal, pending, self.step_deadline());
         let mut receipts = match sealed.await {
             Ok(Reply::Bulk(value)) => Ledger::decode(&value)?.receipts()?,
-            _ if Flaw::LostLedgerIsEmpty.is_injected() => Vec::new(),
             _ => return None,
         };
         receipts.retain(|(order, ..)| lock(&account.orders).is_open(*order));

@@ -15,7 +15,7 @@ use super::slots::DecisionSlot;
 use super::work::Venue;
 use super::{SHORT_BYTES, Setback, Transactions, not_applied};
 use crate::consensus::{OpenTerm, Unlocked, UpdateError};
-use quorate_command::{Flaw, Reply, State, States, StepReply, TermWrites, Write};
+use quorate_command::{Reply, State, States, StepReply, TermWrites, Write};
 use quorate_core::model::{HlcTime, TransactionId};
 use quorate_protocol::runner::Term;
 
@@ -82,9 +82,7 @@ impl CommitGroup<'_> {
             return Ok(term.commits() > 0);
         }
         let writes = transactions.writes_so_far(term, locks, begun).await?;
-        let only_reads = |ticket: &Ticket| ticket.work.is_read && ticket.work.order.is_none();
-        let is_skipped = Flaw::ReadsSkipCommit.is_injected() && self.tickets.iter().all(only_reads);
-        let is_open = is_skipped || transactions.extend(id, term, writes, locks).await?;
+        let is_open = transactions.extend(id, term, writes, locks).await?;
         self.after_commit(&replies).publish().await;
         self.count(&replies);
         claims.extend(self.tickets.iter_mut().filter_map(Ticket::keep_claim));
@@ -212,11 +210,6 @@ impl Transactions {
             // A node that finds a lock asks the decision record, so nobody may use it again.
             return self.abandon(slot);
         };
-        if Flaw::EarlyNextTerm.is_injected() {
-            let updater = self.0.updater.clone();
-            let unlock = async move { _ = updater.unlock(id, &writes).await };
-            return self.0.node.env.tasks.spawn(Box::pin(unlock));
-        }
         let unlock = Box::pin(self.unlock_and_keep(id, &writes, &locks.states));
         let unlocked = self.0.unlocking.during(&keys, unlock).await;
         if has_commits {

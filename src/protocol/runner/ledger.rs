@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use quorate_command::{Flaw, Reply};
+use quorate_command::Reply;
 use quorate_core::model::Published;
 use quorate_core::wire::{FrameReader, encode};
 
@@ -74,15 +74,10 @@ impl Ledger {
         self.entries.retain(|entry| entry.order >= self.open_from);
     }
 
-    /// Drops all receipts, which is wrong: see [`Flaw::ReceiptsEndWithTerm`].
-    pub fn forget(&mut self) {
-        self.entries.clear();
-    }
-
     /// Whether an order may run.
     #[must_use]
     pub fn admits(&self, order: OrderNumber) -> bool {
-        (!self.is_sealed || Flaw::SealIgnored.is_injected())
+        !self.is_sealed
             && order.own >= self.open_from
             && self.entries.iter().all(|entry| entry.order != order.own)
     }

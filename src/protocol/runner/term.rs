@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::TimePoint;
-use quorate_command::{Flaw, Step, TermWrites, Write};
+use quorate_command::{Step, TermWrites, Write};
 
 /// Groups of transactions that share their locks and their decision record.
 #[derive(Debug)]
@@ -49,9 +49,7 @@ impl<T: TimePoint> Term<T> {
     ) -> Step {
         assert!(self.proposed.is_none(), "a term has one commit in progress");
         let write_of = |key: &Bytes| {
-            let is_earlier = |write: &&Write| self.committed.0.get(key) == Some(*write);
             let write = writes.0.get(key);
-            let write = write.filter(|of| !(Flaw::LastWritesOnly.is_injected() && is_earlier(of)));
             (key.clone(), write.cloned().unwrap_or(Write::Nothing))
         };
         let listed = held.map(write_of);
@@ -94,7 +92,8 @@ impl<T: TimePoint> Term<T> {
             let write = self.committed.0.remove(&key).unwrap_or(Write::Nothing);
             (key, write)
         };
-        (self.proposed.is_none() || Flaw::UnlockFromMemory.is_injected())
+        self.proposed
+            .is_none()
             .then(|| held.map(with_write).collect())
     }
 }

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use quorate::command::Flaw;
 use quorate::env::SeededRng;
 use quorate::model::MetricValue;
 use tokio::time::{sleep, timeout};
@@ -70,17 +69,12 @@ struct World {
 /// Returns how often a sender has sealed its ledger.
 pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<u64, String> {
     run_seed_with(seed, async move || {
-        let flaw = Breakage::OF_RUNNERS
-            .iter()
-            .find(|of| Some(of.0) == breakage);
-        let flaw = flaw.map(|of| of.1);
-        Flaw::inject(flaw);
-        if flaw == Some(Flaw::ReadsSkipCommit) {
+        if breakage == Some(Breakage::ReadsSkipCommit) {
             return Box::pin(rules::reads_in_closed_terms(seed))
                 .await
                 .map(|()| 0);
         }
-        if flaw == Some(Flaw::UnlockFromMemory) {
+        if breakage == Some(Breakage::UnlockFromMemory) {
             return Box::pin(rules::commit_in_doubt(seed)).await.map(|()| 0);
         }
         let troubles = [

@@ -1,0 +1,30 @@
+//! Breakages that are inside a node. The source has no switches for them: `run` in this folder patches a copy of it.
+
+use std::process::Command;
+
+use support::skipped;
+
+use crate::are_noticed_alone;
+use crate::breakage::Breakage;
+use crate::seeds::Family;
+
+#[test]
+fn each_breakage_of_runners_has_a_patch_that_applies() {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/sim/patches/run");
+    let output = Command::new("bash").args([script, "check"]).output();
+    let output = output.expect("bash is installed");
+    let problem = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{problem}");
+    let patched = String::from_utf8(output.stdout).unwrap();
+    let patched = Vec::from_iter(patched.lines().map(Breakage::named));
+    assert_eq!(patched, Breakage::OF_RUNNERS.map(Some));
+}
+
+#[test]
+#[ignore = "slow: many breakages, in a build of its own"]
+fn breakages_of_runners_are_noticed() {
+    if option_env!("QUORATE_SIM_PATCHED").is_none() {
+        return skipped("breakages of runners", "needs tests/sim/patches/run");
+    }
+    are_noticed_alone(Family::Queues, Breakage::OF_RUNNERS);
+}
