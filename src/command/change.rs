@@ -220,32 +220,6 @@ impl Change {
         (!matches!(self, Self::Plain(_)) || reply != TOO_LATE).then_some(reply)
     }
 
-    /// See [`Update::wire_version`].
-    #[must_use]
-    pub fn wire_version(&self) -> u32 {
-        let own = match self {
-            Self::Step(step) => step.wire_version(),
-            Self::NamedScript(_)
-            | Self::TryScript(_)
-            | Self::UnlessLocked(_)
-            | Self::Combined(..)
-            | Self::Plain(_)
-            | Self::ReadUpTo(..)
-            | Self::LiveTransaction(..)
-            | Self::Together(_)
-            | Self::ReadAfter(_)
-            | Self::Read
-            | Self::Set(..)
-            | Self::Delete
-            | Self::Put(_)
-            | Self::Expire(_)
-            | Self::Update(_)
-            | Self::Transaction(..) => 15,
-        };
-        let versions = self.updates().iter().map(Update::wire_version);
-        versions.fold(own, u32::max)
-    }
-
     /// Whether the change runs a script.
     #[must_use]
     pub fn is_script(&self) -> bool {

@@ -46,6 +46,7 @@ mod shown_entries;
 mod state;
 mod table;
 mod update;
+mod wire_version;
 
 #[cfg(test)]
 mod tests;

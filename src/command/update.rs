@@ -3,14 +3,12 @@
 use serde::{Deserialize, Serialize};
 
 use super::data::siblings::{NO_SIBLINGS, SiblingsUpdate};
-use super::error::SHORT_SOURCE_BYTES_MAX;
 use super::{
     BitsUpdate, Context, ExpiryArg, ExpiryUpdate, FieldsUpdate, FillUpdate, GeoUpdate, HashUpdate,
     HllUpdate, Host, KeyUpdate, Limit, ListUpdate, MetadataQuery, PayloadUpdate, Reply, Script,
     SetUpdate, SortUpdate, SortedSetUpdate, State, StreamUpdate, StringUpdate, script,
 };
 use quorate_core::model::{Database, Lead, Millis};
-use quorate_core::wire::{GEO_SORT_DUMP_SINCE, ROOMY_SINCE};
 
 /// The operation of a command on its key: a read or a change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -174,9 +172,6 @@ impl Update {
     #[must_use]
     pub fn answer(&self, mut found: State, now: Millis, lead: Lead, seed: u64) -> Reply {
         found.decode(now);
-        if matches!(self, Self::Hash(HashUpdate::All)) {
-            return found.show_fields(now).unwrap_or_else(|error| error);
-        }
         let context = Context {
             now,
             lead,
@@ -254,29 +249,6 @@ impl Update {
             Self::Stream(update) => update.is_read(),
             Self::Hll(update) => matches!(update, HllUpdate::Count),
             Self::Reporting(update) => update.is_read(),
-        }
-    }
-
-    /// The oldest supported wire version that has this operation. Nodes of earlier versions cannot read it.
-    #[must_use]
-    pub const fn wire_version(&self) -> u32 {
-        match self {
-            Self::Metadata(query) => query.wire_version(),
-            Self::Key(update) => update.wire_version(),
-            Self::Expiry(update) => update.wire_version(),
-            Self::String(update) => update.wire_version(),
-            Self::Bits(update) => update.wire_version(),
-            Self::Hash(update) => update.wire_version(),
-            Self::Fields(update) => update.wire_version(),
-            Self::Set(update) => update.wire_version(),
-            Self::SortedSet(update) => update.wire_version(),
-            Self::List(update) => update.wire_version(),
-            Self::Geo(_) | Self::Sort(_) | Self::Payload(_) => GEO_SORT_DUMP_SINCE,
-            Self::Siblings(update) => update.wire_version(),
-            Self::Script(script) if script.source.len() > SHORT_SOURCE_BYTES_MAX => ROOMY_SINCE,
-            Self::Script(_) | Self::Fill(_) | Self::Hll(_) => 15,
-            Self::Stream(update) => update.wire_version(),
-            Self::Reporting(update) => update.wire_version(),
         }
     }
 

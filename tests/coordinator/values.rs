@@ -326,7 +326,7 @@ proptest! {
             let live = ends.iter().filter(|end| **end > key.now).count();
             prop_assert_eq!(key.run("HLEN k"), Reply::Integer(live.try_into().unwrap()));
             let all = key.run("HGETALL k");
-            prop_assert!(matches!(all, Reply::Map(all) if all.len() == live));
+            prop_assert!(matches!(all, Reply::Entries(all) if all.len() == live));
         }
     }
 }

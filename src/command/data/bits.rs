@@ -107,20 +107,6 @@ impl BitsUpdate {
             }
         }
     }
-
-    /// The oldest supported wire version that has this operation.
-    pub(crate) const fn wire_version(&self) -> u32 {
-        match self {
-            Self::Get(..)
-            | Self::Set(..)
-            | Self::Count(..)
-            | Self::CountWrong(..)
-            | Self::Position(..)
-            | Self::PositionWrong(..)
-            | Self::ReadFields(..)
-            | Self::Fields(..) => 15,
-        }
-    }
 }
 
 fn set_bit(

@@ -203,13 +203,6 @@ impl ExpiryUpdate {
             }
         }
     }
-
-    /// The oldest supported wire version that has this operation.
-    pub(crate) const fn wire_version(&self) -> u32 {
-        match self {
-            Self::Expire(..) | Self::Persist => 15,
-        }
-    }
 }
 
 impl ExpireCondition {

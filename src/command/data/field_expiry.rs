@@ -153,18 +153,6 @@ impl FieldsUpdate {
             Self::Set(options, pairs) => options.set(pairs, state, context),
         }
     }
-
-    /// The oldest supported wire version that has this operation.
-    pub(crate) const fn wire_version(&self) -> u32 {
-        match self {
-            Self::Expire(..)
-            | Self::Ttl(..)
-            | Self::Persist(..)
-            | Self::Get(..)
-            | Self::Take(..)
-            | Self::Set(..) => 15,
-        }
-    }
 }
 
 impl SetFields {

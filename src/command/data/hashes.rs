@@ -200,14 +200,7 @@ impl HashUpdate {
             Self::GetMany(names) => {
                 Reply::Array(names.iter().map(|name| fields.get(name).into()).collect())
             }
-            // Older native clients understand this.
-            Self::All => {
-                let shared = |part: &[u8]| Bytes::copy_from_slice(part);
-                let pairs = fields
-                    .entries()
-                    .map(|(name, value)| (shared(name), shared(value)));
-                Reply::Map(pairs.collect())
-            }
+            Self::All => Reply::Entries(Shown::all(fields, Show::Map)),
             Self::Fields => Reply::Entries(Shown::all(fields, Show::Names)),
             Self::Values => Reply::Entries(Shown::all(fields, Show::Values)),
             Self::Exists(field) => fields.get(field).is_some().into(),
@@ -217,27 +210,6 @@ impl HashUpdate {
             }
             Self::Scan(_) | Self::Pick(..) | Self::Set(..) | Self::SetAbsent(..) => Reply::Nil,
             Self::Delete(_) | Self::Add(..) | Self::AddDecimal(..) => Reply::Nil,
-        }
-    }
-
-    /// The oldest supported wire version that has this operation.
-    pub(crate) const fn wire_version(&self) -> u32 {
-        match self {
-            Self::Get(..)
-            | Self::GetMany(..)
-            | Self::All
-            | Self::Fields
-            | Self::Values
-            | Self::Exists(..)
-            | Self::Length
-            | Self::ValueLength(..)
-            | Self::Scan(..)
-            | Self::Set(..)
-            | Self::SetAbsent(..)
-            | Self::Delete(..)
-            | Self::Add(..)
-            | Self::AddDecimal(..)
-            | Self::Pick(..) => 15,
         }
     }
 }

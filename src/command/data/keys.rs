@@ -167,13 +167,6 @@ impl KeyUpdate {
             },
         }
     }
-
-    /// The oldest supported wire version that has this operation.
-    pub(crate) const fn wire_version(&self) -> u32 {
-        match self {
-            Self::Delete(..) | Self::Object(..) => 15,
-        }
-    }
 }
 
 /// The encoding that Redis 7.0 would use for a value. Some clients use it to recognise numbers.

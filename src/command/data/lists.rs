@@ -180,23 +180,6 @@ impl ListUpdate {
             Self::Insert(..) | Self::Remove(..) | Self::Trim(..) => Reply::Nil,
         }
     }
-
-    /// The oldest supported wire version that has this operation.
-    pub(crate) const fn wire_version(&self) -> u32 {
-        match self {
-            Self::Push(..)
-            | Self::Pop(..)
-            | Self::Move(..)
-            | Self::Length
-            | Self::Range(..)
-            | Self::Element(..)
-            | Self::Set(..)
-            | Self::Insert(..)
-            | Self::Remove(..)
-            | Self::Trim(..)
-            | Self::Find(..) => 15,
-        }
-    }
 }
 
 impl End {

@@ -127,18 +127,6 @@ impl MetadataQuery {
             (Self::Exists(times), Some(_)) => Reply::integer(times),
         }
     }
-
-    /// The oldest supported wire version that has this operation.
-    pub(crate) const fn wire_version(&self) -> u32 {
-        match self {
-            Self::Ttl(..)
-            | Self::Type
-            | Self::Length
-            | Self::Usage(..)
-            | Self::Exists(..)
-            | Self::Summary => 15,
-        }
-    }
 }
 
 /// The memory of a record in addition to key and value, measured with a million records.

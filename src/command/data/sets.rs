@@ -88,21 +88,6 @@ impl SetUpdate {
             Self::Scan(page) => scan_entries::<Members>(page, state, context.now).map(in_order),
         }
     }
-
-    /// The oldest supported wire version that has this operation.
-    pub(crate) const fn wire_version(&self) -> u32 {
-        match self {
-            Self::Add(..)
-            | Self::Remove(..)
-            | Self::Members
-            | Self::Contains(..)
-            | Self::ContainsMany(..)
-            | Self::Length
-            | Self::Take(..)
-            | Self::Pick(..)
-            | Self::Scan(..) => 15,
-        }
-    }
 }
 
 /// Sorts the members in a reply by their values if they are a few integers. Redis promises no order, but has this one.

@@ -28,13 +28,6 @@ impl SiblingsUpdate {
             Self::Remove(context) => context.len(),
         }
     }
-
-    /// The oldest supported wire version that has this operation.
-    pub(crate) const fn wire_version(&self) -> u32 {
-        match self {
-            Self::Get | Self::Put(..) | Self::Remove(..) => 15,
-        }
-    }
 }
 
 /// `QUORATE SGET key | SSET key context value [EX s | PX ms | EXAT s | PXAT ms] | SDEL key context`. `None`: it is

@@ -229,23 +229,6 @@ impl StringUpdate {
             Self::SetRange(offset, part) => set_part(state, *offset, part, context),
         }
     }
-
-    /// The oldest supported wire version that has this operation.
-    pub(crate) const fn wire_version(&self) -> u32 {
-        match self {
-            Self::Get
-            | Self::GetTimes(..)
-            | Self::Range(..)
-            | Self::Set(..)
-            | Self::GetDelete
-            | Self::GetExpire(..)
-            | Self::GetExpireWrong(..)
-            | Self::Add(..)
-            | Self::AddDecimal(..)
-            | Self::Append(..)
-            | Self::SetRange(..) => 15,
-        }
-    }
 }
 
 fn set_part(

@@ -20,7 +20,7 @@ struct Decision {
     number: u64,
     /// What the transaction has written; `None`: it is aborted.
     writes: Option<Writes>,
-    /// Earlier versions cannot read a record that has this, so homes keep it from them.
+    /// How far the term has come; `None`: the record is about a single transaction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     term: Option<Term>,
 }

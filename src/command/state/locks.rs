@@ -10,7 +10,6 @@ use super::decision;
 use super::remote::RemoteCalls;
 use crate::{Context, Reply, SloppyWrite, State, StepReply, Write};
 use quorate_core::model::{KeyLock, StoredCollection, TransactionId, changes};
-use quorate_core::wire::{ROOMY_SINCE, RUNNERS_SINCE};
 
 /// A step of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,28 +124,6 @@ impl Step {
             Self::Lock(_) | Self::Commit(..) | Self::Abort(..) => false,
             Self::Finish(_) | Self::Inspect(..) | Self::Replay(_) => false,
             Self::Extend(..) | Self::Close(_) | Self::Seal => false,
-        }
-    }
-
-    /// The oldest supported wire version that has this step.
-    pub(crate) fn wire_version(&self) -> u32 {
-        match self {
-            Self::Evaluate(calls) => {
-                let own = calls.room.map_or(15, |_| ROOMY_SINCE);
-                let of_updates = calls.updates().map(|update| update.wire_version());
-                of_updates.fold(own, u32::max)
-            }
-            Self::Extend(..) | Self::Close(_) | Self::Seal => RUNNERS_SINCE,
-            Self::Unlock(_, Write::Replace(..)) => RUNNERS_SINCE,
-            Self::LockUpTo(..)
-            | Self::Lock(_)
-            | Self::Unlock(..)
-            | Self::Commit(..)
-            | Self::Abort(..)
-            | Self::Finish(_)
-            | Self::Inspect(..)
-            | Self::UnlockAndShow(..)
-            | Self::Replay(_) => 15,
         }
     }
 

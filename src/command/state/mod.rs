@@ -18,7 +18,7 @@ use self::content_version::{ContentVersion, Sighting, is_unchanged};
 use self::held::WrittenValue;
 use self::origin::ContentOrigin;
 use super::draw::Draw;
-use super::{Held, Known, Limit, Reply, Show, Shown, StepReply, Write};
+use super::{Held, Known, Limit, Reply, StepReply, Write};
 use crate::Bounds;
 use quorate_core::model::{
     Body, Collected, Collection, Damaged, Database, Fields, KeyLock, Kind, LARGE_COLLECTION_BYTES,
@@ -108,15 +108,6 @@ impl State {
             self.content = Some(timed).into();
         }
         self.drop_if_expired(now);
-    }
-
-    /// All fields of a hash, as a reply.
-    pub(super) fn show_fields(&mut self, now: Millis) -> Result<Reply, Reply> {
-        self.drop_expired_fields(now);
-        let fields = self.take::<Fields>()?;
-        let reply = Reply::Entries(Shown::all(&fields, Show::Map));
-        self.keep(fields);
-        Ok(reply)
     }
 
     /// The state of a record at a point in time.

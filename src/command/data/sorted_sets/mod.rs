@@ -161,25 +161,6 @@ impl SortedSetUpdate {
             Self::RemoveRange(_) | Self::Pop(..) | Self::Pick(..) | Self::Scan(_) => Reply::Nil,
         }
     }
-
-    /// The oldest supported wire version that has this operation.
-    pub(crate) const fn wire_version(&self) -> u32 {
-        match self {
-            Self::Add(..)
-            | Self::Increment(..)
-            | Self::Remove(..)
-            | Self::Score(..)
-            | Self::Scores(..)
-            | Self::Length
-            | Self::Count(..)
-            | Self::Rank { .. }
-            | Self::Range(..)
-            | Self::RemoveRange(..)
-            | Self::Pop(..)
-            | Self::Pick(..)
-            | Self::Scan(..) => 15,
-        }
-    }
 }
 
 fn scored(score: Option<Score>) -> Reply {

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use quorate_core::model::{EntryId, Packed};
-use quorate_core::wire::ROOMY_SINCE;
 
 /// An operation on a stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -237,16 +236,6 @@ impl StreamUpdate {
                 | S::Groups
                 | S::Group(_, G::Check | G::Summary | G::Pending(..) | G::Consumers)
         )
-    }
-
-    pub(crate) const fn wire_version(&self) -> u32 {
-        if let StreamOperation::Group(_, GroupOperation::Claim(claim, _)) = &*self.operation
-            && claim.takes_deleted
-        {
-            ROOMY_SINCE
-        } else {
-            15
-        }
     }
 
     /// Whether the update is an `XADD`.
