@@ -10,7 +10,6 @@
 #![allow(clippy::unwrap_used, reason = "a failure ends the benchmark")]
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -96,14 +95,6 @@ async fn measure(pair: &Pair, differences: u64, partitions: usize, states: u64) 
         "{differences:>11} {partitions:>10} {bytes:>11} {optimum:>11} {ratio:>8} {:>13} {took:>9.2} {cpu:>9.2}",
         after.record_bytes - before.record_bytes,
     );
-    let fallbacks = pair.sides[0]
-        .anti_entropy
-        .stats()
-        .fallbacks
-        .load(Ordering::Relaxed);
-    if fallbacks > 0 {
-        println!("({fallbacks} sessions compared lists)");
-    }
     for _ in 0..2 {
         pair.pass().await;
     }

@@ -44,7 +44,7 @@ pub use caspaxos::{
 pub use contacts::Contacts;
 pub use description::{ClientSettings, Description};
 pub use eviction::{Fate, HomeState, fate_of};
-pub use exchange::{ComparisonStep, Differences, Exchange, STATE_BYTES};
+pub use exchange::{Differences, Exchange, STATE_BYTES};
 pub use hints::{Ended, Hint, HintLimits, HintQueues, HintSummary, Kept, Missed, MissedExpiry};
 pub use keys::{FoundKey, HomeKeys, KeysPage, KeysReplies, MergedKeys};
 pub use last_copies::{OtherCopies, StopRisk};

@@ -2,15 +2,19 @@
 
 #![cfg(test)]
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use quorate::cluster::anti_entropy::RepairReport;
-use quorate::model::{Body, Millis, NodeTag, PartitionId, Record, Version};
+use quorate::model::{Body, Epoch, HlcTime, Millis, NodeTag, PartitionId, Record, Version};
 use quorate::net::{LateResponse, PeerService};
 use quorate::ring::{FORCED_AHEAD, Phase};
-use quorate::wire::{FrameError, FrameReader, Operation, RequestHeader};
+use quorate::wire::{
+    Answer, FrameError, FrameReader, LENGTH_BYTES, Operation, RequestHeader, ResponseHeader, call,
+    encode,
+};
 
 use support::pair::{Pair, TOMBSTONE_AGE};
 
@@ -31,6 +35,27 @@ fn assert_alike(pair: &Pair, keys: &[String]) {
     for key in keys {
         assert_eq!(pair.held(0, key), pair.held(1, key), "{key}");
     }
+}
+
+/// The response of the second side to a frame with one operation.
+fn served(pair: &Pair, operation: Operation<'_>) -> Vec<u8> {
+    let header = RequestHeader {
+        id: 1,
+        budget_ms: 1_000,
+        count: 1,
+        clock: HlcTime::from_millis(pair.now()),
+        flushes: None,
+        ring: None,
+    };
+    let mut request = Vec::new();
+    encode(&header, &mut request);
+    encode(&operation, &mut request);
+    let mut response = Vec::new();
+    let late = pair
+        .service(1)
+        .serve(pair.tag(0), &request.into(), &mut response);
+    assert!(late.unwrap().is_none());
+    response.split_off(LENGTH_BYTES)
 }
 
 fn keys(count: u64) -> Vec<String> {
@@ -117,7 +142,7 @@ async fn values_too_large_for_one_response_come_in_several() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn replicas_that_have_little_in_common_compare_lists() {
+async fn replicas_that_have_nothing_in_common_are_repaired() {
     let pair = Pair::new(1, 1 << 30);
     let keys = keys(6_000);
     for (number, key) in keys.iter().enumerate() {
@@ -131,11 +156,11 @@ async fn replicas_that_have_little_in_common_compare_lists() {
     assert_alike(&pair, &keys);
     let stats = pair.sides[0].anti_entropy.stats();
     assert_eq!(stats.fallbacks.load(Ordering::Relaxed), 1);
-    // Both sets once as a list, and as much again in symbols of the failed comparison.
-    assert!(report(&pair, 0).compare_bytes < 3 * 3_000 * 16 + 10_000);
+    // Only the peer's states are listed.
+    assert!(report(&pair, 0).compare_bytes < 3_000 * 16 + 1_000);
 }
 
-/// A peer that restarts after a number of frames, and so forgets the comparison.
+/// A peer that restarts after a number of frames, and so forgets the states that it has read.
 #[derive(Debug)]
 struct Restarting {
     before: Arc<dyn PeerService>,
@@ -162,10 +187,11 @@ impl PeerService for Restarting {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_is_repeated_after_the_peer_restarts_during_it() {
+async fn a_session_goes_on_if_the_peer_restarts_during_it() {
     for frames_left in 1..6 {
         let pair = Pair::new(1, 1 << 30);
-        let keys = keys(3_000);
+        // Three pages of states.
+        let keys = keys(9_000);
         for (number, key) in keys.iter().enumerate() {
             let record = value(&pair, number as u64, "value");
             pair.put(0, key, &record);
@@ -183,19 +209,40 @@ async fn a_session_is_repeated_after_the_peer_restarts_during_it() {
         );
         pair.pass().await;
         pair.pass().await;
-        pair.until("noticed", || report(&pair, 0).failed == 1).await;
-        let error = report(&pair, 0).peers[0].last_error.clone();
-        assert_eq!(
-            error.as_deref(),
-            Some("the replica knows of no such comparison")
-        );
-        for _ in 0..3 {
-            pair.pass().await;
-        }
         pair.until("repaired", || report(&pair, 0).fixed == 300)
             .await;
         assert_alike(&pair, &keys);
-        assert_eq!(report(&pair, 0).peers[0].last_error, None);
+        let report = report(&pair, 0);
+        assert_eq!(
+            (report.sessions, report.differences, report.failed),
+            (1, 300, 0)
+        );
+    }
+}
+
+// For 0.4.0; goes in 0.6.0.
+#[tokio::test(start_paused = true)]
+async fn a_request_for_coded_symbols_gets_none() {
+    let pair = Pair::new(1, 1 << 20);
+    pair.put(1, "key", &value(&pair, 1, "value"));
+    let session = (1, 2);
+    let first = Operation::Compare(call::Compare {
+        partition: PartitionId(0),
+        session,
+        epoch: Epoch::of(pair.now()),
+        count: 5,
+    });
+    let later = Operation::Symbols(call::Symbols {
+        session,
+        from: 5,
+        count: 5,
+    });
+    for operation in [first, later] {
+        let response = served(&pair, operation);
+        let mut answers = FrameReader::new(&response);
+        let _header: ResponseHeader<'_> = answers.read().unwrap();
+        let answer: Answer<'_> = answers.read().unwrap();
+        assert_matches!(answer, Answer::Symbols(_, symbols) if symbols.is_empty());
     }
 }
 

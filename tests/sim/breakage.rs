@@ -52,7 +52,7 @@ pub(crate) enum Breakage {
     /// Anti-entropy does not transfer tombstones.
     TombstonesUncompared,
     /// Anti-entropy leaves out the last of the records that it should transfer.
-    DecoderOffByOne,
+    LastRepairLeftOut,
     /// A home that promises a ballot forgets it at once.
     ForgetPromise,
     /// A home accepts a state under a ballot older than one that it has promised.
@@ -297,7 +297,7 @@ impl Breakage {
         Self::PurgeByAge,
         Self::PurgeHomeAway,
         Self::TombstonesUncompared,
-        Self::DecoderOffByOne,
+        Self::LastRepairLeftOut,
     ];
 
     /// Breakages of the one order of a key's commands: see `races`.

@@ -109,7 +109,7 @@ impl Pair {
         self.sides[side].id.tag()
     }
 
-    /// A new service of a side, as after a restart: it knows of no running comparison.
+    /// A new service of a side, as after a restart: it has read no states for comparisons.
     pub fn service(&self, side: usize) -> Arc<dyn PeerService> {
         self.sides[side].node.new_peer_server()
     }

@@ -3,7 +3,7 @@
 //! Every `digest_interval` a node publishes, through gossip, the digests of the partitions that it is a
 //! home node of, as of the end of a digest epoch ([`Epoch`]). If the digests of two homes differ in two
 //! successive epochs (up to four if the difference changes), one of them compares the partition with the other by
-//! rateless set reconciliation. Only the records that one of them lacks or holds in an older state are transferred.
+//! a list of 16 bytes per key. Only the records that one of them lacks or holds in an older state are transferred.
 //! They are subject to the same rules as any write.
 //!
 //! # What gossip carries
@@ -157,8 +157,6 @@ struct Progress {
     bytes: u64,
     /// Partitions that are waiting for a session.
     queued: usize,
-    /// The average number of coded symbols that the last comparisons took.
-    symbols_taken: u32,
     /// The average time per partition in the last batch.
     took: Duration,
     last_error: Option<String>,
@@ -177,7 +175,7 @@ counters! {
         differences = "entropy_differences", "Keys whose replicas differed";
         fixed = "entropy_fixed", "Records brought up to date by repairs";
         late_writes = "entropy_late_writes", "Writes refused below an eviction floor and checked with the other homes";
-        fallbacks = "entropy_fallbacks", "Repair sessions that compared complete lists";
+        fallbacks = "entropy_fallbacks", "Repair sessions that compared complete lists, as all do that do not fail";
         purged = "entropy_tombstones_purged", "Tombstones purged";
         damaged = "entropy_damaged_records", "Records found damaged in memory";
     }

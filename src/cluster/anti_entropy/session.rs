@@ -1,7 +1,7 @@
 //! The requesting side of a comparison: compares several partitions at once, and then transfers the records
 //! that differ.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -12,14 +12,13 @@ use tracing::{debug, warn};
 
 use super::{AntiEntropy, lock};
 use crate::stubs::Stub;
-use quorate_core::digest::{CodedSymbol, Item, SessionKey};
 use quorate_core::model::{Epoch, HashedKey, NodeTag, PartitionId, RecordRef, Stamp, check_key};
 use quorate_core::wire::call::{CallReply, NoReply, WriteReply};
-use quorate_core::wire::{Answer, FrameError, FrameReader, Operation, Refusal, WireRecord, call};
+use quorate_core::wire::{Answer, FrameError, FrameReader, Refusal, StateWords, WireRecord, call};
 use quorate_net::{CallError, Lane, Operations, Response};
 use quorate_node::replica::Written;
-use quorate_protocol::{ComparisonStep, Differences, Exchange, STATE_BYTES};
-use quorate_store::{States, Store};
+use quorate_protocol::{Differences, Exchange, STATE_BYTES};
+use quorate_store::Store;
 
 /// Why a comparison with a peer has failed.
 #[derive(Debug, Error)]
@@ -37,9 +36,7 @@ pub(super) enum SessionError {
 /// A comparison in progress.
 struct Session {
     partition: PartitionId,
-    key: SessionKey,
     exchange: Exchange,
-    step: ComparisonStep,
 }
 
 /// One key whose record must be transferred.
@@ -63,8 +60,7 @@ enum Way {
 /// A peer's answer to one operation.
 #[derive(Debug)]
 enum Got {
-    Symbols(u64, Vec<CodedSymbol>),
-    States(Vec<Item>, bool),
+    States(Vec<StateWords>, bool),
     Records(u32, Vec<u8>),
     /// The peer holds the record now. Before, it held one with this stamp.
     Applied(Option<Stamp>),
@@ -80,78 +76,60 @@ impl AntiEntropy {
         partitions: &[PartitionId],
     ) -> Result<(), SessionError> {
         let epoch = self.parts.store.digest_epoch();
-        let of_late = lock(&self.peers).entry(peer).or_default().symbols_taken;
-        let mut sessions = Vec::new();
-        let mut group = None;
-        let mut states = BTreeMap::new();
-        for &partition in partitions {
-            if group != Some(Store::group(partition)) {
-                group = Some(Store::group(partition));
-                states = self
-                    .parts
-                    .store
-                    .group_states(Store::group(partition), epoch);
-            }
-            let states = states.remove(&partition).unwrap_or_default();
-            sessions.push(self.begin(partition, states, of_late));
-            // Let other tasks run in between.
-            tokio::task::yield_now().await;
-        }
         let mut moves = VecDeque::new();
-        let mut taken = Vec::new();
         let mut unfinished = None;
-        while !sessions.is_empty() {
-            let mut operations = self.operations();
-            for session in &sessions {
-                operations.push(session.request(epoch));
-            }
-            let answers = self.call(peer, &operations, Kind::Compare).await?;
-            if answers.len() != sessions.len() {
-                return Err(SessionError::Unexpected);
-            }
-            let mut going_on = Vec::new();
-            for (mut session, answer) in sessions.into_iter().zip(answers) {
-                match session.on_answer(answer) {
-                    Ok(Some(differences)) => {
-                        let has_fallen_back = session.exchange.has_fallen_back();
-                        taken.push(session.exchange.taken());
-                        self.found(peer, session.partition, &differences, has_fallen_back);
-                        moves.extend(moves_of(session.partition, &differences));
-                    }
-                    Ok(None) => going_on.push(session),
-                    Err(why) => unfinished = Some(why),
+        // One group after the other, because the peer keeps the states of only one.
+        for neighbours in partitions.chunk_by(|a, b| Store::group(*a) == Store::group(*b)) {
+            let mut sessions = self.begin(neighbours, epoch).await;
+            while !sessions.is_empty() {
+                let mut operations = self.operations();
+                for session in &sessions {
+                    operations.push(call::States {
+                        partition: session.partition,
+                        epoch,
+                        after: session.exchange.after(),
+                    });
                 }
-                tokio::task::yield_now().await;
+                let answers = self.call(peer, &operations, Kind::Compare).await?;
+                if answers.len() != sessions.len() {
+                    return Err(SessionError::Unexpected);
+                }
+                for (mut session, answer) in std::mem::take(&mut sessions).into_iter().zip(answers)
+                {
+                    match session.on_answer(answer) {
+                        Ok(Some(differences)) => {
+                            self.found(peer, &differences);
+                            moves.extend(moves_of(session.partition, &differences));
+                        }
+                        Ok(None) => sessions.push(session),
+                        Err(why) => unfinished = Some(why),
+                    }
+                    tokio::task::yield_now().await;
+                }
             }
-            sessions = going_on;
-        }
-        if !taken.is_empty() {
-            let mean = taken.iter().sum::<u32>() / u32::try_from(taken.len()).unwrap_or(1);
-            lock(&self.peers).entry(peer).or_default().symbols_taken = mean;
         }
         self.perform(peer, moves).await?;
         unfinished.map_or(Ok(()), Err)
     }
 
-    fn begin(&self, partition: PartitionId, states: States, of_late: u32) -> Session {
-        let rng = &self.parts.node.env.rng;
-        let key = SessionKey(rng.next_u64(), rng.next_u64());
-        let items = states.into_iter().map(|(key, state)| Item { key, state });
-        Session {
-            partition,
-            key,
-            exchange: Exchange::new(key, items),
-            step: Exchange::first(of_late),
+    /// Begins a comparison for each of these partitions of one group.
+    async fn begin(&self, partitions: &[PartitionId], epoch: Epoch) -> Vec<Session> {
+        let group = Store::group(partitions[0]);
+        let mut states = self.parts.store.group_states(group, epoch);
+        let mut sessions = Vec::new();
+        for &partition in partitions {
+            let exchange = Exchange::new(states.remove(&partition).unwrap_or_default());
+            sessions.push(Session {
+                partition,
+                exchange,
+            });
+            // Let other tasks run in between.
+            tokio::task::yield_now().await;
         }
+        sessions
     }
 
-    fn found(
-        &self,
-        peer: NodeTag,
-        partition: PartitionId,
-        differences: &Differences,
-        has_fallen_back: bool,
-    ) {
+    fn found(&self, peer: NodeTag, differences: &Differences) {
         let count = differences.count() as u64;
         let stats = &self.stats;
         let outcome = match count {
@@ -160,14 +138,7 @@ impl AntiEntropy {
         };
         outcome.fetch_add(1, Ordering::Relaxed);
         stats.differences.fetch_add(count, Ordering::Relaxed);
-        if has_fallen_back {
-            stats.fallbacks.fetch_add(1, Ordering::Relaxed);
-            debug!(
-                partition = partition.0,
-                count,
-                "compared complete lists, because the partitions differ too much for coded symbols"
-            );
-        }
+        stats.fallbacks.fetch_add(1, Ordering::Relaxed);
         let mut peers = lock(&self.peers);
         let progress = peers.entry(peer).or_default();
         progress.sessions += 1;
@@ -232,9 +203,7 @@ impl AntiEntropy {
                     // The response was full.
                     Got::Refused(Refusal::Busy) => moves.push_back(requested),
                     Got::Refused(refusal) => debug!(%refusal, "a peer refused a record"),
-                    Got::Symbols(..) | Got::States(..) => {
-                        return Err(SessionError::Unexpected);
-                    }
+                    Got::States(..) => return Err(SessionError::Unexpected),
                 }
             }
             self.count_fixed(peer, fixed + self.settle_evicted(&evicted).await);
@@ -415,54 +384,13 @@ enum Kind {
 }
 
 impl Session {
-    fn request(&self, epoch: Epoch) -> Operation<'static> {
-        let key = (self.key.0, self.key.1);
-        match self.step {
-            ComparisonStep::Symbols { from: 0, count } => Operation::Compare(call::Compare {
-                partition: self.partition,
-                session: key,
-                epoch,
-                count,
-            }),
-            ComparisonStep::Symbols { from, count } => Operation::Symbols(call::Symbols {
-                session: key,
-                from,
-                count,
-            }),
-            ComparisonStep::States { after } => {
-                let after = after.map(|item| (item.key, item.state));
-                Operation::States(call::States {
-                    partition: self.partition,
-                    epoch,
-                    after,
-                })
-            }
-            // Not reached: a session that has ended sends no more requests.
-            ComparisonStep::Done(_) => Operation::States(call::States {
-                partition: self.partition,
-                epoch,
-                after: None,
-            }),
-        }
-    }
-
     /// Processes an answer. Returns the differences once they are known.
     fn on_answer(&mut self, answer: Got) -> Result<Option<Differences>, SessionError> {
-        let step = match (&self.step, answer) {
-            (ComparisonStep::Symbols { .. }, Got::Symbols(states, symbols)) => {
-                self.exchange.on_symbols(states, &symbols)
-            }
-            (ComparisonStep::States { .. }, Got::States(states, has_more)) => {
-                self.exchange.on_states(&states, has_more)
-            }
-            (_, Got::Refused(refusal)) => return Err(SessionError::Refused(refusal)),
-            _ => return Err(SessionError::Unexpected),
-        };
-        self.step = step;
-        Ok(match &self.step {
-            ComparisonStep::Done(differences) => Some(differences.clone()),
-            _ => None,
-        })
+        match answer {
+            Got::States(states, has_more) => Ok(self.exchange.on_states(&states, has_more)),
+            Got::Refused(refusal) => Err(SessionError::Refused(refusal)),
+            Got::Records(..) | Got::Applied(_) | Got::Superseded => Err(SessionError::Unexpected),
+        }
     }
 }
 
@@ -505,31 +433,13 @@ fn read(response: &mut Response<'_>) -> Result<Got, FrameError> {
         Ok(WriteReply::Applied { prior }) => Got::Applied(prior.stamp),
         Ok(WriteReply::Superseded { .. }) => Got::Superseded,
         Err(NoReply::Refused(refusal)) => Got::Refused(refusal),
-        _ if let Some(call::CodedSymbols {
-            states,
-            symbols: bytes,
-        }) = CallReply::of(answer) =>
-        {
-            let mut rest: &[u8] = bytes;
-            let symbols = std::iter::from_fn(|| CodedSymbol::decode(&mut rest));
-            Got::Symbols(states, symbols.collect())
-        }
-        _ if let Some(call::StatePage {
-            states: bytes,
-            has_more,
-        }) = CallReply::of(answer) =>
-        {
-            let number = |bytes: &[u8]| {
-                bytes
-                    .iter()
-                    .rev()
-                    .fold(0, |number, byte| number << 8 | u64::from(*byte))
-            };
-            let item = |state: &[u8; STATE_BYTES]| Item {
-                key: number(&state[..8]),
-                state: number(&state[8..]),
-            };
-            Got::States(bytes.as_chunks().0.iter().map(item).collect(), has_more)
+        _ if let Some(call::StatePage { states, has_more }) = CallReply::of(answer) => {
+            let (words, _) = states.as_chunks::<{ STATE_BYTES / 2 }>();
+            let (states, _) = words.as_chunks();
+            let states = states
+                .iter()
+                .map(|&[key, state]| (u64::from_le_bytes(key), u64::from_le_bytes(state)));
+            Got::States(states.collect(), has_more)
         }
         _ if let Some(call::Fetched { count, records, .. }) = CallReply::of(answer) => {
             Got::Records(count, records.to_vec())

@@ -310,7 +310,7 @@ pub struct Seal {
 /// The number of a flush: the tag of its node, and that node's own number for it.
 pub type HoldWords = (u64, u64);
 
-/// The session key of a comparison.
+/// The session key of a comparison by coded symbols. For 0.4.0; goes in 0.6.0.
 pub type SessionWords = (u64, u64);
 
 /// The hash of a key, and a hash of its record.

@@ -142,14 +142,9 @@ impl PeerServer {
             Operation::EndTerm(call) => incoming.if_alone(|header| self.end_term(call, header)),
 
             // Repair
-            Operation::Compare(call) => {
-                self.responder.compare(call, out);
-                Served::Whole
-            }
-            Operation::Symbols(call) => {
-                self.responder.symbols(call, out);
-                Served::Whole
-            }
+            // For 0.4.0; goes in 0.6.0.
+            Operation::Compare(call) => respond(call, Ok(call::CodedSymbols::none()), out),
+            Operation::Symbols(call) => respond(call, Ok(call::CodedSymbols::none()), out),
             Operation::States(call) => {
                 self.responder.states(call, out);
                 Served::Whole

@@ -213,7 +213,7 @@ pub(crate) fn broken_serve(
             | Breakage::ReadUnmarked => operation.plain(),
             _ => operation,
         };
-        let is_left_out = breakage == Breakage::DecoderOffByOne && number == last;
+        let is_left_out = breakage == Breakage::LastRepairLeftOut && number == last;
         let served = if is_left_out && sent.lane == Lane::Bulk {
             leave_out(&header, operation, service)
         } else if let Operation::Lease(call::Lease { request }) = operation {

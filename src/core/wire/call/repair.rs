@@ -10,9 +10,9 @@ use crate::wire::{
 };
 
 calls! {
-    /// Start a comparison of a partition for a digest epoch, and return `count` coded symbols.
+    /// Requests coded symbols of a partition, and gets [none](CodedSymbols::none). For 0.4.0; goes in 0.6.0.
     Compare { partition: PartitionId, session: SessionWords, epoch: Epoch, count: u32 } -> CodedSymbols<'r>;
-    /// Return `count` more symbols of a comparison, starting with the number `from`.
+    /// Requests more symbols of a comparison that began before this node was upgraded. For 0.4.0; goes in 0.6.0.
     Symbols { session: SessionWords, from: u64, count: u32 } -> CodedSymbols<'r>;
     /// Return a page of the states of a partition's keys for a digest epoch, in order.
     States { partition: PartitionId, epoch: Epoch, after: Option<StateWords> } -> StatePage<'r>;
@@ -44,7 +44,7 @@ impl Call for WirePurge<'_> {
 }
 
 replies! {
-    /// The number of states in the set, and some of its symbols.
+    /// The reply to a request for coded symbols. For 0.4.0; goes in 0.6.0.
     struct CodedSymbols<'r> { states: u64, symbols: &'r Bytes } = Symbols;
     /// States of 16 bytes each.
     struct StatePage<'r> { states: &'r Bytes, has_more: bool } = States;
@@ -73,4 +73,16 @@ replies! {
 
     /// Up to which time the step of a purge holds, and a byte for each vote.
     struct PurgeVotes<'r> { up_to: HlcTime, votes: &'r Bytes } = Purge;
+}
+
+// For 0.4.0; goes in 0.6.0.
+impl CodedSymbols<'_> {
+    /// The reply without symbols, after which the caller requests the list of [`States`].
+    #[must_use]
+    pub fn none() -> Self {
+        Self {
+            states: 0,
+            symbols: Bytes::new(&[]),
+        }
+    }
 }
