@@ -55,10 +55,7 @@ use self::slab::Arrival;
 pub use acceptor::{Accepted, Floors, Promised, PromisedRecord, Proposal};
 pub use compare::{Rolled, Scrubbed, States};
 pub use dump::PartitionDump;
-pub use evict::{
-    EvictedRecords, Eviction, EvictionCheck, EvictionReport, Exemption, HitEstimate, KeyFilter,
-    Scope, Staying,
-};
+pub use evict::{EvictedRecords, Eviction, EvictionCheck, EvictionReport, Exemption, HitEstimate};
 pub use expired::{ExpiredKey, ExpiryObserver};
 pub use expiry::ExpiryChange;
 pub use inventory::Inventory;

@@ -11,9 +11,10 @@ use quorate::cluster::anti_entropy::RepairReport;
 use quorate::model::{Body, Epoch, HlcTime, Millis, NodeTag, PartitionId, Record, Version};
 use quorate::net::{LateResponse, PeerService};
 use quorate::ring::{FORCED_AHEAD, Phase};
+use quorate::store::Store;
 use quorate::wire::{
-    Answer, FrameError, FrameReader, LENGTH_BYTES, Operation, RequestHeader, ResponseHeader, call,
-    encode,
+    Answer, FrameError, FrameReader, LENGTH_BYTES, Operation, RequestHeader, ResponseHeader,
+    WireEviction, call, encode, to_wire,
 };
 
 use support::pair::{Pair, TOMBSTONE_AGE};
@@ -244,6 +245,33 @@ async fn a_request_for_coded_symbols_gets_none() {
         let answer: Answer<'_> = answers.read().unwrap();
         assert_matches!(answer, Answer::Symbols(_, symbols) if symbols.is_empty());
     }
+}
+
+// For 0.4.0; goes in 0.6.0.
+#[tokio::test(start_paused = true)]
+async fn an_eviction_with_a_filter_is_answered_with_a_request_for_the_list() {
+    let pair = Pair::new(1, 1 << 20);
+    pair.put(1, "key", &value(&pair, 1, "value"));
+    // Read as a list of the keys that stay, it would drop the record.
+    let key = Store::key_in_group(pair.hashed(b"key").hash);
+    let eviction = WireEviction {
+        group: 0,
+        epoch: Epoch::of(pair.now()),
+        up_to: to_wire(pair.version(2)),
+        memory: 0,
+        keys: serde_bytes::Bytes::new(&[0; 40]),
+        all_but: Some((1, 1, key.into())),
+        is_filter: true,
+    };
+    let response = served(&pair, Operation::Evict(eviction));
+    let mut answers = FrameReader::new(&response);
+    let _header: ResponseHeader<'_> = answers.read().unwrap();
+    let answer: Answer<'_> = answers.read().unwrap();
+    assert_matches!(
+        answer.reply_to::<WireEviction<'_>>(),
+        Ok(call::EvictReply::NeedsList)
+    );
+    assert!(pair.held(1, "key").is_some());
 }
 
 #[tokio::test(start_paused = true)]

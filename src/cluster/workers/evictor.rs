@@ -2,8 +2,8 @@
 //!
 //! Any home may decide an eviction, usually the one with the least room. It sends the keys to the other homes, which
 //! drop the same versions. While records are mostly written, it simply evicts the oldest: then it sends the few keys
-//! that stay, and a check of what is dropped. If many stay, it sends a [`KeyFilter`]. Only a home that holds other records
-//! gets the whole list. So all homes of a key hold the same records, and their digests stay equal: an eviction counts
+//! that stay, and a check of what is dropped. If many stay, or a home holds other records, it sends
+//! the whole list. So all homes of a key hold the same records, and their digests stay equal: an eviction counts
 //! from the digest epoch in which it was decided, whenever the message arrives.
 //!
 //! No home is appointed to decide: the one that runs out of memory first cannot wait for another. Two decisions about one
@@ -39,7 +39,7 @@ use quorate_node::calls::call;
 use quorate_node::context::NodeContext;
 use quorate_node::pubsub::{Channels, KeyEvent};
 use quorate_node::replica::{Evicted, Replica};
-use quorate_store::{EvictedRecords, EvictionCheck, KeyFilter};
+use quorate_store::{EvictedRecords, EvictionCheck};
 
 /// The task that evicts records of one node.
 #[derive(Debug)]
@@ -162,18 +162,9 @@ struct Permits {
 #[derive(Debug, Clone)]
 struct Keys {
     evicted: Bytes,
-    /// What is sent first, if it is shorter.
-    short: Option<Short>,
+    /// The older keys that stay, if they are few. They are sent first: only a home that holds the same records can use them.
+    staying: Option<Bytes>,
     check: EvictionCheck,
-}
-
-/// A short form of an eviction's keys, which only a home that holds the same records understands.
-#[derive(Debug, Clone)]
-enum Short {
-    /// The older keys that stay.
-    Rest(Bytes),
-    /// A [`KeyFilter`].
-    Filter(Bytes),
 }
 
 impl Keys {
@@ -186,23 +177,11 @@ impl Keys {
         };
         let list = |keys: &[u32]| keys.iter().flat_map(|key| key.to_le_bytes()).collect();
         let evicted = of_home(&records.keys);
-        let short = records.staying.as_ref().and_then(|staying| {
-            let rest = of_home(&staying.rest);
-            let list_bytes = size_of::<u32>() * evicted.len().min(rest.len());
-            let filtered = staying.filtered.as_ref();
-            let filter = filtered.and_then(|(scope, keys)| {
-                let keys = of_home(keys);
-                let is_shorter = KeyFilter::bytes_for(evicted.len() + keys.len()) < list_bytes;
-                is_shorter.then(|| KeyFilter::encode(&evicted, &keys, *scope))?
-            });
-            match filter {
-                Some(filter) => Some(Short::Filter(filter.into())),
-                None => (rest.len() < evicted.len() / 2).then(|| Short::Rest(list(&rest))),
-            }
-        });
+        let staying = records.staying.as_deref().map(of_home);
+        let staying = staying.filter(|staying| staying.len() < evicted.len() / 2);
         Self {
             evicted: list(&evicted),
-            short,
+            staying: staying.as_deref().map(list),
             check,
         }
     }
@@ -233,10 +212,10 @@ enum Sent {
 }
 
 impl Message {
-    /// Sends the short form, if there is one, and otherwise the keys that were evicted. If that fails, the latter are
+    /// Sends the keys that stay, if they are few, and otherwise the keys that were evicted. If that fails, the latter are
     /// sent a few more times: it is harmless if they arrive twice, and much cheaper than a repair.
     async fn deliver(self, home: NodeTag, keys: Keys) {
-        let mut sent = self.send(home, &keys, keys.short.as_ref()).await;
+        let mut sent = self.send(home, &keys, keys.staying.as_ref()).await;
         if sent != Sent::Done {
             debug!(
                 group = self.group,
@@ -245,7 +224,7 @@ impl Message {
                 "an eviction needs a list of its keys"
             );
         }
-        if sent == Sent::Differs && keys.short.is_some() {
+        if sent == Sent::Differs && keys.staying.is_some() {
             sent = self.send(home, &keys, None).await;
         }
         if sent != Sent::Failed {
@@ -263,11 +242,7 @@ impl Message {
         }
     }
 
-    async fn send(&self, home: NodeTag, keys: &Keys, short: Option<&Short>) -> Sent {
-        let bytes = match short {
-            Some(Short::Rest(bytes) | Short::Filter(bytes)) => bytes,
-            None => &keys.evicted,
-        };
+    async fn send(&self, home: NodeTag, keys: &Keys, staying: Option<&Bytes>) -> Sent {
         let now = self.clock.now();
         let check = keys.check;
         let operation = Operation::Evict(WireEviction {
@@ -275,9 +250,9 @@ impl Message {
             epoch: self.epoch,
             up_to: to_wire(self.up_to),
             memory: self.replica.memory().bytes().unwrap_or(0),
-            keys: ByteSlice::new(bytes),
-            all_but: short.map(|_| (check.partitions, check.count, check.sum)),
-            is_filter: matches!(short, Some(Short::Filter(_))),
+            keys: ByteSlice::new(staying.unwrap_or(&keys.evicted)),
+            all_but: staying.map(|_| (check.partitions, check.count, check.sum)),
+            is_filter: false,
         });
         let mut operations = Operations::new(self.replica.flushes.frame_context(now.wall));
         operations.push(operation);

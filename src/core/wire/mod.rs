@@ -195,13 +195,13 @@ pub struct WireEviction<'a> {
     /// The memory limit of the sender in bytes. A home that may use much more memory keeps the records. 0: the
     /// records are dropped in any case.
     pub memory: u64,
-    /// The keys, four bytes each (little endian), or a filter.
+    /// The keys, four bytes each (little endian).
     #[serde(borrow)]
     pub keys: &'a Bytes,
     /// `Some`: these keys stay, and all others of some partitions are dropped. A bit for each partition of the group, the
     /// number of records that are dropped, and the sum of their keys.
     pub all_but: Option<(u16, u32, u64)>,
-    /// With `all_but`: `keys` is no list, but a filter (`store::KeyFilter`).
+    /// `keys` is a filter, not a list. The receiver then requests the list. For 0.4.0; goes in 0.6.0.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_filter: bool,
 }

@@ -687,7 +687,6 @@ mod tests {
                 up_to: Version::default(),
                 keys: &[1; 16],
                 all_but: None,
-                filter: None,
             };
             replica.follow_eviction(&eviction, 1_000_000, Millis(wall));
             replica.room.next.load(Ordering::Relaxed)

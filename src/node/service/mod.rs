@@ -44,9 +44,7 @@ use quorate_core::wire::{
 use quorate_env::{Clock, Now};
 use quorate_net::LARGE_BYTES;
 use quorate_protocol::{MissedExpiry, RingProgress};
-use quorate_store::{
-    Accepted, Eviction, EvictionCheck, ExpiryChange, KeyFilter, PrefetchedHashes, Proposal,
-};
+use quorate_store::{Accepted, Eviction, EvictionCheck, ExpiryChange, PrefetchedHashes, Proposal};
 
 /// Serves this node's records and hints.
 #[derive(Debug)]
@@ -534,12 +532,11 @@ impl ReplicaService {
     /// Drops the records that another home has evicted.
     #[must_use]
     pub fn evict(&self, eviction: &WireEviction<'_>) -> EvictReply {
-        let filter = eviction.is_filter.then(|| KeyFilter::decode(eviction.keys));
-        let (keys, _rest) = match filter {
-            None => eviction.keys.as_chunks(),
-            Some(Some(_)) => Default::default(),
-            Some(None) => return EvictReply::NeedsList,
-        };
+        // For 0.4.0; goes in 0.6.0.
+        if eviction.is_filter {
+            return EvictReply::NeedsList;
+        }
+        let (keys, _rest) = eviction.keys.as_chunks();
         let keys: Vec<u32> = keys.iter().map(|key| u32::from_le_bytes(*key)).collect();
         let followed = Eviction {
             group: eviction.group,
@@ -553,7 +550,6 @@ impl ReplicaService {
                     count,
                     sum,
                 }),
-            filter: filter.flatten(),
         };
         match self
             .replica

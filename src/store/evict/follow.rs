@@ -1,12 +1,11 @@
 //! Evictions that another home has decided.
 
-use std::cmp::Reverse;
 use std::sync::atomic::Ordering;
 
 use super::super::slab::{SlabPlace, Slot};
 use super::super::{Group, Store, place_in_group, table_hash};
-use super::victims::{WINDOW, follow_hand, promote};
-use super::{KEY_SHIFT, KeyFilter, Leaving, raise_floors};
+use super::victims::{WINDOW, promote};
+use super::{KEY_SHIFT, Leaving, raise_floors};
 use quorate_core::model::{Epoch, PartitionId, Version};
 
 /// An eviction that another home of the same partitions has decided.
@@ -22,8 +21,6 @@ pub struct Eviction<'a> {
     pub keys: &'a [u32],
     /// `Some`: the keys are those that stay, and all others are dropped.
     pub all_but: Option<EvictionCheck>,
-    /// Together with `all_but`: this tells which keys stay, instead of `keys`.
-    pub filter: Option<KeyFilter<'a>>,
 }
 
 /// Which records an [`Eviction`] drops that lists only those that stay.
@@ -65,10 +62,9 @@ impl Store {
             // No home sends this: it would hold the lock for too long.
             return None;
         }
-        let leaving = match (eviction.all_but, eviction.filter) {
-            (Some(check), Some(filter)) => self.filtered(group, eviction.up_to, check, filter)?,
-            (Some(check), None) => self.all_but(group, eviction, check)?,
-            (None, _) => self.listed(group, eviction, is_turn),
+        let leaving = match eviction.all_but {
+            Some(check) => self.all_but(group, eviction, check)?,
+            None => self.listed(group, eviction, is_turn),
         };
         // Otherwise the records that are missing here have not been copied yet.
         let may_be_late = is_turn && !self.is_copying();
@@ -84,9 +80,6 @@ impl Store {
             expect_late_writes(group, eviction, &leaving);
         }
         if is_turn && let Some(first) = leaving.first() {
-            if let Some(filter) = eviction.filter {
-                follow_hand(group, filter.scope);
-            }
             promote(group, first.bucket);
             let evictions = group.evictions.get_or_insert_default();
             evictions.ghosts.resize(group.table.len());
@@ -135,47 +128,6 @@ impl Store {
         Some(leaving_at(group, places))
     }
 
-    /// The records that are not newer, and that the filter selects.
-    fn filtered(
-        &self,
-        group: &Group,
-        up_to: Version,
-        check: EvictionCheck,
-        filter: KeyFilter<'_>,
-    ) -> Option<Vec<Leaving>> {
-        let hashed = |key: &[u8]| {
-            Some(self.hasher.hash(key)).filter(|hash| check.covers(self.partition_of(*hash)))
-        };
-        let mut places = Vec::new();
-        self.exempt.with(|is_exempt| {
-            for (place, packed) in group.slab.not_newer(up_to) {
-                let written = packed.stamp().newest().hlc;
-                if let Some(hash) = hashed(packed.key())
-                    && filter.scope.contains(written, Self::key_in_group(hash))
-                    && filter.contains(Self::key_in_group(hash))
-                    && !is_exempt(packed.key())
-                {
-                    places.push((hash, place));
-                }
-            }
-        });
-        let rewritten = || {
-            let readable = group.slab.iter().filter(|packed| !packed.is_unreadable());
-            let all = readable.map(|packed| (Reverse(packed.stamp().newest()), packed.key()));
-            let mut newer: Vec<_> = all.filter(|(version, _)| version.0 > up_to).collect();
-            if newer.len() > NEWEST_MAX {
-                newer.select_nth_unstable(NEWEST_MAX);
-                newer.truncate(NEWEST_MAX);
-            }
-            newer.sort_unstable();
-            let hashes = newer.into_iter().filter_map(|(_, key)| hashed(key));
-            hashes.map(Self::key_in_group)
-        };
-        let found = places.iter().map(|(hash, _)| Self::key_in_group(*hash));
-        let is_right = places.is_empty() || filter.confirms(found, rewritten);
-        is_right.then(|| leaving_at(group, places))
-    }
-
     /// The records with these keys that are not newer.
     fn listed(&self, group: &Group, eviction: &Eviction<'_>, spares: bool) -> Vec<Leaving> {
         let buckets_of = |key: u32| {
@@ -187,7 +139,7 @@ impl Store {
         let mut leaving = Vec::new();
         self.exempt.with(|is_exempt| {
             let records = group.slab.get_all(&candidates, |(_, _, slot)| slot.place());
-            for (&(key, bucket, slot), packed) in records {
+            for (&(key, bucket, _), packed) in records {
                 let hash = self.hasher.hash(packed.key());
                 if !packed.is_unreadable()
                     && Self::key_in_group(hash) == key
@@ -195,7 +147,7 @@ impl Store {
                     // Its hash may be the same as that of the evicted key.
                     && !(spares && is_exempt(packed.key()))
                 {
-                    leaving.push(Leaving::new(bucket, hash, slot));
+                    leaving.push(Leaving::new(bucket, hash));
                 }
             }
         });
@@ -225,12 +177,10 @@ fn leaving_at(group: &Group, places: Vec<(u64, SlabPlace)>) -> Vec<Leaving> {
     let leaving = places.into_iter().filter_map(|(hash, place)| {
         let is_it = |slot: &Slot| slot.place() == place;
         let bucket = group.table.find_bucket_index(table_hash(hash), is_it)?;
-        Some(Leaving::new(bucket, hash, group.table.get_bucket(bucket)?))
+        Some(Leaving::new(bucket, hash))
     });
     leaving.collect()
 }
 
 /// Keys or buckets that are looked at for one eviction of another home. Its table may be half as large as this one.
 pub(super) const FOLLOWED_MAX: usize = 2 * WINDOW;
-/// How many of a group's newest records are considered as evicted keys that may have been written again.
-const NEWEST_MAX: usize = 256;

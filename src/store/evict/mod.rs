@@ -15,8 +15,7 @@
 //! hand may come to a new main record at once. To make up for that, main records leave a ghost too.
 //!
 //! Any home may take the next turn, so each needs the history of all turns. A home that follows an eviction notes the
-//! same ghosts, and makes main records of the small ones that were requested twice. If it gets a filter, it also moves its
-//! hand through the same buckets.
+//! same ghosts, and makes main records of the small ones that were requested twice.
 //!
 //! Three rules come before that order:
 //!
@@ -85,7 +84,6 @@
 
 mod estimate;
 mod exempt;
-mod filter;
 mod follow;
 mod fresh;
 mod ghosts;
@@ -105,7 +103,7 @@ use self::overtaken::Overtaken;
 use self::recent::RecentTurns;
 use self::victims::{Turn, choose};
 use super::digests::GROUP;
-use super::slab::{Arrival, Slot};
+use super::slab::Arrival;
 use super::{Arriving, Group, Held, Store, place_in_group};
 use quorate_core::model::cache_line::fetch;
 use quorate_core::model::{
@@ -116,9 +114,7 @@ pub use estimate::HitEstimate;
 pub(super) use estimate::{Estimate, FACTORS, Followed};
 pub(super) use exempt::Exempt;
 pub use exempt::Exemption;
-pub use filter::{KeyFilter, Scope};
 pub use follow::{Eviction, EvictionCheck};
-pub use staying::Staying;
 
 /// The records that were evicted from a group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -131,8 +127,9 @@ pub struct EvictedRecords {
     pub bytes: u64,
     /// How many records were examined to choose them: the cost of the turn.
     pub examined: usize,
-    /// `None`: the group is too large to look at all of its records, or there are no other homes.
-    pub staying: Option<Staying>,
+    /// The keys of the remaining records that are not newer than `up_to`. `None`: the group is too large to look at all of
+    /// its records, or there are no other homes.
+    pub staying: Option<Vec<(PartitionId, u32)>>,
     /// The whole keys, if somebody wants to know them: see [`Store::set_names_wanted`].
     pub names: Vec<Bytes>,
 }
@@ -143,17 +140,14 @@ struct Leaving {
     bucket: usize,
     /// The hash of the record's key.
     hash: u64,
-    is_small: bool,
     is_expired: bool,
 }
 
 impl Leaving {
-    fn new(bucket: usize, hash: u64, slot: &Slot) -> Self {
-        let is_small = !slot.is_main();
+    const fn new(bucket: usize, hash: u64) -> Self {
         Self {
             bucket,
             hash,
-            is_small,
             is_expired: false,
         }
     }
@@ -357,7 +351,7 @@ impl Store {
         let all = victims.all.filter(|_| !is_only_home);
         let evicted = EvictedRecords {
             examined: victims.examined,
-            staying: all.and_then(|all| self.staying(group, all, &leaving)),
+            staying: all.and_then(|all| self.staying(group, &all, &leaving)),
             names,
             ..self.remove(group, &leaving, Epoch::of(now))
         };
@@ -393,7 +387,7 @@ impl Store {
     fn leaving(&self, group: &Group, bucket: usize) -> Option<Leaving> {
         let slot = group.table.get_bucket(bucket)?;
         let hash = self.hasher.hash(group.slab.get(slot.place()).key());
-        Some(Leaving::new(bucket, hash, slot))
+        Some(Leaving::new(bucket, hash))
     }
 
     /// Evicts a record if it is not newer than this.
@@ -404,7 +398,6 @@ impl Store {
             up_to,
             keys: &[Self::key_in_group(key.hash)],
             all_but: None,
-            filter: None,
         };
         self.follow_eviction(&eviction, false) > Some(0)
     }

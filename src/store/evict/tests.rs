@@ -222,7 +222,6 @@ fn homes_that_follow_an_eviction_have_equal_digests() {
             up_to: evicted.up_to,
             keys: &keys,
             all_but: None,
-            filter: None,
         };
         let dropped = other.follow_eviction(&eviction, true).unwrap();
         assert!(keys.len() as u64 - dropped <= 1, "{dropped}");
@@ -259,7 +258,6 @@ fn an_eviction_that_overtakes_writes_drops_them_when_they_arrive() {
         up_to: evicted.up_to,
         keys: &keys,
         all_but: None,
-        filter: None,
     };
     assert!(keys.len() > 20);
     assert_eq!(late.follow_eviction(&eviction, true), Some(11));
@@ -292,7 +290,7 @@ fn an_eviction_without_a_list_is_followed_only_by_equal_homes() {
     // This one stays, although it is among the oldest: it is requested twice.
     (0..2).for_each(|_| assert!(holds(&one, 0)));
     let evicted = evict(&one, 9_000);
-    let rest: Vec<u32> = short_keys(&evicted.staying.unwrap().rest);
+    let rest: Vec<u32> = short_keys(&evicted.staying.unwrap());
     assert_eq!(rest.len(), 1);
     let mut check = EvictionCheck::default();
     for (partition, key) in evicted.keys {
@@ -304,7 +302,6 @@ fn an_eviction_without_a_list_is_followed_only_by_equal_homes() {
         up_to: evicted.up_to,
         keys: &rest,
         all_but: Some(check),
-        filter: None,
     };
     assert_eq!(other.follow_eviction(&eviction, true), None);
     assert_eq!(other.keys(), 1_999);
@@ -319,92 +316,6 @@ fn an_eviction_without_a_list_is_followed_only_by_equal_homes() {
     assert!(holds(&equal, 0) && equal.keys() == one.keys());
     // A home that has evicted the same records needs no list.
     assert_eq!(equal.follow_eviction(&eviction, true), Some(0));
-}
-
-#[test]
-fn a_filter_drops_exactly_what_was_evicted_and_not_written_again() {
-    let [one, equal, rewritten, other] = [(); 4].map(|()| store());
-    for number in 0..2_000 {
-        for store in [&one, &equal, &rewritten, &other] {
-            put(store, number, 1_000 + number);
-            // Every second one stays, although it is old.
-            (0..number % 2 * 2).for_each(|_| assert!(holds(store, number)));
-        }
-    }
-    // These writes have not reached the other homes yet.
-    (100..120).for_each(|number| _ = put(&one, number, 8_999));
-    let evicted = evict(&one, 9_000);
-    let (scope, staying) = evicted.staying.unwrap().filtered.unwrap();
-    let bytes =
-        KeyFilter::encode(&short_keys(&evicted.keys), &short_keys(&staying), scope).unwrap();
-    assert!(bytes.len() < evicted.keys.len() / 2);
-    let mut check = EvictionCheck::default();
-    for (partition, key) in evicted.keys {
-        check.add(partition, key);
-    }
-    let eviction = Eviction {
-        group: 0,
-        epoch: Epoch::of(Millis(9_000)),
-        up_to: evicted.up_to,
-        keys: &[],
-        all_but: Some(check),
-        filter: KeyFilter::decode(&bytes),
-    };
-    for number in (0..30).chain(3_000..3_030) {
-        put(&rewritten, number, 9_001);
-    }
-    // The first home has missed these, so it must not evict them.
-    (3_000..3_030).for_each(|number| _ = put(&other, number, 1_001));
-    assert_eq!(other.follow_eviction(&eviction, true), None);
-    assert_eq!(other.keys(), 2_030);
-    for (store, is_rewritten) in [(&equal, false), (&rewritten, true)] {
-        assert!(store.follow_eviction(&eviction, true) > Some(400));
-        let stays = |number| holds(&one, number) || (is_rewritten && number < 30);
-        assert!((0..2_000).all(|number| holds(store, number) == stays(number)));
-    }
-}
-
-/// 0.5 % of a write of 116 bytes are 2.3 bits for each of two other homes.
-#[test]
-#[ignore = "slow without optimisation"]
-fn keys_that_are_written_again_and_again_cost_two_bits_per_write() {
-    let stores = [(); 3].map(|()| store());
-    let mut rng = StdRng::seed_from_u64(1);
-    let mut turns = 0;
-    let mut bits = 0;
-    for write in 0..150_000 {
-        let number = rng.next_u64() % 27_000;
-        let now = 1_000 + 2 * write;
-        stores.iter().for_each(|store| _ = put(store, number, now));
-        if stores[0].keys() < 6_000 {
-            continue;
-        }
-        turns += 1;
-        let evicted = evict(&stores[turns % 3], now);
-        let Staying { rest, filtered } = evicted.staying.unwrap();
-        let (scope, staying) = filtered.unwrap_or_else(|| (Scope::default(), rest));
-        let keys = short_keys(&evicted.keys);
-        let bytes = KeyFilter::encode(&keys, &short_keys(&staying), scope).unwrap();
-        // Main records take a while to fill their share.
-        bits += if write < 100_000 { 0 } else { 8 * bytes.len() };
-        let mut check = EvictionCheck::default();
-        (evicted.keys.iter()).for_each(|(partition, key)| check.add(*partition, *key));
-        let eviction = Eviction {
-            group: 0,
-            epoch: Epoch::of(Millis(now)),
-            up_to: evicted.up_to,
-            keys: &[],
-            all_but: Some(check),
-            filter: KeyFilter::decode(&bytes),
-        };
-        for other in [1, 2].map(|after| &stores[(turns + after) % 3]) {
-            assert_eq!(
-                other.follow_eviction(&eviction, true),
-                Some(keys.len() as u64)
-            );
-        }
-    }
-    assert!(bits < 50_000 * 23 / 10, "{bits}");
 }
 
 /// Regression test: other homes dropped both records, so that the digests differed.
@@ -446,7 +357,7 @@ fn a_follower_finds_old_records_in_any_segment() {
         put(&other, number, 1_000 + number);
     }
     let evicted = evict(&one, 9_000);
-    assert_eq!(evicted.staying, Some(Staying::default()));
+    assert_eq!(evicted.staying, Some(Vec::new()));
     let mut check = EvictionCheck::default();
     for (partition, key) in evicted.keys {
         check.add(partition, key);
@@ -457,7 +368,6 @@ fn a_follower_finds_old_records_in_any_segment() {
         up_to: evicted.up_to,
         keys: &[],
         all_but: Some(check),
-        filter: None,
     };
     let dropped = other.follow_eviction(&eviction, true);
     assert_eq!(dropped, Some(check.count.into()));
@@ -489,7 +399,6 @@ fn an_eviction_with_too_many_keys_is_refused() {
             up_to: version(9_000),
             keys: &vec![mine; count],
             all_but: None,
-            filter: None,
         };
         store.follow_eviction(&eviction, true)
     };
@@ -602,7 +511,6 @@ fn homes_that_take_turns_have_the_hit_ratio_of_a_single_store() {
                     up_to: evicted.up_to,
                     keys: &keys,
                     all_but: None,
-                    filter: None,
                 };
                 for store in &stores {
                     store.follow_eviction(&eviction, true);

@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use super::super::{Group, Slot};
-use super::Scope;
 use super::fresh::{Evictable, fresh_buckets};
 use super::recent::RecentTurns;
 use quorate_core::model::{EvictionTurn, HlcTime, Millis};
@@ -199,24 +198,6 @@ pub(super) fn promote(group: &mut Group, bucket: usize) {
         {
             slot.set_main();
         }
-    }
-}
-
-/// Moves the hand like that of another home. Otherwise each request would save a record once at every home, and each hand
-/// would have to go further to find its victims.
-pub(super) fn follow_hand(group: &mut Group, scope: Scope) {
-    let evictions = group.evictions.get_or_insert_default();
-    if evictions.hands.is_empty() {
-        evictions.hands.push(0);
-    }
-    let hand = &mut evictions.hands[0];
-    for bucket in scope.passed(*hand, group.table.num_buckets()) {
-        if let Some(slot) = group.table.get_bucket_mut(bucket.into())
-            && slot.is_main()
-        {
-            slot.take_use();
-        }
-        *hand = bucket.wrapping_add(1);
     }
 }
 
