@@ -6,10 +6,10 @@
 
 use std::fmt;
 
-use super::table;
 use quorate_command::script_bytes_max;
 use quorate_config::Settings;
 use quorate_core::model::{MemoryShare, changed_bytes_max};
+use quorate_core::text::format_size;
 use quorate_env::{JOURNAL_BYTES_MAX, JOURNAL_QUEUE_BYTES_MAX, pool_threads};
 use quorate_front::admin::http::HTTP_BYTES_MAX;
 use quorate_front::admin::messages_bytes_max;
@@ -212,10 +212,10 @@ impl fmt::Display for Bounds {
             f,
             "at most {} besides the data, if all these limits are reached at once; what is used counts \
              towards max_memory, and is not added to it:",
-            table::bytes(self.sum())
+            format_size(self.sum())
         )?;
         for Bound { what, bytes } in &self.0 {
-            writeln!(f, "  {:>10}  {what}", table::bytes(*bytes))?;
+            writeln!(f, "  {:>10}  {what}", format_size(*bytes))?;
         }
         Ok(())
     }

@@ -7,7 +7,8 @@ use clap::{Args, Subcommand};
 
 use super::admin::AdminArgs;
 use super::ring::repeat;
-use super::table::{Table, TableStyle, WideArgs, bytes, duration};
+use super::table::{Table, TableStyle, WideArgs, duration};
+use quorate_core::text::format_size;
 use quorate_front::admin::{AdminReply, AdminRequest};
 use quorate_node::handoff::{HintsReport, HomeHints};
 
@@ -101,8 +102,8 @@ fn print(report: &HintsReport, style: TableStyle, out: &mut dyn Write) -> anyhow
         "{} stores {} hints for other nodes, {} of {}; {} replayed, {} too old, {} damaged",
         report.self_id,
         report.count,
-        bytes(report.bytes),
-        bytes(report.bytes_max),
+        format_size(report.bytes),
+        format_size(report.bytes_max),
         report.replayed,
         report.too_old,
         report.damaged,
@@ -128,14 +129,14 @@ fn print(report: &HintsReport, style: TableStyle, out: &mut dyn Write) -> anyhow
     for home in &report.homes {
         let rate = match home.replay_bytes_per_s {
             0 => "-".to_owned(),
-            rate => format!("{}/s", bytes(rate)),
+            rate => format!("{}/s", format_size(rate)),
         };
         table.push(
             vec![
                 home.node.clone(),
                 if home.reachable { "yes" } else { "NO" }.to_owned(),
                 home.count.to_string(),
-                bytes(home.bytes),
+                format_size(home.bytes),
                 duration(home.oldest_s),
                 progress(home),
                 home.last_error.clone().unwrap_or_else(|| "-".to_owned()),

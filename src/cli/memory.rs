@@ -7,7 +7,8 @@ use clap::Args;
 
 use super::admin::AdminArgs;
 use super::ring::repeat;
-use super::table::{Table, TableStyle, WideArgs, bytes, duration};
+use super::table::{Table, TableStyle, WideArgs, duration};
+use quorate_core::text::format_size;
 use quorate_front::admin::{AdminReply, AdminRequest};
 use quorate_front::resp_server::MemoryReport;
 
@@ -55,19 +56,19 @@ fn print(report: &MemoryReport, style: TableStyle, out: &mut dyn Write) -> anyho
         estimates,
     } = report;
     let limit = match account.limit {
-        Some(limit) => format!(" of {} (max_memory)", bytes(limit)),
+        Some(limit) => format!(" of {} (max_memory)", format_size(limit)),
         None => ", without a limit (max_memory)".to_owned(),
     };
     writeln!(
         out,
         "{}{limit}; {keys} keys, {tombstones} tombstones\n",
-        bytes(account.resident)
+        format_size(account.resident)
     )?;
     let mut table = Table::new(&["BYTES", "PART", "USED FOR"]).with_text("USED FOR");
     for (used_for, used) in &account.uses {
         let part = percent(*used, account.resident);
         table.push(
-            vec![bytes(*used), part, used_for.meaning().to_owned()],
+            vec![format_size(*used), part, used_for.meaning().to_owned()],
             false,
         );
     }
@@ -100,7 +101,7 @@ fn print(report: &MemoryReport, style: TableStyle, out: &mut dyn Write) -> anyho
     for estimate in estimates {
         table.push(
             vec![
-                bytes(scaled(limit, estimate.factor)),
+                format_size(scaled(limit, estimate.factor)),
                 format!("{} x", estimate.factor),
                 format!("{:.1} %", estimate.hit_ratio * 100.0),
             ],

@@ -1,32 +1,34 @@
 //! A new directory that only this user can enter, and that is removed unless it is moved to its final place.
 
-use std::fs::{self, DirBuilder, OpenOptions};
+use std::fs::{OpenOptions, Permissions};
 use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::path::Path;
 
 use anyhow::Context;
+use tempfile::TempDir;
 
 use crate::app::bundle::{CA_FILE, CERT_FILE, KEY_FILE};
-use quorate_env::SeededRng;
 use quorate_net::{CertificateAuthority, IssuedCertificate};
 
 #[derive(Debug)]
-pub(super) struct PrivateDir(PathBuf);
+pub(super) struct PrivateDir(TempDir);
 
 impl PrivateDir {
-    /// Creates a private directory in `parent`. Its name is `prefix` and a random number, so that other users cannot take
+    /// Creates a private directory in `parent`. Its name is `prefix` and random characters, so that other users cannot take
     /// the name in advance.
     pub(super) fn create(parent: &Path, prefix: &str) -> anyhow::Result<Self> {
-        let number = SeededRng::from_system()?.next_u64() >> 32;
-        let path = parent.join(format!("{prefix}{number:08x}"));
-        let created = DirBuilder::new().mode(0o700).create(&path);
-        created.with_context(|| format!("cannot write to {}", parent.display()))?;
-        Ok(Self(path))
+        let created = tempfile::Builder::new()
+            .prefix(prefix)
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir_in(parent);
+        created
+            .map(Self)
+            .with_context(|| format!("cannot write to {}", parent.display()))
     }
 
     pub(super) fn path(&self) -> &Path {
-        &self.0
+        self.0.path()
     }
 
     /// Writes a new file without secrets.
@@ -46,7 +48,7 @@ impl PrivateDir {
     }
 
     fn write_with_mode(&self, name: &str, text: &str, mode: u32) -> anyhow::Result<()> {
-        let path = self.0.join(name);
+        let path = self.path().join(name);
         let write = || {
             let mut file = OpenOptions::new()
                 .write(true)
@@ -57,12 +59,5 @@ impl PrivateDir {
             file.sync_all()
         };
         write().with_context(|| format!("cannot write {}", path.display()))
-    }
-}
-
-impl Drop for PrivateDir {
-    fn drop(&mut self) {
-        // An error: it has been moved.
-        drop(fs::remove_dir_all(&self.0));
     }
 }

@@ -11,8 +11,9 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use super::admin::AdminArgs;
 use super::bar::progress_bar;
 use super::ring::repeat;
-use super::table::{Table, WideArgs, bytes, duration};
+use super::table::{Table, WideArgs, duration};
 use quorate_cluster::anti_entropy::{PeerRepair, RepairReport};
+use quorate_core::text::format_size;
 use quorate_env::{Clock, SystemClock};
 use quorate_front::admin::{AdminReply, AdminRequest};
 
@@ -105,8 +106,8 @@ fn show(args: &StatusArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         report.differences,
         report.fixed,
         report.sessions,
-        bytes(report.compare_bytes),
-        bytes(report.record_bytes),
+        format_size(report.compare_bytes),
+        format_size(report.record_bytes),
         report.tombstones_purged,
         report.damaged_records,
     )?;
@@ -153,7 +154,7 @@ fn row(peer: &PeerRepair) -> Vec<String> {
         peer.eta_s.map_or_else(|| "-".to_owned(), duration),
         peer.compared_s_ago.map_or_else(|| "-".to_owned(), ago),
         peer.sessions.to_string(),
-        bytes(peer.bytes),
+        format_size(peer.bytes),
     ]
 }
 

@@ -201,24 +201,6 @@ pub(super) fn write_styled(out: &mut dyn Write, attribute: &str, text: &str) -> 
 const BOLD: &str = "1";
 pub(super) const RED: &str = "31";
 
-/// Bytes for people.
-pub(super) fn bytes(bytes: u64) -> String {
-    const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
-    if bytes < 1_024 {
-        return format!("{bytes} B");
-    }
-    let mut size = bytes as f64 / 1_024.0;
-    let mut unit = UNITS[0];
-    for larger in &UNITS[1..] {
-        if size < 1_024.0 {
-            break;
-        }
-        size /= 1_024.0;
-        unit = larger;
-    }
-    format!("{size:.1} {unit}")
-}
-
 /// Seconds for people.
 pub(super) fn duration(seconds: u64) -> String {
     match seconds {

@@ -1,5 +1,7 @@
 //! Encodes requests as bytes.
 
+use std::fmt::NumBuffer;
+
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
@@ -161,7 +163,7 @@ impl Commands {
 #[derive(Debug, Default)]
 struct Template {
     bytes: Vec<u8>,
-    /// Where the key ends: digits are written backwards from here.
+    /// Where the key and its digits end.
     key_end: usize,
 }
 
@@ -185,7 +187,10 @@ impl Template {
     fn push(&self, out: &mut Vec<u8>, number: u64) {
         let start = out.len();
         out.extend_from_slice(&self.bytes);
-        write_digits(&mut out[start..start + self.key_end], number);
+        let mut buffer = NumBuffer::new();
+        let digits = number.format_into(&mut buffer).as_bytes();
+        let end = start + self.key_end;
+        out[end - digits.len()..end].copy_from_slice(digits);
     }
 }
 
@@ -223,33 +228,14 @@ fn push_array(out: &mut Vec<u8>, length: usize) {
 
 fn push_header(out: &mut Vec<u8>, sign: u8, length: usize) {
     out.push(sign);
-    let mut text = [0; NUMBER_DIGITS_MAX_64];
-    // A usize has at most 64 bits on all platforms.
-    let start = write_digits(&mut text, u64::try_from(length).unwrap_or(u64::MAX));
-    out.extend_from_slice(&text[start..]);
+    out.extend_from_slice(length.format_into(&mut NumBuffer::new()).as_bytes());
     out.extend_from_slice(b"\r\n");
-}
-
-/// Writes decimal digits so that they end where `out` ends; returns where they start.
-fn write_digits(out: &mut [u8], number: u64) -> usize {
-    let mut at = out.len();
-    let mut left = number;
-    loop {
-        at -= 1;
-        out[at] = b'0' + (left % 10) as u8;
-        left /= 10;
-        if left == 0 {
-            return at;
-        }
-    }
 }
 
 const KEY_PREFIX: &[u8] = b"key:";
 
 /// The digits of the last of `KEYS_MAX` keys. With the prefix, this gives the default key size, 16.
 const NUMBER_DIGITS_MAX: usize = 12;
-
-const NUMBER_DIGITS_MAX_64: usize = 20;
 
 /// The timeout of a `WAIT`.
 const WAIT_MS: &[u8] = b"1000";

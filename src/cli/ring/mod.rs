@@ -17,13 +17,11 @@ use self::text::{
     size_text,
 };
 use super::admin::AdminArgs;
-use super::table::{
-    RED, Table, TableStyle, WideArgs, bytes, duration, sum_up_proxies, write_styled,
-};
+use super::table::{RED, Table, TableStyle, WideArgs, duration, sum_up_proxies, write_styled};
 use quorate_cluster::change::requests::{RingLoss, RingRequest};
 use quorate_cluster::status::{NodeRow, NodeState, RingStatus};
 use quorate_core::ring::Role;
-use quorate_core::text::escaped;
+use quorate_core::text::{escaped, format_size};
 use quorate_env::{Clock, SystemClock};
 use quorate_front::admin::{AdminReply, AdminRequest};
 use quorate_node::coordinator::staleness::StalenessReport;
@@ -653,7 +651,7 @@ fn write_ring(ring: &RingStatus, style: TableStyle, out: &mut dyn Write) -> anyh
                 state(node, ring),
                 node.resp.clone(),
                 node.keys.to_string(),
-                bytes(node.bytes),
+                format_size(node.bytes),
                 format!("{:.1} %", node.share * 100.0),
                 node.hints_held.to_string(),
                 node.uptime_s.map_or_else(|| "-".to_owned(), duration),

@@ -7,8 +7,9 @@ use clap::Args;
 
 use super::text::nodes_text;
 use crate::cli::admin::AdminArgs;
-use crate::cli::table::{Table, TableStyle, WideArgs, bytes, duration};
+use crate::cli::table::{Table, TableStyle, WideArgs, duration};
 use quorate_cluster::change::plan::{PLANNED_MAX, PlanRequest, PlannedNode, Replacement, RingPlan};
+use quorate_core::text::format_size;
 use quorate_front::admin::{AdminReply, AdminRequest};
 
 /// Arguments of `ring plan`.
@@ -97,7 +98,7 @@ fn write_plan(plan: &RingPlan, style: TableStyle, out: &mut dyn Write) -> anyhow
             moved.from.clone(),
             moved.to.clone(),
             moved.partitions.to_string(),
-            bytes(moved.bytes),
+            format_size(moved.bytes),
         ];
         table.push(cells, false);
     }
@@ -112,7 +113,7 @@ fn write_plan(plan: &RingPlan, style: TableStyle, out: &mut dyn Write) -> anyhow
         out,
         "{} copies of partitions, {} in total; then {} with balance {:.2} (now {:.2})",
         plan.partitions,
-        bytes(plan.bytes),
+        format_size(plan.bytes),
         nodes_text(plan.members),
         plan.balance_after,
         plan.balance_before
@@ -147,8 +148,8 @@ fn write_estimates(plan: &RingPlan, out: &mut dyn Write) -> anyhow::Result<()> {
         write!(
             out,
             ", at {}/s per node ({origin}) and with a limit of {}/s",
-            bytes(rate.bytes_per_s),
-            bytes(rate.limit_bytes_per_s)
+            format_size(rate.bytes_per_s),
+            format_size(rate.limit_bytes_per_s)
         )?;
     }
     Ok(writeln!(out)?)

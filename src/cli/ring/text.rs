@@ -1,8 +1,9 @@
 //! Changes of the ring in words.
 
-use crate::cli::table::{bytes, duration};
+use crate::cli::table::duration;
 use quorate_cluster::change::progress::{RingChange, reported_title};
 use quorate_cluster::status::RingStatus;
+use quorate_core::text::format_size;
 
 /// How far a change is, in one line.
 pub(super) fn change_text(change: &RingChange) -> String {
@@ -20,7 +21,7 @@ pub(super) fn change_text(change: &RingChange) -> String {
     } = change;
     let percent = (moved * 100).checked_div(*total).unwrap_or(100).min(100);
     let done = usize::try_from(percent / 5).unwrap_or(0);
-    let rate = bytes_per_s.map_or_default(|rate| format!(", {}/s", bytes(rate)));
+    let rate = bytes_per_s.map_or_else(String::new, |rate| format!(", {}/s", format_size(rate)));
     let left = match eta_s {
         _ if *stalled => ", no progress for a minute".to_owned(),
         // All is copied, and the time for hints is not known.
@@ -36,8 +37,8 @@ pub(super) fn change_text(change: &RingChange) -> String {
         "{}: {phase} [{:-<20}] {} of {}{left}{hints}",
         reported_title(title, kind, nodes),
         "#".repeat(done),
-        bytes(*moved),
-        bytes(*total),
+        format_size(*moved),
+        format_size(*total),
     )
 }
 

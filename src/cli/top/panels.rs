@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use crate::cli::table::{bytes, sum_up_proxies};
+use crate::cli::table::sum_up_proxies;
 use quorate_cluster::status::NodeState;
-use quorate_core::text::escaped;
+use quorate_core::text::{escaped, format_size};
 use quorate_front::admin::top::{TopKey, TopNode, TopReport, TopSample};
 
 /// One table. Its first column has names of any length.
@@ -54,7 +54,7 @@ pub(super) fn all(sample: &TopSample) -> [Panel; 3] {
     let largest = sample.largest.iter().map(|key| {
         key_row(
             &key.name,
-            [escaped(&key.kind).into_owned(), bytes(key.bytes)],
+            [escaped(&key.kind).into_owned(), format_size(key.bytes)],
         )
     });
     [
@@ -115,7 +115,7 @@ fn node_row(node: &TopNode) -> PanelRow {
         node.hit_ratio.map(|ratio| format!("{:.0}%", 100.0 * ratio)),
         node.clients.map(|clients| clients.to_string()),
         runs.then(|| node.keys.to_string()),
-        runs.then(|| bytes(node.memory)),
+        runs.then(|| format_size(node.memory)),
     ];
     PanelRow {
         cells: cells

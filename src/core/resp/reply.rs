@@ -1,5 +1,7 @@
 //! Encodes replies directly into the output.
 
+use std::fmt::NumBuffer;
+
 /// The version of RESP on a connection.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Protocol {
@@ -70,7 +72,7 @@ impl<'a> Encoder<'a> {
 
     /// A number.
     pub fn integer(&mut self, number: i64) {
-        self.number(b':', number.is_negative(), number.unsigned_abs());
+        self.digits(b':', number.format_into(&mut NumBuffer::new()));
     }
 
     /// A number that may have a fraction.
@@ -186,37 +188,21 @@ impl<'a> Encoder<'a> {
     fn length(&mut self, kind: u8, length: usize) {
         let digit = |place: usize| b"0123456789"[length / place % 10];
         let out = &mut *self.out;
-        // A copy of a fixed length needs no call.
+        // A copy of a fixed length needs no call: it takes about half as long as `format_into`.
         match length {
             0..10 => out.extend_from_slice(&[kind, digit(1), b'\r', b'\n']),
             10..100 => out.extend_from_slice(&[kind, digit(10), digit(1), b'\r', b'\n']),
             100..1_000 => {
                 out.extend_from_slice(&[kind, digit(100), digit(10), digit(1), b'\r', b'\n']);
             }
-            _ => self.number(kind, false, length as u64),
+            _ => self.digits(kind, length.format_into(&mut NumBuffer::new())),
         }
     }
 
-    fn number(&mut self, kind: u8, is_negative: bool, mut number: u64) {
-        // Twenty digits, a sign and a kind, written from right to left.
-        let mut text = [0; 24];
-        let mut at = text.len() - 2;
-        text[at..].copy_from_slice(b"\r\n");
-        loop {
-            at -= 1;
-            text[at] = b'0' + (number % 10) as u8;
-            number /= 10;
-            if number == 0 {
-                break;
-            }
-        }
-        if is_negative {
-            at -= 1;
-            text[at] = b'-';
-        }
-        at -= 1;
-        text[at] = kind;
-        self.out.extend_from_slice(&text[at..]);
+    fn digits(&mut self, kind: u8, digits: &str) {
+        self.out.push(kind);
+        self.out.extend_from_slice(digits.as_bytes());
+        self.out.extend_from_slice(b"\r\n");
     }
 
     /// The text may quote client input: a line break in it must not start another reply.

@@ -16,7 +16,7 @@ pub use saved::{
     FileError, content_lines, is_comment, lines, other_format, read_limited, read_text, without_bom,
 };
 pub use units::{
-    ByteSize, SizeUnits, UnitError, format_duration, parse_duration, parse_duration_in,
-    parse_percent, parse_size,
+    ByteSize, SizeUnits, UnitError, format_duration, format_size, parse_duration,
+    parse_duration_in, parse_percent, parse_size,
 };
 pub use words::{is_word, parse_bool, parse_eviction, parse_integer, unquoted};

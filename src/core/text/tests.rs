@@ -11,6 +11,12 @@ use proptest::test_runner::RngSeed;
 use super::*;
 
 #[test]
+fn sizes_are_shown_in_the_largest_unit_that_fits() {
+    let shown = [0, 1_023, 1_024, 3 << 19, 1 << 50].map(format_size);
+    assert_eq!(shown, ["0 B", "1023 B", "1.0 KiB", "1.5 MiB", "1024.0 TiB"]);
+}
+
+#[test]
 fn only_a_capital_b_depends_on_the_place() {
     for (text, standard, redis) in [
         ("4GB", 4_000_000_000, 4 << 30),

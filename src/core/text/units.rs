@@ -121,6 +121,15 @@ pub fn parse_size(text: &str, units: SizeUnits) -> Result<ByteSize, UnitError> {
     }
 }
 
+/// Writes a size for people to read, rounded to one decimal: `1.5 MiB`. [`ByteSize`] displays the exact one.
+#[must_use]
+pub fn format_size(bytes: u64) -> String {
+    match BINARY_UNITS.iter().find(|(_, size)| bytes >= *size) {
+        Some((unit, size)) => format!("{:.1} {unit}", bytes as f64 / *size as f64),
+        None => format!("{bytes} B"),
+    }
+}
+
 /// Reads `1%` to `100%`, and returns hundredths of a percent.
 #[must_use]
 pub fn parse_percent(text: &str) -> Option<u16> {

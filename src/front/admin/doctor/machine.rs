@@ -8,7 +8,8 @@ use rustix::io::Errno;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::{Doctor, Finding, LATELY_MS, quantity, seconds, size};
+use super::{Doctor, Finding, LATELY_MS, quantity, seconds};
+use quorate_core::text::format_size;
 use quorate_env::{LONG_DELAY, LongDelay, available_bytes, resident_bytes};
 
 impl Doctor {
@@ -76,11 +77,11 @@ impl Doctor {
         };
         let wanted = self.config.hint_bytes_max;
         let wanted = wanted.saturating_sub(self.status.handoff.bytes());
-        let found = format!("{} free for {dir} (data_dir)", size(free));
+        let found = format!("{} free for {dir} (data_dir)", format_size(free));
         let advice = format!(
             "make room: the hints of this node may take {} more (hint_max_bytes), and a node that \
              cannot store them cannot stand in for others",
-            size(wanted)
+            format_size(wanted)
         );
         if free < FREE_BYTES_MIN.min(wanted) {
             findings.push(Finding::problem(CHECK, format!("only {found}"), advice));
@@ -115,8 +116,8 @@ impl Doctor {
         let (receive, send, wanted) = self.endpoint.socket_buffers();
         let found = format!(
             "{} for receiving, {} for sending",
-            size(receive as u64),
-            size(send as u64)
+            format_size(receive as u64),
+            format_size(send as u64)
         );
         let is_alone = self.status.coordinator.node().quorum.n() == 1 && self.others().is_empty();
         if receive.min(send) < wanted && !is_alone {
@@ -168,14 +169,14 @@ impl Doctor {
         const TOMBSTONES: &str = "tombstones are purged only while all members are up and upgraded, and hints are \
                                   replayed: see `quorate ring status` and `quorate hints`";
         let own = resident_bytes().unwrap_or(0);
-        let records = size(self.status.store.bytes());
-        let mut found = format!("{} in use, {records} of it by records", size(own));
+        let records = format_size(self.status.store.bytes());
+        let mut found = format!("{} in use, {records} of it by records", format_size(own));
         let store = &self.status.store;
         let tombstones = store.tombstones();
         let tombstone_bytes = store.tombstone_bytes();
         found += &format!(
             ", including {} by {tombstones} tombstones",
-            size(tombstone_bytes)
+            format_size(tombstone_bytes)
         );
         let replica = &self.status.replica;
         let Some(limit) = replica.memory().bytes() else {
@@ -187,9 +188,12 @@ impl Doctor {
                 advice,
             )];
         };
-        found += &format!("; the limit is {}", size(limit));
+        found += &format!("; the limit is {}", format_size(limit));
         if let Some(available) = available_bytes().filter(|available| limit > *available) {
-            found += &format!(", but this process can have only {}", size(available));
+            found += &format!(
+                ", but this process can have only {}",
+                format_size(available)
+            );
             let advice = "lower max_memory, or raise the memory limit of the service (MemoryMax=, resources in the \
                           manifest): otherwise the system ends this process before the limit is reached";
             return vec![Finding::problem(CHECK, found, advice)];

@@ -25,6 +25,7 @@ use quorate_cluster::membership::Load;
 use quorate_cluster::status::NodeStatus;
 use quorate_core::model::{Millis, NodeId, lock};
 use quorate_core::ring::Member;
+use quorate_core::text::format_size;
 use quorate_env::SchedulerWatch;
 use quorate_net::{Credentials, Endpoint, Identity};
 
@@ -304,8 +305,8 @@ impl Doctor {
                 "this node stores {} for {}, {} of {}",
                 quantity(hints.count, "hint"),
                 homes.join(", "),
-                size(hints.bytes),
-                size(hints.bytes_max)
+                format_size(hints.bytes),
+                format_size(hints.bytes_max)
             );
             let advice = "they are replayed as soon as that node can be reached: `quorate hints`";
             findings.push(Finding::warning(CHECK, found, advice));
@@ -355,14 +356,6 @@ fn seconds(ms: u64) -> String {
     match ms {
         0..1_000 => format!("{ms} ms"),
         _ => format!("{:.1} s", ms as f64 / 1_000.0),
-    }
-}
-
-fn size(bytes: u64) -> String {
-    match bytes {
-        0..1_048_576 => format!("{:.1} KiB", bytes as f64 / 1_024.0),
-        1_048_576..1_073_741_824 => format!("{:.1} MiB", bytes as f64 / 1_048_576.0),
-        _ => format!("{:.1} GiB", bytes as f64 / 1_073_741_824.0),
     }
 }
 

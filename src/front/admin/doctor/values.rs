@@ -1,7 +1,8 @@
 //! Values that are close to their size limit. The finding names no key, because the status page shows it.
 
-use super::{Doctor, Finding, size};
+use super::{Doctor, Finding};
 use quorate_cluster::status::NEAR_LIMIT_PERCENT;
+use quorate_core::text::format_size;
 
 impl Doctor {
     pub(super) fn value_sizes(&self) -> Option<Finding> {
@@ -22,8 +23,8 @@ impl Doctor {
                 "values",
                 format!(
                     "a value on {node} has reached {percent} % of its size limit, which is {} for a collection and {} for a string",
-                    size(replica.collections.of_ring(replica.memory()).grown as u64),
-                    size(replica.memory().longest_value(replica.value_bytes_max()) as u64),
+                    format_size(replica.collections.of_ring(replica.memory()).grown as u64),
+                    format_size(replica.memory().longest_value(replica.value_bytes_max()) as u64),
                 ),
                 "find it with `redis-cli --memkeys` and trim it, or raise max_memory or max_value_bytes on all members: docs/reference/limits.md",
             )
