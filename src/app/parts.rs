@@ -233,8 +233,7 @@ pub(super) fn client_settings(settings: &Settings) -> Result<ClientSettings, Rin
         quorum: settings.quorum(),
         timeout: settings.request_timeout,
         drift_max: settings.max_clock_drift,
-        value_bytes_max: usize::try_from(settings.max_value_bytes.of_strings())
-            .unwrap_or(usize::MAX),
+        value_bytes_max: settings.max_value_bytes.of_strings() as usize,
         levels: levels.tcp,
         keyspace_levels: levels.keyspaces,
         is_sloppy: levels.sloppy,
@@ -385,7 +384,7 @@ pub(super) fn doctor_config(settings: &Settings) -> doctor::Config {
 
 /// Settings that should be the same on all nodes, but are not checked when nodes connect.
 pub(super) fn shared_settings(settings: &Settings) -> Shared {
-    let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    let ms = |duration: Duration| duration.as_millis() as u64;
     Shared {
         r: settings.quorum().r(),
         w: settings.quorum().w(),

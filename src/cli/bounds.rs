@@ -148,7 +148,7 @@ fn of_peers(settings: &Settings, of: impl Fn(MemoryShare, usize) -> u64) -> Vec<
 
 /// Limits of computations, and of everything else.
 fn of_work(settings: &Settings, limit: u64, of: impl Fn(MemoryShare, usize) -> u64) -> Vec<Bound> {
-    let value = usize::try_from(settings.max_value_bytes.of_strings()).unwrap_or(usize::MAX);
+    let value = settings.max_value_bytes.of_strings() as usize;
     // Its memory, and its reply.
     let script = 2 * script_bytes_max(Some(limit));
     vec![
@@ -195,7 +195,7 @@ const fn bound(what: &'static str, bytes: u64) -> Bound {
 }
 
 fn bytes(bytes: usize) -> u64 {
-    u64::try_from(bytes).unwrap_or(u64::MAX)
+    bytes as u64
 }
 
 /// The most memory that password checks can use. The password's hash states its memory cost. A file that cannot be read is

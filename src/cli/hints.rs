@@ -159,7 +159,7 @@ fn progress(home: &HomeHints) -> String {
         return "-".to_owned();
     }
     let percent = replayed * 100 / (replayed + count).max(1);
-    let done = usize::try_from(percent / 10).unwrap_or(0).min(10);
+    let done = ((percent / 10) as usize).min(10);
     format!(
         "{replayed} [{}{}] {percent} %",
         "#".repeat(done),

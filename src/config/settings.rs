@@ -405,7 +405,7 @@ impl Settings {
             // The other processors are for the application, the kernel's network code and background work. Each further thread
             // also spends time on being woken.
             (0, _) => (processors / 2).clamp(1, THREADS_MAX_BY_DEFAULT),
-            (threads, _) => usize::try_from(threads).unwrap_or(usize::MAX),
+            (threads, _) => threads as usize,
         }
     }
 

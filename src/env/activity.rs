@@ -45,7 +45,7 @@ impl Activity {
 /// wake-ups, which cost an idle node more than their work does.
 #[must_use]
 pub fn until_tick(clock: &dyn Clock, period: Duration) -> Duration {
-    let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX).max(1);
+    let period_ms = (period.as_millis() as u64).max(1);
     Duration::from_millis(period_ms - clock.machine_wall().0 % period_ms)
 }
 

@@ -71,9 +71,8 @@ impl ByteSemaphore {
     fn permits_for(&self, bytes: usize) -> u32 {
         match &self.limit {
             Limit::Part(part) => part.permits(bytes, self.permits),
-            Limit::Fixed(_) => {
-                u32::try_from(bytes.div_ceil(KIB).min(self.permits)).unwrap_or(u32::MAX)
-            }
+            Limit::Fixed(_) => u32::try_from(bytes.div_ceil(KIB).min(self.permits))
+                .expect("a fixed limit is below 4 TiB"),
         }
     }
 }

@@ -108,7 +108,7 @@ impl Clock for SystemClock {
         let since_1970 = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
-        u64::try_from(since_1970.as_micros()).unwrap_or(u64::MAX)
+        since_1970.as_micros() as u64
     }
 
     #[expect(

@@ -201,7 +201,7 @@ pub fn limit_arenas() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     {
         let arenas = std::thread::available_parallelism().map_or(2, |count| count.get().max(2));
-        let arenas = libc::c_int::try_from(arenas).unwrap_or(libc::c_int::MAX);
+        let arenas = arenas as libc::c_int;
         // SAFETY: mallopt takes two numbers and does not touch allocated memory. There are no other threads yet.
         unsafe {
             libc::mallopt(libc::M_ARENA_MAX, arenas);

@@ -212,7 +212,7 @@ impl Load {
         if self.window < WINDOW {
             return;
         }
-        let capacity = self.window * u32::try_from(workers).unwrap_or(u32::MAX);
+        let capacity = self.window * workers as u32;
         let is_saturated = self.busy >= capacity * SATURATED_PERCENT / 100;
         *self = Self {
             is_busy: self.busy >= self.window / BUSY_SHARE,
@@ -321,7 +321,7 @@ impl Turns {
 }
 
 fn micros(duration: Duration) -> u64 {
-    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+    duration.as_micros() as u64
 }
 
 /// Upper bounds of [`Delays::counts`], in microseconds.

@@ -109,7 +109,7 @@ impl Watchdog {
 
     /// Sets how long one script may run.
     pub fn set_script_max(&self, max: Duration) {
-        let us = u64::try_from(max.as_micros()).unwrap_or(u64::MAX);
+        let us = max.as_micros() as u64;
         self.0.script_max_us.store(us, Ordering::Relaxed);
     }
 

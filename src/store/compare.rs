@@ -32,7 +32,7 @@ impl Store {
     #[must_use]
     pub fn groups(&self) -> u16 {
         let groups = self.limits.partitions.div_ceil(u32::from(GROUP));
-        u16::try_from(groups).unwrap_or(u16::MAX)
+        u16::try_from(groups).expect("a group has 16 partitions, whose numbers have 16 bits")
     }
 
     /// The group of a partition.

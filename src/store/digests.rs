@@ -153,10 +153,7 @@ impl Digests {
         let parts = &mut self.partitions[place];
         match epoch.0.checked_sub(self.epoch.0 + 1) {
             None => &mut parts.at_epoch,
-            Some(ahead) => {
-                let ahead = usize::try_from(ahead).unwrap_or(usize::MAX);
-                &mut parts.since[ahead.min(EPOCHS_AHEAD - 1)]
-            }
+            Some(ahead) => &mut parts.since[ahead.min(EPOCHS_AHEAD as u64 - 1) as usize],
         }
     }
 }

@@ -643,7 +643,7 @@ impl Store {
     fn partition_of(&self, hash: u64) -> PartitionId {
         // The upper half of the product is less than the number of partitions.
         let number = (u128::from(hash) * u128::from(self.limits.partitions)) >> 64;
-        PartitionId(u16::try_from(number).unwrap_or(u16::MAX))
+        PartitionId(number as u16)
     }
 
     /// The number of values held; expired ones are counted until they are freed.

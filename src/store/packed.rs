@@ -584,7 +584,7 @@ impl Layout {
     #[inline]
     fn write_head(self, key: &[u8], record: RecordRef<'_>, out: &mut Vec<u8>) -> usize {
         out.push(self.flags);
-        let length_less_one = u16::try_from(key.len().saturating_sub(1)).unwrap_or(u16::MAX);
+        let length_less_one = key.len().saturating_sub(1) as u16;
         let [low, high] = length_less_one.to_le_bytes();
         out.push(low);
         if self.flags & HAS_LONG_KEY != 0 {
@@ -592,7 +592,7 @@ impl Layout {
         }
         let value = record.value.unwrap_or_default();
         if self.flags & HAS_SHORT_VALUE != 0 {
-            let length = u16::try_from(value.len()).unwrap_or(u16::MAX);
+            let length = value.len() as u16;
             out.extend_from_slice(&length.to_le_bytes());
         }
         if self.flags & HAS_KIND != 0 {

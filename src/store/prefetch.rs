@@ -103,7 +103,7 @@ impl Group {
     fn fetch_places_for(&self, key_hash: u64) {
         self.slab.fetch_end(RECORD_BYTES_USUAL);
         // The new slot is near the first bucket that is probed. An empty bucket has no address.
-        let first = usize::try_from(table_hash(key_hash)).unwrap_or(0);
+        let first = table_hash(key_hash) as usize;
         let mask = self.table.num_buckets() - 1;
         (0..2)
             .find_map(|next| self.table.get_bucket(first.wrapping_add(next) & mask))

@@ -36,7 +36,8 @@ impl SlabPlace {
 
     fn of_long(index: usize) -> Self {
         // So many of them would need 200 GB in one group.
-        Self(LONG | (u32::try_from(index).unwrap_or(u32::MAX) & (LONG - 1)))
+        assert!(index < LONG as usize, "too many long records in a group");
+        Self(LONG | index as u32)
     }
 
     #[inline]

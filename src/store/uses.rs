@@ -61,7 +61,7 @@ impl Store {
 impl Slot {
     /// See [`Store::uses`].
     pub(super) fn usefulness(&self) -> u8 {
-        u8::try_from(self.uses()).unwrap_or(0) + u8::from(self.is_main())
+        self.uses() as u8 + u8::from(self.is_main())
     }
 
     fn raise_uses(&self, uses: u8) {

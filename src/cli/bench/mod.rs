@@ -160,7 +160,7 @@ fn written(args: &BenchArgs, plan: &Plan) -> String {
         );
     }
     let keys = grouped(args.keys);
-    let first = commands::key_of_zeros(usize::try_from(args.key_size).unwrap_or(usize::MAX));
+    let first = commands::key_of_zeros(args.key_size as usize);
     let first = String::from_utf8_lossy(&first).into_owned();
     let first = match first.len() {
         0..=SHOWN_KEY_CHARS_MAX => first,

@@ -202,7 +202,7 @@ fn read_bytes(args: &BenchArgs, pipeline: u64) -> usize {
 
 /// Converts a number from the command line, where each limit is below 2^32.
 fn size(number: u64) -> usize {
-    usize::try_from(number).unwrap_or(usize::MAX)
+    number as usize
 }
 
 const DURATION: Duration = Duration::from_secs(10);

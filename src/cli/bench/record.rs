@@ -47,7 +47,7 @@ impl Tally {
 
     /// Counts `count` successful requests, each with this latency.
     pub(super) fn succeeded(&mut self, kind: Kind, count: u64, latency: Duration) {
-        let nanos = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX);
+        let nanos = latency.as_nanos() as u64;
         let place = place(kind);
         self.latency_ns[place].saturating_record_n(nanos, count);
         self.longest_each[place] = self.longest_each[place].max(latency);

@@ -103,7 +103,7 @@ impl Chunk {
             hash,
             op: entry.op,
             // The parsers allow far less than 32 bits.
-            value_size: usize::try_from(value_size).unwrap_or(0),
+            value_size: value_size as usize,
             ttl: writes.ttl.or_else(|| entry.ttl.map(u64::from)),
         });
     }

@@ -163,7 +163,7 @@ impl Trace {
     fn read_line(&mut self) -> Result<bool, TraceError> {
         self.line.clear();
         // One byte more than the limit is enough to see that a line is too long.
-        let limit = u64::try_from(LINE_BYTES_MAX + 1).unwrap_or(u64::MAX);
+        let limit = LINE_BYTES_MAX as u64 + 1;
         match (&mut self.input)
             .take(limit)
             .read_until(b'\n', &mut self.line)

@@ -20,7 +20,7 @@ pub(super) fn change_text(change: &RingChange) -> String {
         stalled,
     } = change;
     let percent = (moved * 100).checked_div(*total).unwrap_or(100).min(100);
-    let done = usize::try_from(percent / 5).unwrap_or(0);
+    let done = (percent / 5) as usize;
     let rate = bytes_per_s.map_or_else(String::new, |rate| format!(", {}/s", format_size(rate)));
     let left = match eta_s {
         _ if *stalled => ", no progress for a minute".to_owned(),

@@ -377,9 +377,7 @@ impl AntiEntropy {
     /// The number of epochs between two publications of digests.
     fn epochs(&self) -> u64 {
         let interval = self.parts.config.digest_interval.as_millis();
-        u64::try_from(interval.div_ceil(Epoch::DURATION.as_millis()))
-            .unwrap_or(1)
-            .max(1)
+        (interval.div_ceil(Epoch::DURATION.as_millis()) as u64).max(1)
     }
 
     fn publish(&self, epoch: Epoch, view: &View) {
@@ -395,7 +393,7 @@ impl AntiEntropy {
         let age = self.parts.config.tombstone_age.as_millis();
         let digest_set = Arc::new(DigestSet {
             epoch,
-            tombstone_age_ms: u64::try_from(age).unwrap_or(u64::MAX),
+            tombstone_age_ms: age as u64,
             digests: held.map(|p| (p, self.parts.store.digest(p))).collect(),
         });
         lock(&self.agreement).on_own(&digest_set);
@@ -647,7 +645,7 @@ impl AntiEntropy {
     ) {
         let mut peers = lock(&self.peers);
         let progress = peers.entry(peer).or_default();
-        progress.took = took / u32::try_from(partitions).unwrap_or(1).max(1);
+        progress.took = took / partitions.max(1) as u32;
         match result {
             Ok(()) => {
                 progress.failures = 0;

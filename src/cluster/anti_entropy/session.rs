@@ -115,6 +115,7 @@ impl AntiEntropy {
     /// Begins a comparison for each of these partitions of one group.
     async fn begin(&self, partitions: &[PartitionId], epoch: Epoch) -> Vec<Session> {
         let group = Store::group(partitions[0]);
+        debug_assert!(partitions.iter().all(|other| Store::group(*other) == group));
         let mut states = self.parts.store.group_states(group, epoch);
         let mut sessions = Vec::new();
         for &partition in partitions {

@@ -120,7 +120,7 @@ impl AntiEntropy {
                     ),
                     false => progress.last_error,
                 };
-                let waiting = u32::try_from(progress.queued).unwrap_or(u32::MAX);
+                let waiting = progress.queued as u32;
                 PeerRepair {
                     node: member.id.to_string(),
                     reachable: member.reachable,

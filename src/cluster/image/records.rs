@@ -101,7 +101,7 @@ impl<'a> SavedRecord<'a> {
             uses,
         ]);
         for part in [key, value] {
-            out.put_u32_le(u32::try_from(part.len()).unwrap_or(u32::MAX));
+            out.put_u32_le(u32::try_from(part.len()).expect("no key or value has 4 GiB"));
         }
         put_version(record.version, out);
         if let Some(at) = expiry.at {

@@ -330,7 +330,7 @@ impl Rounds {
     fn quiet_round(&mut self, now: Instant) {
         let period_ms = (self.interval() * QUIET_INTERVALS).as_millis().max(1);
         let wall_ms = u128::from(self.inner.env.clock.machine_wall().0);
-        let number = u64::try_from((wall_ms + period_ms / 2) / period_ms).unwrap_or(0);
+        let number = ((wall_ms + period_ms / 2) / period_ms) as u64;
         let stale = self
             .liveness
             .doubted(now, self.interval() * STALE_INTERVALS);

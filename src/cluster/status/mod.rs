@@ -181,7 +181,7 @@ impl NodeStatus {
     /// The version up to which each database was flushed.
     fn flushes(&self) -> Vec<(u8, u64, u64)> {
         let flushes = self.replica.flushes.all();
-        let number = |database: Database| u8::try_from(database.number()).unwrap_or(u8::MAX);
+        let number = |database: Database| database.number() as u8;
         let all = flushes.iter();
         all.map(|(database, up_to)| (number(database), up_to.hlc.0, up_to.node.0))
             .collect()

@@ -304,7 +304,7 @@ impl PageReader {
         // Short pages can be much work too: for partitions that this node does not hold, all keys of their group are read.
         let listings_max = (READ_KEYS_MAX / replica.records_per_group().max(1)).max(1);
         let parts = groups.flat_map(|of_group| of_group.chunks(SLICES_MAX));
-        for some in parts.take(usize::try_from(listings_max).unwrap_or(usize::MAX)) {
+        for some in parts.take(listings_max as usize) {
             // Before the lists, so that a partition which is restored meanwhile does not seem lost.
             let sealed = Vec::from_iter(some.iter().map(|of| replica.seals.has(of.partition)));
             for ((&slice, is_sealed), listing) in some

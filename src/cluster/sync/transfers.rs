@@ -87,7 +87,7 @@ impl Transfers {
     pub(super) fn on_progress(&self, bytes: u64, took: Duration) {
         if bytes >= OBSERVED_BYTES_MIN {
             let rate = u128::from(bytes) * 1_000 / took.as_millis().max(1);
-            let rate = u64::try_from(rate).unwrap_or(u64::MAX);
+            let rate = rate as u64;
             self.observed.store(rate, Ordering::Relaxed);
         }
     }
@@ -127,7 +127,7 @@ impl CopyRounds {
             (2 * pages).clamp(1, PARTITIONS_USUAL)
         } else {
             // All partitions hold about as much. On a busy machine a round takes long, however little it carries.
-            let times = usize::try_from(LONG_BYTES / bytes.max(1)).unwrap_or(usize::MAX);
+            let times = (LONG_BYTES / bytes.max(1)) as usize;
             pages
                 .saturating_mul(times)
                 .clamp(PARTITIONS_USUAL, PARTITIONS_MAX)

@@ -481,7 +481,7 @@ impl Reading {
             agreed,
             hybrid: hybrid.millis(),
             at: requested + half,
-            error_ms: i64::try_from(half.as_millis()).map_or(i64::MAX, |half| half + 1),
+            error_ms: half.as_millis() as i64 + 1,
         }
     }
 }

@@ -177,6 +177,11 @@ impl Keys {
         };
         let list = |keys: &[u32]| keys.iter().flat_map(|key| key.to_le_bytes()).collect();
         let evicted = of_home(&records.keys);
+        assert_eq!(
+            evicted.len(),
+            check.count as usize,
+            "the check counts the keys of its partitions"
+        );
         let staying = records.staying.as_deref().map(of_home);
         let staying = staying.filter(|staying| staying.len() < evicted.len() / 2);
         Self {

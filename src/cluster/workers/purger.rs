@@ -74,7 +74,7 @@ impl Purger {
                 } else {
                     self.request_timeout.max(AGE)
                 };
-                let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+                let age_ms = age.as_millis() as u64;
                 let mut pass = Pass {
                     view: Arc::clone(&self.node.view.borrow()),
                     up_to: HlcTime::from_millis(Millis(self.now().0.saturating_sub(age_ms))),

@@ -18,7 +18,7 @@ use quorate_store::Store;
 /// the environment's tasks run. `done` holds the last epoch that all groups have reached.
 pub fn sweep(store: Arc<Store>, done: watch::Sender<Epoch>, env: Env) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let ticks = u16::try_from(ROUND.as_millis() / TICK.as_millis()).unwrap_or(u16::MAX);
+        let ticks = (ROUND.as_millis() / TICK.as_millis()) as u16;
         let batch = usize::from(store.groups().div_ceil(ticks));
         let mut most = 0;
         loop {

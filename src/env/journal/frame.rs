@@ -18,7 +18,11 @@ use xxhash_rust::xxh3::Xxh3Default;
 /// Encodes an entry.
 pub(super) fn frame(key: &[u8], value: &[u8]) -> Vec<u8> {
     let mut framed = Vec::with_capacity(HEAD + key.len() + value.len());
-    let length = |bytes: &[u8]| u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_le_bytes();
+    let length = |bytes: &[u8]| {
+        u32::try_from(bytes.len())
+            .expect("no entry has 4 GiB")
+            .to_le_bytes()
+    };
     framed.extend_from_slice(&MAGIC);
     framed.extend_from_slice(&length(key));
     framed.extend_from_slice(&length(value));

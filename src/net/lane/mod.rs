@@ -456,7 +456,8 @@ impl State {
             let mut head = Vec::with_capacity(HEADER_BYTES_MAX);
             let start = start_frame(header, &mut head);
             let bytes = head.len() + operations.bytes();
-            let length = u32::try_from(bytes - LENGTH_BYTES).unwrap_or(u32::MAX);
+            let length = u32::try_from(bytes - LENGTH_BYTES)
+                .expect("the length of a frame is checked before it is queued");
             head[start..start + LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
             let pieces = operations.pieces(head);
             self.queued_bytes += bytes;

@@ -75,9 +75,8 @@ impl CertificateFacts {
 /// Whole days from `now` until `not_after`, rounded down; negative once it has passed.
 #[must_use]
 pub fn days_left(not_after: Millis, now: Millis) -> i64 {
-    // Both values fit: a certificate expires in the year 9999 at the latest.
     let end = i64::try_from(not_after.0).unwrap_or(i64::MAX);
-    let now = i64::try_from(now.0).unwrap_or(i64::MAX);
+    let now = now.0.cast_signed();
     end.saturating_sub(now).div_euclid(DAY_MS)
 }
 
@@ -134,7 +133,7 @@ impl CertificateEnd {
 /// Formats a time as `2026-11-20T22:26:00Z`.
 #[must_use]
 pub fn utc_text(moment: Millis) -> String {
-    let seconds = i64::try_from(moment.0 / 1000).unwrap_or(i64::MAX);
+    let seconds = (moment.0 / 1000).cast_signed();
     let Ok(time) = ASN1Time::from_timestamp(seconds) else {
         return "after the year 9999".to_owned();
     };

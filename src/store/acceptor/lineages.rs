@@ -178,8 +178,7 @@ impl Lineages {
     /// Makes the lineage at this place the one of its key.
     fn enter(&mut self, place: usize) {
         let hash_at = |place: &u16| table_hash(self.stored[usize::from(*place)].key_hash);
-        // There are at most `COUNT_MAX`.
-        let place = u16::try_from(place).unwrap_or(u16::MAX);
+        let place = u16::try_from(place).expect("there are at most `COUNT_MAX` lineages");
         let hash = hash_at(&place);
         self.places
             .entry(hash, |other| hash_at(other) == hash, hash_at)
@@ -259,7 +258,7 @@ impl Lineages {
 
 /// A range in the buffer, which has at most [`BYTES_MAX`].
 fn narrow(range: Range<usize>) -> Range<u32> {
-    let narrow = |at: usize| u32::try_from(at).unwrap_or(u32::MAX);
+    let narrow = |at: usize| at as u32;
     narrow(range.start)..narrow(range.end)
 }
 

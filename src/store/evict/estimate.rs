@@ -93,8 +93,7 @@ impl Estimate {
         simulated.now = now;
         for (cache, room) in simulated.caches.iter_mut().zip(room) {
             cache.room = room >> shift;
-            cache.records_max =
-                usize::try_from(followed * RECORDS_PER_FOLLOWED).unwrap_or(usize::MAX);
+            cache.records_max = (followed * RECORDS_PER_FOLLOWED) as usize;
             cache.now = now;
             if mask != wanted {
                 cache.retain(|key_hash| key_hash & wanted == 0);

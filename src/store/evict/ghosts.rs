@@ -46,7 +46,7 @@ impl Ghosts {
     }
 
     fn place(&self, key_hash: u64) -> usize {
-        usize::try_from(key_hash >> 16).unwrap_or(0) % self.0.len().max(1)
+        (key_hash >> 16) as usize % self.0.len().max(1)
     }
 }
 

@@ -293,7 +293,7 @@ fn turn_hand(
         } else {
             victims.main.push(one.bucket);
             victims.bytes += one.bytes;
-            *hand = u16::try_from(one.bucket - first + 1).unwrap_or(0);
+            *hand = u16::try_from(one.bucket - first + 1).expect("the record is in the window");
         }
     }
 }

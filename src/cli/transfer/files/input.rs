@@ -55,7 +55,7 @@ impl<'a, C: Checksum> CheckedInput<'a, C> {
     fn pass(&mut self, mut count: u64, mut take: impl FnMut(&[u8])) -> anyhow::Result<()> {
         while count > 0 {
             let buffer = self.input.fill_buf().map_err(unreadable)?;
-            let length = buffer.len().min(count.try_into().unwrap_or(usize::MAX));
+            let length = count.min(buffer.len() as u64) as usize;
             if length == 0 {
                 return Err(damaged(ENDS_EARLY));
             }

@@ -77,7 +77,7 @@ impl DigestPages {
 
     fn enqueue(&mut self, digest_set: Arc<DigestSet>, now: Instant) {
         let packed = digest_set.pack(self.queued.as_deref());
-        let pause = self.spread / u32::try_from(digest_set.page_count().max(1)).unwrap_or(u32::MAX);
+        let pause = self.spread / digest_set.page_count().max(1) as u32;
         let mut due = now;
         for (place, (number, value)) in (0..).zip(packed.pages) {
             due = now + pause * place;
