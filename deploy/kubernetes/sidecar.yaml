@@ -94,7 +94,7 @@ spec:
                   matchLabels: {app.kubernetes.io/name: app}
       initContainers:
         - name: quorate
-          image: quorate:0.4.0
+          image: quorate:0.5.0
           restartPolicy: Always
           args: ["run", "--config", "/etc/quorate/quorate.toml"]
           env:

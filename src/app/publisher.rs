@@ -11,9 +11,8 @@ use tracing::warn;
 use super::versions::PeerVersions;
 use quorate_cluster::membership::Load;
 use quorate_cluster::status::{Mismatch, NodeStatus};
-use quorate_core::model::{CollectionSizes, NodeId, lock};
+use quorate_core::model::{NodeId, lock};
 use quorate_core::ring::Role;
-use quorate_core::wire::ROOMY_SINCE;
 use quorate_env::until_tick;
 use quorate_node::handoff::Owed;
 use quorate_node::pubsub::KeyEvent;
@@ -122,9 +121,7 @@ fn follow_limits(status: &NodeStatus, loads: &BTreeMap<NodeId, Load>) {
         .iter()
         .filter(|(id, _)| id.tag() != node.self_tag && is_member(id.tag()))
     {
-        let of_older = (load.wire_version < ROOMY_SINCE)
-            .then_some(CollectionSizes::fixed(node.value_bytes_max));
-        sizes.extend(of_older.or(load.details.collections));
+        sizes.extend(load.details.collections);
         full.extend((load.details.is_nearly_full && view.is_reachable(id.tag())).then(|| id.tag()));
     }
     node.collections.follow(&sizes, is_member(node.self_tag));

@@ -17,7 +17,7 @@ use tracing::debug;
 
 use quorate_core::model::NodeTag;
 use quorate_core::ring::View;
-use quorate_core::wire::WIRE_VERSION;
+use quorate_core::wire::{WIRE_VERSION, WIRE_VERSION_OLDEST};
 use quorate_env::{Disk, Env};
 
 /// The wire versions of the other nodes.
@@ -37,7 +37,11 @@ impl PeerVersions {
         let stored = disk.read(FILE).ok().flatten();
         let stored = stored.and_then(|bytes| Some(u32::from_le_bytes(bytes.try_into().ok()?)));
         // Without the file, nothing is known of the members.
-        let unknown = WIRE_VERSION - u32::from(!is_first_start);
+        let unknown = if is_first_start {
+            WIRE_VERSION
+        } else {
+            WIRE_VERSION_OLDEST
+        };
         Self {
             own,
             published: BTreeMap::new(),
@@ -53,9 +57,7 @@ impl PeerVersions {
         published: impl Iterator<Item = (NodeTag, u32)>,
     ) -> u32 {
         self.published.retain(|tag, _| view.member(*tag).is_some());
-        // Earlier programs publish 0 for a moment after their start. No command would count as known to them.
-        self.published
-            .extend(published.filter(|(_, version)| *version > 0));
+        self.published.extend(published);
         let mut others = view.members().iter().filter(|of| of.tag != self.own);
         let is_any_unknown = others.any(|of| !self.published.contains_key(&of.tag));
         let all = self.published.values().copied();
@@ -117,7 +119,7 @@ mod tests {
             tasks: Tasks::inline(),
             disk: Arc::new(MemoryDisk::default()),
         };
-        let old = WIRE_VERSION - 1;
+        let old = WIRE_VERSION_OLDEST;
         let new = WIRE_VERSION;
         let restarted = async |published: &[(NodeTag, u32)]| {
             let mut versions = PeerVersions::open(a, &*env.disk, false);
@@ -130,7 +132,6 @@ mod tests {
         assert_eq!(restarted(&[]).await, old, "it has just been upgraded");
         assert_eq!(restarted(&[(b, new), (c, new)]).await, new);
         assert_eq!(restarted(&[]).await, new);
-        assert_eq!(restarted(&[(c, 0)]).await, new, "one is just starting");
         assert_eq!(restarted(&[(c, old)]).await, old, "one was rolled back");
         assert_eq!(restarted(&[(b, new)]).await, old, "and is down");
     }

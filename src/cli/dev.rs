@@ -187,7 +187,7 @@ async fn serve(planned: Vec<Planned>, dir: &Path, out: &mut dyn Write) -> anyhow
     for planned in planned {
         // A single node needs no list, and serves at once without one.
         let needs_list = birth.len() > 1 && planned.settings.birth.is_empty();
-        // Not in the file: it matters only now, and earlier versions would refuse the file.
+        // Not in the file: it matters only now.
         let set = needs_list.then(|| format!("birth={}", birth.join(",")));
         running.push(start(planned, set)?);
     }

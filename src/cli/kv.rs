@@ -175,10 +175,8 @@ pub fn set(args: &SetArgs, out: &mut dyn Write) -> anyhow::Result<()> {
 }
 
 fn piped_value(admin: &AdminArgs) -> anyhow::Result<Vec<u8>> {
-    let bytes_max = match admin.request(&AdminRequest::ValueLimit) {
-        Ok(AdminReply::ValueLimit(bytes)) => bytes,
-        // An older node does not know this request. Any other fault will make the write fail too.
-        _ => ANY_VALUE_BYTES_MAX,
+    let AdminReply::ValueLimit(bytes_max) = admin.request(&AdminRequest::ValueLimit)? else {
+        bail!("unexpected reply: the node runs another version of quorate");
     };
     read_limited(std::io::stdin().lock(), bytes_max)
         .context("cannot take the value from standard input (max_value_bytes)")
@@ -210,6 +208,3 @@ const ONLY_RANGES: &str = "the key holds a stream: read it with XRANGE";
 const ONLY_FETCHED: &str = "only QUORATE FETCH can read this key: use a Redis client";
 const OTHER_KEYSPACES: &str =
     "the value is mergeable, but keyspace_conflict of this node does not say so";
-
-/// The largest `max_value_bytes`.
-const ANY_VALUE_BYTES_MAX: u64 = 512 << 20;

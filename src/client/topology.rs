@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::clock::ClockReadings;
 use super::near::{Invalidation, NearCache, POLL_INTERVAL};
 use super::routes::Reach;
-use quorate_core::model::{COLLECTION_BYTES_MAX, CollectionSizes, Flushes, HlcTime, NodeTag, lock};
+use quorate_core::model::{COLLECTION_BYTES_MAX, Flushes, HlcTime, NodeTag, lock};
 use quorate_core::ring::{RingParams, View, epoch_of};
 use quorate_core::wire::{FrameError, LogPosition, Operation, WIRE_VERSION, call};
 use quorate_env::{Env, Tasks};
@@ -290,10 +290,7 @@ impl Topology {
         let versions = descriptions().map(|description| description.oldest_peer);
         self.versions
             .set_oldest_peer(versions.fold(WIRE_VERSION, u32::min));
-        let sizes = descriptions().map(|of| {
-            of.collections
-                .unwrap_or_else(|| CollectionSizes::fixed(of.settings.value_bytes_max))
-        });
+        let sizes = descriptions().map(|description| description.collections);
         self.collections.follow(&Vec::from_iter(sizes), false);
         self.reach.send_replace(reach);
         let view = Arc::new(view);

@@ -14,15 +14,10 @@ impl Cursor {
         Self(hash >> (u64::BITS - BITS))
     }
 
-    /// The cursor that a client has sent. A longer one is from a node with wire version 12, which used `old_bits` of
-    /// the hash: a scan goes on across an upgrade.
+    /// The cursor that a client has sent. As in Redis, any number is accepted, and bits that no cursor has are ignored.
     #[must_use]
-    pub const fn of_client(number: u64, old_bits: u32) -> Self {
-        if number >> BITS == 0 {
-            Self(number)
-        } else {
-            Self(number >> (old_bits - BITS))
-        }
+    pub const fn of_client(number: u64) -> Self {
+        Self(number & ((1 << BITS) - 1))
     }
 
     /// The lowest hash at this position.
@@ -39,13 +34,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cursors_of_both_versions_mean_the_same_position() {
+    fn a_cursor_is_short_and_comes_back_as_it_is() {
         for hash in [1 << 52, 0x1234_5678_9abc_def0, u64::MAX] {
             let cursor = Cursor::of_hash(hash);
             assert!(cursor.0 < 10_u64.pow(14) && cursor.first_hash() <= hash);
-            assert_eq!(Cursor::of_client(cursor.0, 64), cursor);
-            assert_eq!(Cursor::of_client(hash, 64), cursor);
-            assert_eq!(Cursor::of_client(hash >> 11, 53), cursor);
+            assert_eq!(Cursor::of_client(cursor.0), cursor);
+            assert_eq!(Cursor::of_client(cursor.0 | 1 << 63), cursor);
         }
     }
 }

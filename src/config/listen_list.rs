@@ -111,7 +111,7 @@ impl Value for ListenList {
         self.0.iter().map(ToString::to_string).collect()
     }
 
-    /// One address is no list, so that earlier releases can read it.
+    /// One address is written as users write it, without a list.
     fn to_toml(&self) -> String {
         if self.0.len() > 1 {
             list_to_toml(&self.0)

@@ -19,7 +19,7 @@ pub struct HandedFile {
 }
 
 impl HandedFile {
-    /// The writer's end. The reader's travels among the connections of clients: earlier versions close what they do not know.
+    /// The writer's end. The reader's travels among the connections of clients.
     pub fn offer(connections: &mut Vec<MovedConnection>) -> io::Result<Self> {
         let file = in_memory()?;
         let (until_written, other) = UnixStream::pair()?;

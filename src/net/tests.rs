@@ -421,9 +421,9 @@ async fn a_downgraded_peer_is_known_before_its_connection_is_used() {
     let noted = Arc::<AtomicU32>::default();
     let (a, _a_tasks) = endpoint_at([127, 0, 0, 1], &authority, Echo("a", Arc::clone(&noted)));
     let oldest = || noted.load(Ordering::Relaxed);
-    for wire_version in [WIRE_VERSION, 15, WIRE_VERSION] {
+    for wire_version in [WIRE_VERSION, WIRE_VERSION - 1, WIRE_VERSION] {
         let (b, _b_tasks) = endpoint(&authority, "b");
-        if wire_version == 15 {
+        if wire_version < WIRE_VERSION {
             accept_only(&b, &[PEER_ALPN]);
         }
         eventually("it is connected", || {
@@ -474,12 +474,12 @@ async fn a_node_that_is_too_old_is_refused_with_the_upgrade_path() {
     let authority = authority();
     let (a, _a_tasks) = endpoint(&authority, "a");
     let (b, _b_tasks) = endpoint(&authority, "b");
-    accept_only(&b, &[b"quorate-peer/14"]);
+    accept_only(&b, &[b"quorate-peer/15"]);
     eventually("it knows why", || {
         assert!(!reaches_b_at(&a, b.local_addr().unwrap()));
         has_refusal(
             &a,
-            "node/b speaks protocol 14, which is too old: upgrade all nodes to release 0.3.0",
+            "node/b speaks protocol 15, which is too old: upgrade all nodes to release 0.4.0",
         )
     })
     .await;

@@ -35,9 +35,8 @@ pub struct Description {
     pub oldest_client: u32,
     /// The node is about to stop.
     pub is_stopping: bool,
-    /// How large collections may be; `None`: as large as strings.
-    #[serde(default)]
-    pub collections: Option<CollectionSizes>,
+    /// How large collections may be.
+    pub collections: CollectionSizes,
 }
 
 /// The settings that apply to native clients too.

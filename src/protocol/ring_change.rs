@@ -45,8 +45,8 @@
 //!   could be wrong only if it has lost the partition and got it back, which takes three epochs: so it refuses reads from
 //!   that far ahead. Votes on updates and copies of partitions need equal epochs.
 //! - *The epoch travels beside a refusal, not in it.* That of a large ring has tens of kilobytes, and many requests are refused
-//!   at once. So a home sends it in a request of its own, a few times per second at most, which the previous version
-//!   understands too. The caller stores it, and retries within the same request. A home that is behind its caller gets the
+//!   at once. So a home sends it in a request of its own, a few times per second at most.
+//!   The caller stores it, and retries within the same request. A home that is behind its caller gets the
 //!   epoch from it in the same way.
 //! - *Promises and lineages are not copied.* A new home promises no ballot from before its copy, and treats updates from
 //!   before a record's version as possibly applied. Of evicted keys it gets the floor.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::packed::Packed;
 use super::{Store, group_of, place_in_group, table_hash};
 use quorate_core::model::{
-    Digest, KeyLock, Kind, Millis, PartitionId, RecordRef, StoredCollection, Summary,
+    Digest, KeyLock, Kind, Millis, PartitionId, RecordRef, StoredCollection,
 };
 
 /// The part of a partition to scan.
@@ -101,63 +101,18 @@ impl Store {
         after: Option<u64>,
         mut show: impl FnMut(&[u8], RecordRef<'_>) -> bool,
     ) -> Option<u64> {
-        let slice = ScanSlice { partition, after };
-        let mut next = None;
-        self.scan_records(
-            &[slice],
-            |_, packed| packed.show(|record| show(packed.key(), record)),
-            |_, n| next = n,
-        );
-        next
-    }
-
-    /// Scans several partitions of one group like `scan`, but without values, under one lock and in one pass through the
-    /// group.
-    ///
-    /// `show` gets the number of the slice with each record. `end` is called at the end of each slice, with the hash to
-    /// continue after. Returns how many bytes of keys and headers were read.
-    pub fn scan_group(
-        &self,
-        slices: &[ScanSlice],
-        mut show: impl FnMut(usize, &[u8], Summary) -> bool,
-        end: impl FnMut(usize, Option<u64>),
-    ) -> usize {
-        self.scan_records(
-            slices,
-            |number, packed| show(number, packed.key(), packed.summary()),
-            end,
-        )
-    }
-
-    fn scan_records(
-        &self,
-        slices: &[ScanSlice],
-        mut show: impl FnMut(usize, Packed<'_>) -> bool,
-        mut end: impl FnMut(usize, Option<u64>),
-    ) -> usize {
-        let group = slices.first().map(|slice| group_of(slice.partition));
-        let Some(group) = group.and_then(|group| self.groups.get(&group)) else {
-            (0..slices.len()).for_each(|number| end(number, None));
-            return 0;
-        };
-        let mut of: Vec<Vec<(u64, Packed<'_>)>> = slices.iter().map(|_| Vec::new()).collect();
-        let mut bytes_read = 0;
-        for packed in group.slab.iter() {
-            bytes_read += packed.key().len() + HEADER_BYTES;
-            let hash = self.hasher.hash(packed.key());
-            let partition = self.partition_of(hash);
-            for (slice, found) in slices.iter().zip(&mut of) {
-                if slice.partition == partition && slice.after.is_none_or(|after| hash > after) {
-                    found.push((hash, packed));
-                }
-            }
-        }
-        for (number, mut found) in of.into_iter().enumerate() {
-            found.sort_unstable_by_key(|(hash, _)| *hash);
-            let show = |packed: Packed<'_>| show(number, packed);
-            end(number, self.show_in_order(&found, show));
-        }
-        bytes_read
+        let group = self.groups.get(&group_of(partition))?;
+        let hashed = group
+            .slab
+            .iter()
+            .map(|packed| (self.hasher.hash(packed.key()), packed));
+        let mut found = Vec::from_iter(hashed.filter(|(hash, _)| {
+            self.partition_of(*hash) == partition && after.is_none_or(|after| *hash > after)
+        }));
+        found.sort_unstable_by_key(|(hash, _)| *hash);
+        self.show_in_order(&found, |packed| {
+            packed.show(|record| show(packed.key(), record))
+        })
     }
 
     /// The keys of these partitions of one group, for [`Self::read_listed`]. It reads the keys of the whole group under its
@@ -305,8 +260,6 @@ impl Store {
     }
 }
 
-/// The cost of reading a record in addition to its key, in bytes.
-const HEADER_BYTES: usize = 32;
 /// How much is read under one lock, except for the last record: some ten microseconds.
 const LOCKED_BYTES_MAX: usize = 16 * 1024;
 /// The cost of finding a record by its hash, in bytes.

@@ -296,27 +296,6 @@ async fn time_in_suspend_counts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_of_an_earlier_version_ends_all_leases() {
-    let mut leased = Leased::new().await.cut_off();
-    leased.ring.is_sloppy = false;
-    for node in &leased.ring.nodes {
-        node.parts
-            .peer_server
-            .on_older_clients(vec![quorate::wire::OlderClient {
-                wire_version: 12,
-                name: "shop".to_owned(),
-                address: [127, 0, 0, 1].into(),
-            }]);
-    }
-    assert_eq!(
-        leased.ring.set(leased.outsider, "old").await,
-        Outcome::Written
-    );
-    leased.ring.warm(leased.third).await;
-    assert!(!leased.has_copy() && !leased.ring.has_copy(leased.third));
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_read_asks_r_homes_and_the_others_learn_of_it_later() {
     let ring = Ring::new(3, 2, 2);
     ring.set(0, "old").await;

@@ -256,7 +256,7 @@ async fn what_a_client_may_not_do_is_refused_with_a_reason() {
         ("client", Operation::Relay(relay), "only nodes"),
         (
             "client",
-            Operation::Promise(call::Promise {
+            Operation::Prepare(call::Prepare {
                 key,
                 ballot: (1, 1),
                 ring: 0,

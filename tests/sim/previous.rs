@@ -13,9 +13,7 @@ use serde::Serialize;
 use serde::de::IgnoredAny;
 
 use crate::broken::parse;
-use crate::bystanders::with_ring;
 use crate::cluster::{Cluster, Memory, Node};
-use crate::costs::repeated;
 use crate::merging::plain_plan;
 use crate::run::run_seed;
 
@@ -126,35 +124,8 @@ fn a_ring_names_its_older_node_and_speaks_its_protocol_until_it_is_upgraded() {
     });
 }
 
-#[test]
-fn commands_that_older_homes_lack_work_through_a_newer_node() {
-    const SEED: u64 = 5;
-    assert!(is_in(SEED));
-    with_ring(SEED, 4, &[], async |ring| {
-        let is_newer = |node: &usize| !runs_it(&ring.cluster().nodes[*node]);
-        // So many places that they stay on their homes.
-        let places = repeated("1 1.# place#", 0..600, " ");
-        for node in (0..ring.spare).filter(is_newer) {
-            for (commands, reply) in [
-                (&*format!("DEL g;GEOADD g {places}"), "600"),
-                ("GEORADIUS g 1 0 200 km COUNT 1", "place000000"),
-                ("GEORADIUS g 1 0 200 km COUNT 2 STORE d", "2"),
-                ("SORT g ALPHA DESC LIMIT 0 1", "place000599"),
-                ("SORT g BY w* LIMIT 0 3 STORE d", "3"),
-                (
-                    "RESTORE d 0 \0\x049572\x06\0w}->ZPuW REPLACE;DUMP g;GET d",
-                    "9572",
-                ),
-                ("MULTI;DUMP g;INCR d;EXEC;GET d", "9573"),
-            ] {
-                assert_eq!(ring.must(node, commands).await, reply, "{commands:.40}");
-            }
-        }
-    });
-}
-
-pub(crate) const WIRE_VERSION: u32 = 15;
+pub(crate) const WIRE_VERSION: u32 = 16;
 // The names of the variants in that version.
-const OPERATIONS: &str = "A B C Cs D E F G H Hc Hn Hp Hr I J K L M N O P Q R S T U W X Y Z a b c d e f g ga gq h i j k kf kr l ls m ms n o p pd pl px q r rq s si sv sw t u v w wa x y z";
+const OPERATIONS: &str = "A B C Cs D E F G H Hc Hn Hp Hr I J K Ks L M N O P Q R S T U W X Y Z a b c d e et f fl g ga gq h i j k kf kr l ls m ms n o p pd pl px q r rn rq s si sv sw t u v w wa x y z";
 const ANSWERS: &str = "A B D E G H I J K L M N O P Ps Pu R S Us W X Y Z a b c d e f g ga h i k l ls m n o p px q r rq s si sv t u v w wa x y z";
 const REFUSALS: &str = "B M NS V b c d f g l m o r v";

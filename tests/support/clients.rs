@@ -78,24 +78,36 @@ impl Clients {
     /// Starts `count` clients, spread over the addresses. Two groups in one cluster must have different first
     /// addresses, because that separates their keys.
     pub fn start(addresses: &[String], count: usize) -> Self {
+        Self::start_with(addresses, count, |connection, key, number| {
+            let set: redis::RedisResult<()> = connection.set(key, number);
+            let got: redis::RedisResult<u64> = connection.get(key);
+            match (set, got) {
+                (Ok(()), Ok(got)) if got == number => Ok(2),
+                wrong => Err(format!("{wrong:?}, not {number}")),
+            }
+        })
+    }
+
+    /// Like [`Self::start`], with other work. A `round` gets its client's key and its own number, and returns how many
+    /// requests it has made.
+    pub fn start_with(
+        addresses: &[String],
+        count: usize,
+        round: fn(&mut redis::Connection, &str, u64) -> Result<u64, String>,
+    ) -> Self {
         let (stop, done) = (Arc::<AtomicBool>::default(), Arc::<AtomicU64>::default());
         let threads = (0..count).map(|client| {
             let (stop, done) = (Arc::clone(&stop), Arc::clone(&done));
             let mut connection = connect(&addresses[client % addresses.len()]);
-            let group = addresses[0].clone();
+            let key = format!("client:{}:{client}", addresses[0]);
             std::thread::spawn(move || {
-                let (key, mut failed) = (format!("client:{group}:{client}"), Vec::new());
-                for number in 0u64.. {
-                    if stop.load(Ordering::Relaxed) {
-                        break;
-                    }
-                    let set: redis::RedisResult<()> = connection.set(&key, number);
-                    let got: redis::RedisResult<u64> = connection.get(&key);
-                    match (set, got) {
-                        (Ok(()), Ok(got)) if got == number => {}
-                        wrong => failed.push(format!("{wrong:?}, not {number}")),
-                    }
-                    done.fetch_add(2, Ordering::Relaxed);
+                let mut failed = Vec::new();
+                for number in (0..u64::MAX).take_while(|_| !stop.load(Ordering::Relaxed)) {
+                    let requests = round(&mut connection, &key, number).unwrap_or_else(|wrong| {
+                        failed.push(wrong);
+                        1
+                    });
+                    done.fetch_add(requests, Ordering::Relaxed);
                 }
                 failed
             })

@@ -10,7 +10,9 @@ use tempfile::TempDir;
 
 use crate::{PATIENCE, certificates, connect, eventually, free_ports, json, program};
 
-pub const RELEASES: [&str; 5] = ["2e90773", "c25788b", "6ac89314", "74082347", "b036c872"];
+pub const RELEASES: [&str; 6] = [
+    "2e90773", "c25788b", "6ac89314", "74082347", "b036c872", "2353c733",
+];
 
 /// Four members, and two proxies that only [`saved`] starts.
 pub const NODES: [&str; 6] = ["node-0", "node-1", "node-2", "node-3", "node-4", "node-5"];

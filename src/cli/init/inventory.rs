@@ -19,7 +19,7 @@ pub(super) struct Inventory {
     /// The names of the machines that were given with `--proxy`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     proxies: BTreeSet<NodeId>,
-    /// Apart from `machines`, so that earlier releases can read those.
+    /// The zones of the machines that have one.
     #[serde(default, skip_serializing_if = "Zones::is_empty")]
     zones: Zones,
     /// The `--set` of the first call, and the ring-wide ones of later calls.

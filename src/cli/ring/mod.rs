@@ -213,7 +213,7 @@ fn remove(args: &RemoveArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         return finish(change, &awaited, out);
     }
     if !nodes.is_empty() {
-        // Earlier versions do not know the request. Any other error is reported by the removal itself.
+        // An error is reported by the removal itself.
         let loss = match change.admin.request(&AdminRequest::RingLoss(nodes.clone())) {
             Ok(AdminReply::RingLoss(loss)) => Some(loss),
             Ok(_) | Err(_) => None,

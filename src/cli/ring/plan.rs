@@ -56,8 +56,6 @@ pub(crate) fn plan(args: &PlanArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         }
     }
     let has_invented_names = joining.iter().any(|name| !args.join.contains(name));
-    let has_options = !args.zone.is_empty() || args.weight.is_some();
-    let needs_options = !args.replace.is_empty() || (has_options && !joining.is_empty());
     let request = AdminRequest::RingPlan(PlanRequest {
         joining,
         leaving: args.leave.clone(),
@@ -68,12 +66,6 @@ pub(crate) fn plan(args: &PlanArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     let AdminReply::RingPlan(plan) = args.admin.request(&request)? else {
         bail!("unexpected reply: the node runs another version of quorate");
     };
-    // An earlier version ignores the options, and plans another change.
-    if needs_options && plan.joining.is_empty() {
-        bail!(
-            "this node runs an earlier version of quorate, without --zone, --weight and --replace"
-        );
-    }
     if args.admin.json {
         writeln!(out, "{}", serde_json::to_string(&plan)?)?;
         return Ok(());

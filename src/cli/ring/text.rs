@@ -1,15 +1,13 @@
 //! Changes of the ring in words.
 
 use crate::cli::table::duration;
-use quorate_cluster::change::progress::{RingChange, reported_title};
+use quorate_cluster::change::progress::RingChange;
 use quorate_cluster::status::RingStatus;
 use quorate_core::text::format_size;
 
 /// How far a change is, in one line.
 pub(super) fn change_text(change: &RingChange) -> String {
     let RingChange {
-        kind,
-        nodes,
         title,
         phase,
         moved_bytes: moved,
@@ -34,8 +32,7 @@ pub(super) fn change_text(change: &RingChange) -> String {
         _ => format!(", hints to deliver: {hints}"),
     };
     format!(
-        "{}: {phase} [{:-<20}] {} of {}{left}{hints}",
-        reported_title(title, kind, nodes),
+        "{title}: {phase} [{:-<20}] {} of {}{left}{hints}",
         "#".repeat(done),
         format_size(*moved),
         format_size(*total),
@@ -52,9 +49,7 @@ pub(super) fn pending_titles(ring: &RingStatus) -> Vec<String> {
         Some(new) => format!("replacement of {} by {new}", node.id),
         None => format!("leave of {}", node.id),
     });
-    let titles = begun
-        .clone()
-        .map(|change| reported_title(&change.title, &change.kind, &change.nodes));
+    let titles = begun.clone().map(|change| change.title.clone());
     titles.chain(waiting).collect()
 }
 
@@ -199,8 +194,7 @@ mod tests {
         let mut change = RingChange {
             kind: "join".to_owned(),
             nodes: vec!["d".to_owned(), "e".to_owned()],
-            // As from an earlier version.
-            title: String::new(),
+            title: "join of d, e".to_owned(),
             phase: "copying".to_owned(),
             moved_bytes: 0,
             total_bytes: 200 << 20,

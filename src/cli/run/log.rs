@@ -22,7 +22,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, fmt, reload};
 
 use super::log_lines::LogLines;
-use super::log_targets::{shown, with_moved};
+use super::log_targets::{shown, with_crates};
 use quorate_config::LogFormat;
 use quorate_core::model::lock;
 use quorate_core::text::escaped;
@@ -110,7 +110,7 @@ impl Log {
 /// Parses a filter like `warn,quorate::node=debug`: levels, for everything or for one target. The
 /// configuration has checked it already.
 fn parse(filter: &str) -> anyhow::Result<Targets> {
-    let parsed = filter.parse().map(|targets| with_moved(&targets));
+    let parsed = filter.parse().map(|targets| with_crates(&targets));
     parsed.with_context(|| format!("log = \"{filter}\""))
 }
 

@@ -22,7 +22,7 @@ use quorate_front::listen::takeover::{Takeover, receive_connections, receive_soc
 use quorate_net::NetError;
 use quorate_node::handoff::JOURNAL;
 
-/// The supervisor of the process that runs this node now. A process of 0.1.0 would hand over in spite of it.
+/// The supervisor of the process that runs this node now.
 pub(super) fn supervisor_of_node(settings: &Settings) -> Option<Supervisor> {
     // Only the service itself knows the directory that systemd has chosen for its socket.
     let sockets = [

@@ -102,7 +102,6 @@ fn together(proxies: &[&TopNode]) -> Option<TopNode> {
 
 fn node_row(node: &TopNode) -> PanelRow {
     let note = match node.report {
-        TopReport::OlderVersion => ", older version",
         TopReport::NoReply => ", no reply",
         TopReport::Ok | TopReport::Unreachable if node.role == "proxy" => ", proxy",
         TopReport::Ok | TopReport::Unreachable => "",

@@ -289,7 +289,6 @@ impl RespClient {
         self.info().any(|(name, _)| name == "quorate_version")
     }
 
-    /// Nodes of earlier releases do not report whether they have mergeable values.
     pub(super) fn may_have_siblings(&self) -> bool {
         self.is_quorate() && self.info_number("mergeable_enabled") != Some(0)
     }
@@ -384,5 +383,5 @@ const RETRY_PAUSE: Backoff = Backoff::millis(100, 3000);
 /// Half the shortest `timeout` that Redis has for idle clients.
 const IDLE_MAX: Duration = Duration::from_millis(500);
 const SEND_BYTES: usize = 64 << 10;
-/// For nodes of earlier releases, which do not report their limit.
+/// For a server that does not report its limit.
 const REDIS_VALUE_BYTES_MAX: usize = 512 << 20;

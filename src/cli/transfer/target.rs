@@ -9,8 +9,7 @@ use super::login::NodeAccess;
 use super::progress::TransferProgress;
 use super::scope::{Key, quoted};
 use super::server::{RespClient, ServerRefusal, with_retries};
-use super::stream_copy::{claimed_ids, drop_placeholders};
-use quorate_core::resp::Reply;
+use super::stream_copy::drop_placeholders;
 use quorate_env::{Clock, SystemClock};
 
 /// The cluster that an import writes to.
@@ -121,8 +120,6 @@ impl<'a> ImportTarget<'a> {
             let is_too_big = refusals.get(&place).is_some_and(ServerRefusal::is_too_big);
             if is_too_big && drop_placeholders(copy)? {
                 match self.send(std::slice::from_ref(copy))?.remove(&0) {
-                    // A node of an earlier release cannot do without them.
-                    Some(refusal) if refusal.code == "ERR" => {}
                     Some(refusal) => drop(refusals.insert(place, refusal)),
                     None => drop(refusals.remove(&place)),
                 }
@@ -161,8 +158,7 @@ impl<'a> ImportTarget<'a> {
                         break;
                     }
                     let arguments = arguments?;
-                    let claims = (verb == Verb::Claim).then(|| claimed_ids(&arguments).count());
-                    pipeline.push(place, copy.encode(verb, &arguments), claims);
+                    pipeline.push(place, copy.encode(verb, &arguments));
                     if pipeline.bytes >= 2 * BATCH_BYTES {
                         std::mem::take(&mut pipeline).send(&mut self.node, &mut refusals)?;
                     }
@@ -194,29 +190,22 @@ type Refusals = BTreeMap<usize, ServerRefusal>;
 #[derive(Default)]
 struct Pipeline {
     commands: Vec<Vec<u8>>,
-    /// For each command, the place of its key, and how many entries it has to claim.
-    purposes: Vec<(usize, Option<usize>)>,
+    /// For each command, the place of its key.
+    places: Vec<usize>,
     bytes: usize,
 }
 
 impl Pipeline {
-    fn push(&mut self, place: usize, command: Vec<u8>, claims: Option<usize>) {
+    fn push(&mut self, place: usize, command: Vec<u8>) {
         self.bytes += command.len();
         self.commands.push(command);
-        self.purposes.push((place, claims));
+        self.places.push(place);
     }
 
     fn send(self, node: &mut RespClient, refusals: &mut Refusals) -> anyhow::Result<()> {
         let replies = node.pipeline(&self.commands)?;
-        for ((place, claims), reply) in self.purposes.into_iter().zip(replies) {
-            let refusal = match (&reply, claims) {
-                // A node of 0.3.0 passes over an entry for which it has no room.
-                (Reply::Array(claimed), Some(claims)) if claimed.len() < claims => Some(
-                    ServerRefusal::new("TOOBIG", "there is no room for all pending entries"),
-                ),
-                _ => ServerRefusal::of(&reply),
-            };
-            if let Some(refusal) = refusal {
+        for (place, reply) in self.places.into_iter().zip(replies) {
+            if let Some(refusal) = ServerRefusal::of(&reply) {
                 refusals.entry(place).or_insert(refusal);
             }
         }

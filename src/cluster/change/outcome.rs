@@ -9,7 +9,7 @@ use std::sync::Mutex;
 
 use serde::{Deserialize, Serialize};
 
-use super::progress::{ChangeNodes, reported_title};
+use super::progress::ChangeNodes;
 use quorate_core::model::{NodeId, lock};
 use quorate_core::ring::{FORCED_AHEAD, MemberState, RingMember, RingRecord, Share};
 
@@ -20,8 +20,7 @@ pub struct EndedChange {
     pub kind: String,
     /// The nodes that the change was about.
     pub nodes: Vec<String>,
-    /// What changes, in words; empty from earlier versions.
-    #[serde(default)]
+    /// What changes, in words.
     pub title: String,
     /// How the change has ended.
     pub outcome: ChangeOutcome,
@@ -141,7 +140,7 @@ impl fmt::Display for EndedChange {
         };
         let title = match self.forced {
             true => format!("forced removal of {}", self.nodes.join(", ")),
-            false => reported_title(&self.title, &self.kind, &self.nodes),
+            false => self.title.clone(),
         };
         write!(f, "{title}: {outcome}")
     }

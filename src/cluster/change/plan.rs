@@ -17,7 +17,7 @@ use quorate_core::ring::{Member, MemberState, Phase, Role, View, free_place};
 /// The most nodes that can join in one plan: placement takes longer the more there are.
 pub const PLANNED_MAX: usize = 100;
 
-/// The change to plan. Earlier versions send and read only `joining` and `leaving`.
+/// The change to plan.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PlanRequest {
@@ -60,14 +60,11 @@ pub struct RingPlan {
     /// About how many seconds the change takes; `null` if that is not known.
     #[serde(default)]
     pub eta_s: Option<u64>,
-    /// The new nodes, as they were planned; empty from earlier versions.
-    #[serde(default)]
+    /// The new nodes, as they were planned.
     pub joining: Vec<PlannedNode>,
-    /// The copies whose size is not known, and was taken to be the average; `null` from earlier versions.
-    #[serde(default)]
+    /// The copies whose size is not known, and was taken to be the average.
     pub averaged: Option<u64>,
-    /// What `eta_s` is based on; `null` from earlier versions.
-    #[serde(default)]
+    /// What `eta_s` is based on.
     pub rate: Option<PlannedRate>,
     /// How many replicas each key would lack, out of n, because too few nodes would hold data.
     #[serde(default)]

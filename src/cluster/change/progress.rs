@@ -17,8 +17,7 @@ pub struct RingChange {
     pub kind: String,
     /// The nodes that come or go.
     pub nodes: Vec<String>,
-    /// What changes, in words; empty from earlier versions.
-    #[serde(default)]
+    /// What changes, in words.
     pub title: String,
     /// `copying` while the next home nodes copy their data, then `switching`.
     pub phase: String,
@@ -247,15 +246,6 @@ impl ChangeNodes {
         let changed = self.changed.join(", ");
         let shares = (!changed.is_empty()).then(|| format!("zone or weight change of {changed}"));
         Vec::from_iter(members.into_iter().chain(shares)).join(" and ")
-    }
-}
-
-/// The title of a change that a node has reported. Earlier versions report only its kind and its nodes.
-#[must_use]
-pub fn reported_title(title: &str, kind: &str, nodes: &[String]) -> String {
-    match title {
-        "" => format!("{kind} of {}", nodes.join(", ")),
-        _ => title.to_owned(),
     }
 }
 

@@ -369,8 +369,8 @@ impl RingKeeper {
         let accepted = vote.accepted.as_ref();
         reply(Answer::of::<call::RingPromise>(preempted.map(
             |by| match by {
-                Some(by) => call::PromiseReply::Preempted { by },
-                None => call::PromiseReply::Promised {
+                Some(by) => call::RingPromiseReply::Preempted { by },
+                None => call::RingPromiseReply::Promised {
                     record: accepted.map(|(record, _)| RecordRef::from(record).into()),
                     lineage: accepted.map(|(_, lineage)| ByteSlice::new(lineage)),
                     floor: Version::default(),

@@ -72,8 +72,7 @@ pub struct Load {
     pub started_at: Millis,
     /// The version of the node's software.
     pub version: String,
-    /// The version of the node's messages. Version 9 did not publish it.
-    #[serde(default = "unpublished")]
+    /// The version of the node's messages.
     pub wire_version: u32,
     /// The version of the node's ring: equal on all nodes that agree on the placement of keys.
     #[serde(default)]
@@ -142,7 +141,7 @@ pub struct Details {
     /// Whether the member is due to stop. It may still serve until the other homes can do without it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub wants_stop: bool,
-    /// How large the node lets collections be. Release 0.3.0 does not publish that.
+    /// How large the node lets collections be.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub collections: Option<CollectionSizes>,
     /// How much of its size limit the node's largest value uses, if that is worth a warning.
@@ -151,7 +150,7 @@ pub struct Details {
     /// Whether the node is close to its memory limit, and cannot evict.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_nearly_full: bool,
-    /// Where clients in cluster or Sentinel mode reach the node. Release 0.3.0 reports that only in surveys.
+    /// Where clients in cluster or Sentinel mode reach the node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub addresses: Option<ClientAddresses>,
     /// Whether the node stays in an old epoch, because it cannot write to its disk.
@@ -169,10 +168,6 @@ pub(super) fn complete_in(loads: BTreeMap<NodeId, Load>, version: u64) -> BTreeS
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde needs it")]
 const fn is_none(key_events: &u16) -> bool {
     *key_events == 0
-}
-
-const fn unpublished() -> u32 {
-    9
 }
 
 /// Settings that should be the same on all nodes. Nodes that differ are not refused.

@@ -15,8 +15,9 @@ pub struct ServerList {
     pub nodes: BTreeMap<NodeTag, ListedServer>,
     /// The list is made by a node that has just started, and may not have heard of all others yet.
     pub is_partial: bool,
-    /// Some nodes are of release 0.3.0. They are not listed, and report their addresses in surveys.
-    pub has_older: bool,
+    /// Always false. A proxy of 0.4.0 expects the field; it can be left out from 0.6.0 on.
+    #[serde(default)]
+    pub unused: bool,
 }
 
 /// A node that clients can reach.
@@ -39,7 +40,6 @@ impl ServerList {
         };
         for list in lists {
             merged.is_partial &= list.is_partial;
-            merged.has_older |= list.has_older;
             for (tag, server) in &list.nodes {
                 let known = merged.nodes.get(tag);
                 if known.is_none_or(|known| !known.addresses.serves) {

@@ -578,7 +578,8 @@ fn the_files_and_the_gossip_of_version_11_are_read() {
     assert!(!works_with("wire=12 partitions=4096 n=3 wire-oldest=9"));
     assert!(!works_with("wire=13 partitions=4096 n=3 wire-oldest=12"));
     assert!(!works_with("wire=14 partitions=4096 n=3 wire-oldest=13"));
-    assert!(works_with("wire=15 partitions=4096 n=3 wire-oldest=14"));
+    assert!(!works_with("wire=15 partitions=4096 n=3 wire-oldest=14"));
+    assert!(works_with("wire=16 partitions=4096 n=3 wire-oldest=15"));
 }
 
 /// The bytes that one node sends per second, on average over nodes and time: with digests that change in every epoch, with

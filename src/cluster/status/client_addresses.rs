@@ -1,12 +1,11 @@
 //! Lists the nodes that clients can reach, from gossip and from the check-ins of proxies. It costs no messages.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::NodeStatus;
 use crate::membership::{ListedServer, Load, ServerList};
 use quorate_core::model::lock;
-use quorate_core::wire::{ADDRESSES_SINCE, ClientAddresses};
+use quorate_core::wire::ClientAddresses;
 
 impl NodeStatus {
     /// The nodes that clients can reach. In a healthy ring, all nodes have the same list.
@@ -16,11 +15,9 @@ impl NodeStatus {
             return attachment.server_list();
         }
         let mut list = ServerList {
-            nodes: BTreeMap::new(),
             is_partial: *self.coordinator.node().neighbours.is_arriving.borrow(),
-            has_older: false,
+            ..ServerList::default()
         };
-        let is_older = |load: &Load| (1..ADDRESSES_SINCE).contains(&load.wire_version);
         let loads = self.membership.loads();
         for node in self.membership.candidates() {
             let id = &node.entry.id;
@@ -28,7 +25,6 @@ impl NodeStatus {
                 self.replica.survey.addresses()
             } else if node.is_alive || node.is_reachable {
                 list.is_partial |= !loads.contains_key(id);
-                list.has_older |= loads.get(id).is_some_and(is_older);
                 loads.get(id).and_then(offered)
             } else {
                 // A node that has announced its stop is known not to serve, whereas a silent one may.
@@ -47,7 +43,6 @@ impl NodeStatus {
         let now = self.env.clock.monotonic();
         for (tag, proxy) in lock(&self.proxies).iter() {
             let load = &proxy.load.0;
-            list.has_older |= is_older(load);
             let is_heard = proxy.checked_in.is_some_and(|at| now < at + SILENCE_MAX);
             if let Some(addresses) = offered(load).filter(|_| is_heard) {
                 let server = ListedServer {

@@ -9,10 +9,10 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::NodeStatus;
-use crate::epoch::permits::{ask_for_census, request_census};
+use crate::epoch::permits::ask_for_census;
 use quorate_core::model::{NodeTag, lock};
 use quorate_core::ring::{MemberState, Role};
-use quorate_core::wire::{NodeCensus, Operation, STOP_CENSUS_SINCE, StopIntent};
+use quorate_core::wire::{NodeCensus, Operation, StopIntent};
 use quorate_protocol::{OtherCopies, StopRisk};
 
 /// How long a stop waits for the other homes.
@@ -118,22 +118,7 @@ impl NodeStatus {
     async fn ask_intents(&self, peers: &[NodeTag]) -> BTreeMap<NodeTag, (NodeCensus, StopIntent)> {
         let node = self.coordinator.node();
         let wait_max = node.timeout / 2;
-        if node.versions.all_know(STOP_CENSUS_SINCE) {
-            return ask_for_census(node, &Operation::StopCensus, peers, wait_max).await;
-        }
-        let replies = request_census(node, peers, wait_max).await.into_iter();
-        let stopping = self.stopping_members();
-        let with_intent = |(peer, census): (NodeTag, NodeCensus)| {
-            // A node without data has restarted, whatever its last run has announced.
-            let goes = stopping.contains(&peer) && census.sources.iter().any(|bits| *bits != 0);
-            let intent = if goes {
-                StopIntent::Goes
-            } else {
-                StopIntent::Stays
-            };
-            (peer, (census, intent))
-        };
-        replies.map(with_intent).collect()
+        ask_for_census(node, &Operation::StopCensus, peers, wait_max).await
     }
 
     fn stopping_members(&self) -> BTreeSet<NodeTag> {

@@ -8,10 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::NodeStatus;
 use crate::membership::AttachedProxy;
-use quorate_core::wire::{
-    ADDRESSES_SINCE, FILL_SINCE, LEASES_SINCE, ORDER_SINCE, ROOMY_SINCE, STANDING_SINCE,
-    STOP_CENSUS_SINCE, UPGRADE_PATH, WIRE_VERSION, WIRE_VERSION_OLDEST,
-};
+use quorate_core::wire::{UPGRADE_PATH, WIRE_VERSION, WIRE_VERSION_OLDEST};
 use quorate_net::RefusedConnection;
 
 /// A node or native client that speaks an older protocol than this node. This is JSON of `quorate ring status`: its names
@@ -84,12 +81,11 @@ impl OlderProtocol {
         let older = proxies.iter().filter(|proxy| proxy.node.reachable);
         let older = older.filter(|proxy| (1..WIRE_VERSION).contains(&proxy.load.0.wire_version));
         found.extend(older.map(|proxy| {
-            let protocol = proxy.load.0.wire_version;
-            let lacking = OF_PROXIES.iter().filter(|(since, _)| protocol < *since);
-            Self {
-                off: lacking.map(|(_, name)| (*name).to_owned()).collect(),
-                ..Self::new(Speaker::Node, proxy.node.id.as_str(), protocol)
-            }
+            Self::new(
+                Speaker::Node,
+                proxy.node.id.as_str(),
+                proxy.load.0.wire_version,
+            )
         }));
         found.extend(clients.iter().map(|client| Self {
             address: Some(client.address.to_string()),
@@ -159,46 +155,5 @@ impl fmt::Display for OlderProtocol {
 }
 
 /// Who must speak which version for a feature to work.
-const FEATURES: [(Speaker, u32, &str); 10] = [
-    (Speaker::Node, WIRE_VERSION_OLDEST, "all connections to it"),
-    (
-        Speaker::Node,
-        ROOMY_SINCE,
-        "collections above 16 MiB in the whole ring",
-    ),
-    (
-        Speaker::Node,
-        STOP_CENSUS_SINCE,
-        "turns of members that stop together",
-    ),
-    (Speaker::Node, ROOMY_SINCE, LONG_SCRIPTS),
-    (Speaker::Node, ADDRESSES_SINCE, SAME_PRIMARY),
-    (
-        Speaker::Client,
-        LEASES_SINCE,
-        "local reads in the whole ring",
-    ),
-    (
-        Speaker::Client,
-        ORDER_SINCE,
-        "the order of writes that race with its own",
-    ),
-    (Speaker::Client, FILL_SINCE, "its fill tokens"),
-    (
-        Speaker::Client,
-        STANDING_SINCE,
-        "local reads of newly written keys on their home nodes",
-    ),
-    (Speaker::Client, ROOMY_SINCE, WHOLE_COLLECTIONS),
-];
-
-/// What a proxy lacks before which version. It switches off nothing for other nodes.
-const OF_PROXIES: [(u32, &str); 3] = [
-    (ROOMY_SINCE, WHOLE_COLLECTIONS),
-    (ROOMY_SINCE, LONG_SCRIPTS),
-    (ADDRESSES_SINCE, SAME_PRIMARY),
-];
-
-const WHOLE_COLLECTIONS: &str = "its own commands on the whole of a collection above 16 MiB";
-const LONG_SCRIPTS: &str = "its own scripts above 64 KiB";
-const SAME_PRIMARY: &str = "its Sentinel's agreement with the others";
+const FEATURES: &[(Speaker, u32, &str)] =
+    &[(Speaker::Node, WIRE_VERSION_OLDEST, "all connections to it")];

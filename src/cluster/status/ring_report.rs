@@ -118,7 +118,7 @@ pub struct NodeRow {
     /// The successor that will take the node's place; `null` if there is none, or it has already done so.
     #[serde(default)]
     pub replaced_by: Option<String>,
-    /// Whether the node was requested to leave, even if that has not begun yet; `null` from earlier versions.
+    /// Whether the node was requested to leave, even if that has not begun yet.
     #[serde(default)]
     pub leaves: Option<bool>,
     /// Whether the node's certificate is overdue for renewal.

@@ -269,11 +269,7 @@ impl<'a> PageContent<'a> {
         for ((_, saved), uses) in records.iter_mut().zip(uses) {
             saved.uses = weighted(*uses);
         }
-        // Nodes of earlier versions send none.
-        if reader
-            .read_own::<u64>()
-            .is_ok_and(|digest| digest != range_digest(from, page.next, sum))
-        {
+        if reader.read_own::<u64>()? != range_digest(from, page.next, sum) {
             return Err(BadPage::OtherRecords);
         }
         let compared = reader

@@ -8,8 +8,7 @@
 //! 3. Each page ends with the [digest of its range](range_digest) of the partition. The receiver computes it from the records
 //!    that it has stored and from where it had got to. If they differ, it requests the page again.
 //!
-//! The digests of the two replicas are not compared: under load and with eviction they are never equal at one moment. Nodes
-//! of earlier versions neither send nor read the digest of the range.
+//! The digests of the two replicas are not compared: under load and with eviction they are never equal at one moment.
 //!
 //! The bytes of a page are sealed as well, and compressed if that saves a quarter.
 
@@ -327,13 +326,8 @@ impl PageReader {
                     Some(buckets) => &differing(&listing.keys, buckets, &equal),
                     None => &listing.keys,
                 };
-                let (mut page, has_gaps) = read_page(
-                    replica,
-                    slice,
-                    keys,
-                    of_sealed.is_none() && replica.versions.is_roomy(),
-                    &mut room,
-                );
+                let (mut page, has_gaps) =
+                    read_page(replica, slice, keys, of_sealed.is_none(), &mut room);
                 if has_gaps && !read.pages.is_empty() {
                     return read;
                 }

@@ -123,7 +123,7 @@ impl CopyRounds {
     pub(crate) fn on_response(&mut self, source: NodeTag, pages: usize, bytes: u64) {
         let next = if bytes >= LONG_BYTES {
             self.has_long_response = true;
-            // A source of an earlier version sorts the records of all partitions, also of those that do not fit.
+            // No use asking for many more partitions than have fitted.
             (2 * pages).clamp(1, PARTITIONS_USUAL)
         } else {
             // All partitions hold about as much. On a busy machine a round takes long, however little it carries.

@@ -64,7 +64,7 @@ pub(crate) fn scan<C: Collected>(
 ) -> Result<Reply, Reply> {
     let pattern = page.pattern.as_deref().map(Pattern::new).transpose();
     let pattern = pattern.map_err(|error| Reply::Error(format!("ERR {error}")))?;
-    let Cursor(start) = Cursor::of_client(page.cursor, f64::MANTISSA_DIGITS);
+    let Cursor(start) = Cursor::of_client(page.cursor);
     let collection = state.take::<C>()?;
     state.keep(collection.clone());
     let collection: Collection = collection.into();

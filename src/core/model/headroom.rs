@@ -60,14 +60,3 @@ pub struct CollectionSizes {
     /// The size up to which the member takes a collection from others.
     pub taken: usize,
 }
-
-impl CollectionSizes {
-    /// The limits of a member of release 0.3.0, with this `max_value_bytes`.
-    #[must_use]
-    pub const fn fixed(bytes: usize) -> Self {
-        Self {
-            grown: bytes,
-            taken: bytes,
-        }
-    }
-}

@@ -28,8 +28,6 @@ pub enum Answer<'a> {
     Ring(u64, u64, u32, u64),
     #[serde(rename = "m")]
     Members(&'a Bytes),
-    #[serde(rename = "l")]
-    Keys(u32, &'a Bytes, Option<u64>),
     #[serde(rename = "k")]
     Clock(Millis, Millis),
     #[serde(rename = "c")]
@@ -42,8 +40,6 @@ pub enum Answer<'a> {
     Promised(WireVersion),
     #[serde(rename = "o")]
     Promise(Option<WireRecord<'a>>, Option<&'a Bytes>, WireVersion),
-    #[serde(rename = "w")]
-    PromiseLarge(Summary, Option<&'a Bytes>, WireVersion),
     #[serde(rename = "v")]
     Accepted(bool),
     #[serde(rename = "g")]
@@ -70,8 +66,6 @@ pub enum Answer<'a> {
     Larger(u64),
     #[serde(rename = "E")]
     Evicted(WireVersion),
-    #[serde(rename = "O")]
-    PromiseEvicted(WireVersion, WireVersion),
     #[serde(rename = "P")]
     PageOfRest(u32, &'a Bytes, Option<u64>, WireVersion),
     #[serde(rename = "Ps")]

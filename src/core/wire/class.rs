@@ -95,8 +95,7 @@ impl<'a> Operation<'a> {
             Self::Hint(call::Hint { key, .. }) | Self::HintExpiry(call::HintExpiry { key, .. }) => {
                 on(key, Hint, open)
             }
-            Self::Promise(call::Promise { key, ring, .. })
-            | Self::Prepare(call::Prepare { key, ring, .. }) => {
+            Self::Prepare(call::Prepare { key, ring, .. }) => {
                 on(key, Vote(ring), open | C::NEEDS_ONLY_IMAGE)
             }
             Self::Accept(call::Accept { key, ring, .. })
@@ -104,9 +103,7 @@ impl<'a> Operation<'a> {
             | Self::AcceptChanges(call::AcceptChanges { key, ring, .. }) => {
                 on(key, Vote(ring), open)
             }
-            Self::Release(call::Release { key, .. }) | Self::Decided(call::Decided { key, .. }) => {
-                on(key, Notice, open)
-            }
+            Self::Release(call::Release { key, .. }) => on(key, Notice, open),
             Self::HintedRead(call::HintedRead { key })
             | Self::HintedSummary(call::HintedSummary { key }) => on(key, Other, open),
             Self::HintedReadLarge(call::HintedReadLarge { key }) => {
@@ -123,18 +120,13 @@ impl<'a> Operation<'a> {
             Self::FetchLarge(call::FetchLarge { key }) => {
                 on(key, Notice, C::ALONE | C::LARGE_ANSWER)
             }
-            Self::Keys(_) => keyless(open | C::SCANS),
             Self::Scan(_) | Self::ScanDiffering(_) | Self::Count(_) => keyless(C::SCANS),
             Self::List(_) => keyless(open | C::SCANS | C::ALONE),
             Self::Touch(_) | Self::Settled(_) | Self::EndTerm(_) => keyless(open | C::ALONE),
             Self::Report(_) | Self::Watch(_) | Self::Lease(_) => keyless(C::ALONE),
             Self::Census | Self::StopCensus => keyless(C::ALONE),
             Self::Proxy(_) | Self::Gather(_) | Self::Run(_) => keyless(C::ALONE),
-            Self::AwaitRecalls(_)
-            | Self::AwaitCopies(_)
-            | Self::Publish(_)
-            | Self::PublishSharded(_)
-            | Self::Message(_) => keyless(open),
+            Self::AwaitRecalls(_) | Self::AwaitCopies(_) | Self::Message(_) => keyless(open),
             Self::Compare(_) | Self::Symbols(_) | Self::States(_) => keyless(C::NEEDS_ROOM),
             Self::Fetch(_) | Self::Members | Self::Channels(_) => keyless(C::NEEDS_ROOM),
             Self::Subscribers(_) | Self::Interest | Self::RecallInterest => keyless(0),
@@ -159,10 +151,7 @@ impl<'a> Operation<'a> {
     /// Whether the operation delivers a published message.
     #[must_use]
     pub const fn is_message(&self) -> bool {
-        matches!(
-            self,
-            Self::Message(_) | Self::Publish(_) | Self::PublishSharded(_)
-        )
+        matches!(self, Self::Message(_))
     }
 
     /// Whether a replica carries it out for a native client.

@@ -358,11 +358,6 @@ mod tests {
                 after: Some(1),
                 ring: 2,
             }),
-            Operation::Promise(call::Promise {
-                key,
-                ballot,
-                ring: 4,
-            }),
             Operation::Accept(call::Accept {
                 key,
                 proposal: proposal(),
@@ -423,11 +418,6 @@ mod tests {
         let operations = [
             Operation::ReadLarge(call::ReadLarge { key }),
             Operation::Clock,
-            Operation::Keys(call::Keys {
-                partition,
-                after: Some(1),
-                limit: 2,
-            }),
             Operation::HintedSummary(call::HintedSummary { key }),
             Operation::Compare(call::Compare {
                 partition,
@@ -466,14 +456,6 @@ mod tests {
                 flush: (2, 3),
             }),
             Operation::Count(call::Count { database: 1 }),
-            Operation::Publish(call::Publish {
-                channel: key,
-                text: key,
-            }),
-            Operation::PublishSharded(call::PublishSharded {
-                channel: key,
-                text: key,
-            }),
             Operation::Channels(call::Channels {
                 kind,
                 pattern: key,
@@ -505,7 +487,6 @@ mod tests {
         ];
         let answers = [
             Answer::Summary(Some(record.summary())),
-            Answer::Keys(1, key, None),
             Answer::Clock(Millis(1), Millis(2)),
             Answer::Symbols(1, key),
             Answer::Promised(ballot),
@@ -513,7 +494,6 @@ mod tests {
             Answer::Channels(key, None),
             Answer::Updated(key),
             Answer::Evicted(ballot),
-            Answer::PromiseEvicted(ballot, ballot),
         ];
         let text: String = operations
             .iter()
@@ -622,7 +602,6 @@ mod tests {
                 ballot,
                 ring: 4,
             }),
-            Operation::Decided(call::Decided { key, ballot }),
             Operation::Lease(call::Lease { request: key }),
             Operation::AwaitRecalls(call::AwaitRecalls { hashes: key }),
             Operation::Touch(call::Touch { hashes: key }),

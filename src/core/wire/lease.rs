@@ -10,7 +10,7 @@ use crate::model::{Headroom, NodeTag, Summary};
 /// The content of [`Operation::Lease`](super::Operation::Lease).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaseRequest {
-    /// To a home: renew the session, and grant these keys. Since wire version 16, holders use the last variant for keys.
+    /// To a home: renew the session. There are keys only from a node of 0.4.0 that takes some member for an older one.
     #[serde(rename = "n")]
     Renew(Renewal, Vec<WantedGrant>),
     /// To the process with this writer ID: drop the cached values with these key hashes. `None`: end the session.
@@ -19,7 +19,7 @@ pub enum LeaseRequest {
     /// To a home: the process with this writer ID has dropped all cached values of this session.
     #[serde(rename = "e")]
     End(NodeTag, u64),
-    /// To another home: renew the standing grant. Since wire version 14, like the next three.
+    /// To another home: renew the standing grant.
     #[serde(rename = "sn")]
     RenewStanding(StandingRenewal),
     /// To the process with this writer ID: stop serving these records. `None`: end the session.
@@ -32,7 +32,7 @@ pub enum LeaseRequest {
     #[serde(rename = "ss")]
     Settled(Vec<SettledNotice>),
     /// To a home: renew the session. The holder has dropped its cached values of these keys from calls before this ticket,
-    /// and has these wishes. Grants last as long as the session. Since wire version 16.
+    /// and has these wishes. Grants last as long as the session.
     #[serde(rename = "l")]
     RenewLasting(Renewal, u64, Vec<(Bytes, GrantWish)>),
 }
@@ -51,14 +51,14 @@ pub enum GrantWish {
     Nothing,
 }
 
-/// A key that a holder before wire version 16 asks for.
+/// A key in a [`LeaseRequest::Renew`]. For 0.4.0; goes in 0.6.0.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WantedGrant {
     /// The key.
     pub key: Bytes,
     /// The value is wanted too.
     pub with_value: bool,
-    /// The grant is wanted only if the key has a value. Since wire version 14.
+    /// The grant is wanted only if the key has a value.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_live: bool,
 }
@@ -94,7 +94,7 @@ pub struct Granted {
     pub held: Option<Summary>,
     /// The value, if it was wanted and is not large.
     pub value: Option<Bytes>,
-    /// The home remembers this grant for at least ten minutes. Since wire version 14; only holders before 16 look at it.
+    /// Not read, and sent only by 0.4.0. Goes in 0.6.0.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_long: bool,
 }
@@ -106,10 +106,10 @@ pub struct LeaseMarks {
     pub recalls: Vec<(NodeTag, u64)>,
     /// The sender, if it has just started, and for how many milliseconds grants of its last process may be in use.
     pub restarted: Option<(NodeTag, u64)>,
-    /// More that the sender says of itself. Since wire version 14.
+    /// More that the sender says of itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub own: Option<OwnMarks>,
-    /// What the sender still takes, if it is nearly full. It follows the encoded marks, where earlier versions do not look.
+    /// What the sender still takes, if it is nearly full. It follows the encoded marks.
     #[serde(skip)]
     pub headroom: Option<Headroom>,
 }
@@ -144,28 +144,6 @@ impl LeaseMarks {
             headroom: reader.read_own().ok(),
             ..marks
         })
-    }
-
-    /// Converts the marks to the form that wire version 13 has.
-    #[must_use]
-    pub fn for_earlier_version(mut self) -> Self {
-        if let Some(OwnMarks { cached, reports }) = self.own.take() {
-            let standing = reports
-                .keys
-                .iter()
-                .filter(|key| key.unaware != 0)
-                .map(|key| key.hash);
-            self.recalls.extend(
-                cached
-                    .iter()
-                    .map(|mark| mark.hash)
-                    .chain(standing)
-                    .map(|hash| (reports.home, hash)),
-            );
-            self.recalls.sort_unstable();
-            self.recalls.dedup();
-        }
-        self
     }
 
     /// Replaces the marks of the response frame that begins at `start` and ends `out`.

@@ -11,7 +11,7 @@ pub type MessageId = (NodeTag, u64);
 /// The argument of [`Operation::Message`](super::Operation::Message).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireMessage<'a> {
-    /// `None`: an older native client has published it.
+    /// `None` only if a node of 0.4.0 passes on the message of an older native client.
     pub id: Option<MessageId>,
     /// Whether the channel is sharded.
     pub kind: ChannelKind,

@@ -28,6 +28,8 @@ mod survey;
 mod version_14;
 #[cfg(test)]
 mod version_15;
+#[cfg(test)]
+mod version_16;
 mod watch;
 
 pub use answer::{Answer, FinalAnswer, Refusal};
@@ -67,8 +69,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes;
 
 use crate::model::{
-    Epoch, Expiry, HlcTime, Kind, LineageScope, Millis, NodeTag, OwnPromise, RecordRef, Stamp,
-    Version,
+    Epoch, Expiry, HlcTime, Kind, LineageScope, Millis, NodeTag, OwnPromise, RecordRef, Version,
 };
 
 /// The version of everything peers must agree on: frames, gossip, hashes, placement.
@@ -80,42 +81,14 @@ use crate::model::{
 /// know it. A proxy gets only what it has asked for. Structs are encoded as arrays, so a new field comes last, and is left out while it has its default. Only a
 /// change that cannot wait for that raises the oldest version too. A field of the JSON in gossip needs no new version, if it
 /// has a default and earlier nodes can do without it.
-pub const WIRE_VERSION: u32 = 16;
-/// The oldest version of a node that this one works with: that of the previous release.
-pub const WIRE_VERSION_OLDEST: u32 = 15;
-/// The oldest version of a native client that is served. Applications are upgraded on their own schedule, so this stays. Such
-/// a client is a full proposer: every operation that it sends, and the encodings of changes and lineages, must stay too.
-pub const CLIENT_VERSION_OLDEST: u32 = 12;
+pub const WIRE_VERSION: u32 = 17;
+/// The oldest version of a node or native client that this one works with: that of the previous release.
+pub const WIRE_VERSION_OLDEST: u32 = 16;
 /// What to do about a node that is older than [`WIRE_VERSION_OLDEST`].
-pub const UPGRADE_PATH: &str = "upgrade all nodes to release 0.3.0 (protocol 15) first, and then to 0.4.0: see docs/upgrades.md";
-
-/// The first version whose native clients put all writes of a key in one order.
-pub const ORDER_SINCE: u32 = 13;
-/// The first version whose native clients know fill tokens and tags.
-pub const FILL_SINCE: u32 = 13;
-/// The first version whose native clients can read the marks of read leases.
-pub const LEASES_SINCE: u32 = 13;
-/// The first version whose native clients respect standing grants between homes.
-pub const STANDING_SINCE: u32 = 14;
-
-/// The first version whose collections grow with memory, and whose scripts may have more than 64 KiB.
-pub const ROOMY_SINCE: u32 = 16;
-/// The first version whose members take turns to stop.
-pub const STOP_CENSUS_SINCE: u32 = 16;
-/// The first version whose nodes publish their [`ClientAddresses`].
-pub const ADDRESSES_SINCE: u32 = 16;
-/// The first version that has the operations of the geo commands, `SORT`, `DUMP` and `RESTORE`.
-pub const GEO_SORT_DUMP_SINCE: u32 = 16;
-/// The first version that has a close code for a name that is in use.
-pub const NAME_IN_USE_SINCE: u32 = 16;
-/// The first version whose grants last as long as their session.
-pub const LASTING_GRANTS_SINCE: u32 = 16;
-/// The first version that has [`SurveyTopic::KeySums`].
-pub const KEY_SUMS_SINCE: u32 = 16;
-/// The first version whose homes can decline updates that came to them only because they are near.
-pub const NEAR_UPDATES_SINCE: u32 = 16;
-/// The first version whose members run the transactions of other nodes, and keep their locks for a term.
-pub const RUNNERS_SINCE: u32 = 16;
+pub const UPGRADE_PATH: &str = "upgrade all nodes to release 0.4.0 (protocol 16) first, and then to 0.5.0: see docs/upgrades.md";
+/// What to do about a native client that is older than [`WIRE_VERSION_OLDEST`].
+pub const CLIENT_UPGRADE_PATH: &str =
+    "build the application with the quorate library 0.4.0 or later";
 
 /// The maximum size of all values in one response frame, in bytes. For further values the replica
 /// replies with summaries. Many large values are then fetched a few at a time, so that the size of
@@ -178,7 +151,7 @@ pub struct ResponseHeader<'a> {
     /// Whether the replica holds everything that it ever acknowledged, in every partition concerned. It
     /// is `false` if the replica restarted without its data and has not synced yet.
     pub is_complete: bool,
-    /// Encoded [`LeaseMarks`], which are added to the finished frame. Since [`LEASES_SINCE`].
+    /// Encoded [`LeaseMarks`], which are added to the finished frame.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     pub leases: Option<&'a Bytes>,
 }
@@ -215,10 +188,9 @@ pub struct WireProposal<'a> {
     /// The updates in it.
     #[serde(borrow)]
     pub lineage: &'a Bytes,
-    /// The state that a home must hold to accept it. Only earlier versions name one.
-    pub base: Option<Stamp>,
-    /// A ballot that an earlier version wants promised in advance. It never is.
-    next: Option<WireVersion>,
+    /// Always empty. Fields are known by their places, so these two keep theirs.
+    unused_base: (),
+    unused_next: (),
     /// An encoded [`OwnPromise`], if no other home has promised the ballot yet.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     pub own: Option<&'a Bytes>,
@@ -231,8 +203,8 @@ impl<'a> WireProposal<'a> {
         Self {
             record: record.into(),
             lineage: Bytes::new(lineage),
-            base: None,
-            next: None,
+            unused_base: (),
+            unused_next: (),
             own: None,
         }
     }
@@ -266,7 +238,7 @@ pub struct WireUpdates<'a> {
     /// The encoded changes.
     #[serde(borrow)]
     pub changes: &'a Bytes,
-    /// The home was chosen because it is near. It declines if the key's first home should propose. Since wire version 16.
+    /// The home was chosen because it is near. It declines if the key's first home should propose.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_near: bool,
 }
@@ -280,7 +252,7 @@ pub struct WireRecord<'a> {
     expires_at: Option<Millis>,
     #[serde(borrow)]
     value: Option<&'a Bytes>,
-    /// Hints that earlier versions stored on disk do not have this field and the next.
+    /// The oldest stored hints do not have this field and the next.
     #[serde(default)]
     covers: bool,
     #[serde(default)]

@@ -1,4 +1,4 @@
-//! The messages of standing grants. `protocol::lease::standing` explains them. All are since wire version 14.
+//! The messages of standing grants. `protocol::lease::standing` explains them.
 
 use serde::{Deserialize, Serialize};
 

@@ -11,7 +11,7 @@ pub enum SurveyTopic {
     #[serde(rename = "k")]
     Keyspace,
     /// The version of the node's ring, and a list like that of `Keyspace`. Each entry is the sum of all partitions with the same homes:
-    /// it names the first of them, and is followed by their number. Since version 16.
+    /// it names the first of them, and is followed by their number.
     #[serde(rename = "ks")]
     KeySums,
     /// A list of [`LargeKey`](crate::model::LargeKey).
@@ -23,13 +23,10 @@ pub enum SurveyTopic {
     /// A list of the hashes of hot keys, each with its recent requests.
     #[serde(rename = "f")]
     Frequencies,
-    /// How many keys the node has evicted. Since version 16 a second value follows: a number that differs with each start, and
+    /// How many keys the node has evicted. A second value follows: a number that differs with each start, and
     /// whether the node has all its partitions.
     #[serde(rename = "e")]
     Evictions,
-    /// A [`ClientAddresses`], if clients on other machines can reach the node.
-    #[serde(rename = "a")]
-    Addresses,
     /// A list of [`NamedClient`].
     #[serde(rename = "n")]
     NamedClients,
@@ -40,7 +37,7 @@ impl SurveyTopic {
     #[must_use]
     pub const fn is_about_clients(self) -> bool {
         match self {
-            Self::Traffic | Self::Frequencies | Self::Addresses | Self::NamedClients => true,
+            Self::Traffic | Self::Frequencies | Self::NamedClients => true,
             Self::Keyspace | Self::KeySums | Self::Largest | Self::Evictions => false,
         }
     }

@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 
 use super::*;
 use crate::model::Record;
-use crate::model::{ChannelKind, PartitionId, Summary};
+use crate::model::{ChannelKind, PartitionId, Stamp, Summary};
 
 const KEY: bytes::Bytes = bytes::Bytes::from_static(b"key");
 const NODE: NodeTag = NodeTag(3);

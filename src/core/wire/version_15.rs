@@ -60,7 +60,6 @@ fn answers() -> Vec<String> {
 
 fn surveys() -> Vec<String> {
     vec![
-        payload(&SurveyTopic::Addresses),
         payload(&SurveyTopic::NamedClients),
         payload(&ClientAddresses {
             resp: ("host".to_owned(), 6379),

@@ -76,8 +76,7 @@ pub enum AdminRequest {
     Drain {
         /// Whether this node is about to stop.
         is_stopping: bool,
-        /// Whether to refuse if requests would lose their quorum. Earlier versions neither send nor read it.
-        #[serde(default)]
+        /// Whether to refuse if requests would lose their quorum.
         keeps_quorums: bool,
     },
     /// What the node uses its memory for.

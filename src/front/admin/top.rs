@@ -65,8 +65,6 @@ pub enum TopReport {
     Ok,
     /// The node was not asked, because it cannot be reached.
     Unreachable,
-    /// The node runs an older version, which cannot report.
-    OlderVersion,
     /// The node has not replied in time.
     NoReply,
 }

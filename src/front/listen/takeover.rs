@@ -7,7 +7,7 @@
 //!
 //! To close the journal of hints and to read it again takes long. So that clients do not wait for that, the old process sends
 //! a message as soon as everything else is free. The new one begins then, and reads the journal in the background when the
-//! connection has ended. The previous version ignores this message, because no socket comes with it, and does not send it.
+//! connection has ended.
 
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
 use std::mem::MaybeUninit;

@@ -15,8 +15,9 @@ use super::{PeerServer, Requester, check_frame};
 use quorate_cluster::status::NodeStatus;
 use quorate_core::model::{Flushes, NodeTag, PartitionId};
 use quorate_core::wire::{
-    Answer, CLIENT_VERSION_OLDEST, FrameError, FrameReader, LogPosition, OPERATIONS_MAX, Operation,
-    OperationClass, Refusal, RequestHeader, ResponseFrame, ResponseHeader, WireRelay, call, encode,
+    Answer, FrameError, FrameReader, LogPosition, OPERATIONS_MAX, Operation, OperationClass,
+    Refusal, RequestHeader, ResponseFrame, ResponseHeader, WIRE_VERSION_OLDEST, WireRelay, call,
+    encode,
 };
 use quorate_net::{
     CLIENTS_MAX, CallError, FrameContext, Lane, LateResponse, Operations, PeerService, Response,
@@ -139,10 +140,7 @@ impl ClientServer {
             .call(to, lane, operations, deadline, Box::new(sink));
         called.or(Err(Refusal::Busy))?;
         Ok(Box::pin(async move {
-            let frame = match receiver.await {
-                Ok((Some(frame), _turn)) => parts.peer_server.for_client(frame).await,
-                Ok((None, _)) | Err(_) => None,
-            };
+            let frame = receiver.await.ok().and_then(|(frame, _turn)| frame);
             let frame = frame.as_deref().map(ByteSlice::new);
             parts.response::<WireRelay<'_>>(id, Ok(call::Relayed { frame }))
         }))
@@ -164,8 +162,8 @@ impl Parts {
             hints: owed.pairs().collect(),
             sloppy: owed.sloppy().to_vec(),
             oldest_peer: status.replica.versions.oldest(),
-            oldest_client: CLIENT_VERSION_OLDEST,
-            collections: Some(status.replica.collections.of_ring(status.replica.memory())),
+            oldest_client: WIRE_VERSION_OLDEST,
+            collections: status.replica.collections.of_ring(status.replica.memory()),
             is_stopping: status.is_stopping.load(Ordering::Relaxed),
         }
     }
@@ -228,7 +226,7 @@ impl PeerService for ClientServer {
                 return self
                     .parts
                     .peer_server
-                    .serve_for(Requester::Client, frame, out);
+                    .serve_frame(Requester::Client, frame, out);
             }
         };
         let refuse = |refusal| {
@@ -247,7 +245,7 @@ impl PeerService for ClientServer {
             Operation::Relay(relay) => FrameReader::new(relay.operations)
                 .read()
                 .is_ok_and(|first| has_large_answer(&first)),
-            first => has_large_answer(&first) || matches!(first, Operation::Keys(_)),
+            first => has_large_answer(&first),
         })
     }
 }

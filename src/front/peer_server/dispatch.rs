@@ -98,12 +98,6 @@ impl PeerServer {
                 .ok_or(Refusal::Busy)
         };
         Ok(match *operation {
-            Operation::Prepare(call::Prepare { key, .. })
-            | Operation::Promise(call::Promise { key, .. })
-                if self.hides_term(key, from) =>
-            {
-                Served::Refused(Refusal::Busy)
-            }
             on_replica!() => self.on_replica(operation, incoming, finals, out),
             _ if context.room == 0 && operation.class().has(OperationClass::NEEDS_ROOM) => {
                 Served::Refused(Refusal::Busy)
@@ -150,7 +144,7 @@ impl PeerServer {
                 Served::Whole
             }
             Operation::Fetch(call) => {
-                let has_stubs = call.than.is_some() && service.replica.versions.is_roomy();
+                let has_stubs = call.than.is_some();
                 self.responder.fetch(call, has_stubs, out);
                 Served::Whole
             }
@@ -198,13 +192,10 @@ impl PeerServer {
             }
 
             // Databases
-            Operation::List(_) | Operation::Keys(_) | Operation::Count(_)
-                if service.is_barred() =>
-            {
+            Operation::List(_) | Operation::Count(_) if service.is_barred() => {
                 Served::Refused(Refusal::Busy)
             }
             Operation::List(call) => incoming.if_alone(|header| self.list(call.request, header)),
-            Operation::Keys(_) => incoming.if_first(|frame, header| self.keys(frame, header))?,
             Operation::Count(call) => incoming.if_alone(|header| self.count(call.database, header)),
             Operation::Hold(call) => self.hold(call, context.now.wall, out),
             Operation::Flush(call) => {
@@ -212,7 +203,7 @@ impl PeerServer {
             }
 
             // Pub/sub
-            Operation::Message(_) | Operation::Publish(_) | Operation::PublishSharded(_) => {
+            Operation::Message(_) => {
                 incoming.if_first(|frame, header| self.deliver(from, frame, header))?
             }
             Operation::Channels(call) => self.list_channels(call, out),

@@ -1,4 +1,7 @@
 //! Server for peers: request frames in, response frames out.
+//!
+//! Every frame of a node or a native client enters at [`PeerServer::serve_frame`]. [`dispatch`] gives each of its operations
+//! to a handler, and the other files of this folder are those handlers, one for each subject.
 
 mod channels;
 pub mod client_server;
@@ -29,6 +32,7 @@ use smallvec::SmallVec;
 use self::dispatch::{Incoming, Served};
 use self::finals::FinalAnswers;
 pub use self::large::TAKING_BYTES_MAX;
+use self::leases::marks_for;
 use self::load::FrameLoad;
 use quorate_cluster::anti_entropy::Responder;
 
@@ -40,7 +44,7 @@ use quorate_command::Change;
 use quorate_core::model::cache_line::PREFETCH_KEYS;
 use quorate_core::model::{MemoryShare, Millis, NodeTag};
 use quorate_core::wire::{
-    Answer, FrameError, FrameReader, OlderClient, Operation, OperationClass,
+    Answer, FrameError, FrameReader, LeaseMarks, OlderClient, Operation, OperationClass,
     RESPONSE_VALUES_BYTES_MAX, RequestHeader, ResponseFrame, ResponseHeader, call, encode,
 };
 use quorate_env::{ByteSemaphore, Now, Tasks};
@@ -108,6 +112,36 @@ impl PeerServer {
         let _set = self.proposer.set(proposer);
     }
 
+    /// Serves a frame, up to an operation that its sender may not use. The response is appended to `out`, or comes later.
+    fn serve_frame(
+        &self,
+        requester: Requester,
+        frame: &Bytes,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<LateResponse>, FrameError> {
+        let start = out.len();
+        let now = self.service.clock.now();
+        let mut finals = FinalAnswers::default();
+        let Some(late) = self.serve_operations(requester, frame, now, &mut finals, out)? else {
+            if !finals.are_all || self.service.replica.headroom().is_limited() {
+                add_marks(
+                    &marks_for(&self.service, requester, frame, &finals, now),
+                    out,
+                    start,
+                );
+            }
+            return Ok(None);
+        };
+        let service = Arc::clone(&self.service);
+        let frame = frame.clone();
+        Ok(Some(Box::pin(async move {
+            let mut out = late.await;
+            let marks = marks_for(&service, requester, &frame, &finals, service.clock.now());
+            add_marks(&marks, &mut out, 0);
+            out
+        })))
+    }
+
     /// Decodes the next few of the `left` operations of a frame, and prefetches their records.
     fn read_ahead<'a>(
         &self,
@@ -148,8 +182,8 @@ impl PeerServer {
         })
     }
 
-    /// See [`Self::serve_for`].
-    fn serve_unmarked(
+    /// Runs the operations of a frame, and writes the response without its marks.
+    fn serve_operations(
         &self,
         requester: Requester,
         frame: &Bytes,
@@ -232,7 +266,7 @@ impl PeerService for PeerServer {
         frame: &Bytes,
         out: &mut Vec<u8>,
     ) -> Result<Option<LateResponse>, FrameError> {
-        self.serve_for(Requester::Node(from), frame, out)
+        self.serve_frame(Requester::Node(from), frame, out)
     }
 
     /// Clients without a pipeline cause a frame for each request.
@@ -257,7 +291,6 @@ impl PeerService for PeerServer {
 
     fn on_older_clients(&self, clients: Vec<OlderClient>) {
         self.service.replica.versions.set_older_clients(clients);
-        self.service.on_callers_changed();
     }
 }
 
@@ -279,9 +312,8 @@ fn check_frame(operations: &[Operation<'_>]) -> Result<(), FrameError> {
                     .read::<Vec<Change>>()
                     .is_ok()
             }
-            (Operation::Keys(_), Operation::Keys(_)) => true,
             (first, _) if first.is_message() => operation.is_message(),
-            (Operation::Update(_) | Operation::Keys(_), _) => false,
+            (Operation::Update(_), _) => false,
             _ => operations.len() == 1 || !operation.class().has(OperationClass::ALONE),
         };
         if !fits {
@@ -300,6 +332,15 @@ fn first_operation(frame: &Bytes) -> Option<Operation<'_>> {
 
 /// Operations that are decoded, and are served next.
 type Ahead<'a> = SmallVec<Operation<'a>, PREFETCH_KEYS>;
+
+/// Adds marks to the response that begins at `start` and ends `out`.
+fn add_marks(marks: &LeaseMarks, out: &mut Vec<u8>, start: usize) {
+    if *marks != LeaseMarks::default() {
+        marks
+            .put_into(out, start)
+            .expect("this node has written the response");
+    }
+}
 
 /// Completes a response with all flushes that this node knows of now. That includes every flush that its answers
 /// reflect, even one that arrived while they were written.

@@ -1,7 +1,6 @@
 //! The requests with which proxies attach, and those that they put to each other through this node.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -11,7 +10,7 @@ use super::PeerServer;
 use super::deferred::DeferredReply;
 use quorate_core::model::NodeTag;
 use quorate_core::wire::{
-    FrameReader, Operation, RESPONSE_VALUES_BYTES_MAX, ResponseHeader, SurveyTopic, call, encode,
+    FrameReader, Operation, RESPONSE_VALUES_BYTES_MAX, ResponseHeader, call, encode,
 };
 use quorate_net::LateResponse;
 use quorate_node::broadcast::{ChannelNames, Respondents};
@@ -102,14 +101,10 @@ async fn ask_proxies(
             reply.push_to::<call::Gather<'_>>(Ok(call::Gathered::Subscribers { counts }));
         }
         Ok(Operation::Survey(call::Survey { topic })) => {
-            let mut reports = if topic == SurveyTopic::Addresses {
-                proxy_addresses(coordinator).await
-            } else {
-                RingSurvey(coordinator)
-                    .encoded_survey(whom, topic)
-                    .collect()
-                    .await
-            };
+            let mut reports: SurveyReports = RingSurvey(coordinator)
+                .encoded_survey(whom, topic)
+                .collect()
+                .await;
             let mut bytes = 0;
             reports.retain(|(_, report)| {
                 bytes += report.len();
@@ -122,25 +117,3 @@ async fn ask_proxies(
         _ => {}
     }
 }
-
-/// The addresses of all proxies. Those that ask at about the same time share one survey.
-async fn proxy_addresses(coordinator: &Coordinator) -> SurveyReports {
-    let node = coordinator.node();
-    let Some(replica) = node.replica() else {
-        return SurveyReports::new();
-    };
-    let mut last = replica.survey.proxy_addresses.lock().await;
-    let now = node.env.clock.monotonic();
-    if let Some((_, reports)) = last.as_ref().filter(|(at, _)| now < *at + SHARED_FOR) {
-        return reports.clone();
-    }
-    let survey = RingSurvey(coordinator).encoded_survey(
-        Respondents::ProxiesBut(node.self_tag),
-        SurveyTopic::Addresses,
-    );
-    let reports: SurveyReports = survey.collect().await;
-    *last = Some((node.env.clock.monotonic(), reports.clone()));
-    reports
-}
-
-const SHARED_FOR: Duration = Duration::from_millis(200);

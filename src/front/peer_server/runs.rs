@@ -7,7 +7,6 @@ use serde_bytes::Bytes as ByteSlice;
 
 use super::PeerServer;
 use super::deferred::DeferredReply;
-use quorate_core::model::{NodeTag, TransactionId};
 use quorate_core::wire::{ResponseHeader, call, encode};
 use quorate_net::LateResponse;
 use quorate_protocol::runner::Order;
@@ -47,13 +46,5 @@ impl PeerServer {
             reply.push_to::<call::EndTerm>(Ok(call::Noted));
             reply.finish(&replica, false)
         })
-    }
-
-    /// Whether a caller must not propose for this key, because it would take the record of a term for none, and overwrite it.
-    /// It then passes its update to a home.
-    pub(super) fn hides_term(&self, key: &[u8], from: NodeTag) -> bool {
-        let versions = &self.service.replica.versions;
-        TransactionId::may_decide_term(key)
-            && versions.may_misread_terms((from != NodeTag::default()).then_some(from))
     }
 }

@@ -43,10 +43,8 @@ async fn report(topic: SurveyTopic, service: &ReplicaService, tasks: &Tasks) -> 
         SurveyTopic::Evictions => {
             let holding = source()?.holding();
             encode(&holding.evicted, &mut out);
-            // Earlier releases read only the first value.
             encode(&(holding.start, holding.is_complete), &mut out);
         }
-        SurveyTopic::Addresses => encode(&source()?.addresses()?, &mut out),
         SurveyTopic::NamedClients => encode(&source()?.named_clients(), &mut out),
         SurveyTopic::Keyspace | SurveyTopic::KeySums | SurveyTopic::Largest
             if service.is_barred() =>

@@ -10,9 +10,8 @@ use tracing::warn;
 
 use super::hub::Hub;
 use super::peers::{CloseCode, Link, RACE_WINDOW, RETIRED_MAX};
-use super::refusals::{NAME_IN_USE, RefusalReason};
+use super::refusals::RefusalReason;
 use quorate_core::model::lock;
-use quorate_core::wire::NAME_IN_USE_SINCE;
 
 impl Hub {
     /// Waits until `new` may replace `first`, or has ended. If they lead to two nodes that both go on running, it refuses
@@ -54,13 +53,12 @@ impl Hub {
         let id = &new.id;
         let at = first.connection.remote_address();
         let reason =
-            format!("a node named `{id}` {NAME_IN_USE}, at {at}: give one of them another name");
-        let code = if new.wire_version >= NAME_IN_USE_SINCE {
-            CloseCode::NameInUse
-        } else {
-            CloseCode::NotAdmitted
-        };
-        self.refuse_with(code, &new.connection, &RefusalReason::plain(reason));
+            format!("a node named `{id}` runs already, at {at}: give one of them another name");
+        self.refuse_with(
+            CloseCode::NameInUse,
+            &new.connection,
+            &RefusalReason::plain(reason),
+        );
         let _may_be_lost = timeout(NOTICE_MAX, send_notice(first, second_at)).await;
     }
 

@@ -245,7 +245,7 @@ pub(crate) enum CloseCode {
     NotAdmitted = 2,
     Malformed = 3,
     Silent = 4,
-    /// Another node of this name runs already. Earlier releases send and expect `NotAdmitted`.
+    /// Another node of this name runs already.
     NameInUse = 5,
 }
 

@@ -14,9 +14,6 @@ use crate::trust::verifier::{OTHER_AUTHORITY, Refused, plain_text};
 use crate::trust::{Identity, SCHEME};
 use quorate_core::model::{Millis, lock};
 
-/// What the reason says when a second node of the same name is refused. Earlier releases know the refusal only by these words.
-pub(super) const NAME_IN_USE: &str = "runs already";
-
 /// A refused connection and the reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RefusedConnection {
@@ -82,28 +79,17 @@ impl From<&ConnectionError> for RefusalReason {
             ConnectionError::ApplicationClosed(close) => Some(close.error_code),
             _ => None,
         };
-        // Earlier releases have only their words: wire version 12 for the `*` in a shared certificate, and all for a namesake
-        // or another authority.
-        let is_worded = |words| code == Some(CloseCode::NotAdmitted.into()) && text.contains(words);
-        let reason = if is_worded("*` must have 1 to") {
-            Self::plain(
-                "its release does not accept certificates for a prefix of names: upgrade it",
-            )
-        } else {
-            Self::parse(&text)
-        };
         let is_unknown = |code| code == TransportErrorCode::crypto(CertificateUnknown.into());
         Self {
             is_of_other_authority: match error {
                 ConnectionError::TransportError(ours) => is_unknown(ours.code),
-                ConnectionError::ConnectionClosed(theirs) => {
-                    is_unknown(theirs.error_code) || text.contains(OTHER_AUTHORITY)
-                }
-                _ => is_worded(OTHER_AUTHORITY),
+                ConnectionError::ConnectionClosed(theirs) => is_unknown(theirs.error_code),
+                // A connection that was admitted before its authority was removed has no code for that.
+                _ => code == Some(CloseCode::NotAdmitted.into()) && text.contains(OTHER_AUTHORITY),
             },
             is_by_peer: code.is_some() || matches!(error, ConnectionError::ConnectionClosed(_)),
-            is_name_in_use: code == Some(CloseCode::NameInUse.into()) || is_worded(NAME_IN_USE),
-            ..reason
+            is_name_in_use: code == Some(CloseCode::NameInUse.into()),
+            ..Self::parse(&text)
         }
     }
 }
@@ -121,6 +107,7 @@ impl From<AdmitError> for RefusalReason {
                 Some(identity)
             }
             AdmitError::Cluster { identity, .. }
+            | AdmitError::OutdatedClient { identity, .. }
             | AdmitError::NotANode { identity }
             | AdmitError::NotAClient { identity }
             | AdmitError::NotAnAdmin { identity } => Some(identity),
@@ -245,23 +232,13 @@ mod tests {
     }
 
     #[test]
-    fn an_old_peer_that_refuses_a_shared_certificate_needs_an_upgrade() {
-        let reason = closed(
-            CloseCode::NotAdmitted,
-            "name `app-*` must have 1 to 63 of a-z",
-        );
-        assert!(reason.is_by_peer && reason.text.ends_with("upgrade it"));
-    }
-
-    #[test]
-    fn a_name_in_use_is_known_by_its_code_or_the_words_of_an_earlier_release() {
+    fn a_name_in_use_is_known_by_its_code() {
         assert!(closed(CloseCode::NameInUse, "any words").is_name_in_use);
-        assert!(closed(CloseCode::NotAdmitted, "a node named `a` runs already").is_name_in_use);
         assert!(!closed(CloseCode::NotAdmitted, "revoked").is_name_in_use);
     }
 
     #[test]
-    fn another_authority_is_known_by_its_alert_or_the_words_of_an_earlier_release() {
+    fn another_authority_is_known_by_its_alert() {
         let is_foreign = |alert: rustls::AlertDescription, text: &'static str| {
             let close = quinn::ConnectionClose {
                 error_code: TransportErrorCode::crypto(alert.into()),
@@ -276,7 +253,7 @@ mod tests {
             panic!("it has no alert of its own");
         };
         let failure = rustls::AlertDescription::HandshakeFailure;
-        assert!(is_foreign(sent.into(), "any words") && is_foreign(failure, OTHER_AUTHORITY));
+        assert!(is_foreign(sent.into(), "any words"));
         assert!(!is_foreign(failure, "expired"));
     }
 

@@ -1,9 +1,9 @@
 //! The names of the protocols in TLS (ALPN). With them, the two sides of a connection agree on its wire version.
 //!
-//! Each side lists a name for each version that it works with, such as `quorate-peer/15`, and the accepting side chooses
+//! Each side lists a name for each version that it works with, such as `quorate-peer/16`, and the accepting side chooses
 //! the newest that both have.
 
-use quorate_core::wire::{CLIENT_VERSION_OLDEST, UPGRADE_PATH, WIRE_VERSION, WIRE_VERSION_OLDEST};
+use quorate_core::wire::{UPGRADE_PATH, WIRE_VERSION, WIRE_VERSION_OLDEST};
 
 /// What a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,8 +34,7 @@ impl Protocol {
 
     fn wire_versions(self) -> impl Iterator<Item = u32> {
         let oldest = match self {
-            // A node that is too old is refused after the handshake, when it has a name and can read the reason.
-            Self::Peer | Self::Second | Self::Client => CLIENT_VERSION_OLDEST,
+            Self::Peer | Self::Second | Self::Client => NAMED_VERSION_OLDEST,
             Self::Admin => WIRE_VERSION,
         };
         (oldest..=WIRE_VERSION).rev()
@@ -87,8 +86,11 @@ pub(crate) fn no_common_version(error: &quinn::ConnectionError) -> Option<String
     })
 }
 
+/// A program from this version on is refused only after the handshake, when it has a name and can read the reason.
+const NAMED_VERSION_OLDEST: u32 = 12;
+
 /// The protocol between nodes, in the oldest version that this program works with.
-pub const PEER_ALPN: &[u8] = b"quorate-peer/15";
+pub const PEER_ALPN: &[u8] = b"quorate-peer/16";
 
 /// The protocol for administrators of the cluster.
 pub(crate) const ADMIN_ALPN: &[u8] = b"quorate-admin/1";
@@ -104,9 +106,10 @@ mod tests {
             (Protocol::Second, "quorate-background"),
             (Protocol::Client, "quorate-client"),
         ] {
-            let names = [16, 15, 14, 13, 12].map(|number| format!("{name}/{number}").into_bytes());
+            let names =
+                [17, 16, 15, 14, 13, 12].map(|number| format!("{name}/{number}").into_bytes());
             assert_eq!(protocol.alpns(), names);
-            for (alpn, wire_version) in names.iter().zip([16, 15, 14, 13, 12]) {
+            for (alpn, wire_version) in names.iter().zip([17, 16, 15, 14, 13, 12]) {
                 let parsed = Negotiated::parse(alpn).unwrap();
                 assert_eq!(parsed.protocol, protocol);
                 assert_eq!(parsed.wire_version, wire_version);

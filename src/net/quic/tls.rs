@@ -24,7 +24,7 @@ use super::alpn::{Negotiated, PEER_ALPN, Protocol};
 use crate::trust::claim::presenter;
 use crate::trust::verifier::{Authorities, Refused, check_revocation, refused};
 use crate::trust::{Credentials, Identity, IdentityError, Role, TlsError};
-use quorate_core::wire::{UPGRADE_PATH, WIRE_VERSION_OLDEST};
+use quorate_core::wire::{CLIENT_UPGRADE_PATH, UPGRADE_PATH, WIRE_VERSION_OLDEST};
 
 /// The server name that `quinn` requires. It is neither sent nor checked.
 pub const SERVER_NAME: &str = "quorate";
@@ -131,6 +131,14 @@ pub(crate) enum AdmitError {
         /// The newest version that it speaks.
         wire_version: u32,
     },
+    /// A native client of a release before the previous one.
+    #[error("{identity} speaks protocol {wire_version}, which is too old: {CLIENT_UPGRADE_PATH}")]
+    OutdatedClient {
+        /// The client.
+        identity: Identity,
+        /// The newest version that it speaks.
+        wire_version: u32,
+    },
     /// The peer uses the protocol between nodes but is not a node.
     #[error("{identity} is not a node: the peer protocol is for nodes only")]
     NotANode {
@@ -176,6 +184,12 @@ pub(crate) fn admit(
     match (protocol, identity.role()) {
         (Protocol::Peer | Protocol::Second, Role::Node) if wire_version < WIRE_VERSION_OLDEST => {
             Err(AdmitError::Outdated {
+                identity,
+                wire_version,
+            })
+        }
+        (Protocol::Client, Role::Client) if wire_version < WIRE_VERSION_OLDEST => {
+            Err(AdmitError::OutdatedClient {
                 identity,
                 wire_version,
             })
@@ -617,9 +631,10 @@ mod tests {
         let who = |uri: &str| uri.parse::<Identity>().unwrap();
         let table = [
             ("quorate://blue/node/a", PEER_ALPN, true),
-            ("quorate://blue/node/a", b"quorate-peer/12", false),
-            ("quorate://blue/node/a", b"quorate-background/12", false),
-            ("quorate://blue/client/a", b"quorate-client/12", true),
+            ("quorate://blue/node/a", b"quorate-peer/15", false),
+            ("quorate://blue/node/a", b"quorate-background/15", false),
+            ("quorate://blue/client/a", b"quorate-client/16", true),
+            ("quorate://blue/client/a", b"quorate-client/15", false),
             ("quorate://blue/client/a", PEER_ALPN, false),
             ("quorate://blue/admin/a", PEER_ALPN, false),
             ("quorate://green/node/a", PEER_ALPN, false),

@@ -108,7 +108,7 @@ impl CertificateEnd {
         ends.reduce(Self::earlier)
     }
 
-    /// What a peer has published. Older versions do not say when it is due.
+    /// What a peer has published. When it is due comes under another key of gossip, and may arrive later.
     #[must_use]
     pub fn published(until: Millis, due: Option<Millis>) -> Self {
         due.map_or_else(|| Self::after(u64::MAX, until), |due| Self { until, due })

@@ -214,5 +214,5 @@ pub(crate) fn plain_text(error: &(impl ToString + ?Sized)) -> String {
     }
 }
 
-/// The reason for refusing a certificate of an unknown authority. Earlier releases know it only by these words.
+/// The reason for refusing a certificate of an unknown authority.
 pub(crate) const OTHER_AUTHORITY: &str = "it is signed by an authority that is not in ca_file";

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use serde_bytes::Bytes as ByteSlice;
 
-use quorate_core::model::{ChannelKind, Published};
-use quorate_core::wire::{MessageId, Onward, Operation, WireMessage, call};
+use quorate_core::model::Published;
+use quorate_core::wire::{MessageId, Onward, Operation, WireMessage};
 use quorate_net::LARGE_BYTES;
 
 /// A [`WireMessage`] that owns its text.
@@ -24,30 +24,16 @@ impl Letter {
     /// The message in an operation of this frame, if it has one.
     #[must_use]
     pub fn received(frame: &Bytes, operation: &Operation<'_>) -> Option<Self> {
-        let older = |kind, channel, text| WireMessage {
-            id: None,
-            kind,
-            channel,
-            text,
-            onward: Onward::Clients,
-            is_probe: false,
-        };
-        let WireMessage {
+        let Operation::Message(WireMessage {
             id,
             kind,
             channel,
             text,
             onward,
             is_probe,
-        } = match *operation {
-            Operation::Message(message) => message,
-            Operation::Publish(call::Publish { channel, text }) => {
-                older(ChannelKind::Channel, channel, text)
-            }
-            Operation::PublishSharded(call::PublishSharded { channel, text }) => {
-                older(ChannelKind::Shard, channel, text)
-            }
-            _ => return None,
+        }) = *operation
+        else {
+            return None;
         };
         // A long text is most of its frame.
         let text = if text.len() < LARGE_BYTES {

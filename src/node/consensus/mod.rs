@@ -55,7 +55,7 @@ use quorate_command::{Change, Reply, StepReply};
 use quorate_core::model::{
     Backoff, Database, HlcTime, KeyLock, LARGE_COLLECTION_BYTES, NodeTag, lock,
 };
-use quorate_core::wire::{NEAR_UPDATES_SINCE, Refusal};
+use quorate_core::wire::Refusal;
 use quorate_protocol::times::{CUT_OFF_FOR, absent_after};
 use quorate_protocol::{Contact, Precedence, QuorumNotMet, UpdateId, Updated, Updates};
 
@@ -650,7 +650,6 @@ impl Updater {
         let is_plain = |change: &Change| !change.is_step() && !change.only_reads();
         if !view.has_zones()
             || !attempt.is_own_first
-            || !node.versions.all_know(NEAR_UPDATES_SINCE)
             || attempt.updates.is_open
             || attempt.updates.has_unrecorded_replies()
             || attempt.value_bytes >= LARGE_COLLECTION_BYTES

@@ -12,10 +12,7 @@ use super::LocalReads;
 use crate::leases::{GRANTED_BYTES_MAX, KEYS_MAX, Leases};
 use quorate_core::model::{Body, Kind, NodeTag, Stamp, StoredCollection, Summary};
 use quorate_core::ring::View;
-use quorate_core::wire::{
-    FrameError, FrameReader, GrantWish, LASTING_GRANTS_SINCE, LeaseRequest, Renewed, WantedGrant,
-    call,
-};
+use quorate_core::wire::{FrameError, FrameReader, GrantWish, LeaseRequest, Renewed, call};
 use quorate_net::LARGE_BYTES;
 use quorate_protocol::{Holder, KeyUse, LeaseCall, Voters, grants_needed};
 
@@ -127,12 +124,11 @@ impl LocalReads {
         if requests.is_empty() && dropped.is_empty() {
             return;
         }
-        let is_lasting = self.node.versions.all_know(LASTING_GRANTS_SINCE);
         // Under one lock, so that the tickets of the calls are in the order of the slots.
         let calls = self.with_holder_in_ring(|holder, view| {
             let mut wishes = BTreeMap::<NodeTag, Vec<Wishes>>::new();
             for request in requests {
-                if let Some((stamp, value)) = request.written.filter(|_| is_lasting) {
+                if let Some((stamp, value)) = request.written {
                     self.reserve_written(holder, view, request, stamp, value);
                 }
                 let homes = || self.homes_to_ask(view, request);
@@ -154,7 +150,7 @@ impl LocalReads {
             }
             for (home, hash, key) in dropped {
                 // A new request for the key releases the old grant too, and its own grant must stay.
-                if is_lasting && !holder.has_asked(home, hash) {
+                if !holder.has_asked(home, hash) {
                     let of_call = Wishes::last_of(wishes.entry(home).or_default());
                     of_call.keys.push((key, GrantWish::Nothing));
                 }
@@ -162,8 +158,7 @@ impl LocalReads {
             let mut calls = Vec::new();
             for (home, all) in wishes {
                 for Wishes { hashes, keys } in all {
-                    let mut call = holder.call(home, hashes, self.leases().now());
-                    call.is_lasting = is_lasting;
+                    let call = holder.call(home, hashes, self.leases().now());
                     calls.push(ready(call, keys));
                 }
             }
@@ -307,17 +302,12 @@ impl Wishes {
     }
 }
 
-/// A call in the form that its home knows.
+/// A call with its request.
 pub(super) fn ready(call: LeaseCall, keys: Vec<(Bytes, GrantWish)>) -> ReadyCall {
-    let timed = |(key, wish)| WantedGrant {
-        key,
-        with_value: matches!(wish, GrantWish::Read(1..)),
-        only_live: false,
-    };
-    let request = if call.is_lasting && !keys.is_empty() {
-        LeaseRequest::RenewLasting(call.renewal, call.ticket, keys)
+    let request = if keys.is_empty() {
+        LeaseRequest::Renew(call.renewal, Vec::new())
     } else {
-        LeaseRequest::Renew(call.renewal, keys.into_iter().map(timed).collect())
+        LeaseRequest::RenewLasting(call.renewal, call.ticket, keys)
     };
     (call, request)
 }

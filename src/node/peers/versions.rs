@@ -9,19 +9,15 @@ use tokio::sync::watch;
 
 use quorate_core::model::{NodeTag, lock};
 use quorate_core::ring::View;
-use quorate_core::wire::{
-    FILL_SINCE, LEASES_SINCE, OlderClient, ROOMY_SINCE, RUNNERS_SINCE, WIRE_VERSION,
-    WIRE_VERSION_OLDEST,
-};
+use quorate_core::wire::{OlderClient, WIRE_VERSION, WIRE_VERSION_OLDEST};
 
-/// The oldest versions among the other members, and among the native clients.
+/// The oldest version among the other members, and the native clients with an older one.
 #[derive(Debug)]
 pub struct WireVersions {
     oldest_peer: AtomicU32,
     oldest_connection: AtomicU32,
     /// The peers whose open connections have an older version.
     older_peers: Mutex<Vec<(NodeTag, u32)>>,
-    oldest_client: AtomicU32,
     older_clients: Mutex<Vec<OlderClient>>,
     own: AtomicU32,
 }
@@ -32,7 +28,6 @@ impl Default for WireVersions {
             oldest_peer: WIRE_VERSION.into(),
             oldest_connection: WIRE_VERSION.into(),
             older_peers: Mutex::default(),
-            oldest_client: WIRE_VERSION.into(),
             older_clients: Mutex::default(),
             own: WIRE_VERSION.into(),
         }
@@ -40,7 +35,7 @@ impl Default for WireVersions {
 }
 
 impl WireVersions {
-    /// The least version of the messages of all members. Until all of them are upgraded, some values cannot be written.
+    /// The least version of the messages of all members.
     #[must_use]
     pub fn oldest(&self) -> u32 {
         let published = self.oldest_peer.load(Ordering::Relaxed);
@@ -80,10 +75,6 @@ impl WireVersions {
 
     /// Sets the connected native clients that have an older version, the oldest first.
     pub fn set_older_clients(&self, clients: Vec<OlderClient>) {
-        let oldest = clients
-            .first()
-            .map_or(WIRE_VERSION, |client| client.wire_version);
-        self.oldest_client.store(oldest, Ordering::Relaxed);
         *lock(&self.older_clients) = clients;
     }
 
@@ -105,52 +96,9 @@ impl WireVersions {
         self.oldest().min(self.own()) >= wire_version
     }
 
-    /// Whether all members know the messages about long collections: see [`ROOMY_SINCE`].
-    #[must_use]
-    pub fn is_roomy(&self) -> bool {
-        self.all_know(ROOMY_SINCE)
-    }
-
     /// Makes this node publish an older version.
     #[cfg(any(debug_assertions, feature = "testing"))]
     pub fn set_own(&self, wire_version: u32) {
         self.own.store(wire_version, Ordering::Relaxed);
-    }
-
-    /// The least version among all members and the connected native clients.
-    #[must_use]
-    pub fn oldest_caller(&self) -> u32 {
-        self.oldest()
-            .min(self.oldest_client.load(Ordering::Relaxed))
-    }
-
-    /// Whether every node and native client that may propose an update can read the record of a term.
-    #[must_use]
-    pub(crate) fn callers_know_terms(&self) -> bool {
-        let are_new = |(_, version): &(NodeTag, u32)| *version >= RUNNERS_SINCE;
-        self.oldest_caller().min(self.own()) >= RUNNERS_SINCE
-            && lock(&self.older_peers).iter().all(are_new)
-    }
-
-    /// Whether this peer, or any native client, may take the record of a term for an empty one.
-    #[must_use]
-    pub fn may_misread_terms(&self, peer: Option<NodeTag>) -> bool {
-        let is_older = |of: &(NodeTag, u32)| Some(of.0) == peer && of.1 < RUNNERS_SINCE;
-        match peer {
-            Some(_) => lock(&self.older_peers).iter().any(is_older),
-            None => self.oldest_client.load(Ordering::Relaxed) < RUNNERS_SINCE,
-        }
-    }
-
-    /// Whether all connected native clients can read the marks of leases in a response.
-    #[must_use]
-    pub fn callers_have_leases(&self) -> bool {
-        self.oldest_client.load(Ordering::Relaxed) >= LEASES_SINCE
-    }
-
-    /// Whether all connected native clients know the records of fills.
-    #[must_use]
-    pub(crate) fn clients_have_fills(&self) -> bool {
-        self.oldest_client.load(Ordering::Relaxed) >= FILL_SINCE
     }
 }

@@ -2,7 +2,6 @@
 
 mod flushes;
 pub(crate) mod holds;
-pub mod key_pages;
 mod late_writes;
 pub(crate) mod merge;
 mod order;
@@ -49,7 +48,7 @@ use quorate_env::{Now, give_way};
 use quorate_protocol::MissedExpiry;
 use quorate_store::{
     Accepted, Applied, CopySource, ExpiryChange, Floors, KeyList, ListedRecord, Origin, Promised,
-    PromisedRecord, Proposal, ReadyRecord, Replacement, ScanSlice, Store,
+    PromisedRecord, Proposal, ReadyRecord, Replacement, Store,
 };
 
 /// The local replica. Every write must follow its rules, wherever it comes from.
@@ -236,16 +235,6 @@ impl Replica {
     /// room, or no collections.
     pub(crate) fn store_with_room(&self, bytes: usize, wall: Millis) -> Option<&Store> {
         (self.store.may_have_collections() && self.make_room(bytes, wall)).then_some(&*self.store)
-    }
-
-    /// Shows the records of several partitions of a group; see [`Store::scan_group`].
-    pub(crate) fn scan_group(
-        &self,
-        slices: &[ScanSlice],
-        show: impl FnMut(usize, &[u8], Summary) -> bool,
-        end: impl FnMut(usize, Option<u64>),
-    ) -> usize {
-        self.store.scan_group(slices, show, end)
     }
 
     /// How many values and tombstones a group of partitions holds on average.

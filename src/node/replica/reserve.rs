@@ -1,8 +1,8 @@
 //! A replica that is full and may not evict.
 //!
 //! Requests are refused before they begin, by the [`Headroom`] that their homes report. What was admitted, a replica takes
-//! out of its reserve: if it refused what another home has taken, the two would differ. Only when the reserve is used up, as
-//! by callers of earlier releases, does it refuse records itself.
+//! out of its reserve: if it refused what another home has taken, the two would differ. Only when the reserve is used up
+//! does it refuse records itself.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

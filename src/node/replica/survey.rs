@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use serde_bytes::ByteBuf;
-use tokio::time::Instant;
 
 use super::Replica;
 use quorate_core::model::{Flushes, Millis, NodeTag, PartitionKeys};
@@ -53,8 +52,6 @@ pub type SurveyReports = Vec<(NodeTag, ByteBuf)>;
 pub struct SurveySources {
     /// Set when the RESP server has started.
     pub traffic: OnceLock<Weak<dyn TrafficSource>>,
-    /// The encoded addresses of the attached proxies, and when they had been collected. Each proxy may ask for them all the time.
-    pub proxy_addresses: tokio::sync::Mutex<Option<(Instant, SurveyReports)>>,
     /// Wakes the publisher when [`Self::addresses`] may have changed.
     pub addresses_changed: tokio::sync::Notify,
     scans: Rationed<Scan>,

@@ -129,7 +129,7 @@ impl<'a> Keyspace<'a> {
         Self: 'f,
     {
         Box::pin(async move {
-            let start = Cursor::of_client(cursor, u64::BITS);
+            let start = Cursor::of_client(cursor);
             let mut page = self.keys(start.first_hash(), count).await?;
             // A page must not end at the position where it began.
             while page.next != 0 && Cursor::of_hash(page.next) == start {

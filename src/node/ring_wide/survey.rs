@@ -15,7 +15,7 @@ use crate::calls::collector::Collector;
 use crate::coordinator::Coordinator;
 use crate::replica::survey::TrafficSource;
 use quorate_core::model::{Database, KeyCounts, NodeTag, PartitionKeys};
-use quorate_core::wire::{Answer, FrameReader, KEY_SUMS_SINCE, Operation, SurveyTopic, call};
+use quorate_core::wire::{Answer, FrameReader, Operation, SurveyTopic, call};
 use quorate_store::Inventory;
 
 /// The live keys of the ring. Each partition is counted on one of its homes.
@@ -208,7 +208,7 @@ impl RingSurvey<'_> {
     async fn summed_keys(&self, own: &Inventory, begun: &RingKeys) -> Option<RingKeys> {
         let node = self.0.node();
         let view = self.0.view();
-        (view.is_whole() && node.versions.all_know(KEY_SUMS_SINCE)).then_some(())?;
+        view.is_whole().then_some(())?;
         let mut keys = RingKeys {
             is_counted: vec![false; begun.is_counted.len()],
             flushes: begun.flushes.clone(),

@@ -80,7 +80,7 @@ impl ReplicaService {
         let accepting = |proposal: WireProposal<'_>, ring| Accepting {
             record: RecordRef::from(proposal.record).to_record_with(&keep),
             lineage: keep(proposal.lineage),
-            base: proposal.base,
+            base: None,
             own: proposal.own_promise(),
             ring,
         };

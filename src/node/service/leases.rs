@@ -74,6 +74,7 @@ impl ReplicaService {
     pub(crate) fn renew(&self, from: NodeTag, request: LeaseRequest) -> Option<Renewed> {
         let (renewal, ticket, mut keys) = match request {
             LeaseRequest::RenewLasting(renewal, ticket, keys) => (renewal, Some(ticket), keys),
+            // For 0.4.0, there may be keys; they go in 0.6.0.
             LeaseRequest::Renew(renewal, keys) => {
                 let wish = |wanted: WantedGrant| {
                     let bytes_max = u32::from(wanted.with_value) * GRANTED_BYTES_MAX;
@@ -85,7 +86,6 @@ impl ReplicaService {
         };
         keys.truncate(KEYS_MAX);
         let leases = &self.leases;
-        let versions = &self.replica.versions;
         if leases.standing.has_granted.load(Ordering::Relaxed)
             && leases.with_standing(|grantor, now| {
                 grantor.barred(now).any(|slow| slow == renewal.holder)
@@ -95,10 +95,7 @@ impl ReplicaService {
         }
         // All conditions are read under the lock: code that changes one looks at the sessions afterwards.
         let mut grantor = lock(&leases.grantor);
-        if leases.is_stopping.load(Ordering::SeqCst)
-            || self.is_barred()
-            || !versions.callers_have_leases()
-        {
+        if leases.is_stopping.load(Ordering::SeqCst) || self.is_barred() {
             return None;
         }
         let view = self.view.borrow().clone();
@@ -171,7 +168,7 @@ impl ReplicaService {
                 let has_value = held.and_then(|held| held.value_bytes).is_some_and(is_wanted);
                 Some(Granted {
                     held,
-                    is_long: true,
+                    is_long: false,
                     value: has_value.then(copy_value).flatten(),
                 })
             })
@@ -187,13 +184,6 @@ impl ReplicaService {
         let held = self.replica.hold(databases, number, now)?;
         self.leases.revoke_all();
         Ok(held)
-    }
-
-    /// Recalls everything if a native client that knows no leases is connected.
-    pub fn on_callers_changed(&self) {
-        if !self.replica.versions.callers_have_leases() {
-            self.leases.revoke_all();
-        }
     }
 
     /// Resolves when the recalls of these keys have closed, also those of this node's last process.

@@ -4,7 +4,6 @@ mod differences;
 pub mod large;
 mod leases;
 mod listing;
-mod older_callers;
 mod order;
 pub(crate) mod own;
 mod purge;
@@ -19,7 +18,6 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 pub(crate) use self::differences::is_short_change;
-use self::older_callers::without_placeholder;
 use self::order::Vote;
 use crate::handoff::{Handoff, HintReply, MissedRef, NewHint};
 use crate::leases::Leases;
@@ -156,22 +154,8 @@ impl ReplicaService {
     ///
     /// Operations that are not [`on_replica`](quorate_core::on_replica), or that need [`Self::serve_large`], are refused with
     /// [`Refusal::Busy`].
-    pub fn serve<T>(
-        &self,
-        operation: &Operation<'_>,
-        context: &Context<'_>,
-        mut reply: impl FnMut(Answer<'_>, bool) -> T,
-    ) -> T {
-        self.serve_as_held(operation, context, |mut answer, is_complete| {
-            if !self.replica.versions.clients_have_fills() {
-                answer = without_placeholder(answer);
-            }
-            reply(answer, is_complete)
-        })
-    }
-
     #[expect(clippy::too_many_lines, reason = "one arm for each operation")]
-    fn serve_as_held<T>(
+    pub fn serve<T>(
         &self,
         operation: &Operation<'_>,
         context: &Context<'_>,
@@ -247,11 +231,6 @@ impl ReplicaService {
                     reply(call.answer(vote.map(Vote::prepared)), true)
                 })
             }
-            Operation::Promise(call) => {
-                self.promise(key, call.ballot, call.ring, context, |vote| {
-                    reply(call.answer(vote.map(Vote::promised)), true)
-                })
-            }
             Operation::Accept(call) => reply(
                 accept_answer(self.accept(key, call.proposal, call.ring, context)),
                 true,
@@ -277,7 +256,6 @@ impl ReplicaService {
                 self.replica.release(key, call.ballot.into());
                 reply(call.answer(Ok(call::Noted)), true)
             }
-            Operation::Decided(call) => reply(call.answer(Ok(call::Noted)), true),
             Operation::RecallCopies(call) => {
                 let held = self.replica.summary(key);
                 if held.is_some_and(|held| held.value_bytes.is_some()) {
@@ -816,7 +794,7 @@ pub(super) fn proposed<'a>(proposal: &WireProposal<'a>) -> Proposal<'a> {
     Proposal {
         record: RecordRef::from(proposal.record),
         lineage: proposal.lineage,
-        base: proposal.base,
+        base: None,
         own: proposal.own_promise(),
     }
 }

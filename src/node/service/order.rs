@@ -5,7 +5,7 @@ use serde_bytes::Bytes as ByteSlice;
 use super::{Caller, Context, ReplicaService, proposed};
 use crate::replica::{Voting, Written};
 use quorate_core::model::{HashedKey, NodeTag, RecordRef, Summary, Version};
-use quorate_core::wire::call::{self, PrepareReply, PromiseReply};
+use quorate_core::wire::call::{self, PrepareReply};
 use quorate_core::wire::{Refusal, WireLineage, WireProposal, WireVersion};
 use quorate_env::Now;
 use quorate_net::LARGE_BYTES;
@@ -130,41 +130,6 @@ impl<'a> Vote<'a> {
             record,
             lineage,
             evicted,
-        }
-    }
-
-    /// The reply for older callers, which has only the lineage of the record itself.
-    pub(super) fn promised(self) -> PromiseReply<'a> {
-        let (record, lineage, floors) = match self {
-            Self::Promised(record, lineage, floors) => (record, lineage, floors),
-            Self::Preempted(by) => return PromiseReply::Preempted { by },
-        };
-        let floor = floors.forgotten;
-        let lineage_of = |version| {
-            lineage
-                .filter(|_| floors.scope.ballot == Some(version))
-                .map(ByteSlice::new)
-        };
-        match record {
-            Some(PromisedRecord::Large(held)) => PromiseReply::Large {
-                held,
-                lineage: lineage_of(held.stamp.value),
-                floor,
-            },
-            Some(PromisedRecord::Whole(record)) => PromiseReply::Promised {
-                record: Some(record.into()),
-                lineage: lineage_of(record.version),
-                floor,
-            },
-            None if floors.evicted > Version::default() => PromiseReply::Evicted {
-                floor,
-                up_to: floors.evicted,
-            },
-            None => PromiseReply::Promised {
-                record: None,
-                lineage: None,
-                floor,
-            },
         }
     }
 }

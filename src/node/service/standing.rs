@@ -9,8 +9,8 @@ use quorate_core::model::cache_line::PREFETCH_KEYS;
 use quorate_core::model::{NodeTag, PartitionId, lock};
 use quorate_core::ring::View;
 use quorate_core::wire::{
-    FrameReader, HomeReports, KeyReport, OPERATIONS_MAX, RecallPosition, Refusal, STANDING_SINCE,
-    SettledNotice, StandingRecalls, StandingRenewal, StandingRenewed, call,
+    FrameReader, HomeReports, KeyReport, OPERATIONS_MAX, RecallPosition, Refusal, SettledNotice,
+    StandingRecalls, StandingRenewal, StandingRenewed, call,
 };
 use quorate_env::Now;
 
@@ -19,7 +19,6 @@ impl ReplicaService {
     pub(crate) fn allows_standing(&self) -> bool {
         !self.leases.is_stopping.load(Ordering::SeqCst)
             && !self.is_barred()
-            && self.replica.versions.oldest_caller() >= STANDING_SINCE
             && !self.replica.holds.is_any(self.clock.monotonic())
     }
 

@@ -146,9 +146,7 @@ impl Transactions {
                 asked.next_if(|_| round.len() < KEYS_AT_ONCE && longest <= room / 4)
             {
                 longest += usize::from(calls.may_return_value()) * state.held_bytes();
-                calls.room = (state.held_bytes() > room.min(node.value_bytes_max)
-                    && node.versions.is_roomy())
-                .then_some(room);
+                calls.room = (state.held_bytes() > room.min(node.value_bytes_max)).then_some(room);
                 moved = moved.saturating_sub(state.received_bytes());
                 steps.push((key.clone(), Step::Evaluate(Box::new(calls))));
                 round.push((key, state));

@@ -10,7 +10,6 @@ use super::work::{Venue, Work};
 use super::{Transactions, lock};
 use quorate_command::Pace;
 use quorate_core::model::{KeyLock, NodeTag, Published};
-use quorate_core::wire::RUNNERS_SINCE;
 use quorate_protocol::runner::defers_to;
 use quorate_protocol::times::{SILENCE_MIN, absent_after};
 use quorate_protocol::{Contact, Precedence};
@@ -42,7 +41,6 @@ impl Transactions {
         // A native client may exit at any time, and its ledgers would stay.
         let may_move = work.place != Venue::Here
             && node.service.is_some()
-            && node.versions.all_know(RUNNERS_SINCE)
             && work.may_move()
             && !self.is_alone();
         if !may_move {
@@ -132,7 +130,6 @@ impl Transactions {
                 .updater
                 .proposer()
                 .is_willing(node.env.clock.monotonic())
-            && node.versions.callers_know_terms()
     }
 
     /// See [`Order::silent`](quorate_protocol::runner::Order::silent).
@@ -203,7 +200,7 @@ impl Transactions {
     }
 }
 
-/// If so many take no orders, probably none does, as while an older client is connected.
+/// If so many take no orders, probably none does.
 const RUNNERS_TRIED: usize = 3;
 const KEYS_MAX: usize = 256;
 const BYTES_MAX: usize = 256 * 1024;

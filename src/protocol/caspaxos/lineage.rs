@@ -100,7 +100,7 @@ impl Lineage {
             |(known_from, applied)| Self {
                 applied,
                 known_from,
-                // Most lineages end here, as all of wire version 12 do.
+                // Most lineages end here.
                 plain: reader.read_own().unwrap_or_default(),
                 scope: None,
                 is_flushed: false,

@@ -24,7 +24,6 @@ pub(super) struct CopySlot {
     pub(super) is_writing: bool,
     /// When the slot was made, and later when a hit was last reported to the homes.
     pub(super) used_at: Uptime,
-    pub(super) until: Uptime,
     /// Homes and sessions.
     pub(super) grants: SmallVec<(NodeTag, u64), 2>,
     pub(super) held: Option<Summary>,
@@ -46,7 +45,6 @@ impl CopySlot {
             asked: HomeList::new(),
             is_writing: wish == GrantWish::Written,
             used_at: now,
-            until: Uptime::MAX,
             grants: SmallVec::new(),
             held: None,
             value: None,
@@ -69,7 +67,7 @@ impl CopySlot {
 
     /// Whether the slot is of any use. One that is not complete in time never will be.
     pub(super) fn lasts(&self, need: usize, now: Uptime) -> bool {
-        now < self.until && (self.is_complete(need) || now < self.used_at + SESSION_AT_HOLDER)
+        self.is_complete(need) || now < self.used_at + SESSION_AT_HOLDER
     }
 
     /// Adds a grant, unless it is for another state than those before: a state that too few homes hold may never be decided.

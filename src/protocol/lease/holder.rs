@@ -5,9 +5,7 @@ use std::collections::BTreeSet;
 use super::copy::{CopySlot, memory_of};
 use super::payoff::{KeyUse, Payoff};
 use super::sessions::{HeldSessions, HomeList, HomeSession};
-use super::{
-    HITS_REPORTED, REPORT_EVERY, SESSION_AT_HOLDER, TIMED_GRANT_AT_HOLDER, Uptime, oldest_quarter,
-};
+use super::{HITS_REPORTED, REPORT_EVERY, SESSION_AT_HOLDER, Uptime, oldest_quarter};
 use quorate_core::model::{Body, ByKeyHash, Millis, NodeTag, Stamp, Summary};
 use quorate_core::wire::{GrantWish, Renewal, Renewed};
 
@@ -37,8 +35,6 @@ pub struct LeaseCall {
     pub renewal: Renewal,
     /// The calls of a holder have rising tickets.
     pub ticket: u64,
-    /// Whether the home keeps its grants for as long as the session. Homes before wire version 16 end them after a minute.
-    pub is_lasting: bool,
     sent: Uptime,
     /// The hashes of the requested keys, and the tickets of their slots.
     slots: Vec<(u64, u64)>,
@@ -325,7 +321,6 @@ impl Holder {
                 applied: session.applied,
             },
             ticket: self.last_ticket,
-            is_lasting: true,
             sent: now,
             slots: hashes.into_iter().map(with_ticket).collect(),
         }
@@ -344,9 +339,6 @@ impl Holder {
             self.bytes -= slot.bytes();
             let is_added = granted.is_some_and(|granted| slot.add((call.home, session), granted));
             self.bytes += slot.bytes();
-            if !call.is_lasting {
-                slot.until = slot.until.min(call.sent + TIMED_GRANT_AT_HOLDER);
-            }
             if !is_added || !self.has_room(0, bytes_max) {
                 self.lose(hash);
             }

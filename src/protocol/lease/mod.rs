@@ -92,8 +92,6 @@ pub const ALL_KEYS: u64 = 0;
 
 /// A session that has lapsed for so long is forgotten: its holder is probably gone.
 const SLEEP_MAX: Duration = Duration::from_secs(60 * 60);
-/// A home before wire version 16 remembers a grant for at least 60 s.
-const TIMED_GRANT_AT_HOLDER: Duration = Duration::from_secs(50);
 
 /// For so long at most, sessions are renewed although nothing is read.
 const WARM_FOR: Duration = Duration::from_secs(2);

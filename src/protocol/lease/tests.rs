@@ -329,25 +329,19 @@ fn tables_are_bounded_and_empty_themselves() {
 }
 
 #[test]
-fn one_renewal_ends_a_long_sleep_unless_the_home_is_of_an_earlier_version() {
-    for is_lasting in [true, false] {
-        let mut world = World::new();
-        for (mut call, reply) in world.ask(0) {
-            call.is_lasting = is_lasting;
-            world.deliver((call, reply));
-        }
-        let later = 50 * 60_000;
-        world.holder.sweep(ms(later), false);
-        world.homes[0].sweep(Millis(0), ms(later), false);
-        assert_eq!(world.holder.next_renewal(ms(later)), None);
-        let found = world.holder.look_up(b"key", KEY, Millis(0), ms(later));
-        assert_eq!(
-            found == Lookup::Lapsed([NodeTag(0), NodeTag(1)].into()),
-            is_lasting
-        );
-        world.renew(later);
-        assert_eq!(world.hits(later), is_lasting);
+fn one_renewal_ends_a_long_sleep() {
+    let mut world = World::new();
+    for answered in world.ask(0) {
+        world.deliver(answered);
     }
+    let later = 50 * 60_000;
+    world.holder.sweep(ms(later), false);
+    world.homes[0].sweep(Millis(0), ms(later), false);
+    assert_eq!(world.holder.next_renewal(ms(later)), None);
+    let found = world.holder.look_up(b"key", KEY, Millis(0), ms(later));
+    assert_eq!(found, Lookup::Lapsed([NodeTag(0), NodeTag(1)].into()));
+    world.renew(later);
+    assert!(world.hits(later));
 }
 
 #[test]

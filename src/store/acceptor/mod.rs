@@ -38,8 +38,6 @@ pub enum PromisedRecord<'a> {
 /// Up to which versions a home that promises a ballot knows nothing of a key.
 #[derive(Debug, Clone, Copy)]
 pub struct Floors {
-    /// The newest ballot about which nothing is known: updates up to then may have been forgotten.
-    pub forgotten: Version,
     /// See [`Store::eviction_floor`].
     pub evicted: Version,
     /// Which results the lineage covers.
@@ -117,15 +115,7 @@ impl Store {
             Some(_) => PromisedRecord::Large(packed.summary()),
             None => PromisedRecord::Whole(packed.record()),
         });
-        Promised::Promised(show(
-            record,
-            lineage,
-            Floors {
-                forgotten,
-                evicted,
-                scope,
-            },
-        ))
+        Promised::Promised(show(record, lineage, Floors { evicted, scope }))
     }
 
     /// A promised ballot was not used, and will not be.
@@ -136,8 +126,7 @@ impl Store {
     }
 
     /// Applies a write that is not decided yet. Unlike [`Store::apply`], it is refused while an update of the key is in
-    /// progress or a transaction has locked it, however new the write is. Otherwise writes could starve the update, and hide
-    /// from a ballot that nodes of an earlier version have promised in advance.
+    /// progress or a transaction has locked it, however new the write is. Otherwise writes could starve the update.
     pub fn apply_once(
         &self,
         key: HashedKey<'_>,

@@ -1,7 +1,7 @@
-//! Replays what the native client of each release has sent, and compares the answers with those that it has accepted.
+//! Replays what the native client of the previous release has sent, and compares the answers with those that it has accepted.
 //!
 //! `tests/upgrade/run clients` runs the clients themselves. After a change of the answers that they pass,
-//! `tests/upgrade/run record` writes the files in this folder again.
+//! `tests/upgrade/run record` writes the file in this folder again.
 
 mod exchange;
 mod record;
@@ -19,13 +19,8 @@ use tokio::time::sleep_until;
 use self::exchange::Exchange;
 use super::*;
 
-/// The releases, and the wire versions of their clients.
-const RELEASES: [(&str, u32); 4] = [
-    ("c25788b", 12),
-    ("6ac89314", 13),
-    ("74082347", 14),
-    ("b036c872", 15),
-];
+/// The previous release, and the wire version of its client.
+const RELEASES: [(&str, u32); 1] = [("2353c733", 16)];
 /// How many rounds of `tests/upgrade/client.rs` are recorded.
 const ROUNDS: i64 = 2;
 
@@ -167,7 +162,10 @@ fn answers(response: &[u8]) -> &[u8] {
 fn assert_has_fields(recorded: &Value, present: &Value, place: &str) {
     match recorded {
         Value::Object(fields) => {
-            for (name, value) in fields.iter().filter(|(name, _)| *name != "oldest_peer") {
+            for (name, value) in fields
+                .iter()
+                .filter(|(name, _)| !name.starts_with("oldest_"))
+            {
                 let found = present.get(name);
                 let found = found.unwrap_or_else(|| panic!("{place}: {name} is missing"));
                 assert_has_fields(value, found, place);

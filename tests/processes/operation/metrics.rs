@@ -44,7 +44,7 @@ fn tables(text: &str) -> String {
         let labels = labels(lines.next().unwrap());
         if name != OF_CONTROL_GROUP {
             let row = format!("| `{name}{labels}` | {kind} | {} |\n", cell(help));
-            rows.entry(topic(name, help)).or_default().insert(row);
+            rows.entry(topic(name)).or_default().insert(row);
         }
     }
     let mut tables = String::new();
@@ -67,10 +67,7 @@ fn labels(series: &str) -> String {
 }
 
 /// The place of a metric in [`TOPICS`].
-fn topic(name: &str, help: &str) -> usize {
-    if help.starts_with("Deprecated") {
-        return TOPICS.len() - 1;
-    }
+fn topic(name: &str) -> usize {
     let name = name.strip_prefix("quorate_").unwrap_or(name);
     let has_it = |starts: &str| {
         starts
@@ -82,7 +79,7 @@ fn topic(name: &str, help: &str) -> usize {
 }
 
 /// Each with the beginnings of its names. The first match counts.
-const TOPICS: [(&str, &str); 11] = [
+const TOPICS: [(&str, &str); 10] = [
     (
         "Requests",
         "request routed quorums read_hits read_misses refused_commands unknown_commands scheduler admitted admission",
@@ -108,5 +105,4 @@ const TOPICS: [(&str, &str); 11] = [
         "Process",
         "process memory collection largest writes_out_of_memory evict floor build uptime panics_",
     ),
-    ("Deprecated names", ""),
 ];

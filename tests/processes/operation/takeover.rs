@@ -135,6 +135,11 @@ impl Counting {
 
 /// Replaces the process of a node, and waits until the old one has stopped.
 pub(crate) fn take_over(cluster: &mut Cluster, node: usize) {
+    take_over_with(cluster, node, |cluster| cluster.take_over(node));
+}
+
+/// Like [`take_over`], with a function that starts the new process.
+pub(crate) fn take_over_with(cluster: &mut Cluster, node: usize, start: impl FnOnce(&mut Cluster)) {
     let replaced = |cluster: &Cluster| {
         let log = cluster.log(node);
         log.matches("another process takes over").count()
@@ -143,7 +148,7 @@ pub(crate) fn take_over(cluster: &mut Cluster, node: usize) {
     let old = format!("/proc/{}/stat", cluster.nodes[node].pid);
     // Nobody may have waited for it yet: then it is a zombie.
     let has_ended = || std::fs::read_to_string(&old).map_or(true, |stat| stat.contains(") Z "));
-    cluster.take_over(node);
+    start(cluster);
     eventually("the old process has stopped", PATIENCE, || {
         has_ended()
             && replaced(cluster) > before
@@ -281,7 +286,7 @@ fn a_supervised_node_is_not_taken_over() {
             "{text}"
         );
     }
-    // An earlier program asks without looking.
+    // The node refuses too, if it is asked all the same.
     let reply = cluster.request(0, &AdminRequest::TakeOver);
     assert!(matches!(reply, Some(AdminReply::Error(why)) if why.contains("systemctl restart")));
     assert!(cluster.settled());

@@ -9,6 +9,7 @@
 //!   releases::nothing releases::saved
 //! ```
 
+mod api_2353c733;
 mod api_6ac89314;
 mod api_74082347;
 mod programs;
@@ -39,6 +40,9 @@ async fn a_program_for_the_released_api_still_works() {
     let dir = tempfile::tempdir().unwrap();
     certificates(dir.path(), "shop", &["app"]);
     Box::pin(api_6ac89314::node(dir.path(), free_ports(1) + 100))
+        .await
+        .unwrap();
+    Box::pin(api_2353c733::node(dir.path(), free_ports(1) + 100))
         .await
         .unwrap();
 }

@@ -6,81 +6,69 @@ use std::process::{Command, Stdio};
 
 use redis::Commands;
 use serde_json::{Value, json};
-use support::{Clients, Cluster, LOAD_TIMEOUT, PATIENCE, eventually, program, skipped};
+use support::{
+    Clients, Cluster, LOAD_TIMEOUT, PATIENCE, SCRIPT_TIMEOUT, eventually, program, skipped,
+};
 
 use crate::deployed::{self, MEMBER, OTHER_PROXY, PROXY};
 use crate::idle::subscriptions_count_at_once;
 use crate::leases::{call, until_local};
+use crate::operation::takeover::take_over_with;
 
-const PREVIOUS_RELEASE: &str = "b036c872";
-const WHOLE_COLLECTIONS: &str = "its own commands on the whole of a collection";
+const PREVIOUS_RELEASE: &str = "2353c733";
+/// The release before that one.
+const OUTDATED_RELEASE: &str = "b036c872";
 
 #[test]
 #[ignore = "needs the programs of earlier releases"]
-fn native_clients_of_each_release_run_updates_and_are_named() {
+fn the_native_client_of_the_previous_release_runs_updates_and_is_named() {
+    let Some(mut client) = released(PREVIOUS_RELEASE, "upgrade-client") else {
+        return;
+    };
     let cluster = deployed::start(&[LOAD_TIMEOUT]);
-    for (release, protocol, off) in [
-        ("c25788b", 12, "local reads in the whole ring"),
-        ("6ac89314", 13, "local reads of newly written keys"),
-        ("74082347", 14, WHOLE_COLLECTIONS),
-        ("b036c872", 15, WHOLE_COLLECTIONS),
-    ] {
-        let Some(mut client) = released(release, "upgrade-client") else {
-            return;
-        };
-        let () = cluster.connect(PROXY).flushall().unwrap();
-        client
-            .arg(cluster.certs())
-            .arg(&cluster.nodes[MEMBER].quic)
-            .arg("200");
-        let mut client = client
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
+    client
+        .arg(cluster.certs())
+        .arg(&cluster.nodes[MEMBER].quic)
+        .arg("200");
+    let mut client = client
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let output = BufReader::new(client.stdout.take().unwrap());
+    let running = std::thread::spawn(move || output.lines().next().is_some());
+    let mut rivals = Vec::from_iter((0..cluster.nodes.len()).map(|node| cluster.connect(node)));
+    let mut count = 200;
+    while !running.is_finished() {
+        let rival = &mut rivals[count % cluster.nodes.len()];
+        redis::pipe()
+            .incr("count", 1)
+            .hincr("hash", "count", 1)
+            .rpush("list", count)
+            .exec(rival)
             .unwrap();
-        let output = BufReader::new(client.stdout.take().unwrap());
-        let running = std::thread::spawn(move || output.lines().next().is_some());
-        let mut rivals = Vec::from_iter((0..cluster.nodes.len()).map(|node| cluster.connect(node)));
-        let mut count = 200;
-        while !running.is_finished() {
-            let rival = &mut rivals[count % cluster.nodes.len()];
-            redis::pipe()
-                .incr("count", 1)
-                .hincr("hash", "count", 1)
-                .rpush("list", count)
-                .exec(rival)
-                .unwrap();
-            count += 1;
-        }
-        assert!(
-            running.join().unwrap(),
-            "{release}: {:?}",
-            client.wait_with_output()
-        );
-        let counts = redis::pipe()
-            .get("count")
-            .hget("hash", "count")
-            .llen("list")
-            .query(&mut rivals[PROXY]);
-        assert_eq!(counts, Ok([count; 3]), "{release}");
-        if protocol >= 13 {
-            leases_and_fills_work(&cluster);
-        }
-        for node in [MEMBER, OTHER_PROXY] {
-            is_named(
-                &cluster,
-                node,
-                &format!(
-                    "native client `client` at 127.0.0.1 speaks the older protocol {protocol}; off because of that: {off}"
-                ),
-            );
-        }
-        assert!(client.wait().unwrap().success());
-        eventually("it is forgotten", PATIENCE, || {
-            older(&cluster, OTHER_PROXY) == json!([])
-        });
+        count += 1;
     }
+    assert!(running.join().unwrap(), "{:?}", client.wait_with_output());
+    let counts = redis::pipe()
+        .get("count")
+        .hget("hash", "count")
+        .llen("list")
+        .query(&mut rivals[PROXY]);
+    assert_eq!(counts, Ok([count; 3]));
+    leases_and_fills_work(&cluster);
+    for node in [MEMBER, OTHER_PROXY] {
+        is_named(
+            &cluster,
+            node,
+            "native client `client` at 127.0.0.1 speaks the older protocol 16",
+        );
+    }
+    assert!(client.wait().unwrap().success());
+    eventually("it is forgotten", PATIENCE, || {
+        older(&cluster, OTHER_PROXY) == json!([])
+    });
 }
 
 #[test]
@@ -93,31 +81,87 @@ fn a_node_of_the_previous_release_is_named() {
     assert_eq!(older(&cluster, 0), json!([]));
     replace(&mut cluster, 2, &mut previous);
     eventually("it is back", PATIENCE, || cluster.settled());
-    is_named(
-        &cluster,
-        0,
-        "node-2 speaks the older protocol 15; off because of that: collections above 16 MiB in the whole ring",
-    );
+    is_named(&cluster, 0, "node-2 speaks the older protocol 16");
     assert_eq!(older(&cluster, 1)[0]["id"], "node-2");
     leases_and_fills_work(&cluster);
 }
 
 #[test]
 #[ignore = "needs the programs of earlier releases"]
-fn a_node_of_an_older_release_is_refused_with_the_upgrade_path() {
-    let Some(mut outdated) = released("74082347", "quorate") else {
+fn an_older_release_is_refused_with_the_upgrade_path() {
+    let Some(mut outdated) = released(OUTDATED_RELEASE, "quorate") else {
         return;
     };
     let mut cluster = Cluster::start(3, &[LOAD_TIMEOUT]);
     replace(&mut cluster, 2, &mut outdated);
-    let path = "upgrade all nodes to release 0.3.0 (protocol 15) first, and then to 0.4.0";
-    is_named(&cluster, 0, "node-2 speaks the older protocol 14");
+    let path = "upgrade all nodes to release 0.4.0 (protocol 16) first, and then to 0.5.0";
+    is_named(&cluster, 0, "node-2 speaks the older protocol 15");
     is_named(&cluster, 0, path);
     eventually("both sides log the path", PATIENCE, || {
         [0, 2].iter().all(|node| cluster.log(*node).contains(path))
     });
     assert_eq!(cluster.reachable(0), [true, true, false]);
+    let mut client = released(OUTDATED_RELEASE, "upgrade-client").unwrap();
+    client
+        .arg(cluster.certs())
+        .args([&cluster.nodes[0].quic, "1"]);
+    let refused = client.stdin(Stdio::null()).output().unwrap();
+    let advice = "build the application with the quorate library 0.4.0 or later";
+    assert!(
+        String::from_utf8_lossy(&refused.stderr).contains(advice),
+        "{refused:?}"
+    );
     assert_eq!(cluster.connect(0).incr("count", 1), Ok(1));
+}
+
+#[test]
+#[ignore = "needs the programs of earlier releases"]
+fn scripts_on_one_busy_key_outlast_a_rollback_and_an_upgrade() {
+    const MEMBERS: [usize; 4] = [0, 1, 2, 3];
+    const PROXIES: [usize; 2] = [4, 5];
+    if released(PREVIOUS_RELEASE, "quorate").is_none() {
+        return;
+    }
+    let previous = || released(PREVIOUS_RELEASE, "quorate").unwrap();
+    let settings = [LOAD_TIMEOUT, SCRIPT_TIMEOUT, "persist=shutdown"];
+    let mut cluster = Cluster::start_dev(6, &["--nodes=4", "--proxies=2"], &settings);
+    let addresses = PROXIES.map(|proxy| cluster.nodes[proxy].resp.clone());
+    let load = Clients::start_with(&addresses, 4, |connection, client, number| {
+        // Each call also counts for its own client, so that one which is lost or doubled shows at once.
+        let script = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])";
+        let mut call = redis::cmd("EVAL");
+        call.arg(script).arg(2).arg("busy").arg(client);
+        match call.query::<u64>(connection) {
+            Ok(count) if count == number + 1 => Ok(1),
+            wrong => Err(format!("{wrong:?}, not {}", number + 1)),
+        }
+    });
+    let switch = |cluster: &mut Cluster, node: usize, mut program: Command| {
+        if PROXIES.contains(&node) {
+            take_over_with(cluster, node, |cluster| {
+                program
+                    .args(["run", "--take-over", "--config"])
+                    .arg(&cluster.nodes[node].config);
+                let child = program.stderr(cluster.log_file(node)).spawn().unwrap();
+                cluster.follow(node, child);
+            });
+        } else {
+            replace(cluster, node, &mut program);
+        }
+        eventually("it is back", PATIENCE, || {
+            cluster.ask(node, &["health", "--ready"]).1
+        });
+        load.go_on(50);
+    };
+    for node in PROXIES.into_iter().chain(MEMBERS) {
+        switch(&mut cluster, node, previous());
+    }
+    for node in MEMBERS.into_iter().chain(PROXIES) {
+        switch(&mut cluster, node, program());
+    }
+    let (calls, failures) = load.finish();
+    assert_eq!(failures, [""; 0], "of {calls} calls");
+    assert_eq!(cluster.connect(0).get("busy"), Ok(calls));
 }
 
 #[test]
@@ -161,12 +205,7 @@ fn a_ring_with_proxies_upgrades_members_first() {
         load.go_on(50);
     }
     eventually("all are connected", PATIENCE, || cluster.settled());
-    is_named(
-        &cluster,
-        0,
-        "node-3 speaks the older protocol 15; off because of that: its own commands",
-    );
-    long_lists_work(&cluster, 4);
+    is_named(&cluster, 0, "node-3 speaks the older protocol 16");
     subscriptions_count_at_once(&cluster, 3, 4, 0..10);
     subscriptions_count_at_once(&cluster, 4, 3, 10..20);
     assert_eq!(load.finish().1, [""; 0]);
@@ -210,16 +249,6 @@ fn a_loss_is_given_up_beside_a_node_of_the_previous_release() {
 }
 
 /// Each node reads locally, tracks a key that the next one changes, and fills an entry that the next one reads.
-/// Lists grow beyond the limit of the previous release.
-fn long_lists_work(cluster: &Cluster, node: usize) {
-    let mut client = cluster.connect(node);
-    let job = "x".repeat(1 << 20);
-    for length in 1..=20 {
-        assert_eq!(client.rpush("long", &job), Ok(length));
-    }
-    assert_eq!(cluster.connect(0).del("long"), Ok(1));
-}
-
 fn leases_and_fills_work(cluster: &Cluster) {
     for node in 0..cluster.nodes.len() {
         let (key, mut other) = (
@@ -272,7 +301,7 @@ fn leases_and_fills_work(cluster: &Cluster) {
 
 /// Restarts a node with another program, and without the settings that `dev` has gained since.
 fn replace(cluster: &mut Cluster, node: usize, program: &mut Command) {
-    const KEPT: &str = "cluster node role data_dir ca_file cert_file key_file resp_listen quic_listen http_listen admin_socket seeds request_timeout on_loss auto_remove_after";
+    const KEPT: &str = "cluster node role data_dir ca_file cert_file key_file resp_listen quic_listen http_listen admin_socket seeds request_timeout script_timeout persist on_loss auto_remove_after";
     cluster.end(node);
     let config = &cluster.nodes[node].config;
     let text = std::fs::read_to_string(config).unwrap();

@@ -14,7 +14,12 @@ use tokio::runtime::Runtime;
 
 use super::stored::{start, unpack};
 
-const RELEASES: [&str; 3] = [FIRST_RELEASE, "74082347-saved", "b036c872-saved"];
+const RELEASES: [&str; 4] = [
+    FIRST_RELEASE,
+    "74082347-saved",
+    "b036c872-saved",
+    "2353c733-saved",
+];
 const WITH_STREAMS: &[&str] = RELEASES.split_at(2).1;
 /// It had neither HyperLogLogs nor a lasting `CONFIG SET`.
 const FIRST_RELEASE: &str = "6ac89314-saved";

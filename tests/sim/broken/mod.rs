@@ -717,7 +717,6 @@ pub(crate) fn has_to_wait(breakage: Breakage, request: &Bytes) -> bool {
                 | Operation::Run(_)
                 | Operation::EndTerm(_)
                 | Operation::Flush(_)
-                | Operation::Keys(_)
                 | Operation::Count(_)
                 | Operation::Lease(_)
                 | Operation::Report(_)

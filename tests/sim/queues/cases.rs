@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::wire::OlderClient;
 use tokio::time::sleep;
 
 use super::{LOGS, MILLI, STALL_MAX, World, numbers};
@@ -151,33 +150,6 @@ fn holders_are_not_aborted_under_load_or_far_apart() {
             );
         });
     }
-}
-
-#[test]
-fn terms_stop_while_an_older_client_is_connected() {
-    beside_workers(0, 2, async |world| {
-        let connect = |clients: &[OlderClient]| {
-            for member in world.ring.members.clone() {
-                let cluster = world.ring.cluster();
-                let versions = &cluster.status(member).unwrap().replica.versions;
-                versions.set_older_clients(clients.to_vec());
-            }
-        };
-        let terms_within = async |time| {
-            let before = world.sum("transaction_terms");
-            sleep(time).await;
-            world.sum("transaction_terms") - before
-        };
-        connect(&[OlderClient {
-            name: "old".into(),
-            wire_version: 15,
-            address: [127, 0, 0, 1].into(),
-        }]);
-        sleep(SECOND / 5).await;
-        assert_eq!(terms_within(SECOND).await, 0);
-        connect(&[]);
-        assert!(terms_within(2 * SECOND).await > 0);
-    });
 }
 
 #[test]

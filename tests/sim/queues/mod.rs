@@ -393,8 +393,7 @@ impl World {
         let waited = begun.elapsed();
         tracing::trace!("n{node} has waited {waited:?} for {command}");
         // A request may meet the fault twice: before and behind others that end the term. `cases` has the limit for one stall.
-        // There are no runners beside the previous release.
-        let is_late = waited > 2 * STALL_MAX && !self.ring.cluster().has_previous_release;
+        let is_late = waited > 2 * STALL_MAX;
         if reply.starts_with('-') || is_late {
             let what = format!("{reply} after {waited:?} to {command}");
             self.complaints.borrow_mut().push((node, what));

@@ -2,6 +2,7 @@
 
 mod interface;
 
+use std::collections::BTreeSet;
 use std::fs;
 
 use support::releases::{HintedRing, RELEASES, file_of};
@@ -21,6 +22,17 @@ fn nothing_that_was_released_has_disappeared() {
     let released = RELEASES
         .map(|name| fs::read_to_string(file_of(name, "txt")).unwrap())
         .concat();
-    let missing = Vec::from_iter(released.lines().filter(|line| !present.contains(*line)));
-    assert!(missing.is_empty(), "{missing:#?}");
+    let missing = BTreeSet::from_iter(released.lines().filter(|line| !present.contains(*line)));
+    assert_eq!(missing, BTreeSet::from(REMOVED));
 }
+
+/// What the changelog lists under *Breaking*.
+const REMOVED: [&str; 7] = [
+    "metric quorate_hints_kept_total",
+    "metric quorate_partitions_unsure",
+    "metric quorate_update_promises_asked_total",
+    "metric quorate_update_results_given_total",
+    "metric quorate_update_rounds_again_total",
+    "metric quorate_updates_made_total",
+    "metric quorate_updates_not_made_total",
+];

@@ -1,4 +1,4 @@
-{{/* A configuration file. Takes `chart` (this chart's context) and optionally a `role`, whose settings it includes. */}}
+{{/* A configuration file. Takes `chart` (this chart's context) and a `role`, whose settings it includes. */}}
 {{- define "quorate.config" -}}
 {{- $values := .chart.Values -}}
 {{- $roles := dict "member" $values.members.settings "proxy" $values.proxies.settings -}}
@@ -11,7 +11,7 @@
   "key_file" "/etc/quorate/certs/tls.key"
   "quic_background_port" 7480
 -}}
-{{- $chosen := mergeOverwrite (deepCopy $values.settings) (get $roles (.role | default "") | default dict) -}}
+{{- $chosen := mergeOverwrite (deepCopy $values.settings) (get $roles .role | default dict) -}}
 {{- if ($values.members.persistence).enabled -}}
 {{- if ne $values.layout "proxy" }}{{ fail "members.persistence needs the layout proxy" }}{{ end -}}
 {{- $chosen = mergeOverwrite $chosen $values.members.persistence.settings -}}

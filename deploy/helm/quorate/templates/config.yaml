@@ -9,6 +9,3 @@ data:
   {{ . }}.toml: |
     {{- include "quorate.config" (dict "chart" $ "role" .) | trim | nindent 4 }}
   {{- end }}
-  # For Deployments that still have the patch of an earlier chart.
-  quorate.toml: |
-    {{- include "quorate.config" (dict "chart" $) | trim | nindent 4 }}

@@ -80,7 +80,6 @@ fn digest_ids(digest: &mut &[u8]) -> Result<Vec<GossipId>, GossipRefusal> {
     let mut ids = Vec::new();
     for _ in 0..nodes {
         let id = digest_entry(digest).ok_or(MALFORMED_DIGEST)?;
-        // Earlier versions name nodes in another way.
         ids.push(GossipId::from_chitchat(&id).ok_or(GossipRefusal::OtherName)?);
     }
     Ok(ids)

@@ -574,7 +574,6 @@ impl Roster {
 
     /// See [`Directory::has_peer_in_ring`](super::Directory::has_peer_in_ring).
     pub(super) fn has_peer_in_ring(&self) -> bool {
-        // Not the ID of the ring: nodes of wire version 11 do not publish it.
         let has_epoch = |load: &Load| epoch_of(load.ring).is_some_and(|epoch| epoch > 0);
         let mut peers = self.peers.values();
         peers.any(|peer| peer.differs.is_none() && peer.load.as_ref().is_some_and(has_epoch))

@@ -7,17 +7,13 @@ use crate::model::ChannelKind;
 use crate::wire::WireMessage;
 
 calls! {
-    /// From older native clients: deliver a message to the subscribers of a channel.
-    Publish<'a> { channel: &'a Bytes, text: &'a Bytes } -> MessageReply;
-    /// Like [`Publish`], for a sharded channel.
-    PublishSharded<'a> { channel: &'a Bytes, text: &'a Bytes } -> MessageReply;
     /// Return the names of the channels that match a pattern and have subscribers.
     Channels<'a> { kind: ChannelKind, pattern: &'a Bytes, after: Option<&'a Bytes> } -> ChannelPage<'r>;
     /// Return how many subscribers each of these channels has. Their names are encoded as a list.
     Subscribers<'a> { kind: ChannelKind, names: &'a Bytes } -> SubscriberCounts<'r>;
-    /// Return a filter of the channels that have subscribers, and recall it when it is outdated. Since wire version 13.
+    /// Return a filter of the channels that have subscribers, and recall it when it is outdated.
     Interest -> Filter<'r>;
-    /// Drop the sender's filter of channels. The reply is empty. Since wire version 13.
+    /// Drop the sender's filter of channels. The reply is empty.
     RecallInterest -> Filter<'r>;
 }
 

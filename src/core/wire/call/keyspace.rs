@@ -2,14 +2,12 @@
 
 use serde_bytes::Bytes;
 
-use crate::model::{HlcTime, PartitionId};
+use crate::model::HlcTime;
 use crate::wire::{HoldWords, WireVersion};
 
 calls! {
     /// Return the keys that an encoded [`KeysRequest`](crate::wire::KeysRequest) asks for. This is the only operation in its frame.
     List<'a> { request: &'a Bytes } -> Listed<'r>;
-    /// From earlier releases: return at most `limit` of a partition's keys, including tombstones, with their summaries, in the order of their hashes.
-    Keys { partition: PartitionId, after: Option<u64>, limit: u32 } -> KeysOfPartition<'r>;
     /// Return the number of live values in a database, by partition.
     Count { database: u8 } -> Counts<'r>;
     /// Promise no ballot for keys of these databases until this flush arrives or a timeout has passed.
@@ -21,8 +19,6 @@ calls! {
 replies! {
     /// The encoded [`ListedKeys`](crate::wire::ListedKeys).
     struct Listed<'r> { encoded: &'r Bytes } = Listed;
-    /// `count` keys and summaries in a row, and the key hash after which the `next` page starts, if there is one.
-    struct KeysOfPartition<'r> { count: u32, entries: &'r Bytes, next: Option<u64> } = Keys;
     /// Pairs of a partition and its count, in a row.
     struct Counts<'r> { pairs: &'r Bytes } = Counts;
     /// No ballots are promised from now on, and none that the replica has accepted or promised is later than `newest`. The bits

@@ -5,16 +5,16 @@ use serde_bytes::Bytes;
 use super::Noted;
 
 calls! {
-    /// An encoded [`LeaseRequest`](crate::wire::LeaseRequest). This is the last operation in its frame. Since wire version 13.
+    /// An encoded [`LeaseRequest`](crate::wire::LeaseRequest). This is the last operation in its frame.
     Lease<'a> { request: &'a Bytes } -> LeaseReply<'r>;
-    /// Reply when no recall is open for these keys. This is the only operation in its frame. Since wire version 13.
+    /// Reply when no recall is open for these keys. This is the only operation in its frame.
     AwaitRecalls<'a> { hashes: &'a Bytes } -> RecallsClosed;
     /// Like [`AwaitRecalls`], but wait only for recalls of cached values. The caller follows the recalls of standing grants by
-    /// [`HomeReports`](crate::wire::HomeReports). Since wire version 14.
+    /// [`HomeReports`](crate::wire::HomeReports).
     AwaitCopies<'a> { hashes: &'a Bytes } -> RecallsClosed;
-    /// Recall the cached values of a key that is about to be deleted. Since wire version 14.
+    /// Recall the cached values of a key that is about to be deleted.
     RecallCopies<'a> { key: &'a Bytes } -> Noted;
-    /// Note that these keys were read without asking this home. This is the only operation in its frame. Since wire version 13.
+    /// Note that these keys were read without asking this home. This is the only operation in its frame.
     Touch<'a> { hashes: &'a Bytes } -> Noted;
     /// Mark the response as if these keys had been read. This is the only operation in its frame.
     Report<'a> { hashes: &'a Bytes } -> Noted;

@@ -10,7 +10,7 @@ calls! {
     Members -> Table<'r>;
     /// Return the wall clock.
     Clock -> Clocks;
-    /// Report statistics. This is the only operation in its frame. Since wire version 13.
+    /// Report statistics. This is the only operation in its frame.
     Survey { topic: SurveyTopic } -> SurveyReport<'r>;
     /// An encoded request about the attachment of proxies. This is the only operation in its frame.
     Proxy<'a> { request: &'a Bytes } -> AttachmentReply<'r>;

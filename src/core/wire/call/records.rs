@@ -28,7 +28,7 @@ calls! {
     /// Apply a record if it is newer.
     Write<'a> { key: &'a Bytes, record: WireRecord<'a> } -> WriteReply;
     /// Like [`Write`], for a plain write that is not decided yet. It is refused while an update of the key is in progress or a
-    /// transaction has locked it. Since wire version 13.
+    /// transaction has locked it.
     WriteOnce<'a> { key: &'a Bytes, record: WireRecord<'a> } -> WriteReply;
     /// Store a record as a hint for a home that could not take it.
     Hint<'a> { home: NodeTag, key: &'a Bytes, record: WireRecord<'a> } -> WriteReply;

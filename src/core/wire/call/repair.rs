@@ -28,7 +28,7 @@ calls! {
     Scan { partition: PartitionId, after: Option<u64>, ring: u64 } -> ScanReply<'r>;
 }
 
-/// Like [`Scan`], without the records that the caller has. Since wire version 13.
+/// Like [`Scan`], without the records that the caller has.
 impl Call for WireComparison<'_> {
     type Reply<'r> = ScanReply<'r>;
 }
@@ -38,7 +38,7 @@ impl Call for WireEviction<'_> {
     type Reply<'r> = EvictReply;
 }
 
-/// Take part in a purge of tombstones. Since wire version 13.
+/// Take part in a purge of tombstones.
 impl Call for WirePurge<'_> {
     type Reply<'r> = PurgeVotes<'r>;
 }

@@ -12,10 +12,8 @@ calls! {
     Update<'a> { key: &'a Bytes, updates: WireUpdates<'a> } -> UpdateReply<'r>;
 
     /// Promise to accept nothing older than this ballot for the key. Return its record, and the last lineage even if the record of
-    /// that was replaced. Since wire version 13.
+    /// that was replaced.
     Prepare<'a> { key: &'a Bytes, ballot: WireVersion, ring: u64 } -> PrepareReply<'r>;
-    /// The [`Prepare`] of native clients of wire version 12, which gets only the lineage of the record itself.
-    Promise<'a> { key: &'a Bytes, ballot: WireVersion, ring: u64 } -> PromiseReply<'r>;
     /// Accept the state that results from updates.
     Accept<'a> { key: &'a Bytes, proposal: WireProposal<'a>, ring: u64 } -> AcceptReply;
     /// Like [`Accept`], but the value is sent as its difference from the state `base`. This is the only operation in its frame.
@@ -25,20 +23,18 @@ calls! {
     AcceptChanges<'a> { key: &'a Bytes, proposal: WireProposal<'a>, base: Stamp, ring: u64 } -> AcceptReply;
     /// The promise of this ballot for the key was not used, and will not be.
     Release<'a> { key: &'a Bytes, ballot: WireVersion } -> Noted;
-    /// A notice from proposers of wire version 13, which is ignored.
-    Decided<'a> { key: &'a Bytes, ballot: WireVersion } -> Noted;
 
     /// Keep this encoded outcome of updates for a few seconds, in case their proposer fails before it has replied.
     KeepReplies<'a> { key: &'a Bytes, id: RepliesId, outcome: &'a Bytes } -> RepliesKept;
     /// Return an outcome that was kept. This is the only operation in its frame.
     FetchReplies<'a> { key: &'a Bytes, id: RepliesId } -> KeptOutcome<'r>;
-    /// Reply whether writes of this partition since that time may be lost. Since wire version 13.
+    /// Reply whether writes of this partition since that time may be lost.
     HasLost { partition: PartitionId, since: HlcTime } -> Loss;
 
-    /// Run the transaction of this encoded `Order`. This is the only operation in its frame. Since wire version 16.
+    /// Run the transaction of this encoded `Order`. This is the only operation in its frame.
     Run<'a> { order: &'a Bytes } -> Ran<'r>;
     /// End this term, and reply when its keys are unlocked. Then leave them to others for so many microseconds. This is the only
-    /// operation in its frame. Since wire version 16.
+    /// operation in its frame.
     EndTerm { id: TransactionId, gap_us: u32 } -> Noted;
 }
 
@@ -62,21 +58,10 @@ replies! {
         Preempted { by: Version } = Preempted,
     }
 
-    /// The vote on a [`Promise`]. The `floor` is the newest version about which nothing is known any more.
-    enum PromiseReply<'r> {
-        /// The ballot is promised. The record has its lineage, if that is known.
-        Promised { record: Option<WireRecord<'r>>, lineage: Option<&'r Bytes>, floor: Version } = Promise,
-        /// The ballot is promised. The value is large, and left out.
-        Large { held: Summary, lineage: Option<&'r Bytes>, floor: Version } = PromiseLarge,
-        /// The ballot is promised. The home holds nothing, but has evicted versions up to this one.
-        Evicted { floor: Version, up_to: Version } = PromiseEvicted,
-        /// A ballot must exceed this one.
-        Preempted { by: Version } = Preempted,
-    }
 
     /// The vote on a proposal.
     enum AcceptReply {
-        /// The proposal is accepted. Only earlier versions promise the next ballot in advance.
+        /// The proposal is accepted. `promises_next` is always false, and only keeps the encoding.
         Accepted { promises_next: bool } = Accepted,
         /// A ballot must exceed this one.
         Preempted { by: Version } = Preempted,

@@ -8,7 +8,6 @@ use std::fmt;
 use std::sync::Arc;
 
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::text::{encode_eof, encode_registry};
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
@@ -54,70 +53,18 @@ impl Metrics {
                 .metrics(&credentials, status.env.clock.civil()),
             process::metrics(),
         ];
-        let mut registry = Registry::with_prefix("quorate");
-        registry.register_collector(Box::new(Rows(with_aliases(rows.concat()))));
-        for family in [self.resp.stats().histograms(), self.scheduler.histograms()] {
-            registry.register_collector(Box::new(Histograms(family)));
-        }
-        registry.register_collector(Box::new(Rows(self.scheduler.metrics())));
+        let mut registry = Registry::default();
         // Standard process metrics have no prefix.
-        let mut standard = Registry::default();
-        let rows = process::standard_metrics(status.started_at);
-        standard.register_collector(Box::new(Rows(rows)));
-        let mut text = String::new();
-        encode_registry(&mut text, &registry)?;
-        encode_registry(&mut text, &standard)?;
-        encode_eof(&mut text)?;
-        Ok(format.convert(text))
+        registry.register_collector(Box::new(Rows(process::standard_metrics(status.started_at))));
+        let own = registry.sub_registry_with_prefix("quorate");
+        own.register_collector(Box::new(Rows(rows.concat())));
+        for family in [self.resp.stats().histograms(), self.scheduler.histograms()] {
+            own.register_collector(Box::new(Histograms(family)));
+        }
+        own.register_collector(Box::new(Rows(self.scheduler.metrics())));
+        format.encode(&registry)
     }
 }
-
-/// Adds the names under which the first release exported some metrics.
-fn with_aliases(mut rows: Vec<Metric>) -> Vec<Metric> {
-    for (present, name, help) in ALIASES {
-        let row = rows.iter().find(|row| row.name == present).cloned();
-        rows.extend(row.map(|row| Metric { name, help, ..row }));
-    }
-    rows
-}
-
-const ALIASES: [(&str, &str, &str); 7] = [
-    (
-        "hints_stored",
-        "hints_kept",
-        "Deprecated: use quorate_hints_stored_total",
-    ),
-    (
-        "partitions_syncing",
-        "partitions_unsure",
-        "Deprecated: use quorate_partitions_syncing",
-    ),
-    (
-        "update_prepares",
-        "update_promises_asked",
-        "Deprecated: use quorate_update_prepares_total",
-    ),
-    (
-        "update_accepts",
-        "update_results_given",
-        "Deprecated: use quorate_update_accepts_total",
-    ),
-    (
-        "update_retries",
-        "update_rounds_again",
-        "Deprecated: use quorate_update_retries_total",
-    ),
-    (
-        "updates_applied",
-        "updates_made",
-        "Deprecated: use quorate_updates_applied_total",
-    ),
-    (
-        "updates_not_applied",
-        "updates_not_made",
-        "Deprecated: use quorate_updates_not_applied_total",
-    ),
-];
 
 /// Encodes metrics; those with the same name become one family.
 #[derive(Debug)]

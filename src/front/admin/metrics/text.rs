@@ -1,5 +1,10 @@
 //! The two text formats of metrics, and which one a scraper accepts.
 
+use std::fmt;
+
+use prometheus_client::encoding::{prometheus_text, text};
+use prometheus_client::registry::Registry;
+
 /// A text format for metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TextFormat {
@@ -30,12 +35,14 @@ impl TextFormat {
         }
     }
 
-    /// Converts `OpenMetrics` text to this format.
-    pub(super) fn convert(self, open_metrics: String) -> String {
+    /// All metrics of a registry in this format.
+    pub(super) fn encode(self, registry: &Registry) -> Result<String, fmt::Error> {
+        let mut out = String::new();
         match self {
-            Self::Prometheus => to_prometheus(&open_metrics),
-            Self::OpenMetrics => open_metrics,
+            Self::Prometheus => prometheus_text::encode(&mut out, registry)?,
+            Self::OpenMetrics => text::encode(&mut out, registry)?,
         }
+        Ok(out)
     }
 }
 
@@ -49,33 +56,6 @@ fn quality(accept: &str, wanted: &str) -> f32 {
         quality.filter(|_| name.eq_ignore_ascii_case(wanted))
     });
     ranges.fold(0.0, f32::max)
-}
-
-/// In Prometheus's format, the `HELP` and `TYPE` lines of a counter have the name of its series, which
-/// ends in `_total`. In `OpenMetrics` they omit that suffix. Everything else is the same.
-fn to_prometheus(open_metrics: &str) -> String {
-    let mut text = String::with_capacity(open_metrics.len() + open_metrics.len() / 16);
-    let mut help = None;
-    for line in open_metrics.lines().filter(|line| *line != "# EOF") {
-        if let Some(described) = line.strip_prefix("# HELP ") {
-            help = described.split_once(' ');
-            continue;
-        }
-        let Some((name, kind)) = described_type(line) else {
-            text.extend([line, "\n"]);
-            continue;
-        };
-        let suffix = if kind == "counter" { "_total" } else { "" };
-        if let Some((_, help)) = help.take() {
-            text.extend(["# HELP ", name, suffix, " ", help, "\n"]);
-        }
-        text.extend(["# TYPE ", name, suffix, " ", kind, "\n"]);
-    }
-    text
-}
-
-fn described_type(line: &str) -> Option<(&str, &str)> {
-    line.strip_prefix("# TYPE ")?.split_once(' ')
 }
 
 #[cfg(test)]
@@ -100,16 +80,5 @@ mod tests {
         ] {
             assert_eq!(TextFormat::accepted(accept), wanted, "{accept}");
         }
-    }
-
-    #[test]
-    fn counters_keep_their_help_and_type() {
-        let open_metrics = "# HELP a Things.\n# TYPE a counter\na_total{b=\"c\"} 1\n\
-            # HELP d Others.\n# TYPE d gauge\nd 2\n# EOF\n";
-        assert_eq!(
-            to_prometheus(open_metrics),
-            "# HELP a_total Things.\n# TYPE a_total counter\na_total{b=\"c\"} 1\n\
-             # HELP d Others.\n# TYPE d gauge\nd 2\n"
-        );
     }
 }

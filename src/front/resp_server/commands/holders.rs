@@ -21,11 +21,7 @@ pub(super) async fn text(shared: &Shared) -> String {
     let mut reports =
         RingSurvey(&shared.coordinator).encoded_survey(Respondents::Others, SurveyTopic::Evictions);
     while let Some((member, report)) = reports.next().await {
-        let view = shared.coordinator.view();
-        let start = view
-            .member(member)
-            .map_or_default(|known| known.incarnation);
-        holdings.extend(decoded(&report, start).map(|holding| (member, holding)));
+        holdings.extend(decoded(&report).map(|holding| (member, holding)));
     }
     let view = shared.coordinator.view();
     let evicted = holdings.values().map(|holding| holding.evicted);
@@ -78,11 +74,10 @@ fn copies_written(shared: &Shared, view: &View) -> usize {
     usize::from(shared.coordinator.node().quorum.w()).min(holders.count())
 }
 
-/// A member of an earlier release reports only its evictions. `known_start` then stands for its start.
-fn decoded(report: &[u8], known_start: u64) -> Option<Holding> {
+fn decoded(report: &[u8]) -> Option<Holding> {
     let mut reader = FrameReader::new(report);
     let evicted = reader.read_own().ok()?;
-    let (start, is_complete) = reader.read_own().unwrap_or((known_start, false));
+    let (start, is_complete) = reader.read_own().ok()?;
     Some(Holding {
         evicted,
         start,

@@ -6,7 +6,7 @@ use tokio::sync::Semaphore;
 
 use crate::resp_server::buffers::output::Output;
 use quorate_command::{Cursor, KeysQuery, Pattern, PatternTooLong};
-use quorate_core::model::{Database, Kind, MemoryPart, MemoryShare};
+use quorate_core::model::{Database, MemoryPart, MemoryShare};
 use quorate_core::resp::Protocol;
 use quorate_core::wire::KeyQuery;
 use quorate_env::Env;
@@ -69,8 +69,6 @@ pub(crate) async fn answer(
         KeysQuery::All { pattern } => (Some(pattern), None),
         KeysQuery::Random => (None, None),
     };
-    // Before it is sent to the homes.
-    pattern.map(Pattern::new).transpose()?;
     let wanted = &KeyQuery {
         database: database.number(),
         pattern: pattern.map(Bytes::copy_from_slice),
@@ -90,7 +88,7 @@ pub(crate) async fn answer(
                 keys.into_iter().map(|found| found.key).collect(),
             ))
         }
-        KeysQuery::All { pattern } => all(&Pattern::new(pattern)?, of).await,
+        KeysQuery::All { .. } => all(of).await,
         KeysQuery::Random => random(of, env).await,
     }
 }
@@ -104,31 +102,23 @@ pub(super) struct Of<'a> {
     pub(super) database: Database,
 }
 
-/// The wanted keys of a page, and the next cursor. Homes of an earlier version do not filter.
+/// The wanted keys of a page, and the next cursor.
 pub(super) async fn matching(
     of: Of<'_>,
     cursor: u64,
     count: usize,
 ) -> Result<(Vec<FoundKey>, u64), KeysError> {
-    let (keys, next) = page(of, cursor, count).await?;
-    let pattern = of.wanted.pattern.as_deref().map(Pattern::new).transpose()?;
-    let is_of_kind = |own: Kind| {
-        let kind = of.wanted.kind.as_ref();
-        kind.is_none_or(|kind| kind.eq_ignore_ascii_case(own.name().as_bytes()))
-    };
-    let mut wanted = Vec::new();
-    let mut steps = 0;
-    for found in keys {
-        let matches = |pattern: &Pattern| pattern.matches_counted(&found.key, &mut steps);
-        if is_of_kind(found.kind) && pattern.as_ref().is_none_or(matches) {
-            wanted.push(found);
-        }
-        give_way(&mut steps).await;
+    let (mut keys, next) = page(of, cursor, count).await?;
+    // Homes that differ on the type of a key are asked again for all types.
+    if let Some(kind) = &of.wanted.kind {
+        keys.retain(|found| kind.eq_ignore_ascii_case(found.kind.name().as_bytes()));
     }
-    Ok((wanted, next))
+    Ok((keys, next))
 }
 
 async fn page(of: Of<'_>, cursor: u64, count: usize) -> Result<(Vec<FoundKey>, u64), KeysError> {
+    // The homes match the pattern, and could not report what is wrong with it.
+    of.wanted.pattern.as_deref().map(Pattern::new).transpose()?;
     // The semaphore is never closed.
     let _turn = of.listings.pages.acquire().await;
     let page = Keyspace::of(of.coordinator)
@@ -143,7 +133,7 @@ async fn page(of: Of<'_>, cursor: u64, count: usize) -> Result<(Vec<FoundKey>, u
     Ok((keys.collect(), page.next))
 }
 
-async fn all(pattern: &Pattern, of: Of<'_>) -> Result<Found, KeysError> {
+async fn all(of: Of<'_>) -> Result<Found, KeysError> {
     let _turn = of.listings.all.acquire().await;
     let bytes_max = MemoryPart::new(
         of.coordinator.memory(),
@@ -154,16 +144,12 @@ async fn all(pattern: &Pattern, of: Of<'_>) -> Result<Found, KeysError> {
     let mut found = Vec::new();
     let mut bytes = 0;
     let mut cursor = 0;
-    let mut steps = 0;
     loop {
         let (keys, next) = page(of, cursor, KEYS_A_PAGE).await?;
         for FoundKey { key, version, .. } in keys {
-            if pattern.matches_counted(&key, &mut steps) {
-                bytes += key.len() + KEY_BYTES;
-                // A copy, because the key itself would keep its whole page in memory.
-                found.push((Bytes::copy_from_slice(&key), version));
-            }
-            give_way(&mut steps).await;
+            bytes += key.len() + KEY_BYTES;
+            // A copy, because the key itself would keep its whole page in memory.
+            found.push((Bytes::copy_from_slice(&key), version));
         }
         if bytes > bytes_max || found.len() > KEYS_MAX {
             return Err(KeysError::TooMany { bytes_max });
@@ -176,14 +162,6 @@ async fn all(pattern: &Pattern, of: Of<'_>) -> Result<Found, KeysError> {
         }
         cursor = next;
         // Pages of this node may all be ready without a wait.
-        tokio::task::yield_now().await;
-    }
-}
-
-/// Yields to other tasks after many steps.
-async fn give_way(steps: &mut usize) {
-    if *steps >= STEPS_A_TURN {
-        *steps = 0;
         tokio::task::yield_now().await;
     }
 }
@@ -237,8 +215,6 @@ pub(crate) async fn send(found: Result<Found, KeysError>, output: &mut Output, p
     output.release();
 }
 
-/// How many steps of pattern matching run before the task yields: about half a millisecond.
-const STEPS_A_TURN: usize = 500_000;
 /// The length at which the `TYPE` argument of `SCAN` is cut off. No type has such a long name.
 const KIND_BYTES_MAX: usize = 16;
 /// How many keys `KEYS` asks for in each page. The homes end a page sooner if many keys match.

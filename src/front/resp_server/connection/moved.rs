@@ -35,7 +35,7 @@ pub(crate) struct Moved {
     pub(crate) rest: MovedRest,
 }
 
-/// What releases before 0.2.0 do not know of a connection.
+/// What few connections have.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MovedRest {
     pub(crate) is_sentinel: bool,
@@ -49,26 +49,13 @@ pub(crate) struct MovedRest {
     pub(crate) last_ids: Option<Vec<quorate_core::model::EntryId>>,
 }
 
-/// The state of a connection with tracking on, or with a user. A version that would ignore these fields cannot decode
-/// this, and closes the connection. One with a [`MovedRest`] is wrapped twice.
-#[derive(Serialize, Deserialize)]
+/// The previous process wraps the state of some connections, once or twice. For 0.4.0; goes in 0.6.0.
+#[derive(Deserialize)]
 struct Guarded<M> {
     connection: M,
 }
 
 impl Moved {
-    fn encode(&self) -> Vec<u8> {
-        if self.rest != MovedRest::default() {
-            return encode_named(&Guarded {
-                connection: Guarded { connection: self },
-            });
-        }
-        match self.tracking.is_some() || self.session.user.is_some() {
-            true => encode_named(&Guarded { connection: self }),
-            false => encode_named(self),
-        }
-    }
-
     fn decode(state: &[u8]) -> Result<Self, DecodeError> {
         if let Ok(Guarded {
             connection: Guarded { connection },
@@ -104,7 +91,7 @@ impl Moving {
         let Some(socket) = stream.into_descriptor() else {
             return;
         };
-        let state = moved.encode();
+        let state = encode_named(moved);
         if state.len() <= STATE_BYTES_MAX {
             lock(&self.connections).push(MovedConnection { socket, state });
         } else {
@@ -113,8 +100,7 @@ impl Moving {
         }
     }
 
-    /// The connections, after the scripts that their clients have loaded. These travel with a socket that leads nowhere, which
-    /// releases before 0.2.0 close.
+    /// The connections, after the scripts that their clients have loaded. These travel with a socket that leads nowhere.
     pub(crate) fn take(&self, scripts: &Scripts) -> Vec<MovedConnection> {
         let mut state = SCRIPTS.to_vec();
         let connections = std::mem::take(&mut *lock(&self.connections));

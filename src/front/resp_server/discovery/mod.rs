@@ -22,7 +22,6 @@ use self::fellows::{Fellow, Fellows};
 use self::switches::Follower;
 use super::Shared;
 use super::executor::Executor;
-use quorate_cluster::membership::ListedServer;
 use quorate_command::{Reply, TopologyQuery, Typed, script_name};
 use quorate_core::model::{MemoryLimit, NodeTag, lock};
 use quorate_core::text::HostPort;
@@ -39,10 +38,6 @@ pub(super) struct Discovery {
     is_shut_out: AtomicBool,
     /// Mirrors [`Fellows::sends_away`], so that each command can read it without the lock.
     sends_away: AtomicBool,
-    /// Whether some nodes do not publish their addresses.
-    has_older: AtomicBool,
-    /// What the nodes have reported in the last survey, while there are such nodes.
-    older: Mutex<BTreeMap<NodeTag, ListedServer>>,
     /// The Sentinel's own channels. Applications' messages do not reach them.
     channels: Channels,
     /// The Sentinel's connections, by their IDs.

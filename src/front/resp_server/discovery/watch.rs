@@ -1,12 +1,10 @@
 //! Follows this node and the others, and acts when clients have to move.
 
-use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::future::join_all;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
@@ -19,8 +17,6 @@ use super::switches::Origin;
 use crate::resp_server::Shared;
 use quorate_cluster::membership::ListedServer;
 use quorate_core::model::{NodeTag, lock};
-use quorate_core::wire::{ClientAddresses, SurveyTopic};
-use quorate_node::ring_wide::RingSurvey;
 
 impl Shared {
     /// Watches this node and the others whenever cluster mode or Sentinel mode is on.
@@ -37,7 +33,6 @@ impl Shared {
                 () = async { drop(config.wait_for(|config| !config.topology.has_discovery()).await) } => {}
                 () = self.keep_checking() => {}
                 () = Box::pin(self.keep_knocking()) => {}
-                () = Box::pin(self.survey_older_nodes()) => {}
             }
             let discovery = &self.discovery;
             *lock(&discovery.fellows) = Fellows::default();
@@ -73,10 +68,6 @@ impl Shared {
         let mut list = self.facts.server_list();
         let listed_own = list.nodes.remove(&node.self_tag);
         let published = self.public_addresses();
-        discovery.has_older.store(list.has_older, Ordering::Relaxed);
-        for (older, server) in lock(&discovery.older).iter() {
-            list.nodes.entry(*older).or_insert_with(|| server.clone());
-        }
         list.nodes.retain(|_, server| {
             published
                 .as_ref()
@@ -180,29 +171,6 @@ impl Shared {
             && knock(primary, CLIENT_KNOCK_MAX).await == Knock::Refused;
         has_ended.then_some(primary.0)
     }
-
-    /// During an upgrade, asks for the addresses of the nodes that do not publish them.
-    async fn survey_older_nodes(&self) {
-        let discovery = &self.discovery;
-        loop {
-            let mut older = BTreeMap::new();
-            if discovery.has_older.load(Ordering::Relaxed) && self.public_addresses().is_some() {
-                let survey = RingSurvey(&self.coordinator);
-                let mut reports = survey.survey::<ClientAddresses>(SurveyTopic::Addresses);
-                while let Some((node, report)) = reports.next().await {
-                    let server = report.map(|addresses| ListedServer {
-                        addresses,
-                        machine: None,
-                        is_proxy: self.coordinator.view().member(node).is_none(),
-                    });
-                    older.extend(server.map(|server| (node, server)));
-                }
-                older.remove(&self.coordinator.node().self_tag);
-            }
-            *lock(&discovery.older) = older;
-            sleep(SURVEY_PAUSE).await;
-        }
-    }
 }
 
 async fn knock(fellow: &Fellow, wait_max: Duration) -> Knock {
@@ -222,6 +190,5 @@ const KNOCK_MAX: Duration = Duration::from_millis(300);
 /// A client waits for such a knock. Twice the longest round trip that the defaults support.
 const CLIENT_KNOCK_MAX: Duration = Duration::from_millis(90);
 const KNOCK_PAUSE: Duration = Duration::from_secs(1);
-const SURVEY_PAUSE: Duration = Duration::from_secs(1);
 /// After so many seconds, the nodes of which a new node has not heard are taken to be down.
 const UNINFORMED_MAX_S: u64 = 5;

@@ -1,7 +1,7 @@
 //! Replies of home nodes to a proposer.
 
 use super::large::LargePromise;
-use quorate_core::model::{HlcTime, Record, RecordRef, Summary, Version};
+use quorate_core::model::{Record, RecordRef, Version};
 use quorate_core::wire::{Answer, Refusal, WireRecord, call};
 use quorate_protocol::{Lineage, Promise};
 
@@ -81,7 +81,7 @@ pub fn home_reply(
     answer: Answer<'_>,
     keep: impl FnOnce(RecordRef<'_>) -> Record,
 ) -> HomeReply {
-    use call::{AcceptReply, CallReply as _, PrepareReply, PromiseReply, ReadReply};
+    use call::{AcceptReply, CallReply as _, PrepareReply, ReadReply};
     let promised = |promise| HomeReply::Promised {
         home,
         ballot,
@@ -114,31 +114,12 @@ pub fn home_reply(
                 floor: evicted,
             }),
             PrepareReply::Large { held, lineage } => promised_large(LargePromise {
+                home,
+                held,
+                bytes: held.value_bytes.unwrap_or(0) as usize,
                 lineage: Lineage::of_home(lineage.encoded, lineage.scope),
-                ..large_promise(home, held, None)
             }),
             PrepareReply::Preempted { by } => preempted(by),
-        };
-    }
-    if let Some(reply) = PromiseReply::of(answer) {
-        return match reply {
-            PromiseReply::Promised {
-                record,
-                lineage,
-                floor,
-            } => promised(promise(
-                keep(record),
-                lineage.map(|bytes| &bytes[..]),
-                floor.hlc,
-            )),
-            PromiseReply::Large { held, lineage, .. } => {
-                promised_large(large_promise(home, held, lineage.map(|bytes| &bytes[..])))
-            }
-            PromiseReply::Evicted { floor, up_to } => promised(Promise {
-                floor: up_to,
-                ..promise(None, None, floor.hlc)
-            }),
-            PromiseReply::Preempted { by } => preempted(by),
         };
     }
     match answer.reply_to::<call::ReadLarge<'_>>() {
@@ -146,34 +127,6 @@ pub fn home_reply(
         Ok(ReadReply::Evicted { .. }) => fetched(None),
         Ok(ReadReply::Summary { .. } | ReadReply::Replies { .. }) => failed(home, ballot, None),
         Err(failure) => failed(home, ballot, failure.refusal()),
-    }
-}
-
-fn promise(record: Option<Record>, lineage: Option<&[u8]>, floor: HlcTime) -> Promise {
-    let lineage = match &record {
-        Some(record) => lineage_of(record.version, lineage),
-        None => Lineage::unknown_until(floor),
-    };
-    Promise {
-        record,
-        lineage,
-        floor: Version::default(),
-    }
-}
-
-fn large_promise(home: usize, held: Summary, lineage: Option<&[u8]>) -> LargePromise {
-    LargePromise {
-        home,
-        held,
-        bytes: usize::try_from(held.value_bytes.unwrap_or(0)).unwrap_or(usize::MAX),
-        lineage: lineage_of(held.stamp.value, lineage),
-    }
-}
-
-fn lineage_of(version: Version, lineage: Option<&[u8]>) -> Lineage {
-    match lineage {
-        Some(lineage) => Lineage::decode(lineage, version.hlc),
-        None => Lineage::unknown_until(version.hlc),
     }
 }
 

@@ -45,8 +45,7 @@ impl PartialRead {
                 queries: Queries {
                     reads,
                     seed,
-                    room: (start.takes_large && node.versions.is_roomy())
-                        .then(|| node.fetched_bytes_max()),
+                    room: start.takes_large.then(|| node.fetched_bytes_max()),
                 },
                 ..Self::default()
             })
