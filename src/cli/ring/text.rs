@@ -16,6 +16,7 @@ pub(super) fn change_text(change: &RingChange) -> String {
         bytes_per_s,
         hints,
         stalled,
+        ..
     } = change;
     let percent = (moved * 100).checked_div(*total).unwrap_or(100).min(100);
     let done = (percent / 5) as usize;
