@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::effort::SLOW_BYTES;
 use super::state::locks::LOCAL_BYTES;
-use super::update::{REPLIES_BYTES_MAX, SLOW_BYTES, Update};
+use super::update::{REPLIES_BYTES_MAX, Update};
 use super::{Context, Held, Reply, State, Step, StepReply};
 use crate::refusals::{OUT_OF_MEMORY, TOO_LONG};
 use quorate_core::model::{

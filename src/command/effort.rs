@@ -1,22 +1,35 @@
-//! How much of a large value a command touches. That decides on which thread it runs.
+//! How long an update takes on a value, by its [`Cost`] and what it has [`Touched`]. That decides on which thread it runs.
 
-use super::data::bits::BitsUpdate;
-use super::data::collections::span;
-use super::data::geo::GeoUpdate;
-use super::data::hashes::HashUpdate;
-use super::data::keys::ScanPage;
-use super::data::lists::ListUpdate;
-use super::data::payloads::PayloadUpdate;
-use super::data::sets::SetUpdate;
-use super::data::sort::SortUpdate;
-use super::data::sorted_sets::SortedSetUpdate;
-use super::data::streams::StreamUpdate;
-use super::data::strings::{StringUpdate, byte_range};
+use super::data::positions::{at_most, span, window};
+use super::data::strings::byte_range;
+use super::facts::{Cost, Returns, Touched};
 use super::state::State;
 use super::update::Update;
 use quorate_core::model::{Collection, SCANNED_AT_ONCE, StoredCollection};
 
 impl Update {
+    /// Whether the update may take longer than a millisecond on a value of this size. If so, it is executed on another
+    /// thread, where it does not delay other requests. This check is cheap.
+    #[must_use]
+    pub const fn is_slow(&self, held_bytes: usize) -> bool {
+        let facts = self.facts();
+        let own = facts.bytes;
+        let all = held_bytes.saturating_add(own);
+        let entry_bytes = match facts.work {
+            Cost::Negligible => return false,
+            Cost::Unbounded => return true,
+            Cost::Copying => return all > SLOW_BYTES,
+            Cost::Restoring if all > SLOW_BYTES => return true,
+            Cost::Restoring => own.saturating_mul(RESTORED_BYTES),
+            Cost::Scanning => all,
+            Cost::Editing => all.saturating_add(own.saturating_mul(CHANGED_BYTES)),
+            Cost::Measuring => all.saturating_mul(MEASURED_BYTES),
+            Cost::Sorting => all.saturating_mul(CHANGED_BYTES),
+            Cost::Hashing => own.saturating_mul(CHANGED_BYTES),
+        };
+        entry_bytes > SLOW_ENTRIES_BYTES
+    }
+
     /// Whether the update takes less than a millisecond on this large value.
     #[must_use]
     pub fn is_quick_on(&self, stored: &StoredCollection) -> bool {
@@ -38,16 +51,9 @@ impl Update {
 
     /// Whether the update takes less than a millisecond on this state.
     pub(super) fn is_quick_in(&self, state: &State) -> bool {
-        let gap = if let Self::String(update) = self {
-            in_string(update, state.held_bytes())
-        } else if let Self::Bits(update) = self {
-            in_bits(update, state.held_bytes())
-        } else {
-            NAMED
-        };
         match state.large() {
             _ if state.is_remote() => !self.is_slow(0),
-            _ if matches!(gap, Touched::Added(QUICK_BYTES..)) => false,
+            _ if self.facts().touched.gap_after(state.held_bytes()) >= QUICK_BYTES => false,
             Some((value, has_expiries)) => {
                 !self.is_slow(0) && self.effort_in(value, has_expiries) <= QUICK_BYTES
             }
@@ -56,170 +62,100 @@ impl Update {
     }
 
     fn effort_in(&self, value: &Collection, has_expiries: bool) -> usize {
-        let touched = match self {
-            Self::Reporting(update) => return update.effort_in(value, has_expiries),
-            // Random fields are drawn after all expired ones are removed.
-            _ if self.is_random() && has_expiries => ALL,
-            Self::Metadata(_) | Self::Key(_) | Self::Expiry(_) | Self::Fields(_) => NAMED,
-            Self::String(update) => in_string(update, value.bytes()),
-            Self::Bits(update) => in_bits(update, value.bytes()),
-            Self::Hash(update) => in_hash(update, value),
-            Self::Set(update) => in_set(update, value),
-            Self::SortedSet(update) => in_sorted_set(update, value),
-            Self::List(update) => in_list(update, value.count()),
-            Self::Stream(update) => in_stream(update, value),
-            Self::Geo(update) => in_places(update, value),
-            Self::Sort(update) => in_sorted(update, value.count()),
-            Self::Payload(PayloadUpdate::Restore(_)) => NAMED,
-            Self::Payload(PayloadUpdate::Dump) => ALL,
-            Self::Script(_) | Self::Siblings(_) | Self::Hll(_) | Self::Fill(_) => ALL,
-        };
-        match touched {
-            Touched::Adjacent(0) => 0,
-            Touched::Adjacent(count) => count.saturating_mul(value.mean_bytes()).min(value.bytes()),
-            Touched::Scattered(count) => usize::try_from(count)
-                .unwrap_or(usize::MAX)
-                .saturating_mul(value.mean_bytes() + SEARCH_BYTES),
-            Touched::Added(bytes) => bytes,
+        if let Self::Reporting(update) = self {
+            return update.effort_in(value, has_expiries);
+        }
+        let facts = self.facts();
+        // Random fields are drawn after all expired ones are removed.
+        if facts.returns == Returns::Random && has_expiries {
+            Touched::All.effort_in(value)
+        } else if matches!(self, Self::SortedSet(_)) && !matches!(value, Collection::SortedSet(_)) {
+            0
+        } else {
+            facts.touched.effort_in(value)
         }
     }
 }
 
-/// The entries that a command touches besides those that it names. Those of a string are its bytes.
-enum Touched {
-    Adjacent(usize),
-    Scattered(u64),
-    Added(usize),
-}
+impl Touched<'_> {
+    /// The work on these entries of a value, as the number of bytes that could be scanned in the same time.
+    fn effort_in(self, value: &Collection) -> usize {
+        let adjacent = |count: usize| match count {
+            0 => 0,
+            count => count.saturating_mul(value.mean_bytes()).min(value.bytes()),
+        };
+        let scattered = |count: usize| count.saturating_mul(value.mean_bytes() + SEARCH_BYTES);
+        match (self, value) {
+            (Self::Named, _) => 0,
+            (Self::All, _) => adjacent(usize::MAX),
+            (Self::Adjacent(count), _) => adjacent(at_most(count)),
+            (Self::Scattered(count), _) => scattered(at_most(count)),
+            (Self::Scanned(_), _) if value.count() <= SCANNED_AT_ONCE => adjacent(usize::MAX),
+            (Self::Scanned(count), _) => scattered(count),
+            (Self::Bytes(start, end), _) => adjacent(byte_range(value.bytes(), start, end).len()),
+            (Self::Bits(start, end), _) => {
+                adjacent(byte_range(value.bytes() * 8, start, end).len() / 8)
+            }
+            (Self::BitFields(fields), _) if fields.len() > PAGES_AT_ONCE => adjacent(usize::MAX),
+            (Self::GapBefore(_) | Self::BitFields(_), _) => self.gap_after(value.bytes()),
+            (Self::Inside(start, end), _) => adjacent(span(start, end, value.count()).1),
+            (Self::Outside(start, end), _) => {
+                adjacent(value.count() - span(start, end, value.count()).1)
+            }
+            (Self::Compared, _) => scattered(value.count()),
+            (Self::Window(skipped, count), _) => {
+                adjacent(window(skipped, count, value.count()).len())
+            }
+            (Self::Shown(selection, page), Collection::SortedSet(set)) => {
+                adjacent(selection.of(set).1.min(page.count_max()))
+            }
+            (Self::Removed(selection), Collection::SortedSet(set)) => {
+                scattered(selection.of(set).1)
+            }
+            (Self::Places(search), Collection::SortedSet(set)) => {
+                let each = value.mean_bytes() + DISTANCE_BYTES;
+                search.examined_in(set).saturating_mul(each)
+            }
+            (Self::Records(records), Collection::Stream(stream)) => {
+                let (read, searched) = records.count_in(stream);
+                read.saturating_mul(value.mean_bytes())
+                    .saturating_add(searched.saturating_mul(SEARCH_BYTES))
+            }
+            // The value has the wrong type.
+            (Self::Shown(..) | Self::Removed(_) | Self::Places(_) | Self::Records(_), _) => 0,
+        }
+    }
 
-fn in_string(update: &StringUpdate, length: usize) -> Touched {
-    use StringUpdate as S;
-    match update {
-        S::Range(start, end) => Touched::Adjacent(byte_range(length, *start, *end).len()),
-        S::SetRange(offset, _) => gap_before(*offset, length),
-        S::Get | S::GetTimes(_) | S::GetDelete | S::GetExpire(_) => ALL,
-        S::Set(_) if update.replies_value() => ALL,
-        S::Set(_) | S::GetExpireWrong(_) | S::Add(_) | S::AddDecimal(_) | S::Append(_) => NAMED,
+    /// How many zeros are added to a string of this length.
+    #[inline]
+    fn gap_after(self, length: usize) -> usize {
+        let offset = if let Self::GapBefore(offset) = self {
+            offset
+        } else if let Self::BitFields(fields) = self
+            && fields.len() <= PAGES_AT_ONCE
+        {
+            fields
+                .iter()
+                .map(|field| field.offset / 8)
+                .max()
+                .unwrap_or(0)
+        } else {
+            0
+        };
+        at_most(offset).saturating_sub(length)
     }
 }
 
-fn in_bits(update: &BitsUpdate, length: usize) -> Touched {
-    use BitsUpdate as B;
-    let between = |start, end, is_of_bits| {
-        let per_byte = if is_of_bits { 8 } else { 1 };
-        Touched::Adjacent(byte_range(length * per_byte, start, end).len() / per_byte)
-    };
-    match update {
-        B::Count(None) => ALL,
-        B::Count(Some(range)) => between(range.start, range.end, range.is_of_bits),
-        B::Position(_, range) => between(range.start, range.end.unwrap_or(-1), range.is_of_bits),
-        B::Set(offset, _) => gap_before(offset / 8, length),
-        B::Fields(all) if all.len() > PAGES_AT_ONCE => ALL,
-        B::Fields(all) => gap_before(
-            all.iter().map(|field| field.offset / 8).max().unwrap_or(0),
-            length,
-        ),
-        B::ReadFields(all) => Touched::Scattered(all.len() as u64),
-        B::Get(_) | B::CountWrong(_) | B::PositionWrong(..) => NAMED,
-    }
-}
-
-fn gap_before(offset: u64, length: usize) -> Touched {
-    Touched::Added(
-        usize::try_from(offset)
-            .unwrap_or(usize::MAX)
-            .saturating_sub(length),
-    )
-}
-
-fn in_hash(update: &HashUpdate, value: &Collection) -> Touched {
-    use HashUpdate as H;
-    match update {
-        H::All | H::Fields | H::Values => ALL,
-        H::Scan(page) => in_page(page, value),
-        H::Pick(picked, _) => Touched::Scattered(picked.count()),
-        H::Get(_) | H::GetMany(_) | H::Exists(_) | H::Length | H::ValueLength(_) => NAMED,
-        H::Set(..) | H::SetAbsent(..) | H::Delete(_) | H::Add(..) | H::AddDecimal(..) => NAMED,
-    }
-}
-
-fn in_set(update: &SetUpdate, value: &Collection) -> Touched {
-    use SetUpdate as S;
-    match update {
-        S::Members => ALL,
-        S::Scan(page) => in_page(page, value),
-        S::Take(count) => Touched::Scattered(count.unwrap_or(1)),
-        S::Pick(picked) => Touched::Scattered(picked.count()),
-        S::Add(_) | S::Remove(_) | S::Contains(_) | S::ContainsMany(_) | S::Length => NAMED,
-    }
-}
-
-fn in_sorted_set(update: &SortedSetUpdate, value: &Collection) -> Touched {
-    use SortedSetUpdate as Z;
-    let Collection::SortedSet(set) = value else {
-        return NAMED;
-    };
-    match update {
-        Z::Range(selection, page) => Touched::Adjacent(selection.of(set).1.min(page.count_max())),
-        Z::RemoveRange(selection) => Touched::Scattered(selection.of(set).1 as u64),
-        Z::Pick(picked, _) => Touched::Scattered(picked.count()),
-        Z::Pop(_, count) => Touched::Scattered(count.unwrap_or(1)),
-        Z::Scan(page) => in_page(page, value),
-        Z::Add(..) | Z::Increment(..) | Z::Remove(_) => NAMED,
-        Z::Score(_) | Z::Scores(_) | Z::Length | Z::Count(_) | Z::Rank { .. } => NAMED,
-    }
-}
-
-fn in_places(update: &GeoUpdate, value: &Collection) -> Touched {
-    let (Some(search), Collection::SortedSet(set)) = (update.search(), value) else {
-        return NAMED;
-    };
-    let each = value.mean_bytes() + DISTANCE_BYTES;
-    Touched::Added(search.examined_in(set).saturating_mul(each))
-}
-
-fn in_sorted(update: &SortUpdate, length: usize) -> Touched {
-    if update.comparison.is_some() {
-        Touched::Scattered(length as u64)
-    } else {
-        Touched::Adjacent(update.page(length).len())
-    }
-}
-
-fn in_list(update: &ListUpdate, length: usize) -> Touched {
-    use ListUpdate as L;
-    match update {
-        L::Range(start, end) => Touched::Adjacent(span(*start, *end, length).1),
-        L::Trim(start, end) => Touched::Adjacent(length - span(*start, *end, length).1),
-        L::Pop(_, count) => Touched::Adjacent(count.unwrap_or(0).try_into().unwrap_or(usize::MAX)),
-        L::Insert(..) | L::Remove(..) | L::Find(..) => ALL,
-        L::Push(..) | L::Move(..) | L::Set(..) | L::Length | L::Element(_) => NAMED,
-    }
-}
-
-fn in_stream(update: &StreamUpdate, value: &Collection) -> Touched {
-    let Collection::Stream(stream) = value else {
-        return NAMED;
-    };
-    let (adjacent, scattered) = update.touched(stream);
-    let searched = scattered.saturating_mul(SEARCH_BYTES);
-    Touched::Added(
-        adjacent
-            .saturating_mul(value.mean_bytes())
-            .saturating_add(searched),
-    )
-}
-
-fn in_page(page: &ScanPage, value: &Collection) -> Touched {
-    if value.count() <= SCANNED_AT_ONCE {
-        ALL
-    } else {
-        Touched::Scattered(page.count as u64)
-    }
-}
-
-const ALL: Touched = Touched::Adjacent(usize::MAX);
-const NAMED: Touched = Touched::Adjacent(0);
+/// The amount that can be copied in a millisecond.
+pub(super) const SLOW_BYTES: usize = 2 * 1024 * 1024;
+/// The size of a collection whose entries can be found in a millisecond.
+const SLOW_ENTRIES_BYTES: usize = 512 * 1024;
+/// Changing or sorting one entry takes as long as finding this many entries.
+const CHANGED_BYTES: usize = 32;
+/// Measuring the distance to one place takes as long as finding this many entries.
+const MEASURED_BYTES: usize = 8;
+/// Restoring one byte of a payload, which may be compressed, takes as long as finding this many bytes of entries.
+const RESTORED_BYTES: usize = 256;
 pub(super) const QUICK_BYTES: usize = 128 * 1024;
 /// The effort of finding one entry.
 pub(super) const SEARCH_BYTES: usize = 256;

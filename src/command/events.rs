@@ -1,13 +1,10 @@
 //! Which keyspace events a command on one key causes.
 //!
-//! They follow from the command, its reply and its [`Effect`], so the commands themselves know nothing of them. A home
+//! They follow from the command's [`Events`], its reply and its [`Effect`], so its evaluation knows nothing of them. A home
 //! may evaluate an update several times. It only returns the events with the reply, and the client's node sends them.
 
-use super::{
-    Change, Condition, Context, End, ExpiryUpdate, FieldsUpdate, FillUpdate, HashUpdate, Host,
-    KeyEvent, KeyUpdate, ListUpdate, MetadataQuery, NewExpiry, Reply, Selection, SetIf, SetReply,
-    SetUpdate, SiblingsUpdate, SortedSetUpdate, State, StreamUpdate, StringUpdate, Update, script,
-};
+use super::facts::Events;
+use super::{Change, Context, Host, KeyEvent, Reply, State, StreamUpdate, Update, script};
 use quorate_core::model::{Lead, Millis};
 
 /// What a command did to its key.
@@ -73,40 +70,29 @@ impl Update {
     pub fn events_of_reply(&self, reply: &Reply, now: Millis, lead: Lead) -> Vec<KeyEvent> {
         let is_empty = matches!(reply, Reply::Nil | Reply::NoArray | Reply::Integer(..=0))
             || matches!(reply, Reply::Array(replies) if replies.is_empty());
-        let always_writes = matches!(
-            self,
-            Self::Hash(HashUpdate::Set(..) | HashUpdate::Add(..))
-                | Self::Bits(_)
-                | Self::String(
-                    StringUpdate::Add(_)
-                        | StringUpdate::Set(SetIf {
-                            condition: Condition::Always,
-                            ..
-                        })
-                )
-        );
+        let facts = self.facts();
         let effect = Effect {
             existed: true,
             exists: true,
-            is_changed: !self.is_read() && (always_writes || !is_empty),
+            is_changed: !facts.access.is_read() && (facts.always_writes || !is_empty),
         };
         self.events(reply, effect, now, lead)
     }
 
     /// The keyspace events that the update has caused, in the order of Redis.
     fn events(&self, reply: &Reply, effect: Effect, now: Millis, lead: Lead) -> Vec<KeyEvent> {
+        let facts = self.facts();
         if matches!(reply, Reply::Error(_)) {
             // Several commands on streams fail because the key is missing.
-            let is_miss =
-                !effect.existed && matches!(self, Self::Stream(update) if update.looks_up());
+            let is_miss = !effect.existed && matches!(self, Self::Stream(_)) && facts.misses > 0;
             return Vec::from_iter(is_miss.then_some(KeyEvent::KeyMiss));
         }
-        let own = self.own_events(reply, effect, now, lead);
+        let own = facts.events.after(reply, effect, now, lead);
         // A string may be written with a TTL that is over already.
         let is_written = own.contains(&KeyEvent::Set);
         let mut events = Vec::new();
         if !effect.existed {
-            events.resize(self.lookups(), KeyEvent::KeyMiss);
+            events.resize(facts.misses.min(Host::EVENTS_MAX), KeyEvent::KeyMiss);
             events.extend((effect.exists || is_written).then_some(KeyEvent::New));
         }
         events.extend(own);
@@ -117,85 +103,27 @@ impl Update {
         }
         events
     }
+}
 
-    /// Whether the update asks how a key is stored. Redis reports no key miss for such commands.
-    #[must_use]
-    pub const fn is_introspection(&self) -> bool {
-        matches!(
-            self,
-            Self::Key(KeyUpdate::Object(_)) | Self::Metadata(MetadataQuery::Usage(_))
-        )
-    }
-
-    /// How many misses Redis reports if the key does not exist.
-    fn lookups(&self) -> usize {
-        if let Self::String(StringUpdate::GetTimes(times))
-        | Self::Metadata(MetadataQuery::Exists(times)) = self
-        {
-            return (*times).min(Host::EVENTS_MAX);
-        }
-        if let Self::Stream(update) = self {
-            return update.looks_up().into();
-        }
-        let returns_value = matches!(
-            self,
-            Self::String(
-                StringUpdate::GetDelete
-                    | StringUpdate::GetExpire(_)
-                    | StringUpdate::GetExpireWrong(_)
-                    | StringUpdate::Set(SetIf {
-                        reply: SetReply::Before,
-                        ..
-                    })
-            )
-        );
-        usize::from(returns_value || (self.is_read() && !self.is_introspection()))
-    }
-
-    /// The events that are particular to this command.
-    fn own_events(
-        &self,
-        reply: &Reply,
-        effect: Effect,
-        now: Millis,
-        lead: Lead,
-    ) -> &'static [KeyEvent] {
+impl Events {
+    /// The events of an operation that has had this reply and this effect.
+    fn after(self, reply: &Reply, effect: Effect, now: Millis, lead: Lead) -> &'static [KeyEvent] {
         use KeyEvent as E;
         match self {
-            // These have their event even if everything stays as it is.
-            Self::Expiry(ExpiryUpdate::Expire(..))
-                if effect.exists && *reply == Reply::Integer(1) =>
+            Self::ExpireOr(_)
+                if effect.exists && !matches!(reply, Reply::Nil | Reply::Integer(0)) =>
             {
                 &[E::Expire]
             }
-            Self::String(StringUpdate::GetExpire(NewExpiry::At(_)))
-                if effect.exists && *reply != Reply::Nil =>
-            {
-                &[E::Expire]
-            }
-            Self::List(ListUpdate::Trim(..)) if effect.existed => &[E::LTrim],
+            Self::OnExisting(events) if effect.existed => events,
             _ if !effect.is_changed => &[],
-            Self::Key(_) | Self::Siblings(SiblingsUpdate::Remove(_)) => &[E::Del],
-            Self::Siblings(_) => &[E::Set],
-            Self::Fill(update) if matches!(**update, FillUpdate::Store(_)) => &[E::Set, E::Expire],
-            Self::Expiry(ExpiryUpdate::Persist) => &[E::Persist],
-            Self::Bits(_) => &[E::SetBit],
-            Self::Hll(_) => &[E::PfAdd],
-            Self::Geo(_) => &[E::ZAdd],
-            Self::Payload(_) if !effect.exists => &[],
+            Self::OnChange(events) | Self::OnExisting(events) | Self::ExpireOr(events) => events,
+            Self::ByTime { at, future, .. } if at.moment(now, lead) > now => future,
+            Self::ByTime { past, .. } => past,
+            Self::Restore if !effect.exists => &[],
             // A value that replaces another one counts as a new key.
-            Self::Payload(_) if effect.existed => &[E::New, E::Restore],
-            Self::Payload(_) => &[E::Restore],
-            Self::String(update) => of_string(update),
-            Self::Hash(update) => of_hash(update),
-            Self::Fields(update) => of_fields(update, now, lead),
-            Self::Set(update) => of_set(update),
-            Self::SortedSet(update) => of_sorted_set(update),
-            Self::List(update) => of_list(update),
-            // An update of a stream reports its events itself.
-            Self::Expiry(ExpiryUpdate::Expire(..)) | Self::Stream(_) => &[],
-            Self::Metadata(_) | Self::Fill(_) | Self::Script(_) | Self::Reporting(_) => &[],
-            Self::Sort(_) => &[],
+            Self::Restore if effect.existed => &[E::New, E::Restore],
+            Self::Restore => &[E::Restore],
         }
     }
 }
@@ -230,103 +158,5 @@ impl Reply {
             .collect();
         *self = std::mem::replace(reply, Self::Nil);
         events
-    }
-}
-
-const fn of_string(update: &StringUpdate) -> &'static [KeyEvent] {
-    use {KeyEvent as E, StringUpdate as U};
-    match update {
-        U::Set(set) => of_write(set.expiry),
-        U::GetDelete | U::GetExpire(NewExpiry::At(_)) => &[E::Del],
-        U::GetExpire(_) => &[E::Persist],
-        U::Add(_) => &[E::IncrBy],
-        U::AddDecimal(_) => &[E::IncrByFloat],
-        U::Append(_) => &[E::Append],
-        U::SetRange(..) => &[E::SetRange],
-        U::Get | U::GetTimes(_) | U::Range(..) | U::GetExpireWrong(_) => &[],
-    }
-}
-
-/// The events of writing a string with this expiry.
-pub(super) const fn of_write(expiry: NewExpiry) -> &'static [KeyEvent] {
-    match expiry {
-        NewExpiry::At(_) => &[KeyEvent::Set, KeyEvent::Expire],
-        NewExpiry::Never | NewExpiry::Keep => &[KeyEvent::Set],
-    }
-}
-
-const fn of_hash(update: &HashUpdate) -> &'static [KeyEvent] {
-    use {HashUpdate as U, KeyEvent as E};
-    match update {
-        U::Set(..) | U::SetAbsent(..) => &[E::HSet],
-        U::Delete(_) => &[E::HDel],
-        U::Add(..) => &[E::HIncrBy],
-        U::AddDecimal(..) => &[E::HIncrByFloat],
-        U::Get(_) | U::GetMany(_) | U::All | U::Fields | U::Values | U::Exists(_) => &[],
-        U::Length | U::ValueLength(_) | U::Scan(_) | U::Pick(..) => &[],
-    }
-}
-
-fn of_fields(update: &FieldsUpdate, now: Millis, lead: Lead) -> &'static [KeyEvent] {
-    use {FieldsUpdate as U, KeyEvent as E};
-    match update {
-        U::Expire(at, ..) | U::Get(Some(NewExpiry::At(at)), _) if at.moment(now, lead) > now => {
-            &[E::HExpire]
-        }
-        U::Expire(..) | U::Get(Some(NewExpiry::At(_)), _) | U::Take(_) => &[E::HDel],
-        U::Persist(_) | U::Get(Some(NewExpiry::Never), _) => &[E::HPersist],
-        U::Set(options, _) => match options.expiry {
-            NewExpiry::At(at) if at.moment(now, lead) > now => &[E::HSet, E::HExpire],
-            NewExpiry::At(_) => &[E::HSet, E::HDel],
-            NewExpiry::Never | NewExpiry::Keep => &[E::HSet],
-        },
-        U::Ttl(..) | U::Get(None | Some(NewExpiry::Keep), _) => &[],
-    }
-}
-
-const fn of_set(update: &SetUpdate) -> &'static [KeyEvent] {
-    use {KeyEvent as E, SetUpdate as U};
-    match update {
-        U::Add(_) => &[E::SAdd],
-        U::Remove(_) => &[E::SRem],
-        U::Take(_) => &[E::SPop],
-        U::Members | U::Contains(_) | U::ContainsMany(_) | U::Length => &[],
-        U::Pick(_) | U::Scan(_) => &[],
-    }
-}
-
-const fn of_sorted_set(update: &SortedSetUpdate) -> &'static [KeyEvent] {
-    use {KeyEvent as E, SortedSetUpdate as U};
-    match update {
-        U::Add(..) => &[E::ZAdd],
-        U::Increment(..) => &[E::ZIncr],
-        U::Remove(_) => &[E::ZRem],
-        U::RemoveRange(Selection::Ranks(..) | Selection::RanksFromEnd(..)) => &[E::ZRemRangeByRank],
-        U::RemoveRange(Selection::Scores(..)) => &[E::ZRemRangeByScore],
-        U::RemoveRange(Selection::Names(..)) => &[E::ZRemRangeByLex],
-        U::Pop(false, _) => &[E::ZPopMin],
-        U::Pop(true, _) => &[E::ZPopMax],
-        U::Score(_) | U::Scores(_) | U::Length | U::Count(_) | U::Rank { .. } => &[],
-        U::Range(..) | U::Pick(..) | U::Scan(_) => &[],
-    }
-}
-
-/// The events of a command that has changed a list.
-pub(super) const fn of_list(update: &ListUpdate) -> &'static [KeyEvent] {
-    use {KeyEvent as E, ListUpdate as U};
-    match update {
-        U::Push(End::Left, ..) => &[E::LPush],
-        U::Push(End::Right, ..) => &[E::RPush],
-        U::Pop(End::Left, _) => &[E::LPop],
-        U::Pop(End::Right, _) => &[E::RPop],
-        U::Move(End::Left, End::Left) => &[E::LPush, E::LPop],
-        U::Move(End::Left, End::Right) => &[E::RPush, E::LPop],
-        U::Move(End::Right, End::Left) => &[E::LPush, E::RPop],
-        U::Move(End::Right, End::Right) => &[E::RPush, E::RPop],
-        U::Set(..) => &[E::LSet],
-        U::Insert(..) => &[E::LInsert],
-        U::Remove(..) => &[E::LRem],
-        U::Trim(..) => &[E::LTrim],
-        U::Length | U::Range(..) | U::Element(_) | U::Find(..) => &[],
     }
 }

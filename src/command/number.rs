@@ -254,6 +254,8 @@ const DIGITS_MAX: usize = 38;
 /// The decimal exponents of the 80-bit floats that Redis uses.
 const EXPONENTS: std::ops::RangeInclusive<i64> = -4_951..=4_932;
 
+pub(crate) const NO_FLOAT: &str = "ERR value is not a valid float";
+
 #[cfg(test)]
 mod tests {
     use super::*;

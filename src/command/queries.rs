@@ -2,10 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::data::hashes::HashUpdate;
-use super::data::lists::ListUpdate;
-use super::data::payloads::PayloadUpdate;
-use super::data::sets::SetUpdate;
 use super::effort::{QUICK_BYTES, SEARCH_BYTES};
 use super::reply::Reply;
 use super::update::Update;
@@ -74,20 +70,6 @@ impl Queries {
             Some(reply)
         });
         replies.collect()
-    }
-}
-
-impl Update {
-    /// Whether the update returns all entries of a collection, however many there are.
-    #[must_use]
-    pub const fn reads_all(&self) -> bool {
-        matches!(
-            self,
-            Self::Hash(HashUpdate::All)
-                | Self::Set(SetUpdate::Members)
-                | Self::List(ListUpdate::Range(0, -1))
-                | Self::Payload(PayloadUpdate::Dump)
-        )
     }
 }
 

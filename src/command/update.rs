@@ -3,12 +3,13 @@
 use serde::{Deserialize, Serialize};
 
 use super::data::siblings::{NO_SIBLINGS, SiblingsUpdate};
+use super::facts::{Events, Input, Returns, UpdateFacts};
 use super::{
     BitsUpdate, Context, ExpiryArg, ExpiryUpdate, FieldsUpdate, FillUpdate, GeoUpdate, HashUpdate,
     HllUpdate, Host, KeyUpdate, Limit, ListUpdate, MetadataQuery, PayloadUpdate, Reply, Script,
     SetUpdate, SortUpdate, SortedSetUpdate, State, StreamUpdate, StringUpdate, script,
 };
-use quorate_core::model::{Database, Lead, Millis};
+use quorate_core::model::{Database, Lead, Millis, WriteRole};
 
 /// The operation of a command on its key: a read or a change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -155,15 +156,7 @@ impl Update {
 
     /// A write such as `GETDEL` finds no value while one is being computed, but must still keep that from being stored.
     pub(super) fn void_placeholder(&self, state: &mut State) {
-        // `EXPIRE` with a time in the future deletes nothing.
-        let is_exempt = matches!(
-            self,
-            Self::Fill(_)
-                | Self::Script(_)
-                | Self::Reporting(_)
-                | Self::Expiry(ExpiryUpdate::Expire(ExpiryArg::After(1..), _))
-        );
-        if !self.is_read() && !is_exempt {
+        if !self.facts().keeps_placeholder {
             state.set_placeholder(None);
         }
     }
@@ -229,27 +222,99 @@ impl Update {
         }
     }
 
+    /// All properties of the update.
+    #[inline(always)]
+    pub(crate) const fn facts(&self) -> UpdateFacts<'_> {
+        let mut update = self;
+        let facts = loop {
+            break match update {
+                Self::Metadata(query) => query.facts(),
+                Self::Key(update) => update.facts(),
+                Self::Expiry(update) => update.facts(),
+                Self::String(update) => update.facts(),
+                Self::Bits(update) => update.facts(),
+                Self::Hash(update) => update.facts(),
+                Self::Fields(update) => update.facts(),
+                Self::Set(update) => update.facts(),
+                Self::SortedSet(update) => update.facts(),
+                Self::List(update) => update.facts(),
+                Self::Stream(update) => update.facts(),
+                Self::Hll(update) => update.facts(),
+                Self::Geo(update) => update.facts(),
+                Self::Sort(update) => update.facts(),
+                Self::Payload(update) => update.facts(),
+                Self::Script(script) => script.facts(),
+                Self::Siblings(update) => update.facts(),
+                Self::Fill(update) => update.facts(),
+                // A recursive function would not be inlined.
+                Self::Reporting(reported) => {
+                    update = reported;
+                    continue;
+                }
+            };
+        };
+        if !matches!(self, Self::Reporting(_)) {
+            return facts;
+        }
+        // The reported operation looks at the key, and has the events, when it is applied.
+        UpdateFacts {
+            input: Input::Metadata,
+            events: Events::OnChange(&[]),
+            misses: facts.access.is_read() as usize,
+            always_writes: false,
+            keeps_placeholder: true,
+            ..facts
+        }
+    }
+
     /// Whether the update never changes anything.
     #[must_use]
     pub const fn is_read(&self) -> bool {
-        match self {
-            Self::Metadata(_) | Self::Sort(_) => true,
-            Self::Geo(update) => update.is_read(),
-            Self::Payload(update) => update.is_read(),
-            Self::Siblings(update) => matches!(update, SiblingsUpdate::Get),
-            Self::Key(update) => update.is_read(),
-            Self::Fill(_) | Self::Expiry(_) | Self::Script(_) => false,
-            Self::String(update) => update.is_read(),
-            Self::Bits(update) => update.is_read(),
-            Self::Hash(update) => update.is_read(),
-            Self::Fields(update) => update.is_read(),
-            Self::Set(update) => update.is_read(),
-            Self::SortedSet(update) => update.is_read(),
-            Self::List(update) => update.is_read(),
-            Self::Stream(update) => update.is_read(),
-            Self::Hll(update) => matches!(update, HllUpdate::Count),
-            Self::Reporting(update) => update.is_read(),
-        }
+        self.facts().access.is_read()
+    }
+
+    /// How the update uses memory. `None`: it only reads, or is a script, whose own commands decide.
+    #[must_use]
+    pub const fn role(&self) -> Option<WriteRole> {
+        self.facts().access.role()
+    }
+
+    /// The approximate size of the update's variable parts in bytes.
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        self.facts().bytes
+    }
+
+    /// About how many bytes the update adds, whatever its key holds. A refusal for these needs no look at the value.
+    #[must_use]
+    pub const fn certain_growth(&self) -> usize {
+        let facts = self.facts();
+        if facts.appends { facts.bytes } else { 0 }
+    }
+
+    /// Whether the reply to the update may be as large as the value.
+    #[must_use]
+    pub const fn replies_value(&self) -> bool {
+        !matches!(self.facts().returns, Returns::Short)
+    }
+
+    /// Whether the update returns random entries.
+    #[must_use]
+    pub const fn is_random(&self) -> bool {
+        matches!(self.facts().returns, Returns::Random)
+    }
+
+    /// Whether the update returns all entries of a collection, however many there are.
+    #[must_use]
+    pub const fn reads_all(&self) -> bool {
+        matches!(self.facts().returns, Returns::Everything)
+    }
+
+    /// Whether the update asks how a key is stored. Redis reports no key miss for such commands.
+    #[must_use]
+    pub const fn is_introspection(&self) -> bool {
+        let facts = self.facts();
+        facts.access.is_read() && facts.misses == 0
     }
 
     /// The script that the update runs.
@@ -272,114 +337,6 @@ impl Update {
             Some(script)
         } else {
             None
-        }
-    }
-
-    /// Whether the update returns random entries.
-    #[must_use]
-    pub const fn is_random(&self) -> bool {
-        matches!(
-            self,
-            Self::Hash(HashUpdate::Pick(..))
-                | Self::Set(SetUpdate::Pick(_))
-                | Self::SortedSet(SortedSetUpdate::Pick(..))
-        )
-    }
-
-    /// Whether the reply to the update may be as large as the value.
-    #[must_use]
-    pub const fn replies_value(&self) -> bool {
-        match self {
-            Self::Metadata(_) | Self::Key(_) | Self::Expiry(_) | Self::Bits(_) => false,
-            Self::Hll(_) | Self::Fill(_) => false,
-            Self::String(update) => update.replies_value(),
-            Self::Stream(update) => update.replies_value(),
-            Self::Reporting(update) => update.replies_value(),
-            Self::Hash(update) => update.is_read(),
-            Self::Geo(update) => update.is_read(),
-            Self::Payload(update) => update.is_read(),
-            Self::Fields(_) | Self::Siblings(_) | Self::Sort(_) => true,
-            Self::List(
-                ListUpdate::Push(..)
-                | ListUpdate::Trim(..)
-                | ListUpdate::Set(..)
-                | ListUpdate::Remove(..)
-                | ListUpdate::Insert(..),
-            )
-            | Self::Set(SetUpdate::Add(_) | SetUpdate::Remove(_))
-            | Self::SortedSet(
-                SortedSetUpdate::Add(..)
-                | SortedSetUpdate::Increment(..)
-                | SortedSetUpdate::Remove(_)
-                | SortedSetUpdate::RemoveRange(_),
-            ) => false,
-            // Also removed entries.
-            Self::Set(_) | Self::SortedSet(_) | Self::List(_) | Self::Script(_) => true,
-        }
-    }
-
-    /// The approximate size of the update's variable parts in bytes.
-    #[must_use]
-    pub fn bytes(&self) -> usize {
-        match self {
-            Self::Metadata(_) | Self::Expiry(_) | Self::Sort(_) => 0,
-            Self::Geo(update) => update.bytes(),
-            Self::Payload(update) => update.bytes(),
-            Self::Bits(update) => update.bytes(),
-            Self::Key(update) => update.bytes(),
-            Self::String(update) => update.bytes(),
-            Self::Hash(update) => update.bytes(),
-            Self::Fields(update) => update.bytes(),
-            Self::Set(update) => update.bytes(),
-            Self::SortedSet(update) => update.bytes(),
-            Self::List(update) => update.bytes(),
-            Self::Stream(update) => update.bytes(),
-            Self::Hll(update) => update.bytes(),
-            Self::Reporting(update) => update.bytes(),
-            Self::Siblings(update) => update.bytes(),
-            Self::Fill(update) => update.bytes(),
-            Self::Script(script) => script.bytes(),
-        }
-    }
-
-    /// Whether the update may take longer than a millisecond on a value of this size. If so, it is executed on another
-    /// thread, where it does not delay other requests. This check is cheap.
-    #[must_use]
-    pub fn is_slow(&self, held_bytes: usize) -> bool {
-        let bytes = held_bytes.saturating_add(self.bytes());
-        match self {
-            Self::Script(_) => true,
-            Self::Reporting(update) => update.is_slow(held_bytes),
-            Self::Siblings(_) => false,
-            Self::Hll(update) => update.bytes().saturating_mul(CHANGED_BYTES) > SLOW_ENTRIES_BYTES,
-            Self::Sort(_) => bytes.saturating_mul(CHANGED_BYTES) > SLOW_ENTRIES_BYTES,
-            Self::Geo(update) if update.search().is_some() => {
-                bytes.saturating_mul(MEASURED_BYTES) > SLOW_ENTRIES_BYTES
-            }
-            // These look at all entries, and each change of one copies some of its neighbours.
-            Self::Hash(_)
-            | Self::Set(_)
-            | Self::SortedSet(_)
-            | Self::List(_)
-            | Self::Fields(_)
-            | Self::Geo(_)
-            | Self::Stream(_) => {
-                bytes.saturating_add(self.bytes().saturating_mul(CHANGED_BYTES))
-                    > SLOW_ENTRIES_BYTES
-            }
-            Self::Key(KeyUpdate::Object(_)) | Self::Payload(PayloadUpdate::Dump) => {
-                bytes > SLOW_ENTRIES_BYTES
-            }
-            Self::Payload(update) => {
-                update.bytes().saturating_mul(RESTORED_BYTES) > SLOW_ENTRIES_BYTES
-                    || bytes > SLOW_BYTES
-            }
-            Self::Metadata(_)
-            | Self::Key(_)
-            | Self::Expiry(_)
-            | Self::String(_)
-            | Self::Fill(_)
-            | Self::Bits(_) => bytes > SLOW_BYTES,
         }
     }
 }
@@ -405,16 +362,6 @@ impl Update {
 /// The maximum size of the replies of a transaction, in addition to one value of the maximum size.
 /// With this limit they fit into a frame between nodes.
 pub(super) const REPLIES_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// The amount that can be copied in a millisecond.
-pub(super) const SLOW_BYTES: usize = 2 * 1024 * 1024;
-/// The size of a collection whose entries can be found in a millisecond.
-const SLOW_ENTRIES_BYTES: usize = 512 * 1024;
-/// Changing or sorting one entry takes as long as finding this many entries.
-const CHANGED_BYTES: usize = 32;
-/// Measuring the distance to one place takes as long as finding this many entries.
-const MEASURED_BYTES: usize = 8;
-/// Restoring one byte of a payload, which may be compressed, takes as long as finding this many bytes of entries.
-const RESTORED_BYTES: usize = 256;
 /// The most that a random selection of entries may have.
 const ANSWER_BYTES_MAX: usize = 32 * 1024 * 1024;
 

@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::bitfield::{self, BITS_MAX, FieldAction, FieldOperation};
 use super::strings::bounds;
-use crate::{Call, CommandError, Context, DataCommand, Reply, State};
+use crate::facts::{Returns, Touched, UpdateFacts};
+use crate::{Call, CommandError, Context, DataCommand, KeyEvent, Reply, State};
 use quorate_core::model::PagedString;
 
 /// An operation on the bits of a string. Bit 0 is the highest bit of the first byte.
@@ -58,25 +59,41 @@ pub struct BitRange {
     pub is_of_bits: bool,
 }
 
-impl BitsUpdate {
-    pub(crate) const fn is_read(&self) -> bool {
-        match self {
-            Self::Get(_) | Self::Count(_) | Self::CountWrong(_) => true,
-            Self::Position(..) | Self::PositionWrong(..) => true,
-            Self::ReadFields(_) => true,
-            Self::Set(..) | Self::Fields(_) => false,
-        }
+const fn between(start: i64, end: Option<i64>, is_of_bits: bool) -> Touched<'static> {
+    let end = match end {
+        Some(end) => end,
+        None => -1,
+    };
+    if is_of_bits {
+        Touched::Bits(start, end)
+    } else {
+        Touched::Bytes(start, end)
     }
+}
 
-    /// The size of the operation's variable parts in bytes.
-    pub(crate) const fn bytes(&self) -> usize {
-        match self {
-            Self::ReadFields(operations) | Self::Fields(operations) => {
-                operations.len() * size_of::<FieldOperation>()
+impl BitsUpdate {
+    #[inline(always)]
+    pub(crate) const fn facts(&self) -> UpdateFacts<'_> {
+        use {KeyEvent as E, UpdateFacts as F};
+        let facts = match self {
+            Self::Get(_) | Self::CountWrong(_) | Self::PositionWrong(..) => F::read(0),
+            Self::Set(offset, _) => F::producer(0, &[E::SetBit])
+                .touching(Touched::GapBefore(*offset / 8))
+                .always_writing(),
+            Self::Count(None) => F::read(0).touching(Touched::All),
+            Self::Count(Some(range)) => {
+                F::read(0).touching(between(range.start, Some(range.end), range.is_of_bits))
             }
-            Self::Get(_) | Self::Set(..) | Self::Count(_) | Self::CountWrong(_) => 0,
-            Self::Position(..) | Self::PositionWrong(..) => 0,
-        }
+            Self::Position(_, range) => {
+                F::read(0).touching(between(range.start, range.end, range.is_of_bits))
+            }
+            Self::ReadFields(fields) => F::read(size_of_val(fields.as_slice()))
+                .touching(Touched::Scattered(fields.len() as u64)),
+            Self::Fields(fields) => F::producer(size_of_val(fields.as_slice()), &[E::SetBit])
+                .touching(Touched::BitFields(fields.as_slice()))
+                .always_writing(),
+        };
+        facts.returning(Returns::Short)
     }
 
     pub(crate) fn apply(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::draw::distinct;
+use crate::facts::{Returns, Touched, UpdateFacts};
 use crate::{Context, Cursor, Pattern, Reply, ScanPage, Show, Shown, State};
 use quorate_core::model::{Collected, Collection, Form, Millis, Parts};
 
@@ -99,20 +100,32 @@ pub enum Picked {
 }
 
 impl Picked {
-    pub(crate) fn count(self) -> u64 {
+    pub(crate) const fn count(self) -> u64 {
         match self {
             Self::One => 1,
             Self::Distinct(count) => count,
-            Self::Any(count) => count.into(),
+            Self::Any(count) => count as u64,
         }
     }
 
-    /// About how many bytes the reply has in addition to the entries.
-    pub(crate) const fn bytes(self) -> usize {
-        match self {
+    /// The properties of a read of these entries.
+    #[inline(always)]
+    pub(crate) const fn facts(self) -> UpdateFacts<'static> {
+        let bytes = match self {
             Self::Any(count) => count as usize * PICKED_BYTES,
             Self::One | Self::Distinct(_) => 0,
-        }
+        };
+        UpdateFacts::read(bytes)
+            .touching(Touched::Scattered(self.count()))
+            .returning(Returns::Random)
+    }
+}
+
+/// The most entries that a pop with this optional count removes.
+pub(super) const fn popped(count: Option<u64>) -> u64 {
+    match count {
+        Some(count) => count,
+        None => 1,
     }
 }
 
@@ -178,51 +191,9 @@ fn shown_in<'a, C: Collected, P: Iterator<Item = Parts<'a>> + Clone>(
     fits.then(|| Shown::of(C::FORM, found, show))
 }
 
-/// The entries from `start` to `end`, both included, as Redis counts them: negative numbers from the end. Returns the first
-/// and how many there are.
-pub(crate) fn span(start: i64, end: i64, total: usize) -> (usize, usize) {
-    let total_signed = i64::try_from(total).unwrap_or(i64::MAX);
-    let from_begin = |place: i64| match place {
-        ..0 => place.saturating_add(total_signed),
-        _ => place,
-    };
-    let start = from_begin(start).max(0);
-    let end = from_begin(end).min(total_signed - 1);
-    match start <= end {
-        true => {
-            let number = |of: i64| usize::try_from(of).unwrap_or(0);
-            (number(start), number(end - start) + 1)
-        }
-        false => (0, 0),
-    }
-}
-
 /// The number of entries that can be iterated over in the time it takes to look one up by its index.
 const PASSED_FOR_ONE: usize = 64;
 /// About what each requested entry costs.
 const PICKED_BYTES: usize = 16;
 /// How many entries can be requested of which some may be the same.
 pub(super) const PICKED_MAX: u32 = 1 << 20;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn spans_are_those_of_redis() {
-        for (start, end, expected) in [
-            (0, -1, (0, 5)),
-            (1, 3, (1, 3)),
-            (-2, -1, (3, 2)),
-            (-100, 0, (0, 1)),
-            (3, 100, (3, 2)),
-            (3, 1, (0, 0)),
-            (5, 9, (0, 0)),
-            (0, -9, (0, 0)),
-            (i64::MIN, i64::MAX, (0, 5)),
-        ] {
-            assert_eq!(span(start, end, 5), expected, "{start} {end}");
-        }
-        assert_eq!(span(0, -1, 0), (0, 0));
-    }
-}

@@ -2,25 +2,17 @@
 //! `SET`.
 
 use std::ops::Range;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::expiry_arg::ExpiryArg;
 use crate::error::lossy;
-use crate::{Call, CommandError, Context, DataCommand, MetadataQuery, Reply, State, TtlFormat};
+use crate::facts::{Events, UpdateFacts};
+use crate::{
+    Call, CommandError, Context, DataCommand, KeyEvent, MetadataQuery, Reply, State, TtlFormat,
+};
 use quorate_core::model::{Lead, Millis};
 use quorate_core::resp::integer;
-
-/// An expiry time as sent by the client.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ExpiryArg {
-    /// In this many milliseconds.
-    #[serde(rename = "a")]
-    After(i64),
-    /// At this civil time, in milliseconds since 1970.
-    #[serde(rename = "t")]
-    At(i64),
-}
 
 /// A change of the expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -152,35 +144,20 @@ impl<'a> ExpiryOption<'a> {
     }
 }
 
-/// The expiry at a civil time.
-impl From<Millis> for ExpiryArg {
-    fn from(at: Millis) -> Self {
-        Self::At(at.0.try_into().unwrap_or(i64::MAX))
-    }
-}
-
-impl From<Duration> for ExpiryArg {
-    fn from(ttl: Duration) -> Self {
-        Self::After(ttl.as_millis().try_into().unwrap_or(i64::MAX))
-    }
-}
-
-impl ExpiryArg {
-    /// The time of the ring that this expiry refers to.
-    #[must_use]
-    pub fn moment(self, now: Millis, lead: Lead) -> Millis {
-        // Times before 1970 become 1970: both are in the past.
-        let since_1970 = |ms: i64| Millis(u64::try_from(ms).unwrap_or(0));
+impl ExpiryUpdate {
+    #[inline(always)]
+    pub(crate) const fn facts(self) -> UpdateFacts<'static> {
+        use {KeyEvent as E, UpdateFacts as F};
         match self {
-            Self::At(ms) => lead.to_ring(since_1970(ms)),
-            Self::After(ms) => {
-                since_1970(i64::try_from(now.0).unwrap_or(i64::MAX).saturating_add(ms))
-            }
+            Self::Expire(at, _) => F {
+                // A time in the future deletes nothing.
+                keeps_placeholder: matches!(at, ExpiryArg::After(1..)),
+                ..F::consumer(0, &[]).causing(Events::ExpireOr(&[]))
+            },
+            Self::Persist => F::consumer(0, &[E::Persist]),
         }
     }
-}
 
-impl ExpiryUpdate {
     pub(crate) fn apply(self, state: &mut State, context: Context<'_>) -> Reply {
         let Some(known) = state.known() else {
             return Reply::Integer(0);

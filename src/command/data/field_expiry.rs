@@ -6,9 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::collections::change;
 use super::expiry::{ExpiryOption, Unit, condition};
+use crate::facts::{Cost, Events, Returns, UpdateFacts};
 use crate::{
-    Call, CommandError, Context, DataCommand, ExpireCondition, ExpiryArg, NewExpiry, Reply, State,
-    TtlFormat,
+    Call, CommandError, Context, DataCommand, ExpireCondition, ExpiryArg, KeyEvent, NewExpiry,
+    Reply, State, TtlFormat,
 };
 use quorate_core::model::{Fields, Millis, Packed};
 
@@ -47,17 +48,33 @@ pub struct SetFields {
 }
 
 impl FieldsUpdate {
-    pub(crate) const fn is_read(&self) -> bool {
-        matches!(self, Self::Ttl(..))
-    }
-
-    pub(crate) const fn bytes(&self) -> usize {
-        match self {
-            Self::Expire(_, _, fields) | Self::Ttl(_, fields) | Self::Persist(fields) => {
-                fields.bytes()
+    #[inline(always)]
+    pub(crate) const fn facts(&self) -> UpdateFacts<'_> {
+        use {KeyEvent as E, UpdateFacts as F};
+        let facts = match self {
+            Self::Expire(at, _, fields) | Self::Get(Some(NewExpiry::At(at)), fields) => {
+                F::consumer(fields.bytes(), &[]).causing(Events::ByTime {
+                    at: *at,
+                    future: &[E::HExpire],
+                    past: &[E::HDel],
+                })
             }
-            Self::Get(_, fields) | Self::Take(fields) | Self::Set(_, fields) => fields.bytes(),
-        }
+            Self::Ttl(_, fields) => F::read(fields.bytes()),
+            Self::Persist(fields) | Self::Get(Some(NewExpiry::Never), fields) => {
+                F::consumer(fields.bytes(), &[E::HPersist])
+            }
+            Self::Get(None | Some(NewExpiry::Keep), fields) => F::consumer(fields.bytes(), &[]),
+            Self::Take(fields) => F::consumer(fields.bytes(), &[E::HDel]),
+            Self::Set(options, pairs) => match options.expiry {
+                NewExpiry::At(at) => F::producer(pairs.bytes(), &[]).causing(Events::ByTime {
+                    at,
+                    future: &[E::HSet, E::HExpire],
+                    past: &[E::HSet, E::HDel],
+                }),
+                NewExpiry::Never | NewExpiry::Keep => F::producer(pairs.bytes(), &[E::HSet]),
+            },
+        };
+        facts.returning(Returns::Part).doing(Cost::Editing)
     }
 
     pub(crate) fn apply(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
@@ -67,22 +84,24 @@ impl FieldsUpdate {
             Self::Set(_, pairs) => (pairs, 2),
         };
         let names = names.iter().step_by(width);
-        let written = (!self.is_read()).then(|| self.bytes());
+        let facts = self.facts();
+        let written = (!facts.access.is_read()).then_some(facts.bytes);
         with_live_fields(names, written, state, context, |state| {
             self.make_if_fits(state, context)
         })
     }
 
     fn make_if_fits(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
+        let facts = self.facts();
         let bytes = |state: &State| state.held_bytes() + state.expiries_bytes();
         // The name of a field that expires is stored once more, with the time.
-        let most = bytes(state).saturating_add(self.bytes().saturating_mul(5) + HEADER_BYTES_MAX);
+        let most = bytes(state).saturating_add(facts.bytes.saturating_mul(5) + HEADER_BYTES_MAX);
         // The limit falls with `max_memory`. What is above it now can still shrink.
         let bytes_max = context.collection_bytes_max().max(bytes(state));
         // If the result may be too large, a copy is needed to undo the change. This is rare.
         let before = (most > bytes_max).then(|| state.clone());
         let reply = self.make(state, context);
-        if before.is_some() && !self.is_read() {
+        if before.is_some() && !facts.access.is_read() {
             // An expiry in the past makes the value shorter.
             state.drop_expired_fields(context.now);
         }

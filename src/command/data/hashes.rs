@@ -6,10 +6,11 @@ use serde::{Deserialize, Serialize};
 use super::collections::{Picked, change, pick, read, scan as scan_entries};
 use super::field_expiry::with_live_fields;
 use super::sorted_sets::picked_with;
-use super::strings::{INFINITE, NO_FLOAT, OVERFLOW};
-use crate::number::{Sum, add as add_numbers, is_finite};
+use super::strings::{INFINITE, OVERFLOW};
+use crate::facts::{Cost, Returns, Touched, UpdateFacts};
+use crate::number::{NO_FLOAT, Sum, add as add_numbers, is_finite};
 use crate::shown::{Show, Shown};
-use crate::{Call, CommandError, Context, DataCommand, Reply, ScanPage, State};
+use crate::{Call, CommandError, Context, DataCommand, KeyEvent, Reply, ScanPage, State};
 use quorate_core::model::{Collected, Fields, Packed};
 use quorate_core::resp::integer;
 
@@ -75,28 +76,28 @@ pub enum HashSetReply {
 }
 
 impl HashUpdate {
-    pub(crate) const fn is_read(&self) -> bool {
-        match self {
-            Self::Get(_) | Self::GetMany(_) | Self::All | Self::Fields | Self::Values => true,
-            Self::Exists(_) | Self::Length | Self::ValueLength(_) => true,
-            Self::Scan(_) | Self::Pick(..) => true,
-            Self::Set(..) | Self::SetAbsent(..) | Self::Delete(_) => false,
-            Self::Add(..) | Self::AddDecimal(..) => false,
-        }
-    }
-
-    pub(crate) fn bytes(&self) -> usize {
-        match self {
-            Self::Get(field) | Self::Exists(field) | Self::ValueLength(field) => field.len(),
-            Self::GetMany(fields) | Self::Delete(fields) | Self::Set(fields, _) => fields.bytes(),
-            Self::SetAbsent(field, text) | Self::AddDecimal(field, text) => {
-                field.len() + text.len()
+    #[inline(always)]
+    pub(crate) const fn facts(&self) -> UpdateFacts<'_> {
+        use {KeyEvent as E, UpdateFacts as F};
+        let facts = match self {
+            Self::Get(field) | Self::Exists(field) | Self::ValueLength(field) => {
+                F::read(field.len())
             }
-            Self::Add(field, _) => field.len(),
-            Self::Scan(page) => page.bytes(),
-            Self::Pick(picked, _) => picked.bytes(),
-            Self::All | Self::Fields | Self::Values | Self::Length => 0,
-        }
+            Self::GetMany(fields) => F::read(fields.bytes()),
+            Self::All => F::read(0)
+                .touching(Touched::All)
+                .returning(Returns::Everything),
+            Self::Fields | Self::Values => F::read(0).touching(Touched::All),
+            Self::Length => F::read(0),
+            Self::Scan(page) => page.facts(),
+            Self::Pick(picked, _) => picked.facts(),
+            Self::Set(pairs, _) => F::producer(pairs.bytes(), &[E::HSet]).always_writing(),
+            Self::SetAbsent(field, value) => F::producer(field.len() + value.len(), &[E::HSet]),
+            Self::Delete(fields) => F::consumer(fields.bytes(), &[E::HDel]),
+            Self::Add(field, _) => F::producer(field.len(), &[E::HIncrBy]).always_writing(),
+            Self::AddDecimal(field, by) => F::producer(field.len() + by.len(), &[E::HIncrByFloat]),
+        };
+        facts.doing(Cost::Editing)
     }
 
     pub(crate) fn apply(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
@@ -119,7 +120,8 @@ impl HashUpdate {
                 return self.make(state, context);
             }
         };
-        let written = (!self.is_read()).then(|| self.bytes());
+        let facts = self.facts();
+        let written = (!facts.access.is_read()).then_some(facts.bytes);
         with_live_fields(names.iter().copied(), written, state, context, |state| {
             self.make(state, context)
         })
@@ -127,12 +129,20 @@ impl HashUpdate {
 
     fn make(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
         match self {
-            Self::Get(_) | Self::GetMany(_) | Self::All | Self::Fields | Self::Values => {
-                read(state, |fields: &mut Fields| self.query(fields))
-            }
-            Self::Exists(_) | Self::Length | Self::ValueLength(_) => {
-                read(state, |fields: &mut Fields| self.query(fields))
-            }
+            Self::Get(field) => read(state, |fields: &mut Fields| fields.get(field).into()),
+            Self::GetMany(names) => read(state, |fields: &mut Fields| {
+                Reply::Array(names.iter().map(|name| fields.get(name).into()).collect())
+            }),
+            Self::All => show_all(Show::Map, state),
+            Self::Fields => show_all(Show::Names, state),
+            Self::Values => show_all(Show::Values, state),
+            Self::Exists(field) => read(state, |fields: &mut Fields| {
+                fields.get(field).is_some().into()
+            }),
+            Self::Length => read(state, |fields: &mut Fields| Reply::integer(fields.len())),
+            Self::ValueLength(field) => read(state, |fields: &mut Fields| {
+                Reply::integer(fields.get(field).map_or(0, |value| value.len()))
+            }),
             Self::Scan(page) => scan_entries::<Fields>(page, state, context.now),
             Self::Pick(picked, with_values) => {
                 let show = if *with_values {
@@ -178,40 +188,34 @@ impl HashUpdate {
                 }
                 replied
             }
-            Self::Add(field, by) => {
-                let more = field.len() + NUMBER_BYTES;
-                change(state, more, context, |fields: &mut Fields| {
-                    let held = fields.get(field);
-                    let held = held.map_or(Some(0), |held| integer(&held));
-                    let held = held.ok_or_else(|| Reply::error(NO_HASH_INTEGER))?;
-                    let sum = held.checked_add(*by);
-                    let sum = sum.ok_or_else(|| Reply::error(OVERFLOW))?;
-                    fields.set(field, sum.to_string().as_bytes());
-                    Ok(Reply::Integer(sum))
-                })
-            }
+            Self::Add(field, by) => add_integer(field, *by, state, context),
             Self::AddDecimal(field, by) => add_decimals(field, by, state, context),
         }
     }
+}
 
-    fn query(&self, fields: &Fields) -> Reply {
-        match self {
-            Self::Get(field) => fields.get(field).into(),
-            Self::GetMany(names) => {
-                Reply::Array(names.iter().map(|name| fields.get(name).into()).collect())
-            }
-            Self::All => Reply::Entries(Shown::all(fields, Show::Map)),
-            Self::Fields => Reply::Entries(Shown::all(fields, Show::Names)),
-            Self::Values => Reply::Entries(Shown::all(fields, Show::Values)),
-            Self::Exists(field) => fields.get(field).is_some().into(),
-            Self::Length => Reply::integer(fields.len()),
-            Self::ValueLength(field) => {
-                Reply::integer(fields.get(field).map_or_default(|value| value.len()))
-            }
-            Self::Scan(_) | Self::Pick(..) | Self::Set(..) | Self::SetAbsent(..) => Reply::Nil,
-            Self::Delete(_) | Self::Add(..) | Self::AddDecimal(..) => Reply::Nil,
-        }
-    }
+fn show_all(show: Show, state: &mut State) -> Result<Reply, Reply> {
+    read(state, |fields: &mut Fields| {
+        Reply::Entries(Shown::all(fields, show))
+    })
+}
+
+fn add_integer(
+    field: &[u8],
+    by: i64,
+    state: &mut State,
+    context: Context<'_>,
+) -> Result<Reply, Reply> {
+    let more = field.len() + NUMBER_BYTES;
+    change(state, more, context, |fields: &mut Fields| {
+        let held = fields.get(field);
+        let held = held.map_or(Some(0), |held| integer(&held));
+        let held = held.ok_or_else(|| Reply::error(NO_HASH_INTEGER))?;
+        let sum = held.checked_add(by);
+        let sum = sum.ok_or_else(|| Reply::error(OVERFLOW))?;
+        fields.set(field, sum.to_string().as_bytes());
+        Ok(Reply::Integer(sum))
+    })
 }
 
 fn add_decimals(

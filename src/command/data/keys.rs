@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::facts::{Cost, Input, Returns, Touched, UpdateFacts};
 use crate::glob::Pattern;
 use crate::{
-    Call, CommandError, DataCommand, Held, KeyOrNode, MetadataQuery, Reply, RingCommand,
+    Call, CommandError, DataCommand, Held, KeyEvent, KeyOrNode, MetadataQuery, Reply, RingCommand,
     ServerCommand, State,
 };
 use quorate_core::model::{Entries, Form, Kind};
@@ -123,17 +124,21 @@ impl Condition {
 }
 
 impl KeyUpdate {
-    pub(crate) const fn is_read(&self) -> bool {
+    #[inline(always)]
+    pub(crate) const fn facts(&self) -> UpdateFacts<'_> {
+        use {KeyEvent as E, UpdateFacts as F};
         match self {
-            Self::Object(_) => true,
-            Self::Delete(_) => false,
-        }
-    }
-
-    pub(crate) const fn bytes(&self) -> usize {
-        match self {
-            Self::Delete(condition) => condition.bytes(),
-            Self::Object(_) => 0,
+            Self::Delete(condition) => {
+                F::consumer(condition.bytes(), &[E::Del]).depending_on(match condition {
+                    Condition::Always => Input::Existence,
+                    Condition::Absent | Condition::Present => Input::Metadata,
+                    Condition::Equal(_) | Condition::NotEqual(_) => Input::Content,
+                })
+            }
+            Self::Object(_) => F::read(0)
+                .returning(Returns::Short)
+                .doing(Cost::Scanning)
+                .with_misses(0),
         }
     }
 
@@ -340,8 +345,14 @@ pub struct ScanPage {
 }
 
 impl ScanPage {
-    pub(crate) fn bytes(&self) -> usize {
-        self.pattern.as_ref().map_or_default(Bytes::len)
+    /// The properties of a scan of this page.
+    #[inline(always)]
+    pub(crate) const fn facts(&self) -> UpdateFacts<'static> {
+        let bytes = match &self.pattern {
+            Some(pattern) => pattern.len(),
+            None => 0,
+        };
+        UpdateFacts::read(bytes).touching(Touched::Scanned(self.count))
     }
 
     /// Parses the arguments `key cursor [MATCH pattern] [COUNT count] [NOVALUES]`.

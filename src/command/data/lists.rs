@@ -3,9 +3,11 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::collections::{change, read, span};
+use super::collections::{change, read};
+use super::positions::span;
+use crate::facts::{Cost, Events, Returns, Touched, UpdateFacts};
 use crate::shown::{Show, Shown};
-use crate::{Call, CommandError, Context, DataCommand, Reply, State};
+use crate::{Call, CommandError, Context, DataCommand, KeyEvent, Reply, State};
 use quorate_core::model::{Collected, Elements, Packed};
 
 /// An operation on a list.
@@ -80,44 +82,45 @@ pub struct Wanted {
 }
 
 impl ListUpdate {
-    pub(crate) const fn is_read(&self) -> bool {
-        match self {
-            Self::Push(..) | Self::Pop(..) | Self::Move(..) | Self::Set(..) => false,
-            Self::Insert(..) | Self::Remove(..) | Self::Trim(..) => false,
-            Self::Length | Self::Range(..) | Self::Element(_) | Self::Find(..) => true,
-        }
-    }
-
-    pub(crate) const fn bytes(&self) -> usize {
-        match self {
-            Self::Push(_, elements, _) => elements.bytes(),
-            Self::Set(_, element) | Self::Remove(_, element) | Self::Find(element, _) => {
-                element.len()
+    #[inline(always)]
+    pub(crate) const fn facts(&self) -> UpdateFacts<'_> {
+        use {KeyEvent as E, UpdateFacts as F};
+        let facts = match self {
+            Self::Push(end, elements, _) => {
+                F::producer(elements.bytes(), end.push_events()).appending()
             }
-            Self::Insert(_, pivot, element) => pivot.len() + element.len(),
-            Self::Pop(..) | Self::Move(..) | Self::Length | Self::Range(..) => 0,
-            Self::Element(_) | Self::Trim(..) => 0,
-        }
+            Self::Pop(end, None) => F::pop(end.pop_events()),
+            Self::Pop(end, Some(count)) => {
+                F::pop(end.pop_events()).touching(Touched::Adjacent(*count))
+            }
+            Self::Move(End::Left, End::Left) => F::pop(&[E::LPush, E::LPop]),
+            Self::Move(End::Left, End::Right) => F::pop(&[E::RPush, E::LPop]),
+            Self::Move(End::Right, End::Left) => F::pop(&[E::LPush, E::RPop]),
+            Self::Move(End::Right, End::Right) => F::pop(&[E::RPush, E::RPop]),
+            Self::Length | Self::Element(_) => F::read(0),
+            Self::Range(0, -1) => F::read(0)
+                .touching(Touched::Inside(0, -1))
+                .returning(Returns::Everything),
+            Self::Range(start, end) => F::read(0).touching(Touched::Inside(*start, *end)),
+            Self::Set(_, element) => F::producer(element.len(), &[E::LSet]),
+            Self::Insert(_, pivot, element) => {
+                F::producer(pivot.len() + element.len(), &[E::LInsert]).touching(Touched::All)
+            }
+            Self::Remove(_, element) => {
+                F::consumer(element.len(), &[E::LRem]).touching(Touched::All)
+            }
+            Self::Trim(start, end) => F::consumer(0, &[])
+                .touching(Touched::Outside(*start, *end))
+                .causing(Events::OnExisting(&[E::LTrim])),
+            Self::Find(element, _) => F::read(element.len()).touching(Touched::All),
+        };
+        facts.doing(Cost::Editing)
     }
 
     pub(crate) fn apply(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
         match self {
             Self::Push(end, elements, if_present) => {
-                change(state, elements.bytes(), context, |list: &mut Elements| {
-                    if *if_present && list.is_empty() {
-                        return Err(Reply::Integer(0));
-                    }
-                    match end {
-                        End::Right => list.insert(list.len(), elements.iter()),
-                        End::Left => {
-                            // The last one becomes the first.
-                            let mut elements: Vec<&[u8]> = elements.iter().collect();
-                            elements.reverse();
-                            list.insert(0, elements.into_iter());
-                        }
-                    }
-                    Ok(Reply::integer(list.len()))
-                })
+                push_elements(*end, elements, *if_present, state, context)
             }
             Self::Pop(end, count) => pop(*end, *count, state, context),
             Self::Move(from, to) => change(state, MORE_BYTES, context, |list: &mut Elements| {
@@ -157,32 +160,38 @@ impl ListUpdate {
             }
             Self::Remove(count, element) => remove(*count, element, state, context),
             Self::Trim(start, end) => trim(*start, *end, state, context),
-            Self::Length | Self::Range(..) | Self::Element(_) | Self::Find(..) => {
-                read(state, |list: &mut Elements| self.query(list, context))
-            }
-        }
-    }
-
-    fn query(&self, list: &Elements, context: Context<'_>) -> Reply {
-        match self {
-            Self::Length => Reply::integer(list.len()),
-            Self::Range(start, end) => {
+            Self::Length => read(state, |list: &mut Elements| Reply::integer(list.len())),
+            Self::Range(start, end) => read(state, |list: &mut Elements| {
                 let (from, count) = span(*start, *end, list.len());
                 let found = list.slice(from, count);
                 Reply::Entries(Shown::new(Elements::FORM, found, count, Show::Names))
-            }
-            Self::Element(number) => {
+            }),
+            Self::Element(number) => read(state, |list: &mut Elements| {
                 let number = place(*number, list.len());
                 number.and_then(|number| list.at(number)).into()
-            }
-            Self::Find(element, wanted) => wanted.find(element, list, context),
-            Self::Push(..) | Self::Pop(..) | Self::Move(..) | Self::Set(..) => Reply::Nil,
-            Self::Insert(..) | Self::Remove(..) | Self::Trim(..) => Reply::Nil,
+            }),
+            Self::Find(element, wanted) => read(state, |list: &mut Elements| {
+                wanted.find(element, list, context)
+            }),
         }
     }
 }
 
 impl End {
+    pub(crate) const fn push_events(self) -> &'static [KeyEvent] {
+        match self {
+            Self::Left => &[KeyEvent::LPush],
+            Self::Right => &[KeyEvent::RPush],
+        }
+    }
+
+    pub(crate) const fn pop_events(self) -> &'static [KeyEvent] {
+        match self {
+            Self::Left => &[KeyEvent::LPop],
+            Self::Right => &[KeyEvent::RPop],
+        }
+    }
+
     /// The number of the element at this end. The list is not empty.
     fn of(self, list: &Elements) -> usize {
         match self {
@@ -247,6 +256,30 @@ impl Wanted {
             Some(_) => Reply::Array(found.into_iter().map(Reply::integer).collect()),
         }
     }
+}
+
+fn push_elements(
+    end: End,
+    elements: &Packed,
+    if_present: bool,
+    state: &mut State,
+    context: Context<'_>,
+) -> Result<Reply, Reply> {
+    change(state, elements.bytes(), context, |list: &mut Elements| {
+        if if_present && list.is_empty() {
+            return Err(Reply::Integer(0));
+        }
+        match end {
+            End::Right => list.insert(list.len(), elements.iter()),
+            End::Left => {
+                // The last one becomes the first.
+                let mut elements: Vec<&[u8]> = elements.iter().collect();
+                elements.reverse();
+                list.insert(0, elements.into_iter());
+            }
+        }
+        Ok(Reply::integer(list.len()))
+    })
 }
 
 /// Removes elements from an end, and returns them.

@@ -2,8 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::Reply;
+use crate::facts::{Input, Returns, UpdateFacts};
 use crate::state::held::StepReply;
+use crate::{Known, Reply};
 use quorate_core::model::{Kind, Lead, Millis, Stamp, Summary};
 
 /// A query that needs only the metadata of a value.
@@ -47,27 +48,6 @@ pub enum TtlFormat {
     AtMillis,
 }
 
-/// The metadata of a value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Known {
-    /// The type of the value.
-    pub kind: Kind,
-    /// The length of the value in bytes.
-    pub bytes: usize,
-    /// When the value expires.
-    pub expires_at: Option<Millis>,
-}
-
-impl From<Summary> for Known {
-    fn from(summary: Summary) -> Self {
-        Self {
-            kind: summary.kind,
-            bytes: usize::try_from(summary.value_bytes.unwrap_or(0)).unwrap_or(usize::MAX),
-            expires_at: summary.expires_at,
-        }
-    }
-}
-
 impl TtlFormat {
     /// Converts an expiry to the reply; -1 means that there is none.
     pub(crate) fn show(self, expires_at: Option<Millis>, now: Millis, lead: Lead) -> i64 {
@@ -87,6 +67,19 @@ impl TtlFormat {
 }
 
 impl MetadataQuery {
+    #[inline(always)]
+    pub(crate) const fn facts(self) -> UpdateFacts<'static> {
+        use UpdateFacts as F;
+        let facts = F::read(0)
+            .depending_on(Input::Metadata)
+            .returning(Returns::Short);
+        match self {
+            Self::Ttl(_) | Self::Type | Self::Length | Self::Summary => facts,
+            Self::Usage(_) => facts.with_misses(0),
+            Self::Exists(times) => facts.with_misses(times).depending_on(Input::Existence),
+        }
+    }
+
     /// The reply. `value` is `None` if there is no value.
     #[must_use]
     pub fn reply(self, value: Option<Known>, now: Millis, lead: Lead) -> Reply {

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::expiry::{ExpiryArg, Unit};
+use super::expiry::Unit;
+use super::expiry_arg::ExpiryArg;
+use crate::facts::{Cost, Events, Input, Returns, Touched, UpdateFacts};
 use crate::{Call, CommandError, Context, DataCommand, Held, Reply, State, rdb};
 use quorate_core::resp::integer;
 
@@ -38,14 +40,18 @@ enum WrongTtl {
 }
 
 impl PayloadUpdate {
-    pub(crate) const fn is_read(&self) -> bool {
-        matches!(self, Self::Dump)
-    }
-
-    pub(crate) fn bytes(&self) -> usize {
+    #[inline(always)]
+    pub(crate) const fn facts(&self) -> UpdateFacts<'_> {
+        use UpdateFacts as F;
         match self {
-            Self::Dump => 0,
-            Self::Restore(restore) => restore.payload.len(),
+            Self::Dump => F::read(0)
+                .touching(Touched::All)
+                .returning(Returns::Everything)
+                .doing(Cost::Scanning),
+            Self::Restore(restore) => F::producer(restore.payload.len(), &[])
+                .causing(Events::Restore)
+                .depending_on(Input::Metadata)
+                .doing(Cost::Restoring),
         }
     }
 

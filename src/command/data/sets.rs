@@ -3,10 +3,11 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::collections::{PICKED_MAX, Picked, change, pick, read, scan as scan_entries};
+use super::collections::{PICKED_MAX, Picked, change, pick, popped, read, scan as scan_entries};
 use crate::draw::distinct;
+use crate::facts::{Cost, Returns, Touched, UpdateFacts};
 use crate::shown::{Show, Shown};
-use crate::{Call, CommandError, Context, DataCommand, Reply, ScanPage, State};
+use crate::{Call, CommandError, Context, DataCommand, KeyEvent, Reply, ScanPage, State};
 use quorate_core::model::{Collected, Members, Packed};
 use quorate_core::resp::integer;
 
@@ -43,24 +44,23 @@ pub enum SetUpdate {
 }
 
 impl SetUpdate {
-    pub(crate) const fn is_read(&self) -> bool {
-        match self {
-            Self::Add(_) | Self::Remove(_) | Self::Take(_) => false,
-            Self::Members | Self::Contains(_) | Self::ContainsMany(_) | Self::Length => true,
-            Self::Pick(_) | Self::Scan(_) => true,
-        }
-    }
-
-    pub(crate) fn bytes(&self) -> usize {
-        match self {
-            Self::Add(members) | Self::Remove(members) | Self::ContainsMany(members) => {
-                members.bytes()
-            }
-            Self::Contains(member) => member.len(),
-            Self::Scan(page) => page.bytes(),
-            Self::Pick(picked) => picked.bytes(),
-            Self::Members | Self::Length | Self::Take(_) => 0,
-        }
+    #[inline(always)]
+    pub(crate) const fn facts(&self) -> UpdateFacts<'_> {
+        use {KeyEvent as E, UpdateFacts as F};
+        let facts = match self {
+            Self::Add(members) => F::producer(members.bytes(), &[E::SAdd]),
+            Self::Remove(members) => F::consumer(members.bytes(), &[E::SRem]),
+            Self::Members => F::read(0)
+                .touching(Touched::All)
+                .returning(Returns::Everything),
+            Self::Contains(member) => F::read(member.len()),
+            Self::ContainsMany(members) => F::read(members.bytes()),
+            Self::Length => F::read(0),
+            Self::Take(count) => F::pop(&[E::SPop]).touching(Touched::Scattered(popped(*count))),
+            Self::Pick(picked) => picked.facts(),
+            Self::Scan(page) => page.facts(),
+        };
+        facts.doing(Cost::Editing)
     }
 
     pub(crate) fn apply(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {

@@ -3,8 +3,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::expiry::{ExpiryArg, ExpiryOption};
-use crate::{Call, CommandError, DataCommand};
+use super::expiry::ExpiryOption;
+use super::expiry_arg::ExpiryArg;
+use crate::facts::{Cost, Returns, Touched, UpdateFacts};
+use crate::{Call, CommandError, DataCommand, KeyEvent};
 
 /// An operation on the siblings of a key. The coordinator carries it out, without consensus.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,12 +23,18 @@ pub enum SiblingsUpdate {
 }
 
 impl SiblingsUpdate {
-    pub(crate) const fn bytes(&self) -> usize {
-        match self {
-            Self::Get => 0,
-            Self::Put(context, value, _) => context.len() + value.len(),
-            Self::Remove(context) => context.len(),
-        }
+    #[inline(always)]
+    pub(crate) const fn facts(&self) -> UpdateFacts<'_> {
+        use {KeyEvent as E, UpdateFacts as F};
+        let facts = match self {
+            Self::Get => F::read(0),
+            Self::Put(context, value, _) => F::producer(context.len() + value.len(), &[E::Set]),
+            Self::Remove(context) => F::consumer(context.len(), &[E::Del]),
+        };
+        facts
+            .touching(Touched::All)
+            .returning(Returns::Part)
+            .doing(Cost::Negligible)
     }
 }
 

@@ -1,11 +1,12 @@
 //! Sorts the elements of a list, a set or a sorted set: `SORT` as far as it needs no other key.
 
 use std::cmp::Ordering;
-use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
 use super::collections::read;
+use super::positions::window;
+use crate::facts::{Cost, Touched, UpdateFacts};
 use crate::{Reply, Show, Shown, State};
 use quorate_core::model::{Collected, Elements, Form, Kind, Members, Ranking};
 
@@ -35,6 +36,15 @@ pub(crate) enum Comparison {
 pub(crate) type Weighted<'a> = (&'a [u8], Option<&'a [u8]>);
 
 impl SortUpdate {
+    #[inline(always)]
+    pub(crate) const fn facts(&self) -> UpdateFacts<'_> {
+        let touched = match self.comparison {
+            Some(_) => Touched::Compared,
+            None => Touched::Window(self.skipped, self.count),
+        };
+        UpdateFacts::read(0).touching(touched).doing(Cost::Sorting)
+    }
+
     pub(crate) fn apply(&self, state: &mut State) -> Result<Reply, Reply> {
         let kind = state.known().map(|known| known.kind);
         if kind == Some(Kind::Set) {
@@ -44,13 +54,6 @@ impl SortUpdate {
         } else {
             read(state, |list: &mut Elements| self.reply(list))
         }
-    }
-
-    /// The positions of the elements that are returned, among so many sorted ones.
-    pub(crate) fn page(&self, total: usize) -> Range<usize> {
-        let within = |position: u64| usize::try_from(position).unwrap_or(total).min(total);
-        let end = self.skipped.saturating_add(self.count.unwrap_or(u64::MAX));
-        within(self.skipped)..within(end)
     }
 
     /// The page of the elements in the order of their weights. It takes O(n log n) time.
@@ -78,7 +81,7 @@ impl SortUpdate {
                 .sorted(weighted)
                 .map_or_else(|error| error, Reply::Entries);
         }
-        let page = self.page(collection.len());
+        let page = window(self.skipped, self.count, collection.len());
         let shown = |from| {
             let entries = collection.slice(from, page.len());
             Shown::new(C::FORM, entries, page.len(), Show::Names)
@@ -100,7 +103,7 @@ impl SortUpdate {
         } else {
             all.sort_by(compare);
         }
-        let page = all[self.page(all.len())].iter();
+        let page = all[window(self.skipped, self.count, all.len())].iter();
         let names = page.map(|(element, _)| (*element, &[][..]));
         Shown::of(Form::Names, names, Show::Names)
     }

@@ -6,10 +6,12 @@ use std::ops::Range;
 
 use super::expiry::{ExpiryOption, Unit};
 use super::keys::Condition;
-use super::metadata::Known;
-use crate::number::{Sum, add as add_numbers};
+use crate::Known;
+use crate::facts::{Events, Input, Returns, Touched, UpdateFacts};
+use crate::number::{NO_FLOAT, Sum, add as add_numbers};
 use crate::{
-    Call, CommandError, Context, DataCommand, ExpiryArg, MetadataQuery, Pairs, Reply, State,
+    Call, CommandError, Context, DataCommand, ExpiryArg, KeyEvent, MetadataQuery, Pairs, Reply,
+    State,
 };
 use quorate_core::model::{Millis, check_key_name};
 use quorate_core::resp::integer;
@@ -105,6 +107,24 @@ impl SetIf {
         }
     }
 
+    #[inline(always)]
+    const fn facts(&self) -> UpdateFacts<'static> {
+        let bytes = self.value.len() + self.condition.bytes();
+        let is_unconditional = matches!(self.condition, Condition::Always);
+        let facts = UpdateFacts {
+            always_writes: is_unconditional,
+            ..UpdateFacts::producer(bytes, self.expiry.write_events())
+        };
+        match (self.reply, self.expiry) {
+            (SetReply::Before, _) => returning_value(facts),
+            _ if self.condition.compares() => facts,
+            (SetReply::Ok, NewExpiry::Never | NewExpiry::At(_)) if is_unconditional => {
+                facts.depending_on(Input::Existence)
+            }
+            (SetReply::Ok | SetReply::Number, _) => facts.depending_on(Input::Metadata),
+        }
+    }
+
     fn apply(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
         let before = if self.reply == SetReply::Before {
             state.string()?
@@ -126,6 +146,14 @@ impl SetIf {
 }
 
 impl NewExpiry {
+    /// The events of writing a string with this expiry.
+    pub(crate) const fn write_events(self) -> &'static [KeyEvent] {
+        match self {
+            Self::At(_) => &[KeyEvent::Set, KeyEvent::Expire],
+            Self::Never | Self::Keep => &[KeyEvent::Set],
+        }
+    }
+
     fn moment(self, before: Option<Known>, context: Context<'_>) -> Option<Millis> {
         match self {
             Self::Never => None,
@@ -136,32 +164,28 @@ impl NewExpiry {
 }
 
 impl StringUpdate {
-    pub(crate) const fn is_read(&self) -> bool {
+    #[inline(always)]
+    pub(crate) const fn facts(&self) -> UpdateFacts<'_> {
+        use {KeyEvent as E, UpdateFacts as F};
         match self {
-            Self::Get | Self::GetTimes(_) | Self::Range(..) => true,
-            Self::Set(_) | Self::GetDelete | Self::GetExpire(_) | Self::GetExpireWrong(_) => false,
-            Self::Add(_) | Self::AddDecimal(_) | Self::Append(_) | Self::SetRange(..) => false,
-        }
-    }
-
-    /// Whether the reply may contain the value.
-    pub(crate) const fn replies_value(&self) -> bool {
-        match self {
-            Self::Get | Self::GetTimes(_) | Self::Range(..) => true,
-            Self::GetDelete | Self::GetExpire(_) => true,
-            Self::Set(set) => matches!(set.reply, SetReply::Before),
-            Self::GetExpireWrong(_) | Self::Add(_) | Self::AddDecimal(_) => false,
-            Self::Append(_) | Self::SetRange(..) => false,
-        }
-    }
-
-    pub(crate) const fn bytes(&self) -> usize {
-        match self {
-            Self::Set(set) => set.value.len() + set.condition.bytes(),
-            Self::AddDecimal(text) | Self::Append(text) | Self::SetRange(_, text) => text.len(),
-            Self::GetExpireWrong(text) => text.len(),
-            Self::Get | Self::GetTimes(_) | Self::Range(..) | Self::Add(_) => 0,
-            Self::GetDelete | Self::GetExpire(_) => 0,
+            Self::Get => F::read(0).touching(Touched::All),
+            Self::GetTimes(times) => F::read(0).touching(Touched::All).with_misses(*times),
+            Self::Range(start, end) => F::read(0).touching(Touched::Bytes(*start, *end)),
+            Self::Set(set) => set.facts(),
+            Self::GetDelete => returning_value(F::consumer(0, &[E::Del])),
+            Self::GetExpire(NewExpiry::At(_)) => {
+                returning_value(F::consumer(0, &[]).causing(Events::ExpireOr(&[E::Del])))
+            }
+            Self::GetExpire(NewExpiry::Never | NewExpiry::Keep) => {
+                returning_value(F::consumer(0, &[E::Persist]))
+            }
+            Self::GetExpireWrong(error) => F::consumer(error.len(), &[]).with_misses(1),
+            Self::Add(_) => F::producer(0, &[E::IncrBy]).always_writing(),
+            Self::AddDecimal(by) => F::producer(by.len(), &[E::IncrByFloat]),
+            Self::Append(more) => F::producer(more.len(), &[E::Append]).appending(),
+            Self::SetRange(offset, part) => {
+                F::producer(part.len(), &[E::SetRange]).touching(Touched::GapBefore(*offset))
+            }
         }
     }
 
@@ -229,6 +253,15 @@ impl StringUpdate {
             Self::SetRange(offset, part) => set_part(state, *offset, part, context),
         }
     }
+}
+
+/// The properties of a write that also does what `GET` does.
+#[inline(always)]
+const fn returning_value(write: UpdateFacts<'_>) -> UpdateFacts<'_> {
+    write
+        .touching(Touched::All)
+        .returning(Returns::Part)
+        .with_misses(1)
 }
 
 fn set_part(
@@ -461,7 +494,6 @@ const NUMBER_BYTES_MAX: usize = 5 * 1024 + 1;
 const TIMES_MAX: usize = 1024 * 1024;
 pub(super) const NO_INTEGER: &str = "ERR value is not an integer or out of range";
 pub(crate) const OVERFLOW: &str = "ERR increment or decrement would overflow";
-pub(crate) const NO_FLOAT: &str = "ERR value is not a valid float";
 pub(super) const INFINITE: &str = "ERR increment would produce NaN or Infinity";
 
 #[cfg(test)]

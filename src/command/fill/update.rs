@@ -5,7 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Context, Held, Reply, State};
+use crate::facts::{Touched, UpdateFacts};
+use crate::{Context, Held, KeyEvent, Reply, State};
 use quorate_core::model::{CacheEntry, FillId, FillToken, Filled, Kind, Millis, Tag, TagList};
 
 /// An update of an entry or a tag. Unless stated otherwise, the reply says whether it found what it was meant for.
@@ -67,6 +68,24 @@ pub struct FillValue {
 }
 
 impl FillUpdate {
+    #[inline(always)]
+    pub(crate) const fn facts(&self) -> UpdateFacts<'_> {
+        use {KeyEvent as E, UpdateFacts as F};
+        const OWN: usize = size_of::<FillUpdate>();
+        let facts = match self {
+            Self::Claim(claim) => F::producer(
+                OWN + claim.tags.len() + size_of_val(claim.void.as_slice()),
+                &[],
+            ),
+            Self::Store(store) => F::producer(OWN + store.value.len(), &[E::Set, E::Expire]),
+            Self::PinTag(..) => F::producer(OWN, &[]),
+            Self::Abandon(_) | Self::Invalidate | Self::Outdate | Self::KeepTag(..) => {
+                F::consumer(OWN, &[])
+            }
+        };
+        facts.touching(Touched::All).keeping_placeholder()
+    }
+
     pub(crate) fn apply(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
         let record = state.entry_record().cloned();
         let kind = record.as_ref().map(|record| record.kind);
@@ -134,19 +153,6 @@ impl FillUpdate {
             }
         };
         Ok(is_found.into())
-    }
-
-    pub(crate) fn bytes(&self) -> usize {
-        let varied = match self {
-            Self::Claim(claim) => claim.tags.len() + size_of_val(&claim.void[..]),
-            Self::Store(store) => store.value.len(),
-            Self::Abandon(_)
-            | Self::Invalidate
-            | Self::Outdate
-            | Self::PinTag(..)
-            | Self::KeepTag(..) => 0,
-        };
-        varied + size_of::<Self>()
     }
 }
 

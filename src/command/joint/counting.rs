@@ -6,36 +6,6 @@ use crate::{Context, Reply};
 use quorate_core::model::WriteRole;
 
 impl Joint {
-    /// See [`Update::role`](crate::Update::role).
-    #[must_use]
-    pub fn role(&self) -> Option<WriteRole> {
-        use JointOperation as O;
-        match &self.operation {
-            _ if self.is_read() => None,
-            O::One(update) => update.role(),
-            O::Script(_) | O::Publish(_) | O::Get | O::Exists | O::HllCount | O::Subsequence(_) => {
-                None
-            }
-            O::Delete
-            | O::Rename(_)
-            | O::Move(_)
-            | O::MoveElement(..)
-            | O::Pop(_)
-            | O::Blocking(_)
-            | O::Streams(_)
-            | O::Sets(SetsJoint::Move(_)) => Some(WriteRole::Consumer),
-            O::Set(_)
-            | O::SetAll(_)
-            | O::Copy(..)
-            | O::HllMerge
-            | O::Sets(_)
-            | O::Ranked(_)
-            | O::StorePlaces(..)
-            | O::Sort(_)
-            | O::Bits(_) => Some(WriteRole::Producer),
-        }
-    }
-
     /// See [`Update::certain_growth`](crate::Update::certain_growth).
     #[must_use]
     pub fn certain_growth(&self) -> usize {
@@ -44,20 +14,6 @@ impl Joint {
         } else {
             0
         }
-    }
-
-    /// Whether the command takes entries out of a collection.
-    #[must_use]
-    pub fn takes_entries(&self) -> bool {
-        use crate::Update::{Expiry, Key};
-        self.role() == Some(WriteRole::Consumer)
-            && !matches!(
-                self.operation,
-                JointOperation::Delete
-                    | JointOperation::Rename(_)
-                    | JointOperation::Move(_)
-                    | JointOperation::One(Key(_) | Expiry(_))
-            )
     }
 
     /// Runs the command by `apply`, and counts what it adds.

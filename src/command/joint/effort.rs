@@ -1,44 +1,42 @@
 //! Whether a command on several keys is so short that it may run on the thread of its request.
 
-use super::{Joint, JointOperation, States};
+use super::facts::JointWork;
+use super::hyperloglog::KEYS_AT_ONCE;
+use super::{Joint, States};
 use crate::effort::QUICK_BYTES;
 use crate::{State, Update};
 
 impl Joint {
+    /// Whether the command may take longer than a millisecond even on short values.
+    #[must_use]
+    pub const fn is_slow(&self) -> bool {
+        let work = self.operation.facts().work;
+        matches!(work, JointWork::Quadratic)
+            || (matches!(work, JointWork::Registers) && self.keys.len() > KEYS_AT_ONCE)
+    }
+
     /// Whether the command takes less than a millisecond on these states. A script is checked command by command.
     pub(super) fn is_quick_in(&self, states: &mut States) -> bool {
-        use JointOperation as O;
-        let mut on_each = |update: &Update| {
-            let mut keys = self.keys.iter();
-            keys.all(|key| {
-                states
-                    .get(key)
-                    .map_or(true, |state| update.is_quick_in(state))
-            })
-        };
-        match &self.operation {
-            O::Script(_) | O::Publish(_) => true,
+        match self.operation.facts().work {
+            JointWork::Unchecked => true,
             _ if self.is_slow() || self.keys.len() > KEYS_MAX || self.bytes() > QUICK_BYTES => {
                 false
             }
-            O::One(update) | O::Pop(update) => on_each(update),
-            O::StorePlaces(search, _) => self.reads_quickly(&search.clone().into(), states),
-            // Its lookups of other keys check their effort themselves.
-            O::Sort(sort) => self.reads_quickly(&sort.source_read().into(), states),
-            // They take the same time on values of any size.
-            O::Set(_) | O::SetAll(_) | O::Delete | O::Exists | O::MoveElement(..) => {
+            JointWork::OnEach(update) => self.keys.iter().all(|key| {
+                states
+                    .get(key)
+                    .map_or(true, |state| update.is_quick_in(state))
+            }),
+            JointWork::Searching(search) => self.reads_quickly(&search.clone().into(), states),
+            JointWork::Sorting(sort) => self.reads_quickly(&sort.source_read().into(), states),
+            JointWork::Constant => {
                 self.held_bytes(states);
                 true
             }
-            O::Get | O::Rename(_) | O::Copy(..) | O::Move(_) | O::Blocking(_) | O::Streams(_) => {
-                self.held_bytes(states) <= QUICK_BYTES
+            JointWork::Copying => self.held_bytes(states) <= QUICK_BYTES,
+            JointWork::Combining | JointWork::Registers | JointWork::Quadratic => {
+                self.held_bytes(states) <= COMBINED_BYTES_MAX
             }
-            O::HllCount
-            | O::HllMerge
-            | O::Sets(_)
-            | O::Ranked(_)
-            | O::Bits(_)
-            | O::Subsequence(_) => self.held_bytes(states) <= COMBINED_BYTES_MAX,
         }
     }
 

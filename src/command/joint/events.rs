@@ -4,12 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::super::events::{of_list, of_write};
-use super::super::{Host, KeyEvent, Known, ListUpdate, NewExpiry, Reply};
-use super::operands::Combined;
-use super::sets::SetsJoint;
-use super::sorted_sets::RankedJoint;
-use super::{Joint, JointOperation, States};
+use super::facts::JointEvents;
+use super::{Joint, States};
+use crate::{Host, KeyEvent, Known, Reply};
 
 /// The keys of a command as they were before it.
 pub(super) struct Before {
@@ -39,7 +36,7 @@ impl Before {
 
     /// Notes the events of the command, which has returned this reply.
     pub(super) fn note(self, joint: &Joint, reply: &Reply, after: &States, host: &mut Host) {
-        use {JointOperation as O, KeyEvent as E};
+        use {JointEvents as V, KeyEvent as E};
         let keys = &self.keys[..];
         let (Some(first), Some(last)) = (keys.first(), keys.last()) else {
             return;
@@ -50,67 +47,32 @@ impl Before {
             host,
         };
         let is_done = !matches!(reply, Reply::Nil | Reply::Integer(0));
-        match &joint.operation {
+        match joint.operation.facts().events {
             _ if matches!(reply, Reply::Error(_)) => {}
-            // The commands that they consist of have noted theirs.
-            O::One(_) | O::Script(_) | O::Pop(_) | O::Blocking(_) | O::Streams(_) => {}
-            O::HllMerge => {
+            V::Read => of.read(keys),
+            V::Merged(event) => {
                 of.read(keys);
-                of.changed(&[E::PfAdd], first);
+                of.changed(&[event], first);
             }
-            O::HllCount | O::Get | O::Exists | O::Subsequence(_) => of.read(keys),
-            O::Sets(SetsJoint::Combine(_, false) | SetsJoint::Count(_)) => of.read(keys),
-            O::Ranked(
-                RankedJoint::Combine {
-                    is_stored: false, ..
-                }
-                | RankedJoint::Count(_),
-            ) => of.read(keys),
-            O::Sets(SetsJoint::Combine(how, true)) => {
-                let event = match how {
-                    Combined::Union => E::SUnionStore,
-                    Combined::Intersection => E::SInterStore,
-                    Combined::Difference => E::SDiffStore,
-                };
-                of.stored(event, first, &keys[1..]);
-            }
-            O::Ranked(RankedJoint::Combine { how, .. }) => {
-                let event = match how {
-                    Combined::Union => E::ZUnionStore,
-                    Combined::Intersection => E::ZInterStore,
-                    Combined::Difference => E::ZDiffStore,
-                };
-                of.stored(event, first, &keys[1..]);
-            }
-            O::Ranked(RankedJoint::StoreRange(..)) => of.stored(E::ZRangeStore, first, &keys[1..]),
-            O::StorePlaces(_, event) => of.stored(*event, first, &keys[1..]),
-            O::Sort(sort) if sort.is_stored => of.stored(E::SortStore, first, &keys[1..]),
-            O::Sort(_) => of.read(keys),
-            O::Bits(_) => of.stored(E::Set, first, &keys[1..]),
-            O::Delete => keys.iter().for_each(|key| of.changed(&[], key)),
-            O::Set(_) => of.written(NewExpiry::Never, keys),
-            O::SetAll(set) if is_done => of.written(set.expiry, keys),
+            V::Stored(event) => of.stored(event, first, &keys[1..]),
+            V::Deleted => keys.iter().for_each(|key| of.changed(&[], key)),
+            V::Written(events) if is_done => keys.iter().for_each(|key| of.changed(events, key)),
             // Redis deletes the target first, so it is always new.
-            O::Copy(..) if is_done => of.host.note(&[E::New, E::CopyTo], last),
-            O::Copy(..) => of.read(&keys[..1]),
-            O::Rename(_) if is_done && first != last => {
-                of.moved([E::RenameFrom, E::RenameTo], first, last);
+            V::Copied if is_done => of.host.note(&[E::New, E::CopyTo], last),
+            V::Copied => of.read(&keys[..1]),
+            V::Moved(events) if is_done && first != last => of.moved(events, first, last),
+            V::MovedElement(from, to) if is_done => {
+                of.changed(to.push_events(), last);
+                of.changed(from.pop_events(), first);
             }
-            O::Move(_) if is_done => of.moved([E::MoveFrom, E::MoveTo], first, last),
-            O::MoveElement(from, to) if is_done => {
-                let (push, pop) = of_list(&ListUpdate::Move(*from, *to)).split_at(1);
-                of.changed(push, last);
-                of.changed(pop, first);
-            }
-            O::Sets(SetsJoint::Move(_)) if is_done && first != last => {
+            V::MovedMember if is_done && first != last => {
                 of.changed(&[E::SRem], first);
                 // The target may have had the member already.
                 if of.before.get(last).copied() != of.now(last) {
                     of.changed(&[E::SAdd], last);
                 }
             }
-            O::Publish(_) | O::SetAll(_) | O::Rename(_) | O::Move(_) => {}
-            O::MoveElement(..) | O::Sets(SetsJoint::Move(_)) => {}
+            V::Noted | V::Written(_) | V::Moved(_) | V::MovedElement(..) | V::MovedMember => {}
         }
     }
 }
@@ -124,11 +86,6 @@ impl Comparison<'_> {
         for key in keys.iter().filter(|key| !self.before.contains_key(*key)) {
             self.host.note(&[KeyEvent::KeyMiss], key);
         }
-    }
-
-    fn written(&mut self, expiry: NewExpiry, keys: &[Bytes]) {
-        keys.iter()
-            .for_each(|key| self.changed(of_write(expiry), key));
     }
 
     /// Notes that a value has gone to another key, which always counts as new.

@@ -4,11 +4,11 @@
 //! `node/transactions`.
 
 pub(super) mod bits;
-mod blind;
 pub(super) mod blocking;
 mod counting;
 mod effort;
 mod events;
+mod facts;
 pub(super) mod hyperloglog;
 pub(super) mod keys;
 pub(super) mod operands;
@@ -148,31 +148,12 @@ impl Joint {
     /// The keys as the ring uses them, if the command is run in this database.
     #[must_use]
     pub fn ring_keys(&self, database: Database) -> Vec<Bytes> {
-        let into = match self.operation {
-            JointOperation::Copy(Some(into), _) => Database::try_from(into).unwrap_or(database),
-            JointOperation::Move(into) => into,
-            JointOperation::One(_)
-            | JointOperation::Get
-            | JointOperation::Set(_)
-            | JointOperation::Delete
-            | JointOperation::Exists
-            | JointOperation::SetAll(_)
-            | JointOperation::Rename(_)
-            | JointOperation::Copy(None, _)
-            | JointOperation::MoveElement(..)
-            | JointOperation::Pop(_)
-            | JointOperation::Blocking(_)
-            | JointOperation::Streams(_)
-            | JointOperation::HllMerge
-            | JointOperation::HllCount
-            | JointOperation::Publish(_)
-            | JointOperation::Sets(_)
-            | JointOperation::Ranked(_)
-            | JointOperation::StorePlaces(..)
-            | JointOperation::Sort(_)
-            | JointOperation::Bits(_)
-            | JointOperation::Subsequence(_)
-            | JointOperation::Script(_) => database,
+        let into = if let JointOperation::Copy(Some(into), _) = self.operation {
+            Database::try_from(into).unwrap_or(database)
+        } else if let JointOperation::Move(into) = self.operation {
+            into
+        } else {
+            database
         };
         let keys = self.keys.iter().enumerate();
         let keys = keys.map(|(place, key)| match place {
@@ -185,62 +166,28 @@ impl Joint {
     /// Whether [`Joint::into_update`] is possible.
     #[must_use]
     pub const fn has_one_key(&self) -> bool {
-        let is_one = match &self.operation {
-            JointOperation::One(_) => true,
-            JointOperation::Script(script) => !script.is_named,
-            JointOperation::Get
-            | JointOperation::Set(_)
-            | JointOperation::Delete
-            | JointOperation::Exists
-            | JointOperation::SetAll(_)
-            | JointOperation::Rename(_)
-            | JointOperation::Copy(..)
-            | JointOperation::MoveElement(..)
-            | JointOperation::Pop(_)
-            | JointOperation::Blocking(_)
-            | JointOperation::Streams(_)
-            | JointOperation::HllMerge
-            | JointOperation::HllCount
-            | JointOperation::Publish(_)
-            | JointOperation::Sets(_)
-            | JointOperation::Ranked(_)
-            | JointOperation::StorePlaces(..)
-            | JointOperation::Sort(_)
-            | JointOperation::Move(_)
-            | JointOperation::Bits(_)
-            | JointOperation::Subsequence(_) => false,
-        };
+        let is_one = matches!(
+            self.operation,
+            JointOperation::One(_)
+                | JointOperation::Script(Script {
+                    is_named: false,
+                    ..
+                })
+        );
         is_one && self.keys.len() == 1
     }
 
     /// Converts the command to an operation on its only key; `None`: it has several keys or none.
     #[must_use]
     pub fn into_update(self) -> Option<(Bytes, Update)> {
-        let update = match self.operation {
-            JointOperation::One(update) => update,
-            JointOperation::Script(script) if !script.is_named => Update::Script(script),
-            JointOperation::Get
-            | JointOperation::Set(_)
-            | JointOperation::Delete
-            | JointOperation::Exists
-            | JointOperation::SetAll(_)
-            | JointOperation::Rename(_)
-            | JointOperation::Copy(..)
-            | JointOperation::MoveElement(..)
-            | JointOperation::Pop(_)
-            | JointOperation::Blocking(_)
-            | JointOperation::Streams(_)
-            | JointOperation::HllMerge
-            | JointOperation::HllCount
-            | JointOperation::Publish(_)
-            | JointOperation::Sets(_)
-            | JointOperation::Ranked(_)
-            | JointOperation::StorePlaces(..)
-            | JointOperation::Sort(_)
-            | JointOperation::Move(_)
-            | JointOperation::Bits(_)
-            | JointOperation::Subsequence(_)
-            | JointOperation::Script(_) => return None,
+        let update = if let JointOperation::One(update) = self.operation {
+            update
+        } else if let JointOperation::Script(script) = self.operation
+            && !script.is_named
+        {
+            Update::Script(script)
+        } else {
+            return None;
         };
         let mut keys = self.keys.into_iter();
         keys.next()
@@ -251,30 +198,10 @@ impl Joint {
     /// The script that the command runs.
     #[must_use]
     pub const fn script(&self) -> Option<&Script> {
-        match &self.operation {
-            JointOperation::Script(script) => Some(script),
-            JointOperation::One(_)
-            | JointOperation::Get
-            | JointOperation::Set(_)
-            | JointOperation::Delete
-            | JointOperation::Exists
-            | JointOperation::SetAll(_)
-            | JointOperation::Rename(_)
-            | JointOperation::Copy(..)
-            | JointOperation::MoveElement(..)
-            | JointOperation::Pop(_)
-            | JointOperation::Blocking(_)
-            | JointOperation::Streams(_)
-            | JointOperation::HllMerge
-            | JointOperation::HllCount
-            | JointOperation::Publish(_)
-            | JointOperation::Sets(_)
-            | JointOperation::Ranked(_)
-            | JointOperation::StorePlaces(..)
-            | JointOperation::Sort(_)
-            | JointOperation::Move(_)
-            | JointOperation::Bits(_)
-            | JointOperation::Subsequence(_) => None,
+        if let JointOperation::Script(script) = &self.operation {
+            Some(script)
+        } else {
+            None
         }
     }
 
@@ -295,83 +222,10 @@ impl Joint {
         self
     }
 
-    /// Whether the command never changes anything.
-    #[must_use]
-    pub const fn is_read(&self) -> bool {
-        match &self.operation {
-            JointOperation::One(update) => update.is_read(),
-            JointOperation::HllCount
-            | JointOperation::Get
-            | JointOperation::Exists
-            | JointOperation::Subsequence(_) => true,
-            JointOperation::Sets(joint) => joint.is_read(),
-            JointOperation::Ranked(joint) => joint.is_read(),
-            JointOperation::Script(script) => script.is_read_only,
-            JointOperation::Streams(read) => read.is_read(),
-            JointOperation::Sort(sort) => !sort.is_stored,
-            JointOperation::Set(_)
-            | JointOperation::Delete
-            | JointOperation::SetAll(_)
-            | JointOperation::Rename(_)
-            | JointOperation::Copy(..)
-            | JointOperation::MoveElement(..)
-            | JointOperation::Pop(_)
-            | JointOperation::Blocking(_)
-            | JointOperation::HllMerge
-            | JointOperation::Publish(_)
-            | JointOperation::StorePlaces(..)
-            | JointOperation::Move(_)
-            | JointOperation::Bits(_) => false,
-        }
-    }
-
     /// The number of key arguments of the command, including repeats.
     #[must_use]
     pub const fn uses(&self) -> usize {
         self.keys.len()
-    }
-
-    /// Whether the command may take longer than a millisecond even on short values.
-    #[must_use]
-    pub const fn is_slow(&self) -> bool {
-        matches!(self.operation, JointOperation::Subsequence(_))
-            || (matches!(
-                self.operation,
-                JointOperation::HllCount | JointOperation::HllMerge
-            ) && self.keys.len() > hyperloglog::KEYS_AT_ONCE)
-    }
-
-    /// The approximate size of the command's arguments in bytes. The source of a script does not count: it is shared, and
-    /// other nodes get only its name.
-    #[must_use]
-    pub fn bytes(&self) -> usize {
-        let keys: usize = self.keys.iter().map(Bytes::len).sum();
-        keys + match &self.operation {
-            JointOperation::One(update) => update.bytes(),
-            JointOperation::Set(values) | JointOperation::SetAll(SetAll { values, .. }) => {
-                values.iter().map(Bytes::len).sum()
-            }
-            JointOperation::Script(script) => script.bytes() - script.source.len(),
-            JointOperation::StorePlaces(search, _) => search.bytes(),
-            JointOperation::Sort(sort) => sort.bytes(),
-            JointOperation::Get
-            | JointOperation::Delete
-            | JointOperation::Exists
-            | JointOperation::Rename(_)
-            | JointOperation::Copy(..)
-            | JointOperation::MoveElement(..)
-            | JointOperation::Pop(_)
-            | JointOperation::Blocking(_)
-            | JointOperation::Streams(_)
-            | JointOperation::HllMerge
-            | JointOperation::HllCount
-            | JointOperation::Publish(_)
-            | JointOperation::Sets(_)
-            | JointOperation::Ranked(_)
-            | JointOperation::Move(_)
-            | JointOperation::Bits(_)
-            | JointOperation::Subsequence(_) => 0,
-        }
     }
 
     /// Executes the command, without keyspace events.

@@ -23,10 +23,6 @@ pub(crate) enum SetsJoint {
 }
 
 impl SetsJoint {
-    pub(super) const fn is_read(&self) -> bool {
-        matches!(self, Self::Combine(_, false) | Self::Count(_))
-    }
-
     pub(super) fn apply(
         &self,
         keys: &[Bytes],

@@ -82,14 +82,6 @@ struct Sources<'a> {
 }
 
 impl RankedJoint {
-    pub(super) const fn is_read(&self) -> bool {
-        match self {
-            Self::Combine { is_stored, .. } => !*is_stored,
-            Self::Count(_) => true,
-            Self::StoreRange(..) => false,
-        }
-    }
-
     pub(super) fn apply(
         &self,
         keys: &[Bytes],

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::facts::{Access, Cost, Returns, Touched, UpdateFacts};
 use quorate_core::model::Packed;
 
 /// A script and its arguments.
@@ -31,11 +32,27 @@ impl Script {
         self.source.windows(4).any(|part| part == b"call")
     }
 
-    /// The approximate size of the script and its arguments in bytes.
-    pub(crate) fn bytes(&self) -> usize {
-        self.source.len()
-            + self.key.as_ref().map_or_default(Bytes::len)
-            + self.args.bytes()
-            + self.rights.as_deref().map_or_default(Bytes::len)
+    #[inline(always)]
+    pub(crate) const fn facts(&self) -> UpdateFacts<'static> {
+        UpdateFacts {
+            access: Access::Indirect,
+            ..UpdateFacts::consumer(self.bytes(), &[])
+                .touching(Touched::All)
+                .returning(Returns::Part)
+                .doing(Cost::Unbounded)
+                .keeping_placeholder()
+        }
+    }
+
+    pub(crate) const fn bytes(&self) -> usize {
+        let key = match &self.key {
+            Some(key) => key.len(),
+            None => 0,
+        };
+        let rights = match &self.rights {
+            Some(rights) => rights.len(),
+            None => 0,
+        };
+        self.source.len() + key + self.args.bytes() + rights
     }
 }

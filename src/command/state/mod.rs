@@ -5,6 +5,7 @@ pub(crate) mod content;
 pub(crate) mod content_version;
 pub(crate) mod decision;
 pub(crate) mod held;
+pub(crate) mod known;
 pub(crate) mod locks;
 pub(crate) mod origin;
 mod placeholder;

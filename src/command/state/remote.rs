@@ -18,8 +18,7 @@ use super::content::Content;
 use super::held::{Held, Write};
 use super::{Context, State};
 use crate::Pace;
-use crate::data::keys::KeyUpdate;
-use crate::data::strings::StringUpdate;
+use crate::facts::Input;
 use crate::reply::Reply;
 use crate::update::Update;
 use quorate_core::model::{Kind, Millis, Summary, Version, lock};
@@ -261,7 +260,7 @@ impl State {
             .content
             .remote
             .as_mut()
-            .filter(|_| needs_content(update))?;
+            .filter(|_| update.facts().input == Input::Content)?;
         let call = RemoteCall {
             update: update.clone(),
             now: context.now,
@@ -423,19 +422,6 @@ impl RemoteCalls {
         self.updates()
             .map(|update| CALL_BYTES + update.bytes())
             .sum()
-    }
-}
-
-/// Whether a command needs more than the kind, the length and the expiry of its value, or keeps the value.
-const fn needs_content(update: &Update) -> bool {
-    if let Update::String(StringUpdate::Set(set)) = update {
-        set.condition.compares() || update.replies_value()
-    } else if let Update::Key(KeyUpdate::Delete(condition)) = update {
-        condition.compares()
-    } else if let Update::Payload(update) = update {
-        update.is_read()
-    } else {
-        !matches!(update, Update::Metadata(_) | Update::Reporting(_))
     }
 }
 

@@ -15,10 +15,11 @@ use serde::{Deserialize, Serialize};
 
 use self::encoding::{geohash, point_of, score_of};
 use self::point::{LengthUnit, Point};
-use self::search::GeoSearch;
+pub(crate) use self::search::GeoSearch;
 use super::collections::read;
 use super::sorted_sets::AddOptions;
-use crate::{Context, Reply, Rows, State};
+use crate::facts::{Cost, Touched, UpdateFacts};
+use crate::{Context, KeyEvent, Reply, Rows, State};
 use quorate_core::model::{Packed, Ranking};
 
 /// An operation on places.
@@ -51,26 +52,31 @@ impl From<GeoOperation> for GeoUpdate {
 }
 
 impl GeoUpdate {
-    pub(crate) const fn is_read(&self) -> bool {
-        !matches!(*self.0, GeoOperation::Add(..))
-    }
-
-    pub(crate) fn bytes(&self) -> usize {
-        match &*self.0 {
-            GeoOperation::Add(_, words)
-            | GeoOperation::Hashes(words)
-            | GeoOperation::Positions(words) => words.bytes(),
-            GeoOperation::Distance([from, to], _) => from.len() + to.len(),
-            GeoOperation::Search(search) => search.bytes(),
-        }
-    }
-
-    /// The search, if the operation is one. All others touch only the places that they name.
-    pub(crate) const fn search(&self) -> Option<&GeoSearch> {
+    #[cfg(test)]
+    const fn search(&self) -> Option<&GeoSearch> {
         if let GeoOperation::Search(search) = &*self.0 {
             Some(search)
         } else {
             None
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) const fn facts(&self) -> UpdateFacts<'_> {
+        use {KeyEvent as E, UpdateFacts as F};
+        match &*self.0 {
+            GeoOperation::Add(_, words) => {
+                F::producer(words.bytes(), &[E::ZAdd]).doing(Cost::Editing)
+            }
+            GeoOperation::Distance([from, to], _) => {
+                F::read(from.len() + to.len()).doing(Cost::Editing)
+            }
+            GeoOperation::Hashes(names) | GeoOperation::Positions(names) => {
+                F::read(names.bytes()).doing(Cost::Editing)
+            }
+            GeoOperation::Search(search) => F::read(search.bytes())
+                .touching(Touched::Places(search))
+                .doing(Cost::Measuring),
         }
     }
 

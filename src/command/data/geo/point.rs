@@ -2,8 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::data::strings::NO_FLOAT;
-use crate::number::float;
+use crate::number::{NO_FLOAT, float};
 use crate::{CommandError, Reply};
 
 /// A longitude and a latitude, in degrees.

@@ -6,7 +6,8 @@ pub(crate) mod format;
 use serde::{Deserialize, Serialize};
 
 use self::format::{Registers, Sketch};
-use crate::{Call, CommandError, Context, DataCommand, Reply, State};
+use crate::facts::{Cost, Returns, Touched, UpdateFacts};
+use crate::{Call, CommandError, Context, DataCommand, KeyEvent, Reply, State};
 use quorate_core::model::Packed;
 
 /// An operation on a HyperLogLog.
@@ -21,6 +22,16 @@ pub enum HllUpdate {
 }
 
 impl HllUpdate {
+    #[inline(always)]
+    pub(crate) const fn facts(&self) -> UpdateFacts<'_> {
+        use {KeyEvent as E, UpdateFacts as F};
+        let facts = match self {
+            Self::Add(elements) => F::producer(elements.bytes(), &[E::PfAdd]),
+            Self::Count => F::read(0).returning(Returns::Short),
+        };
+        facts.touching(Touched::All).doing(Cost::Hashing)
+    }
+
     pub(crate) fn apply(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
         match (self, Sketch::of(state)?) {
             (Self::Count, None) => Ok(Reply::Integer(0)),
@@ -47,13 +58,6 @@ impl HllUpdate {
                 }
                 Ok(is_changed.into())
             }
-        }
-    }
-
-    pub(crate) const fn bytes(&self) -> usize {
-        match self {
-            Self::Add(elements) => elements.bytes(),
-            Self::Count => 0,
         }
     }
 }

@@ -3,9 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::super::collections::change;
-use super::super::strings::NO_FLOAT;
 use super::scored;
-use crate::number::float;
+use crate::number::{NO_FLOAT, float};
 use crate::{Context, Reply, State};
 use quorate_core::model::{Packed, Ranking, Score};
 

@@ -7,10 +7,11 @@ mod selection;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::collections::{Picked, change, pick, read, scan as scan_entries};
+use super::collections::{Picked, change, pick, popped, read, scan as scan_entries};
+use crate::facts::{Cost, Touched, UpdateFacts};
 use crate::number::score_text;
 use crate::shown::{Show, Shown};
-use crate::{Context, Reply, ScanPage, State};
+use crate::{Context, KeyEvent, Reply, ScanPage, State};
 pub use add::AddOptions;
 pub(crate) use parse::*;
 use quorate_core::model::{Collected, Packed, Ranking, Score};
@@ -68,29 +69,38 @@ pub enum SortedSetUpdate {
 }
 
 impl SortedSetUpdate {
-    pub(crate) const fn is_read(&self) -> bool {
-        match self {
-            Self::Add(..) | Self::Increment(..) | Self::Remove(_) => false,
-            Self::RemoveRange(_) | Self::Pop(..) => false,
-            Self::Score(_) | Self::Scores(_) | Self::Length | Self::Count(_) => true,
-            Self::Rank { .. } | Self::Range(..) | Self::Pick(..) | Self::Scan(_) => true,
-        }
-    }
-
-    pub(crate) fn bytes(&self) -> usize {
-        match self {
-            Self::Add(_, members) | Self::Remove(members) | Self::Scores(members) => {
-                members.bytes()
+    #[inline(always)]
+    pub(crate) const fn facts(&self) -> UpdateFacts<'_> {
+        use {KeyEvent as E, UpdateFacts as F};
+        let facts = match self {
+            Self::Add(_, pairs) => F::producer(pairs.bytes(), &[E::ZAdd]),
+            Self::Increment(_, by, member) => F::producer(by.len() + member.len(), &[E::ZIncr]),
+            Self::Remove(members) => F::consumer(members.bytes(), &[E::ZRem]),
+            Self::Score(member) | Self::Rank { member, .. } => F::read(member.len()),
+            Self::Scores(members) => F::read(members.bytes()),
+            Self::Length => F::read(0),
+            Self::Count(selection) => F::read(selection.bytes()),
+            Self::Range(selection, page) => {
+                F::read(selection.bytes()).touching(Touched::Shown(selection, page))
             }
-            Self::Increment(_, by, member) => by.len() + member.len(),
-            Self::Score(member) | Self::Rank { member, .. } => member.len(),
-            Self::Count(selection) | Self::Range(selection, _) | Self::RemoveRange(selection) => {
-                selection.bytes()
+            Self::RemoveRange(selection) => {
+                let events: &[E] = match selection {
+                    Selection::Ranks(..) | Selection::RanksFromEnd(..) => &[E::ZRemRangeByRank],
+                    Selection::Scores(..) => &[E::ZRemRangeByScore],
+                    Selection::Names(..) => &[E::ZRemRangeByLex],
+                };
+                F::consumer(selection.bytes(), events).touching(Touched::Removed(selection))
             }
-            Self::Pick(picked, _) => picked.bytes(),
-            Self::Scan(page) => page.bytes(),
-            Self::Length | Self::Pop(..) => 0,
-        }
+            Self::Pop(is_max, count) => F::pop(if *is_max {
+                &[E::ZPopMax]
+            } else {
+                &[E::ZPopMin]
+            })
+            .touching(Touched::Scattered(popped(*count))),
+            Self::Pick(picked, _) => picked.facts(),
+            Self::Scan(page) => page.facts(),
+        };
+        facts.doing(Cost::Editing)
     }
 
     pub(crate) fn apply(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
@@ -122,43 +132,41 @@ impl SortedSetUpdate {
                 pick::<Ranking>(*picked, show, state, context)
             }
             Self::Scan(page) => scan_entries::<Ranking>(page, state, context.now),
-            Self::Score(_) | Self::Scores(_) | Self::Length | Self::Count(_) => {
-                read(state, |set: &mut Ranking| self.query(set))
-            }
-            Self::Rank { .. } | Self::Range(..) => read(state, |set: &mut Ranking| self.query(set)),
-        }
-    }
-
-    fn query(&self, set: &mut Ranking) -> Reply {
-        match self {
-            Self::Score(member) => scored(set.score(member)),
-            Self::Scores(members) => {
+            Self::Score(member) => read(state, |set: &mut Ranking| scored(set.score(member))),
+            Self::Scores(members) => read(state, |set: &mut Ranking| {
                 let scores = members.iter().map(|member| scored(set.score(member)));
                 Reply::Array(scores.collect())
-            }
-            Self::Length => Reply::integer(set.len()),
-            Self::Count(selection) => Reply::integer(selection.of(set).1),
+            }),
+            Self::Length => read(state, |set: &mut Ranking| Reply::integer(set.len())),
+            Self::Count(selection) => read(state, |set: &mut Ranking| {
+                Reply::integer(selection.of(set).1)
+            }),
             Self::Rank {
                 member,
                 is_reversed,
                 with_score,
-            } => match (set.rank(member), with_score) {
-                (None, false) => Reply::Nil,
-                (None, true) => Reply::NoArray,
-                (Some((rank, score)), with_score) => {
-                    let rank = match is_reversed {
-                        true => set.len() - 1 - rank,
-                        false => rank,
+            } => read(state, |set: &mut Ranking| {
+                let Some((rank, score)) = set.rank(member) else {
+                    return if *with_score {
+                        Reply::NoArray
+                    } else {
+                        Reply::Nil
                     };
-                    match with_score {
-                        true => Reply::Array(vec![Reply::integer(rank), scored(Some(score))]),
-                        false => Reply::integer(rank),
-                    }
+                };
+                let rank = Reply::integer(if *is_reversed {
+                    set.len() - 1 - rank
+                } else {
+                    rank
+                });
+                if *with_score {
+                    Reply::Array(vec![rank, scored(Some(score))])
+                } else {
+                    rank
                 }
-            },
-            Self::Range(selection, page) => Reply::Entries(page.show(selection, set)),
-            Self::Add(..) | Self::Increment(..) | Self::Remove(_) => Reply::Nil,
-            Self::RemoveRange(_) | Self::Pop(..) | Self::Pick(..) | Self::Scan(_) => Reply::Nil,
+            }),
+            Self::Range(selection, page) => read(state, |set: &mut Ranking| {
+                Reply::Entries(page.show(selection, set))
+            }),
         }
     }
 }

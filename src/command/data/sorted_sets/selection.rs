@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::super::collections::span;
+use super::super::positions::span;
 use crate::CommandError;
 use crate::number::bound;
 use crate::shown::{Show, Shown};

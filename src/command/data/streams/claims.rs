@@ -1,7 +1,8 @@
 //! `XCLAIM` and `XAUTOCLAIM`: a consumer takes over pending entries of others.
 
 use super::edit::{StreamEdit, show_id};
-use super::operation::{Claim, Delivered, GroupName, at_most};
+use super::operation::{Claim, Delivered, GroupName};
+use crate::data::positions::at_most;
 use crate::{Reply, ShownEntries};
 use quorate_core::model::{Collected, EntryId, Lead, Millis, PendingEntry, StreamLog};
 

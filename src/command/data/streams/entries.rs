@@ -5,7 +5,8 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::edit::{NO_KEY, StreamEdit, show_id};
-use super::operation::{INVALID_ID, Ids, Interval, Keep, NewId, ReadFrom, Trim, at_most};
+use super::operation::{INVALID_ID, Ids, Interval, Keep, NewId, ReadFrom, Trim};
+use crate::data::positions::at_most;
 use crate::{KeyEvent, Reply, ShownEntries};
 use quorate_core::model::{Collected, EntryId, Millis, Packed, StreamLog};
 

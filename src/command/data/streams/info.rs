@@ -2,8 +2,9 @@
 
 use super::edit::{NO_KEY, StreamEdit, show_id};
 use super::entries::first_places;
-use super::operation::{GroupName, Interval, at_most};
+use super::operation::{GroupName, Interval};
 use super::progress::StreamExtent;
+use crate::data::positions::at_most;
 use crate::{Reply, Rows, ShownEntries};
 use quorate_core::model::{EntryId, GroupProgress, Millis};
 

@@ -3,6 +3,7 @@
 mod claims;
 mod edit;
 mod entries;
+mod facts;
 mod groups;
 mod info;
 pub(crate) mod operation;
@@ -11,13 +12,14 @@ pub(crate) mod parse_groups;
 mod progress;
 #[cfg(test)]
 mod tests;
+mod touched;
 
 use self::edit::{StreamEdit, show_id};
-use self::info::ALL_IDS;
 pub use self::operation::StreamUpdate;
-use self::operation::{GroupName, GroupOperation, ReadFrom, StreamOperation, at_most};
+use self::operation::{GroupName, GroupOperation, StreamOperation};
+pub(crate) use self::touched::TouchedRecords;
 use crate::{Context, Reply, State};
-use quorate_core::model::{Collected, EntryId, StreamLog};
+use quorate_core::model::Collected;
 
 impl StreamUpdate {
     pub(crate) fn apply(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
@@ -44,56 +46,6 @@ impl StreamUpdate {
         }
         let numbers = edit.events.into_iter().map(|event| event as u8);
         Ok(Reply::Reported(Box::new(replied?), numbers.collect()))
-    }
-
-    /// How many records of a stream the update touches besides those that it names: next to each other, and anywhere.
-    pub(crate) fn touched(&self, stream: &StreamLog) -> (usize, usize) {
-        use StreamOperation as S;
-        match &*self.operation {
-            S::Add(_, _, Some(trim), _) | S::Trim(trim) => (trim.places(stream).len(), 0),
-            S::Range(interval, is_reversed) => (interval.places(stream, *is_reversed).len(), 0),
-            S::Read(_, from, count) => (from.places(stream, *count).len(), 0),
-            S::Add(..) | S::Delete(_) | S::SetLast(..) | S::Length | S::LastId => (0, 0),
-            S::Info(None) => (2, 0),
-            S::Groups => (0, stream.group_places().len()),
-            S::Info(Some(count)) => {
-                let entries = stream.all_places();
-                (at_most(*count).min(entries.len()), entries.start)
-            }
-            S::Group(name, operation) => touched_in_group(&name.group, operation, stream),
-        }
-    }
-}
-
-fn touched_in_group(
-    group: &[u8],
-    operation: &GroupOperation,
-    stream: &StreamLog,
-) -> (usize, usize) {
-    use GroupOperation as G;
-    let pending = |consumer| stream.pending_places(group, consumer, ALL_IDS).len();
-    // Each delivery also changes two records.
-    let delivered = |count: usize| (count, count.saturating_mul(2));
-    match operation {
-        G::Read(_, None, count) => {
-            let last = stream.group(group).map_or(EntryId::MAX, |group| group.last);
-            delivered(ReadFrom::After(last).places(stream, *count).len())
-        }
-        G::Read(reader, Some(_), count) => {
-            delivered(at_most(*count).min(pending(Some(&reader.consumer))))
-        }
-        G::Claim(_, ids) => delivered(ids.len()),
-        G::AutoClaim(_, _, count) => {
-            delivered(at_most(count.saturating_mul(claims::TRIES_FOR_ONE)).min(pending(None)))
-        }
-        G::Pending(interval, 0, consumer) => {
-            (0, at_most(interval.count).min(pending(consumer.as_deref())))
-        }
-        G::Pending(_, _, consumer) => (0, pending(consumer.as_deref())),
-        G::RemoveConsumer(consumer) => (0, pending(Some(consumer))),
-        G::Destroy => (2 * pending(None) + stream.consumer_places(group).len(), 0),
-        G::Summary | G::Consumers => (0, stream.consumer_places(group).len()),
-        G::Create(..) | G::Move(_) | G::AddConsumer(_) | G::Check | G::Acknowledge(_) => (0, 0),
     }
 }
 

@@ -210,79 +210,11 @@ impl From<StreamOperation> for StreamUpdate {
 }
 
 impl StreamUpdate {
-    /// Whether a missing key counts as a miss. To Redis, the commands of consumers are reads.
-    pub(crate) const fn looks_up(&self) -> bool {
-        use GroupOperation as G;
-        self.is_read()
-            || matches!(
-                *self.operation,
-                StreamOperation::Group(
-                    _,
-                    G::Read(..) | G::Acknowledge(..) | G::Claim(..) | G::AutoClaim(..)
-                )
-            )
-    }
-
-    /// Whether the update never changes anything.
-    pub(crate) const fn is_read(&self) -> bool {
-        use {GroupOperation as G, StreamOperation as S};
-        matches!(
-            *self.operation,
-            S::Length
-                | S::Range(..)
-                | S::LastId
-                | S::Read(..)
-                | S::Info(_)
-                | S::Groups
-                | S::Group(_, G::Check | G::Summary | G::Pending(..) | G::Consumers)
-        )
-    }
-
     /// Whether the update is an `XADD`.
     #[must_use]
     pub const fn is_add(&self) -> bool {
         matches!(*self.operation, StreamOperation::Add(..))
     }
-
-    /// Whether the reply may be as large as the value.
-    pub(crate) const fn replies_value(&self) -> bool {
-        use {GroupOperation as G, StreamOperation as S};
-        self.is_read()
-            || matches!(
-                *self.operation,
-                S::Group(_, G::Read(..) | G::Claim(..) | G::AutoClaim(..))
-            )
-    }
-
-    pub(crate) fn bytes(&self) -> usize {
-        use {GroupOperation as G, StreamOperation as S};
-        let of_ids = |ids: &Ids| ids.as_deref().map_or_default(size_of_val);
-        match &*self.operation {
-            S::Add(_, fields, ..) => fields.bytes(),
-            S::Delete(ids) => of_ids(ids),
-            S::Read(key, ..) => key.len(),
-            S::Trim(_) | S::SetLast(..) | S::Length | S::Range(..) | S::LastId => 0,
-            S::Info(_) | S::Groups => 0,
-            S::Group(name, operation) => {
-                let own = match operation {
-                    G::AddConsumer(consumer) | G::RemoveConsumer(consumer) => consumer.len(),
-                    G::Read(reader, ..) => reader.consumer.len(),
-                    G::Acknowledge(ids) => of_ids(ids),
-                    G::Claim(claim, ids) => claim.consumer.len() + size_of_val(&ids[..]),
-                    G::AutoClaim(claim, ..) => claim.consumer.len(),
-                    G::Pending(_, _, consumer) => consumer.as_ref().map_or_default(Bytes::len),
-                    G::Create(..) | G::Move(_) | G::Destroy | G::Check | G::Summary => 0,
-                    G::Consumers => 0,
-                };
-                name.key.len() + name.group.len() + own
-            }
-        }
-    }
-}
-
-/// A count of a client, for iterators.
-pub(super) fn at_most(count: u64) -> usize {
-    usize::try_from(count).unwrap_or(usize::MAX)
 }
 
 pub(crate) const INVALID_ID: &str = "ERR Invalid stream ID specified as stream command argument";
