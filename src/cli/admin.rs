@@ -119,7 +119,7 @@ async fn send_to_homes(
         AdminRequest::Set { key, value, ttl_ms } => {
             let value = value.clone().into();
             let expiry = ttl_ms.map(|ms| Duration::from_millis(ms).into());
-            (key, Action::Set { value, expiry })
+            (key, Action::set(value, expiry))
         }
         _ => bail!("{identity} is not an admin: `quorate certs issue --admin NAME` makes one"),
     };

@@ -202,9 +202,9 @@ impl Client {
     /// The request for a command, and what has to be answered from the value that it reads.
     fn plan(&self, command: DataCommand<'_>) -> Result<(Request, Option<Update>), Error> {
         let is_delete = matches!(command, DataCommand::Del { .. });
-        if let DataCommand::Set { key, value, expiry } = command {
-            let value = Bytes::copy_from_slice(value);
-            return Ok((self.request(key, Action::Set { value, expiry })?, None));
+        if let DataCommand::Set { key, set } = command {
+            let set = set.map(Bytes::copy_from_slice);
+            return Ok((self.request(key, Action::Set(set))?, None));
         }
         let (key, update) = command
             .update()
@@ -229,6 +229,7 @@ impl Client {
         let env = &self.shared.env;
         Value::of(match (outcome, question) {
             (Outcome::Written, _) => Reply::Ok,
+            (Outcome::WrongType, _) => Reply::Error(quorate_command::WRONG_TYPE.to_owned()),
             (Outcome::Deleted(existed), _) => existed.into(),
             (Outcome::Updated(reply), _) => reply,
             (Outcome::Value(value), Some(Update::String(StringUpdate::Get))) => value.into(),

@@ -162,7 +162,7 @@ impl Client {
     pub async fn set(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Result<(), Error> {
         let value = value.into();
         let expiry = None;
-        self.act(key.as_ref(), Action::Set { value, expiry })
+        self.act(key.as_ref(), Action::set(value, expiry))
             .await
             .map(drop)
     }
@@ -182,7 +182,7 @@ impl Client {
     ) -> Result<(), Error> {
         let value = value.into();
         let expiry = Some(ttl.into());
-        self.act(key.as_ref(), Action::Set { value, expiry })
+        self.act(key.as_ref(), Action::set(value, expiry))
             .await
             .map(drop)
     }

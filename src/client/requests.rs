@@ -240,7 +240,7 @@ const fn is_read(action: &Action) -> bool {
     match action {
         Action::Query(_) | Action::Get | Action::Dump | Action::Summary => true,
         Action::Update(Change::Update(update)) => update.is_read(),
-        Action::Set { .. }
+        Action::Set(_)
         | Action::Delete
         | Action::Expire { .. }
         | Action::Update(_)

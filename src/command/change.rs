@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 use super::effort::SLOW_BYTES;
 use super::state::locks::LOCAL_BYTES;
 use super::update::{REPLIES_BYTES_MAX, Update};
-use super::{Context, Held, Reply, State, Step, StepReply};
+use super::{Context, ExpiryArg, Held, PlainSet, Reply, State, Step, StepReply};
 use crate::refusals::{OUT_OF_MEMORY, TOO_LONG};
 use quorate_core::model::{
-    Database, Flushes, HlcTime, KeyLock, Kind, Millis, StoredCollection, TransactionId, Version,
-    WriteRole,
+    Database, Flushes, HlcTime, KeyLock, Kind, Lead, Millis, StoredCollection, TransactionId,
+    Version, WriteRole,
 };
 
 /// A change of a key that is decided by consensus.
@@ -28,7 +28,10 @@ pub enum Change {
     /// `Read`, or `ReadAfter` this transaction, without a value that has more bytes than this: see [`StepReply::Omitted`].
     #[serde(rename = "L")]
     ReadUpTo(u32, Option<TransactionId>),
-    /// Write a value with this expiry.
+    /// Write a value with this expiry: a [`PlainSet`] whose time is fixed.
+    ///
+    /// Nodes send it under its own name, so it cannot merge with [`StringUpdate::Set`](crate::StringUpdate::Set). Unlike
+    /// that, it has no role and no limit on its size: its sender has checked both.
     #[serde(rename = "s")]
     Set(Bytes, Option<Millis>),
     /// Delete.
@@ -354,6 +357,20 @@ impl Change {
             }
         };
         varied + OVERHEAD_BYTES
+    }
+}
+
+impl PlainSet {
+    /// The change that carries out the write alone. A TTL stays relative, so that it counts from when the homes have replied.
+    #[must_use]
+    pub fn into_change(self, lead: Lead) -> Change {
+        match self.expiry {
+            Some(ExpiryArg::After(_)) => Change::Update(self.into()),
+            Some(at @ ExpiryArg::At(_)) => {
+                Change::Set(self.value, Some(at.moment(Millis(0), lead)))
+            }
+            None => Change::Set(self.value, None),
+        }
     }
 }
 

@@ -35,6 +35,7 @@ mod host;
 mod joint;
 mod key_event;
 mod number;
+mod plain_set;
 mod queries;
 pub mod rdb;
 mod readers;
@@ -106,11 +107,13 @@ pub use self::growth::Growth;
 pub use self::host::{Host, ReceiverCounts, RingQuery, ScriptReads};
 use self::joint::JointOperation;
 pub use self::joint::blocking::BlockingPop;
+use self::joint::keys::SetAll;
 pub use self::joint::streams::StreamsRead;
 pub use self::joint::{
     Commands, Guess, Joint, Listing, Listings, SentJoint, States, TermWrites, apply_all_in,
 };
 pub use self::key_event::KeyEvent;
+pub use self::plain_set::PlainSet;
 pub use self::queries::{Effort, Queries};
 pub use self::refusals::{OUT_OF_MEMORY, TOOK_LONG};
 pub use self::reply::{Reply, Rows, Typed, WRONG_TYPE};
@@ -167,10 +170,8 @@ pub enum DataCommand<'a> {
     Set {
         /// The key.
         key: &'a [u8],
-        /// The value.
-        value: &'a [u8],
-        /// When the value expires.
-        expiry: Option<ExpiryArg>,
+        /// The write.
+        set: PlainSet<&'a [u8]>,
     },
     /// `MGET`
     MGet {
@@ -468,7 +469,7 @@ impl<'a> DataCommand<'a> {
     pub const fn plain(&self) -> Option<Self> {
         match *self {
             Self::Get { key } => Some(Self::Get { key }),
-            Self::Set { key, value, expiry } => Some(Self::Set { key, value, expiry }),
+            Self::Set { key, set } => Some(Self::Set { key, set }),
             Self::MGet { .. } | Self::MSet { .. } | Self::Del { .. } | Self::Exists { .. } => None,
             Self::Update { .. } | Self::Script { .. } | Self::NamedScript { .. } => None,
             Self::Joint(_) => None,
@@ -497,15 +498,15 @@ impl<'a> DataCommand<'a> {
         if !keys.all(|other| other == key) {
             return None;
         }
-        let set = |value: &[u8], expiry: Option<ExpiryArg>| {
-            let value = Bytes::copy_from_slice(value);
-            Update::String(StringUpdate::Set(SetIf::plain(value, expiry)))
-        };
+        let owned = |set: PlainSet<&[u8]>| set.map(Bytes::copy_from_slice).into();
         let update = match self {
             Self::Get { .. } => Update::String(StringUpdate::Get),
-            Self::Set { value, expiry, .. } => set(value, expiry),
+            Self::Set { set, .. } => owned(set),
             Self::MGet { keys } => Update::String(StringUpdate::GetTimes(keys.len())),
-            Self::MSet { pairs } => set(pairs.iter().last()?.1, None),
+            Self::MSet { pairs } => owned(PlainSet {
+                value: pairs.iter().last()?.1,
+                expiry: None,
+            }),
             Self::Del { .. } => Update::Key(KeyUpdate::Delete(Condition::Always)),
             Self::Exists { keys } => Update::Metadata(MetadataQuery::Exists(keys.len())),
             Self::Update { update, .. } => update,
@@ -539,7 +540,7 @@ impl<'a> DataCommand<'a> {
                     (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))
                 });
                 let (keys, values) = pairs.unzip();
-                (keys, JointOperation::Set(values))
+                (keys, JointOperation::Set(SetAll::plain(values)))
             }
             Self::Script { key, script } => {
                 let key = key.map(Bytes::copy_from_slice);

@@ -33,7 +33,10 @@ fn show(command: DataCommand<'_>) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     match command {
         DataCommand::Get { key } => text(key),
-        DataCommand::Set { key, value, expiry } => {
+        DataCommand::Set {
+            key,
+            set: PlainSet { value, expiry },
+        } => {
             format!("{}={} {expiry:?}", text(key), text(value))
         }
         DataCommand::MGet { keys } | DataCommand::Del { keys } | DataCommand::Exists { keys } => {

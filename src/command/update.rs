@@ -6,8 +6,9 @@ use super::data::siblings::{NO_SIBLINGS, SiblingsUpdate};
 use super::facts::{Events, Input, Returns, UpdateFacts};
 use super::{
     BitsUpdate, Context, ExpiryArg, ExpiryUpdate, FieldsUpdate, FillUpdate, GeoUpdate, HashUpdate,
-    HllUpdate, Host, KeyUpdate, Limit, ListUpdate, MetadataQuery, PayloadUpdate, Reply, Script,
-    SetUpdate, SortUpdate, SortedSetUpdate, State, StreamUpdate, StringUpdate, script,
+    HllUpdate, Host, KeyUpdate, Limit, ListUpdate, MetadataQuery, PayloadUpdate, PlainSet, Reply,
+    Script, SetIf, SetUpdate, SortUpdate, SortedSetUpdate, State, StreamUpdate, StringUpdate,
+    script,
 };
 use quorate_core::model::{Database, Lead, Millis, WriteRole};
 
@@ -115,6 +116,13 @@ from_groups!(
     Sort(SortUpdate),
     Payload(PayloadUpdate),
 );
+
+impl From<PlainSet> for Update {
+    #[inline]
+    fn from(set: PlainSet) -> Self {
+        Self::String(StringUpdate::Set(SetIf::plain(set.value, set.expiry)))
+    }
+}
 
 impl Update {
     /// Executes the update on the state of its key, and returns the reply.

@@ -5,10 +5,7 @@ use super::*;
 const LEVELS: [Level; 2] = [Level::Quorum, Level::Linearizable];
 
 fn set(text: &'static str) -> Action {
-    Action::Set {
-        value: Bytes::from_static(text.as_bytes()),
-        expiry: None,
-    }
+    Action::set(Bytes::from_static(text.as_bytes()), None)
 }
 
 async fn get(ring: &Ring, level: Level, node: usize) -> Option<Bytes> {

@@ -269,10 +269,7 @@ async fn no_page_of_keys_contains_keys_flushed_while_it_was_collected() {
         let ring = Ring::new(3, 2, 2);
         let set = |i: u32| Request {
             key: Bytes::from(format!("k{i}")),
-            action: Action::Set {
-                value: Bytes::from_static(b"v"),
-                expiry: None,
-            },
+            action: Action::set(Bytes::from_static(b"v"), None),
             level: Level::Quorum,
             is_sloppy: false,
         };

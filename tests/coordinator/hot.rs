@@ -18,10 +18,10 @@ fn request(action: Action) -> Request {
 async fn storm(ring: &Ring, node: usize, pipeline: u64) {
     for round in 0..u64::MAX {
         let set = |number: u64| {
-            request(Action::Set {
-                value: Bytes::from((round * pipeline + number).to_string()),
-                expiry: None,
-            })
+            request(Action::set(
+                Bytes::from((round * pipeline + number).to_string()),
+                None,
+            ))
         };
         let requests = (0..pipeline).map(set).collect();
         // Beside writes without end, a write may fail at its deadline. This test is about reads.

@@ -25,10 +25,7 @@ async fn an_update_of_a_large_value_has_enough_time_through_any_node() {
     const LONG: usize = 12 << 20;
     let ring = slow_ring();
     let value = Bytes::from(vec![b'v'; LONG]);
-    let action = Action::Set {
-        value,
-        expiry: None,
-    };
+    let action = Action::set(value, None);
     assert_eq!(ring.run(0, action).await, Outcome::Written);
     let mut long = i64::try_from(LONG).unwrap();
     for node in 0..5 {
@@ -59,10 +56,7 @@ async fn the_length_of_a_large_value_is_read_although_a_home_missed_it() {
     let ring = slow_ring();
     let missed = ring.first_home();
     ring.isolate(missed);
-    let set = Action::Set {
-        value: Bytes::from(vec![b'v'; 4 << 20]),
-        expiry: None,
-    };
+    let set = Action::set(Bytes::from(vec![b'v'; 4 << 20]), None);
     let node = (0..5).find(|&node| node != missed).unwrap();
     assert_eq!(ring.run(node, set).await, Outcome::Written);
     settle().await;
@@ -80,10 +74,7 @@ async fn a_home_that_missed_a_large_value_can_update_it() {
     let missed = ring.first_home();
     ring.isolate(missed);
     let value = Bytes::from(vec![b'v'; 4 << 20]);
-    let action = Action::Set {
-        value,
-        expiry: None,
-    };
+    let action = Action::set(value, None);
     let node = (0..5).find(|&node| node != missed).unwrap();
     assert_eq!(ring.run(node, action).await, Outcome::Written);
     settle().await;

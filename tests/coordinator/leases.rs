@@ -29,10 +29,7 @@ impl Leased {
         let (homes, others): (Vec<_>, Vec<_>) =
             (0..5).partition(|node| tags.contains(&ring.nodes[*node].tag));
         let expires_at = ttl.map(|ttl| ring.nodes[0].clock.wall().saturating_add(ttl));
-        let set = Action::Set {
-            value: "old".into(),
-            expiry: expires_at.map(Into::into),
-        };
+        let set = Action::set("old".into(), expires_at.map(Into::into));
         // Any other node would take a lease with its write.
         assert_eq!(ring.run(homes[0], set).await, Outcome::Written);
         ring.warm(others[0]).await;
@@ -136,10 +133,7 @@ async fn a_write_takes_one_more_round_trip() {
 
 #[tokio::test(start_paused = true)]
 async fn every_write_waits_for_a_silent_holder_once_and_needs_no_stand_in() {
-    let set = Action::Set {
-        value: "new".into(),
-        expiry: None,
-    };
+    let set = Action::set("new".into(), None);
     let expire = Action::Expire {
         expiry: Some(Millis(1 << 42).into()),
     };
@@ -171,10 +165,7 @@ async fn every_write_waits_for_a_silent_holder_once_and_needs_no_stand_in() {
 
 #[tokio::test(start_paused = true)]
 async fn whoever_meets_a_write_in_progress_waits_too() {
-    let set = Action::Set {
-        value: "newer".into(),
-        expiry: None,
-    };
+    let set = Action::set("newer".into(), None);
     for action in [Action::Get, set, Action::Update(Change::of("SET key x NX"))] {
         let leased = Leased::new().await.cut_off();
         let second = async {

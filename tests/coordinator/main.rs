@@ -262,14 +262,7 @@ impl Ring {
 
     async fn set(&self, node: usize, value: &'static str) -> Outcome {
         let value = Bytes::from_static(value.as_bytes());
-        self.run(
-            node,
-            Action::Set {
-                value,
-                expiry: None,
-            },
-        )
-        .await
+        self.run(node, Action::set(value, None)).await
     }
 
     async fn get(&self, node: usize) -> Option<Bytes> {
@@ -544,10 +537,7 @@ async fn writes_of_one_key_in_one_batch_keep_their_order() {
     let ring = Ring::new(3, 2, 2);
     let write = |number: usize| Request {
         key: Bytes::from_static(b"key"),
-        action: Action::Set {
-            value: Bytes::from(number.to_string()),
-            expiry: None,
-        },
+        action: Action::set(Bytes::from(number.to_string()), None),
         level: Level::Quorum,
         is_sloppy: true,
     };

@@ -55,10 +55,7 @@ async fn a_value_that_would_evict_half_of_all_records_is_refused() {
     }
     let long = "v".repeat(1_000);
     let append = Change::of(&format!("APPEND key {long}"));
-    let set = Action::Set {
-        value: Bytes::from(long),
-        expiry: None,
-    };
+    let set = Action::set(Bytes::from(long), None);
     let refused = ring.run(1, set).await;
     assert_eq!(refusal(&refused), Some(Refusal::ExceedsMemory));
     let refused = ring.run(1, Action::Update(append)).await;
@@ -78,10 +75,7 @@ async fn only_keys_with_an_expiry_make_room_if_others_must_stay() {
     let set = |name: &str, expires_at: Option<Millis>| {
         let request = Request {
             key: Bytes::from(name.to_owned()),
-            action: Action::Set {
-                value: Bytes::from(vec![b'v'; 1_000]),
-                expiry: expires_at.map(Into::into),
-            },
+            action: Action::set(Bytes::from(vec![b'v'; 1_000]), expires_at.map(Into::into)),
             level: Level::Quorum,
             is_sloppy: false,
         };
@@ -115,10 +109,7 @@ async fn a_key_that_only_one_home_had_memory_for_can_be_read() {
         };
         ring.nodes[0].coordinator.run(vec![request])
     };
-    let set = || Action::Set {
-        value: Bytes::from(vec![b'v'; 100]),
-        expiry: None,
-    };
+    let set = || Action::set(Bytes::from(vec![b'v'; 100]), None);
     for key in 0..100 {
         assert_eq!(run(key, set()).await.outcomes, [Outcome::Written]);
     }
@@ -148,10 +139,7 @@ async fn writes_go_on_while_a_lowered_limit_is_exceeded() {
     let set = |key: usize| {
         let request = Request {
             key: Bytes::from(format!("key:{key}")),
-            action: Action::Set {
-                value: Bytes::from(vec![b'v'; 100]),
-                expiry: None,
-            },
+            action: Action::set(Bytes::from(vec![b'v'; 100]), None),
             level: Level::Quorum,
             is_sloppy: false,
         };
@@ -183,10 +171,7 @@ impl Ring {
     async fn put(&self, key: usize, bytes: usize) -> Outcome {
         let request = Request {
             key: Bytes::from(format!("key:{key}")),
-            action: Action::Set {
-                value: Bytes::from(vec![b'v'; bytes]),
-                expiry: None,
-            },
+            action: Action::set(Bytes::from(vec![b'v'; bytes]), None),
             level: Level::Quorum,
             is_sloppy: false,
         };

@@ -29,10 +29,7 @@ async fn a_request_without_connections_waits_for_them_until_its_deadline() {
         } else {
             Level::Quorum
         };
-        let action = Action::Set {
-            value: Bytes::from_static(b"v"),
-            expiry: None,
-        };
+        let action = Action::set(Bytes::from_static(b"v"), None);
         assert_eq!(ring.run_at(level, 0, action).await, Outcome::Written);
         // The same for a read, and for a delete, which returns whether the key existed.
         ring.network.set_connected(tag_of(&ring), false);
@@ -74,10 +71,7 @@ async fn a_page_of_keys_is_limited_by_the_keys_scanned_not_by_the_keys_found() {
             level: Level::Quorum,
             is_sloppy: false,
         };
-        let set = request(Action::Set {
-            value: Bytes::from_static(b"v"),
-            expiry: None,
-        });
+        let set = request(Action::set(Bytes::from_static(b"v"), None));
         let mut requests = vec![set];
         if i != 234 {
             requests.push(request(Action::Delete));

@@ -66,8 +66,5 @@ async fn a_write_that_former_homes_refuse_is_repeated_at_once() {
 }
 
 fn write(text: &'static str) -> Action {
-    Action::Set {
-        value: Bytes::from_static(text.as_bytes()),
-        expiry: None,
-    }
+    Action::set(Bytes::from_static(text.as_bytes()), None)
 }

@@ -160,10 +160,7 @@ async fn there_are_no_stand_ins_for_strict_quorums_and_linearizable_writes() {
     away.ring.is_sloppy = true;
     away.cut_off(away.homes[2], true);
     let value = Bytes::from_static(b"v");
-    let set = Action::Set {
-        value,
-        expiry: None,
-    };
+    let set = Action::set(value, None);
     let refused = away.ring.run_at(Level::Linearizable, away.homes[0], set);
     assert!(matches!(
         refused.await,
@@ -237,10 +234,7 @@ async fn a_full_stand_in_is_skipped() {
     };
     first.handoff.keep(&[filler]).await;
     let value = Bytes::from(vec![1; 2_000]);
-    let set = Action::Set {
-        value,
-        expiry: None,
-    };
+    let set = Action::set(value, None);
     assert_eq!(away.ring.run(away.homes[0], set).await, Outcome::Written);
     assert_eq!(away.ring.nodes[away.stand_ins[1]].handoff.count(), 1);
     let refused = &first.handoff.stats().refused_full;
@@ -294,10 +288,10 @@ async fn a_hint_that_expires_before_its_home_returns_is_dropped() {
     let (gone, node) = (away.homes[2], away.homes[0]);
     away.cut_off(gone, true);
     let now = away.ring.nodes[node].clock.wall();
-    let set = Action::Set {
-        value: Bytes::from_static(b"v"),
-        expiry: Some(now.saturating_add(Duration::from_secs(5)).into()),
-    };
+    let set = Action::set(
+        Bytes::from_static(b"v"),
+        Some(now.saturating_add(Duration::from_secs(5)).into()),
+    );
     assert_eq!(away.ring.run(node, set).await, Outcome::Written);
     assert_eq!(away.hints(), 1);
     tokio::time::sleep(Duration::from_secs(20)).await;
@@ -328,10 +322,7 @@ async fn a_hint_is_kept_until_its_home_has_memory_for_it() {
     let away = Away::new(2, 3);
     let gone = away.homes[1];
     away.cut_off(gone, true);
-    let set = Action::Set {
-        value: Bytes::from(vec![b'v'; 1_000]),
-        expiry: None,
-    };
+    let set = Action::set(Bytes::from(vec![b'v'; 1_000]), None);
     assert_eq!(away.ring.run(away.homes[0], set).await, Outcome::Written);
     let memory = Arc::clone(away.ring.nodes[gone].replica.memory());
     memory.set_policy(EvictionPolicy::All);
@@ -407,10 +398,7 @@ async fn a_stand_in_in_the_zone_of_the_unreachable_home_comes_first() {
 async fn plain_writes_succeed_in_time_without_a_majority_of_the_homes() {
     for (is_known, is_home) in [(true, true), (true, false), (false, true), (false, false)] {
         let at = Some(Millis(1_900_000_000_000));
-        let set = Action::Set {
-            value: "new".into(),
-            expiry: None,
-        };
+        let set = Action::set("new".into(), None);
         for (action, outcome, left) in [
             (set, Outcome::Written, value("new")),
             (Action::Delete, Outcome::Deleted(true), None),

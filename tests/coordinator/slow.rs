@@ -152,10 +152,7 @@ async fn pipelined_updates_with_long_replies_are_all_answered() {
     let node = (ring.first_home() + 1) % 3;
     let coordinator = ring.nodes[node].coordinator.clone();
     let long = Bytes::from(vec![b'v'; 1_000_000]);
-    let action = Action::Set {
-        value: long.clone(),
-        expiry: None,
-    };
+    let action = Action::set(long.clone(), None);
     assert!(matches!(
         run(&coordinator, request("key", action)).await,
         Outcome::Written

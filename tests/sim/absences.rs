@@ -30,10 +30,7 @@ async fn run(
 }
 
 fn set(value: &str) -> Action {
-    Action::Set {
-        value: value.to_owned().into(),
-        expiry: None,
-    }
+    Action::set(value.to_owned().into(), None)
 }
 
 async fn ring(nodes: u8) -> Cluster {

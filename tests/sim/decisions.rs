@@ -266,10 +266,7 @@ fn a_node_that_the_first_one_cannot_reach_gets_the_epochs_from_others() {
 /// Regression test: it got each epoch only when gossip had shown for a second that it was behind, and its requests failed.
 #[test]
 fn a_coordinator_that_has_missed_an_epoch_gets_it_from_a_home() {
-    let set = Action::Set {
-        value: Bytes::from_static(b"value"),
-        expiry: None,
-    };
+    let set = Action::set(Bytes::from_static(b"value"), None);
     run_seed(0, miss_an_epoch(3, set));
 }
 
@@ -405,10 +402,7 @@ fn why_not_ready(cluster: &Cluster, node: usize) -> String {
 }
 
 pub(crate) async fn fill(cluster: &Cluster, node: usize) {
-    let set = Action::Set {
-        value: Bytes::from_static(b"value"),
-        expiry: None,
-    };
+    let set = Action::set(Bytes::from_static(b"value"), None);
     for outcome in on_all_keys(cluster, node, &set).await {
         assert!(matches!(outcome, Outcome::Written), "{outcome:?}");
     }

@@ -335,10 +335,7 @@ impl World {
                 }
                 _ => {
                     filler += 1;
-                    let set = Action::Set {
-                        value: Bytes::from(vec![b'x'; 20 + below(300)]),
-                        expiry: None,
-                    };
+                    let set = Action::set(Bytes::from(vec![b'x'; 20 + below(300)]), None);
                     let name = format!("filler-{client}-{filler}");
                     self.request(node, &name, set, Level::Quorum).await;
                 }
@@ -358,12 +355,12 @@ impl World {
         let ttl = Duration::from_millis(200 + rng.next_u64() % 3_000);
         let action = match rng.next_u64() % 8 {
             0 => Action::Delete,
-            kind => Action::Set {
-                value: Bytes::from(format!("{number}:{}", "v".repeat(30))),
-                expiry: (kind == 1)
+            kind => Action::set(
+                Bytes::from(format!("{number}:{}", "v".repeat(30))),
+                (kind == 1)
                     .then(|| wall.saturating_add(ttl))
                     .map(Into::into),
-            },
+            ),
         };
         let outcome = self.request(node, key, action, level).await;
         if matches!(

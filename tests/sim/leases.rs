@@ -225,9 +225,8 @@ impl World {
     }
 
     async fn write_once(&self, door: &Door, key: usize, number: u64) {
-        let set = |expires_at: Option<quorate::model::Millis>| Action::Set {
-            value: number.to_string().into(),
-            expiry: expires_at.map(Into::into),
+        let set = |expires_at: Option<quorate::model::Millis>| {
+            Action::set(number.to_string().into(), expires_at.map(Into::into))
         };
         let soon = lock(&self.cluster).nodes[0]
             .clock

@@ -429,10 +429,7 @@ impl Fleet {
 }
 
 fn set(number: u64) -> Action {
-    Action::Set {
-        value: number.to_string().into(),
-        expiry: None,
-    }
+    Action::set(number.to_string().into(), None)
 }
 
 const SIZE: usize = 8;

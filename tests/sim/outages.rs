@@ -258,10 +258,7 @@ fn another_weight_is_aborted_until_the_settings_change_again() {
 fn sloppy_set(key: Bytes) -> Request {
     Request {
         key,
-        action: Action::Set {
-            value: Bytes::from_static(b"value"),
-            expiry: None,
-        },
+        action: Action::set(Bytes::from_static(b"value"), None),
         level: Level::Quorum,
         is_sloppy: true,
     }

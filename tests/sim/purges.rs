@@ -165,10 +165,7 @@ fn isolate(cluster: &Cluster, node: usize, is_cut: bool) {
 
 pub(crate) fn set(value: &str, expires_at: Option<Millis>) -> Action {
     let value = Bytes::from(value.to_owned());
-    Action::Set {
-        value,
-        expiry: expires_at.map(Into::into),
-    }
+    Action::set(value, expires_at.map(Into::into))
 }
 
 pub(crate) fn held(cluster: &Cluster, node: usize, key: &str) -> Option<Record> {

@@ -242,10 +242,7 @@ impl World {
         let value = self.values.fetch_add(1, Ordering::Relaxed) + 1;
         let action = if is_write {
             let value = Bytes::from(value.to_string());
-            Action::Set {
-                value,
-                expiry: None,
-            }
+            Action::set(value, None)
         } else {
             Action::Get
         };

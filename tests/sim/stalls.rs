@@ -214,10 +214,7 @@ fn any_request(rng: &SeededRng) -> Request {
     let key = |name: &str, keys: u64| format!("{name}:{}", rng.next_u64() % keys);
     let read_or_write = || match rng.fraction() < 0.5 {
         true => Action::Get,
-        false => Action::Set {
-            value: Bytes::from_static(b"value"),
-            expiry: None,
-        },
+        false => Action::set(Bytes::from_static(b"value"), None),
     };
     let (key, action, level) = match rng.next_u64() % 4 {
         0 => (key("register", 2), read_or_write(), Level::Linearizable),

@@ -196,10 +196,7 @@ impl World {
     async fn write(&self, key: usize, value: &'static str, ttl: Option<Duration>, is_away: bool) {
         for _ in 0..ATTEMPTS {
             let node = self.node(is_away);
-            let action = Action::Set {
-                value: Bytes::from_static(value.as_bytes()),
-                expiry: ttl.map(Into::into),
-            };
+            let action = Action::set(Bytes::from_static(value.as_bytes()), ttl.map(Into::into));
             let outcome = self.request(node, key, action, Level::Quorum).await;
             if matches!(outcome, Some(Outcome::Written)) {
                 return;

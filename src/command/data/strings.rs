@@ -10,8 +10,8 @@ use crate::Known;
 use crate::facts::{Events, Input, Returns, Touched, UpdateFacts};
 use crate::number::{NO_FLOAT, Sum, add as add_numbers};
 use crate::{
-    Call, CommandError, Context, DataCommand, ExpiryArg, KeyEvent, MetadataQuery, Pairs, Reply,
-    State,
+    Call, CommandError, Context, DataCommand, ExpiryArg, KeyEvent, MetadataQuery, Pairs, PlainSet,
+    Reply, State,
 };
 use quorate_core::model::{Millis, check_key_name};
 use quorate_core::resp::integer;
@@ -29,7 +29,7 @@ pub enum StringUpdate {
     /// string.
     #[serde(rename = "r")]
     Range(i64, i64),
-    /// `SET`, `SETNX`, `GETSET`
+    /// `SET`, `SETNX`, `GETSET`: the form that nodes send, and that scripts and transactions evaluate.
     #[serde(rename = "s")]
     Set(SetIf),
     /// `GETDEL`
@@ -355,7 +355,10 @@ pub(crate) fn set(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     if condition == Condition::Always && reply == SetReply::Ok && !keeps {
         let key = call.key(1)?;
         let value = call.word(2);
-        return Ok(DataCommand::Set { key, value, expiry });
+        return Ok(DataCommand::Set {
+            key,
+            set: PlainSet { value, expiry },
+        });
     }
     let expiry = match expiry {
         _ if keeps => NewExpiry::Keep,
@@ -375,7 +378,10 @@ pub(crate) fn set_for<'a>(call: Call<'a>, unit: Unit) -> Result<DataCommand<'a>,
     let expiry = Some(unit.read_positive(call.word(2), call.kind.name())?);
     let key = call.key(1)?;
     let value = call.word(3);
-    Ok(DataCommand::Set { key, value, expiry })
+    Ok(DataCommand::Set {
+        key,
+        set: PlainSet { value, expiry },
+    })
 }
 
 /// `MGET key...`

@@ -87,15 +87,15 @@ impl JointOperation {
         match self {
             Self::One(update) => F::of_update(update),
             Self::Get => F::read(W::Copying),
-            Self::Set(values) => F::producer(W::Constant, V::Written(&[E::Set]))
-                .with(Arguments::Values(values.as_slice()))
-                .blind(),
+            Self::Set(set) => F {
+                is_blind: set.is_plain,
+                arguments: Arguments::Values(set.values.as_slice()),
+                ..F::producer(W::Constant, V::Written(set.expiry.write_events()))
+            },
             Self::Delete => F::consumer(W::Constant, V::Deleted)
                 .on_whole_values()
                 .blind(),
             Self::Exists => F::read(W::Constant).blind(),
-            Self::SetAll(set) => F::producer(W::Constant, V::Written(set.expiry.write_events()))
-                .with(Arguments::Values(set.values.as_slice())),
             Self::Rename(_) => {
                 F::consumer(W::Copying, V::Moved([E::RenameFrom, E::RenameTo])).on_whole_values()
             }

@@ -24,9 +24,21 @@ pub(crate) struct SetAll {
     pub(super) expiry: NewExpiry,
     /// Whether each key must have a value, or must have none. `None`: either.
     must_exist: Option<bool>,
+    /// Whether the command is `MSET`, which has no options and replies `OK`.
+    pub(super) is_plain: bool,
 }
 
 impl SetAll {
+    /// `MSET`
+    pub(crate) const fn plain(values: Vec<Bytes>) -> Self {
+        Self {
+            values,
+            expiry: NewExpiry::Never,
+            must_exist: None,
+            is_plain: true,
+        }
+    }
+
     pub(super) fn apply(
         &self,
         keys: &[Bytes],
@@ -47,7 +59,11 @@ impl SetAll {
             });
             set.apply(states.get(key)?, context)?;
         }
-        Ok(Reply::Integer(1))
+        Ok(if self.is_plain {
+            Reply::Ok
+        } else {
+            Reply::Integer(1)
+        })
     }
 }
 
@@ -61,19 +77,6 @@ pub(super) fn get(keys: &[Bytes], states: &mut States) -> Replied {
         Ok(Reply::from(value.unwrap_or_default()))
     });
     Ok(Reply::Array(values.collect::<Result<_, Reply>>()?))
-}
-
-pub(super) fn set(
-    keys: &[Bytes],
-    values: &[Bytes],
-    states: &mut States,
-    context: Context<'_>,
-) -> Replied {
-    for (key, value) in keys.iter().zip(values) {
-        let set = StringUpdate::Set(SetIf::plain(value.clone(), None));
-        set.apply(states.get(key)?, context)?;
-    }
-    Ok(Reply::Ok)
 }
 
 pub(super) fn delete(keys: &[Bytes], states: &mut States) -> Replied {
@@ -252,8 +255,9 @@ fn set_all<'a>(
         values: places.map(|place| call.bytes(place + 1)).collect(),
         expiry,
         must_exist,
+        is_plain: false,
     };
-    Ok(JointOperation::SetAll(set).on(keys))
+    Ok(JointOperation::Set(set).on(keys))
 }
 
 const SAME_KEY: &str = "ERR source and destination objects are the same";

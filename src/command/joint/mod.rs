@@ -60,14 +60,12 @@ pub(super) enum JointOperation {
     One(Update),
     /// `MGET`
     Get,
-    /// `MSET`, with a value for each key
-    Set(Vec<Bytes>),
+    /// `MSET`, `MSETNX`, `MSETEX`
+    Set(SetAll),
     /// `DEL`
     Delete,
     /// `EXISTS`
     Exists,
-    /// A write of all keys or none.
-    SetAll(SetAll),
     /// `RENAME`; `RENAMENX` with `true`
     Rename(bool),
     /// `COPY`: to another database, if there is one; whether an existing value is replaced.
@@ -276,10 +274,10 @@ impl Joint {
             JointOperation::HllCount => hyperloglog::count_in(&self.keys, states, context),
             JointOperation::HllMerge => hyperloglog::merge_in(&self.keys, states, context),
             JointOperation::Get => keys::get(&self.keys, states),
-            JointOperation::Set(values) => keys::set(&self.keys, values, states, context),
+
             JointOperation::Delete => keys::delete(&self.keys, states),
             JointOperation::Exists => keys::exists(&self.keys, states),
-            JointOperation::SetAll(set) => set.apply(&self.keys, states, context),
+            JointOperation::Set(set) => set.apply(&self.keys, states, context),
             JointOperation::Rename(if_absent) => {
                 keys::rename_in(self.key(0), self.key(1), *if_absent, states)
             }

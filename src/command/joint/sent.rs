@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::keys::SetAll;
 use super::{Joint, JointOperation};
 use crate::{End, Script, Update};
 use quorate_core::model::{Database, Published};
@@ -17,6 +18,7 @@ enum Sent {
     One(Update),
     #[serde(rename = "g")]
     Get,
+    /// `MSET`. This encoding has no room for the options of [`SetAll`].
     #[serde(rename = "s")]
     Set(Vec<Bytes>),
     #[serde(rename = "d")]
@@ -42,7 +44,7 @@ impl Joint {
             self.operation,
             Of::One(_)
                 | Of::Get
-                | Of::Set(_)
+                | Of::Set(SetAll { is_plain: true, .. })
                 | Of::Delete
                 | Of::Exists
                 | Of::MoveElement(..)
@@ -64,7 +66,7 @@ impl SentJoint {
         let sent = match &joint.operation {
             JointOperation::One(update) => Sent::One(update.clone()),
             JointOperation::Get => Sent::Get,
-            JointOperation::Set(values) => Sent::Set(values.clone()),
+            JointOperation::Set(set) if set.is_plain => Sent::Set(set.values.clone()),
             JointOperation::Delete => Sent::Delete,
             JointOperation::Exists => Sent::Exists,
             JointOperation::MoveElement(from, to) => Sent::MoveElement(*from, *to),
@@ -93,7 +95,10 @@ impl SentJoint {
         let (fits, operation) = match sent {
             Sent::One(update) => (count == 1, JointOperation::One(update)),
             Sent::Get => (count > 0, JointOperation::Get),
-            Sent::Set(values) => (count == values.len(), JointOperation::Set(values)),
+            Sent::Set(values) => (
+                count == values.len(),
+                JointOperation::Set(SetAll::plain(values)),
+            ),
             Sent::Delete => (count > 0, JointOperation::Delete),
             Sent::Exists => (count > 0, JointOperation::Exists),
             Sent::MoveElement(from, to) => (count == 2, JointOperation::MoveElement(from, to)),

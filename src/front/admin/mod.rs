@@ -430,7 +430,7 @@ async fn answer(request: AdminRequest, desk: &AdminDesk) -> AdminReply {
         AdminRequest::Set { key, value, ttl_ms } => {
             let value = Bytes::from(value);
             let expiry = ttl_ms.map(|ms| Duration::from_millis(ms).into());
-            carry_out(key, Action::Set { value, expiry }, desk).await
+            carry_out(key, Action::set(value, expiry), desk).await
         }
     }
 }
@@ -521,6 +521,7 @@ pub fn reply_to(outcome: Outcome, now: Millis) -> AdminReply {
         Outcome::Failed(error) => AdminReply::Error(error.to_string()),
         // No admin request has such a result.
         Outcome::Summary(_)
+        | Outcome::WrongType
         | Outcome::Answered(_)
         | Outcome::Expiry { .. }
         | Outcome::Updated(_) => {

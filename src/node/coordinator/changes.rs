@@ -1,12 +1,10 @@
 //! Requests as what consensus and transactions run, and the replies to that as outcomes.
 
-use bytes::Bytes;
-
 use super::request::{Action, Barrier, Outcome, Request};
 use crate::consensus::UpdateError;
 use quorate_command::{
     Change, Commands, Condition, ExpireCondition, ExpiryArg, ExpiryUpdate, Joint, KeyUpdate,
-    MetadataQuery, Reply, SetIf, StringUpdate, Update,
+    MetadataQuery, Reply, StringUpdate, Update,
 };
 use quorate_core::model::{Database, Kind, Lead, Millis, Stamp, Summary};
 use quorate_core::wire::Refusal;
@@ -15,14 +13,10 @@ use quorate_core::wire::Refusal;
 pub(super) fn change_of(action: &Action, lead: Lead) -> Change {
     let fixed = |expiry: &Option<ExpiryArg>| expiry.map(|at| at.moment(Millis(0), lead));
     match action {
-        Action::Set {
-            expiry: Some(ExpiryArg::After(_)),
-            ..
-        }
-        | Action::Expire {
+        Action::Set(set) => set.clone().into_change(lead),
+        Action::Expire {
             expiry: Some(ExpiryArg::After(_)),
         } => update_of(action).map_or(Change::Read, Change::Update),
-        Action::Set { value, expiry } => Change::Set(value.clone(), fixed(expiry)),
         Action::Expire { expiry } => Change::Expire(fixed(expiry)),
         Action::Delete => Change::Delete,
         Action::Update(change) => change.clone(),
@@ -52,9 +46,7 @@ fn update_of(action: &Action) -> Option<Update> {
         Action::Summary => MetadataQuery::Summary.into(),
         // It shows whether the key exists, which the replies to the queries do not.
         Action::Query(_) => MetadataQuery::Usage(0).into(),
-        Action::Set { value, expiry } => {
-            StringUpdate::Set(SetIf::plain(value.clone(), *expiry)).into()
-        }
+        Action::Set(set) => set.clone().into(),
         Action::Delete => KeyUpdate::Delete(Condition::Always).into(),
         Action::Expire {
             expiry: Some(expiry),
@@ -90,9 +82,9 @@ pub(super) fn commands_of(request: &Request) -> Commands {
 pub(super) fn outcome_of(action: &Action, reply: Reply) -> Outcome {
     let is_one = |reply: Option<&Reply>| reply == Some(&Reply::Integer(1));
     match (action, reply) {
-        (Action::Set { .. }, Reply::Ok) => Outcome::Written,
+        (Action::Set(_), Reply::Ok) => Outcome::Written,
         // That is the only reason for which a home refuses an unconditional write.
-        (Action::Set { .. }, Reply::Error(_)) => {
+        (Action::Set(_), Reply::Error(_)) => {
             Outcome::Failed(UpdateError::Refused(Refusal::TooBig).into())
         }
         (Action::Delete, Reply::Integer(count)) => Outcome::Deleted(count > 0),
@@ -112,8 +104,7 @@ pub(super) fn outcome_of(action: &Action, reply: Reply) -> Outcome {
         (Action::Get | Action::Query(_), Reply::Seen(Some((value, kind, _)), _)) => {
             Outcome::Collection(kind, value)
         }
-        // To `GET` and `MGET`, all other types are alike.
-        (Action::Get, Reply::Error(_)) => Outcome::Collection(Kind::Hash, Bytes::new()),
+        (Action::Get, Reply::Error(_)) => Outcome::WrongType,
         (Action::Dump, seen @ Reply::Seen(..)) => Outcome::Answered(vec![seen]),
         (Action::Summary, Reply::Seen(seen, version)) => {
             Outcome::Summary(seen.map(|(value, kind, expires_at)| Summary {

@@ -3,7 +3,7 @@
 use crate::consensus::UpdateError;
 use crate::coordinator::batch::beyond_majority;
 use crate::coordinator::{Action, Coordinator, Outcome, Request, RequestError};
-use quorate_command::{Change, KeyEvent, Reply, SetIf, StringUpdate, Update};
+use quorate_command::{Change, KeyEvent, Reply, Update};
 use quorate_core::model::{Lead, Millis};
 use quorate_core::wire::Refusal;
 
@@ -36,9 +36,8 @@ impl Coordinator {
                     *update = Update::Reporting(Box::new(update.clone()));
                 }
             }
-            Action::Set { value, expiry } if reports_new => {
-                let set = StringUpdate::Set(SetIf::plain(value.clone(), *expiry));
-                let change = Change::Update(Update::Reporting(Box::new(set.into())));
+            Action::Set(set) if reports_new => {
+                let change = Change::Update(Update::Reporting(Box::new(set.clone().into())));
                 return std::mem::replace(&mut request.action, Action::Update(change));
             }
             _ => {}
@@ -67,9 +66,9 @@ fn take_events(action: Action, outcome: &mut Outcome, now: Millis, lead: Lead) -
     match (action, &mut *outcome) {
         (_, Outcome::Value(None) | Outcome::Summary(None)) => vec![E::KeyMiss],
         (_, Outcome::Deleted(true)) => vec![E::Del],
-        (Action::Set { expiry: None, .. }, Outcome::Written) => vec![E::Set],
-        (Action::Set { .. }, Outcome::Written) => vec![E::Set, E::Expire],
-        (Action::Set { .. }, Outcome::Updated(reply)) => {
+        (Action::Set(set), Outcome::Written) if set.expiry.is_none() => vec![E::Set],
+        (Action::Set(_), Outcome::Written) => vec![E::Set, E::Expire],
+        (Action::Set(_), Outcome::Updated(reply)) => {
             let events = reply.take_events();
             *outcome = if *reply == Reply::Ok {
                 Outcome::Written

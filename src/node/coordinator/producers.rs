@@ -35,7 +35,7 @@ async fn admit<'a>(node: &'a Arc<NodeContext>, slot: &mut Slot) -> Option<Admitt
     let key = &slot.request.key;
     let is_mergeable = node.merging.conflicts.kind_of(key).is_some();
     let (bytes, replaces) = match &slot.request.action {
-        Action::Set { value, .. } => (value.len(), !is_mergeable),
+        Action::Set(set) => (set.value.len(), !is_mergeable),
         Action::Update(change) if change.role() == Some(WriteRole::Producer) => {
             let updates = change.updates();
             let may_free = updates

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use thiserror::Error;
 
 use crate::consensus::UpdateError;
-use quorate_command::{Change, Commands, ExpiryArg, Held, Reply, Script, State, Update};
+use quorate_command::{Change, Commands, ExpiryArg, Held, PlainSet, Reply, Script, State, Update};
 use quorate_core::model::{Kind, LargeCollection, Level, Published, Record, Summary};
 use quorate_protocol::{MergeError, QuorumNotMet};
 
@@ -30,7 +30,7 @@ impl Request {
     pub(super) fn is_update(&self) -> bool {
         match self.action {
             Action::Update(_) => true,
-            Action::Set { .. } | Action::Delete | Action::Expire { .. } => {
+            Action::Set(_) | Action::Delete | Action::Expire { .. } => {
                 self.level == Level::Linearizable
             }
             Action::Query(_)
@@ -63,12 +63,7 @@ pub enum Action {
     /// Read the value for these commands. If it is large, a home may evaluate them instead.
     Query(Vec<Update>),
     /// Write a value.
-    Set {
-        /// The value.
-        value: Bytes,
-        /// When the value expires. A TTL counts from the time of the write's version.
-        expiry: Option<ExpiryArg>,
-    },
+    Set(PlainSet),
     /// Delete.
     Delete,
     /// Change when the value expires; `None`: never.
@@ -96,6 +91,12 @@ pub enum Barrier {
 }
 
 impl Action {
+    /// A write of this value.
+    #[must_use]
+    pub const fn set(value: Bytes, expiry: Option<ExpiryArg>) -> Self {
+        Self::Set(PlainSet { value, expiry })
+    }
+
     pub(super) const fn is_read(&self) -> bool {
         matches!(
             self,
@@ -115,7 +116,7 @@ impl Action {
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
-            Self::Set { value, .. } => value.len(),
+            Self::Set(set) => set.value.len(),
             Self::Update(change) => change.bytes(),
             Self::Merge(record) => record.value_bytes(),
             Self::Query(_)
@@ -138,6 +139,8 @@ pub enum Outcome {
     Collection(Kind, Bytes),
     /// The value that `Get` has found, which is a large collection.
     Large(Box<LargeCollection>),
+    /// `Get` has found a value that is no string, and has not fetched it.
+    WrongType,
     /// The replies to a `Query` that a home has evaluated; any other `Query` has the outcome of `Get`.
     /// For `Dump`, one [`Reply::Seen`].
     Answered(Vec<Reply>),
@@ -170,6 +173,7 @@ impl Outcome {
             Self::Large(_)
             | Self::Value(None)
             | Self::Summary(_)
+            | Self::WrongType
             | Self::Written
             | Self::Deleted(_)
             | Self::Expiry { .. }
@@ -186,6 +190,7 @@ impl Outcome {
             Self::Collection(kind, value) => (value, kind),
             Self::Large(large) => return Some(State::from(*large)),
             Self::Summary(_)
+            | Self::WrongType
             | Self::Written
             | Self::Answered(_)
             | Self::Deleted(_)

@@ -160,7 +160,7 @@ impl<'a> Router<'a> {
             .iter()
             .filter(|slot| !slot.request.is_update())
             .all(|slot| {
-                matches!(slot.request.action, Action::Set { .. })
+                matches!(slot.request.action, Action::Set(_))
                     && slot.request.action.bytes() < ALONE_BYTES
                     && node.updater.is_contended(&slot.request.key)
             });
@@ -228,8 +228,8 @@ fn kind_of(action: &Action, is_contended: bool) -> RequestKind {
     match action {
         Action::Get | Action::Summary | Action::Query(_) => RequestKind::Read,
         Action::Dump => RequestKind::HomeRead,
-        Action::Set { .. } if is_contended => RequestKind::ContendedWrite,
-        Action::Set { .. } | Action::Merge(_) => RequestKind::Write,
+        Action::Set(_) if is_contended => RequestKind::ContendedWrite,
+        Action::Set(_) | Action::Merge(_) => RequestKind::Write,
         Action::Delete | Action::Expire { .. } => RequestKind::DependentWrite,
         Action::Update(_) => RequestKind::Update,
         Action::Barrier(barrier) => match **barrier {

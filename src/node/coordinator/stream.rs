@@ -261,7 +261,7 @@ impl WaveRunner<'_> {
                 if let Some(Outcome::Summary(Some(held))) = look.outcome
                     && held.kind != Kind::String
                 {
-                    return slot.fill(Outcome::Collection(held.kind, bytes::Bytes::new()));
+                    return slot.fill(Outcome::WrongType);
                 }
                 true
             }

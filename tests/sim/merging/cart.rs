@@ -38,10 +38,7 @@ impl World {
         let value = Vec::from_iter(items).join(" ");
         let action = match key == WITH_SIBLINGS {
             true => command(&["QUORATE", "SSET", key, &context, &value]),
-            false => Action::Set {
-                value: value.into(),
-                expiry: None,
-            },
+            false => Action::set(value.into(), None),
         };
         self.request(key, action).await.map(|_| item)
     }

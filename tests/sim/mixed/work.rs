@@ -143,10 +143,7 @@ impl Job {
             ]),
             What::Shorten(ttl) => update(&[b"PEXPIRE", key, &text(*ttl), b"LT"]),
             What::Count => update(&[b"INCR", key]),
-            What::Write(value) => Action::Set {
-                value: Bytes::from(value.to_string()),
-                expiry: None,
-            },
+            What::Write(value) => Action::set(Bytes::from(value.to_string()), None),
             What::Expire(at) => Action::Expire {
                 expiry: at.map(Into::into),
             },
@@ -390,10 +387,7 @@ impl World {
             level,
             is_sloppy: true,
         };
-        let set = Action::Set {
-            value: Bytes::from_static(b"1"),
-            expiry: None,
-        };
+        let set = Action::set(Bytes::from_static(b"1"), None);
         let is_written = matches!(door.run(request(set)).await, Some(Outcome::Written));
         let is_read = matches!(
             door.run(request(Action::Get)).await,
@@ -467,6 +461,7 @@ fn seen(outcome: Option<&Outcome>) -> Seen {
         Some(Outcome::Updated(reply)) => Seen::Reply(reply.clone()),
         Some(Outcome::Value(value)) => Seen::Value(value.clone()),
         Some(Outcome::Collection(_, value)) => Seen::Value(Some(value.clone())),
+        Some(Outcome::WrongType) => Seen::Value(Some(Bytes::new())),
         Some(Outcome::Large(large)) => Seen::Value(Some(large.value().clone())),
         Some(
             Outcome::Written

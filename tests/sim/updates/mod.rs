@@ -239,10 +239,7 @@ impl World {
     /// Returns whether the write was acknowledged.
     async fn write(&self, level: Level, node: usize, key: usize) -> bool {
         let value = self.value();
-        let action = Action::Set {
-            value: Bytes::from(value.to_string()),
-            expiry: None,
-        };
+        let action = Action::set(Bytes::from(value.to_string()), None);
         let (call, end, seen) = self.ask_at(level, node, &format!("r{key}"), action).await;
         match seen {
             Seen::Written => {

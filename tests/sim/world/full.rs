@@ -42,10 +42,7 @@ pub(crate) async fn fill(
         let door = cluster().door(node);
         let request = Request {
             key: Bytes::from(format!("filler-{written}")),
-            action: Action::Set {
-                value: Bytes::from(vec![b'x'; 20 + below(memory / 10)]),
-                expiry: None,
-            },
+            action: Action::set(Bytes::from(vec![b'x'; 20 + below(memory / 10)]), None),
             level: Level::Quorum,
             is_sloppy: false,
         };

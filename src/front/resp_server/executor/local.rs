@@ -58,9 +58,9 @@ pub(super) fn run_local(
             keys.for_each(|key| _ = get(local, key.into(), false, stats, reply));
             return Some(true);
         }
-        DataCommand::Set { key, value, expiry } if value.len() < LARGE_BYTES => {
-            let expires_at = expiry.map(|expiry| expiry.moment(now, local.lead()));
-            let outcome = set(local, first(key), value, expires_at, true)?;
+        DataCommand::Set { key, set: write } if write.value.len() < LARGE_BYTES => {
+            let expires_at = write.expiry.map(|expiry| expiry.moment(now, local.lead()));
+            let outcome = set(local, first(key), write.value, expires_at, true)?;
             (one(outcome), Shape::Ok)
         }
         // These cannot stop halfway to wait for a transaction.

@@ -21,7 +21,7 @@ use super::buffers::output::Output;
 use super::replies::Shape;
 use super::replies::retry::Retry;
 use super::stats::counters::Counters;
-use quorate_command::{CommandKind, DataCommand, ExpiryArg, Needs, Update};
+use quorate_command::{CommandKind, DataCommand, Needs, PlainSet, Update};
 use quorate_core::model::{Database, Lead, Millis};
 use quorate_core::resp::Protocol;
 use quorate_env::{BudgetShare, ByteBudget};
@@ -268,16 +268,22 @@ impl Plan {
         self.has_writes |= !command.is_read();
         let shape = match command {
             DataCommand::Get { key } => self.step(key, Verb::Get, Shape::Value),
-            DataCommand::Set { key, value, expiry } => self.set(key, value, expiry),
+            DataCommand::Set { key, set } => self.set(key, set),
             DataCommand::MGet { keys } => {
                 keys.iter()
                     .for_each(|key| _ = self.step(key, Verb::Get, Shape::Values));
                 Shape::Values
             }
             DataCommand::MSet { pairs } => {
-                pairs
-                    .iter()
-                    .for_each(|(key, value)| _ = self.set(key, value, None));
+                pairs.iter().for_each(|(key, value)| {
+                    _ = self.set(
+                        key,
+                        PlainSet {
+                            value,
+                            expiry: None,
+                        },
+                    );
+                });
                 Shape::Ok
             }
             DataCommand::Del { keys } => {
@@ -385,7 +391,13 @@ impl Plan {
     pub(super) fn add(&mut self, wide: &Wide<'_>, key: &[u8], value: &[u8]) {
         match wide {
             Wide::Get(_) => self.step(key, Verb::Get, Shape::Values),
-            Wide::Set(_) => self.set(key, value, None),
+            Wide::Set(_) => self.set(
+                key,
+                PlainSet {
+                    value,
+                    expiry: None,
+                },
+            ),
             Wide::Delete(_) => self.step(key, Verb::Delete, Shape::Count),
             Wide::Exists(_) => self.step(key, Verb::Summary, Shape::Count),
         };
@@ -496,9 +508,9 @@ impl Plan {
         shape
     }
 
-    fn set(&mut self, key: &[u8], value: &[u8], expiry: Option<ExpiryArg>) -> Shape {
-        let value = self.keep(value);
-        self.step(key, Verb::Set { value, expiry }, Shape::Ok)
+    fn set(&mut self, key: &[u8], set: PlainSet<&[u8]>) -> Shape {
+        let set = set.map(|value| self.keep(value));
+        self.step(key, Verb::Set(set), Shape::Ok)
     }
 
     /// Shares bytes that are large and a part of the lent request, and copies others.

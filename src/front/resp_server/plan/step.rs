@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use quorate_command::{Change, ExpiryArg, Update};
+use quorate_command::{Change, ExpiryArg, PlainSet, Update};
 use quorate_core::model::{Database, Level, Levels};
 use quorate_node::coordinator::{Action, Barrier, Request};
 
@@ -25,10 +25,7 @@ pub(crate) enum Verb {
     Query(Range<usize>),
     Barrier(Box<Barrier>),
     Summary,
-    Set {
-        value: Span,
-        expiry: Option<ExpiryArg>,
-    },
+    Set(PlainSet<Span>),
     Delete,
     Expire {
         expiry: Option<ExpiryArg>,
@@ -72,10 +69,7 @@ impl KeyStep {
             Verb::Query(range) => Action::Query(queries[range.clone()].to_vec()),
             Verb::Barrier(barrier) => Action::Barrier(barrier.clone()),
             Verb::Summary => Action::Summary,
-            Verb::Set { value, expiry } => Action::Set {
-                value: value.bytes(buffer, shared),
-                expiry: *expiry,
-            },
+            Verb::Set(set) => Action::set(set.value.bytes(buffer, shared), set.expiry),
             Verb::Delete => Action::Delete,
             Verb::Expire { expiry } => Action::Expire { expiry: *expiry },
             // There is one update for each of these steps.
@@ -102,11 +96,9 @@ impl KeyStep {
         let (levels, is_sloppy) = levels(Database::split(&buffer[self.key.clone()]).1);
         let level = match self.verb {
             Verb::Get | Verb::Summary | Verb::Query(_) | Verb::MergedRead => levels.read,
-            Verb::Set { .. }
-            | Verb::Delete
-            | Verb::Expire { .. }
-            | Verb::Barrier(_)
-            | Verb::Update => levels.write,
+            Verb::Set(_) | Verb::Delete | Verb::Expire { .. } | Verb::Barrier(_) | Verb::Update => {
+                levels.write
+            }
         };
         (level, is_sloppy)
     }

@@ -22,6 +22,7 @@ macro_rules! plain_outcome {
         Outcome::Value(_)
             | Outcome::Collection(..)
             | Outcome::Large(_)
+            | Outcome::WrongType
             | Outcome::Summary(_)
             | Outcome::Answered(_)
             | Outcome::Written
@@ -144,7 +145,9 @@ pub(crate) fn encode_value(
     count_read(stats, !matches!(outcome, Outcome::Value(None)));
     match outcome {
         Outcome::Value(Some(value)) => reply.bulk(value),
-        Outcome::Collection(..) | Outcome::Large(_) if is_strict => reply.error(WRONG_TYPE),
+        Outcome::Collection(..) | Outcome::Large(_) | Outcome::WrongType if is_strict => {
+            reply.error(WRONG_TYPE);
+        }
         Outcome::Updated(_) | Outcome::Failed(_) | plain_outcome!() => reply.null(),
     }
 }

@@ -263,7 +263,7 @@ impl Item {
                 ))
             }
             Action::Get | Action::Dump | Action::Query(_) => Op::Read(read(reads, Want::Record)),
-            Action::Set { value, expiry } => write(Some(value), expiry),
+            Action::Set(set) => write(Some(set.value), set.expiry),
             Action::Delete => write(None, None),
             Action::Merge(record) => homes.write_versioned(level, writes, &record),
             // Updates and barriers never get here.

@@ -226,7 +226,7 @@ impl Class {
                 Self::Transaction
             }
             _ if request.is_update() => Self::Update,
-            Action::Set { .. } => Self::Write,
+            Action::Set(_) => Self::Write,
             Action::Delete | Action::Expire { .. } | Action::Update(_) | Action::Merge(_) => {
                 Self::Alone
             }
@@ -262,7 +262,7 @@ impl WriteKind {
     const fn of(action: &Action) -> Option<Self> {
         match action {
             Action::Query(_) | Action::Get | Action::Dump | Action::Summary => None,
-            Action::Set { .. } => Some(Self::Set),
+            Action::Set(_) => Some(Self::Set),
             Action::Delete => Some(Self::Delete),
             Action::Update(Change::Update(update)) if update.is_read() => None,
             Action::Update(Change::Update(update)) => Some(Self::of_update(update)),
@@ -370,10 +370,7 @@ mod tests {
                 "GET" => Action::Get,
                 "TTL" => Action::Summary,
                 "DEL" => Action::Delete,
-                "SET" => Action::Set {
-                    value: Bytes::new(),
-                    expiry: None,
-                },
+                "SET" => Action::set(Bytes::new(), None),
                 _ => Action::Update(Change::of(command)),
             };
             let key = words[if words[0] == "EVAL" { 3 } else { 1 }];

@@ -116,7 +116,7 @@ fn plain_writes<'a>(slots: &'a [&mut Slot]) -> impl Iterator<Item = &'a Request>
 fn is_plain_write(request: &Request) -> bool {
     matches!(
         request.action,
-        Action::Set { .. } | Action::Delete | Action::Expire { .. }
+        Action::Set(_) | Action::Delete | Action::Expire { .. }
     ) && !request.is_update()
 }
 

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use crate::coordinator::state_read::StateRead;
 use crate::coordinator::{Action, Inner, Outcome};
 use quorate_command::{
-    Change, ExpiryArg, ExpiryUpdate, Held, Reply, SetUpdate, SiblingsUpdate, StringUpdate, Update,
+    Change, ExpiryArg, ExpiryUpdate, Held, PlainSet, Reply, SetUpdate, SiblingsUpdate,
+    StringUpdate, Update,
 };
 use quorate_core::model::{
     Dots, Form, HlcTime, Kind, Lead, Mergeable, Millis, Packed, Stamp, Summary, Version,
@@ -47,7 +48,7 @@ impl Intent {
         action: Action,
     ) -> Result<Self, MergeError> {
         let expiry = match &action {
-            Action::Set { expiry, .. }
+            Action::Set(PlainSet { expiry, .. })
             | Action::Expire { expiry }
             | Action::Update(Change::Update(Update::Siblings(SiblingsUpdate::Put(.., expiry)))) => {
                 *expiry
@@ -57,12 +58,12 @@ impl Intent {
         let goal = match action {
             Action::Get | Action::Dump | Action::Query(_) => Goal::Value,
             Action::Summary => Goal::Summary,
-            Action::Set { value, .. } if kind == Kind::Siblings => {
+            Action::Set(PlainSet { value, .. }) if kind == Kind::Siblings => {
                 Goal::Edit(Edit::Put(Dots::default(), value, None), |_, _| {
                     Outcome::Written
                 })
             }
-            Action::Set { value, .. } if kind == Kind::Counter => {
+            Action::Set(PlainSet { value, .. }) if kind == Kind::Counter => {
                 let count = integer(&value).ok_or(MergeError::NotAnInteger)?;
                 Goal::Edit(Edit::Reset(count, None), |_, _| Outcome::Written)
             }
@@ -74,7 +75,7 @@ impl Intent {
                 })
             }
             Action::Update(Change::Update(update)) => Goal::of(&inner, &key, kind, update)?,
-            Action::Set { .. } | Action::Update(_) | Action::Barrier(_) | Action::Merge(_) => {
+            Action::Set(_) | Action::Update(_) | Action::Barrier(_) | Action::Merge(_) => {
                 return Err(MergeError::Unsupported(kind));
             }
         };
