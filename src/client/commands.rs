@@ -267,7 +267,7 @@ fn on_keys(command: Command<'_>) -> Result<DataCommand<'_>, Error> {
 }
 
 pub(super) fn expiry(ttl: Duration) -> ExpiryArg {
-    ExpiryArg::After(i64::try_from(ttl.as_millis()).unwrap_or(i64::MAX))
+    ttl.into()
 }
 
 const NOT_ON_KEYS: &str =

@@ -42,7 +42,7 @@ impl Draw {
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         let scaled = (u128::from(mixed ^ (mixed >> 31)) * (end as u128)) >> 64;
-        usize::try_from(scaled).unwrap_or(0)
+        scaled as usize
     }
 }
 

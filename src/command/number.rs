@@ -60,9 +60,9 @@ pub(super) fn general(number: f64, digits: usize) -> String {
         true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
         false => text.to_owned(),
     };
-    let whole = i32::try_from(digits).unwrap_or(i32::MAX);
+    let whole = digits as i32;
     if (-4..whole).contains(&exponent) {
-        let places = usize::try_from(whole - 1 - exponent).unwrap_or(0);
+        let places = (whole - 1 - exponent) as usize;
         return trim(&format!("{number:.places$}"));
     }
     let sign = if exponent < 0 { '-' } else { '+' };
@@ -211,7 +211,7 @@ fn exact(text: &str) -> Option<Option<i128>> {
     };
     // An exponent that does not fit into 64 bits is out of range.
     let exponent: i64 = exponent.parse().ok()?;
-    let place = |at: usize| i64::try_from(at).unwrap_or(i64::MAX);
+    let place = |at: usize| at as i64;
     // The power of ten of the first digit that is not zero.
     let magnitude = exponent.saturating_add(place(whole.len()) - 1 - place(first));
     if !EXPONENTS.contains(&magnitude) {
@@ -236,7 +236,7 @@ fn exact(text: &str) -> Option<Option<i128>> {
 
 fn write(number: i128) -> String {
     let digits = format!("{:018}", number.unsigned_abs());
-    let (whole, fraction) = digits.split_at(digits.len() - usize::try_from(DIGITS).unwrap_or(17));
+    let (whole, fraction) = digits.split_at(digits.len() - DIGITS as usize);
     let fraction = fraction.trim_end_matches('0');
     let sign = if number < 0 { "-" } else { "" };
     let point = if fraction.is_empty() { "" } else { "." };

@@ -58,7 +58,7 @@ impl Shown {
         Self {
             form,
             entries,
-            count: u32::try_from(count).unwrap_or(u32::MAX),
+            count: count as u32,
             show,
         }
     }

@@ -170,7 +170,7 @@ fn get(value: &[u8], operation: &FieldOperation) -> i64 {
 
 /// A number that has at most 64 bits.
 fn truncated(number: i128) -> i64 {
-    i64::try_from(number).unwrap_or_default()
+    number as i64
 }
 
 /// Writes the lowest bits of a number. The string is long enough.

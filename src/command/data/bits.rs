@@ -180,7 +180,7 @@ fn count_ones(value: &PagedString, range: Option<BitRange>) -> u64 {
 /// The position of the first bit with this value; -1: there is none.
 fn position(value: &PagedString, bit: bool, range: PositionRange) -> i64 {
     let per_byte = if range.is_of_bits { 1 } else { 8 };
-    let length = i64::try_from(value.len()).unwrap_or(i64::MAX / 8) * 8 / per_byte;
+    let length = value.len() as i64 * 8 / per_byte;
     let place = |place: i64| match place {
         ..0 => place.saturating_add(length).max(0),
         _ => place,
@@ -214,7 +214,7 @@ fn find_bit(value: &PagedString, bit: bool, first: i64, last: i64) -> Option<i64
     let mut bytes = value.pieces(from / 8..to / 8 + 1).flatten();
     let found = |at: usize, byte: u8| {
         let place = (from / 8 + at) * 8 + byte.leading_zeros() as usize;
-        (place <= to).then(|| i64::try_from(place).unwrap_or(i64::MAX))
+        (place <= to).then_some(place as i64)
     };
     let begun = (bytes.next()? ^ without) & (0xff >> (from % 8));
     if begun != 0 {

@@ -147,7 +147,7 @@ impl Joint {
     #[must_use]
     pub fn ring_keys(&self, database: Database) -> Vec<Bytes> {
         let into = if let JointOperation::Copy(Some(into), _) = self.operation {
-            Database::try_from(into).unwrap_or(database)
+            Database::try_from(into).expect("the parser has checked it, and no node sends a `COPY`")
         } else if let JointOperation::Move(into) = self.operation {
             into
         } else {

@@ -72,7 +72,7 @@ pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
             8
         };
         let shown = format!("{:08x}", bits(&args, 0)?);
-        let count = usize::try_from(digits.unsigned_abs()).unwrap_or(8).min(8);
+        let count = digits.unsigned_abs().min(8) as usize;
         let shown = shown.get(8 - count..).unwrap_or_default();
         Ok(match digits {
             ..0 => shown.to_ascii_uppercase(),

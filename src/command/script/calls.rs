@@ -209,9 +209,7 @@ impl Calls<'_> {
             RingCommand::Keys(KeysQuery::Random) => {
                 let keys = self.list(b"*")?;
                 let chosen = self.context.seed % keys.len().max(1) as u64;
-                keys.into_iter()
-                    .nth(usize::try_from(chosen).unwrap_or(0))
-                    .into()
+                keys.into_iter().nth(chosen as usize).into()
             }
             // One page has all keys, whatever the cursor: a scan may return a key more than once.
             RingCommand::Keys(KeysQuery::Scan { pattern, kind, .. }) => {

@@ -147,7 +147,7 @@ impl Steps {
                 self.every.saturating_mul(2)
             };
             let memory = lua.used_memory().saturating_sub(self.memory_before);
-            let large = u32::try_from(memory / MEMORY_SMALL).unwrap_or(u32::MAX);
+            let large = (memory / MEMORY_SMALL) as u32;
             let every = every.clamp(1, (STEPS_PER_HOOK / large.max(1)).max(1));
             if every != self.every {
                 Self { every, ..self }.count(lua, &own)?;

@@ -105,7 +105,7 @@ fn write_table(table: &Table, depth: usize, out: &mut Vec<u8>, meter: &Meter) ->
 
 /// Lengths are limited by the memory of a script.
 fn as_length(length: usize) -> u32 {
-    u32::try_from(length).unwrap_or(u32::MAX)
+    length as u32
 }
 
 #[expect(

@@ -94,7 +94,7 @@ impl Flushes {
     fn encode_from(&self, first: Option<(u8, Version)>, than: Version) -> Option<Bytes> {
         let later = self.iter().filter(|(_, up_to)| *up_to > than);
         let later = later.map(|(database, up_to)| {
-            let number = u8::try_from(database.number()).unwrap_or(ALL);
+            let number = database.number() as u8;
             (number, up_to)
         });
         let mut out = Vec::new();

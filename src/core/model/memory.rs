@@ -441,7 +441,7 @@ impl MemoryPart {
     #[must_use]
     pub fn permits(&self, bytes: usize, all: usize) -> u32 {
         let one = (self.bytes() / all).max(1);
-        u32::try_from(bytes.div_ceil(one).min(all)).unwrap_or(u32::MAX)
+        bytes.div_ceil(one).min(all) as u32
     }
 }
 

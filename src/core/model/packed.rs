@@ -78,7 +78,7 @@ pub(crate) fn split_part(packed: &[u8]) -> Option<(&[u8], &[u8])> {
 /// Appends a part to packed byte strings.
 pub(crate) fn put_part(part: &[u8], out: &mut impl BufMut) {
     // Arguments and values are far below 4 GiB.
-    out.put_u32_le(u32::try_from(part.len()).unwrap_or(u32::MAX));
+    out.put_u32_le(part.len() as u32);
     out.put_slice(part);
 }
 

@@ -119,7 +119,7 @@ const BLOCK_BYTES: usize = 32;
 pub(super) fn put_splice(splice: Splice<'_>, out: &mut BytesMut) {
     let (offset, removed, added) = splice;
     // Values are far below 4 GiB.
-    let number = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
+    let number = |number: usize| number as u32;
     out.reserve(2 * size_of::<u32>() + packed_bytes(added));
     out.put_u32_le(number(offset));
     out.put_u32_le(number(removed));

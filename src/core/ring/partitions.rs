@@ -43,12 +43,12 @@ impl Partitions {
     pub fn of(self, hash: u64) -> PartitionId {
         // The upper half of the product is less than `count`, which is at most 2^15.
         let number = (u128::from(hash) * u128::from(self.count)) >> 64;
-        PartitionId(u16::try_from(number).unwrap_or(u16::MAX))
+        PartitionId(number as u16)
     }
 
     /// All partitions, in order.
     pub fn all(self) -> impl Iterator<Item = PartitionId> + Clone {
-        (0..self.count).map(|number| PartitionId(u16::try_from(number).unwrap_or(u16::MAX)))
+        (0..self.count).map(|number| PartitionId(number as u16))
     }
 }
 

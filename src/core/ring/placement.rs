@@ -304,7 +304,7 @@ fn bounded_share(slots: u64, member: &Candidate<'_>, all: u64) -> u64 {
     // Rounded up or down by chance, which is fixed for each member: see the module's documentation.
     let chance = u128::from(mix(member.place.0 ^ ROUNDING) >> 32);
     let cap = (share + spare.max(share * SPARE_PERCENT / 100) + chance) / ONE;
-    u64::try_from(cap).unwrap_or(u64::MAX)
+    cap as u64
 }
 
 /// The least hash with which a member of this weight has at most this cost.

@@ -25,7 +25,7 @@ impl ListpackWriter {
     }
 
     pub(super) fn count(&mut self, count: usize) {
-        self.number(count.try_into().unwrap_or(i64::MAX));
+        self.number(count as i64);
     }
 
     pub(super) fn text(&mut self, text: &[u8]) {
@@ -41,7 +41,7 @@ impl ListpackWriter {
         let bytes = self.entries.len() + FRAME_BYTES;
         let mut packed = Vec::with_capacity(bytes);
         // Values are far below 4 GiB.
-        packed.put_u32_le(bytes.try_into().unwrap_or(u32::MAX));
+        packed.put_u32_le(bytes as u32);
         // The greatest count stands for any greater one.
         packed.put_u16_le(self.count.try_into().unwrap_or(u16::MAX));
         packed.put_slice(&self.entries);

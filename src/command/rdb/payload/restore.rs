@@ -167,7 +167,7 @@ impl RestoredValue {
 
 /// Decodes all expiries at once, behind a [head](FieldExpiries::head) with their number.
 fn field_expiries(expiries: EntryBuffer) -> Result<FieldExpiries, PayloadError> {
-    let count = u32::try_from(expiries.count()).unwrap_or(u32::MAX);
+    let count = expiries.count() as u32;
     let sorted = expiries.into_sorted()?;
     let value = [&u64::MAX.to_le_bytes()[..], &count.to_le_bytes(), &sorted].concat();
     let (expiries, _no_fields) =

@@ -154,7 +154,7 @@ impl FieldExpiries {
     pub fn head(&self, own: Option<Millis>) -> Vec<u8> {
         let mut head = Vec::with_capacity(HEAD_BYTES);
         head.put_u64_le(own.map_or(u64::MAX, |at| at.0));
-        head.put_u32_le(u32::try_from(self.len()).unwrap_or(u32::MAX));
+        head.put_u32_le(self.len() as u32);
         head
     }
 

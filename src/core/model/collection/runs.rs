@@ -117,7 +117,7 @@ fn put_short(part: &[u8], out: &mut BytesMut) {
         out.put_u8((length & 0x7f) as u8 | 0x80);
         length >>= 7;
     }
-    out.put_u8(u8::try_from(length).unwrap_or(0));
+    out.put_u8(length as u8);
     out.put_slice(part);
 }
 

@@ -407,7 +407,7 @@ impl View {
         if !self.continues() {
             return wanted;
         }
-        wanted.min(u8::try_from(self.homes(PartitionId(0)).len().max(1)).unwrap_or(u8::MAX))
+        usize::from(wanted).min(self.homes(PartitionId(0)).len().max(1)) as u8
     }
 
     /// How many members with data must stay, if requests ask for so many homes.

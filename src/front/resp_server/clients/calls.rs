@@ -28,7 +28,7 @@ impl Default for CallStats {
 impl CallStats {
     /// Adds calls. They get equal parts of `shared_time`, in addition to their own time.
     pub(crate) fn add(&self, tally: &CallTally, shared_time: Duration) {
-        let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(0);
+        let nanos = |time: Duration| time.as_nanos() as u64;
         let calls = tally.calls.iter().map(|(_, counts)| counts.calls).sum();
         let each = nanos(shared_time).checked_div(calls).unwrap_or(0);
         for (name, counts) in &tally.calls {

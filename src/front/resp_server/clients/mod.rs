@@ -465,7 +465,7 @@ impl Client {
         let mut line = String::new();
         let seconds = |since: Millis| now.0.saturating_sub(since.0) / 1_000;
         let queued = self.progress.queued();
-        let multi = queued.map_or(-1, |n| i64::try_from(n).unwrap_or(i64::MAX));
+        let multi = queued.map_or(-1, |n| n as i64);
         let command = self.progress.command().map(CallName::text);
         let protocol = match details.protocol {
             Protocol::Resp2 => 2,

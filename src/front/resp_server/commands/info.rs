@@ -352,7 +352,7 @@ fn command_stats(shared: &Shared, text: &mut String) {
             failed,
         } = shared.stats.calls.of(name);
         if calls + rejected + failed > 0 {
-            let usec = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+            let usec = time.as_micros() as u64;
             line!(
                 text,
                 "cmdstat_{}:calls={calls},usec={usec},usec_per_call={:.2},rejected_calls={rejected},failed_calls={failed}",

@@ -32,7 +32,7 @@ impl Shared {
         let offer = self.discovery.offer();
         let mut refuges = self.fellows(&offer);
         refuges.retain(|_| offer.is_leaving && self.config().topology.is_cluster);
-        let second = usize::try_from(self.env.clock.wall().0 / 1_000).unwrap_or(0);
+        let second = (self.env.clock.wall().0 / 1_000) as usize;
         let first = second.checked_rem(refuges.len()).unwrap_or(0);
         refuges.rotate_left(first);
         refuges

@@ -53,7 +53,7 @@ pub(super) fn hello(
         Protocol::Resp3 => 3,
     });
     reply.bulk(b"id");
-    reply.integer(i64::try_from(client).unwrap_or(i64::MAX));
+    reply.integer(client.cast_signed());
     for (field, value) in [("mode", mode), ("role", "master")] {
         reply.bulk(field.as_bytes());
         reply.bulk(value.as_bytes());

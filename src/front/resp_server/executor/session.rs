@@ -127,7 +127,7 @@ impl Executor<'_> {
                 let mut reply = self.reply();
                 reply.map(1);
                 reply.bulk(b"sloppy_writes");
-                reply.integer(i64::try_from(sloppy_writes).unwrap_or(i64::MAX));
+                reply.integer(sloppy_writes as i64);
                 true
             }
         };

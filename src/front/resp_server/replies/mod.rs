@@ -108,7 +108,7 @@ pub(crate) fn encode(
         Shape::Ok => reply.simple("OK"),
         Shape::Count => {
             let counted = outcomes.iter().filter(|outcome| counts(outcome)).count();
-            reply.integer(i64::try_from(counted).unwrap_or(i64::MAX));
+            reply.integer(counted as i64);
         }
         Shape::Persisted => {
             let is_persisted = matches!(

@@ -268,7 +268,7 @@ fn answer(word: &[u8], name: Option<&[u8]>, count: usize, reply: &mut Encoder<'_
         Some(name) => reply.bulk(name),
         None => reply.null(),
     }
-    reply.integer(i64::try_from(count).unwrap_or(i64::MAX));
+    reply.integer(count as i64);
 }
 
 /// Whether the client expects this message. One may have been on its way when the client left its last channel.

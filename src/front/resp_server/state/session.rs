@@ -156,7 +156,7 @@ impl Session {
             is_resp3: self.protocol == Protocol::Resp3,
             is_logged_in: self.is_logged_in && user.is_none() && users.anonymous().is_none(),
             user,
-            database: i64::try_from(self.database.number()).unwrap_or_default(),
+            database: self.database.number() as i64,
             read: read.map(|level| level.to_string()),
             write: write.map(|level| level.to_string()),
         }

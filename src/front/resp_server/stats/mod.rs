@@ -371,7 +371,7 @@ impl Default for Latencies {
 impl Latencies {
     /// Counts `requests` that took `each`.
     pub(crate) fn record(&self, each: Duration, requests: u64) {
-        let us = u64::try_from(each.as_micros()).unwrap_or(u64::MAX);
+        let us = each.as_micros() as u64;
         let bucket = BOUNDS_US.partition_point(|&bound| bound < us);
         self.buckets[bucket].fetch_add(requests, Ordering::Relaxed);
         self.sum_us

@@ -45,7 +45,7 @@ pub struct SlowEntry {
 impl SlowEntry {
     /// Adds how long the commands of the running task took, their routes and their waits.
     pub(crate) fn timed(self, took: Duration) -> Self {
-        let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+        let micros = |time: Duration| time.as_micros() as u64;
         let trace = trace::current();
         Self {
             took_us: micros(took),

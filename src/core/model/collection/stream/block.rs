@@ -56,7 +56,7 @@ impl OpenBlock {
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         out.put_u32(self.number);
         out.put_u8(self.entries);
-        out.put_u32(u32::try_from(self.bytes).unwrap_or(u32::MAX));
+        out.put_u32(self.bytes as u32);
         out.put_slice(&self.first.encode());
         out.put_u64(self.names);
     }

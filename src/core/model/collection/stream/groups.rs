@@ -213,7 +213,7 @@ fn prefix(tag: u8, names: &[&[u8]]) -> Vec<u8> {
     out.push(tag);
     for name in names {
         // Arguments are far below 4 GiB.
-        out.put_u32(u32::try_from(name.len()).unwrap_or(u32::MAX));
+        out.put_u32(name.len() as u32);
         out.put_slice(name);
     }
     out
