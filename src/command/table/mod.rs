@@ -1,7 +1,6 @@
 //! The table of all commands: what `COMMAND` returns for each, and how it is parsed.
 //!
-//! To add a command, add a row here, a parser in the file of its group (with its operation, if that is new), and a
-//! line in `docs/reference/commands.md`.
+//! `docs/design/architecture.md` lists the files to touch for a new command.
 
 pub(crate) mod kind;
 pub(crate) mod refused;
