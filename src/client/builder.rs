@@ -268,6 +268,7 @@ async fn assemble(
         versions,
         hedging: Arc::default(),
         contacts: Arc::default(),
+        busy_keys: Arc::default(),
         neighbours: Arc::default(),
         recalls: Arc::default(),
         uses: Arc::default(),

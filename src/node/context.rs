@@ -1,6 +1,6 @@
 //! What all parts of a node share.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -29,7 +29,7 @@ use quorate_core::model::{
 use quorate_core::ring::View;
 use quorate_env::Env;
 use quorate_net::{Operations, Transport};
-use quorate_protocol::{Contacts, Liveness, Presence};
+use quorate_protocol::{BusyKeys, Contacts, Liveness, Presence};
 
 /// A node or a native client: who it is, what it knows of the cluster, and how it reaches the others.
 #[derive(Debug, Clone)]
@@ -65,6 +65,8 @@ pub struct NodeContext {
     pub hedging: Arc<Hedging>,
     /// How this node's peers have answered lately.
     pub contacts: Arc<Contacts<Instant>>,
+    /// The keys that other nodes or transactions have lately used at the same time as this node. Never held across an await.
+    pub busy_keys: Arc<Mutex<BusyKeys<Instant>>>,
     /// The recalls that this node's requests must wait for, and how long they have waited.
     pub recalls: Arc<RecallWaits>,
     /// The uses of keys that their homes are yet to learn of.
@@ -121,6 +123,7 @@ impl NodeContext {
             flushes: Arc::clone(&replica.flushes),
             hedging: Arc::default(),
             contacts: Arc::default(),
+            busy_keys: Arc::default(),
             neighbours: Arc::default(),
             recalls: Arc::clone(&service.leases.waits),
             uses: Arc::default(),
@@ -367,6 +370,7 @@ impl NodeContext {
             flushes: Arc::clone(&replica.flushes),
             hedging: Arc::default(),
             contacts: Arc::default(),
+            busy_keys: Arc::default(),
             neighbours: Arc::default(),
             recalls: Arc::default(),
             uses: Arc::default(),

@@ -6,6 +6,7 @@
 
 mod admission;
 mod agreement;
+mod busy_keys;
 mod caspaxos;
 mod contacts;
 mod description;
@@ -22,6 +23,7 @@ mod nearest;
 mod overrides;
 mod plain;
 mod presence;
+mod proposer;
 mod quorum;
 mod read;
 mod ring_change;
@@ -36,6 +38,7 @@ mod write;
 
 pub use admission::{CallSize, Demand, Gate, GateLoad, GateTicket, TimedCall, TooMuchWaits, Woken};
 pub use agreement::{Agreement, PeerAgreement};
+pub use busy_keys::BusyKeys;
 pub use caspaxos::differences::DifferenceLog;
 pub use caspaxos::{
     Evaluated, Evaluation, Lineage, LongReplies, Promise, Proposed, UnrecordedReplies,
@@ -64,6 +67,7 @@ pub use nearest::{FinalOdds, HomeDistance, NearestHomes};
 pub use overrides::{Override, Overrides};
 pub use plain::{FirstTry, PlainOp, PlainStep, UpdateEnd};
 pub use presence::{Presence, Standing, needs_synced_homes};
+pub use proposer::{ProposerChoice, ProposerRole, ProposerSearch, UpdateFacts};
 pub use quorum::{JointVoters, QuorumNotMet, StandIn, Voters};
 pub use read::{OtherHomes, ReadAction, ReadOp, ReadPlan, ReadReply, StandIns, Want};
 pub use ring_change::{

@@ -17,7 +17,8 @@ use quorate_protocol::{QuorumNotMet, Updated, Updates};
 /// Updates that are sent to one home after the other.
 pub(crate) struct Attempt {
     pub(super) started: Instant,
-    pub(super) is_own_first: bool,
+    /// See [`UpdateFacts::has_rival`](quorate_protocol::UpdateFacts::has_rival).
+    pub(super) has_rival: bool,
     /// The present try goes to a home because that is in this node's zone.
     pub(super) is_near: bool,
     pub(crate) updates: Updates,
@@ -250,7 +251,7 @@ mod tests {
     fn result_after(silent: usize, late: Vec<Updated>) -> Result<Results, UpdateError> {
         let mut attempt = Attempt {
             started: SystemClock.monotonic(),
-            is_own_first: false,
+            has_rival: true,
             is_near: false,
             updates: Updates {
                 id: UpdateId {

@@ -3,15 +3,14 @@
 //! The client's node queues the updates of each key. All queued updates of a key are decided together, under one number;
 //! updates that arrive meanwhile are decided next.
 //!
-//! At first the client's node proposes them itself, together with those of other keys: see `proposer/batch.rs`. In a ring
-//! with zones, a node that is no home leaves that to the home in its zone. If another node
-//! updates the same key, the two would preempt each other. Then both send their updates to the first reachable home, which proposes
-//! for all nodes: see `routes.rs`. If that home does not answer, the same updates go to the next one. The state of the
-//! key shows whether they were applied before (see [`quorate_protocol::Lineage`]).
+//! [`ProposerChoice`] says which node proposes them, and `choice.rs` gathers the facts for it. Usually that is the client's node,
+//! which proposes them together with those of other keys: see `proposer/batch.rs`. If a node does not answer, the same updates go
+//! to the next one. The state of the key shows whether they were applied before (see [`quorate_protocol::Lineage`]).
 
 mod attempt;
 mod budget;
 mod catch_up;
+mod choice;
 mod forward;
 mod holders;
 mod kept_replies;
@@ -41,7 +40,6 @@ pub use self::kept_replies::KeptReplies;
 pub(crate) use self::pending::{PendingUpdate, ReplyTo, reply_channel};
 use self::proposer::batch::{KEYS_TOGETHER_MAX, Tried};
 pub use self::proposer::large::UPDATED_BYTES_MAX;
-use self::proposer::routes::ProposerChoice;
 pub use self::proposer::{Proposer, ProposerStats};
 pub use self::script_names::ScriptNames;
 pub(crate) use self::steps::{Recalls, Unlocked};
@@ -52,12 +50,10 @@ use crate::context::NodeContext;
 use crate::handoff::Owed;
 use crate::trace::Wait;
 use quorate_command::{Change, Reply, StepReply};
-use quorate_core::model::{
-    Backoff, Database, HlcTime, KeyLock, LARGE_COLLECTION_BYTES, NodeTag, lock,
-};
+use quorate_core::model::{Backoff, Database, HlcTime, KeyLock, NodeTag, lock};
 use quorate_core::wire::Refusal;
 use quorate_protocol::times::{CUT_OFF_FOR, absent_after};
-use quorate_protocol::{Contact, Precedence, QuorumNotMet, UpdateId, Updated, Updates};
+use quorate_protocol::{ProposerChoice, QuorumNotMet, UpdateId, Updated, Updates};
 
 /// Why an update has no reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -194,10 +190,7 @@ impl Updater {
     pub(crate) fn is_contended(&self, key: &Bytes) -> bool {
         let is_updating = self.keys().contains_key(key);
         is_updating
-            && self
-                .0
-                .proposer
-                .route(key, self.0.node.env.clock.monotonic())
+            && self.choice_for_key(key, self.0.node.env.clock.monotonic())
                 == ProposerChoice::FirstHome
     }
 
@@ -212,7 +205,7 @@ impl Updater {
         let this = self.clone();
         let tasks = &self.0.node.env.tasks;
         let now = self.0.node.env.clock.monotonic();
-        if self.0.proposer.route(&key, now) != ProposerChoice::Together
+        if self.choice_for_key(&key, now) != ProposerChoice::Own
             || self.0.proposer.is_active(&key)
             || !self.sloppy_holders(&key).is_empty()
         {
@@ -256,8 +249,14 @@ impl Updater {
                 continue;
             }
             let mut attempt = self.attempt(&key, changes);
-            attempt.is_own_first = true;
-            if attempt.is_alone() || (are_few && self.near_home(&key, &attempt).is_some()) {
+            attempt.has_rival = false;
+            let goes_near = || {
+                matches!(
+                    self.first_choice(&key, &attempt),
+                    ProposerChoice::NearHome(_)
+                )
+            };
+            if attempt.is_alone() || (are_few && goes_near()) {
                 self.decide_alone(key, attempt, reply_to);
                 continue;
             }
@@ -293,7 +292,7 @@ impl Updater {
                     let attempt = Attempt {
                         // Only this node's copy may know of a result that it has proposed. If homes did not vote, another
                         // one would wait for them too, and nobody would know whether it had succeeded.
-                        is_own_first: !is_preempted || updates.is_open,
+                        has_rival: is_preempted && !updates.is_open,
                         ..self.attempt_of(&key, updates, started)
                     };
                     self.decide_alone(key, attempt, reply_to);
@@ -355,8 +354,7 @@ impl Updater {
                 Box::pin(self.catch_up(&key, holders)).await;
             }
             let mut attempt = self.attempt(&key, changes);
-            attempt.is_own_first =
-                self.0.proposer.route(&key, attempt.started) == ProposerChoice::Together;
+            attempt.has_rival = self.0.proposer.has_rival(&key, attempt.started);
             lock = self.carry_out_and_deliver(&key, attempt, reply_to).await;
         }
     }
@@ -517,7 +515,7 @@ impl Updater {
     fn attempt_of(&self, key: &Bytes, updates: Updates, started: Instant) -> Attempt {
         Attempt {
             started,
-            is_own_first: false,
+            has_rival: true,
             is_near: false,
             // This node's own copy may be a different one, but usually has about that length.
             value_bytes: self.0.proposer.known_bytes(key, started),
@@ -540,7 +538,7 @@ impl Updater {
         let mut tried = Vec::new();
         let mut backoff = BACKOFF;
         let mut cut_off_at = None;
-        let mut near = self.near_home(key, &attempt);
+        let mut first = Some(self.first_choice(key, &attempt));
         let mut unanswered = Vec::new();
         loop {
             let now = node.env.clock.monotonic();
@@ -557,13 +555,15 @@ impl Updater {
                 attempt.not_applied = reach;
                 break;
             }
-            attempt.is_near = near.is_some();
             // If this node is cut off, no other home could reach a majority either.
             let home = cut_off_at
                 .is_none()
                 .then(|| {
-                    near.take()
-                        .or_else(|| self.next_proposer(key, &attempt, &tried))
+                    let choice = first
+                        .take()
+                        .unwrap_or_else(|| self.next_choice(&attempt, &tried));
+                    attempt.is_near = matches!(choice, ProposerChoice::NearHome(_));
+                    self.proposer_of(choice, key, &attempt, &tried)
                 })
                 .flatten();
             let Some(home) = home else {
@@ -608,57 +608,6 @@ impl Updater {
             }
         }
         attempt.last_result(Box::pin(self.arrived(unanswered, &attempt)).await)
-    }
-
-    /// The node that is to propose these updates after those that were `tried`.
-    fn next_proposer(&self, key: &Bytes, attempt: &Attempt, tried: &[NodeTag]) -> Option<NodeTag> {
-        let node = &self.0.node;
-        let now = node.env.clock.monotonic();
-        let own = (!tried.contains(&node.self_tag)).then_some(node.self_tag);
-        if attempt.wire_version() > node.versions.oldest()
-            || (tried.is_empty() && attempt.updates.has_unrecorded_replies())
-        {
-            // Another home might not be able to read them, or would not know their replies.
-            return own;
-        }
-        // A large value keeps one proposer, whose differences reach each home in their order.
-        let precedence = if attempt.is_own_first && attempt.value_bytes < LARGE_COLLECTION_BYTES {
-            Precedence::First
-        } else if self.0.proposer.is_willing(now) {
-            Precedence::InOrder
-        } else {
-            // The others avoid it for as long.
-            Precedence::Avoided
-        };
-        let has_voters = node.presence(key, false).has_voters();
-        let view = Arc::clone(&node.view.borrow());
-        let liveness = node.liveness(&view, now);
-        let home = liveness.proposer(node.hashed(&view, key).partition, tried, precedence);
-        if has_voters {
-            return home;
-        }
-        // Another home may reach more voters. But unless its reply comes in time, nobody knows that nothing was changed.
-        let is_early = now < attempt.started + attempt.time(node.timeout) / 2;
-        home.filter(|home| is_early && liveness.contact(*home) >= Contact::Late)
-            .or(own)
-    }
-
-    /// A home in the zone of this node, which is none itself. That one needs one round trip to other zones, and this node two.
-    fn near_home(&self, key: &Bytes, attempt: &Attempt) -> Option<NodeTag> {
-        let node = &self.0.node;
-        let view = node.view.borrow();
-        let is_plain = |change: &Change| !change.is_step() && !change.only_reads();
-        if !view.has_zones()
-            || !attempt.is_own_first
-            || attempt.updates.is_open
-            || attempt.updates.has_unrecorded_replies()
-            || attempt.value_bytes >= LARGE_COLLECTION_BYTES
-            || !attempt.updates.changes.iter().all(is_plain)
-        {
-            return None;
-        }
-        node.liveness(&view, attempt.started)
-            .near_proposer(node.hashed(&view, key).partition)
     }
 
     /// Whether homes have refused updates for a reason that will not pass in a moment.

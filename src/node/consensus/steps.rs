@@ -11,12 +11,11 @@ use tokio::time::{Instant, sleep_until};
 
 use super::attempt::Attempt;
 use super::proposer::batch::{KEYS_TOGETHER_MAX, Tried};
-use super::proposer::routes::ProposerChoice;
 use super::{UpdateError, Updater};
 use quorate_command::{Change, Reply, Sighting, Step, StepReply, Write};
 use quorate_core::model::{Backoff, KeyLock, NodeTag, TransactionId, lock};
 use quorate_core::wire::Refusal;
-use quorate_protocol::Updated;
+use quorate_protocol::{ProposerChoice, Updated};
 
 /// The result of a step.
 pub(crate) type Stepped = Result<Reply, UpdateError>;
@@ -119,11 +118,12 @@ impl Updater {
         for (place, (key, step)) in steps.iter().enumerate() {
             let attempt = self.step_attempt(key, Change::Step(step.clone()));
             let is_short = !attempt.is_alone();
-            if is_short && self.0.proposer.route(key, now) == ProposerChoice::Together {
+            if is_short && self.choice_for_key(key, now) == ProposerChoice::Own {
                 batch.push((key.clone(), attempt.updates));
                 places.push(place);
             } else if is_short
-                && let Some(home) = self.next_proposer(key, &attempt, &[])
+                && let Some(home) =
+                    self.proposer_of(self.next_choice(&attempt, &[]), key, &attempt, &[])
                 && home != self.0.node.self_tag
             {
                 let (places, steps) = forwarded.entry(home).or_default();

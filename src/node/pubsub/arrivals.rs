@@ -1,20 +1,33 @@
 //! Recognises a duplicate message, and one that comes after a later one of its connection. Pure.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
+
+use hashlink::LruCache;
 
 use super::StreamId;
 use quorate_core::model::NodeTag;
 use quorate_core::wire::MessageId;
 
 /// The messages that may reach this node twice: all on a proxy, and those of orders on a member.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Arrivals {
     recent: BTreeSet<MessageId>,
     order: VecDeque<MessageId>,
     /// For each publisher, the greatest number that is no longer recent. A slow relay may be that far behind.
-    floors: BTreeMap<NodeTag, u64>,
+    floors: LruCache<NodeTag, u64>,
     /// The number of the last message of each stream.
-    latest: BTreeMap<(NodeTag, StreamId), u64>,
+    latest: LruCache<(NodeTag, StreamId), u64>,
+}
+
+impl Default for Arrivals {
+    fn default() -> Self {
+        Self {
+            recent: BTreeSet::new(),
+            order: VecDeque::new(),
+            floors: LruCache::new(PUBLISHERS_MAX),
+            latest: LruCache::new(STREAMS_MAX),
+        }
+    }
 }
 
 impl Arrivals {
@@ -29,11 +42,8 @@ impl Arrivals {
             && let Some((publisher, number)) = self.order.pop_front()
         {
             self.recent.remove(&(publisher, number));
-            if self.floors.len() >= PUBLISHERS_MAX {
-                self.floors.clear();
-            }
-            let floor = self.floors.entry(publisher).or_default();
-            *floor = number.max(*floor);
+            let floor = self.floors.peek(&publisher).copied().unwrap_or(0);
+            self.floors.insert(publisher, number.max(floor));
         }
         true
     }
@@ -43,12 +53,9 @@ impl Arrivals {
         let Some(stream) = StreamId::of(number) else {
             return false;
         };
-        if self.latest.len() >= STREAMS_MAX {
-            self.latest.clear();
-        }
-        let latest = self.latest.entry((publisher, stream)).or_default();
-        *latest = number.max(*latest);
-        number < *latest
+        let latest = self.latest.peek(&(publisher, stream)).copied().unwrap_or(0);
+        self.latest.insert((publisher, stream), number.max(latest));
+        number < latest
     }
 }
 

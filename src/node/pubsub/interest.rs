@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 
+use hashlink::LruCache;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use quorate_command::Pattern;
@@ -53,9 +54,9 @@ pub(crate) struct FilterTicket {
 }
 
 /// The filters of the peers.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct PeerInterests {
-    peers: BTreeMap<NodeTag, RequestedFilter>,
+    peers: LruCache<NodeTag, RequestedFilter>,
     requested: u64,
 }
 
@@ -173,6 +174,15 @@ impl OwnInterest {
     }
 }
 
+impl Default for PeerInterests {
+    fn default() -> Self {
+        Self {
+            peers: LruCache::new(PEERS_MAX),
+            requested: 0,
+        }
+    }
+}
+
 impl PeerInterests {
     /// Whether the peer on this connection gets a message.
     pub(crate) fn check(&mut self, peer: NodeTag, connection: u64, bits: &ChannelBits) -> Interest {
@@ -183,9 +193,6 @@ impl PeerInterests {
                 Some(filter) if !bits.0.iter().any(|bit| filter.has(*bit)) => Interest::None,
                 Some(_) | None => Interest::Possible,
             };
-        }
-        if self.peers.len() >= PEERS_MAX {
-            self.peers.clear();
         }
         self.requested += 1;
         let number = self.requested;
@@ -215,7 +222,7 @@ impl PeerInterests {
 
     /// A peer had no subscriber for a message. If its filter admits the channel, subscribers may have left.
     pub(crate) fn on_unwanted(&mut self, peer: NodeTag, bits: &ChannelBits) {
-        let filter = self.peers.get(&peer).and_then(|of| of.filter.as_ref());
+        let filter = self.peers.peek(&peer).and_then(|of| of.filter.as_ref());
         if filter.is_some_and(|filter| bits.0.iter().any(|bit| filter.has(*bit))) {
             self.on_recall(peer);
         }

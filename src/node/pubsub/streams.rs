@@ -15,7 +15,7 @@ tokio::task_local! {
 }
 
 /// Stands for one connection among those that are open on a node. 0: none, and no order.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId(u16);
 
 /// The numbers and the streams of a node.

@@ -1,9 +1,9 @@
 //! Remembers which of its declared keys a script uses. Libraries pass all keys of a queue to each of their scripts.
 
-use std::collections::HashMap;
 use std::sync::Mutex;
 
 use bytes::Bytes;
+use hashlink::LruCache;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::work::Work;
@@ -11,8 +11,14 @@ use quorate_command::States;
 use quorate_core::model::lock;
 
 /// By the hash of a script: one bit for each of its `KEYS` that any run has used. A wrong entry costs another run.
-#[derive(Debug, Default)]
-pub(super) struct UsedKeys(Mutex<HashMap<u64, u64>>);
+#[derive(Debug)]
+pub(super) struct UsedKeys(Mutex<LruCache<u64, u64>>);
+
+impl Default for UsedKeys {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::new(SCRIPTS_MAX)))
+    }
+}
 
 impl UsedKeys {
     /// Marks the keys that the script of a transaction is not expected to use.
@@ -43,10 +49,8 @@ impl UsedKeys {
             .rev()
             .fold(0, |used, key| used << 1 | u64::from(states.was_used(key)));
         let mut all = lock(&self.0);
-        if all.len() >= SCRIPTS_MAX {
-            all.clear();
-        }
-        *all.entry(script).or_default() |= used;
+        let before = all.peek(&script).copied().unwrap_or(0);
+        all.insert(script, before | used);
     }
 }
 

@@ -23,7 +23,7 @@ use super::work::Need;
 use super::{KEYS_AT_ONCE, Setback, Transactions, not_applied};
 use crate::consensus::{INQUIRE_AFTER, LockWait, Recalls, UpdateError, Waited, Waiter};
 use quorate_command::{Reply, State, States, Step, StepReply};
-use quorate_core::model::{Database, HlcTime, KeyLock, Kind, Millis, NodeTag};
+use quorate_core::model::{Database, HlcTime, KeyLock, Kind, Millis, NodeTag, lock};
 use quorate_protocol::runner::Ledger;
 
 /// What an attempt does when it meets the lock of another.
@@ -117,7 +117,8 @@ impl<'a> LockSet<'a> {
             let wanted = self.wanted.entry(key.clone()).or_insert_with(|| WantedKey {
                 need,
                 is_hot: self.on_lock == OnLock::Wait
-                    && inner.hot_keys.contains(inner.node.hasher.hash(key), now),
+                    && lock(&inner.node.busy_keys)
+                        .is_often_locked(inner.node.hasher.hash(key), now),
                 is_guess: false,
                 holder: None,
             });
@@ -226,7 +227,8 @@ impl<'a> LockSet<'a> {
         if left > 0 {
             return left;
         }
-        let is_calm = inner.hot_keys.is_empty(inner.node.env.clock.monotonic());
+        let is_calm =
+            !lock(&inner.node.busy_keys).has_often_locked(inner.node.env.clock.monotonic());
         let count = if is_calm {
             KEYS_AT_ONCE
         } else {
@@ -345,10 +347,7 @@ impl<'a> LockSet<'a> {
             .take(FEW_KEYS)
             .filter(|(_, of)| of.is_hot)
         {
-            self.transactions
-                .0
-                .hot_keys
-                .on_wait(node.hasher.hash(key), now);
+            lock(&node.busy_keys).on_locked(node.hasher.hash(key), now);
         }
         self.blocker.take_if(|(lock, _)| *lock != holder);
         let (_, since) = *self.blocker.get_or_insert((holder, now));

@@ -47,7 +47,7 @@
 //! needs no locks (`snapshot.rs`), and neither does a short one on a node that is alone (`direct.rs`). Keys that a script
 //! declares but has never used are not locked (`key_usage.rs`).
 //!
-//! Nodes do not take turns on busy keys. They send such transactions to one member (`routing.rs`, `sender.rs`, `orders.rs`), whose
+//! Nodes do not take turns on busy keys. They send such transactions to one member (`location.rs`, `sender.rs`, `orders.rs`), whose
 //! groups keep their locks for a term (`term.rs`): see [`quorate_protocol::runner`].
 
 mod allowance;
@@ -58,17 +58,16 @@ mod forgotten;
 mod group;
 mod guesses;
 mod heartbeat;
-mod hot_keys;
 mod kept_values;
 mod key_usage;
 mod leased;
+mod location;
 mod locks;
 mod messages;
 mod orders;
 mod placement;
 mod queues;
 mod remote;
-mod routing;
 mod sender;
 mod sequences;
 mod slots;
@@ -87,7 +86,6 @@ use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use self::hot_keys::HotKeys;
 use self::kept_values::KeptValues;
 use self::key_usage::UsedKeys;
 use self::queues::{Queues, Ticket};
@@ -104,7 +102,7 @@ use crate::context::NodeContext;
 use quorate_command::Reply;
 use quorate_core::model::{MemoryShare, Metric, NodeTag, counters, lock};
 use quorate_env::ByteSemaphore;
-use quorate_protocol::runner::Runners;
+use quorate_protocol::runner::ShunnedRunners;
 
 counters! {
     /// What is counted about transactions.
@@ -130,7 +128,7 @@ struct Inner {
     queues: Queues,
     slots: Arc<Slots>,
     term_slots: Arc<Slots>,
-    runners: Mutex<Runners<Instant>>,
+    shunned: Mutex<ShunnedRunners<Instant>>,
     /// Set while this node may know of a busy key, so that single updates need not look.
     has_runners: AtomicBool,
     accounts: Mutex<Accounts>,
@@ -138,7 +136,6 @@ struct Inner {
     sequences: Sequences,
     /// The memory for the transactions of other nodes.
     orders: ByteSemaphore,
-    hot_keys: HotKeys,
     key_usage: UsedKeys,
     /// See [`Transactions::turn_to_publish`].
     publishing: tokio::sync::Mutex<()>,
@@ -189,11 +186,10 @@ impl Transactions {
             updater,
             slots: Arc::default(),
             term_slots: Arc::default(),
-            runners: Mutex::default(),
+            shunned: Mutex::default(),
             has_runners: AtomicBool::new(false),
             accounts: Mutex::default(),
             sequences: Sequences::default(),
-            hot_keys: HotKeys::default(),
             key_usage: UsedKeys::default(),
             publishing: tokio::sync::Mutex::default(),
             unlocking: Unlocking::default(),

@@ -76,7 +76,7 @@ impl Transactions {
         }
         let now = self.0.node.env.clock.monotonic();
         if !matches!(answer, Answer::Served(_)) {
-            lock(&self.0.runners).shun(runner, now);
+            lock(&self.0.shunned).shun(runner, now);
         }
         let elsewhere = match answer {
             Answer::Silent | Answer::Served(Served::InDoubt) => {

@@ -1,16 +1,22 @@
 //! Guesses the next keys of a queue. Jobs are numbered, so a term can lock the keys of several in one round.
 
-use std::collections::HashMap;
 use std::sync::Mutex;
 
 use bytes::Bytes;
+use hashlink::LruCache;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use quorate_core::model::lock;
 
 /// The last number in the keys of each form, by the hash of that.
-#[derive(Debug, Default)]
-pub(super) struct Sequences(Mutex<HashMap<u64, u64>>);
+#[derive(Debug)]
+pub(super) struct Sequences(Mutex<LruCache<u64, u64>>);
+
+impl Default for Sequences {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::new(FORMS_MAX)))
+    }
+}
 
 impl Sequences {
     /// Notes a key that a term has to lock. Returns those that follow it, if it follows the last one of its form.
@@ -18,11 +24,7 @@ impl Sequences {
         let Some((before, number, after)) = split(key) else {
             return Vec::new();
         };
-        let mut forms = lock(&self.0);
-        if forms.len() >= FORMS_MAX {
-            forms.clear();
-        }
-        let last = forms.insert(xxh3_64_with_seed(before, xxh3_64(after)), number);
+        let last = lock(&self.0).insert(xxh3_64_with_seed(before, xxh3_64(after)), number);
         let follows = last.is_some_and(|last| (last + 1..=last + AHEAD + 1).contains(&number));
         let next = (number + 1..=number + AHEAD).filter(|_| follows);
         let key_of = |number: u64| {

@@ -1,7 +1,7 @@
 //! Transactions that contend for keys are run by one member, which keeps its locks for a while.
 //!
 //! A node that finds a key busy sends its transactions there as [orders](Order), for as long as the key stays busy
-//! ([`Runners`]). Any member can be the *runner*. Nothing is elected: if two meet, locks keep them apart, and the one with the
+//! ([`BusyKeys`](crate::BusyKeys)). Any member can be the *runner*. Nothing is elected: if two meet, locks keep them apart, and the one with the
 //! greater tag refers its callers to the other.
 //!
 //! # Why an order is applied once
@@ -27,12 +27,12 @@
 //! A flush removes locks without asking their holders. So if a member has not confirmed it, its reply waits for [`TERM_MAX`].
 //! A group that begins after that belongs to a term whose locks have brought the news.
 
+mod choice;
 mod ledger;
 mod order;
-mod routes;
 mod term;
 
+pub use self::choice::{ShunnedRunners, defers_to};
 pub use self::ledger::{Ledger, OpenOrders, OrderNumber, Receipt};
 pub use self::order::{Order, Served};
-pub use self::routes::{Runners, defers_to};
 pub use self::term::{TERM_MAX, Term, gap_for};

@@ -9,13 +9,13 @@ pub mod driver;
 pub(crate) mod homes;
 pub(crate) mod laggards;
 pub mod large;
+mod large_keys;
 mod long_replies;
 mod offers;
 mod patient;
 pub mod reply_queue;
 mod rivals;
 pub(crate) mod round;
-pub(crate) mod routes;
 mod sender;
 
 use std::collections::{HashMap, VecDeque};
@@ -33,10 +33,10 @@ use self::driver::drive_alone;
 use self::homes::{Homes, Senders, held_bytes, is_large};
 use self::laggards::Laggards;
 use self::large::{LargePromise, LargeTurns};
+use self::large_keys::LargeKeys;
 use self::patient::PatientProposal;
 use self::reply_queue::ReplyQueue;
 use self::round::Round;
-use self::routes::Routes;
 use self::sender::RequestSender;
 use super::KeptReplies;
 use super::budget::Budget;
@@ -59,7 +59,7 @@ struct Inner {
     node: Arc<NodeContext>,
     senders: Senders,
     keys: Mutex<HashMap<Bytes, Queue>>,
-    routes: Mutex<Routes>,
+    large_keys: Mutex<LargeKeys>,
     is_stopping: AtomicBool,
     large: LargeTurns,
     kept_replies: Arc<KeptReplies>,
@@ -97,7 +97,7 @@ impl Proposer {
             script_names: ScriptNames::default(),
             node,
             keys: Mutex::default(),
-            routes: Mutex::default(),
+            large_keys: Mutex::default(),
             is_stopping: AtomicBool::new(false),
             large,
             stats: ProposerStats::default(),
@@ -126,7 +126,7 @@ impl Proposer {
     pub(crate) fn known_bytes(&self, key: &Bytes, now: Instant) -> usize {
         let node = &self.0.node;
         match self.held_bytes(key) {
-            0 => lock(&self.0.routes)
+            0 => lock(&self.0.large_keys)
                 .large_bytes(node.hasher.hash(key), now)
                 .unwrap_or(0),
             held => held,
@@ -136,7 +136,7 @@ impl Proposer {
     /// A home has reported a large value.
     pub(crate) fn note_large(&self, key: &[u8], bytes: usize) {
         let node = &self.0.node;
-        lock(&self.0.routes).on_large(
+        lock(&self.0.large_keys).on_large(
             node.hasher.hash(key),
             bytes.min(node.collections.record_bytes),
             node.env.clock.monotonic(),

@@ -10,13 +10,12 @@ use super::Proposer;
 use super::homes::{Homes, is_large};
 use super::large::LargePromise;
 use super::round::Round;
-use super::routes::ProposerChoice;
 use crate::consensus::budget::ROUNDS;
 use crate::context::NodeContext;
 use crate::peers::ring_wait::wait_for_ring;
 use quorate_core::model::{HashedKey, LARGE_COLLECTION_BYTES, Stamp, Version, lock};
-use quorate_protocol::UpdateOp;
 use quorate_protocol::times::late_after;
+use quorate_protocol::{ProposerChoice, ProposerRole, UpdateFacts, UpdateOp};
 
 impl Proposer {
     /// Sets whether this node is about to stop.
@@ -35,19 +34,22 @@ impl Proposer {
             && !self.0.is_stopping.load(Ordering::Relaxed)
     }
 
-    /// Which node is to propose the updates of a key that begin now.
-    pub(in crate::consensus) fn route(&self, key: &[u8], now: Instant) -> ProposerChoice {
+    /// Updates of a key begin now. Returns whether this node has lately met another proposer on it.
+    pub(in crate::consensus) fn has_rival(&self, key: &[u8], now: Instant) -> bool {
         let key_hash = self.0.node.hasher.hash(key);
-        // std Mutex: never held across an await.
-        lock(&self.0.routes).on_update(key_hash, now)
+        lock(&self.0.node.busy_keys).on_update(key_hash, now)
     }
 
     /// Whether updates that have come to this home only because it is near are for the key's first home instead.
     #[must_use]
     pub fn declines_near(&self, key: HashedKey<'_>, held_bytes: u64, now: Instant) -> bool {
         let node = &self.0.node;
-        (held_bytes >= LARGE_COLLECTION_BYTES as u64
-            || self.route(key.bytes, now) == ProposerChoice::FirstHome)
+        let facts = UpdateFacts {
+            has_rival: self.has_rival(key.bytes, now),
+            is_large: held_bytes >= LARGE_COLLECTION_BYTES as u64,
+            ..UpdateFacts::default()
+        };
+        ProposerChoice::choose(facts) == ProposerChoice::FirstHome
             && node
                 .liveness(&node.view.borrow(), now)
                 .is_preceded(key.partition)
@@ -63,7 +65,7 @@ impl Proposer {
     pub(in crate::consensus) fn hand_over(&self, key: &[u8]) {
         let node = &self.0.node;
         let is_new =
-            lock(&self.0.routes).on_preempted(node.hasher.hash(key), node.env.clock.monotonic());
+            lock(&node.busy_keys).on_rival(node.hasher.hash(key), node.env.clock.monotonic());
         self.0
             .stats
             .handovers
@@ -90,7 +92,7 @@ impl Proposer {
         let key_hash = self.0.node.hasher.hash(round.key);
         let held = round.homes.held();
         held < Some(promise.held.stamp)
-            && lock(&self.0.routes).on_behind(
+            && lock(&self.0.large_keys).on_behind(
                 key_hash,
                 held,
                 promise.bytes,
@@ -101,27 +103,22 @@ impl Proposer {
     /// True if this proposer has given way on a key, and has received nothing newer since. Its ballots would only get
     /// in the way of what it lacks.
     pub(super) fn is_behind(&self, key_hash: u64, homes: &Homes<'_>) -> bool {
-        let routes = lock(&self.0.routes);
-        let behind_at = routes.behind_at(key_hash, homes.now.monotonic).copied();
-        drop(routes);
+        let large_keys = lock(&self.0.large_keys);
+        let behind_at = large_keys.behind_at(key_hash, homes.now.monotonic).copied();
+        drop(large_keys);
         behind_at.is_some_and(|outdated| outdated == homes.held())
     }
 
-    /// Whether another home should apply these updates: this node has met a rival, and is not the first home.
-    /// Or too few homes answer: then the coordinator must learn in time that nothing was changed.
+    /// Whether another home should apply these updates: see [`ProposerRole::gives_up`].
     pub(super) fn leaves_to_others(&self, op: &UpdateOp, round: &Round<'_>) -> bool {
         let node = &self.0.node;
-        if op.is_unanswered() {
-            return !round.is_own || round.homes.own().is_none();
-        }
+        let role = ProposerRole {
+            is_for_own_clients: round.is_own,
+            is_home: round.homes.own().is_some(),
+        };
         let view = Arc::clone(&node.view.borrow());
         let liveness = node.liveness(&view, round.homes.now.monotonic);
-        if !op.is_preempted() {
-            return op.may_pass_next_round() && liveness.is_shut_out();
-        }
-        round.is_own
-            && op.with_unrecorded_replies().next().is_none()
-            && liveness.is_preceded(node.hashed(&view, round.key).partition)
+        role.gives_up(op, &liveness, node.hashed(&view, round.key).partition)
     }
 
     /// A home that is down must not hold up a round that needs all others: after a refusal, or for a lineage that a

@@ -8,6 +8,7 @@ use crate::coordinator::slot::Slot;
 use crate::transactions::Work;
 use quorate_command::{Change, Joint, Reply, Update};
 use quorate_core::model::Database;
+use quorate_protocol::{ProposerChoice, UpdateFacts};
 
 /// Returns `false` if nothing was done, and the update is to take its own route.
 pub(in crate::coordinator) async fn run(coordinator: &Coordinator, slot: &mut Slot) -> bool {
@@ -20,12 +21,16 @@ pub(in crate::coordinator) async fn run(coordinator: &Coordinator, slot: &mut Sl
     let (database, name) = Database::split(key);
     let is_plain = |update: &Update| !matches!(update, Update::Fill(_) | Update::Siblings(_));
     // The events of an update come with its reply, and those of a transaction do not.
-    let fits = slot.outcome.is_none()
+    let can_join_term = slot.outcome.is_none()
         && coordinator.transactions().is_in_terms(key)
         && !database.is_hidden()
         && !coordinator.is_notifying()
         && updates.iter().all(is_plain);
-    if !fits {
+    let facts = UpdateFacts {
+        can_join_term,
+        ..UpdateFacts::default()
+    };
+    if ProposerChoice::choose(facts) != ProposerChoice::Runner {
         return false;
     }
     let command = |update: &Update| {

@@ -51,9 +51,7 @@ impl Transactions {
         let busy = self.0.queues.busy(&hashes);
         let known = match work.place {
             Venue::Runner(named) => Some(named),
-            Venue::Any | Venue::Here => lock(&self.0.runners)
-                .find(&hashes, now)
-                .map(|(runner, _)| runner),
+            Venue::Any | Venue::Here => lock(&node.busy_keys).runner(&hashes, now),
         };
         let runner = match (known, busy.first()) {
             (Some(known), _) => self.or_successor(known),
@@ -64,7 +62,7 @@ impl Transactions {
         let Some(runner) = runner else {
             return Venue::Here;
         };
-        lock(&self.0.runners).redirect(&hashes, runner);
+        lock(&self.0.node.busy_keys).redirect(&hashes, runner);
         if work.keeps_routes() {
             self.on_busy(&busy, runner);
         }
@@ -98,25 +96,25 @@ impl Transactions {
     pub(crate) fn is_in_terms(&self, key: &[u8]) -> bool {
         let node = &self.0.node;
         let now = node.env.clock.monotonic();
-        let runners = lock(&self.0.runners);
-        if runners.are_idle(now) {
+        let busy = lock(&node.busy_keys);
+        if !busy.has_terms(now) {
             self.0.has_runners.store(false, Ordering::Relaxed);
         }
-        runners.is_in_terms(node.hasher.hash(key), now)
+        busy.is_in_term(node.hasher.hash(key), now)
     }
 
     /// Later transactions on the keys with these hashes go to this runner at once.
     pub(super) fn on_busy(&self, hashes: &[u64], runner: NodeTag) {
         if !hashes.is_empty() {
-            let mut runners = lock(&self.0.runners);
-            runners.on_busy(hashes, runner, self.0.node.env.clock.monotonic());
+            let mut busy = lock(&self.0.node.busy_keys);
+            busy.on_transactions(hashes, runner, self.0.node.env.clock.monotonic());
             self.0.has_runners.store(true, Ordering::Relaxed);
         }
     }
 
     /// So do those on the busy keys of this transaction.
     pub(super) fn redirect(&self, work: &Work, runner: NodeTag) {
-        lock(&self.0.runners).redirect(&self.hashes(work), runner);
+        lock(&self.0.node.busy_keys).redirect(&self.hashes(work), runner);
     }
 
     /// Whether this node is a member that can run terms now.
@@ -136,7 +134,7 @@ impl Transactions {
     pub(super) fn silent_runners(&self) -> Vec<(NodeTag, u32)> {
         let node = &self.0.node;
         let now = node.env.clock.monotonic();
-        let shunned = lock(&self.0.runners).shunned(now).into_iter();
+        let shunned = lock(&self.0.shunned).members(now).into_iter();
         let silent =
             shunned.filter(|member| node.contacts.failing_since(*member, now) + SILENCE_MIN < now);
         let with_time = |member| {
@@ -184,7 +182,7 @@ impl Transactions {
         let now = node.env.clock.monotonic();
         let view = Arc::clone(&node.view.borrow());
         node.liveness(&view, now).contact(runner) >= Contact::Late
-            && !lock(&self.0.runners).shunned(now).contains(&runner)
+            && !lock(&self.0.shunned).members(now).contains(&runner)
     }
 
     /// The first home of a key that may take orders.
@@ -192,7 +190,7 @@ impl Transactions {
         let node = &self.0.node;
         let now = node.env.clock.monotonic();
         let view = Arc::clone(&node.view.borrow());
-        let shunned = lock(&self.0.runners).shunned(now);
+        let shunned = lock(&self.0.shunned).members(now);
         let partition = view.params().partitions.of(key_hash);
         let liveness = node.liveness(&view, now);
         let home = liveness.proposer(partition, &shunned, Precedence::InOrder);
