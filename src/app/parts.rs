@@ -150,7 +150,7 @@ pub(super) fn handoff_config(settings: &Settings) -> handoff::Config {
 
 /// The most acknowledgements that a write needs at one of the configured levels.
 fn largest_w(settings: &Settings) -> u8 {
-    let of_prefixes = settings.keyspace_levels.iter().map(|of| of.setting);
+    let of_prefixes = settings.keyspace_levels.iter().map(|keyspace| keyspace.setting);
     let mut levels = of_prefixes.chain([settings.resp_level, settings.resp_socket_level]);
     match levels.any(|levels| levels.write == Level::All) {
         true => settings.quorum().n(),
@@ -245,7 +245,7 @@ pub(super) fn client_settings(settings: &Settings) -> Result<ClientSettings, Rin
 pub(super) fn conflicts(settings: &Settings) -> Conflicts {
     let keyspaces = settings.keyspace_conflict.iter();
     Conflicts {
-        keyspaces: keyspaces.map(|of| (&of.prefix, of.setting)).collect(),
+        keyspaces: keyspaces.map(|keyspace| (&keyspace.prefix, keyspace.setting)).collect(),
         siblings_max: settings.siblings_max,
     }
 }
@@ -274,7 +274,7 @@ pub(super) fn local_keyspaces(settings: &Settings) -> Keyspaces<bool> {
     settings
         .keyspace_local
         .iter()
-        .map(|of| (&of.prefix, of.setting))
+        .map(|keyspace| (&keyspace.prefix, keyspace.setting))
         .collect()
 }
 

@@ -93,7 +93,7 @@ impl TrustFiles {
         if self
             .changes
             .as_ref()
-            .is_none_or(|of| of.has_changed().unwrap_or(true))
+            .is_none_or(|changes| changes.has_changed().unwrap_or(true))
         {
             self.changes = status.membership.changes();
             let loads = status.membership.loads().into_iter();

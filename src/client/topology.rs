@@ -265,7 +265,7 @@ impl Topology {
             Some(description) => {
                 known.descriptions.remove(&node);
                 let ring_id = self.ring_id.load(Ordering::Relaxed);
-                let is_gone = known.descriptions.values().all(|of| of.ring_id != ring_id);
+                let is_gone = known.descriptions.values().all(|description| description.ring_id != ring_id);
                 view = self.adopt(view, &description, is_gone);
                 known.descriptions.insert(node, description);
             }
@@ -282,9 +282,9 @@ impl Topology {
         });
         let descriptions = || known.descriptions.values();
         let hints: BTreeSet<_> = descriptions()
-            .flat_map(|of| of.hints.iter().copied())
+            .flat_map(|description| description.hints.iter().copied())
             .collect();
-        let sloppy = descriptions().flat_map(|of| of.sloppy.iter().copied());
+        let sloppy = descriptions().flat_map(|description| description.sloppy.iter().copied());
         self.owed
             .send_replace(Arc::new(Owed::new(hints).with_sloppy(sloppy.collect())));
         let versions = descriptions().map(|description| description.oldest_peer);
@@ -354,7 +354,7 @@ impl Known {
             direct: self.descriptions.keys().copied().collect(),
             ..Reach::default()
         };
-        for (node, description) in self.descriptions.iter().filter(|(_, of)| !of.is_stopping) {
+        for (node, description) in self.descriptions.iter().filter(|(_, description)| !description.is_stopping) {
             let others = description
                 .members
                 .iter()

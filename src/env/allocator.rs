@@ -216,7 +216,7 @@ mod tests {
                 let line = std::hint::black_box(Box::new(Line(0)));
                 assert_eq!((&raw const line.0).addr() % align_of::<Line>(), 0);
             }
-            let is_intact = |block: &Vec<u8>| block.iter().all(|of| *of == byte(block.len()));
+            let is_intact = |block: &Vec<u8>| block.iter().all(|found| *found == byte(block.len()));
             assert!(blocks.iter().all(is_intact));
         }
     }

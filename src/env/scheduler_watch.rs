@@ -111,8 +111,8 @@ impl SchedulerWatch {
     #[must_use]
     pub fn histograms(&self) -> HistogramFamily {
         let all = [("worker", self.workers()), ("process", self.process())];
-        let series = all.map(|(of, delays)| HistogramSeries {
-            labels: vec![("of", of)],
+        let series = all.map(|(scope, delays)| HistogramSeries {
+            labels: vec![("of", scope)],
             counts: delays.counts().to_vec(),
             sum_us: delays.sum_us(),
         });

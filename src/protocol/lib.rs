@@ -68,7 +68,7 @@ pub use overrides::{Override, Overrides};
 pub use plain::{FirstTry, PlainOp, PlainStep, UpdateEnd};
 pub use presence::{Presence, Standing, needs_synced_homes};
 pub use proposer::{ProposerChoice, ProposerRole, ProposerSearch, UpdateFacts};
-pub use quorum::{JointVoters, QuorumNotMet, StandIn, Voters};
+pub use quorum::{JointVoters, QuorumNotMet, StandIn, Voters, replica_count};
 pub use read::{OtherHomes, ReadAction, ReadOp, ReadPlan, ReadReply, StandIns, Want};
 pub use ring_change::{
     RingProgress, RingProgresses, is_blocked, may_abort, may_advance, may_roll_back,

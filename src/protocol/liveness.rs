@@ -9,6 +9,7 @@ use super::nearest::HomeDistance;
 use super::presence::{Presence, Standing};
 use super::quorum::QuorumNotMet;
 use super::time_point::TimePoint;
+use crate::quorum::replica_count;
 use quorate_core::model::{NodeTag, PartitionId, majority};
 use quorate_core::ring::View;
 
@@ -112,7 +113,7 @@ impl<T: TimePoint> Liveness<'_, T> {
             homes.len().max(others.map_or_default(<[_]>::len))
         };
         QuorumNotMet {
-            need: view.needed(u8::try_from(majority(size)).unwrap_or(u8::MAX)),
+            need: view.needed(replica_count(majority(size))),
             got: Presence::of(homes, others, |home| {
                 Standing::of(self.is_up(home), || true)
             })

@@ -43,10 +43,10 @@ impl Survey<'_> {
                 < need.min(homes.len())
         };
         !self.has_majority(self.record, |_| true)
-            || self.view.params().partitions.all().any(|of| {
-                is_short(self.view.homes(of))
-                    || self.view.others(of).is_some_and(is_short)
-                    || self.lacks_copies(of)
+            || self.view.params().partitions.all().any(|partition| {
+                is_short(self.view.homes(partition))
+                    || self.view.others(partition).is_some_and(is_short)
+                    || self.lacks_copies(partition)
             })
     }
 
@@ -71,7 +71,7 @@ impl Survey<'_> {
     /// The epoch after the closed one, once nobody serves. `clock` must be later than those of all present nodes.
     #[must_use]
     pub fn reopening(&self, closed_for: Duration, clock: HlcTime) -> Option<RingRecord> {
-        let is_still = self.is_sealed() && self.present.values().all(|of| !of.has_leases);
+        let is_still = self.is_sealed() && self.present.values().all(|census| !census.has_leases);
         if !is_still && closed_for < PERMIT_AT_VOTER {
             return None;
         }
@@ -91,7 +91,7 @@ impl Survey<'_> {
                 .params()
                 .partitions
                 .all()
-                .filter(|of| self.lacks_copies(*of))
+                .filter(|partition| self.lacks_copies(*partition))
                 .collect(),
         };
         let mut next = self
@@ -102,7 +102,7 @@ impl Survey<'_> {
             member.disk = self
                 .present
                 .get(&member.id.tag())
-                .map_or(member.disk, |of| of.disk);
+                .map_or(member.disk, |census| census.disk);
         }
         next
     }
@@ -114,7 +114,7 @@ impl Survey<'_> {
         let is_proven = |home| {
             self.present
                 .get(home)
-                .is_some_and(|of| of.is_proven && of.has(partition))
+                .is_some_and(|census| census.is_proven && census.has(partition))
         };
         // A home that is lost may have gone on alone.
         if homes.iter().any(is_proven) && !homes.iter().any(|home| self.lost.contains(home)) {
@@ -123,7 +123,7 @@ impl Survey<'_> {
         let may_have = |home: &&NodeTag| {
             self.present
                 .get(home)
-                .map_or_else(|| !self.lost.contains(home), |of| of.has(partition))
+                .map_or_else(|| !self.lost.contains(home), |census| census.has(partition))
         };
         let count = homes.iter().filter(may_have).count();
         let has_forgotten = |home: &NodeTag| {
@@ -131,7 +131,7 @@ impl Survey<'_> {
                 || self
                     .present
                     .get(home)
-                    .is_some_and(|of| !of.has(partition) && !of.saw_reopening)
+                    .is_some_and(|census| !census.has(partition) && !census.saw_reopening)
         };
         if count >= least || homes.iter().any(has_forgotten) {
             return count < least;
@@ -144,7 +144,7 @@ impl Survey<'_> {
             + self
                 .present
                 .iter()
-                .filter(|(node, of)| of.has(partition) && is_former(**node))
+                .filter(|(node, census)| census.has(partition) && is_former(**node))
                 .count()
             < least
     }
@@ -176,7 +176,7 @@ impl Survey<'_> {
         let counts = |(voter, disk): &&(NodeTag, u64)| {
             self.present
                 .get(voter)
-                .is_some_and(|of| of.disk == *disk && is_so(of))
+                .is_some_and(|census| census.disk == *disk && is_so(census))
         };
         voters.iter().filter(counts).count() >= majority(voters.len())
     }
@@ -206,7 +206,7 @@ mod tests {
             partitions: quorate_core::ring::Partitions::new(16).unwrap(),
             n: 3,
         };
-        let members = Vec::from_iter(record.members.iter().map(|of| Member::new(of.id.clone())));
+        let members = Vec::from_iter(record.members.iter().map(|member| Member::new(member.id.clone())));
         let census = NodeCensus {
             is_proven: false,
             epoch: 2,
@@ -216,7 +216,7 @@ mod tests {
             has_leases: false,
             saw_reopening: true,
         };
-        let present = members.iter().map(|of| (of.tag, census.clone())).collect();
+        let present = members.iter().map(|member| (member.tag, census.clone())).collect();
         let view = View::new(params, Vec::new()).turn(2, Phase::Stable, members);
         test(
             Survey {

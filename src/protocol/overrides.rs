@@ -48,7 +48,7 @@ impl Override {
 
     /// Takes over what another node knows.
     pub fn merge(&mut self, other: &Self) {
-        let rank = |of: &Self| (of.at, of.value.is_none(), of.value);
+        let rank = |entry: &Self| (entry.at, entry.value.is_none(), entry.value);
         match rank(other).cmp(&rank(self)) {
             Ordering::Less => {}
             Ordering::Equal => self.over.extend(&other.over),

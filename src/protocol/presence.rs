@@ -1,6 +1,7 @@
 //! Who answers, votes or stands in for a partition, given what is known about each node.
 
 use super::quorum::{QuorumNotMet, other_side_counts};
+use crate::quorum::replica_count;
 use quorate_core::model::{Level, majority};
 
 /// What can be expected of a home.
@@ -45,13 +46,13 @@ impl Presence {
     ) -> Self {
         let count = |least: Standing| {
             let on =
-                |side: &[T]| narrow(side.iter().filter(|home| standing(**home) >= least).count());
+                |side: &[T]| replica_count(side.iter().filter(|home| standing(**home) >= least).count());
             let of_others =
                 others.map(|others| other_side_counts(on(others), others.len(), homes.len()));
             on(homes).min(of_others.unwrap_or(u8::MAX))
         };
         Self {
-            homes: narrow(homes.len()),
+            homes: replica_count(homes.len()),
             answering: count(Standing::Abstains),
             voting: count(Standing::Votes),
             stand_ins: 0,
@@ -63,7 +64,7 @@ impl Presence {
     pub(crate) fn with_stand_ins(self, answering: impl Iterator) -> Self {
         let away = usize::from(self.homes - self.answering);
         Self {
-            stand_ins: narrow(answering.take(away).count()),
+            stand_ins: replica_count(answering.take(away).count()),
             ..self
         }
     }
@@ -121,7 +122,7 @@ impl Presence {
     }
 
     fn majority(self) -> u8 {
-        narrow(majority(self.homes.into()))
+        replica_count(majority(self.homes.into()))
     }
 }
 
@@ -132,9 +133,6 @@ pub const fn needs_synced_homes(level: Level, is_sloppy: bool) -> bool {
     !is_sloppy && matches!(level, Level::Quorum | Level::All | Level::Linearizable)
 }
 
-fn narrow(count: usize) -> u8 {
-    u8::try_from(count).unwrap_or(u8::MAX)
-}
 
 #[cfg(test)]
 mod tests {

@@ -84,7 +84,14 @@ impl JointVoters {
         others: None,
     };
 
-    /// The number of replicas for which `is_so` is true, in the group that has fewer of them.
+    /// A number of homes and stand-ins of one key, in the type of quorums.
+#[inline]
+#[must_use]
+pub fn replica_count(count: usize) -> u8 {
+    u8::try_from(count).expect("a key has at most 16 homes on each side of a change, and as many stand-ins")
+}
+
+/// The number of replicas for which `is_so` is true, in the group that has fewer of them.
     #[must_use]
     pub(crate) fn count(self, replicas: usize, is_so: impl Fn(usize) -> bool) -> u8 {
         let of = |voters: Voters| {
@@ -120,7 +127,7 @@ impl JointVoters {
 /// differ in size only below n members. All of a smaller side are enough, and a larger one needs its own majority.
 #[must_use]
 pub(crate) fn other_side_counts(got: u8, others: usize, homes: usize) -> u8 {
-    let all = u8::try_from(homes).unwrap_or(u8::MAX);
+    let all = replica_count(homes);
     if got > 0 && usize::from(got) == others {
         got.max(all)
     } else if usize::from(got) < majority(others) {
@@ -155,10 +162,9 @@ pub(super) type Replicas<T> = smallvec::SmallVec<T, 3>;
 
 /// The number of replicas for which `is_so` is true.
 pub(super) fn count<T>(replicas: impl IntoIterator<Item = T>, is_so: impl Fn(T) -> bool) -> u8 {
-    // At most 2 REPLICAS_MAX = 32 of them.
     let count = replicas
         .into_iter()
         .filter_map(|replica| is_so(replica).then_some(()))
         .count();
-    u8::try_from(count).unwrap_or(u8::MAX)
+    replica_count(count)
 }

@@ -99,7 +99,7 @@ pub fn may_advance(
     is_lost: impl Fn(NodeTag) -> bool,
 ) -> bool {
     let is_removed = |home| is_leaving(view, home) && is_lost(home);
-    let are_hints_delivered = || progress.values().all(|of| of.hints == 0);
+    let are_hints_delivered = || progress.values().all(|progress| progress.hints == 0);
     let is_copied = |partition| {
         view.others(partition).is_none()
             || is_copied(view, partition, progress, quorum, complete_for)
@@ -157,7 +157,7 @@ pub fn may_abort(
 /// Whether a node acts by the present epoch.
 fn knows(view: &View, progress: &RingProgresses, tag: NodeTag) -> bool {
     let progress = progress.get(&tag);
-    progress.is_some_and(|of| of.epoch == view.version())
+    progress.is_some_and(|progress| progress.epoch == view.version())
 }
 
 fn is_leaving(view: &View, tag: NodeTag) -> bool {
@@ -212,7 +212,7 @@ fn is_copied(
     let next = view.others(partition).unwrap_or_default();
     let is_complete = |tag: &&NodeTag| {
         let progress = progress.get(tag);
-        progress.is_some_and(|of| of.epoch == view.version() && of.missing == 0)
+        progress.is_some_and(|progress| progress.epoch == view.version() && progress.missing == 0)
     };
     let is_awaited = |tag: &NodeTag| {
         view.member(*tag).is_some_and(|member| {

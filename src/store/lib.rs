@@ -386,7 +386,7 @@ impl Store {
         let rehash = |slot: &Slot| table_hash(self.hasher.hash(slab.get(slot.place()).key()));
         let changed = match table.entry(table_hash(key.hash), is_key, rehash) {
             Entry::Vacant(vacant) => {
-                if let Some(purges) = purges.as_ref().filter(|of| of.keeps_out(key, &arriving)) {
+                if let Some(purges) = purges.as_ref().filter(|purges| purges.keeps_out(key, &arriving)) {
                     let by = Prior::of(purges.floor(key.partition));
                     return Applied::Superseded { by };
                 }
@@ -535,7 +535,7 @@ impl Store {
     /// Updates the digest when one plain record replaces another.
     #[inline]
     fn overwrite(&self, digests: &mut Digests, key: HashedKey<'_>, old: Version, new: Version) {
-        let digest = |of| self.hasher.digest_of_write(key.hash, of);
+        let digest = |version| self.hasher.digest_of_write(key.hash, version);
         let epoch = Epoch::of(new.hlc.millis());
         digests.overwrite(
             place_in_group(key.partition),

@@ -130,7 +130,7 @@ impl Store {
         out: &mut Vec<PartitionKeys>,
     ) -> (u64, usize) {
         let partitions =
-            Self::partitions_of(number).filter(|of| u32::from(of.0) < self.limits.partitions);
+            Self::partitions_of(number).filter(|partition| u32::from(partition.0) < self.limits.partitions);
         let add = |catalog: Option<&Catalog>| {
             out.extend(partitions.enumerate().map(|(place, partition)| {
                 let counts = catalog

@@ -588,18 +588,18 @@ proptest! {
             let mut hashes = Vec::new();
             let mut live = 0;
             let mut ttls = 0;
-            store.sizes(0, |of| {
-                if Database::split(of.key).0 == database {
-                    hashes.push(store.hasher.hash(of.key));
-                    live += u64::from(Summary::of(of.record).is_live(now));
-                    ttls += of.record.expiry.at.map_or_default(|at| at.0.saturating_sub(time));
+            store.sizes(0, |sized| {
+                if Database::split(sized.key).0 == database {
+                    hashes.push(store.hasher.hash(sized.key));
+                    live += u64::from(Summary::of(sized.record).is_live(now));
+                    ttls += sized.record.expiry.at.map_or_default(|at| at.0.saturating_sub(time));
                 }
             });
             let mut counted = Vec::new();
             let mut listed = Vec::new();
             store.count_keys(0, now, true, &mut counted);
-            let counted = counted.iter().flat_map(|of| &of.databases).filter(|of| of.0 == database.number());
-            prop_assert_eq!(counted.fold((0, 0), |sum, of| (sum.0 + of.1.keys, sum.1 + of.1.ttl_ms)), (live, ttls));
+            let counted = counted.iter().flat_map(|partition| &partition.databases).filter(|counts| counts.0 == database.number());
+            prop_assert_eq!(counted.fold((0, 0), |sum, counts| (sum.0 + counts.1.keys, sum.1 + counts.1.ttl_ms)), (live, ttls));
             store.list_in_order(0, database, 0..=u64::MAX, |record| {
                 listed.push(record.position().0);
                 std::ops::ControlFlow::Continue(())

@@ -84,14 +84,14 @@ impl Drop for Opener<'_> {
 impl Store {
     /// Writes all new records, or none if any of the keys holds something else by now. Nobody sees a part of them.
     pub fn replace_together(&self, all: &[Replacement<'_>], now: Millis) -> bool {
-        let mut written = all.iter().filter_map(|of| {
-            let (record, ready) = ReadyRecord::if_large(of.key.bytes, of.record.as_ref()?);
-            Some((of, record, ready))
+        let mut written = all.iter().filter_map(|replacement| {
+            let (record, ready) = ReadyRecord::if_large(replacement.key.bytes, replacement.record.as_ref()?);
+            Some((replacement, record, ready))
         });
-        if all.iter().all(|of| of.record.is_none()) {
+        if all.iter().all(|replacement| replacement.record.is_none()) {
             // Each key was the same between its two reads, so all were at the first of these.
-            let is_same = |of: &Replacement<'_>| {
-                self.stamp_in(&self.group_mut(of.key.partition), of.key) == of.held
+            let is_same = |replacement: &Replacement<'_>| {
+                self.stamp_in(&self.group_mut(replacement.key.partition), replacement.key) == replacement.held
             };
             return all.len() <= 1 || all.iter().all(is_same);
         }
@@ -102,13 +102,13 @@ impl Store {
         }
         let written = Vec::from_iter(written);
         all.iter()
-            .for_each(|of| drop(self.group_mut(of.key.partition)));
+            .for_each(|replacement| drop(self.group_mut(replacement.key.partition)));
         // As for `replace`.
         let _no_flush = self.flushes.hold_off();
         let _gate = lock(&self.groups.gate);
         self.groups.is_closed.store(true, Ordering::SeqCst);
         let _opener = Opener(&self.groups.is_closed);
-        if !all.iter().all(|of| self.may_replace(of)) {
+        if !all.iter().all(|replacement| self.may_replace(replacement)) {
             return false;
         }
         for (of, record, ready) in written {

@@ -47,7 +47,7 @@ impl Inventory {
     pub(super) fn members(&self) -> impl Iterator<Item = &Machine> {
         self.machines
             .iter()
-            .filter(|of| !self.proxies.contains(&of.name))
+            .filter(|machine| !self.proxies.contains(&machine.name))
     }
 
     /// Makes proxies of machines that are about to be added. One that has its bundle keeps its role.
@@ -55,8 +55,8 @@ impl Inventory {
         let new = args
             .iter()
             .map(|arg| &arg.machine)
-            .filter(|of| !self.machines.contains(of));
-        self.proxies.extend(new.map(|of| of.name.clone()));
+            .filter(|machine| !self.machines.contains(machine));
+        self.proxies.extend(new.map(|machine| machine.name.clone()));
     }
 
     /// Takes the zones from the configurations in the bundles, as far as those are still there.
@@ -136,7 +136,7 @@ impl Inventory {
         check_ports(&earlier, &plans)?;
         let settings = &plans[0].checked.settings;
         if let Some(founder) = earlier.first() {
-            let fixed = |of: &Settings| (of.quorum().n(), of.partitions);
+            let fixed = |settings: &Settings| (settings.quorum().n(), settings.partitions);
             ensure!(
                 fixed(settings) == fixed(&founder.checked.settings),
                 "n and partitions cannot change once a cluster exists"
@@ -267,7 +267,7 @@ impl Inventory {
         let is_proxy = self.proxies.contains(&self.machines[place].name);
         let earlier = self.machines[..place].iter();
         let place = earlier
-            .filter(|of| !self.proxies.contains(&of.name))
+            .filter(|machine| !self.proxies.contains(&machine.name))
             .count();
         // The first machines may be retired one day, so the latest ones are seeds too.
         let seeds = self.members().enumerate();
@@ -278,7 +278,7 @@ impl Inventory {
         let founders: Vec<_> = self
             .members()
             .take(FOUNDERS_MAX)
-            .map(|of| format!("\"{}\"", of.name))
+            .map(|machine| format!("\"{}\"", machine.name))
             .collect();
         let start = if is_proxy {
             "role=proxy".to_owned()

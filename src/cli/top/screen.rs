@@ -135,13 +135,13 @@ fn draw_panel(panel: &Panel, offset: usize, frame: &mut Frame<'_>, area: Rect) -
                 }),
         )
     };
-    let rows = panel.rows.iter().skip(offset).take(room).map(|of| {
-        let style = if of.is_alert {
+    let rows = panel.rows.iter().skip(offset).take(room).map(|line| {
+        let style = if line.is_alert {
             Style::new().red()
         } else {
             Style::new()
         };
-        row(of.cells.iter().map(String::as_str).collect()).style(style)
+        row(line.cells.iter().map(String::as_str).collect()).style(style)
     });
     let table = Table::new(rows, widths.iter().copied().map(cells))
         .header(row(panel.header.to_vec()).bold())

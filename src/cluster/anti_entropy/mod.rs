@@ -370,8 +370,8 @@ impl AntiEntropy {
             .params()
             .partitions
             .all()
-            .filter(|of| view.homes(*of).contains(&node.self_tag));
-        gossip.set_comparing(rest.on_epoch(view, held, |of| store.digest(of), has_work))
+            .filter(|partition| view.homes(*partition).contains(&node.self_tag));
+        gossip.set_comparing(rest.on_epoch(view, held, |partition| store.digest(partition), has_work))
     }
 
     /// The number of epochs between two publications of digests.

@@ -24,7 +24,7 @@ impl Rest {
         digest: impl Fn(PartitionId) -> Digest,
         has_work: bool,
     ) -> bool {
-        let mut has_changed = self.view.as_ref().is_none_or(|of| !Arc::ptr_eq(of, view));
+        let mut has_changed = self.view.as_ref().is_none_or(|known| !Arc::ptr_eq(known, view));
         if has_changed {
             self.view = Some(Arc::clone(view));
             self.digests = held

@@ -51,7 +51,7 @@ impl CopySizes {
                     sizes.stored += sized.stored_bytes;
                 }
             });
-            let sent = sent.into_iter().map(|(of, length)| (of, length.0));
+            let sent = sent.into_iter().map(|(partition, length)| (partition, length.0));
             sizes.sent.extend(sent);
         }
         sizes
@@ -210,7 +210,7 @@ mod tests {
         sizes
             .listed
             .iter()
-            .map(|(of, sent)| (of.0, *sent))
+            .map(|(partition, sent)| (partition.0, *sent))
             .collect()
     }
 

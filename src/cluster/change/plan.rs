@@ -239,7 +239,7 @@ impl PlanRequest {
             .params()
             .partitions
             .all()
-            .filter(|of| !sizes.is_known(*of))
+            .filter(|partition| !sizes.is_known(*partition))
         {
             let mut from =
                 new_homes(&change, partition).flat_map(|to| sources(&change, partition, to));
@@ -295,7 +295,7 @@ impl PlanRequest {
             if has_zones && zone.is_none() {
                 return Err(RingRequestError::NoZone(id));
             }
-            let stay = members.iter().filter(|of| of.state != MemberState::Leaving);
+            let stay = members.iter().filter(|member| member.state != MemberState::Leaving);
             let taken: Vec<_> = stay.map(place_of).collect();
             let place = old.as_ref().map_or_else(|| id.tag(), place_of);
             members.push(Member {
@@ -307,7 +307,7 @@ impl PlanRequest {
                 ..Member::new(id)
             });
         }
-        let stays = |of: &Member| of.role == Role::Member && of.state != MemberState::Leaving;
+        let stays = |member: &Member| member.role == Role::Member && member.state != MemberState::Leaving;
         match members.iter().any(stays) {
             true => Ok(members),
             false => Err(RingRequestError::NoneRemains),
@@ -416,7 +416,7 @@ mod tests {
             }
         }
         let tag = |name: &str| name.parse::<NodeId>().unwrap().tag();
-        let row = |of: &PlannedMove| ((tag(&of.from), tag(&of.to)), of.partitions);
+        let row = |planned: &PlannedMove| ((tag(&planned.from), tag(&planned.to)), planned.partitions);
         assert_eq!(plan.moves.iter().map(row).collect::<BTreeMap<_, _>>(), real);
         assert_eq!(plan.partitions, change.new_copies());
         let done = begun.advance().advance();
@@ -561,14 +561,14 @@ mod tests {
         let ring = ring(&["a", "b", "c", "d"]);
         let leave = request(&[], &["a"]);
         let tag = |name: &str| name.parse::<NodeId>().unwrap().tag();
-        let is_home = |name: &str, of: &PartitionId| ring.homes(*of).contains(&tag(name));
+        let is_home = |name: &str, partition: &PartitionId| ring.homes(*partition).contains(&tag(name));
         let all = || ring.params().partitions.all();
         let mut sizes = CopySizes::default();
         sizes
             .sent
-            .extend(all().filter(|of| is_home("b", of)).map(|of| (of, 1)));
+            .extend(all().filter(|partition| is_home("b", partition)).map(|partition| (partition, 1)));
         // `a` is a home of all that `b` lacks.
-        let lacking: Vec<_> = all().filter(|of| !is_home("b", of)).collect();
+        let lacking: Vec<_> = all().filter(|partition| !is_home("b", partition)).collect();
         let plan = RingPlan::new(&ring, Stored::default(), &sizes, &leave, &[]).unwrap();
         assert_eq!(plan.averaged, Some(lacking.len() as u64));
         let unknown = leave.unknown_by_source(&ring, &[], &sizes).unwrap();

@@ -279,7 +279,7 @@ fn copied_from(view: &View) -> f64 {
         let new = after.iter().filter(|next| !before.contains(next));
         new.map(move |new| sources(view, partition, *new).len())
     });
-    let (copies, sources) = counts.fold((0, 0), |(copies, all), of| (copies + 1, all + of));
+    let (copies, sources) = counts.fold((0, 0), |(copies, all), count| (copies + 1, all + count));
     sources.max(1) as f64 / f64::from(copies.max(1))
 }
 

@@ -356,7 +356,7 @@ impl RingDesk<'_> {
             .into_iter()
             .map(|node| node.entry);
         let is_other = |id: &NodeId| *id != old && self.view.member(id.tag()).is_some();
-        if let Some(other) = nodes.find(|of| of.replacement() == Some(&new) && is_other(&of.id)) {
+        if let Some(other) = nodes.find(|other_node| other_node.replacement() == Some(&new) && is_other(&other_node.id)) {
             return Err(RingRequestError::ReplacesAnother(new, other.id));
         }
         // If the new node has joined already, it keeps its own place.
@@ -524,7 +524,7 @@ impl RingDesk<'_> {
         let holds_data = self
             .view
             .member(id.tag())
-            .is_some_and(|of| of.role == Role::Member);
+            .is_some_and(|member| member.role == Role::Member);
         if wanted == Wanted::Leaves && self.is_up(id) && holds_data {
             let leaving = going.iter().map(|member| &member.id).chain([id]);
             let leaving = Vec::from_iter(leaving);

@@ -213,7 +213,7 @@ impl Proposal for EpochProposal<'_> {
 
     async fn evaluate(&mut self) -> Option<UpdateAction> {
         let evaluation = self.op.evaluation(self.now(), Flushes::default());
-        let action = evaluation.and_then(|of| self.op.on_evaluated(of.run(&Limit::at_once())));
+        let action = evaluation.and_then(|evaluation| self.op.on_evaluated(evaluation.run(&Limit::at_once())));
         Some(action.unwrap_or_else(|| self.op.on_deadline()))
     }
 
@@ -406,9 +406,9 @@ mod tests {
                     .next_back()
                     .cloned();
                 let disks =
-                    |members: &[RingMember]| Vec::from_iter(members.iter().map(|of| of.disk));
+                    |members: &[RingMember]| Vec::from_iter(members.iter().map(|member| member.disk));
                 let is_whole =
-                    newest.is_some_and(|of| disks(&of.members) == disks(&cluster.members()));
+                    newest.is_some_and(|record| disks(&record.members) == disks(&cluster.members()));
                 if is_whole && cluster.rng.fraction() < 0.3 {
                     disk = Arc::new(MemoryDisk::default());
                 }
@@ -501,7 +501,7 @@ mod tests {
                 // The voters change too.
                 if next.members.len() > 3 && self.rng.fraction() < 0.5 {
                     let proxy = self.any_node();
-                    let members = next.members.iter_mut().filter(|of| of.id == proxy);
+                    let members = next.members.iter_mut().filter(|member| member.id == proxy);
                     members.for_each(|member| member.role = Role::Proxy);
                 }
                 let voters = Vec::from_iter(known.voters().into_iter().map(|(tag, _)| tag));

@@ -101,15 +101,15 @@ pub fn own_census(service: &ReplicaService, keeper: &RingKeeper) -> NodeCensus {
     let view = Arc::clone(&service.view.borrow());
     let replica = &service.replica;
     let epoch = view.version();
-    let has = |of| {
-        replica.seals.has(of)
-            || (replica.is_fresh(of, epoch) && view.homes(of).contains(&service.self_tag))
-            || replica.is_source(of, epoch)
+    let has = |partition| {
+        replica.seals.has(partition)
+            || (replica.is_fresh(partition, epoch) && view.homes(partition).contains(&service.self_tag))
+            || replica.is_source(partition, epoch)
     };
     let byte = |some: &[PartitionId]| {
         some.iter()
             .rev()
-            .fold(0, |bits, of| bits << 1 | u8::from(has(*of)))
+            .fold(0, |bits, partition| bits << 1 | u8::from(has(*partition)))
     };
     NodeCensus {
         epoch,

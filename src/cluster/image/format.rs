@@ -151,7 +151,7 @@ impl Image {
     }
 
     pub(super) fn release(&self, partition: PartitionId) {
-        if let Some(of) = self.sections.get(&partition).filter(|of| of.bytes > 0) {
+        if let Some(of) = self.sections.get(&partition).filter(|section| section.bytes > 0) {
             self.file.release(of.offset, of.bytes);
         }
     }
@@ -278,7 +278,7 @@ mod tests {
             match image.read(*partition, KeyHasher::new("dev")) {
                 Ok(set) => all.extend(
                     set.records()
-                        .map(|(_, of)| (of.key.to_vec(), of.record.value.map(<[u8]>::to_vec))),
+                        .map(|(_, record)| (record.key.to_vec(), record.record.value.map(<[u8]>::to_vec))),
                 ),
                 Err(found) => flaw = Some(found),
             }

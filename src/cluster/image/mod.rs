@@ -137,7 +137,7 @@ impl Restart {
         }
         let sealed = trusted.map_or_default(|image| self.sealed_in(image));
         // First, because peers may read a sealed partition as soon as the image is there.
-        for partition in self.held().filter(|of| !sealed.contains(of)) {
+        for partition in self.held().filter(|partition| !sealed.contains(partition)) {
             self.replica.seals.set(partition, false);
         }
         if let Some(image) = image {
@@ -152,7 +152,7 @@ impl Restart {
                 .params()
                 .partitions
                 .all()
-                .filter(|of| image.sections.contains_key(of))
+                .filter(|partition| image.sections.contains_key(partition))
                 .collect();
             found.image = Some(Arc::new(image));
         }
@@ -198,7 +198,7 @@ impl Restart {
     fn sealed_in(&self, image: &Image) -> BTreeSet<PartitionId> {
         let mut sealed = BTreeSet::new();
         let now = self.clock.wall();
-        for section in image.sections.values().map(|of| of.section) {
+        for section in image.sections.values().map(|section| section.section) {
             self.replica
                 .seals
                 .note_loss(section.partition, section.lost_until);
@@ -362,7 +362,7 @@ impl Restart {
             .params()
             .partitions
             .all()
-            .filter(|of| self.view.homes(*of).contains(&self.owner.node))
+            .filter(|partition| self.view.homes(*partition).contains(&self.owner.node))
     }
 }
 

@@ -122,17 +122,17 @@ impl Saving {
         let restart = &self.restart;
         let replica = &self.restart.replica;
         let view = &self.view;
-        let held = Store::partitions_of(group).filter(|of| {
-            u32::from(of.0) < self.label.owner.partitions
-                && view.writers(*of).contains(&self.label.owner.node)
+        let held = Store::partitions_of(group).filter(|partition| {
+            u32::from(partition.0) < self.label.owner.partitions
+                && view.writers(*partition).contains(&self.label.owner.node)
         });
         // Before the records: work on other threads may outlive the node.
-        let states = BTreeMap::from_iter(held.map(|of| {
+        let states = BTreeMap::from_iter(held.map(|partition| {
             (
-                of,
+                partition,
                 (
-                    replica.seals.has(of) && view.homes(of) == restart.view.homes(of),
-                    replica.is_complete(of),
+                    replica.seals.has(partition) && view.homes(partition) == restart.view.homes(partition),
+                    replica.is_complete(partition),
                 ),
             )
         }));

@@ -175,7 +175,7 @@ impl Outline {
         self.members
             .iter()
             .chain(&self.outsiders)
-            .any(|of| of.tag == node && of.reachable)
+            .any(|member| member.tag == node && member.reachable)
     }
 }
 

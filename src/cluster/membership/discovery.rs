@@ -125,7 +125,7 @@ fn is_in_doubt(view: &View) -> bool {
         || view
             .members()
             .iter()
-            .any(|of| !of.reachable && of.role == Role::Member)
+            .any(|member| !member.reachable && member.role == Role::Member)
 }
 
 const CALM_PAUSE: Duration = Duration::from_secs(10);

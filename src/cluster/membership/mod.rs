@@ -865,8 +865,8 @@ impl Inner {
             let is_first_time = record
                 .member(&self.config.id)
                 .is_some_and(|member| member.disk == self.keeper.disk_id());
-            let fresh = view.params().partitions.all().filter(|of| {
-                is_first_time && record.begins_empty(*of) && view.homes(*of).contains(&own)
+            let fresh = view.params().partitions.all().filter(|partition| {
+                is_first_time && record.begins_empty(*partition) && view.homes(*partition).contains(&own)
             });
             self.keeper
                 .gain(record, &Vec::from_iter(cleared), &Vec::from_iter(fresh));

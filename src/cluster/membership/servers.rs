@@ -15,8 +15,8 @@ pub struct ServerList {
     pub nodes: BTreeMap<NodeTag, ListedServer>,
     /// The list is made by a node that has just started, and may not have heard of all others yet.
     pub is_partial: bool,
-    /// Always false. A proxy of 0.4.0 expects the field; it can be left out from 0.6.0 on.
-    #[serde(default)]
+    /// Always false. A proxy needs the field. For 0.4.0; goes in 0.6.0.
+    #[serde(default, rename = "has_older")]
     pub unused: bool,
 }
 

@@ -21,7 +21,7 @@ impl PreparedRing {
     }
 
     pub(super) fn new(params: &RingParams, record: RingRecord) -> Self {
-        let member = |of: &RingMember| as_decided(of, Member::new(of.id.clone()));
+        let member = |member: &RingMember| as_decided(member, Member::new(member.id.clone()));
         let members = record.members.iter().map(member).collect();
         let view = first_view(params, &record, members, None);
         Self { record, view }
@@ -109,7 +109,7 @@ pub(super) fn outdated<'a>(
         .params()
         .partitions
         .all()
-        .filter(move |of| was_left_out.is_some_and(|all| all || before.is_other(*of, own)))
+        .filter(move |partition| was_left_out.is_some_and(|all| all || before.is_other(*partition, own)))
 }
 
 pub(super) fn log_changes(before: &View, after: &View) {

@@ -49,14 +49,14 @@ fn outline(status: &NodeStatus) -> Outline {
     outsiders.extend(
         candidates
             .iter()
-            .map(|of| &of.entry)
+            .map(|node| &node.entry)
             .find(|entry| entry.id == status.self_id)
             .cloned(),
     );
     outsiders.retain(|entry| entry.role == Role::Member && !view.is_reachable(entry.id.tag()));
-    candidates.retain(|of| {
-        view.member(of.entry.id.tag()).is_some()
-            || (of.is_reachable && of.entry.state != MemberState::Left)
+    candidates.retain(|node| {
+        view.member(node.entry.id.tag()).is_some()
+            || (node.is_reachable && node.entry.state != MemberState::Left)
     });
     Outline {
         n: view.params().n,

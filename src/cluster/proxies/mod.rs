@@ -198,7 +198,7 @@ impl ProxyHost {
             incarnation,
             ..
         } = &check_in.proxy.node;
-        let role_in_ring = status.coordinator.view().member(from).map(|of| of.role);
+        let role_in_ring = status.coordinator.view().member(from).map(|member| member.role);
         let mut visits = lock(&self.visits);
         let is_overtaken = visits
             .get(&from)
@@ -230,7 +230,7 @@ impl ProxyHost {
             ..check_in.proxy.clone()
         };
         let offer =
-            |of: &AttachedProxy| (of.load.0.details.addresses.clone(), of.load.0.is_stopping);
+            |proxy: &AttachedProxy| (proxy.load.0.details.addresses.clone(), proxy.load.0.is_stopping);
         let offered = offer(&proxy);
         let before = lock(&status.proxies).insert(from, Arc::new(proxy));
         if before.is_some_and(|before| offer(&before) != offered) {

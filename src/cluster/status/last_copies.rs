@@ -111,7 +111,7 @@ impl NodeStatus {
         };
         let partitions = view.params().partitions.all();
         let held =
-            partitions.filter(|of| view.homes(*of).contains(&own) && self.replica.is_complete(*of));
+            partitions.filter(|partition| view.homes(*partition).contains(&own) && self.replica.is_complete(*partition));
         copies.risk(held)
     }
 

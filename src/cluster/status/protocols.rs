@@ -114,7 +114,7 @@ impl OlderProtocol {
     fn new(kind: Speaker, id: &str, protocol: u32) -> Self {
         let lacking = FEATURES
             .iter()
-            .filter(|(of, since, _)| *of == kind && protocol < *since);
+            .filter(|(speaker, since, _)| *speaker == kind && protocol < *since);
         Self {
             kind,
             id: id.to_owned(),

@@ -162,8 +162,8 @@ impl NodeStatus {
             return 0;
         }
         let standing = |home| Standing::of(view.is_reachable(home), || true);
-        let is_short = |of: &PartitionId| {
-            usize::from(Presence::of(view.homes(*of), view.others(*of), standing).answering())
+        let is_short = |partition: &PartitionId| {
+            usize::from(Presence::of(view.homes(*partition), view.others(*partition), standing).answering())
                 < need
         };
         view.params().partitions.all().filter(is_short).count()

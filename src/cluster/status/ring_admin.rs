@@ -162,8 +162,8 @@ impl RingAdmin<'_> {
             let known = self.0.membership.candidates();
             let proxies = self.0.all_proxies().await;
             let is_proxy = |name: &str| {
-                let is_listed = |of: &Arc<AttachedProxy>| {
-                    of.node.id.as_str() == name && view.member(of.node.tag).is_none()
+                let is_listed = |proxy: &Arc<AttachedProxy>| {
+                    proxy.node.id.as_str() == name && view.member(proxy.node.tag).is_none()
                 };
                 self.0.is_proxy(name) || proxies.iter().any(is_listed)
             };
@@ -176,7 +176,7 @@ impl RingAdmin<'_> {
             // These go through the records, and place a large ring several times.
             let measure = move || {
                 // The replica of a former home is out of date.
-                let is_held = |of| view.homes(of).contains(&own) && replica.is_complete(of);
+                let is_held = |partition| view.homes(partition).contains(&own) && replica.is_complete(partition);
                 let sizes = CopySizes::measure(&store, is_held);
                 let unknown = request.unknown_by_source(&view, &known, &sizes);
                 (sizes, unknown, view, known, request)

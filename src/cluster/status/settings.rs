@@ -110,7 +110,7 @@ impl NodeStatus {
                     add(key, theirs.to_string(), ours.to_string());
                 }
             }
-            let stores = |of: &Member| of.role != Role::Proxy;
+            let stores = |member: &Member| member.role != Role::Proxy;
             let both_store = stores(member) && view.member(self.self_id.tag()).is_some_and(stores);
             for (key, ours) in own
                 .iter()

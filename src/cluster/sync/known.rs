@@ -22,15 +22,15 @@ impl SyncTask {
         let mut room = KNOWN_KEYS_MAX;
         for &partition in &*partitions {
             let copying = &progress.homes[&partition];
-            let image = self.restart.as_ref().filter(|of| {
+            let image = self.restart.as_ref().filter(|restart| {
                 copying.copied.is_empty()
                     && !self.replica.is_complete(partition)
-                    && of.bytes(partition).is_some()
+                    && restart.bytes(partition).is_some()
             });
             match copying.at.get(&source) {
                 Some(begun) => {
                     room = room
-                        .saturating_sub(begun.known.as_ref().map_or_default(|of| of.states.len()));
+                        .saturating_sub(begun.known.as_ref().map_or_default(|known| known.states.len()));
                 }
                 None if image.is_some()
                     || !copying.copied.is_empty()
@@ -60,8 +60,8 @@ impl SyncTask {
             partitions.retain(|partition| waiting.binary_search(partition).is_err());
         }
         // Comparisons come first: they need little room in the response, and would be sent again if there were none.
-        partitions.sort_by_key(|of| {
-            progress.homes[of]
+        partitions.sort_by_key(|partition| {
+            progress.homes[partition]
                 .at
                 .get(&source)
                 .is_none_or(|at| at.known.is_none())

@@ -25,7 +25,7 @@ impl SyncTask {
                 });
             if census
                 .await
-                .is_some_and(|of| of.is_proven && of.epoch == progress.ring)
+                .is_some_and(|census| census.is_proven && census.epoch == progress.ring)
             {
                 progress.proven.insert(home);
                 for copying in progress.homes.values_mut() {

@@ -66,7 +66,7 @@ impl Restorer {
         loop {
             let view = Arc::clone(&views.borrow_and_update());
             let mut left = BTreeSet::new();
-            for partition in view.params().partitions.all().filter(|of| seals.has(*of)) {
+            for partition in view.params().partitions.all().filter(|partition| seals.has(*partition)) {
                 if view.homes(partition) != self.restart.view.homes(partition) {
                     self.restart.report(&Flaw::Moved);
                     seals.set(partition, false);
@@ -98,7 +98,7 @@ impl Restorer {
             .params()
             .partitions
             .all()
-            .all(|of| !self.lacks(&view, of))
+            .all(|partition| !self.lacks(&view, partition))
         {
             self.replica.set_copying(false);
             self.replica.set_waiting_for_room(false);
@@ -123,7 +123,7 @@ impl Restorer {
             let view = Arc::clone(&pass.view);
             let mut copies = self
                 .aside(move |this| {
-                    Vec::from_iter(batch.into_iter().filter_map(|of| this.read(of, &view)))
+                    Vec::from_iter(batch.into_iter().filter_map(|partition| this.read(partition, &view)))
                 })
                 .await?;
             while let Some(SealStep::Ask(home)) = copies
@@ -163,7 +163,7 @@ impl Restorer {
         let mut left = lock(&pass.left);
         let first = left
             .iter()
-            .find(|of| self.replica.seals.is_wanted(**of))
+            .find(|partition| self.replica.seals.is_wanted(**partition))
             .or_else(|| left.first())?;
         let mut batch = Vec::<PartitionId>::new();
         let mut bytes = 0;
@@ -315,7 +315,7 @@ impl Restorer {
             .restart
             .left()
             .into_iter()
-            .filter(|of| !self.lacks(&view, *of))
+            .filter(|partition| !self.lacks(&view, *partition))
         {
             self.restart.release(partition);
         }

@@ -157,7 +157,7 @@ impl ClockProbe {
         let before = self.readings().clone();
         let others = view.members().iter().filter(|_| is_due);
         let oldest = others
-            .filter_map(|of| Some((before.get(&of.tag)?.at, of.tag)))
+            .filter_map(|member| Some((before.get(&member.tag)?.at, member.tag)))
             .min();
         let oldest = oldest.map(|(_, peer)| peer);
         // An overloaded ring gets new views all the time. To ask again with each would keep it overloaded.
@@ -220,7 +220,7 @@ impl ClockProbe {
     fn judges(view: &View) -> usize {
         view.members()
             .iter()
-            .filter(|of| of.role == Role::Member)
+            .filter(|member| member.role == Role::Member)
             .count()
     }
 
@@ -314,7 +314,7 @@ impl ClockProbe {
 
     /// `civil_ms`: how far civil time is ahead of this machine's clock.
     fn log_correction(&self, civil_ms: i64, moved_ms: i64) {
-        let error_ms = self.readings().values().map(|of| of.error_ms).max();
+        let error_ms = self.readings().values().map(|reading| reading.error_ms).max();
         let is_certain =
             |ms: i64| ms.unsigned_abs() > JUMP_MS + 2 * error_ms.unwrap_or(0).unsigned_abs();
         let since_logged_ms = civil_ms.saturating_sub(self.logged_ms.load(Ordering::Relaxed));

@@ -86,7 +86,7 @@ impl CommandSet {
 
     fn set(&mut self, kind: CommandKind, allows: bool) {
         self.commands[kind as usize] = allows;
-        self.first_arguments.retain(|(of, _)| *of != kind);
+        self.first_arguments.retain(|(allowed_kind, _)| *allowed_kind != kind);
     }
 
     /// Whether a command without subcommands is allowed with any arguments.
@@ -106,8 +106,8 @@ impl CommandSet {
             0..0
         };
         if places.is_empty() {
-            let is_it = |(of, allowed): &(_, String)| {
-                *of == kind && first.eq_ignore_ascii_case(allowed.as_bytes())
+            let is_it = |(allowed_kind, allowed): &(_, String)| {
+                *allowed_kind == kind && first.eq_ignore_ascii_case(allowed.as_bytes())
             };
             return self.has(kind) || is_open() || self.first_arguments.iter().any(is_it);
         }

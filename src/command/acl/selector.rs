@@ -81,7 +81,7 @@ impl Selector {
     pub(super) fn reads_all_keys(&self) -> bool {
         match &self.keys {
             Names::All => true,
-            Names::Matching(rules) => rules.iter().any(|of| of.text == "*" && of.access.reads),
+            Names::Matching(rules) => rules.iter().any(|rule| rule.text == "*" && rule.access.reads),
         }
     }
 

@@ -129,14 +129,14 @@ impl Reply {
             Self::Entries(shown) => shown.bytes(),
             Self::Rows(rows) => rows.bytes(),
             Self::StreamEntries(shown) => shown.bytes(),
-            Self::Streams(streams) => streams.iter().map(|(key, of)| key.len() + of.bytes()).sum(),
+            Self::Streams(streams) => streams.iter().map(|(key, reply)| key.len() + reply.bytes()).sum(),
             Self::Step(reply) => reply.bytes(),
             Self::Reported(reply, events) => reply.bytes() + events.len(),
             Self::Typed(typed) => typed.bytes(),
             Self::Array(replies) => replies.iter().map(Self::bytes).sum(),
             Self::Named(replies) => replies
                 .iter()
-                .map(|(name, of)| name.len() + of.bytes())
+                .map(|(name, reply)| name.len() + reply.bytes())
                 .sum(),
             Self::Map(pairs) => pairs.iter().map(|(f, v)| f.len() + v.len() + 8).sum(),
         };

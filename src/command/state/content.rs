@@ -74,7 +74,7 @@ impl Content {
     /// What results from a [`Write::Change`](crate::Write::Change); `None`: that is from another value.
     pub(super) fn patched(&self, change: &Held) -> Option<Self> {
         let stored = self.as_collection(None);
-        if let Some(stored) = stored.and_then(|of| of.patched(change.kind, &change.value)) {
+        if let Some(stored) = stored.and_then(|stored| stored.patched(change.kind, &change.value)) {
             return Some(Self {
                 is_borrowed: self.is_borrowed || self.collection.is_none(),
                 ..Self::of_collection(stored, change.expires_at)
@@ -148,7 +148,7 @@ impl Content {
 
     /// The size of the value as it is stored.
     pub(super) fn stored_bytes(&self) -> usize {
-        self.bytes() + self.expiries.as_ref().map_or_default(|of| of.bytes())
+        self.bytes() + self.expiries.as_ref().map_or_default(|expiries| expiries.bytes())
     }
 
     /// The kind of the value as it is stored, and when it expires.

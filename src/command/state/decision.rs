@@ -89,7 +89,7 @@ impl Decision {
             return StepReply::Aborted;
         };
         let mut writes = writes.into_iter();
-        let write = writes.find_map(|(of, write)| (Some(&of) == key).then_some(write));
+        let write = writes.find_map(|(written, write)| (Some(&written) == key).then_some(write));
         StepReply::Committed(write.unwrap_or(Write::Nothing))
     }
 }

@@ -572,7 +572,7 @@ impl State {
         self.content
             .expiries
             .as_ref()
-            .map_or_default(|of| of.bytes())
+            .map_or_default(|expiries| expiries.bytes())
     }
 
     /// When a field expires.
@@ -622,7 +622,7 @@ impl State {
     /// # Errors
     /// The error reply, if the value has another type.
     pub(super) fn take<C: Collected>(&mut self) -> Result<C, Reply> {
-        if let Some(collection) = self.content.collection.take_if(|of| of.kind() == C::KIND) {
+        if let Some(collection) = self.content.collection.take_if(|collection| collection.kind() == C::KIND) {
             return C::of(collection).ok_or_else(Reply::wrong_type);
         }
         match &self.content.held {

@@ -28,14 +28,14 @@ pub(crate) static SUBCOMMANDS: LazyLock<Vec<Subcommand>> = LazyLock::new(|| {
             categories,
         }));
     }
-    all.sort_by_key(|of| of.parent as usize);
+    all.sort_by_key(|subcommand| subcommand.parent as usize);
     all
 });
 
 impl CommandKind {
     /// The positions of this command's subcommands in [`SUBCOMMANDS`].
     pub(crate) fn subcommands(self) -> Range<usize> {
-        let before = |number| SUBCOMMANDS.partition_point(|of| (of.parent as usize) < number);
+        let before = |number| SUBCOMMANDS.partition_point(|subcommand| (subcommand.parent as usize) < number);
         before(self as usize)..before(self as usize + 1)
     }
 

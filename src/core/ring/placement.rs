@@ -89,9 +89,9 @@ impl Placement {
         candidates.sort_by_key(|member| member.tag);
         let theirs = candidates
             .iter()
-            .map(|of| (of.tag, of.place, weight(of), of.zone));
+            .map(|candidate| (candidate.tag, candidate.place, weight(candidate), candidate.zone));
         let ours = self.orders.members.iter().zip(&self.zones);
-        theirs.eq(ours.map(|(of, zone)| (of.tag, of.place, of.weight, zone.as_str())))
+        theirs.eq(ours.map(|(member, zone)| (member.tag, member.place, member.weight, zone.as_str())))
     }
 
     /// The homes of a partition, in order.
@@ -149,7 +149,7 @@ impl Orders {
             true => u64::MAX,
             false => (3 * FIRST_MEMBERS as u64) * (1 << 47) / all,
         };
-        let least_hash = members.iter().map(|of| least_hash(limit, of.weight));
+        let least_hash = members.iter().map(|member| least_hash(limit, member.weight));
         let least_hashes: Vec<u64> = least_hash.collect();
         let mut orders = Self {
             members,
@@ -159,11 +159,11 @@ impl Orders {
         let are_equal = orders
             .members
             .windows(2)
-            .all(|of| of[0].weight == of[1].weight);
+            .all(|pair| pair[0].weight == pair[1].weight);
         let mut first = Vec::new();
         for partition in partitions.all() {
             let seed = seed(partition);
-            let hashes = orders.members.iter().map(|of| mix(of.place.0 ^ seed));
+            let hashes = orders.members.iter().map(|member| mix(member.place.0 ^ seed));
             let few = hashes.zip(&least_hashes).zip(0u32..);
             let few = few.filter(|((hash, least), _)| hash >= least);
             first.clear();
@@ -218,7 +218,7 @@ fn sort_by_hash(hashes: &mut [(u64, u32)]) -> bool {
     hashes.sort_unstable_by_key(|(hash, _)| Reverse(*hash));
     hashes
         .windows(2)
-        .all(|of| of[0].0 - of[1].0 >= DISTINCT_HASHES)
+        .all(|pair| pair[0].0 - pair[1].0 >= DISTINCT_HASHES)
 }
 
 /// The homes while they are assigned.
@@ -403,10 +403,10 @@ mod tests {
             let mut members = equal(count);
             members.iter_mut().for_each(|member| member.weight = weight);
             let orders = Orders::new(&members, Partitions::new(Q).unwrap());
-            let is_sorted = |of| {
+            let is_sorted = |partition| {
                 orders
-                    .first(of)
-                    .is_sorted_by_key(|member| orders.cost(of, member))
+                    .first(partition)
+                    .is_sorted_by_key(|member| orders.cost(partition, member))
             };
             assert!(all().all(is_sorted), "{count} members of weight {weight}");
         }
@@ -475,7 +475,7 @@ mod tests {
     fn with_fewer_zones_than_copies_each_zone_has_one() {
         for (in_first, count) in [(1, 4), (2, 4), (3, 7), (2, 20)] {
             let mut members = equal(count);
-            members[..in_first].iter_mut().for_each(|of| of.zone = "a");
+            members[..in_first].iter_mut().for_each(|member| member.zone = "a");
             let zone = |tag| members.iter().find(|m| m.tag == tag).unwrap().zone;
             let placement = place(&members, 3);
             for partition in all() {
@@ -550,13 +550,13 @@ mod tests {
             equal(5),
             equal(100),
             equal(600),
-            with(9, |number, of| of.weight = [1, 2, 5][number % 3]),
-            with(7, |number, of| of.zone = ["a", "b"][number % 2]),
-            with(30, |number, of| {
-                of.zone = ["a", "b", "c"][number % 3];
-                of.weight = [1, 3][number % 2];
+            with(9, |number, member| member.weight = [1, 2, 5][number % 3]),
+            with(7, |number, member| member.zone = ["a", "b"][number % 2]),
+            with(30, |number, member| {
+                member.zone = ["a", "b", "c"][number % 3];
+                member.weight = [1, 3][number % 2];
             }),
-            with(6, |number, of| of.place.0 ^= u64::from(number == 2)),
+            with(6, |number, member| member.place.0 ^= u64::from(number == 2)),
         ]
     }
 

@@ -120,7 +120,7 @@ impl RingRecord {
             if self.member(&member.id).is_some() {
                 continue;
             }
-            let stay = members.iter().filter(|of| of.state != MemberState::Leaving);
+            let stay = members.iter().filter(|member| member.state != MemberState::Leaving);
             let place = free_place(
                 member.place(),
                 &stay.map(RingMember::place).collect::<Vec<_>>(),
@@ -228,7 +228,7 @@ impl RingRecord {
             && self
                 .losses
                 .as_ref()
-                .is_some_and(|of| of.closed_in.wrapping_sub(epoch) <= 1)
+                .is_some_and(|losses| losses.closed_in.wrapping_sub(epoch) <= 1)
     }
 
     /// How this epoch deals with losses.
@@ -246,7 +246,7 @@ impl RingRecord {
     #[must_use]
     pub fn begins_empty(&self, partition: PartitionId) -> bool {
         let is_emptied =
-            |of: &Emptied| of.epoch == self.epoch && of.partitions.contains(&partition);
+            |emptied: &Emptied| emptied.epoch == self.epoch && emptied.partitions.contains(&partition);
         self.losses
             .as_ref()
             .is_some_and(|losses| self.epoch == 1 || losses.emptied.last().is_some_and(is_emptied))
@@ -330,10 +330,10 @@ impl RingRecord {
     /// A hash of what decides the homes and the voters. It tells two values of one epoch apart, and is the same in all versions.
     #[must_use]
     pub fn fingerprint(&self) -> u32 {
-        let members = self.members.iter().map(|of| {
-            let next = of.next.as_ref().map(|next| (&next.zone, next.weight));
-            let share = (&of.zone, of.weight, of.place, next);
-            (&of.id, of.disk, of.role, of.state, share)
+        let members = self.members.iter().map(|member| {
+            let next = member.next.as_ref().map(|next| (&next.zone, next.weight));
+            let share = (&member.zone, member.weight, member.place, next);
+            (&member.id, member.disk, member.role, member.state, share)
         });
         let [a, b, c, d, ..] = content_hash(&(self.phase, Vec::from_iter(members))).to_le_bytes();
         u32::from_le_bytes([a, b, c, d])

@@ -69,8 +69,7 @@ pub fn start_frame(header: &impl Serialize, out: &mut Vec<u8>) -> usize {
 /// Finishes the frame that starts at `start`, by writing its length there.
 pub fn finish_frame(start: usize, out: &mut [u8]) {
     let bytes = out.len() - start - LENGTH_BYTES;
-    // Callers limit frames to far less than 4 GiB.
-    let length = u32::try_from(bytes).unwrap_or(u32::MAX);
+    let length = u32::try_from(bytes).expect("frames are limited to far less than 4 GiB");
     out[start..start + LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
 }
 
@@ -146,7 +145,7 @@ pub fn split_frame(
     let Some(length) = input.first_chunk::<LENGTH_BYTES>() else {
         return Ok(None);
     };
-    let bytes = usize::try_from(u32::from_le_bytes(*length)).unwrap_or(usize::MAX);
+    let bytes = u32::from_le_bytes(*length) as usize;
     if bytes > frame_bytes_max {
         return Err(FrameError::TooLong {
             bytes,

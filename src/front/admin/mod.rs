@@ -330,7 +330,7 @@ async fn talk(mut stream: UnixStream, desk: &AdminDesk, turns: &Semaphore) -> io
                 // The semaphore is never closed.
                 turn = turns.acquire().await.ok();
             }
-            let mut message = (&mut stream).take(u64::try_from(length).unwrap_or(u64::MAX));
+            let mut message = (&mut stream).take(length as u64);
             if length > message_bytes_max {
                 tokio::io::copy(&mut message, &mut tokio::io::sink()).await?;
                 let error = AdminReply::Error(
@@ -576,7 +576,7 @@ async fn about_proxy(request: &AdminRequest, status: &NodeStatus) -> Option<Admi
     let view = status.coordinator.view();
     let mut proxies = status.all_proxies().await.into_iter();
     let is_listed =
-        proxies.any(|of| of.node.id.as_str() == name && view.member(of.node.tag).is_none());
+        proxies.any(|proxy| proxy.node.id.as_str() == name && view.member(proxy.node.tag).is_none());
     (is_listed || status.is_proxy(name)).then_some(reply)
 }
 
@@ -609,7 +609,7 @@ fn decode<T: DeserializeOwned>(body: &[u8]) -> io::Result<T> {
 }
 
 fn checked_length(length: [u8; LENGTH_BYTES]) -> io::Result<usize> {
-    let bytes = usize::try_from(u32::from_le_bytes(length)).unwrap_or(usize::MAX);
+    let bytes = u32::from_le_bytes(length) as usize;
     if bytes > MESSAGE_BYTES_MAX {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,

@@ -128,7 +128,7 @@ pub(super) async fn sample(status: &NodeStatus, resp: &RespServer) -> TopSample 
         cluster: ring.cluster,
         self_id: ring.self_id,
         at_ms: status.env.clock.civil().0,
-        hottest: hottest(traffic.into_values().flat_map(|of| of.hottest)),
+        hottest: hottest(traffic.into_values().flat_map(|traffic| traffic.hottest)),
         largest: largest(large),
     }
 }
@@ -144,9 +144,9 @@ fn node(row: NodeRow, traffic: Option<&NodeTraffic>) -> TopNode {
         zone: row.zone,
         role: row.role,
         state: row.state,
-        ops_per_s: traffic.map(|of| rounded(of.commands)),
-        hit_ratio: traffic.and_then(|of| of.hit_ratio),
-        clients: traffic.map(|of| of.clients),
+        ops_per_s: traffic.map(|traffic| rounded(traffic.commands)),
+        hit_ratio: traffic.and_then(|traffic| traffic.hit_ratio),
+        clients: traffic.map(|traffic| traffic.clients),
         keys: row.keys,
         memory: row.memory,
         max_memory: row.max_memory,

@@ -52,7 +52,7 @@ impl PeerServer {
                     || !channels
                         .relayed_to(message.kind, &message.channel)
                         .is_empty();
-                (u32::try_from(clients).unwrap_or(u32::MAX), is_wanted)
+                (clients as u32, is_wanted)
             },
         ));
         let replica = Arc::clone(&self.service.replica);

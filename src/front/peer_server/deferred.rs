@@ -63,7 +63,7 @@ impl DeferredReply {
         self.out.push(BIN_32);
         let length: usize = parts.iter().map(bytes::Bytes::len).sum();
         self.out
-            .extend(u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
+            .extend(u32::try_from(length).expect("a value fits into a frame").to_be_bytes());
         for part in parts {
             self.out.extend_from_slice(part);
         }

@@ -62,7 +62,7 @@ impl PeerServer {
                 let mut outcome = encoded(updated, &tasks).await;
                 if count > 0 && reply.bytes().saturating_add(outcome.len()) > bytes_max {
                     // A longer frame would close the connection, which other requests share.
-                    let count = u32::try_from(count).unwrap_or(u32::MAX);
+                    let count = count as u32;
                     outcome.clear();
                     encode(&Updated::Lost(count), &mut outcome);
                 }

@@ -53,9 +53,9 @@ impl Dialler for Endpoint {
 
     fn refusal(&self) -> Option<Rejection> {
         let now = self.0.env.clock.wall();
-        let is_recent = |of: &RefusedConnection| now < of.at.saturating_add(REFUSED_FOR);
+        let is_recent = |refused: &RefusedConnection| now < refused.at.saturating_add(REFUSED_FOR);
         let all = self.refusals().into_iter();
-        let last = all.filter(|of| of.is_by_peer).rfind(is_recent)?;
+        let last = all.filter(|refused| refused.is_by_peer).rfind(is_recent)?;
         Some(Rejection {
             reason: last.reason,
             is_name_in_use: last.is_name_in_use,

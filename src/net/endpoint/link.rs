@@ -132,7 +132,7 @@ async fn serve_one(
     mut recv: RecvStream,
 ) {
     let is_of_peer =
-        || negotiated(&link.connection).is_some_and(|of| of.protocol == Protocol::Peer);
+        || negotiated(&link.connection).is_some_and(|agreed| agreed.protocol == Protocol::Peer);
     let priority = match accept(&mut recv).await {
         Some(FOREGROUND) => FOREGROUND_PRIORITY,
         Some(LARGE) => LARGE_PRIORITY,

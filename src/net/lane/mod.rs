@@ -391,7 +391,7 @@ impl Frames {
     }
 
     fn queued(&self) -> [usize; 2] {
-        self.queued.each_ref().map(|of| of.load(Ordering::Relaxed))
+        self.queued.each_ref().map(|bytes| bytes.load(Ordering::Relaxed))
     }
 }
 

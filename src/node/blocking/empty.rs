@@ -124,7 +124,7 @@ impl EmptyQueues {
             return;
         }
         if queues.len() + passed.len() > QUEUES_MAX {
-            queues.retain(|_, of| matches!(of, Passed::Watched(_)));
+            queues.retain(|_, passed| matches!(passed, Passed::Watched(_)));
         }
         let room = QUEUES_MAX.saturating_sub(queues.len());
         for key in passed.into_iter().take(room) {

@@ -31,7 +31,7 @@ impl NodeContext {
         for of_home in marks
             .recalls
             .chunk_by(|a, b| a.0 == b.0)
-            .filter(|of| of[0].0 != self.self_tag)
+            .filter(|recalls| recalls[0].0 != self.self_tag)
         {
             self.watch_recalls(
                 of_home[0].0,

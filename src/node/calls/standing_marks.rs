@@ -183,10 +183,10 @@ impl NodeContext {
             return;
         }
         if let Some(service) = &self.service {
-            service.settle(settlements.iter().map(|of| (&of.notice, &of.reported[..])));
+            service.settle(settlements.iter().map(|settlement| (&settlement.notice, &settlement.reported[..])));
         }
         let view = self.view.borrow().clone();
-        let news = settlements.iter().filter(|of| of.is_news);
+        let news = settlements.iter().filter(|settlement| settlement.is_news);
         self.recalls
             .notices
             .add(news.flat_map(|Settlement { notice, .. }| {

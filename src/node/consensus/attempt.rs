@@ -45,7 +45,7 @@ pub(crate) fn applied(replies: Vec<Reply>) -> Results {
 
 /// The results when `count` of `all` updates were applied, but their replies are no longer known.
 pub(super) fn lost(count: u32, all: usize) -> Results {
-    let count = usize::try_from(count).unwrap_or(usize::MAX).min(all);
+    let count = (count as usize).min(all);
     vec![Err(UpdateError::AnswerLost); count]
 }
 

@@ -89,9 +89,9 @@ impl KeptReplies {
     /// Removes the replies that need no keeping, or cannot be kept. Returns about how long the rest is.
     pub(super) fn select(&self, unrecorded: &mut Vec<UnrecordedReplies>) -> usize {
         let mut bytes = 0;
-        unrecorded.retain(|of| {
-            let with_these = bytes + of.replies.iter().map(Reply::bytes).sum::<usize>();
-            let is_kept = self.covers(of.id.coordinator) && with_these <= RESULT_BYTES_MAX;
+        unrecorded.retain(|replies| {
+            let with_these = bytes + replies.replies.iter().map(Reply::bytes).sum::<usize>();
+            let is_kept = self.covers(replies.id.coordinator) && with_these <= RESULT_BYTES_MAX;
             if is_kept {
                 bytes = with_these;
             }

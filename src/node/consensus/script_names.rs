@@ -36,7 +36,7 @@ impl ScriptNames {
             if let Change::TryScript(update) = change
                 && let Some(script) = update
                     .script_mut()
-                    .filter(|of| of.source.len() >= BYTES_MIN)
+                    .filter(|script| script.source.len() >= BYTES_MIN)
             {
                 script.source = lock(&self.0).add(&script.source);
                 *change = Change::NamedScript(update.clone());
@@ -60,7 +60,7 @@ impl ScriptNames {
                     .ok_or(Refusal::NoScript)?;
                 *change = Change::TryScript(update.clone());
             } else if let Change::TryScript(update) = change
-                && let Some(script) = update.script().filter(|of| of.source.len() >= BYTES_MIN)
+                && let Some(script) = update.script().filter(|script| script.source.len() >= BYTES_MIN)
             {
                 lock(&self.0).add(&script.source);
             }

@@ -379,7 +379,7 @@ impl Handoff {
     /// Whether the hints for this home have had nowhere to go for half a minute: it is down, and so are most homes of their keys.
     #[must_use]
     pub(crate) fn is_stranded(&self, home: NodeTag) -> bool {
-        let since = self.progress().get(&home).and_then(|of| of.stranded_since);
+        let since = self.progress().get(&home).and_then(|progress| progress.stranded_since);
         since.is_some_and(|since| self.clock.monotonic() >= since + STRANDED_AFTER)
     }
 

@@ -171,7 +171,7 @@ impl Leases {
 
     /// Whether leases take more than their memory, which has become less.
     pub(crate) fn is_overfull(&self) -> bool {
-        let used = [&self.cached_bytes, &self.grants_bytes].map(|of| of.load(Ordering::Relaxed));
+        let used = [&self.cached_bytes, &self.grants_bytes].map(|bytes| bytes.load(Ordering::Relaxed));
         used[0] + used[1] > self.single_keys_max()
     }
 

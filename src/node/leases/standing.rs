@@ -49,5 +49,5 @@ impl StandingGrants {
 }
 
 fn millis(time: Uptime) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+    time.as_millis() as u64
 }

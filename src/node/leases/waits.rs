@@ -128,7 +128,7 @@ impl RecallWaits {
     pub(crate) fn count(&self, waited: Duration) {
         self.count.fetch_add(1, Ordering::Relaxed);
         self.micros.fetch_add(
-            u64::try_from(waited.as_micros()).unwrap_or(0),
+            waited.as_micros() as u64,
             Ordering::Relaxed,
         );
     }

@@ -233,7 +233,7 @@ impl LocalReads {
         homes.sort_by_key(|(number, home)| {
             let is_asked = request.asked.contains(*number);
             let distance = liveness.distance(*home);
-            let nearness = distance.map(|of| (of.is_in_zone, Reverse(of.rank)));
+            let nearness = distance.map(|distance| (distance.is_in_zone, Reverse(distance.rank)));
             Reverse((*home == own, is_asked, nearness))
         });
         let needed = homes.get(..grants_needed(self.node.quorum))?;
@@ -248,7 +248,7 @@ impl LocalReads {
         }
         leases.with_holder(|holder| {
             for &FoundState { hash, held, value } in states {
-                let is_wanted = holder.on_found(hash, held.map(|of| of.stamp), self.node.self_tag);
+                let is_wanted = holder.on_found(hash, held.map(|held| held.stamp), self.node.self_tag);
                 let Some((held, value)) = held.zip(value).filter(|_| is_wanted) else {
                     continue;
                 };

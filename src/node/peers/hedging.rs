@@ -23,7 +23,7 @@ impl Default for Hedging {
 impl Hedging {
     /// Reads have begun: each adds a little to the budget.
     pub(crate) fn earn(&self, reads: usize) {
-        let earned = u32::try_from(reads).unwrap_or(CREDIT_MAX).min(CREDIT_MAX);
+        let earned = reads.min(CREDIT_MAX as usize) as u32;
         if self.credit.load(Ordering::Relaxed) < CREDIT_MAX {
             self.credit.fetch_add(earned, Ordering::Relaxed);
         }

@@ -240,7 +240,7 @@ impl Channels {
             listeners
                 .compiled
                 .get(*pattern)
-                .is_some_and(|of| of.matches(channel))
+                .is_some_and(|compiled| compiled.matches(channel))
         };
         let matched = subscribed.patterns.iter().filter(matches);
         let deliveries =
@@ -417,7 +417,7 @@ impl Channels {
             shards: listeners.shards.len(),
         };
         let listens =
-            |of: &&Subscribed| of.channels.len() + of.patterns.len() + of.shards.len() > 0;
+            |subscribed: &&Subscribed| subscribed.channels.len() + subscribed.patterns.len() + subscribed.shards.len() > 0;
         (names, listeners.clients.values().filter(listens).count())
     }
 

@@ -26,7 +26,7 @@ impl Relays {
         ranked.sort_by_key(|member| {
             self.chosen
                 .iter()
-                .position(|of| of == member)
+                .position(|chosen| chosen == member)
                 .unwrap_or(RELAYS)
         });
         let has_changed = ranked != self.chosen;

@@ -435,7 +435,7 @@ impl Replay {
         // Otherwise hints would go back and forth between two homes that are removed together.
         let stays = |_, home| home != removed && !is_removed(view.member(home));
         let is_up =
-            |home| home != self.node.self_tag && view.member(home).is_some_and(|of| of.reachable);
+            |home| home != self.node.self_tag && view.member(home).is_some_and(|member| member.reachable);
         let movable: Vec<_>;
         let (moved, done) = if self.is_bypassed(&view, removed) {
             let can_move = |(key, _): &&(bytes::Bytes, Missed)| {

@@ -162,7 +162,7 @@ impl Replica {
     pub(crate) fn mergeable_bytes(&self, key: HashedKey<'_>) -> usize {
         let held = self.summary(key).filter(|held| held.kind.is_mergeable());
         let bytes = held.and_then(|held| held.value_bytes).unwrap_or(0);
-        usize::try_from(bytes).unwrap_or(usize::MAX)
+        bytes as usize
     }
 
     /// A clone of the mergeable record of a key. `Err`: there is none, and this is the newest version that may have been

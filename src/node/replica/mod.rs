@@ -246,8 +246,7 @@ impl Replica {
     /// The average size of this replica's records, in bytes.
     #[must_use]
     pub fn bytes_per_record(&self) -> usize {
-        usize::try_from(self.store.bytes() / (self.store.keys() + self.store.tombstones()).max(1))
-            .unwrap_or(usize::MAX)
+        (self.store.bytes() / (self.store.keys() + self.store.tombstones()).max(1)) as usize
     }
 
     /// See [`Store::list`].
@@ -333,7 +332,7 @@ impl Replica {
         growth: usize,
         wall: Millis,
     ) -> Option<bool> {
-        let mut records = all.iter().filter_map(|of| of.record.as_ref());
+        let mut records = all.iter().filter_map(|record| record.record.as_ref());
         let is_admitted = records.all(|record| self.clock.admit(record.stamp(), wall).is_ok());
         (is_admitted && (growth == 0 || self.make_room(growth, wall))).then(|| {
             self.store

@@ -24,7 +24,7 @@ impl RingPermit {
     /// Most voters have confirmed it until then.
     pub fn extend(&self, until: Uptime) {
         self.until_ms.fetch_max(
-            u64::try_from(until.as_millis()).unwrap_or(0),
+            until.as_millis() as u64,
             Ordering::SeqCst,
         );
     }

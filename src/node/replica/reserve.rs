@@ -31,7 +31,7 @@ impl Replica {
         let margin = self.memory.bytes().unwrap_or(0) / 64;
         !self
             .headroom()
-            .admits(WriteRole::Producer, usize::try_from(margin).unwrap_or(0))
+            .admits(WriteRole::Producer, margin as usize)
     }
 
     /// Whether there is memory to copy records from other nodes.

@@ -38,7 +38,7 @@ impl Seals {
         self.count() > 0
             && self
                 .of(partition)
-                .is_some_and(|of| of.is_sealed.load(Ordering::Acquire))
+                .is_some_and(|seal| seal.is_sealed.load(Ordering::Acquire))
     }
 
     /// Like [`Self::has`], for a request: a sealed partition is also marked to be restored ahead of others.
@@ -46,7 +46,7 @@ impl Seals {
         self.has(partition)
             && self
                 .of(partition)
-                .inspect(|of| of.is_wanted.store(true, Ordering::Relaxed))
+                .inspect(|seal| seal.is_wanted.store(true, Ordering::Relaxed))
                 .is_some()
     }
 
@@ -54,14 +54,14 @@ impl Seals {
     #[must_use]
     pub fn is_wanted(&self, partition: PartitionId) -> bool {
         self.of(partition)
-            .is_some_and(|of| of.is_wanted.load(Ordering::Relaxed))
+            .is_some_and(|seal| seal.is_wanted.load(Ordering::Relaxed))
     }
 
     /// Seals a partition, or ends that.
     pub fn set(&self, partition: PartitionId, is_sealed: bool) {
         match self
             .of(partition)
-            .map(|of| of.is_sealed.swap(is_sealed, Ordering::AcqRel))
+            .map(|seal| seal.is_sealed.swap(is_sealed, Ordering::AcqRel))
         {
             Some(false) if is_sealed => _ = self.count.fetch_add(1, Ordering::AcqRel),
             Some(true) if !is_sealed => _ = self.count.fetch_sub(1, Ordering::AcqRel),
@@ -74,7 +74,7 @@ impl Seals {
     pub fn lost_until(&self, partition: PartitionId) -> HlcTime {
         HlcTime(
             self.of(partition)
-                .map_or_default(|of| of.lost_until.load(Ordering::Acquire)),
+                .map_or_default(|seal| seal.lost_until.load(Ordering::Acquire)),
         )
     }
 

@@ -36,7 +36,7 @@ pub(crate) struct LockingTerm {
 impl Replica {
     /// A record with a lock was accepted.
     pub(super) fn note_lock(&self, key: HashedKey<'_>) {
-        let Some(held) = self.store.lock_of(key).filter(|of| of.id.may_be_term()) else {
+        let Some(held) = self.store.lock_of(key).filter(|held| held.id.may_be_term()) else {
             return;
         };
         let mut known = lock(&self.terms.known);

@@ -234,7 +234,7 @@ impl Databases {
         let others = view
             .members()
             .iter()
-            .filter(|of| of.tag != self.node.self_tag);
+            .filter(|member| member.tag != self.node.self_tag);
         let mut unconfirmed = others.count();
         while let Ok(Some((node, is_done))) = timeout_at(round_end, replies.recv()).await {
             if is_done {
@@ -327,7 +327,7 @@ impl Databases {
         let wall = self.node.env.clock.wall();
         let mut operations = self.node.frame(wall);
         operations.push(call::Count {
-            database: u8::try_from(database.number()).unwrap_or(0),
+            database: database.number() as u8,
         });
         let mut replies = self.node.call_all(&view, &operations, |response| {
             let Ok(counts) = response.reply_to::<call::Count>()? else {

@@ -158,7 +158,7 @@ impl RingSurvey<'_> {
             }
         }
         stream::poll_fn(move |context| replies.poll_recv(context)).flat_map(|(from, reports)| {
-            stream::iter(reports).map(move |(of, report)| (of.unwrap_or(from), report))
+            stream::iter(reports).map(move |(node, report)| (node.unwrap_or(from), report))
         })
     }
 
@@ -197,7 +197,7 @@ impl RingSurvey<'_> {
                 while !keys.is_whole()
                     && let Some((_, report)) = replies.next().await
                 {
-                    report.iter().flatten().for_each(|of| keys.add(of, 1));
+                    report.iter().flatten().for_each(|counted| keys.add(counted, 1));
                 }
             }
             keys
@@ -217,7 +217,7 @@ impl RingSurvey<'_> {
         };
         let mut replies = self.survey::<(u64, Vec<(PartitionKeys, u32)>)>(SurveyTopic::KeySums);
         let replica = node.replica().filter(|_| !node.is_barred());
-        let mut sums = replica.map_or_default(|of| of.key_sums(own, &view, node.self_tag));
+        let mut sums = replica.map_or_default(|replica| replica.key_sums(own, &view, node.self_tag));
         loop {
             sums.iter()
                 .for_each(|(sum, partitions)| keys.add(sum, *partitions));
@@ -249,7 +249,7 @@ impl RingSurvey<'_> {
         if let Some(replica) = node.replica().filter(|_| !node.is_barred()) {
             replica
                 .complete_keys(own, &view, node.self_tag)
-                .for_each(|of| keys.add(of, 1));
+                .for_each(|counted| keys.add(counted, 1));
         }
         keys
     }

@@ -156,7 +156,7 @@ impl ReplicaService {
             | LargeOperation::AcceptChange(key, ..) => {
                 let held = self.replica.summary(key.hashed());
                 let held = held.and_then(|held| held.value_bytes).unwrap_or(0);
-                let held = usize::try_from(held).unwrap_or(usize::MAX);
+                let held = held as usize;
                 if matches!(operation, LargeOperation::Query(..)) {
                     held.min(self.replica.value_bytes_max())
                 } else {

@@ -280,7 +280,7 @@ impl ReplicaService {
         marks.restarted = unknown.map(|until| {
             (
                 self.self_tag,
-                u64::try_from((until - now.monotonic).as_millis() + 1).unwrap_or(u64::MAX),
+                (until - now.monotonic).as_millis() as u64 + 1,
             )
         });
         marks.recalls.sort_unstable();

@@ -502,7 +502,7 @@ impl ReplicaService {
         RingProgress {
             epoch: view.epoch().unwrap_or(0),
             disk,
-            missing: u32::try_from(missing).unwrap_or(u32::MAX),
+            missing: missing as u32,
             hints,
         }
     }

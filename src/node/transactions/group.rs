@@ -203,7 +203,7 @@ impl<'a> CommitGroup<'a> {
         let transactions = self.transactions;
         let (slot, heartbeat) = self.begin(false).await?;
         let id = heartbeat.lock.id;
-        let may_leave = self.tickets.iter().any(|of| of.work.place == Venue::Any);
+        let may_leave = self.tickets.iter().any(|ticket| ticket.work.place == Venue::Any);
         let on_lock = if may_leave {
             OnLock::Leave
         } else {
@@ -475,7 +475,7 @@ impl<'a> CommitGroup<'a> {
         let shared = locks.shared();
         for ticket in self.tickets[first..]
             .iter()
-            .take_while(|of| of.work.pace != Pace::Long)
+            .take_while(|ticket| ticket.work.pace != Pace::Long)
         {
             if node.env.clock.monotonic() >= end {
                 break;

@@ -328,7 +328,7 @@ impl<'a> LockSet<'a> {
             OnLock::Leave => transactions.runner_after(key, holder),
             // The other transactions of its senders wait too, whatever their keys are.
             OnLock::Defer if self.wait.time(node.env.clock.monotonic()) > node.timeout / 2 => {
-                let locked = self.wanted.iter().filter(|(_, of)| of.holder.is_some());
+                let locked = self.wanted.iter().filter(|(_, wanted)| wanted.holder.is_some());
                 let locked = locked.map(|(key, _)| key.clone()).collect();
                 return Err(Setback::Unavailable(locked, UpdateError::Locked));
             }
@@ -345,7 +345,7 @@ impl<'a> LockSet<'a> {
             .wanted
             .iter()
             .take(FEW_KEYS)
-            .filter(|(_, of)| of.is_hot)
+            .filter(|(_, wanted)| wanted.is_hot)
         {
             lock(&node.busy_keys).on_locked(node.hasher.hash(key), now);
         }
@@ -363,7 +363,7 @@ impl<'a> LockSet<'a> {
         let of_holder = self
             .wanted
             .iter()
-            .filter(|(_, of)| of.holder == Some(holder));
+            .filter(|(_, wanted)| wanted.holder == Some(holder));
         let keys = Vec::from_iter(of_holder.map(|(key, _)| key.clone()));
         match self
             .transactions

@@ -110,7 +110,7 @@ impl Ticket {
         let mut claim = self.claim.take()?;
         let mut users = lock(&claim.users);
         for hash in &claim.hashes {
-            users.entry(*hash).and_modify(|of| of.unanswered -= 1);
+            users.entry(*hash).and_modify(|users| users.unanswered -= 1);
         }
         drop(users);
         claim.is_answered = true;
@@ -192,7 +192,7 @@ impl Queues {
     /// The keys among these that transactions without a reply use.
     pub(super) fn busy(&self, hashes: &[u64]) -> Vec<u64> {
         let users = lock(&self.users);
-        let is_busy = |hash: &u64| users.get(hash).is_some_and(|of| of.unanswered > 0);
+        let is_busy = |hash: &u64| users.get(hash).is_some_and(|users| users.unanswered > 0);
         hashes.iter().copied().filter(is_busy).collect()
     }
 

@@ -150,7 +150,7 @@ impl Transactions {
     /// Later orders get a new ledger.
     fn retire(&self, account: &Account) {
         let mut accounts = lock(&self.0.accounts);
-        accounts.of.retain(|_, (of, _)| of.key != account.key);
+        accounts.of.retain(|_, (open, _)| open.key != account.key);
     }
 
     async fn call(

@@ -199,7 +199,7 @@ pub(super) fn bytes_wanted(need: Need) -> u32 {
     match need {
         Need::Version => 0,
         Need::Whole => u32::MAX,
-        Need::Value => u32::try_from(LARGE_COLLECTION_BYTES - 1).unwrap_or(u32::MAX),
+        Need::Value => LARGE_COLLECTION_BYTES as u32 - 1,
     }
 }
 

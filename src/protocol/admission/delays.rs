@@ -133,15 +133,15 @@ impl<T: TimePoint> PeerDelays<T> {
         let recent = self
             .peers
             .values()
-            .filter(|of| now - of.closed <= memory + took);
-        let mut recent: SmallVec<Delay, 8> = recent.map(|of| of.last).collect();
+            .filter(|peer| now - peer.closed <= memory + took);
+        let mut recent: SmallVec<Delay, 8> = recent.map(|peer| peer.last).collect();
         recent.sort_unstable();
         Some(Reading {
             own,
             sent: call.sent,
             latest,
             median: (recent.len() > 1).then(|| recent[(recent.len() - 1) / 2]),
-            worst: recent.iter().map(|of| of.late).max().unwrap_or_default(),
+            worst: recent.iter().map(|delay| delay.late).max().unwrap_or_default(),
         })
     }
 }

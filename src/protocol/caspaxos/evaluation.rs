@@ -231,7 +231,7 @@ impl Evaluation {
             Verdict::Applied(replies) => Updated::Applied(replies),
             Verdict::Lost(count) => {
                 let at = progress.lineage.applied_at(updates.id);
-                let own = updates.proposed.iter().find(|(of, _)| Some(*of) == at);
+                let own = updates.proposed.iter().find(|(proposed_at, _)| Some(*proposed_at) == at);
                 if own.is_none() {
                     let lost = at.map(|at| updates.id.replies_at(at));
                     progress.long_replies.lost.extend(lost);
@@ -282,8 +282,8 @@ impl Evaluation {
         if progress.state.is_changed() || progress.state.needs_tombstone() || is_open(updates) {
             let mut unrecorded = progress.lineage.add(updates.id, self.ballot.hlc, &replies);
             // A transaction can do without the reply to a step.
-            unrecorded.retain(|of| {
-                of.id.coordinator != updates.id.coordinator
+            unrecorded.retain(|replies| {
+                replies.id.coordinator != updates.id.coordinator
                     || !updates.changes.iter().all(Change::is_step)
             });
             progress.long_replies.unrecorded.append(&mut unrecorded);

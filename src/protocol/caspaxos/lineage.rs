@@ -186,7 +186,7 @@ impl Lineage {
     /// The time of the ballot under which updates were applied.
     pub(super) fn applied_at(&self, id: UpdateId) -> Option<HlcTime> {
         let is_same =
-            |of: &&Applied| (of.coordinator, of.sequence) == (id.coordinator, id.sequence);
+            |applied: &&Applied| (applied.coordinator, applied.sequence) == (id.coordinator, id.sequence);
         self.applied.iter().find(is_same).map(|applied| applied.at)
     }
 
@@ -244,7 +244,7 @@ impl Lineage {
             coordinator: id.coordinator,
             sequence: id.sequence,
             at,
-            count: u32::try_from(replies.len()).unwrap_or(u32::MAX),
+            count: replies.len() as u32,
             replies: fits.then(|| replies.to_vec()),
         });
         let mut unrecorded = self.limit_replies(ALL_REPLIES_BYTES_MAX);
@@ -393,7 +393,7 @@ mod tests {
         for coordinator in 0..16 {
             let is_handed_out = unrecorded
                 .iter()
-                .any(|of| of.id.coordinator.0 == coordinator);
+                .any(|replies| replies.id.coordinator.0 == coordinator);
             let verdict = lineage.verdict(id(coordinator, 1), HlcTime(5));
             assert_eq!(verdict == Verdict::Lost(1), is_handed_out);
         }

@@ -219,7 +219,7 @@ impl UpdateOp {
     pub fn deletes(&self) -> bool {
         self.of
             .iter()
-            .flat_map(|of| &of.changes)
+            .flat_map(|updates| &updates.changes)
             .any(|change| matches!(change, Change::Plain(write) if write.change == Change::Delete))
     }
 
@@ -690,8 +690,8 @@ impl UpdateOp {
 
     /// The updates for which [`Updates::has_unrecorded_replies`] holds.
     pub fn with_unrecorded_replies(&self) -> impl Iterator<Item = UpdateId> {
-        let with = self.of.iter().filter(|of| of.has_unrecorded_replies());
-        with.map(|of| of.id)
+        let with = self.of.iter().filter(|updates| updates.has_unrecorded_replies());
+        with.map(|updates| updates.id)
     }
 
     /// The number of rounds so far.

@@ -47,12 +47,12 @@ impl UpdateOp {
             && self
                 .of
                 .iter()
-                .all(|of| !of.is_open && of.proposed.is_empty());
+                .all(|updates| !updates.is_open && updates.proposed.is_empty());
         // The result of long changes is seldom short enough for an offer, and then they would be applied a second time.
         let is_short = || {
             self.of
                 .iter()
-                .flat_map(|of| &of.changes)
+                .flat_map(|updates| &updates.changes)
                 .all(|change| change.bytes() <= VALUE_BYTES_MAX)
         };
         if is_possible && is_first_try && is_short() && !self.of.iter().all(are_reads) {

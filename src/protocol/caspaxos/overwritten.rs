@@ -39,7 +39,7 @@ impl HomeLineages {
         let holds = |home| {
             lineages
                 .clone()
-                .any(|(of, lineage)| of == home && scope_of(lineage).ballot == Some(ballot))
+                .any(|(voter, lineage)| voter == home && scope_of(lineage).ballot == Some(ballot))
         };
         let is_decided = plan.voters.count(plan.homes, holds) >= plan.need;
         let mut lineages = self.0.into_iter().map(|(_, lineage)| lineage);

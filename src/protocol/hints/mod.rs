@@ -164,15 +164,15 @@ impl Missed {
         let Some(record) = self.write() else {
             // A change for an older value does not replace one for a newer value.
             let held = self.expiry().and_then(|held| held.of);
-            let is_older = missed.of.zip(held).is_some_and(|(of, held)| of < held);
+            let is_older = missed.of.zip(held).is_some_and(|(changed, held)| changed < held);
             return (!is_older).then_some(Self::Expiry(missed));
         };
         let MissedExpiry { expiry, of } = missed;
-        if of.is_some_and(|of| of < record.version) {
+        if of.is_some_and(|changed| changed < record.version) {
             // That value was replaced by this one.
             return None;
         }
-        if of.is_some_and(|of| of > record.version) {
+        if of.is_some_and(|changed| changed > record.version) {
             return Some(Self::ExpiryThenWrite(Box::new(missed), record.clone()));
         }
         if matches!(record.body, Body::Tombstone) || record.is_expired(now) {

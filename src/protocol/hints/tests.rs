@@ -75,7 +75,7 @@ fn a_change_of_expiry_does_not_hide_a_restored_hint_that_has_both() {
             queues.restore(HOME, b"a", Hint { missed, since });
         }
         let held = &queues.get(HOME, b"a").unwrap().missed;
-        assert_eq!(held.write().map(|of| of.version), Some(version(5)));
+        assert_eq!(held.write().map(|held| held.version), Some(version(5)));
         assert_eq!(held.expiry(), Some(change(newest, 6)));
     }
 }
@@ -218,7 +218,7 @@ fn after_replay(held: &Record, missed: &Missed) -> Record {
     let mut held = held.clone();
     if let Some(MissedExpiry { expiry, of }) = missed.expiry()
         && held.stamp().newest() <= expiry.version
-        && of.is_none_or(|of| of >= held.version)
+        && of.is_none_or(|changed| changed >= held.version)
     {
         held.expiry = expiry;
     }

@@ -76,7 +76,7 @@ impl CopySlot {
         let is_other = if self.grants.is_empty() {
             self.value
                 .as_ref()
-                .is_some_and(|(of, _)| Some(*of) != stamp)
+                .is_some_and(|(valued, _)| Some(*valued) != stamp)
         } else {
             self.held != granted.held
         };
@@ -122,7 +122,7 @@ impl CopySlot {
     }
 
     pub(super) fn is_from(&self, home: NodeTag) -> bool {
-        self.homes().any(|of| of == home)
+        self.homes().any(|granting| granting == home)
     }
 
     pub(super) fn homes(&self) -> impl Iterator<Item = NodeTag> {

@@ -159,7 +159,7 @@ impl Grantor {
             self.end(holder, id);
         }
         if self.sessions.len() >= SESSIONS_MAX {
-            let (id, oldest) = self.sessions.iter().min_by_key(|(_, of)| of.until)?;
+            let (id, oldest) = self.sessions.iter().min_by_key(|(_, session)| session.until)?;
             (oldest.until <= now).then_some(())?;
             self.end(oldest.holder, *id);
         }
@@ -180,7 +180,7 @@ impl Grantor {
     /// Grants a key, if that is possible. It must not change between reading its state and this call.
     pub fn grant(&mut self, request: GrantRequest, now: Uptime, bytes_max: usize) -> bool {
         let GrantRequest { session, .. } = request;
-        let is_valid = self.sessions.get(&session).is_some_and(|of| !of.is_revoked);
+        let is_valid = self.sessions.get(&session).is_some_and(|session| !session.is_revoked);
         let is_in_the_way = |grant: &Grant| {
             let is_others = grant.session != session;
             grant.open_until(now).is_some()
@@ -222,7 +222,7 @@ impl Grantor {
         let is_released = |grant: &Grant| grant.session == id && grant.ticket < ticket;
         let Some((number, _)) = self
             .take_grant(key_hash, is_released)
-            .and_then(|of| of.recall)
+            .and_then(|grant| grant.recall)
         else {
             return;
         };
@@ -267,7 +267,7 @@ impl Grantor {
     pub fn barred(&self, now: Uptime) -> usize {
         self.sessions
             .values()
-            .filter(|of| of.delays.is_barred(now))
+            .filter(|session| session.delays.is_barred(now))
             .count()
     }
 
@@ -410,14 +410,14 @@ impl Grantor {
         for (number, (hash, _)) in closed {
             self.entries -= 1;
             self.take_grant(hash, |grant| {
-                grant.session == id && grant.recall.is_some_and(|(of, _)| of == number)
+                grant.session == id && grant.recall.is_some_and(|(recalled, _)| recalled == number)
             });
         }
         self.calm_down(now);
     }
 
     fn calm_down(&mut self, now: Uptime) {
-        let is_quiet = |of: &Session| of.until <= now || (of.recalls.is_empty() && !of.is_revoked);
+        let is_quiet = |session: &Session| session.until <= now || (session.recalls.is_empty() && !session.is_revoked);
         if now < self.open_until && self.sessions.values().all(is_quiet) {
             self.open_until = now;
         }
@@ -456,12 +456,12 @@ impl Grantor {
         );
         let grants = self.keys.values().flat_map(|key| &key.grants);
         let oldest =
-            is_short.then(|| oldest_quarter(grants.map(|of| of.granted_at)).unwrap_or(now));
+            is_short.then(|| oldest_quarter(grants.map(|grant| grant.granted_at)).unwrap_or(now));
         let sessions = self.sessions.len();
-        self.sessions.retain(|_, of| {
-            let is_old = oldest.is_some_and(|oldest| of.until <= oldest + SESSION_AT_HOME);
-            let is_over = of.is_revoked || is_old || now >= of.until + SLEEP_MAX;
-            now < of.until || !is_over || of.delays.is_barred(now)
+        self.sessions.retain(|_, session| {
+            let is_old = oldest.is_some_and(|oldest| session.until <= oldest + SESSION_AT_HOME);
+            let is_over = session.is_revoked || is_old || now >= session.until + SLEEP_MAX;
+            now < session.until || !is_over || session.delays.is_barred(now)
         });
         self.has_orphans |= self.sessions.len() < sessions;
         if self.has_orphans || is_short || self.first_expiry.is_some_and(|at| at <= clock) {

@@ -235,7 +235,7 @@ impl Holder {
         key_hash: u64,
         homes: impl FnOnce() -> Option<HomeList>,
     ) -> Option<(GrantWish, HomeList)> {
-        let slot = self.slots.get_mut(&key_hash).filter(|of| of.key == key)?;
+        let slot = self.slots.get_mut(&key_hash).filter(|slot| slot.key == key)?;
         let wish = slot.wish.take()?;
         let Some(homes) = homes() else {
             self.remove(key_hash);
@@ -269,7 +269,7 @@ impl Holder {
     /// This node's write of this state is acknowledged, and no node serves an older one any more.
     pub fn on_written(&mut self, key_hash: u64, stamp: Stamp) {
         if let Some(slot) = self.slots.get_mut(&key_hash)
-            && slot.value().is_some_and(|(of, _)| of == stamp)
+            && slot.value().is_some_and(|(valued, _)| valued == stamp)
         {
             slot.is_writing = false;
         }
@@ -333,7 +333,7 @@ impl Holder {
         let mut grants = grants.into_iter();
         for &(hash, ticket) in &call.slots {
             let granted = grants.next().flatten();
-            let Some(slot) = self.slots.get_mut(&hash).filter(|of| of.ticket == ticket) else {
+            let Some(slot) = self.slots.get_mut(&hash).filter(|slot| slot.ticket == ticket) else {
                 continue;
             };
             self.bytes -= slot.bytes();
@@ -348,7 +348,7 @@ impl Holder {
     /// Prolongs a session, and applies its recalls in the same step. Returns the reply if it is valid.
     fn renew(&mut self, call: &LeaseCall, reply: Option<Renewed>) -> Option<Renewed> {
         let session = self.sessions.all.get_mut(&call.home);
-        let session = session.filter(|of| call.ticket > of.void_up_to)?;
+        let session = session.filter(|session| call.ticket > session.void_up_to)?;
         session.unanswered_since = None;
         let Some(reply) = reply else {
             if session.until <= call.sent {

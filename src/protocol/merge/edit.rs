@@ -162,7 +162,7 @@ impl Edit {
                 if growth > 0 {
                     limits.check(read.live_bytes.unwrap_or(0).saturating_add(growth))?;
                 }
-                plan.result = i64::try_from(members.len() - present.len()).unwrap_or(i64::MAX);
+                plan.result = (members.len() - present.len()) as i64;
                 plan.values = members.into_iter().map(Bytes::copy_from_slice).collect();
             }
             Self::Discard(members) => {
@@ -241,7 +241,7 @@ pub fn reduce(state: &mut Mergeable, part: StatePart<'_>) {
     match part {
         StatePart::Whole => {}
         StatePart::Lengths => state.reduce(|value| {
-            let length = u32::try_from(value.len()).unwrap_or(u32::MAX);
+            let length = u32::try_from(value.len()).expect("a value fits into a frame");
             *value = Bytes::copy_from_slice(&length.to_be_bytes());
             true
         }),

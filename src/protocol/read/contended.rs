@@ -48,7 +48,7 @@ impl ReadOp {
     /// Whether a state counts only if a majority holds it. Without a majority of synced homes, any reply is better than none.
     /// And stand-ins get only writes that are decided, or that no majority can decide.
     pub(super) fn needs_majority(&self, stamp: Stamp) -> bool {
-        let is_hint = |of: &Replica| of.stand_in.is_some() && of.state.stamp() == Some(stamp);
+        let is_hint = |replica: &Replica| replica.stand_in.is_some() && replica.state.stamp() == Some(stamp);
         self.plan.is_ordered
             && stamp
                 .newest()
@@ -135,8 +135,8 @@ impl ReadOp {
 
     /// The newest state that a majority has reported, on both sides while the homes change, and whose record is here.
     fn decided(&self) -> Option<(Summary, Answered)> {
-        let among = |of: Voters, among: Voters, replicas: usize| {
-            let counts = |number| of.contains(number) && among.contains(number);
+        let among = |group: Voters, among: Voters, replicas: usize| {
+            let counts = |number| group.contains(number) && among.contains(number);
             count(0..replicas, counts)
         };
         let others = self.plan.others;
@@ -175,7 +175,7 @@ impl ReadOp {
     fn read_again(&mut self, actions: &mut Vec<ReadAction>) {
         let is_short = !self.is_long();
         let newest = self.newest().as_ref().map(rank);
-        let is_source = |of: &Replica| !of.fetching && of.held().as_ref().map(rank) == newest;
+        let is_source = |replica: &Replica| !replica.fetching && replica.held().as_ref().map(rank) == newest;
         let source = self.replicas.iter().position(is_source);
         let wants_record = self.wants_record();
         let source = source.filter(|_| wants_record && !is_short && !self.has_record(newest));

@@ -31,6 +31,7 @@ use self::replica::{Replica, State, is_newer, rank_of};
 use self::reports::Reports;
 use super::Voters;
 use super::quorum::{QuorumNotMet, Replicas, StandIn, count};
+use crate::quorum::replica_count;
 use quorate_core::model::{Prior, Record, Stamp, Summary, Version};
 use quorate_core::wire::Refusal;
 
@@ -331,7 +332,7 @@ impl ReadOp {
         actions: &mut Vec<ReadAction>,
     ) -> bool {
         let versions = self.record.as_ref().map(|r| r.version).zip(by.stamp);
-        let is_after = versions.is_some_and(|(of, by)| of.is_plain() && by.value.is_plain());
+        let is_after = versions.is_some_and(|(held, by)| held.is_plain() && by.value.is_plain());
         if self.outcome.is_some() || (self.fetches_left == 0 && is_after) {
             self.on_repaired(replica, actions);
             return true;
@@ -711,8 +712,7 @@ impl ReadOp {
         let counts = |replica: &&Replica| replica.stand_in.is_some_and(|s| s.counts) && of(replica);
         let stand_ins = self.replicas[self.homes..].iter().filter(counts).count();
         let voters = self.count(|replica| !matches!(replica.state, State::Out));
-        u8::try_from(stand_ins)
-            .unwrap_or(u8::MAX)
+        replica_count(stand_ins)
             .min(voters.saturating_sub(replied))
     }
 

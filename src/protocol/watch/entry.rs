@@ -3,6 +3,7 @@
 use smallvec::SmallVec;
 
 use crate::lease::{Uptime, grants_needed};
+use crate::quorum::replica_count;
 use quorate_core::model::{Kind, Millis, NodeTag, Quorum, Stamp};
 use quorate_core::ring::View;
 use quorate_core::wire::{WatchNotice, WatchedState};
@@ -29,7 +30,7 @@ impl WatchRing<'_> {
         let need =
             grants_needed(self.quorum).max(usize::from(self.quorum.n() - self.quorum.r() + 1));
         self.view
-            .needed(u8::try_from(need).unwrap_or(u8::MAX))
+            .needed(replica_count(need))
             .max(1)
             .into()
     }
@@ -172,7 +173,7 @@ impl Reports {
         let has_hope = self
             .homes
             .iter()
-            .any(|of| of.progress == HomeProgress::Asked);
+            .any(|watch| watch.progress == HomeProgress::Asked);
         if has_hope || self.is_covered(need) {
             Ok(())
         } else {
@@ -183,14 +184,14 @@ impl Reports {
     pub(super) fn is_covered(&self, need: usize) -> bool {
         self.homes
             .iter()
-            .filter(|of| of.progress == HomeProgress::Covers)
+            .filter(|watch| watch.progress == HomeProgress::Covers)
             .count()
             >= need
     }
 
     pub(super) fn is_held_missing(&self, ring: &WatchRing<'_>) -> bool {
         // The notices of this node's own copy need no acknowledgement.
-        let covers = |of: &&HomeWatch| of.progress == HomeProgress::Covers && of.home != ring.own;
+        let covers = |watch: &&HomeWatch| watch.progress == HomeProgress::Covers && watch.home != ring.own;
         self.base
             .is_some_and(|base| base.kind.is_none() && !base.is_locked)
             && self.locked_since.is_none()
@@ -204,8 +205,8 @@ impl Reports {
     /// The oldest of enough states that are alike.
     fn agreed(&self, need: usize) -> Option<WatchedState> {
         let states = || {
-            self.homes.iter().filter_map(|of| {
-                if let HomeProgress::Reported(state) = &of.progress {
+            self.homes.iter().filter_map(|watch| {
+                if let HomeProgress::Reported(state) = &watch.progress {
                     Some(**state)
                 } else {
                     None
@@ -225,6 +226,6 @@ impl Reports {
     }
 
     fn place(&self, ticket: u64) -> Option<usize> {
-        self.homes.iter().position(|of| of.ticket == ticket)
+        self.homes.iter().position(|watch| watch.ticket == ticket)
     }
 }

@@ -76,8 +76,8 @@ impl<W> WatchHost<W> {
         }
         self.sessions
             .get(&watcher.writer)
-            .filter(|of| of.round == watcher.round)
-            .map(|of| of.id)
+            .filter(|session| session.round == watcher.round)
+            .map(|session| session.id)
     }
 
     /// Ends the session of this round or an earlier one.
@@ -85,12 +85,12 @@ impl<W> WatchHost<W> {
         if self
             .sessions
             .get(&writer)
-            .is_some_and(|of| of.round <= round)
+            .is_some_and(|session| session.round <= round)
             && let Some(session) = self.sessions.remove(&writer)
         {
             self.unacknowledged -= session.notices.len();
-            self.watches.retain(|(_, of), _| *of != writer);
-            self.open.retain(|(_, of, _)| *of != writer);
+            self.watches.retain(|(_, watcher), _| *watcher != writer);
+            self.open.retain(|(_, watcher, _)| *watcher != writer);
         }
     }
 
@@ -187,7 +187,7 @@ impl<W> WatchHost<W> {
         for writer in Vec::from_iter(
             self.sessions
                 .iter()
-                .filter(|(_, of)| of.has_caches)
+                .filter(|(_, session)| session.has_caches)
                 .map(|(writer, _)| *writer),
         ) {
             self.push(writer, None, now);
@@ -205,7 +205,7 @@ impl<W> WatchHost<W> {
     ) -> Option<Duration> {
         self.sessions
             .get(&writer)
-            .filter(|of| of.id == id && of.acknowledged <= taken)?;
+            .filter(|session| session.id == id && session.acknowledged <= taken)?;
         self.acknowledge(writer, taken, now);
         let session = self.sessions.get_mut(&writer)?;
         let hold = poll_hold(session.has_caches);
@@ -243,7 +243,7 @@ impl<W> WatchHost<W> {
             self.unacknowledged -= 1;
             if self
                 .open
-                .remove(&(notice.map_or(ALL_KEYS, |of| of.id.hash), writer, number))
+                .remove(&(notice.map_or(ALL_KEYS, |notice| notice.id.hash), writer, number))
             {
                 first.get_or_insert(at);
             }
@@ -325,7 +325,7 @@ impl<W> WatchHost<W> {
         self.sessions
             .iter()
             .filter(|(writer, _)| **writer != self.own)
-            .map(|(writer, of)| (*writer, of.poll_due + POLL_GRACE))
+            .map(|(writer, session)| (*writer, session.poll_due + POLL_GRACE))
     }
 
     /// The watchers of a watch, each with the time since which it waits.
@@ -372,9 +372,9 @@ impl<W> WatchHost<W> {
         let is_own = writer == self.own;
         let is_prompt =
             is_own || (now < session.poll_due + SESSION_AT_HOME && !session.delays.is_barred(now));
-        if is_prompt && notice.is_none_or(|of| !of.id.is_queue) {
+        if is_prompt && notice.is_none_or(|notice| !notice.id.is_queue) {
             self.open.insert((
-                notice.map_or(ALL_KEYS, |of| of.id.hash),
+                notice.map_or(ALL_KEYS, |notice| notice.id.hash),
                 writer,
                 self.last_number,
             ));

@@ -164,7 +164,7 @@ impl PrefixTally {
         if self
             .open
             .get(&id)
-            .is_some_and(|of| of.homes.contains(&member))
+            .is_some_and(|open| open.homes.contains(&member))
         {
             counted.extend(self.close(id));
         }

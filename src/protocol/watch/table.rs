@@ -237,7 +237,7 @@ impl<F: PartialEq> WatchTable<F> {
                 entry
                     .reports
                     .homes
-                    .retain(|of| why == WatchEnd::Other || of.progress == HomeProgress::Asked);
+                    .retain(|watch| why == WatchEnd::Other || watch.progress == HomeProgress::Asked);
                 return self.finish(notice.id, *entry, why);
             }
         }
@@ -264,11 +264,11 @@ impl<F: PartialEq> WatchTable<F> {
     /// Brings all watches in line with the ring, and ends those whose followers are gone.
     pub fn review(&mut self, ring: &WatchRing<'_>, is_there: impl Fn(&F) -> bool) {
         self.links.retain(|home, _| ring.reaches(*home));
-        let is_valid = |links: &BTreeMap<NodeTag, Link>, id: WatchId, of: &HomeWatch| {
-            ring.homes(id.hash).contains(&of.home)
+        let is_valid = |links: &BTreeMap<NodeTag, Link>, id: WatchId, watch: &HomeWatch| {
+            ring.homes(id.hash).contains(&watch.home)
                 && links
-                    .get(&of.home)
-                    .is_some_and(|link| link.round <= of.ticket)
+                    .get(&watch.home)
+                    .is_some_and(|link| link.round <= watch.ticket)
         };
         let due = self.entries.iter().filter(|(id, entry)| {
             entry.reports.homes.len() < ring.homes(id.hash).len()
@@ -276,7 +276,7 @@ impl<F: PartialEq> WatchTable<F> {
                     .reports
                     .homes
                     .iter()
-                    .all(|of| is_valid(&self.links, **id, of))
+                    .all(|watch| is_valid(&self.links, **id, watch))
                 || !entry.followers.iter().all(&is_there)
         });
         for id in Vec::from_iter(due.map(|(id, _)| *id)) {
@@ -313,7 +313,7 @@ impl<F: PartialEq> WatchTable<F> {
                     .reports
                     .homes
                     .iter()
-                    .any(|of| of.progress != HomeProgress::Asked)
+                    .any(|watch| watch.progress != HomeProgress::Asked)
         });
         for id in Vec::from_iter(begun.map(|(id, _)| *id)) {
             self.end(id, WatchEnd::Everything(cause));
@@ -402,7 +402,7 @@ impl<F: PartialEq> WatchTable<F> {
     /// Asks the homes that do not have this watch.
     fn ask(&mut self, id: WatchId, reports: &mut Reports, ring: &WatchRing<'_>) {
         for &home in ring.homes(id.hash) {
-            if ring.reaches(home) && reports.homes.iter().all(|of| of.home != home) {
+            if ring.reaches(home) && reports.homes.iter().all(|watch| watch.home != home) {
                 self.last_ticket += 1;
                 let ticket = self.last_ticket;
                 let link = self.links.entry(home).or_insert_with(|| Link {
@@ -457,7 +457,7 @@ impl<F: PartialEq> WatchTable<F> {
             .reports
             .homes
             .iter()
-            .for_each(|of| self.drop_at(id, of));
+            .for_each(|watch| self.drop_at(id, watch));
         self.ended.push((entry.key, entry.followers, why));
     }
 

@@ -188,7 +188,7 @@ impl Lineages {
     /// Makes room for one more of this length.
     fn make_room(&mut self, bytes: usize, now: Millis) {
         let is_full =
-            |of: &Self| of.stored.len() >= COUNT_MAX || of.encoded.len() + bytes > BYTES_MAX;
+            |lineages: &Self| lineages.stored.len() >= COUNT_MAX || lineages.encoded.len() + bytes > BYTES_MAX;
         if is_full(self) && self.has_many_gaps() {
             self.retain(|_, until| until > now);
         }
@@ -217,7 +217,7 @@ impl Lineages {
 
     /// Drops the half whose time ends first, and all whose time is over.
     fn drop_half(&mut self, now: Millis) {
-        let mut ends: Vec<Option<Millis>> = self.stored.iter().map(|of| of.until).collect();
+        let mut ends: Vec<Option<Millis>> = self.stored.iter().map(|stored| stored.until).collect();
         let half = ends.len() / 2;
         if half >= ends.len() {
             return;

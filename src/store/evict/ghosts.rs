@@ -71,10 +71,10 @@ mod tests {
         for key_hash in [2, 4, 6] {
             ghosts.note(key_hash);
         }
-        assert_eq!([2, 6, 6].map(|of| ghosts.take(of)), [false, true, false]);
+        assert_eq!([2, 6, 6].map(|hash| ghosts.take(hash)), [false, true, false]);
         // It takes the place that has become free.
         ghosts.note(8);
         ghosts.resize(110);
-        assert_eq!([4, 8].map(|of| ghosts.take(of)), [true, true]);
+        assert_eq!([4, 8].map(|hash| ghosts.take(hash)), [true, true]);
     }
 }

@@ -151,7 +151,7 @@ mod tests {
             spool.append(&vec![byte; 600_000]).unwrap();
             let mut read = vec![0; 600_000];
             (&spool).read_exact(&mut read).unwrap();
-            assert!(read.iter().all(|of| *of == byte) && !spool.await_input(Duration::ZERO));
+            assert!(read.iter().all(|read| *read == byte) && !spool.await_input(Duration::ZERO));
         }
         assert_eq!(
             (spool.received(), spool.file.metadata().unwrap().len()),

@@ -138,7 +138,7 @@ impl RingChanges {
         for entry in nodes
             .iter()
             .map(|node| &node.entry)
-            .filter(|of| is_removed(&of.id) && of.state != MemberState::Left)
+            .filter(|entry| is_removed(&entry.id) && entry.state != MemberState::Left)
         {
             self.directory.set_wanted(&entry.id, Wanted::Lost);
         }
@@ -153,7 +153,7 @@ impl RingChanges {
             .params()
             .partitions
             .all()
-            .filter(|of| next.begins_empty(*of))
+            .filter(|partition| next.begins_empty(*partition))
             .count();
         warn!(
             nodes,
@@ -169,7 +169,7 @@ impl RingChanges {
         seen: &Seen,
     ) -> Survey<'a> {
         let mut present = self.take_census(nodes).await;
-        present.retain(|_, of| of.epoch == record.epoch);
+        present.retain(|_, census| census.epoch == record.epoch);
         let is_lost = |id: &&NodeId| {
             !present.contains_key(&id.tag())
                 && self
@@ -205,7 +205,7 @@ impl RingChanges {
         let node = &self.proposing.node;
         let peers = nodes
             .iter()
-            .filter(|of| of.is_reachable && of.entry.id != self.self_id);
+            .filter(|node| node.is_reachable && node.entry.id != self.self_id);
         let peers = Vec::from_iter(peers.map(|peer| peer.entry.id.tag()));
         let mut all = request_census(node, &peers, PROGRESS_MAX).await;
         all.insert(
@@ -234,6 +234,6 @@ fn electorate(survey: &Survey<'_>) -> Electorate {
 
 /// For how long this has been called with the same epoch.
 fn lasted(since: &mut Option<(u64, Instant)>, epoch: u64, now: Instant) -> Duration {
-    since.take_if(|(of, _)| *of != epoch);
+    since.take_if(|(since_epoch, _)| *since_epoch != epoch);
     now - since.get_or_insert((epoch, now)).1
 }

@@ -283,7 +283,7 @@ impl RingChanges {
             }
             (None, Some(record)) if record.phase != Phase::Stable => {
                 // A copy takes long, and to report its progress each node goes through all partitions.
-                let is_copying = seen.progress.values().any(|of| of.missing > 0);
+                let is_copying = seen.progress.values().any(|progress| progress.missing > 0);
                 if is_copying { PAUSE } else { PAUSE_IN_CHANGE }
             }
             (None, _) => PAUSE,
@@ -383,7 +383,7 @@ impl RingChanges {
             if tag == self.proposing.node.self_tag {
                 continue;
             }
-            let is_behind = seen.progress.get(&tag).is_none_or(|of| of.epoch < epoch);
+            let is_behind = seen.progress.get(&tag).is_none_or(|progress| progress.epoch < epoch);
             let news = encoded.as_deref().filter(|_| is_behind).map(ByteSlice::new);
             // Requests wait until nodes act by the same epoch, so it does not travel with background work.
             let lane = news.map_or(Lane::Bulk, |_| Lane::Foreground);
@@ -422,7 +422,7 @@ impl RingChanges {
         let is_known = |member: &RingMember| member.disk != UNKNOWN;
         let known = members.iter().filter(|member| is_known(member)).count();
         // Such a node will send its ring.
-        let has_ring = seen.progress.values().any(|of| of.epoch > 0);
+        let has_ring = seen.progress.values().any(|progress| progress.epoch > 0);
         let birth = self.directory.birth();
         let is_meant_alone = self.quorum.n() == 1 && birth == Birth::Unlisted(Seeds::None);
         let calm = match known == members.len() {
@@ -518,7 +518,7 @@ impl RingChanges {
         }
         let is_up_to_date = |member: &RingMember| {
             let progress = seen.progress.get(&member.id.tag());
-            progress.is_none_or(|of| of.epoch == record.epoch)
+            progress.is_none_or(|progress| progress.epoch == record.epoch)
         };
         if !record.members.iter().all(is_up_to_date) {
             return None;

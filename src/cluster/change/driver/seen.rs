@@ -135,8 +135,8 @@ impl Seen {
     }
 
     pub(super) fn note_complete(&mut self, now: Instant) {
-        let complete = self.progress.iter().filter(|(_, of)| of.missing == 0);
-        let complete: BTreeSet<_> = complete.map(|(tag, of)| (*tag, of.epoch)).collect();
+        let complete = self.progress.iter().filter(|(_, progress)| progress.missing == 0);
+        let complete: BTreeSet<_> = complete.map(|(tag, progress)| (*tag, progress.epoch)).collect();
         if !complete.is_subset(&self.complete) {
             self.complete_since = Some(now);
         }
@@ -173,7 +173,7 @@ impl Seen {
         };
         let is_lost = |tag| {
             view.member(tag)
-                .is_some_and(|of| self.is_unreachable(&of.id, now, ABANDON_AFTER))
+                .is_some_and(|member| self.is_unreachable(&member.id, now, ABANDON_AFTER))
         };
         if record.members.iter().any(is_over) {
             return may_abort(view, &self.progress, quorum, is_lost).then_some(Step::Abort);
@@ -184,7 +184,7 @@ impl Seen {
         let lost: BTreeSet<NodeTag> = lost.map(NodeId::tag).collect();
         if is_blocked(view, quorum, &lost) {
             let is_removed =
-                |tag| lost.contains(&tag) && view.member(tag).is_some_and(|of| has_left(&of.id));
+                |tag| lost.contains(&tag) && view.member(tag).is_some_and(|member| has_left(&member.id));
             let has_just_begun = record.has_just_begun();
             return may_roll_back(view, &self.progress, quorum, has_just_begun, is_removed)
                 .then_some(Step::RollBack);
@@ -213,8 +213,8 @@ impl Seen {
     fn waits_for_hints(&self, view: &View, complete_for: Duration) -> bool {
         let may_hold_hints = |member: &Member| {
             let progress = self.progress.get(&member.tag);
-            let has_replied = progress.is_some_and(|of| of.epoch == view.version());
-            progress.is_some_and(|of| of.hints > 0)
+            let has_replied = progress.is_some_and(|progress| progress.epoch == view.version());
+            progress.is_some_and(|progress| progress.hints > 0)
                 || (!has_replied && complete_for < LEAVER_LAG_MAX)
         };
         let is_leaving =
@@ -274,8 +274,8 @@ impl Seen {
             let entry = &node.entry;
             let member = record.member(&node.entry.id);
             let has_left = entry.state == MemberState::Left;
-            let has_confirmed = self.progress.get(&entry.id.tag()).is_some_and(|of| {
-                of.epoch == record.epoch && member.is_none_or(|member| member.disk == of.disk)
+            let has_confirmed = self.progress.get(&entry.id.tag()).is_some_and(|progress| {
+                progress.epoch == record.epoch && member.is_none_or(|member| member.disk == progress.disk)
             });
             let is_as_wanted = match member {
                 Some(member) => {
@@ -299,7 +299,7 @@ impl Seen {
 
     /// Whether all nodes that have replied are complete.
     pub(super) fn is_synced(&self) -> bool {
-        self.progress.values().all(|of| of.missing == 0)
+        self.progress.values().all(|progress| progress.missing == 0)
     }
 
     pub(super) fn is_unreachable(&self, id: &NodeId, now: Instant, min: Duration) -> bool {
@@ -330,8 +330,8 @@ impl Seen {
     ) -> Vec<&'a NodeId> {
         let is_requested = |id: &NodeId| {
             let mut entries = nodes.iter().map(|node| &node.entry);
-            entries.any(|of| {
-                of.id == *id && of.state == MemberState::Left && of.replacement().is_none()
+            entries.any(|entry| {
+                entry.id == *id && entry.state == MemberState::Left && entry.replacement().is_none()
             })
         };
         // The join of a lost node is aborted anyway.
@@ -357,7 +357,7 @@ impl Seen {
             let progress = self.progress.get(&node.entry.id.tag());
             node.is_reachable
                 && !self.is_crashing(&node.entry.id)
-                && progress.is_some_and(|of| of.missing == 0)
+                && progress.is_some_and(|progress| progress.missing == 0)
         };
         let is_new = |node: &&Candidate| {
             record.member(&node.entry.id).is_none() && node.entry.state != MemberState::Left

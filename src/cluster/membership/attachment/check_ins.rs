@@ -74,15 +74,15 @@ impl Attending {
     fn publish_view(&self, sightings: &Sightings) {
         let state = &self.attachment.0;
         let before = Arc::clone(&state.view.borrow());
-        let Some(ring) = sightings.adopted.as_ref().filter(|of| {
-            of.ring().is_some() && (before.epoch().is_some() || sightings.has_met_all())
+        let Some(ring) = sightings.adopted.as_ref().filter(|record| {
+            record.ring().is_some() && (before.epoch().is_some() || sightings.has_met_all())
         }) else {
             return;
         };
         self.node.versions.set_oldest_peer(
             sightings
                 .witnesses()
-                .map(|of| of.oldest_peer)
+                .map(|outline| outline.oldest_peer)
                 .fold(ring.oldest_peer, u32::min),
         );
         let members = sightings.members();
@@ -254,7 +254,7 @@ impl Attending {
         node.touch = Touch::Replies;
         node.load = Some(load);
         node.replied_at = clock.monotonic();
-        if let Some(port) = node.outline.as_ref().and_then(|of| of.background_port) {
+        if let Some(port) = node.outline.as_ref().and_then(|outline| outline.background_port) {
             state.dialler.set_background_port(member, port);
         }
         drop(sightings);

@@ -47,7 +47,7 @@ impl Attachment {
             .0
             .remembered
             .entries()
-            .filter(|of| of.role == Role::Member && of.state != MemberState::Left);
+            .filter(|member| member.role == Role::Member && member.state != MemberState::Left);
         let mut addresses = BTreeSet::from_iter(stored.map(|entry| entry.quic));
         let mut leads = Vec::from_iter(config.discovery.clone().map(Lead::Discovery));
         for seed in &config.seeds {

@@ -84,8 +84,8 @@ impl Sightings {
         self.conclude(now);
         let named = || outline.members.iter().chain(&outline.outsiders);
         self.unfit = named()
-            .find(|of| of.tag == from)
-            .and_then(|of| self.incompatibility(&of.id, outline));
+            .find(|member| member.tag == from)
+            .and_then(|member| self.incompatibility(&member.id, outline));
         let mut doubted = Vec::new();
         for member in named() {
             let Some(node) = self.nodes.get_mut(&member.tag) else {
@@ -98,7 +98,7 @@ impl Sightings {
             let is_news = || {
                 before
                     .as_ref()
-                    .is_none_or(|of| of.vouches_for(member.tag) != member.reachable)
+                    .is_none_or(|before| before.vouches_for(member.tag) != member.reachable)
             };
             if has_restarted || (member.reachable != (node.touch == Touch::Replies) && is_news()) {
                 doubted.extend(
@@ -117,7 +117,7 @@ impl Sightings {
         if outline
             .members
             .iter()
-            .any(|of| of.tag == self.own && of.role == Role::Member)
+            .any(|member| member.tag == self.own && member.role == Role::Member)
         {
             self.wait = BirthWait::NameTaken;
             return;
@@ -140,7 +140,7 @@ impl Sightings {
         self.nodes.values().all(|node| {
             node.outline
                 .as_ref()
-                .is_some_and(|of| of.ring() != known.ring())
+                .is_some_and(|outline| outline.ring() != known.ring())
                 || (node.touch == Touch::Lost && known.loss_state != LossState::Waits)
         })
     }
@@ -163,8 +163,8 @@ impl Sightings {
             .members
             .iter()
             .chain(outsiders)
-            .filter(|of| of.role == Role::Member && of.tag != self.own);
-        let wanted = BTreeMap::from_iter(wanted.take(NAMED_MAX).map(|of| (of.tag, of.clone())));
+            .filter(|member| member.role == Role::Member && member.tag != self.own);
+        let wanted = BTreeMap::from_iter(wanted.take(NAMED_MAX).map(|member| (member.tag, member.clone())));
         self.nodes.retain(|tag, _| wanted.contains_key(tag));
         for (tag, member) in wanted {
             self.nodes.entry(tag).or_insert(Sighting {
@@ -244,7 +244,7 @@ impl Sightings {
             .adopted
             .iter()
             .flat_map(|ring| &ring.members)
-            .filter(|of| of.state == MemberState::Up);
+            .filter(|member| member.state == MemberState::Up);
         let staying = BTreeSet::from_iter(staying.map(|member| member.tag));
         let mut ranked = Vec::from_iter(
             self.nodes
@@ -252,7 +252,7 @@ impl Sightings {
                 .filter(|(_, node)| self.is_connected(node)),
         );
         ranked.sort_by_cached_key(|(tag, node)| {
-            let is_arriving = node.outline.as_ref().is_none_or(|of| of.is_arriving);
+            let is_arriving = node.outline.as_ref().is_none_or(|outline| outline.is_arriving);
             (
                 node.touch,
                 node.is_stopping(),

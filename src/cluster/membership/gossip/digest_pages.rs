@@ -63,7 +63,7 @@ impl DigestPages {
         let is_new = self
             .queued
             .as_ref()
-            .is_none_or(|of| of.epoch != newest.epoch);
+            .is_none_or(|queued| queued.epoch != newest.epoch);
         if is_new && self.queue.is_empty() {
             self.enqueue(Arc::clone(newest), now);
         }
@@ -104,7 +104,7 @@ mod tests {
 
     /// Four pages, in which so many partitions have changed in this epoch.
     fn digests(epoch: u64, changed: u16) -> Arc<DigestSet> {
-        let digest = |of| (PartitionId(of), Digest(epoch * u64::from(of < changed)));
+        let digest = |partition| (PartitionId(partition), Digest(epoch * u64::from(partition < changed)));
         Arc::new(DigestSet {
             epoch: Epoch(epoch),
             tombstone_age_ms: 0,

@@ -91,7 +91,7 @@ impl<'a> Walk<'a> {
         spans.sort_by(|(one, _), (other, _)| one.total_cmp(other));
         for (meters_min, span) in spans {
             let farthest = best.peek().filter(|_| best.len() == count);
-            let meters_max = farthest.map_or_else(|| self.area.meters_max(), |of| of.meters);
+            let meters_max = farthest.map_or_else(|| self.area.meters_max(), |place| place.meters);
             if meters_min > meters_max || self.examined >= self.examined_max {
                 return;
             }

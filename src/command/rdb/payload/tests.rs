@@ -102,7 +102,7 @@ fn streams_of_real_servers_keep_their_groups_and_a_deleted_pending_entry() {
         let stream = StreamLog::decode(&held.value).unwrap();
         let state = &mut state_of(held);
         for read in ["XRANGE k - +", "XPENDING k g - + 9", "XPENDING k g - + 9 c"] {
-            let [ours, theirs] = [&mut *expected, state].map(|of| run(of, later, read));
+            let [ours, theirs] = [&mut *expected, state].map(|state| run(state, later, read));
             assert_eq!(ours, theirs, "{server}: {read}");
         }
         let head = stream.head();
@@ -495,7 +495,7 @@ proptest! {
         let mut copy = state_of(restored(&dumped(&state)));
         let mut state = without_active_times(&state);
         for command in ["XINFO STREAM k FULL COUNT 0", "XADD k 9-* a 1", "XINFO GROUPS k"] {
-            let [before, after] = [&mut state, &mut copy].map(|of| run(of, TERMS.now, command));
+            let [before, after] = [&mut state, &mut copy].map(|state| run(state, TERMS.now, command));
             prop_assert_eq!(as_sent(before), as_sent(after), "{}", command);
         }
     }

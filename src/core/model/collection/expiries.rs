@@ -33,7 +33,7 @@ impl FieldExpiries {
     pub fn split(value: &Bytes) -> Option<(Self, Bytes)> {
         let count = count_in(value)?;
         let entries = Entries::of(Form::Times, &value[HEAD_BYTES..]).take(count);
-        let end = HEAD_BYTES + entries.map(|of| Form::Times.bytes(of)).sum::<usize>();
+        let end = HEAD_BYTES + entries.map(|entry| Form::Times.bytes(entry)).sum::<usize>();
         let by_name = Runs::decode(Form::Times, &value.slice(HEAD_BYTES..end))?;
         let is_valid = by_name.len() == count && by_name.iter().is_sorted_by(|a, b| a.0 < b.0);
         is_valid.then(|| (Self::of(by_name), value.slice(end..)))

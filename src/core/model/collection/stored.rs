@@ -126,7 +126,7 @@ impl StoredCollection {
             put_splice((0, before.head.len(), &self.head), &mut out);
             let none = FieldExpiries::default();
             let [old, new] =
-                [before, self].map(|of| of.expiries.as_deref().unwrap_or(&none).runs());
+                [before, self].map(|collection| collection.expiries.as_deref().unwrap_or(&none).runs());
             new.put_difference(old, before.head.len(), &mut out);
             put_splice((before.entries_at(), 0, &[]), &mut out);
         }
@@ -170,7 +170,7 @@ impl StoredCollection {
     #[must_use]
     pub fn memory(&self) -> usize {
         // They are sorted by time too.
-        let expiries = self.expiries.as_ref().map(|of| 2 * of.runs().memory());
+        let expiries = self.expiries.as_ref().map(|expiries| 2 * expiries.runs().memory());
         self.head.len() + expiries.unwrap_or(0) + self.collection.memory()
     }
 
@@ -179,7 +179,7 @@ impl StoredCollection {
             + self
                 .expiries
                 .as_ref()
-                .map_or_default(|of| of.runs().bytes())
+                .map_or_default(|expiries| expiries.runs().bytes())
     }
 
     fn sections<'a>(&self, kind: Kind, difference: &'a [u8]) -> Option<(Layout, Sections<'a>)> {

@@ -124,7 +124,7 @@ impl Member {
 
     fn candidate(&self, side: Side) -> Candidate<'_> {
         let next = self.next.as_ref().filter(|_| side == Side::After);
-        let (zone, weight) = next.map_or((&self.zone, self.weight), |of| (&of.zone, of.weight));
+        let (zone, weight) = next.map_or((&self.zone, self.weight), |share| (&share.zone, share.weight));
         Candidate {
             tag: self.tag,
             place: self.place.unwrap_or(self.tag),
@@ -544,8 +544,8 @@ impl View {
     /// The member with this tag.
     #[must_use]
     pub fn member(&self, tag: NodeTag) -> Option<&Member> {
-        let place = self.by_tag.partition_point(|(of, _)| *of < tag);
-        let (_, index) = self.by_tag.get(place).filter(|(of, _)| *of == tag)?;
+        let place = self.by_tag.partition_point(|(listed, _)| *listed < tag);
+        let (_, index) = self.by_tag.get(place).filter(|(listed, _)| *listed == tag)?;
         self.members.get(*index)
     }
 

@@ -48,7 +48,7 @@ impl Doctor {
             5 * now.idle.saturating_sub(before.idle) < now.all.saturating_sub(before.all)
         });
         let threads = tokio::runtime::Handle::current().metrics().num_workers();
-        let all_the_time = WATCHED_FOR * u32::try_from(threads).unwrap_or(u32::MAX);
+        let all_the_time = WATCHED_FOR * threads as u32;
         let is_process_busy = process_time().saturating_sub(before.1) > all_the_time * 9 / 10;
         let memory = self.status.replica.memory();
         if memory.slows(self.status.store.bytes(), 0) {
@@ -123,7 +123,7 @@ fn is_network_full(before: &[PeerFacts], now: &[PeerFacts]) -> bool {
 }
 
 fn text(time: Duration) -> String {
-    seconds(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
+    seconds(time.as_millis() as u64)
 }
 
 const ONGOING: Duration = Duration::from_secs(2);

@@ -56,7 +56,7 @@ impl Shared {
         let node = self.coordinator.node();
         let view = self.coordinator.view();
         let partitions = view.params().partitions.all();
-        let mut own = partitions.filter(|of| view.writers(*of).contains(&node.self_tag));
+        let mut own = partitions.filter(|partition| view.writers(*partition).contains(&node.self_tag));
         Holding {
             evicted: self.facts.evictions().evicted,
             start: node.writer.0,

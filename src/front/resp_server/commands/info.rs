@@ -204,7 +204,7 @@ fn clients(shared: &Shared, text: &mut String) {
     );
     line!(text, "tracking_clients:{}", shared.clients.tracking().len());
     line!(text, "pubsub_clients:{}", shared.channels.totals().1);
-    let watching = clients.iter().filter(|of| of.progress.is_watching());
+    let watching = clients.iter().filter(|client| client.progress.is_watching());
     line!(text, "watching_clients:{}", watching.count());
     let awaited = shared.gateway.pops.awaited_key_count();
     line!(text, "total_blocking_keys:{awaited}");

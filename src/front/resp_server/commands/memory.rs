@@ -129,7 +129,7 @@ impl crate::resp_server::Shared {
         let uses = account
             .uses
             .iter()
-            .map(|(of, bytes)| (format!("quorate.{}", of.name()), number(*bytes)));
+            .map(|(share, bytes)| (format!("quorate.{}", share.name()), number(*bytes)));
         Reply::Named(named.into_iter().chain(uses).collect())
     }
 }

@@ -162,11 +162,11 @@ impl Shard {
     /// The reply to `CLUSTER SLOTS`. `has_spares`: some replicas are also the primary of one slot each.
     fn slots(&self, has_spares: bool) -> Reply {
         let range = |first: u16, last: u16, servers: &mut dyn Iterator<Item = &Server>| {
-            let servers = servers.map(|of| {
+            let servers = servers.map(|server| {
                 Reply::Array(vec![
-                    text(&of.host),
-                    Reply::integer(of.port),
-                    text(&of.id),
+                    text(&server.host),
+                    Reply::integer(server.port),
+                    text(&server.id),
                     named([]),
                 ])
             });

@@ -103,7 +103,7 @@ impl Shared {
     /// What other nodes tell their clients about this one. `None`: they cannot reach it, so it lists no others either.
     pub(super) fn public_addresses(&self) -> Option<ClientAddresses> {
         let config = self.config();
-        let topology = Some(&config.topology).filter(|of| of.has_discovery())?;
+        let topology = Some(&config.topology).filter(|topology| topology.has_discovery())?;
         let pair = |address: HostPort| (address.host, address.port);
         let is_unfit = self.facts.local().is_starting
             || self.facts.is_stopping()

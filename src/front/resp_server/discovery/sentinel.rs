@@ -64,7 +64,7 @@ impl Executor<'_> {
             ),
             SentinelQuery::Sentinels => {
                 let described =
-                    |of: &Server| fields(of.id.as_bytes(), of, [("flags", "sentinel".to_owned())]);
+                    |server: &Server| fields(server.id.as_bytes(), server, [("flags", "sentinel".to_owned())]);
                 Reply::Array(shard.sentinels.iter().map(described).collect())
             }
             SentinelQuery::MyId => text(self.own_server().id),

@@ -71,7 +71,7 @@ impl RecentTraffic {
         state
             .sketch
             .decay(Duration::from_millis((tick - last) * TICK_MS));
-        state.totals.retain(|(of, _)| of + WINDOW_TICKS >= tick);
+        state.totals.retain(|(at, _)| at + WINDOW_TICKS >= tick);
         state.totals.push_back((tick, totals));
         if tick / TICKS_PER_SECOND != last / TICKS_PER_SECOND {
             state.samples = 0;

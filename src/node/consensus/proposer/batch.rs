@@ -276,13 +276,13 @@ impl Proposal for BriefProposal<'_> {
         Self: 'a,
     {
         let mut accepting = next
-            .filter(|(of, reply)| {
-                of.round.own_waits.is_some() || matches!(reply, HomeReply::Promised { .. })
+            .filter(|(proposal, reply)| {
+                proposal.round.own_waits.is_some() || matches!(reply, HomeReply::Promised { .. })
             })
-            .map(|(of, _)| of)
+            .map(|(proposal, _)| proposal)
             .peekable();
-        if let Some(replica) = accepting.peek().and_then(|of| of.proposer.node().replica()) {
-            replica.prefetch_for_votes(accepting.map(|of| of.round.key));
+        if let Some(replica) = accepting.peek().and_then(|proposal| proposal.proposer.node().replica()) {
+            replica.prefetch_for_votes(accepting.map(|proposal| proposal.round.key));
         }
     }
 }

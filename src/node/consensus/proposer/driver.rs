@@ -108,7 +108,7 @@ impl<P: Proposal, E: FnMut(Box<P>) + Send> UpdateDriver<P, E> {
                 .proposals
                 .iter()
                 .flatten()
-                .map(|of| of.wakes_at())
+                .map(|proposal| proposal.wakes_at())
                 .min();
             let Some((any, wake)) = self.proposals.iter_mut().flatten().next().zip(wake) else {
                 return;
@@ -126,7 +126,7 @@ impl<P: Proposal, E: FnMut(Box<P>) + Send> UpdateDriver<P, E> {
         let is_alone = self.proposals.len() == 1;
         for number in 0..self.proposals.len() {
             let proposal = self.proposals[number].as_deref_mut();
-            if let Some(proposal) = proposal.filter(|of| is_alone || of.wakes_at() <= wake) {
+            if let Some(proposal) = proposal.filter(|proposal| is_alone || proposal.wakes_at() <= wake) {
                 proposal.resume(now);
                 if let Some(action) = proposal.on_wake(wake) {
                     self.perform(number, action).await;

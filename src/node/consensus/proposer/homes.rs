@@ -434,7 +434,7 @@ pub(crate) fn held_bytes(node: &NodeContext, key: &[u8]) -> usize {
     let key = node.hashed(&node.view.borrow(), key);
     let held = replica.summary(key);
     let bytes = held.and_then(|held| held.value_bytes).unwrap_or(0);
-    usize::try_from(bytes).unwrap_or(usize::MAX)
+    bytes as usize
 }
 
 /// Below this length, updates need no turn among the large ones, even if many are applied together.

@@ -48,7 +48,7 @@ impl LargeKeys {
         if self
             .behind
             .peek(&key_hash)
-            .is_some_and(|(of, _)| *of == held)
+            .is_some_and(|(outdated, _)| *outdated == held)
         {
             return false;
         }

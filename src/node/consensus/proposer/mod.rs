@@ -332,7 +332,7 @@ impl Proposer {
         let own = node.clock.writer(node.writer);
         let is_own = updates
             .iter()
-            .all(|of| of.id.coordinator.of_plain_writes() == own);
+            .all(|updates| updates.id.coordinator.of_plain_writes() == own);
         let budget = Budget::new(begun, node.timeout);
         let mut round = Round::new(key, homes, reach.need, budget, ReplyQueue::default());
         round.is_own = is_own;

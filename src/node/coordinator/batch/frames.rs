@@ -259,7 +259,7 @@ impl Batch {
         is_to_retry: bool,
     ) -> Result<(), FrameError> {
         let mut malformed = Ok(());
-        let is_ambiguous = response.as_ref().is_some_and(|of| !of.is_complete)
+        let is_ambiguous = response.as_ref().is_some_and(|response| !response.is_complete)
             && state.has_several_partitions(all);
         for &expected in all {
             let read = if matches!(expected.purpose, Purpose::Leases) {
@@ -294,7 +294,7 @@ impl Batch {
             Some(op) if op.is_unneeded(bytes) => false,
             _ => !item.may_be_deferred() || room.fits(bytes),
         };
-        let (reply, malformed) = match response.map(|of| ReplicaReply::read(of, has_room)) {
+        let (reply, malformed) = match response.map(|response| ReplicaReply::read(response, has_room)) {
             Some(Ok((reply, is_final))) => {
                 if matches!(expected.purpose, Purpose::Held) {
                     if item.final_from == Some(expected.replica) {

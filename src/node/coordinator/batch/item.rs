@@ -18,7 +18,7 @@ use quorate_core::model::{
     Summary, Version, majority,
 };
 use quorate_core::ring::{Member, MemberState, View};
-use quorate_protocol::{
+use quorate_protocol::{replica_count, 
     FirstTry, JointVoters, NearestHomes, OtherHomes, QuorumNotMet, ReadOp, ReadPlan, StandIn,
     StandIns, Voters, Want, WriteOp, WritePlan, needs_synced_homes,
 };
@@ -666,7 +666,7 @@ impl<'a> Homes<'a> {
             owed: Voters::NOBODY,
             others: view.others(partition).map(|_| {
                 let writers = view.writers(partition);
-                let is_removed = |of: &Member| of.state == MemberState::Leaving && !of.reachable;
+                let is_removed = |member: &Member| member.state == MemberState::Leaving && !member.reachable;
                 BothSides {
                     voters: voters(view, partition),
                     near: writers.iter().map(is_near).collect(),
@@ -685,7 +685,7 @@ impl<'a> Homes<'a> {
 
     fn in_zone(&self) -> u8 {
         let near = self.near.iter().filter(|&&near| near).count();
-        u8::try_from(near).unwrap_or(u8::MAX)
+        replica_count(near)
     }
 
     fn voters(&self, level: Level) -> Voters {

@@ -61,7 +61,7 @@ impl Batch {
         let value = payload
             .value
             .as_ref()
-            .filter(|of| is_plain && of.len() < LARGE_BYTES)?;
+            .filter(|value| is_plain && value.len() < LARGE_BYTES)?;
         Some((Stamp::fresh(op.version()), value))
     }
 

@@ -44,7 +44,7 @@ impl<'a> Distances<'a> {
 
     fn of(&self, home: NodeTag) -> Option<HomeDistance> {
         let mut known = self.known.borrow_mut();
-        if let Some((_, distance)) = known.iter().find(|(of, _)| *of == home) {
+        if let Some((_, distance)) = known.iter().find(|(known_home, _)| *known_home == home) {
             return *distance;
         }
         let distance = self.liveness.distance(home);

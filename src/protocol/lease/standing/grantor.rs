@@ -96,7 +96,7 @@ impl StandingGrantor {
         let place = self
             .sessions
             .iter()
-            .position(|of| of.holder == renewal.holder);
+            .position(|session| session.holder == renewal.holder);
         let session = match place {
             Some(place) => &mut self.sessions[place],
             None if self.sessions.len() >= SESSIONS_MAX => return None,
@@ -153,7 +153,7 @@ impl StandingGrantor {
     /// The records of a key below this stamp are outdated.
     pub fn recall(&mut self, key: HashedKey<'_>, stamp: Stamp, bytes_max: usize) {
         self.last_number += 1;
-        for session in self.sessions.iter_mut().filter(|of| of.covers(key)) {
+        for session in self.sessions.iter_mut().filter(|session| session.covers(key)) {
             let recall = QueuedRecall {
                 stamp,
                 number: self.last_number,
@@ -169,7 +169,7 @@ impl StandingGrantor {
             }
         }
         if self.bytes() > bytes_max
-            && let Some(longest) = self.sessions.iter_mut().max_by_key(|of| of.queued.len())
+            && let Some(longest) = self.sessions.iter_mut().max_by_key(|session| session.queued.len())
         {
             longest.revoke();
         }
@@ -179,7 +179,7 @@ impl StandingGrantor {
     pub fn on_clock(&mut self, clock: Millis, now: Uptime) {
         self.sessions
             .iter_mut()
-            .filter(|of| now < of.until && of.horizon <= clock)
+            .filter(|session| now < session.until && session.horizon <= clock)
             .for_each(StandingSession::revoke);
     }
 
@@ -194,8 +194,8 @@ impl StandingGrantor {
         let session = self
             .sessions
             .iter()
-            .filter(|of| of.node == node && !of.is_revoked)
-            .map(|of| of.id)
+            .filter(|session| session.node == node && !session.is_revoked)
+            .map(|session| session.id)
             .max()?;
         Some(RecallPosition {
             session,
@@ -205,7 +205,7 @@ impl StandingGrantor {
 
     /// Adds the open recalls to reports whose stamps were read before.
     pub fn mark(&self, reports: &mut HomeReports, now: Uptime) {
-        for session in self.sessions.iter().filter(|of| now < of.until) {
+        for session in self.sessions.iter().filter(|session| now < session.until) {
             let bit = 1 << reports.holders.len();
             let mut is_named = false;
             for key in &mut reports.keys {
@@ -219,7 +219,7 @@ impl StandingGrantor {
                     key.counts = false;
                 }
             }
-            let left = u16::try_from((session.until - now).as_millis() + 1).unwrap_or(u16::MAX);
+            let left = u16::try_from((session.until - now).as_millis() + 1).expect("a session is shorter than a second");
             reports
                 .holders
                 .extend(is_named.then_some((session.holder, left)));
@@ -231,14 +231,14 @@ impl StandingGrantor {
     pub fn is_open(&self, key_hash: u64, now: Uptime) -> bool {
         self.sessions
             .iter()
-            .any(|of| of.open(key_hash, now).is_some())
+            .any(|session| session.open(key_hash, now).is_some())
     }
 
     /// A request waits for the open recalls of these keys. Returns the number for [`Self::awaited_until`].
     pub fn on_wait(&mut self, hashes: &[u64], now: Uptime) -> u64 {
         for session in &mut self.sessions {
             for hash in hashes {
-                if let Some(&recall) = session.queued.get(hash).filter(|of| now < of.open_until) {
+                if let Some(&recall) = session.queued.get(hash).filter(|recall| now < recall.open_until) {
                     let awaited = AwaitedRecall {
                         recall,
                         since: now,
@@ -265,10 +265,10 @@ impl StandingGrantor {
             let recalls = session
                 .wanted
                 .range((key_hash, Stamp::default())..=(key_hash, ABOVE_ALL))
-                .map(|(_, of)| of.recall);
+                .map(|(_, wanted)| wanted.recall);
             let ends = recalls
-                .filter(|of| of.number <= number)
-                .map(|of| of.open_until);
+                .filter(|recall| recall.number <= number)
+                .map(|recall| recall.open_until);
             ends.chain(session.is_revoked.then_some(session.until))
                 .max()
         };
@@ -282,7 +282,7 @@ impl StandingGrantor {
     /// Whether [`Self::take_pushes`] may return any.
     #[must_use]
     pub fn has_pushes(&self) -> bool {
-        self.sessions.iter().any(|of| of.has_push)
+        self.sessions.iter().any(|session| session.has_push)
     }
 
     /// Takes the recalls to be sent.
@@ -299,7 +299,7 @@ impl StandingGrantor {
         let Some(recalls) = &push.recalls else {
             return self.end(push.holder, push.session, now);
         };
-        for session in self.sessions.iter_mut().filter(|of| of.id == push.session) {
+        for session in self.sessions.iter_mut().filter(|session| session.id == push.session) {
             for &(hash, stamp) in &recalls.keys {
                 session.on_known(hash, stamp, now);
             }
@@ -311,7 +311,7 @@ impl StandingGrantor {
         for session in self
             .sessions
             .iter_mut()
-            .filter(|of| notice.holders.contains(&of.holder))
+            .filter(|session| notice.holders.contains(&session.holder))
         {
             session.on_known(notice.hash, notice.stamp, now);
         }
@@ -322,7 +322,7 @@ impl StandingGrantor {
         for session in self
             .sessions
             .iter_mut()
-            .filter(|of| (of.holder, of.id) == (holder, session))
+            .filter(|known| (known.holder, known.id) == (holder, session))
         {
             session.revoke();
             session.until = session.until.min(now);
@@ -334,22 +334,22 @@ impl StandingGrantor {
     pub fn has_sessions_before(&self, ring: u64, now: Uptime) -> bool {
         self.sessions
             .iter()
-            .any(|of| of.ring != ring && now < of.until)
+            .any(|session| session.ring != ring && now < session.until)
     }
 
     /// The writer IDs of the holders that get no session because they were slow.
     pub fn barred(&self, now: Uptime) -> impl Iterator<Item = NodeTag> {
         self.sessions
             .iter()
-            .filter(move |of| of.delays.is_barred(now))
-            .map(|of| of.holder)
+            .filter(move |session| session.delays.is_barred(now))
+            .map(|session| session.holder)
     }
 
     /// Frees what has run out.
     pub fn sweep(&mut self, now: Uptime) {
         let kept_for = |is_revoked| if is_revoked { REVOKED_FOR } else { SLEEP_MAX };
         self.sessions
-            .retain(|of| now < of.until + kept_for(of.is_revoked));
+            .retain(|session| now < session.until + kept_for(session.is_revoked));
     }
 
     /// Whether the grantor knows of no session.
@@ -363,7 +363,7 @@ impl StandingGrantor {
     pub fn bytes(&self) -> usize {
         self.sessions
             .iter()
-            .map(|of| (of.queued.len() + of.wanted.len()) * RECALL_BYTES)
+            .map(|session| (session.queued.len() + session.wanted.len()) * RECALL_BYTES)
             .sum()
     }
 }
@@ -383,8 +383,8 @@ impl StandingSession {
         }
         self.queued
             .get(&key_hash)
-            .filter(|of| now < of.open_until)
-            .map(|of| of.stamp)
+            .filter(|recall| now < recall.open_until)
+            .map(|recall| recall.stamp)
     }
 
     fn on_renewal(&mut self, renewal: &StandingRenewal, now: Uptime) {
@@ -392,17 +392,17 @@ impl StandingSession {
             self.delays.on_round_trip(Duration::from_millis(ms.into()));
         }
         // A holder that hears nothing never acknowledges, but keeps its session alive.
-        if let Some(first) = self.wanted.values().min_by_key(|of| of.since) {
+        if let Some(first) = self.wanted.values().min_by_key(|wanted| wanted.since) {
             self.delays.on_wait(first.since, now);
         }
         let applied = renewal
             .applied
-            .filter(|of| of.session == self.id)
-            .map_or_default(|of| of.number);
+            .filter(|position| position.session == self.id)
+            .map_or_default(|position| position.number);
         self.queued.retain(|_, recall| recall.number > applied);
         self.queued.shrink_to(4 * self.queued.len() + 64);
         self.wanted
-            .retain(|_, of| of.recall.number > applied && now < of.recall.open_until);
+            .retain(|_, wanted| wanted.recall.number > applied && now < wanted.recall.open_until);
     }
 
     /// The holder serves nothing below this stamp.
@@ -430,8 +430,8 @@ impl StandingSession {
             return None;
         }
         let keys =
-            Vec::from_iter(self.wanted.iter_mut().filter_map(|(key, of)| {
-                (!std::mem::replace(&mut of.is_pushed, true)).then_some(*key)
+            Vec::from_iter(self.wanted.iter_mut().filter_map(|(key, wanted)| {
+                (!std::mem::replace(&mut wanted.is_pushed, true)).then_some(*key)
             }));
         let position = RecallPosition {
             session: self.id,

@@ -103,9 +103,9 @@ impl StandingHolder {
         let granted = others
             .iter()
             .filter_map(|home| self.sessions.get(home))
-            .filter(|of| of.applied.is_some());
-        let (granted, live) = granted.fold((1, 1), |(granted, live), of| {
-            (granted + 1, live + usize::from(now < of.until))
+            .filter(|session| session.applied.is_some());
+        let (granted, live) = granted.fold((1, 1), |(granted, live), session| {
+            (granted + 1, live + usize::from(now < session.until))
         });
         match (granted >= self.need, live >= self.need) {
             (_, true) => StandingState::Live(self.era),
@@ -117,7 +117,7 @@ impl StandingHolder {
     /// The present era, if enough sessions are live for some keys to be served.
     #[must_use]
     pub fn live_era(&self, now: Uptime) -> Option<u64> {
-        let live = self.sessions.values().filter(|of| now < of.until).count();
+        let live = self.sessions.values().filter(|session| now < session.until).count();
         (live + 1 >= self.need).then_some(self.era)
     }
 
@@ -174,7 +174,7 @@ impl StandingHolder {
         warm.retain(|home| {
             self.sessions
                 .get_mut(home)
-                .is_some_and(|of| of.take_turn(now))
+                .is_some_and(|session| session.take_turn(now))
         });
         warm
     }
@@ -190,7 +190,7 @@ impl StandingHolder {
     }
 
     fn warm(&self, now: Uptime) -> Vec<NodeTag> {
-        let warm = self.sessions.iter().filter(|(_, of)| of.is_warm(now));
+        let warm = self.sessions.iter().filter(|(_, session)| session.is_warm(now));
         let mut warm = Vec::from_iter(warm.map(|(home, _)| *home));
         warm.sort_by_key(|home| Reverse(self.sessions[home].warm_until));
         warm.truncate(WARM_SESSIONS);
@@ -225,8 +225,8 @@ impl StandingHolder {
 
     /// A call has ended, and its recalls were applied. `None`: the home has refused it, or has not replied.
     pub fn on_reply(&mut self, call: &StandingCall, reply: Option<&StandingRenewed>, now: Uptime) {
-        let is_current = |of: &&mut HeldSession| {
-            of.attempt == call.renewal.attempt && of.last_granted < call.ticket
+        let is_current = |session: &&mut HeldSession| {
+            session.attempt == call.renewal.attempt && session.last_granted < call.ticket
         };
         let Some(session) = self.sessions.get_mut(&call.home).filter(is_current) else {
             return;
@@ -284,7 +284,7 @@ impl StandingHolder {
             let granted = self
                 .sessions
                 .get(home)
-                .and_then(|of| Some((of.applied?.session, of.last_doubt)));
+                .and_then(|session| Some((session.applied?.session, session.last_doubt)));
             granted.is_none_or(|(session, last_doubt)| {
                 reported
                     .iter()
@@ -311,7 +311,7 @@ impl StandingHolder {
     pub fn end_all(&mut self) -> Vec<(NodeTag, u64)> {
         std::mem::take(&mut self.sessions)
             .into_iter()
-            .filter_map(|(home, of)| Some((home, of.applied?.session)))
+            .filter_map(|(home, session)| Some((home, session.applied?.session)))
             .collect()
     }
 }

@@ -268,7 +268,7 @@ impl<T: Copy + Ord + Add<Duration, Output = T>, W> TalliedKey<T, W> {
         let mut alike = self
             .marks
             .iter_mut()
-            .filter(|of| (of.home, of.holder) == (mark.home, mark.holder));
+            .filter(|known| (known.home, known.holder) == (mark.home, mark.holder));
         match alike.nth(ALIKE_MAX - 1) {
             Some(last) => {
                 last.stamp = last.stamp.max(mark.stamp);

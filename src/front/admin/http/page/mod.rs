@@ -125,7 +125,7 @@ fn counters(metrics: &[Metric]) -> BTreeMap<&'static str, u64> {
         if let ("admission_wait_seconds", MetricValue::Total(seconds)) = (metric.name, metric.value)
         {
             let micros = Duration::from_secs_f64(seconds).as_micros();
-            sums.insert("admission_wait_us", micros.try_into().unwrap_or(u64::MAX));
+            sums.insert("admission_wait_us", micros as u64);
         }
 
         let MetricValue::Count(count) = metric.value else {
