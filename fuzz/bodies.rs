@@ -21,7 +21,7 @@ use quorate::model::{
     Database, HlcTime, KeyHasher, Kind, Mergeable, Millis, NodeTag, PartitionId, Record, Version,
 };
 use quorate::net::{MemoryNetwork, PeerService};
-use quorate::node::handoff;
+use quorate::node::state::handoff;
 use quorate::protocol::{ContextKey, Description, Lineage};
 use quorate::resp::{Args, KeptRequest, Limits, Parsed, Parser, decode};
 use quorate::ring::{Member, MemberTable, Partitions, RingParams, View};

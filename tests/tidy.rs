@@ -58,6 +58,9 @@ fn problems(module: &Module, code: &str) -> Vec<String> {
         let found = IMPURE.iter().filter(|banned| code.contains(**banned));
         problems.extend(found.map(|banned| format!("{path} is pure, but contains `{banned}`")));
     }
+    if path.starts_with("node::state") && code.contains("crate::drivers") {
+        problems.push(format!("{path} holds state, but uses a driver"));
+    }
     if BOXING_CRATES.contains(&module[0].as_str()) && !UNBOXED.contains(&path.as_str()) {
         let signatures = code
             .split("pub ")
@@ -205,7 +208,8 @@ fn between_folders(
         .iter()
         .filter(|(file, _)| crates.contains(&file[0].as_str()))
     {
-        for other in imported {
+        let file = &without_halves(file);
+        for other in &Vec::from_iter(imported.iter().map(without_halves)) {
             let common = file.iter().zip(other).take_while(|(a, b)| a == b).count();
             if common > 0 && common < file.len().min(other.len()) {
                 arrows
@@ -216,6 +220,18 @@ fn between_folders(
         }
     }
     arrows
+}
+
+/// `node::state` and `node::drivers` only sort the halves of features. Each half counts as a folder of `node` itself.
+fn without_halves(module: &Module) -> Module {
+    match &module[..] {
+        [node, half, feature, rest @ ..]
+            if node == "node" && ["state", "drivers"].contains(&&**half) =>
+        {
+            [&[node.clone(), format!("{half}/{feature}")], rest].concat()
+        }
+        _ => module.clone(),
+    }
 }
 
 /// A path of imports from a file back to itself.
@@ -446,6 +462,7 @@ fn the_check_finds_what_it_looks_for() {
         1
     );
     assert_eq!(found("node::a", "pub(crate) async fn f() {}"), 0);
+    assert_eq!(found("node::state::a", "use crate::drivers::a::X;"), 1);
     // Code after tests is checked as well.
     let test = "#[cfg(test)]\nmod tests {\n    fn f() {\n        std::fs::x();\n    }\n}\n";
     assert_eq!(found("store", test), 0);
@@ -558,7 +575,7 @@ const BOXING_CRATES: [&str; 4] = ["net", "node", "cluster", "front"];
 const UNBOXED: [&str; 6] = [
     "node::coordinator::stream",
     "node::consensus::proposer::reply_queue",
-    "node::pubsub::mailbox",
+    "node::state::pubsub::mailbox",
     "node::fill::flights",
     "node::calls",
     "node::consensus::proposer::driver",

@@ -50,14 +50,14 @@ use quorate_front::peer_server::client_server::{self, ClientServer};
 use quorate_net::{CertificateEnd, Transport};
 use quorate_node::clock::agreed_clock::AgreedClock;
 use quorate_node::context::NodeContext;
+use quorate_node::drivers::handoff::Replay;
 use quorate_node::gateway::Gateway;
-use quorate_node::handoff::{Handoff, Owed};
-use quorate_node::leases::Leases;
 use quorate_node::policy::RingPolicy;
-use quorate_node::pubsub::Channels;
-use quorate_node::replay::Replay;
 use quorate_node::replica::{CollectionLimit, Merging, Replica, SyncState, voting_delay};
 use quorate_node::service::ReplicaService;
+use quorate_node::state::handoff::{Handoff, Owed};
+use quorate_node::state::leases::Leases;
+use quorate_node::state::pubsub::Channels;
 use quorate_protocol::ClientSettings;
 #[cfg(any(debug_assertions, feature = "testing"))]
 use quorate_protocol::RingProgress;

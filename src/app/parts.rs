@@ -23,9 +23,9 @@ use quorate_front::resp_server::{self, LevelRules, Password, SlowRules};
 use quorate_net::{
     self as net, CertificateEnd, CredentialFiles, Credentials, TlsError, load_chain, load_key,
 };
-use quorate_node::handoff;
 use quorate_node::policy::ConfiguredPolicy;
 use quorate_node::replica::EvictionTurns;
+use quorate_node::state::handoff;
 use quorate_protocol::{ClientSettings, HintLimits};
 
 /// The files with the certificates of the node. If they are not set, they are looked for in the
@@ -150,7 +150,10 @@ pub(super) fn handoff_config(settings: &Settings) -> handoff::Config {
 
 /// The most acknowledgements that a write needs at one of the configured levels.
 fn largest_w(settings: &Settings) -> u8 {
-    let of_prefixes = settings.keyspace_levels.iter().map(|keyspace| keyspace.setting);
+    let of_prefixes = settings
+        .keyspace_levels
+        .iter()
+        .map(|keyspace| keyspace.setting);
     let mut levels = of_prefixes.chain([settings.resp_level, settings.resp_socket_level]);
     match levels.any(|levels| levels.write == Level::All) {
         true => settings.quorum().n(),
@@ -245,7 +248,9 @@ pub(super) fn client_settings(settings: &Settings) -> Result<ClientSettings, Rin
 pub(super) fn conflicts(settings: &Settings) -> Conflicts {
     let keyspaces = settings.keyspace_conflict.iter();
     Conflicts {
-        keyspaces: keyspaces.map(|keyspace| (&keyspace.prefix, keyspace.setting)).collect(),
+        keyspaces: keyspaces
+            .map(|keyspace| (&keyspace.prefix, keyspace.setting))
+            .collect(),
         siblings_max: settings.siblings_max,
     }
 }

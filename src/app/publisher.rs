@@ -14,8 +14,8 @@ use quorate_cluster::status::{Mismatch, NodeStatus};
 use quorate_core::model::{NodeId, lock};
 use quorate_core::ring::Role;
 use quorate_env::until_tick;
-use quorate_node::handoff::Owed;
-use quorate_node::pubsub::KeyEvent;
+use quorate_node::state::handoff::Owed;
+use quorate_node::state::pubsub::KeyEvent;
 
 /// Runs for as long as the environment's tasks run.
 pub(super) async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>) {

@@ -32,7 +32,7 @@ use quorate_front::listen::takeover::Takeover;
 use quorate_front::resp_server::{self, LocalFacts, NodeFacts, RespServer};
 use quorate_net::{CertificateEnd, Credentials, Endpoint, utc_text};
 use quorate_node::policy::RingPolicy;
-use quorate_node::pubsub::Channels;
+use quorate_node::state::pubsub::Channels;
 use quorate_protocol::ClientSettings;
 use quorate_store::{EvictionReport, HitEstimate};
 

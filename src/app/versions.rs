@@ -58,7 +58,10 @@ impl PeerVersions {
     ) -> u32 {
         self.published.retain(|tag, _| view.member(*tag).is_some());
         self.published.extend(published);
-        let mut others = view.members().iter().filter(|member| member.tag != self.own);
+        let mut others = view
+            .members()
+            .iter()
+            .filter(|member| member.tag != self.own);
         let is_any_unknown = others.any(|member| !self.published.contains_key(&member.tag));
         let all = self.published.values().copied();
         let oldest = all.chain(is_any_unknown.then_some(self.assumed));

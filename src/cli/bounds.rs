@@ -21,8 +21,8 @@ use quorate_front::resp_server::{
 use quorate_net::{CLIENT_ANSWERS_MAX, QUEUES_BYTES_MAX, RECEIVED_BYTES_MAX};
 use quorate_node::LARGE_UNDER_WAY_BYTES_MAX;
 use quorate_node::consensus::UPDATED_BYTES_MAX;
-use quorate_node::leases::LEASES_BYTES_MAX;
-use quorate_node::pubsub::{SHORT_BYTES_MAX, SUBSCRIPTION_BYTES_MAX, WAITING_BYTES_MAX};
+use quorate_node::state::leases::LEASES_BYTES_MAX;
+use quorate_node::state::pubsub::{SHORT_BYTES_MAX, SUBSCRIPTION_BYTES_MAX, WAITING_BYTES_MAX};
 
 /// The limit of one use of memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

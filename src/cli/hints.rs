@@ -10,7 +10,7 @@ use super::ring::repeat;
 use super::table::{Table, TableStyle, WideArgs, duration};
 use quorate_core::text::format_size;
 use quorate_front::admin::{AdminReply, AdminRequest};
-use quorate_node::handoff::{HintsReport, HomeHints};
+use quorate_node::state::handoff::{HintsReport, HomeHints};
 
 /// Show, replay or drop the hints that a node stores for other nodes.
 #[derive(Debug, Args)]

@@ -145,7 +145,9 @@ pub(super) fn socket_of_config(config: &Path) -> Result<PathBuf, NoReply> {
 /// The socket of the node that serves Redis clients on this port.
 pub(super) fn socket_of_port(port: u16) -> Result<PathBuf, NoReply> {
     // A single node is found by the name of its directory, even if it does not reply.
-    let dirs = standalone_dirs().into_iter().filter(|(own_port, _)| *own_port == port);
+    let dirs = standalone_dirs()
+        .into_iter()
+        .filter(|(own_port, _)| *own_port == port);
     let has_port = |own: &ListenAddress| matches!(own, ListenAddress::Tcp(at) if at.port() == port);
     first_live(dirs.map(|(_, dir)| dir.join(SOCKET_FILE)).collect())
         .or_else(|_| socket_of_listener(has_port).ok_or(NoReply::NotHere))

@@ -23,8 +23,8 @@ use quorate_node::context::NodeContext;
 use quorate_node::flushes::KnownFlushes;
 use quorate_node::gateway::Gateway;
 use quorate_node::peers::versions::WireVersions;
-use quorate_node::pubsub::Channels;
 use quorate_node::replica::Merging;
+use quorate_node::state::pubsub::Channels;
 use quorate_protocol::Description;
 
 /// The certificate of a client or node, with its key and the authority of its cluster. `quorate certs issue` makes them.

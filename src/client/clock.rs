@@ -39,7 +39,11 @@ impl ClockReadings {
         readings.retain(|_, reading| now.uptime < reading.uptime + READING_AGE_MAX);
         let uptime = now.uptime;
         readings.insert(node, Reading { wall, uptime });
-        let by_now = |reading: &Reading| reading.wall.saturating_add(uptime.saturating_sub(reading.uptime));
+        let by_now = |reading: &Reading| {
+            reading
+                .wall
+                .saturating_add(uptime.saturating_sub(reading.uptime))
+        };
         let mut walls: Vec<_> = readings.values().map(by_now).collect();
         walls.sort_unstable();
         self.clock

@@ -26,9 +26,9 @@ use quorate_env::{Env, Tasks};
 use quorate_net::{CallError, Dialler, Lane, Operations, Response, Transport};
 use quorate_node::calls::call;
 use quorate_node::clock::agreed_clock::AgreedClock;
-use quorate_node::handoff::Owed;
 use quorate_node::peers::versions::WireVersions;
 use quorate_node::replica::CollectionLimit;
+use quorate_node::state::handoff::Owed;
 use quorate_protocol::{ClientSettings, Description};
 
 /// The way to the nodes.
@@ -265,7 +265,10 @@ impl Topology {
             Some(description) => {
                 known.descriptions.remove(&node);
                 let ring_id = self.ring_id.load(Ordering::Relaxed);
-                let is_gone = known.descriptions.values().all(|description| description.ring_id != ring_id);
+                let is_gone = known
+                    .descriptions
+                    .values()
+                    .all(|description| description.ring_id != ring_id);
                 view = self.adopt(view, &description, is_gone);
                 known.descriptions.insert(node, description);
             }
@@ -354,7 +357,11 @@ impl Known {
             direct: self.descriptions.keys().copied().collect(),
             ..Reach::default()
         };
-        for (node, description) in self.descriptions.iter().filter(|(_, description)| !description.is_stopping) {
+        for (node, description) in self
+            .descriptions
+            .iter()
+            .filter(|(_, description)| !description.is_stopping)
+        {
             let others = description
                 .members
                 .iter()

@@ -265,7 +265,11 @@ impl Change {
         } else if let Self::ReadUpTo(bytes_max, _) = self {
             *bytes_max as usize <= LOCAL_BYTES
         } else {
-            !self.is_read() && self.updates().iter().all(|update| update.is_quick_on(stored))
+            !self.is_read()
+                && self
+                    .updates()
+                    .iter()
+                    .all(|update| update.is_quick_on(stored))
         }
     }
 

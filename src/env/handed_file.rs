@@ -40,8 +40,11 @@ impl HandedFile {
 
     /// Takes the reader's end out of what the other process has sent.
     pub fn accept(connections: &mut Vec<MovedConnection>, wait_max: Duration) -> Option<Self> {
-        let [file, end] =
-            [FILE, END].map(|state| connections.extract_if(.., |connection| connection.state == state).next());
+        let [file, end] = [FILE, END].map(|state| {
+            connections
+                .extract_if(.., |connection| connection.state == state)
+                .next()
+        });
         let until_written = UnixStream::from(end?.socket);
         until_written.set_read_timeout(Some(wait_max)).ok()?;
         Some(Self {

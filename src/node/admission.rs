@@ -198,7 +198,9 @@ impl Admission {
             if woken.waited >= LONG_WAIT {
                 state.last_long_wait = Some((now, woken.waited));
             }
-            let admitted = woken.ticket.map(|ticket| self.admitted(&mut state, ticket, now));
+            let admitted = woken
+                .ticket
+                .map(|ticket| self.admitted(&mut state, ticket, now));
             if admitted.is_none() {
                 self.refused.fetch_add(1, Ordering::Relaxed);
             }

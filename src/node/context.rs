@@ -16,12 +16,12 @@ use super::peers::hedging::Hedging;
 use super::peers::neighbours::Neighbours;
 use super::peers::versions::WireVersions;
 use super::replica::{Merging, Replica, Voting};
-use crate::leases::Leases;
-use crate::leases::waits::RecallWaits;
 use crate::peers::full_homes::FullHomes;
 use crate::peers::uses::UseReports;
 use crate::replica::CollectionLimit;
 use crate::service::ReplicaService;
+use crate::state::leases::Leases;
+use crate::state::leases::waits::RecallWaits;
 use quorate_command::{Bounds, Update};
 use quorate_core::model::{
     Body, HashedKey, Headroom, KeyHasher, Lead, MemoryLimit, Millis, NodeTag, Quorum,

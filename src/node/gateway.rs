@@ -7,11 +7,11 @@ use tokio::sync::watch;
 use crate::blocking::Pops;
 use crate::context::NodeContext;
 use crate::coordinator::Coordinator;
+use crate::drivers::watches::Followers;
 use crate::fill::Fills;
-use crate::handoff::Owed;
-use crate::pubsub::Channels;
 use crate::ring_wide::{Databases, ScriptQueries};
-use crate::watching::Followers;
+use crate::state::handoff::Owed;
+use crate::state::pubsub::Channels;
 use quorate_core::model::Metric;
 
 /// What the servers of a node, or a native client, call to run commands. Clones share everything.

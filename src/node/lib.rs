@@ -2,28 +2,22 @@
 
 pub mod admission;
 pub mod blocking;
-pub mod broadcast;
 pub mod calls;
 pub mod clock;
 pub mod consensus;
 pub mod context;
 pub mod coordinator;
+pub mod drivers;
 pub mod fill;
 pub mod flushes;
 pub mod gateway;
-pub mod handoff;
-pub mod leases;
-pub(crate) mod local_reads;
 pub mod peers;
 pub mod policy;
-pub mod pubsub;
-pub mod replay;
 pub mod replica;
 pub mod ring_wide;
 pub mod service;
+pub mod state;
 pub mod trace;
 pub mod transactions;
-pub mod watches;
-pub mod watching;
 
 pub use self::admission::UNDER_WAY_BYTES_MAX as LARGE_UNDER_WAY_BYTES_MAX;

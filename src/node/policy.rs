@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tracing::warn;
 
-use super::pubsub::{Channels, EventClasses};
+use crate::state::pubsub::{Channels, EventClasses};
 use quorate_core::model::{EvictionPolicy, MemoryLimit, Millis};
 use quorate_core::msgpack::{decode, encode_named};
 use quorate_env::Env;

@@ -268,7 +268,9 @@ impl<T: TimePoint> Contacts<T> {
         let latencies = distinct
             .iter()
             .filter_map(|peer| Some(peers.get(peer)?.latency));
-        let p95 = latencies.filter(|latency| latency.samples > 0).map(Percentile::p95);
+        let p95 = latencies
+            .filter(|latency| latency.samples > 0)
+            .map(Percentile::p95);
         Some(p95.max()?.clamp(SLOW_MIN, SLOW_MAX))
     }
 

@@ -206,7 +206,12 @@ mod tests {
             partitions: quorate_core::ring::Partitions::new(16).unwrap(),
             n: 3,
         };
-        let members = Vec::from_iter(record.members.iter().map(|member| Member::new(member.id.clone())));
+        let members = Vec::from_iter(
+            record
+                .members
+                .iter()
+                .map(|member| Member::new(member.id.clone())),
+        );
         let census = NodeCensus {
             is_proven: false,
             epoch: 2,
@@ -216,7 +221,10 @@ mod tests {
             has_leases: false,
             saw_reopening: true,
         };
-        let present = members.iter().map(|member| (member.tag, census.clone())).collect();
+        let present = members
+            .iter()
+            .map(|member| (member.tag, census.clone()))
+            .collect();
         let view = View::new(params, Vec::new()).turn(2, Phase::Stable, members);
         test(
             Survey {

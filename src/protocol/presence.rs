@@ -45,8 +45,9 @@ impl Presence {
         standing: impl Fn(T) -> Standing,
     ) -> Self {
         let count = |least: Standing| {
-            let on =
-                |side: &[T]| replica_count(side.iter().filter(|home| standing(**home) >= least).count());
+            let on = |side: &[T]| {
+                replica_count(side.iter().filter(|home| standing(**home) >= least).count())
+            };
             let of_others =
                 others.map(|others| other_side_counts(on(others), others.len(), homes.len()));
             on(homes).min(of_others.unwrap_or(u8::MAX))
@@ -132,7 +133,6 @@ impl Presence {
 pub const fn needs_synced_homes(level: Level, is_sloppy: bool) -> bool {
     !is_sloppy && matches!(level, Level::Quorum | Level::All | Level::Linearizable)
 }
-
 
 #[cfg(test)]
 mod tests {

@@ -85,13 +85,14 @@ impl JointVoters {
     };
 
     /// A number of homes and stand-ins of one key, in the type of quorums.
-#[inline]
-#[must_use]
-pub fn replica_count(count: usize) -> u8 {
-    u8::try_from(count).expect("a key has at most 16 homes on each side of a change, and as many stand-ins")
-}
+    #[inline]
+    #[must_use]
+    pub fn replica_count(count: usize) -> u8 {
+        u8::try_from(count)
+            .expect("a key has at most 16 homes on each side of a change, and as many stand-ins")
+    }
 
-/// The number of replicas for which `is_so` is true, in the group that has fewer of them.
+    /// The number of replicas for which `is_so` is true, in the group that has fewer of them.
     #[must_use]
     pub(crate) fn count(self, replicas: usize, is_so: impl Fn(usize) -> bool) -> u8 {
         let of = |voters: Voters| {

@@ -129,8 +129,8 @@ impl Store {
         is_exact: bool,
         out: &mut Vec<PartitionKeys>,
     ) -> (u64, usize) {
-        let partitions =
-            Self::partitions_of(number).filter(|partition| u32::from(partition.0) < self.limits.partitions);
+        let partitions = Self::partitions_of(number)
+            .filter(|partition| u32::from(partition.0) < self.limits.partitions);
         let add = |catalog: Option<&Catalog>| {
             out.extend(partitions.enumerate().map(|(place, partition)| {
                 let counts = catalog

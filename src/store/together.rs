@@ -85,13 +85,15 @@ impl Store {
     /// Writes all new records, or none if any of the keys holds something else by now. Nobody sees a part of them.
     pub fn replace_together(&self, all: &[Replacement<'_>], now: Millis) -> bool {
         let mut written = all.iter().filter_map(|replacement| {
-            let (record, ready) = ReadyRecord::if_large(replacement.key.bytes, replacement.record.as_ref()?);
+            let (record, ready) =
+                ReadyRecord::if_large(replacement.key.bytes, replacement.record.as_ref()?);
             Some((replacement, record, ready))
         });
         if all.iter().all(|replacement| replacement.record.is_none()) {
             // Each key was the same between its two reads, so all were at the first of these.
             let is_same = |replacement: &Replacement<'_>| {
-                self.stamp_in(&self.group_mut(replacement.key.partition), replacement.key) == replacement.held
+                self.stamp_in(&self.group_mut(replacement.key.partition), replacement.key)
+                    == replacement.held
             };
             return all.len() <= 1 || all.iter().all(is_same);
         }

@@ -2,7 +2,7 @@
 
 use quorate::command::Change;
 use quorate::model::{Database, Epoch};
-use quorate::node::leases::Leases;
+use quorate::node::state::leases::Leases;
 use quorate::ring::Phase;
 use tokio::time::sleep;
 

@@ -13,7 +13,7 @@ use quorate::model::{
     Epoch, HashedKey, HlcTime, KeyHasher, Millis, NodeId, NodeTag, Record, Version,
 };
 use quorate::net::{MemoryNetwork, PeerService};
-use quorate::node::handoff::Owed;
+use quorate::node::state::handoff::Owed;
 use quorate::ring::{Member, Partitions, Phase, RingParams, View};
 use quorate::store::Store;
 use tokio::sync::watch;

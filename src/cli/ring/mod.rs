@@ -339,7 +339,11 @@ fn abort(args: &ChangeArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         if aborted.is_empty() {
             writeln!(out, "cancelling a change that has not begun")?;
         }
-        if before.change.as_ref().is_some_and(|change| change.kind == "share") {
+        if before
+            .change
+            .as_ref()
+            .is_some_and(|change| change.kind == "share")
+        {
             writeln!(
                 out,
                 "also set `weight` and `zone` back in the configuration, or a restart begins the change again"

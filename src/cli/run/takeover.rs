@@ -20,7 +20,7 @@ use quorate_env::{
 use quorate_front::admin::{self, AdminReply, AdminRequest};
 use quorate_front::listen::takeover::{Takeover, receive_connections, receive_sockets};
 use quorate_net::NetError;
-use quorate_node::handoff::JOURNAL;
+use quorate_node::state::handoff::JOURNAL;
 
 /// The supervisor of the process that runs this node now.
 pub(super) fn supervisor_of_node(settings: &Settings) -> Option<Supervisor> {

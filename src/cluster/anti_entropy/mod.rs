@@ -57,9 +57,9 @@ use quorate_core::model::{
 use quorate_core::ring::{FORCED_AHEAD, Phase, View};
 use quorate_env::trim_memory;
 use quorate_node::context::NodeContext;
-use quorate_node::handoff::Owed;
 use quorate_node::peers::pace::Pace;
 use quorate_node::replica::Replica;
+use quorate_node::state::handoff::Owed;
 use quorate_protocol::Agreement;
 use quorate_store::Store;
 
@@ -371,7 +371,12 @@ impl AntiEntropy {
             .partitions
             .all()
             .filter(|partition| view.homes(*partition).contains(&node.self_tag));
-        gossip.set_comparing(rest.on_epoch(view, held, |partition| store.digest(partition), has_work))
+        gossip.set_comparing(rest.on_epoch(
+            view,
+            held,
+            |partition| store.digest(partition),
+            has_work,
+        ))
     }
 
     /// The number of epochs between two publications of digests.

@@ -24,7 +24,10 @@ impl Rest {
         digest: impl Fn(PartitionId) -> Digest,
         has_work: bool,
     ) -> bool {
-        let mut has_changed = self.view.as_ref().is_none_or(|known| !Arc::ptr_eq(known, view));
+        let mut has_changed = self
+            .view
+            .as_ref()
+            .is_none_or(|known| !Arc::ptr_eq(known, view));
         if has_changed {
             self.view = Some(Arc::clone(view));
             self.digests = held

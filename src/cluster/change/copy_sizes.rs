@@ -51,7 +51,9 @@ impl CopySizes {
                     sizes.stored += sized.stored_bytes;
                 }
             });
-            let sent = sent.into_iter().map(|(partition, length)| (partition, length.0));
+            let sent = sent
+                .into_iter()
+                .map(|(partition, length)| (partition, length.0));
             sizes.sent.extend(sent);
         }
         sizes

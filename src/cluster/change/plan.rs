@@ -295,7 +295,9 @@ impl PlanRequest {
             if has_zones && zone.is_none() {
                 return Err(RingRequestError::NoZone(id));
             }
-            let stay = members.iter().filter(|member| member.state != MemberState::Leaving);
+            let stay = members
+                .iter()
+                .filter(|member| member.state != MemberState::Leaving);
             let taken: Vec<_> = stay.map(place_of).collect();
             let place = old.as_ref().map_or_else(|| id.tag(), place_of);
             members.push(Member {
@@ -307,7 +309,8 @@ impl PlanRequest {
                 ..Member::new(id)
             });
         }
-        let stays = |member: &Member| member.role == Role::Member && member.state != MemberState::Leaving;
+        let stays =
+            |member: &Member| member.role == Role::Member && member.state != MemberState::Leaving;
         match members.iter().any(stays) {
             true => Ok(members),
             false => Err(RingRequestError::NoneRemains),
@@ -416,7 +419,8 @@ mod tests {
             }
         }
         let tag = |name: &str| name.parse::<NodeId>().unwrap().tag();
-        let row = |planned: &PlannedMove| ((tag(&planned.from), tag(&planned.to)), planned.partitions);
+        let row =
+            |planned: &PlannedMove| ((tag(&planned.from), tag(&planned.to)), planned.partitions);
         assert_eq!(plan.moves.iter().map(row).collect::<BTreeMap<_, _>>(), real);
         assert_eq!(plan.partitions, change.new_copies());
         let done = begun.advance().advance();
@@ -561,12 +565,15 @@ mod tests {
         let ring = ring(&["a", "b", "c", "d"]);
         let leave = request(&[], &["a"]);
         let tag = |name: &str| name.parse::<NodeId>().unwrap().tag();
-        let is_home = |name: &str, partition: &PartitionId| ring.homes(*partition).contains(&tag(name));
+        let is_home =
+            |name: &str, partition: &PartitionId| ring.homes(*partition).contains(&tag(name));
         let all = || ring.params().partitions.all();
         let mut sizes = CopySizes::default();
-        sizes
-            .sent
-            .extend(all().filter(|partition| is_home("b", partition)).map(|partition| (partition, 1)));
+        sizes.sent.extend(
+            all()
+                .filter(|partition| is_home("b", partition))
+                .map(|partition| (partition, 1)),
+        );
         // `a` is a home of all that `b` lacks.
         let lacking: Vec<_> = all().filter(|partition| !is_home("b", partition)).collect();
         let plan = RingPlan::new(&ring, Stored::default(), &sizes, &leave, &[]).unwrap();

@@ -356,7 +356,9 @@ impl RingDesk<'_> {
             .into_iter()
             .map(|node| node.entry);
         let is_other = |id: &NodeId| *id != old && self.view.member(id.tag()).is_some();
-        if let Some(other) = nodes.find(|other_node| other_node.replacement() == Some(&new) && is_other(&other_node.id)) {
+        if let Some(other) = nodes
+            .find(|other_node| other_node.replacement() == Some(&new) && is_other(&other_node.id))
+        {
             return Err(RingRequestError::ReplacesAnother(new, other.id));
         }
         // If the new node has joined already, it keeps its own place.

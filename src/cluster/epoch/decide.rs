@@ -213,7 +213,8 @@ impl Proposal for EpochProposal<'_> {
 
     async fn evaluate(&mut self) -> Option<UpdateAction> {
         let evaluation = self.op.evaluation(self.now(), Flushes::default());
-        let action = evaluation.and_then(|evaluation| self.op.on_evaluated(evaluation.run(&Limit::at_once())));
+        let action = evaluation
+            .and_then(|evaluation| self.op.on_evaluated(evaluation.run(&Limit::at_once())));
         Some(action.unwrap_or_else(|| self.op.on_deadline()))
     }
 
@@ -405,10 +406,11 @@ mod tests {
                     .flatten()
                     .next_back()
                     .cloned();
-                let disks =
-                    |members: &[RingMember]| Vec::from_iter(members.iter().map(|member| member.disk));
-                let is_whole =
-                    newest.is_some_and(|record| disks(&record.members) == disks(&cluster.members()));
+                let disks = |members: &[RingMember]| {
+                    Vec::from_iter(members.iter().map(|member| member.disk))
+                };
+                let is_whole = newest
+                    .is_some_and(|record| disks(&record.members) == disks(&cluster.members()));
                 if is_whole && cluster.rng.fraction() < 0.3 {
                     disk = Arc::new(MemoryDisk::default());
                 }

@@ -254,7 +254,9 @@ impl RingKeeper {
     /// The value that this node has accepted for the epoch after this one.
     pub(crate) fn undecided(&self, epoch: u64) -> Option<RingRecord> {
         let accepted = self.accepted.borrow();
-        let (_, value) = accepted.as_ref().filter(|(accepted_epoch, _)| *accepted_epoch == epoch + 1)?;
+        let (_, value) = accepted
+            .as_ref()
+            .filter(|(accepted_epoch, _)| *accepted_epoch == epoch + 1)?;
         RingRecord::from_bytes(value.whole()?)
     }
 

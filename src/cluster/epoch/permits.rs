@@ -103,7 +103,8 @@ pub fn own_census(service: &ReplicaService, keeper: &RingKeeper) -> NodeCensus {
     let epoch = view.version();
     let has = |partition| {
         replica.seals.has(partition)
-            || (replica.is_fresh(partition, epoch) && view.homes(partition).contains(&service.self_tag))
+            || (replica.is_fresh(partition, epoch)
+                && view.homes(partition).contains(&service.self_tag))
             || replica.is_source(partition, epoch)
     };
     let byte = |some: &[PartitionId]| {

@@ -151,7 +151,11 @@ impl Image {
     }
 
     pub(super) fn release(&self, partition: PartitionId) {
-        if let Some(of) = self.sections.get(&partition).filter(|section| section.bytes > 0) {
+        if let Some(of) = self
+            .sections
+            .get(&partition)
+            .filter(|section| section.bytes > 0)
+        {
             self.file.release(of.offset, of.bytes);
         }
     }
@@ -276,10 +280,9 @@ mod tests {
         };
         for partition in image.sections.keys() {
             match image.read(*partition, KeyHasher::new("dev")) {
-                Ok(set) => all.extend(
-                    set.records()
-                        .map(|(_, record)| (record.key.to_vec(), record.record.value.map(<[u8]>::to_vec))),
-                ),
+                Ok(set) => all.extend(set.records().map(|(_, record)| {
+                    (record.key.to_vec(), record.record.value.map(<[u8]>::to_vec))
+                })),
                 Err(found) => flaw = Some(found),
             }
         }

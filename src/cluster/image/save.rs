@@ -131,7 +131,8 @@ impl Saving {
             (
                 partition,
                 (
-                    replica.seals.has(partition) && view.homes(partition) == restart.view.homes(partition),
+                    replica.seals.has(partition)
+                        && view.homes(partition) == restart.view.homes(partition),
                     replica.is_complete(partition),
                 ),
             )

@@ -135,7 +135,12 @@ impl Birth {
         if view.epoch().is_some() {
             return None;
         }
-        let is_alone = view.members().iter().filter(|member| member.reachable).count() < 2;
+        let is_alone = view
+            .members()
+            .iter()
+            .filter(|member| member.reachable)
+            .count()
+            < 2;
         match self {
             Self::Waits(why) => Some(why),
             Self::Unlisted(Seeds::Others) => is_alone.then_some(BirthWait::NoSeedReached),

@@ -15,7 +15,7 @@ use crate::epoch::keeper::RingKeeper;
 use quorate_core::model::{Millis, NodeId, NodeTag};
 use quorate_core::ring::{MemberEntry, Share, View};
 use quorate_node::context::NodeContext;
-use quorate_node::pubsub::Channels;
+use quorate_node::state::pubsub::Channels;
 
 /// The ring, and what its nodes publish about themselves. Implemented by [`Membership`](super::Membership), by [`Attachment`](super::Attachment), and
 /// by an in-memory version for tests.

@@ -866,7 +866,9 @@ impl Inner {
                 .member(&self.config.id)
                 .is_some_and(|member| member.disk == self.keeper.disk_id());
             let fresh = view.params().partitions.all().filter(|partition| {
-                is_first_time && record.begins_empty(*partition) && view.homes(*partition).contains(&own)
+                is_first_time
+                    && record.begins_empty(*partition)
+                    && view.homes(*partition).contains(&own)
             });
             self.keeper
                 .gain(record, &Vec::from_iter(cleared), &Vec::from_iter(fresh));

@@ -307,7 +307,14 @@ impl Load {
 
     /// Whether proxies must learn at once of something that is different in `other`.
     pub(crate) fn concerns_proxies(&self, other: &Self) -> bool {
-        let state = |load: &Self| (load.is_stopping, load.is_syncing, load.details.abstains, load.ring);
+        let state = |load: &Self| {
+            (
+                load.is_stopping,
+                load.is_syncing,
+                load.details.abstains,
+                load.ring,
+            )
+        };
         self.differs_urgently(other)
             || state(self) != state(other)
             || self.details.settings != other.details.settings

@@ -105,11 +105,9 @@ pub(super) fn outdated<'a>(
     let was_left_out = losses.map(|losses| {
         known + 1 < losses.closed_in || record.members.iter().all(|member| member.id.tag() != own)
     });
-    before
-        .params()
-        .partitions
-        .all()
-        .filter(move |partition| was_left_out.is_some_and(|all| all || before.is_other(*partition, own)))
+    before.params().partitions.all().filter(move |partition| {
+        was_left_out.is_some_and(|all| all || before.is_other(*partition, own))
+    })
 }
 
 pub(super) fn log_changes(before: &View, after: &View) {

@@ -22,8 +22,8 @@ use quorate_core::msgpack::{decode, encode_named};
 use quorate_core::ring::{Member, Role};
 use quorate_env::until_tick;
 use quorate_node::coordinator::Coordinator;
-use quorate_node::handoff::Owed;
-use quorate_node::watching::Followers;
+use quorate_node::drivers::watches::Followers;
+use quorate_node::state::handoff::Owed;
 
 /// Answers the requests that concern proxies.
 #[derive(Debug)]
@@ -198,7 +198,11 @@ impl ProxyHost {
             incarnation,
             ..
         } = &check_in.proxy.node;
-        let role_in_ring = status.coordinator.view().member(from).map(|member| member.role);
+        let role_in_ring = status
+            .coordinator
+            .view()
+            .member(from)
+            .map(|member| member.role);
         let mut visits = lock(&self.visits);
         let is_overtaken = visits
             .get(&from)
@@ -229,8 +233,12 @@ impl ProxyHost {
             checked_in: Some(status.env.clock.monotonic()),
             ..check_in.proxy.clone()
         };
-        let offer =
-            |proxy: &AttachedProxy| (proxy.load.0.details.addresses.clone(), proxy.load.0.is_stopping);
+        let offer = |proxy: &AttachedProxy| {
+            (
+                proxy.load.0.details.addresses.clone(),
+                proxy.load.0.is_stopping,
+            )
+        };
         let offered = offer(&proxy);
         let before = lock(&status.proxies).insert(from, Arc::new(proxy));
         if before.is_some_and(|before| offer(&before) != offered) {

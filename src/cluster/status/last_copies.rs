@@ -110,8 +110,9 @@ impl NodeStatus {
             persists,
         };
         let partitions = view.params().partitions.all();
-        let held =
-            partitions.filter(|partition| view.homes(*partition).contains(&own) && self.replica.is_complete(*partition));
+        let held = partitions.filter(|partition| {
+            view.homes(*partition).contains(&own) && self.replica.is_complete(*partition)
+        });
         copies.risk(held)
     }
 

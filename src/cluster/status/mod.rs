@@ -51,9 +51,9 @@ use quorate_env::Env;
 use quorate_net::CertificateEnd;
 use quorate_node::coordinator::Coordinator;
 use quorate_node::gateway::Gateway;
-use quorate_node::handoff::{Handoff, HintsReport};
 use quorate_node::policy::RingPolicy;
 use quorate_node::replica::Replica;
+use quorate_node::state::handoff::{Handoff, HintsReport};
 use quorate_store::Store;
 
 /// The sources of a node's status.

@@ -27,7 +27,9 @@ impl PartitionCensus {
         let ring = view.version();
         let sync_changes = replica.sync_changes();
         let mut last = lock(&self.0);
-        if let Some(counts) = last.filter(|counts| counts.ring == ring && counts.sync_changes == sync_changes) {
+        if let Some(counts) =
+            last.filter(|counts| counts.ring == ring && counts.sync_changes == sync_changes)
+        {
             return counts;
         }
         let mut counts = PartitionCounts {

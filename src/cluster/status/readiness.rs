@@ -163,8 +163,9 @@ impl NodeStatus {
         }
         let standing = |home| Standing::of(view.is_reachable(home), || true);
         let is_short = |partition: &PartitionId| {
-            usize::from(Presence::of(view.homes(*partition), view.others(*partition), standing).answering())
-                < need
+            usize::from(
+                Presence::of(view.homes(*partition), view.others(*partition), standing).answering(),
+            ) < need
         };
         view.params().partitions.all().filter(is_short).count()
     }

@@ -176,7 +176,9 @@ impl RingAdmin<'_> {
             // These go through the records, and place a large ring several times.
             let measure = move || {
                 // The replica of a former home is out of date.
-                let is_held = |partition| view.homes(partition).contains(&own) && replica.is_complete(partition);
+                let is_held = |partition| {
+                    view.homes(partition).contains(&own) && replica.is_complete(partition)
+                };
                 let sizes = CopySizes::measure(&store, is_held);
                 let unknown = request.unknown_by_source(&view, &known, &sizes);
                 (sizes, unknown, view, known, request)

@@ -271,7 +271,8 @@ impl RingStatus {
             w: node.quorum.w(),
             ring_version: format!("{:016x}", view.version()),
             ring_epoch: view.epoch().unwrap_or(0),
-            change: RingChange::of(&view, stored, left).map(|change| change.with_stalled(has_stalled)),
+            change: RingChange::of(&view, stored, left)
+                .map(|change| change.with_stalled(has_stalled)),
             last_change: status.last_change(),
             balance: view.balance(),
             nodes: nodes.collect(),

@@ -29,8 +29,12 @@ impl SyncTask {
             });
             match copying.at.get(&source) {
                 Some(begun) => {
-                    room = room
-                        .saturating_sub(begun.known.as_ref().map_or_default(|known| known.states.len()));
+                    room = room.saturating_sub(
+                        begun
+                            .known
+                            .as_ref()
+                            .map_or_default(|known| known.states.len()),
+                    );
                 }
                 None if image.is_some()
                     || !copying.copied.is_empty()

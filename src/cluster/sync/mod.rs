@@ -168,7 +168,10 @@ impl Progress {
         rounds: &CopyRounds,
     ) -> BTreeMap<NodeTag, Vec<PartitionId>> {
         let mut wanted: BTreeMap<NodeTag, Vec<PartitionId>> = BTreeMap::new();
-        let mut room: usize = sources.iter().map(|&source| rounds.partitions_max(source)).sum();
+        let mut room: usize = sources
+            .iter()
+            .map(|&source| rounds.partitions_max(source))
+            .sum();
         let mut last_group = None;
         for (&partition, copying) in &self.homes {
             let group = Some(Store::group(partition));
@@ -380,7 +383,10 @@ impl SyncTask {
             member.reachable && member.tag != self.node.self_tag && view.homes_held(member.tag) > 0
         });
         progress.holders = holders.map(|member| member.tag).collect();
-        let with_data = view.members().iter().filter(|member| member.role == Role::Member);
+        let with_data = view
+            .members()
+            .iter()
+            .filter(|member| member.role == Role::Member);
         let is_agreed = view.epoch() > Some(1) || (view.epoch().is_some() && with_data.count() > 1);
         let lost_nodes = progress.lost_nodes(view, self.node.env.clock.monotonic());
         progress.has_sealed = self.replica.seals.count() > 0;
@@ -438,7 +444,8 @@ impl SyncTask {
 
     /// This node is no home of a partition.
     fn give_up(&self, partition: PartitionId, view: &View, followed: Option<&View>) {
-        let stays = followed.is_some_and(|followed| followed.writers(partition) == view.writers(partition));
+        let stays =
+            followed.is_some_and(|followed| followed.writers(partition) == view.writers(partition));
         // After an ordinary change the new homes are complete, and this replica only gets outdated.
         let is_replaced =
             view.loss_state() == LossState::Continues && self.replica.is_complete(partition);

@@ -305,7 +305,8 @@ impl PageReader {
         let parts = groups.flat_map(|of_group| of_group.chunks(SLICES_MAX));
         for some in parts.take(listings_max as usize) {
             // Before the lists, so that a partition which is restored meanwhile does not seem lost.
-            let sealed = Vec::from_iter(some.iter().map(|slice| replica.seals.has(slice.partition)));
+            let sealed =
+                Vec::from_iter(some.iter().map(|slice| replica.seals.has(slice.partition)));
             for ((&slice, is_sealed), listing) in some
                 .iter()
                 .zip(sealed)
@@ -314,13 +315,14 @@ impl PageReader {
                 let buckets = compared.get(&slice.partition);
                 let of_sealed = buckets.filter(|buckets| buckets.is_sealed);
                 if is_sealed {
-                    let page =
-                        of_sealed.and_then(|buckets| self.sealed_page(slice, &listing, buckets, &mut room));
+                    let page = of_sealed
+                        .and_then(|buckets| self.sealed_page(slice, &listing, buckets, &mut room));
                     let Some(page) = page else { return read };
                     read.pages.push(page);
                     continue;
                 }
-                let equal = buckets.map_or_default(|buckets| buckets.equal_in(&listing.keys.states));
+                let equal =
+                    buckets.map_or_default(|buckets| buckets.equal_in(&listing.keys.states));
                 let keys = match buckets {
                     Some(_) if of_sealed.is_some() && !listing.is_of_source => &KeyList::default(),
                     Some(buckets) => &differing(&listing.keys, buckets, &equal),

@@ -66,7 +66,12 @@ impl Restorer {
         loop {
             let view = Arc::clone(&views.borrow_and_update());
             let mut left = BTreeSet::new();
-            for partition in view.params().partitions.all().filter(|partition| seals.has(*partition)) {
+            for partition in view
+                .params()
+                .partitions
+                .all()
+                .filter(|partition| seals.has(*partition))
+            {
                 if view.homes(partition) != self.restart.view.homes(partition) {
                     self.restart.report(&Flaw::Moved);
                     seals.set(partition, false);
@@ -123,7 +128,11 @@ impl Restorer {
             let view = Arc::clone(&pass.view);
             let mut copies = self
                 .aside(move |this| {
-                    Vec::from_iter(batch.into_iter().filter_map(|partition| this.read(partition, &view)))
+                    Vec::from_iter(
+                        batch
+                            .into_iter()
+                            .filter_map(|partition| this.read(partition, &view)),
+                    )
                 })
                 .await?;
             while let Some(SealStep::Ask(home)) = copies

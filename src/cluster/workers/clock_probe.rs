@@ -314,7 +314,11 @@ impl ClockProbe {
 
     /// `civil_ms`: how far civil time is ahead of this machine's clock.
     fn log_correction(&self, civil_ms: i64, moved_ms: i64) {
-        let error_ms = self.readings().values().map(|reading| reading.error_ms).max();
+        let error_ms = self
+            .readings()
+            .values()
+            .map(|reading| reading.error_ms)
+            .max();
         let is_certain =
             |ms: i64| ms.unsigned_abs() > JUMP_MS + 2 * error_ms.unwrap_or(0).unsigned_abs();
         let since_logged_ms = civil_ms.saturating_sub(self.logged_ms.load(Ordering::Relaxed));

@@ -37,8 +37,8 @@ use quorate_env::Clock;
 use quorate_net::{CallError, Lane, Operations, Response, Transport};
 use quorate_node::calls::call;
 use quorate_node::context::NodeContext;
-use quorate_node::pubsub::{Channels, KeyEvent};
 use quorate_node::replica::{Evicted, Replica};
+use quorate_node::state::pubsub::{Channels, KeyEvent};
 use quorate_store::{EvictedRecords, EvictionCheck};
 
 /// The task that evicts records of one node.

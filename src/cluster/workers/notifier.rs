@@ -15,8 +15,8 @@ use quorate_core::ring::View;
 use quorate_env::until_tick;
 use quorate_node::context::NodeContext;
 use quorate_node::coordinator::{Action, Coordinator, Outcome, Request};
-use quorate_node::pubsub::{Audience, Channels, KeyEvent};
 use quorate_node::replica::Replica;
+use quorate_node::state::pubsub::{Audience, Channels, KeyEvent};
 use quorate_protocol::ClientSettings;
 use quorate_store::{ExpiredKey, ExpiryObserver, Store};
 

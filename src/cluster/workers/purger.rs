@@ -213,7 +213,9 @@ impl Purger {
         let mut calls = Vec::new();
         let mut replies = BTreeMap::new();
         for (&to, list) in lists {
-            let hashes = list.iter().flat_map(|candidate| [candidate.key_hash, candidate.state]);
+            let hashes = list
+                .iter()
+                .flat_map(|candidate| [candidate.key_hash, candidate.state]);
             let bytes: Vec<u8> = hashes.flat_map(u64::to_le_bytes).collect();
             let purge = WirePurge {
                 step,

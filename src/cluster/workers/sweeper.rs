@@ -11,7 +11,7 @@ use quorate_core::model::{Epoch, Millis};
 use quorate_core::ring::View;
 use quorate_env::{Env, trim_memory};
 use quorate_node::context::NodeContext;
-use quorate_node::handoff::Owed;
+use quorate_node::state::handoff::Owed;
 use quorate_store::Store;
 
 /// Rolls all groups to each epoch shortly after the epoch has ended, a few groups at a time, for as long as

@@ -86,7 +86,8 @@ impl CommandSet {
 
     fn set(&mut self, kind: CommandKind, allows: bool) {
         self.commands[kind as usize] = allows;
-        self.first_arguments.retain(|(allowed_kind, _)| *allowed_kind != kind);
+        self.first_arguments
+            .retain(|(allowed_kind, _)| *allowed_kind != kind);
     }
 
     /// Whether a command without subcommands is allowed with any arguments.

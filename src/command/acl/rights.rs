@@ -118,7 +118,9 @@ impl Rights {
             && let JointOperation::Sort(sort) = &joint.operation
             && let Some(option) = sort.first_pattern
         {
-            let allows = |selector: &Selector| selector.reads_all_keys() && selector.denies(*kind, args).is_none();
+            let allows = |selector: &Selector| {
+                selector.reads_all_keys() && selector.denies(*kind, args).is_none()
+            };
             if !self.0.selectors.iter().any(allows) {
                 *parsed = Err(CommandError::SortDenied(option));
             }

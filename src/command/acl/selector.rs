@@ -81,7 +81,9 @@ impl Selector {
     pub(super) fn reads_all_keys(&self) -> bool {
         match &self.keys {
             Names::All => true,
-            Names::Matching(rules) => rules.iter().any(|rule| rule.text == "*" && rule.access.reads),
+            Names::Matching(rules) => rules
+                .iter()
+                .any(|rule| rule.text == "*" && rule.access.reads),
         }
     }
 

@@ -62,7 +62,9 @@ pub(crate) fn apply(
     context: Context<'_>,
 ) -> Result<Reply, Reply> {
     // They may come from another node.
-    let is_valid = |operation: &FieldOperation| (1..=64).contains(&operation.bits) && operation.offset < BITS_MAX;
+    let is_valid = |operation: &FieldOperation| {
+        (1..=64).contains(&operation.bits) && operation.offset < BITS_MAX
+    };
     if !operations.iter().all(is_valid) {
         return Err(Reply::Error(CommandError::FieldType.to_string()));
     }

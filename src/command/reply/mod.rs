@@ -129,7 +129,10 @@ impl Reply {
             Self::Entries(shown) => shown.bytes(),
             Self::Rows(rows) => rows.bytes(),
             Self::StreamEntries(shown) => shown.bytes(),
-            Self::Streams(streams) => streams.iter().map(|(key, reply)| key.len() + reply.bytes()).sum(),
+            Self::Streams(streams) => streams
+                .iter()
+                .map(|(key, reply)| key.len() + reply.bytes())
+                .sum(),
             Self::Step(reply) => reply.bytes(),
             Self::Reported(reply, events) => reply.bytes() + events.len(),
             Self::Typed(typed) => typed.bytes(),

@@ -148,7 +148,11 @@ impl Content {
 
     /// The size of the value as it is stored.
     pub(super) fn stored_bytes(&self) -> usize {
-        self.bytes() + self.expiries.as_ref().map_or_default(|expiries| expiries.bytes())
+        self.bytes()
+            + self
+                .expiries
+                .as_ref()
+                .map_or_default(|expiries| expiries.bytes())
     }
 
     /// The kind of the value as it is stored, and when it expires.

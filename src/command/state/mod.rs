@@ -622,7 +622,11 @@ impl State {
     /// # Errors
     /// The error reply, if the value has another type.
     pub(super) fn take<C: Collected>(&mut self) -> Result<C, Reply> {
-        if let Some(collection) = self.content.collection.take_if(|collection| collection.kind() == C::KIND) {
+        if let Some(collection) = self
+            .content
+            .collection
+            .take_if(|collection| collection.kind() == C::KIND)
+        {
             return C::of(collection).ok_or_else(Reply::wrong_type);
         }
         match &self.content.held {

@@ -35,7 +35,9 @@ pub(crate) static SUBCOMMANDS: LazyLock<Vec<Subcommand>> = LazyLock::new(|| {
 impl CommandKind {
     /// The positions of this command's subcommands in [`SUBCOMMANDS`].
     pub(crate) fn subcommands(self) -> Range<usize> {
-        let before = |number| SUBCOMMANDS.partition_point(|subcommand| (subcommand.parent as usize) < number);
+        let before = |number| {
+            SUBCOMMANDS.partition_point(|subcommand| (subcommand.parent as usize) < number)
+        };
         before(self as usize)..before(self as usize + 1)
     }
 

@@ -105,7 +105,11 @@ impl PartitionKeys {
     pub fn add(&mut self, other: &Self) {
         self.partition = self.partition.min(other.partition);
         for (number, counts) in &other.databases {
-            match self.databases.iter_mut().find(|(database, _)| database == number) {
+            match self
+                .databases
+                .iter_mut()
+                .find(|(database, _)| database == number)
+            {
                 Some((_, sum)) => sum.add(*counts),
                 None => self.databases.push((*number, *counts)),
             }

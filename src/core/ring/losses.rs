@@ -54,7 +54,8 @@ impl Losses {
         self.closed_in = closed_in;
         self.reopened_in = emptied.epoch;
         self.emptied.push(emptied);
-        self.emptied.retain(|emptied| !emptied.partitions.is_empty());
+        self.emptied
+            .retain(|emptied| !emptied.partitions.is_empty());
         self
     }
 }

@@ -87,11 +87,17 @@ impl Placement {
     pub(super) fn is_of(&self, candidates: &[Candidate<'_>]) -> bool {
         let mut candidates = candidates.to_vec();
         candidates.sort_by_key(|member| member.tag);
-        let theirs = candidates
-            .iter()
-            .map(|candidate| (candidate.tag, candidate.place, weight(candidate), candidate.zone));
+        let theirs = candidates.iter().map(|candidate| {
+            (
+                candidate.tag,
+                candidate.place,
+                weight(candidate),
+                candidate.zone,
+            )
+        });
         let ours = self.orders.members.iter().zip(&self.zones);
-        theirs.eq(ours.map(|(member, zone)| (member.tag, member.place, member.weight, zone.as_str())))
+        theirs
+            .eq(ours.map(|(member, zone)| (member.tag, member.place, member.weight, zone.as_str())))
     }
 
     /// The homes of a partition, in order.
@@ -149,7 +155,9 @@ impl Orders {
             true => u64::MAX,
             false => (3 * FIRST_MEMBERS as u64) * (1 << 47) / all,
         };
-        let least_hash = members.iter().map(|member| least_hash(limit, member.weight));
+        let least_hash = members
+            .iter()
+            .map(|member| least_hash(limit, member.weight));
         let least_hashes: Vec<u64> = least_hash.collect();
         let mut orders = Self {
             members,
@@ -163,7 +171,10 @@ impl Orders {
         let mut first = Vec::new();
         for partition in partitions.all() {
             let seed = seed(partition);
-            let hashes = orders.members.iter().map(|member| mix(member.place.0 ^ seed));
+            let hashes = orders
+                .members
+                .iter()
+                .map(|member| mix(member.place.0 ^ seed));
             let few = hashes.zip(&least_hashes).zip(0u32..);
             let few = few.filter(|((hash, least), _)| hash >= least);
             first.clear();
@@ -475,7 +486,9 @@ mod tests {
     fn with_fewer_zones_than_copies_each_zone_has_one() {
         for (in_first, count) in [(1, 4), (2, 4), (3, 7), (2, 20)] {
             let mut members = equal(count);
-            members[..in_first].iter_mut().for_each(|member| member.zone = "a");
+            members[..in_first]
+                .iter_mut()
+                .for_each(|member| member.zone = "a");
             let zone = |tag| members.iter().find(|m| m.tag == tag).unwrap().zone;
             let placement = place(&members, 3);
             for partition in all() {

@@ -120,7 +120,9 @@ impl RingRecord {
             if self.member(&member.id).is_some() {
                 continue;
             }
-            let stay = members.iter().filter(|member| member.state != MemberState::Leaving);
+            let stay = members
+                .iter()
+                .filter(|member| member.state != MemberState::Leaving);
             let place = free_place(
                 member.place(),
                 &stay.map(RingMember::place).collect::<Vec<_>>(),
@@ -245,8 +247,9 @@ impl RingRecord {
     /// Whether a partition of a ring that continues begins empty in this epoch, so that its homes have nothing to copy.
     #[must_use]
     pub fn begins_empty(&self, partition: PartitionId) -> bool {
-        let is_emptied =
-            |emptied: &Emptied| emptied.epoch == self.epoch && emptied.partitions.contains(&partition);
+        let is_emptied = |emptied: &Emptied| {
+            emptied.epoch == self.epoch && emptied.partitions.contains(&partition)
+        };
         self.losses
             .as_ref()
             .is_some_and(|losses| self.epoch == 1 || losses.emptied.last().is_some_and(is_emptied))

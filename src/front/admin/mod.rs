@@ -44,7 +44,7 @@ use quorate_env::{Env, Supervisor};
 use quorate_net::{AdminAnswer, AdminService};
 use quorate_node::coordinator::staleness::StalenessReport;
 use quorate_node::coordinator::{Action, Outcome, Request};
-use quorate_node::handoff::{Handoff, HintsReport};
+use quorate_node::state::handoff::{Handoff, HintsReport};
 
 /// Answers the requests of administrators.
 #[derive(Debug, Clone)]
@@ -575,8 +575,8 @@ async fn about_proxy(request: &AdminRequest, status: &NodeStatus) -> Option<Admi
     };
     let view = status.coordinator.view();
     let mut proxies = status.all_proxies().await.into_iter();
-    let is_listed =
-        proxies.any(|proxy| proxy.node.id.as_str() == name && view.member(proxy.node.tag).is_none());
+    let is_listed = proxies
+        .any(|proxy| proxy.node.id.as_str() == name && view.member(proxy.node.tag).is_none());
     (is_listed || status.is_proxy(name)).then_some(reply)
 }
 

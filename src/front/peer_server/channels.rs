@@ -14,8 +14,8 @@ use quorate_core::wire::{
     FrameError, FrameReader, Onward, ResponseHeader, WireMessage, call, encode,
 };
 use quorate_net::LateResponse;
-use quorate_node::broadcast::Letter;
-use quorate_node::pubsub::Channels;
+use quorate_node::drivers::pubsub::Letter;
+use quorate_node::state::pubsub::Channels;
 
 impl PeerServer {
     /// Delivers the messages of a frame that contains only messages, and passes them on to proxies.

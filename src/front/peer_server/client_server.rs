@@ -23,8 +23,8 @@ use quorate_net::{
     CLIENTS_MAX, CallError, FrameContext, Lane, LateResponse, Operations, PeerService, Response,
     Transport,
 };
-use quorate_node::handoff::Owed;
 use quorate_node::replica::Replica;
+use quorate_node::state::handoff::Owed;
 use quorate_protocol::{ClientSettings, Description};
 
 /// Runs the operations that native clients request.

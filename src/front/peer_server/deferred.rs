@@ -62,8 +62,11 @@ impl DeferredReply {
         self.out.truncate(length_at - 1);
         self.out.push(BIN_32);
         let length: usize = parts.iter().map(bytes::Bytes::len).sum();
-        self.out
-            .extend(u32::try_from(length).expect("a value fits into a frame").to_be_bytes());
+        self.out.extend(
+            u32::try_from(length)
+                .expect("a value fits into a frame")
+                .to_be_bytes(),
+        );
         for part in parts {
             self.out.extend_from_slice(part);
         }

@@ -32,7 +32,7 @@ impl PeerServer {
     }
 
     /// Empties databases, for a frame with this operation only. The response waits for the disk: see
-    /// [`keep_flushes`](quorate_node::handoff::Handoff::keep_flushes).
+    /// [`keep_flushes`](quorate_node::state::handoff::Handoff::keep_flushes).
     pub(super) fn flush(
         &self,
         call: call::Flush,

@@ -13,8 +13,8 @@ use quorate_core::wire::{
     FrameReader, Operation, RESPONSE_VALUES_BYTES_MAX, ResponseHeader, call, encode,
 };
 use quorate_net::LateResponse;
-use quorate_node::broadcast::{ChannelNames, Respondents};
 use quorate_node::coordinator::Coordinator;
+use quorate_node::drivers::pubsub::{ChannelNames, Respondents};
 use quorate_node::replica::survey::SurveyReports;
 use quorate_node::ring_wide::RingSurvey;
 

@@ -109,8 +109,8 @@ use quorate_net::listen_advice;
 use quorate_node::coordinator::Coordinator;
 use quorate_node::gateway::Gateway;
 use quorate_node::policy::RingPolicy;
-use quorate_node::pubsub::Channels;
 use quorate_node::ring_wide::RingSurvey;
+use quorate_node::state::pubsub::Channels;
 use quorate_node::trace;
 use quorate_store::{EvictionReport, HitEstimate};
 

@@ -489,7 +489,10 @@ fn quic_configs(
 ) -> Result<QuicConfigs, NetError> {
     let transport = Arc::new(node_transport_config(local));
     let server = |protocols: &[Protocol]| {
-        let alpns: Vec<_> = protocols.iter().flat_map(|protocol| protocol.alpns()).collect();
+        let alpns: Vec<_> = protocols
+            .iter()
+            .flat_map(|protocol| protocol.alpns())
+            .collect();
         let mut server = quinn::ServerConfig::with_crypto(quic_server(credentials, &alpns)?);
         server.transport_config(Arc::clone(&transport));
         Ok::<_, TlsError>(server)

@@ -99,7 +99,11 @@ impl fmt::Debug for ConnectedVersions {
 impl Drop for Counted {
     fn drop(&mut self) {
         self.versions.change(|state| {
-            if let Some(at) = state.older.iter().position(|connection| *connection == self.connection) {
+            if let Some(at) = state
+                .older
+                .iter()
+                .position(|connection| *connection == self.connection)
+            {
                 state.older.swap_remove(at);
             }
         });

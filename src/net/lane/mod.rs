@@ -391,7 +391,9 @@ impl Frames {
     }
 
     fn queued(&self) -> [usize; 2] {
-        self.queued.each_ref().map(|bytes| bytes.load(Ordering::Relaxed))
+        self.queued
+            .each_ref()
+            .map(|bytes| bytes.load(Ordering::Relaxed))
     }
 }
 

@@ -15,8 +15,8 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use crate::coordinator::{Coordinator, RequestError};
-use crate::watches::{Follower, WatchEnd};
-use crate::watching::Followers;
+use crate::drivers::watches::Followers;
+use crate::state::watches::{Follower, WatchEnd};
 use quorate_command::{BlockingPop, Reply, StepReply};
 use quorate_core::model::{Database, lock};
 

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use super::{Pops, taken};
 use crate::consensus::UpdateError;
 use crate::coordinator::{Outcome, RequestError};
-use crate::watches::{Follower, WatchEnd};
+use crate::state::watches::{Follower, WatchEnd};
 use quorate_command::{BlockingPop, Reply, WRONG_TYPE};
 use quorate_core::model::{Backoff, Database, Kind, lock};
 use quorate_protocol::WaitPlace;

@@ -17,7 +17,7 @@ use self::line::{Bell, Line};
 pub use self::streams::ReadWait;
 use self::streams::StreamWaiters;
 use crate::coordinator::{Coordinator, Outcome, RequestError};
-use crate::watching::Followers;
+use crate::drivers::watches::Followers;
 use quorate_command::{BlockingPop, Reply, WRONG_TYPE};
 use quorate_core::model::{Database, MemoryPart, MemoryShare, lock};
 use quorate_protocol::{WaitPlace, WaitingLines};

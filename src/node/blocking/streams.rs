@@ -16,7 +16,7 @@ use super::line::{Bell, RETRY};
 use super::{BlockedWait, PopProgress, Popped, Pops, SOURCES_MAX, Waiters, too_many_keys};
 use crate::consensus::UpdateError;
 use crate::coordinator::RequestError;
-use crate::watches::WatchEnd;
+use crate::state::watches::WatchEnd;
 use quorate_command::{Reply, StreamsRead, WRONG_TYPE};
 use quorate_core::model::{Database, EntryId, lock};
 

@@ -74,7 +74,11 @@ impl NodeContext {
     /// Whether producers may add so many bytes to keys of the whole ring.
     pub(crate) async fn admits_spread(self: &Arc<Self>, bytes: usize) -> bool {
         let view = Arc::clone(&self.view.borrow());
-        let members = Vec::from_iter(view.members().iter().filter(|member| member.role != Role::Proxy));
+        let members = Vec::from_iter(
+            view.members()
+                .iter()
+                .filter(|member| member.role != Role::Proxy),
+        );
         let share = bytes.min(bytes * usize::from(view.params().n) / members.len().max(1));
         for member in members.iter().filter(|member| member.reachable) {
             if member.tag != self.self_tag && !self.takes(member.tag, share) {

@@ -183,7 +183,11 @@ impl NodeContext {
             return;
         }
         if let Some(service) = &self.service {
-            service.settle(settlements.iter().map(|settlement| (&settlement.notice, &settlement.reported[..])));
+            service.settle(
+                settlements
+                    .iter()
+                    .map(|settlement| (&settlement.notice, &settlement.reported[..])),
+            );
         }
         let view = self.view.borrow().clone();
         let news = settlements.iter().filter(|settlement| settlement.is_news);

@@ -47,7 +47,7 @@ pub(crate) use self::terms::OpenTerm;
 use super::peers::ring_wait::wait_for_ring;
 use crate::clock::writer_after;
 use crate::context::NodeContext;
-use crate::handoff::Owed;
+use crate::state::handoff::Owed;
 use crate::trace::Wait;
 use quorate_command::{Change, Reply, StepReply};
 use quorate_core::model::{Backoff, Database, HlcTime, KeyLock, NodeTag, lock};

@@ -60,7 +60,9 @@ impl ScriptNames {
                     .ok_or(Refusal::NoScript)?;
                 *change = Change::TryScript(update.clone());
             } else if let Change::TryScript(update) = change
-                && let Some(script) = update.script().filter(|script| script.source.len() >= BYTES_MIN)
+                && let Some(script) = update
+                    .script()
+                    .filter(|script| script.source.len() >= BYTES_MIN)
             {
                 lock(&self.0).add(&script.source);
             }

@@ -23,10 +23,8 @@ impl RingPermit {
 
     /// Most voters have confirmed it until then.
     pub fn extend(&self, until: Uptime) {
-        self.until_ms.fetch_max(
-            until.as_millis() as u64,
-            Ordering::SeqCst,
-        );
+        self.until_ms
+            .fetch_max(until.as_millis() as u64, Ordering::SeqCst);
     }
 
     /// Notes that the permit is about to be extended in `ring`. After a lapse, or in another ring, the time of service

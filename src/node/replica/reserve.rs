@@ -29,9 +29,7 @@ impl Replica {
     #[must_use]
     pub fn refuses_producers(&self) -> bool {
         let margin = self.memory.bytes().unwrap_or(0) / 64;
-        !self
-            .headroom()
-            .admits(WriteRole::Producer, margin as usize)
+        !self.headroom().admits(WriteRole::Producer, margin as usize)
     }
 
     /// Whether there is memory to copy records from other nodes.

@@ -16,7 +16,7 @@ use crate::calls::collector::Collector;
 use crate::context::NodeContext;
 use crate::coordinator::retries::Retries;
 use crate::coordinator::{Action, Coordinator, Outcome, Request, RequestError};
-use crate::handoff::Owed;
+use crate::state::handoff::Owed;
 use quorate_command::Cursor;
 use quorate_core::model::{Level, NodeTag, PartitionId};
 use quorate_core::ring::View;

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use thiserror::Error;
 
-use crate::broadcast::ChannelNames;
-use crate::broadcast::{Broadcast, Respondents};
+use crate::drivers::pubsub::ChannelNames;
+use crate::drivers::pubsub::{Broadcast, Respondents};
 use quorate_command::{ChannelQuery, Pattern, PatternTooLong, Reply};
 use quorate_core::model::ChannelKind;
 

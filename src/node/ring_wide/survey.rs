@@ -10,9 +10,9 @@ use serde::de::DeserializeOwned;
 use serde_bytes::ByteBuf;
 use tokio::time::Instant;
 
-use crate::broadcast::Respondents;
 use crate::calls::collector::Collector;
 use crate::coordinator::Coordinator;
+use crate::drivers::pubsub::Respondents;
 use crate::replica::survey::TrafficSource;
 use quorate_core::model::{Database, KeyCounts, NodeTag, PartitionKeys};
 use quorate_core::wire::{Answer, FrameReader, Operation, SurveyTopic, call};
@@ -197,7 +197,10 @@ impl RingSurvey<'_> {
                 while !keys.is_whole()
                     && let Some((_, report)) = replies.next().await
                 {
-                    report.iter().flatten().for_each(|counted| keys.add(counted, 1));
+                    report
+                        .iter()
+                        .flatten()
+                        .for_each(|counted| keys.add(counted, 1));
                 }
             }
             keys
@@ -217,7 +220,8 @@ impl RingSurvey<'_> {
         };
         let mut replies = self.survey::<(u64, Vec<(PartitionKeys, u32)>)>(SurveyTopic::KeySums);
         let replica = node.replica().filter(|_| !node.is_barred());
-        let mut sums = replica.map_or_default(|replica| replica.key_sums(own, &view, node.self_tag));
+        let mut sums =
+            replica.map_or_default(|replica| replica.key_sums(own, &view, node.self_tag));
         loop {
             sums.iter()
                 .for_each(|(sum, partitions)| keys.add(sum, *partitions));

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use super::ReplicaService;
-use crate::leases::{GRANTED_BYTES_MAX, KEYS_MAX};
+use crate::state::leases::{GRANTED_BYTES_MAX, KEYS_MAX};
 use quorate_core::model::cache_line::PREFETCH_KEYS;
 use quorate_core::model::{DatabaseSet, HlcTime, NodeTag, lock};
 use quorate_core::ring::View;

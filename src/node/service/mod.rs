@@ -19,10 +19,10 @@ use tokio::sync::watch;
 
 pub(crate) use self::differences::is_short_change;
 use self::order::Vote;
-use crate::handoff::{Handoff, HintReply, MissedRef, NewHint};
-use crate::leases::Leases;
 use crate::replica::merge::{Merging, reply_with_state};
 use crate::replica::{Followed, Replica, Written};
+use crate::state::handoff::{Handoff, HintReply, MissedRef, NewHint};
+use crate::state::leases::Leases;
 use quorate_command::Effort;
 use quorate_core::model::cache_line::PREFETCH_KEYS;
 use quorate_core::model::{

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 
 use super::large::LargeOperation;
 use super::{Caller, CallerRing, Context, ReplicaService, hint_answer, new_hint};
-use crate::handoff::HintReply;
+use crate::state::handoff::HintReply;
 use quorate_core::model::Record;
 use quorate_core::wire::{Answer, Operation, Refusal};
 use quorate_env::{Now, Tasks};

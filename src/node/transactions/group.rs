@@ -203,7 +203,10 @@ impl<'a> CommitGroup<'a> {
         let transactions = self.transactions;
         let (slot, heartbeat) = self.begin(false).await?;
         let id = heartbeat.lock.id;
-        let may_leave = self.tickets.iter().any(|ticket| ticket.work.place == Venue::Any);
+        let may_leave = self
+            .tickets
+            .iter()
+            .any(|ticket| ticket.work.place == Venue::Any);
         let on_lock = if may_leave {
             OnLock::Leave
         } else {

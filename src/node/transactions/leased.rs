@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::Transactions;
 use super::evaluation::{Basis, Effect};
 use super::work::Work;
-use crate::local_reads::LocalReads;
+use crate::drivers::leases::LocalReads;
 use quorate_command::{Pace, Reply, State, States};
 use quorate_core::model::{Body, Database, Millis, Record, Summary, lock};
 

@@ -328,7 +328,10 @@ impl<'a> LockSet<'a> {
             OnLock::Leave => transactions.runner_after(key, holder),
             // The other transactions of its senders wait too, whatever their keys are.
             OnLock::Defer if self.wait.time(node.env.clock.monotonic()) > node.timeout / 2 => {
-                let locked = self.wanted.iter().filter(|(_, wanted)| wanted.holder.is_some());
+                let locked = self
+                    .wanted
+                    .iter()
+                    .filter(|(_, wanted)| wanted.holder.is_some());
                 let locked = locked.map(|(key, _)| key.clone()).collect();
                 return Err(Setback::Unavailable(locked, UpdateError::Locked));
             }

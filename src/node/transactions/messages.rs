@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 
 use super::work::{Messenger, Notes, Work};
-use crate::pubsub::repeatable_id;
+use crate::state::pubsub::repeatable_id;
 use quorate_command::Reply;
 use quorate_core::model::{Published, lock};
 

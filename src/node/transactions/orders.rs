@@ -147,7 +147,11 @@ impl Transactions {
 impl CommitGroup<'_> {
     /// Decodes the ledgers that the group has locked, and drops the receipts that their senders have got.
     pub(super) fn read_ledgers(&self, locks: &mut LockSet<'_>) {
-        for (key, _) in self.tickets.iter().filter_map(|ticket| ticket.work.order.as_ref()) {
+        for (key, _) in self
+            .tickets
+            .iter()
+            .filter_map(|ticket| ticket.work.order.as_ref())
+        {
             locks.ledgers.entry(key.clone()).or_insert_with(|| {
                 let held = locks.states.of(key).and_then(State::whole)?;
                 Ledger::decode(&held.value)
@@ -160,7 +164,9 @@ impl CommitGroup<'_> {
                 ledger.acknowledge(*number);
             }
         };
-        self.tickets.iter().for_each(|ticket| acknowledge(&ticket.work));
+        self.tickets
+            .iter()
+            .for_each(|ticket| acknowledge(&ticket.work));
         self.transactions
             .0
             .queues

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::work::{Venue, Work};
 use super::{Transactions, lock};
 use crate::consensus::{UpdateError, reply_channel};
-use crate::pubsub::repeatable_id;
+use crate::state::pubsub::repeatable_id;
 use crate::trace::{self, Wait};
 use quorate_command::{Change, KeyEvent, Reply, SentJoint, Step};
 use quorate_core::model::NodeTag;

@@ -229,9 +229,11 @@ impl Transactions {
         let updater = &self.0.updater;
         let kept = &self.0.kept_values;
         let state_of = |key| states.of(key).filter(|state| kept.wants(key, state));
-        let (shown, others): (Vec<_>, Vec<_>) =
-            writes.iter().partition(|write| state_of(&write.0).is_some());
-        let [shown, others] = [shown, others].map(|writes| Vec::from_iter(writes.into_iter().cloned()));
+        let (shown, others): (Vec<_>, Vec<_>) = writes
+            .iter()
+            .partition(|write| state_of(&write.0).is_some());
+        let [shown, others] =
+            [shown, others].map(|writes| Vec::from_iter(writes.into_iter().cloned()));
         let mut written = BTreeMap::new();
         let showing = updater.unlock_noting(id, &shown, Some(&mut written));
         let (one, other) = join(Box::pin(showing), updater.unlock(id, &others)).await;

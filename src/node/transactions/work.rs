@@ -141,7 +141,8 @@ impl Work {
         } else {
             Need::Version
         };
-        let mut keys = BTreeMap::from_iter(watched.iter().map(|watched| (watched.key.clone(), least)));
+        let mut keys =
+            BTreeMap::from_iter(watched.iter().map(|watched| (watched.key.clone(), least)));
         for (database, joint) in &commands {
             let need = if joint.is_blind() { least } else { Need::Value };
             for key in joint.ring_keys(*database) {

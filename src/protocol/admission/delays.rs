@@ -141,7 +141,11 @@ impl<T: TimePoint> PeerDelays<T> {
             sent: call.sent,
             latest,
             median: (recent.len() > 1).then(|| recent[(recent.len() - 1) / 2]),
-            worst: recent.iter().map(|delay| delay.late).max().unwrap_or_default(),
+            worst: recent
+                .iter()
+                .map(|delay| delay.late)
+                .max()
+                .unwrap_or_default(),
         })
     }
 }

@@ -176,7 +176,9 @@ impl<T: TimePoint, W> Gate<T, W> {
 
     /// Some time has passed.
     pub fn on_tick(&mut self, now: T) {
-        self.windows.iter_mut().for_each(|window| window.on_tick(now));
+        self.windows
+            .iter_mut()
+            .for_each(|window| window.on_tick(now));
     }
 
     /// The next batch whose wait is over. Those for which `is_gone` holds are dropped.
@@ -218,7 +220,10 @@ impl<T: TimePoint, W> Gate<T, W> {
         GateLoad {
             admitted_bytes: lines().map(|line| line.in_flight).sum(),
             waiting: lines().map(|line| line.waiting.len()).sum(),
-            longest_wait: firsts.map(|first| now - first.since).max().unwrap_or_default(),
+            longest_wait: firsts
+                .map(|first| now - first.since)
+                .max()
+                .unwrap_or_default(),
         }
     }
 

@@ -173,7 +173,9 @@ impl<T: TimePoint> Window<T> {
             // A fixed step lets nodes with small windows catch up with the others.
             self.bytes + self.bytes / 16 + (LEAST_BYTES / 2).max(self.since.largest_batch / 4)
         };
-        let late = reading.median.map_or_default(|delay| delay.late.min(own.late));
+        let late = reading
+            .median
+            .map_or_default(|delay| delay.late.min(own.late));
         let is_least = bytes <= LEAST_BYTES.max(self.since.largest_batch);
         // A shorter pause adds as much to the homes' queues, so the steps grow only while these stay empty.
         self.relief = match recent < target / 4 {

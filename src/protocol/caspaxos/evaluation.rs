@@ -231,7 +231,10 @@ impl Evaluation {
             Verdict::Applied(replies) => Updated::Applied(replies),
             Verdict::Lost(count) => {
                 let at = progress.lineage.applied_at(updates.id);
-                let own = updates.proposed.iter().find(|(proposed_at, _)| Some(*proposed_at) == at);
+                let own = updates
+                    .proposed
+                    .iter()
+                    .find(|(proposed_at, _)| Some(*proposed_at) == at);
                 if own.is_none() {
                     let lost = at.map(|at| updates.id.replies_at(at));
                     progress.long_replies.lost.extend(lost);

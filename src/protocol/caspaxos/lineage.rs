@@ -185,8 +185,9 @@ impl Lineage {
 
     /// The time of the ballot under which updates were applied.
     pub(super) fn applied_at(&self, id: UpdateId) -> Option<HlcTime> {
-        let is_same =
-            |applied: &&Applied| (applied.coordinator, applied.sequence) == (id.coordinator, id.sequence);
+        let is_same = |applied: &&Applied| {
+            (applied.coordinator, applied.sequence) == (id.coordinator, id.sequence)
+        };
         self.applied.iter().find(is_same).map(|applied| applied.at)
     }
 

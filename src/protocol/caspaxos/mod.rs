@@ -690,7 +690,10 @@ impl UpdateOp {
 
     /// The updates for which [`Updates::has_unrecorded_replies`] holds.
     pub fn with_unrecorded_replies(&self) -> impl Iterator<Item = UpdateId> {
-        let with = self.of.iter().filter(|updates| updates.has_unrecorded_replies());
+        let with = self
+            .of
+            .iter()
+            .filter(|updates| updates.has_unrecorded_replies());
         with.map(|updates| updates.id)
     }
 

@@ -30,8 +30,9 @@ pub(super) fn lacks_lineage(
     ballot: Version,
 ) -> bool {
     let all = votes.iter().flatten().filter_map(Vote::yes);
-    let is_recent =
-        |version: Version| ballot.hlc.millis().0.saturating_sub(version.hlc.millis().0) < RETRIED_MS_MAX;
+    let is_recent = |version: Version| {
+        ballot.hlc.millis().0.saturating_sub(version.hlc.millis().0) < RETRIED_MS_MAX
+    };
     if plan.is_ordered {
         return overwritten::gap(votes, plan).is_some_and(is_recent)
             || overwritten::may_be_locked(votes, plan);

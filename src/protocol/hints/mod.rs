@@ -164,7 +164,10 @@ impl Missed {
         let Some(record) = self.write() else {
             // A change for an older value does not replace one for a newer value.
             let held = self.expiry().and_then(|held| held.of);
-            let is_older = missed.of.zip(held).is_some_and(|(changed, held)| changed < held);
+            let is_older = missed
+                .of
+                .zip(held)
+                .is_some_and(|(changed, held)| changed < held);
             return (!is_older).then_some(Self::Expiry(missed));
         };
         let MissedExpiry { expiry, of } = missed;

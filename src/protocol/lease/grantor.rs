@@ -159,7 +159,10 @@ impl Grantor {
             self.end(holder, id);
         }
         if self.sessions.len() >= SESSIONS_MAX {
-            let (id, oldest) = self.sessions.iter().min_by_key(|(_, session)| session.until)?;
+            let (id, oldest) = self
+                .sessions
+                .iter()
+                .min_by_key(|(_, session)| session.until)?;
             (oldest.until <= now).then_some(())?;
             self.end(oldest.holder, *id);
         }
@@ -180,7 +183,10 @@ impl Grantor {
     /// Grants a key, if that is possible. It must not change between reading its state and this call.
     pub fn grant(&mut self, request: GrantRequest, now: Uptime, bytes_max: usize) -> bool {
         let GrantRequest { session, .. } = request;
-        let is_valid = self.sessions.get(&session).is_some_and(|session| !session.is_revoked);
+        let is_valid = self
+            .sessions
+            .get(&session)
+            .is_some_and(|session| !session.is_revoked);
         let is_in_the_way = |grant: &Grant| {
             let is_others = grant.session != session;
             grant.open_until(now).is_some()
@@ -417,7 +423,9 @@ impl Grantor {
     }
 
     fn calm_down(&mut self, now: Uptime) {
-        let is_quiet = |session: &Session| session.until <= now || (session.recalls.is_empty() && !session.is_revoked);
+        let is_quiet = |session: &Session| {
+            session.until <= now || (session.recalls.is_empty() && !session.is_revoked)
+        };
         if now < self.open_until && self.sessions.values().all(is_quiet) {
             self.open_until = now;
         }

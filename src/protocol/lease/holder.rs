@@ -235,7 +235,10 @@ impl Holder {
         key_hash: u64,
         homes: impl FnOnce() -> Option<HomeList>,
     ) -> Option<(GrantWish, HomeList)> {
-        let slot = self.slots.get_mut(&key_hash).filter(|slot| slot.key == key)?;
+        let slot = self
+            .slots
+            .get_mut(&key_hash)
+            .filter(|slot| slot.key == key)?;
         let wish = slot.wish.take()?;
         let Some(homes) = homes() else {
             self.remove(key_hash);
@@ -333,7 +336,11 @@ impl Holder {
         let mut grants = grants.into_iter();
         for &(hash, ticket) in &call.slots {
             let granted = grants.next().flatten();
-            let Some(slot) = self.slots.get_mut(&hash).filter(|slot| slot.ticket == ticket) else {
+            let Some(slot) = self
+                .slots
+                .get_mut(&hash)
+                .filter(|slot| slot.ticket == ticket)
+            else {
                 continue;
             };
             self.bytes -= slot.bytes();

@@ -38,7 +38,9 @@ pub(super) struct HomeSession {
 impl HeldSessions {
     /// The session in which a home has made a grant, unless that has ended. It may have lapsed.
     pub(super) fn of(&self, grant: (NodeTag, u64)) -> Option<&HomeSession> {
-        self.all.get(&grant.0).filter(|session| session.id == Some(grant.1))
+        self.all
+            .get(&grant.0)
+            .filter(|session| session.id == Some(grant.1))
     }
 
     /// A cached value of these homes has answered a read. Returns those whose sessions are to be renewed now.
@@ -74,7 +76,8 @@ impl HeldSessions {
     /// Ends the sessions that their homes have forgotten. Returns whether there were any.
     pub(super) fn sweep(&mut self, now: Uptime) -> bool {
         let before = self.all.len();
-        self.all.retain(|_, session| now < session.renewed_at + SLEEP_MAX);
+        self.all
+            .retain(|_, session| now < session.renewed_at + SLEEP_MAX);
         self.all.len() < before
     }
 
@@ -85,7 +88,10 @@ impl HeldSessions {
 
     /// The homes of so many sessions that last beyond this time.
     fn last_used(&self, count: usize, beyond: Uptime) -> HomeList {
-        let lasting = self.all.iter().filter(|(_, session)| beyond < session.until);
+        let lasting = self
+            .all
+            .iter()
+            .filter(|(_, session)| beyond < session.until);
         let mut homes = HomeList::from_iter(lasting.map(|(home, _)| *home));
         homes.sort_by_key(|home| Reverse(self.all[home].used_at));
         homes.truncate(count);
@@ -103,7 +109,11 @@ impl HeldSessions {
     }
 
     fn take_turns(&mut self, mut homes: HomeList, now: Uptime) -> HomeList {
-        homes.retain(|home| self.all.get_mut(home).is_some_and(|session| session.take_turn(now)));
+        homes.retain(|home| {
+            self.all
+                .get_mut(home)
+                .is_some_and(|session| session.take_turn(now))
+        });
         homes
     }
 }

@@ -48,7 +48,8 @@ impl ReadOp {
     /// Whether a state counts only if a majority holds it. Without a majority of synced homes, any reply is better than none.
     /// And stand-ins get only writes that are decided, or that no majority can decide.
     pub(super) fn needs_majority(&self, stamp: Stamp) -> bool {
-        let is_hint = |replica: &Replica| replica.stand_in.is_some() && replica.state.stamp() == Some(stamp);
+        let is_hint =
+            |replica: &Replica| replica.stand_in.is_some() && replica.state.stamp() == Some(stamp);
         self.plan.is_ordered
             && stamp
                 .newest()
@@ -175,7 +176,8 @@ impl ReadOp {
     fn read_again(&mut self, actions: &mut Vec<ReadAction>) {
         let is_short = !self.is_long();
         let newest = self.newest().as_ref().map(rank);
-        let is_source = |replica: &Replica| !replica.fetching && replica.held().as_ref().map(rank) == newest;
+        let is_source =
+            |replica: &Replica| !replica.fetching && replica.held().as_ref().map(rank) == newest;
         let source = self.replicas.iter().position(is_source);
         let wants_record = self.wants_record();
         let source = source.filter(|_| wants_record && !is_short && !self.has_record(newest));

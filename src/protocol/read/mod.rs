@@ -712,8 +712,7 @@ impl ReadOp {
         let counts = |replica: &&Replica| replica.stand_in.is_some_and(|s| s.counts) && of(replica);
         let stand_ins = self.replicas[self.homes..].iter().filter(counts).count();
         let voters = self.count(|replica| !matches!(replica.state, State::Out));
-        replica_count(stand_ins)
-            .min(voters.saturating_sub(replied))
+        replica_count(stand_ins).min(voters.saturating_sub(replied))
     }
 
     /// The number of homes that have replied, themselves or by a stand-in.

@@ -29,10 +29,7 @@ impl WatchRing<'_> {
     pub fn need(&self) -> usize {
         let need =
             grants_needed(self.quorum).max(usize::from(self.quorum.n() - self.quorum.r() + 1));
-        self.view
-            .needed(replica_count(need))
-            .max(1)
-            .into()
+        self.view.needed(replica_count(need)).max(1).into()
     }
 
     /// The homes of the key with this hash.
@@ -191,7 +188,8 @@ impl Reports {
 
     pub(super) fn is_held_missing(&self, ring: &WatchRing<'_>) -> bool {
         // The notices of this node's own copy need no acknowledgement.
-        let covers = |watch: &&HomeWatch| watch.progress == HomeProgress::Covers && watch.home != ring.own;
+        let covers =
+            |watch: &&HomeWatch| watch.progress == HomeProgress::Covers && watch.home != ring.own;
         self.base
             .is_some_and(|base| base.kind.is_none() && !base.is_locked)
             && self.locked_since.is_none()

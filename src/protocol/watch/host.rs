@@ -241,10 +241,11 @@ impl<W> WatchHost<W> {
         {
             session.acknowledged += 1;
             self.unacknowledged -= 1;
-            if self
-                .open
-                .remove(&(notice.map_or(ALL_KEYS, |notice| notice.id.hash), writer, number))
-            {
+            if self.open.remove(&(
+                notice.map_or(ALL_KEYS, |notice| notice.id.hash),
+                writer,
+                number,
+            )) {
                 first.get_or_insert(at);
             }
         }

@@ -234,10 +234,9 @@ impl<F: PartialEq> WatchTable<F> {
             Ok(true) => self.ask(notice.id, &mut entry.reports, ring),
             Err(why) => {
                 // The other homes see the change too.
-                entry
-                    .reports
-                    .homes
-                    .retain(|watch| why == WatchEnd::Other || watch.progress == HomeProgress::Asked);
+                entry.reports.homes.retain(|watch| {
+                    why == WatchEnd::Other || watch.progress == HomeProgress::Asked
+                });
                 return self.finish(notice.id, *entry, why);
             }
         }

@@ -168,7 +168,9 @@ impl WriteOp {
     /// How many homes have, or would have, a stand-in.
     #[must_use]
     pub fn missed_by(&self) -> u32 {
-        let replaced = self.stand_ins().map(|(_, stand_in)| replica_bit(stand_in.home));
+        let replaced = self
+            .stand_ins()
+            .map(|(_, stand_in)| replica_bit(stand_in.home));
         let missed = replaced.fold(self.given_up, |all, home| all | home);
         missed.count_ones()
     }

@@ -187,8 +187,9 @@ impl Lineages {
 
     /// Makes room for one more of this length.
     fn make_room(&mut self, bytes: usize, now: Millis) {
-        let is_full =
-            |lineages: &Self| lineages.stored.len() >= COUNT_MAX || lineages.encoded.len() + bytes > BYTES_MAX;
+        let is_full = |lineages: &Self| {
+            lineages.stored.len() >= COUNT_MAX || lineages.encoded.len() + bytes > BYTES_MAX
+        };
         if is_full(self) && self.has_many_gaps() {
             self.retain(|_, until| until > now);
         }

@@ -71,7 +71,10 @@ mod tests {
         for key_hash in [2, 4, 6] {
             ghosts.note(key_hash);
         }
-        assert_eq!([2, 6, 6].map(|hash| ghosts.take(hash)), [false, true, false]);
+        assert_eq!(
+            [2, 6, 6].map(|hash| ghosts.take(hash)),
+            [false, true, false]
+        );
         // It takes the place that has become free.
         ghosts.note(8);
         ghosts.resize(110);

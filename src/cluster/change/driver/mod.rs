@@ -383,7 +383,10 @@ impl RingChanges {
             if tag == self.proposing.node.self_tag {
                 continue;
             }
-            let is_behind = seen.progress.get(&tag).is_none_or(|progress| progress.epoch < epoch);
+            let is_behind = seen
+                .progress
+                .get(&tag)
+                .is_none_or(|progress| progress.epoch < epoch);
             let news = encoded.as_deref().filter(|_| is_behind).map(ByteSlice::new);
             // Requests wait until nodes act by the same epoch, so it does not travel with background work.
             let lane = news.map_or(Lane::Bulk, |_| Lane::Foreground);

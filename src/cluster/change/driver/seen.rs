@@ -135,8 +135,13 @@ impl Seen {
     }
 
     pub(super) fn note_complete(&mut self, now: Instant) {
-        let complete = self.progress.iter().filter(|(_, progress)| progress.missing == 0);
-        let complete: BTreeSet<_> = complete.map(|(tag, progress)| (*tag, progress.epoch)).collect();
+        let complete = self
+            .progress
+            .iter()
+            .filter(|(_, progress)| progress.missing == 0);
+        let complete: BTreeSet<_> = complete
+            .map(|(tag, progress)| (*tag, progress.epoch))
+            .collect();
         if !complete.is_subset(&self.complete) {
             self.complete_since = Some(now);
         }
@@ -183,8 +188,9 @@ impl Seen {
         let lost = lost.filter(|id| self.is_down(id, nodes, now, ABANDON_AFTER));
         let lost: BTreeSet<NodeTag> = lost.map(NodeId::tag).collect();
         if is_blocked(view, quorum, &lost) {
-            let is_removed =
-                |tag| lost.contains(&tag) && view.member(tag).is_some_and(|member| has_left(&member.id));
+            let is_removed = |tag| {
+                lost.contains(&tag) && view.member(tag).is_some_and(|member| has_left(&member.id))
+            };
             let has_just_begun = record.has_just_begun();
             return may_roll_back(view, &self.progress, quorum, has_just_begun, is_removed)
                 .then_some(Step::RollBack);
@@ -275,7 +281,8 @@ impl Seen {
             let member = record.member(&node.entry.id);
             let has_left = entry.state == MemberState::Left;
             let has_confirmed = self.progress.get(&entry.id.tag()).is_some_and(|progress| {
-                progress.epoch == record.epoch && member.is_none_or(|member| member.disk == progress.disk)
+                progress.epoch == record.epoch
+                    && member.is_none_or(|member| member.disk == progress.disk)
             });
             let is_as_wanted = match member {
                 Some(member) => {

@@ -307,7 +307,12 @@ fn a_leave_ends_when_the_node_has_no_more_hints() {
 
 #[test]
 fn the_removal_of_a_lost_node_is_requested_once() {
-    let lost = |leader: &Leader| leader.seen.lost(&leader.record, &leader.nodes, leader.now, SECOND).len();
+    let lost = |leader: &Leader| {
+        leader
+            .seen
+            .lost(&leader.record, &leader.nodes, leader.now, SECOND)
+            .len()
+    };
     let mut leader = Leader::of(&["a", "b", "c"]);
     leader.node("c").is_reachable = false;
     leader.node("c").is_alive = false;

@@ -23,7 +23,7 @@ use quorate_core::ring::View;
 use quorate_env::until_tick;
 use quorate_net::CallError;
 use quorate_node::context::NodeContext;
-use quorate_node::pubsub::Channels;
+use quorate_node::state::pubsub::Channels;
 
 /// An attachment with the node that it serves.
 #[derive(Debug)]
@@ -254,7 +254,11 @@ impl Attending {
         node.touch = Touch::Replies;
         node.load = Some(load);
         node.replied_at = clock.monotonic();
-        if let Some(port) = node.outline.as_ref().and_then(|outline| outline.background_port) {
+        if let Some(port) = node
+            .outline
+            .as_ref()
+            .and_then(|outline| outline.background_port)
+        {
             state.dialler.set_background_port(member, port);
         }
         drop(sightings);

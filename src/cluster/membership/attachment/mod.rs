@@ -32,7 +32,7 @@ use quorate_env::{Env, Tasks};
 use quorate_net::Dialler;
 use quorate_net::Rejection;
 use quorate_node::context::NodeContext;
-use quorate_node::pubsub::Channels;
+use quorate_node::state::pubsub::Channels;
 
 /// How a proxy is attached to the members. Clones share it.
 #[derive(Debug, Clone)]

@@ -24,7 +24,7 @@ use quorate_core::ring::{MemberState, MemberTable, Role};
 use quorate_env::{Discovery, Tasks};
 use quorate_net::GossipNet;
 use quorate_node::context::NodeContext;
-use quorate_node::pubsub::Channels;
+use quorate_node::state::pubsub::Channels;
 
 /// Where addresses come from. Each has a task, so that a slow name service holds up no other.
 enum Lead {

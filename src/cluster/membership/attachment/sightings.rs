@@ -164,7 +164,11 @@ impl Sightings {
             .iter()
             .chain(outsiders)
             .filter(|member| member.role == Role::Member && member.tag != self.own);
-        let wanted = BTreeMap::from_iter(wanted.take(NAMED_MAX).map(|member| (member.tag, member.clone())));
+        let wanted = BTreeMap::from_iter(
+            wanted
+                .take(NAMED_MAX)
+                .map(|member| (member.tag, member.clone())),
+        );
         self.nodes.retain(|tag, _| wanted.contains_key(tag));
         for (tag, member) in wanted {
             self.nodes.entry(tag).or_insert(Sighting {
@@ -252,7 +256,10 @@ impl Sightings {
                 .filter(|(_, node)| self.is_connected(node)),
         );
         ranked.sort_by_cached_key(|(tag, node)| {
-            let is_arriving = node.outline.as_ref().is_none_or(|outline| outline.is_arriving);
+            let is_arriving = node
+                .outline
+                .as_ref()
+                .is_none_or(|outline| outline.is_arriving);
             (
                 node.touch,
                 node.is_stopping(),

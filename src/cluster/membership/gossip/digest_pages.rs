@@ -104,7 +104,12 @@ mod tests {
 
     /// Four pages, in which so many partitions have changed in this epoch.
     fn digests(epoch: u64, changed: u16) -> Arc<DigestSet> {
-        let digest = |partition| (PartitionId(partition), Digest(epoch * u64::from(partition < changed)));
+        let digest = |partition| {
+            (
+                PartitionId(partition),
+                Digest(epoch * u64::from(partition < changed)),
+            )
+        };
         Arc::new(DigestSet {
             epoch: Epoch(epoch),
             tombstone_age_ms: 0,

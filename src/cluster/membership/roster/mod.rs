@@ -587,7 +587,11 @@ impl Roster {
         reachable.push((&self.self_id, self.founding.hash()));
         if self.founding.list.is_empty() && self.founding.count > 0 {
             reachable.retain(|(id, hash)| {
-                hash.is_some() && self.table.get(id).is_some_and(|member| member.role == Role::Member)
+                hash.is_some()
+                    && self
+                        .table
+                        .get(id)
+                        .is_some_and(|member| member.role == Role::Member)
             });
             // What a node has published is kept for a minute after its death.
             let with_ring = self

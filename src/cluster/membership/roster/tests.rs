@@ -94,7 +94,10 @@ fn members_that_connect_together_are_greeted_one_after_the_other() {
         .iter()
         .for_each(|entry| _ = table.merge_entry(entry.clone()));
     roster.on_table(&table);
-    roster.on_connected(now, &others.clone().map(|entry| (entry.id, entry.quic)).into());
+    roster.on_connected(
+        now,
+        &others.clone().map(|entry| (entry.id, entry.quic)).into(),
+    );
     let greeted = [now, now, now + GREET_PAUSE].map(|now| roster.conclude(now).greet);
     assert_eq!(greeted, [Some(others[0].quic), None, Some(others[1].quic)]);
 }

@@ -120,7 +120,9 @@ impl GeoSearch {
         let area = self.area(set)?;
         let found = self.find(&mut Walk::new(set, area));
         if matches!(self.output, Output::Rows(columns) if columns != Columns::default()) {
-            let bytes = found.iter().map(|place| place.name.len() + 2 * POSITION_BYTES);
+            let bytes = found
+                .iter()
+                .map(|place| place.name.len() + 2 * POSITION_BYTES);
             context.check_reply(bytes.sum())?;
         }
         Ok(self.show(&found))
@@ -169,7 +171,9 @@ impl GeoSearch {
 
     fn show(&self, found: &[Hit<'_>]) -> Reply {
         let scored = |score: &dyn Fn(&Hit<'_>) -> Option<Score>| {
-            let members = found.iter().filter_map(|place| Some((place.name, score(place)?)));
+            let members = found
+                .iter()
+                .filter_map(|place| Some((place.name, score(place)?)));
             Reply::Entries(Shown::all(&Ranking::of_members(members), Show::Pairs))
         };
         match self.output {
@@ -177,7 +181,9 @@ impl GeoSearch {
                 let names = found.iter().map(|place| (place.name, &[][..]));
                 Reply::Entries(Shown::of(Form::Names, names, Show::Names))
             }
-            Output::Rows(columns) => Rows::reply(found.iter().map(|place| self.row(columns, place))),
+            Output::Rows(columns) => {
+                Rows::reply(found.iter().map(|place| self.row(columns, place)))
+            }
             Output::Scores => scored(&|of| Some(of.score)),
             Output::Distances => scored(&|of| Score::new(of.meters / self.unit.meters())),
         }

@@ -84,7 +84,12 @@ impl SortJoint {
         if self.gets.is_empty() {
             list.insert(0, names(&elements));
         } else {
-            list.insert(0, values.iter().map(|value| value.as_deref().unwrap_or_default()));
+            list.insert(
+                0,
+                values
+                    .iter()
+                    .map(|value| value.as_deref().unwrap_or_default()),
+            );
         }
         let length = list.len();
         states.store(&keys[0], list, context)?;

@@ -406,7 +406,11 @@ impl Runs {
         if parts.len() <= 1 {
             return parts.pop().unwrap_or_default();
         }
-        if let Some(joined) = self.source.as_ref().and_then(|source| joined(source, &parts)) {
+        if let Some(joined) = self
+            .source
+            .as_ref()
+            .and_then(|source| joined(source, &parts))
+        {
             return joined;
         }
         let mut out = BytesMut::with_capacity(parts.iter().map(Bytes::len).sum());

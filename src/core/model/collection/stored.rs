@@ -125,8 +125,8 @@ impl StoredCollection {
         if !self.head.is_empty() || !before.head.is_empty() {
             put_splice((0, before.head.len(), &self.head), &mut out);
             let none = FieldExpiries::default();
-            let [old, new] =
-                [before, self].map(|collection| collection.expiries.as_deref().unwrap_or(&none).runs());
+            let [old, new] = [before, self]
+                .map(|collection| collection.expiries.as_deref().unwrap_or(&none).runs());
             new.put_difference(old, before.head.len(), &mut out);
             put_splice((before.entries_at(), 0, &[]), &mut out);
         }
@@ -170,7 +170,10 @@ impl StoredCollection {
     #[must_use]
     pub fn memory(&self) -> usize {
         // They are sorted by time too.
-        let expiries = self.expiries.as_ref().map(|expiries| 2 * expiries.runs().memory());
+        let expiries = self
+            .expiries
+            .as_ref()
+            .map(|expiries| 2 * expiries.runs().memory());
         self.head.len() + expiries.unwrap_or(0) + self.collection.memory()
     }
 

@@ -124,7 +124,9 @@ impl Member {
 
     fn candidate(&self, side: Side) -> Candidate<'_> {
         let next = self.next.as_ref().filter(|_| side == Side::After);
-        let (zone, weight) = next.map_or((&self.zone, self.weight), |share| (&share.zone, share.weight));
+        let (zone, weight) = next.map_or((&self.zone, self.weight), |share| {
+            (&share.zone, share.weight)
+        });
         Candidate {
             tag: self.tag,
             place: self.place.unwrap_or(self.tag),
@@ -545,7 +547,10 @@ impl View {
     #[must_use]
     pub fn member(&self, tag: NodeTag) -> Option<&Member> {
         let place = self.by_tag.partition_point(|(listed, _)| *listed < tag);
-        let (_, index) = self.by_tag.get(place).filter(|(listed, _)| *listed == tag)?;
+        let (_, index) = self
+            .by_tag
+            .get(place)
+            .filter(|(listed, _)| *listed == tag)?;
         self.members.get(*index)
     }
 

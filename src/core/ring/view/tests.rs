@@ -131,7 +131,9 @@ fn a_home_that_is_far_behind_may_lose_a_partition() {
     let stable = &views[0];
     let copying = &views[1];
     let mut partitions = stable.params().partitions.all();
-    let moving = partitions.find(|partition| copying.others(*partition).is_some()).unwrap();
+    let moving = partitions
+        .find(|partition| copying.others(*partition).is_some())
+        .unwrap();
     let ahead = |view: &View, epochs| view.may_lose_before(view.version() + epochs, moving);
     assert_eq!([1, 2].map(|epochs| ahead(copying, epochs)), [false, true]);
     assert_eq!([3, 4].map(|epochs| ahead(stable, epochs)), [false, true]);

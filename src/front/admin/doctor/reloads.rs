@@ -63,7 +63,13 @@ mod tests {
     #[test]
     fn what_a_reload_has_not_applied_is_reported_until_a_good_one() {
         let watch = ReloadWatch::default();
-        let severities = || -> Vec<_> { watch.findings().iter().map(|finding| finding.severity).collect() };
+        let severities = || -> Vec<_> {
+            watch
+                .findings()
+                .iter()
+                .map(|finding| finding.severity)
+                .collect()
+        };
         assert_eq!(severities(), [Severity::Ok]);
         watch.on_reload(vec!["r", "w"]);
         assert!(watch.findings()[0].found.ends_with("restart: r, w"));

@@ -16,12 +16,18 @@ impl Doctor {
 
 /// Names the members without a zone, if others have one.
 fn missing_zones(view: &View) -> Option<Finding> {
-    let members = view.members().iter().filter(|member| member.role == Role::Member);
+    let members = view
+        .members()
+        .iter()
+        .filter(|member| member.role == Role::Member);
     let (without, with): (Vec<_>, Vec<_>) = members.partition(|member| member.zone.is_empty());
     if without.is_empty() || with.is_empty() {
         return None;
     }
-    let named = without.iter().take(NAMED_MAX).map(|member| member.id.as_str());
+    let named = without
+        .iter()
+        .take(NAMED_MAX)
+        .map(|member| member.id.as_str());
     let named = Vec::from_iter(named).join(", ");
     let who = match without.len() {
         1 => format!("{named} has"),

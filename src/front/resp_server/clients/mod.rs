@@ -20,7 +20,7 @@ use quorate_command::{
 use quorate_core::model::{Database, Millis, lock};
 use quorate_core::resp::{Protocol, integer};
 use quorate_core::wire::NamedClient;
-use quorate_node::pubsub::Subscriptions;
+use quorate_node::state::pubsub::Subscriptions;
 
 /// All connections that are open.
 #[derive(Debug, Default)]

@@ -9,7 +9,7 @@ use crate::resp_server::Shared;
 use quorate_core::model::Database;
 use quorate_core::ring::View;
 use quorate_core::wire::{FrameReader, SurveyTopic};
-use quorate_node::broadcast::Respondents;
+use quorate_node::drivers::pubsub::Respondents;
 use quorate_node::replica::survey::Holding;
 use quorate_node::ring_wide::RingSurvey;
 
@@ -56,7 +56,8 @@ impl Shared {
         let node = self.coordinator.node();
         let view = self.coordinator.view();
         let partitions = view.params().partitions.all();
-        let mut own = partitions.filter(|partition| view.writers(*partition).contains(&node.self_tag));
+        let mut own =
+            partitions.filter(|partition| view.writers(*partition).contains(&node.self_tag));
         Holding {
             evicted: self.facts.evictions().evicted,
             start: node.writer.0,

@@ -10,9 +10,9 @@ use quorate_command::{CallCounts, CallName, CommandKind, Pattern, REDIS_VERSION,
 use quorate_core::model::{Database, EvictionPolicy, KeyCounts, MemoryUse};
 use quorate_core::resp::Args;
 use quorate_env::{CpuTime, available_bytes, peak_resident_bytes, resident_bytes};
-use quorate_node::pubsub::{MAILBOX_BYTES_MAX, MAILBOX_SOFT_BYTES, MAILBOX_SOFT_MAX};
+use quorate_node::drivers::watches::Watching;
 use quorate_node::ring_wide::RingSurvey;
-use quorate_node::watching::Watching;
+use quorate_node::state::pubsub::{MAILBOX_BYTES_MAX, MAILBOX_SOFT_BYTES, MAILBOX_SOFT_MAX};
 
 /// The requested sections: the default ones for none or `default`, all for `all` or `everything`.
 pub(crate) async fn text(shared: &Shared, wanted: &[&[u8]]) -> String {
@@ -204,7 +204,9 @@ fn clients(shared: &Shared, text: &mut String) {
     );
     line!(text, "tracking_clients:{}", shared.clients.tracking().len());
     line!(text, "pubsub_clients:{}", shared.channels.totals().1);
-    let watching = clients.iter().filter(|client| client.progress.is_watching());
+    let watching = clients
+        .iter()
+        .filter(|client| client.progress.is_watching());
     line!(text, "watching_clients:{}", watching.count());
     let awaited = shared.gateway.pops.awaited_key_count();
     line!(text, "total_blocking_keys:{awaited}");

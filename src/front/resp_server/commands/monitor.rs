@@ -11,7 +11,7 @@ use quorate_command::{CallTally, Denial, Reply, ServerCommand};
 use quorate_core::model::{Database, Millis};
 use quorate_core::resp::Args;
 use quorate_env::{CallObserver, Clock};
-use quorate_node::pubsub::Channels;
+use quorate_node::state::pubsub::Channels;
 
 /// Shows the commands that scripts call, and answers those about this node.
 pub(crate) struct ScriptCalls {

@@ -15,7 +15,7 @@ use quorate_core::model::{EvictionPolicy, MEMORY_MIN};
 use quorate_core::resp::{Args, integer};
 use quorate_core::text::{SizeUnits, parse_duration, parse_eviction, parse_percent, parse_size};
 use quorate_env::available_bytes;
-use quorate_node::pubsub::EventClasses;
+use quorate_node::state::pubsub::EventClasses;
 
 /// Runs a command and replies to it. Returns whether it succeeded.
 pub(crate) async fn run(command: ServerCommand<'_>, shared: &Shared, mut out: Replier<'_>) -> bool {

@@ -36,7 +36,7 @@ use quorate_command::{Command, TrackingOptions};
 use quorate_core::resp::{Parsed, Parser, Received};
 use quorate_env::{RunsOn, WhenWoken, pin_in_place};
 use quorate_net::LARGE_BYTES;
-use quorate_node::pubsub::Delivery;
+use quorate_node::state::pubsub::Delivery;
 
 /// A connection's state between two reads.
 pub(super) struct Connection<'a> {

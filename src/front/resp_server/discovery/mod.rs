@@ -26,7 +26,7 @@ use quorate_command::{Reply, TopologyQuery, Typed, script_name};
 use quorate_core::model::{MemoryLimit, NodeTag, lock};
 use quorate_core::text::HostPort;
 use quorate_core::wire::ClientAddresses;
-use quorate_node::pubsub::Channels;
+use quorate_node::state::pubsub::Channels;
 
 /// The state of cluster mode and Sentinel mode.
 #[derive(Debug, Default)]

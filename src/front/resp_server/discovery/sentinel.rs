@@ -63,8 +63,13 @@ impl Executor<'_> {
                     .collect(),
             ),
             SentinelQuery::Sentinels => {
-                let described =
-                    |server: &Server| fields(server.id.as_bytes(), server, [("flags", "sentinel".to_owned())]);
+                let described = |server: &Server| {
+                    fields(
+                        server.id.as_bytes(),
+                        server,
+                        [("flags", "sentinel".to_owned())],
+                    )
+                };
                 Reply::Array(shard.sentinels.iter().map(described).collect())
             }
             SentinelQuery::MyId => text(self.own_server().id),

@@ -55,8 +55,8 @@ use quorate_core::resp::{Args, Encoder, KeptRequest, Limits, ProtocolError, Rece
 use quorate_env::Now;
 use quorate_node::coordinator::Local;
 use quorate_node::fill::CheckedTags;
-use quorate_node::pubsub::{Delivery, KeyEvent};
 use quorate_node::ring_wide::key_usage;
+use quorate_node::state::pubsub::{Delivery, KeyEvent};
 
 /// Runs the commands of a connection and collects their replies.
 pub(super) struct Executor<'a> {

@@ -6,8 +6,8 @@ use crate::resp_server::buffers::output::Output;
 use quorate_command::{Command, Keys, SessionCommand};
 use quorate_core::model::ChannelKind;
 use quorate_core::resp::{Args, Encoder, Protocol};
-use quorate_node::broadcast::Broadcast;
-use quorate_node::pubsub::{
+use quorate_node::drivers::pubsub::Broadcast;
+use quorate_node::state::pubsub::{
     Channel, Channels, Delivery, MAILBOX_BYTES_MAX, Mail, Mailbox, SubscribeError, Subscriptions,
 };
 

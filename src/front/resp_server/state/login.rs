@@ -182,7 +182,12 @@ impl Logins {
         };
         let now = env.clock.monotonic();
         let tag = self.tag(attempt);
-        let is_wrong = |tries: &Tries| tries.wrong.iter().any(|tried| tried.as_ref() == tag.as_ref());
+        let is_wrong = |tries: &Tries| {
+            tries
+                .wrong
+                .iter()
+                .any(|tried| tried.as_ref() == tag.as_ref())
+        };
         let is_waiting = tries
             .failed
             .is_some_and(|failed| now < failed.refused_until);

@@ -8,8 +8,8 @@ use super::tracker::Tracker;
 use crate::resp_server::LevelRules;
 use quorate_command::{TrackingMode, TrackingOptions};
 use quorate_core::model::Level;
-use quorate_node::watches::Follower;
-use quorate_node::watching::Followers;
+use quorate_node::drivers::watches::Followers;
+use quorate_node::state::watches::Follower;
 
 /// The state of a connection with tracking on.
 #[derive(Debug)]

@@ -11,7 +11,7 @@ use crate::resp_server::clients::invalidations::InvalidationQueue;
 use quorate_command::{Sighting, TrackingMode};
 use quorate_core::model::{Version, lock};
 use quorate_env::ByteBudget;
-use quorate_node::watches::{Follower, WatchEnd};
+use quorate_node::state::watches::{Follower, WatchEnd};
 
 /// Follows the keys that a client has read. A key is *held* from its read until the reply is on its way: an invalidation
 /// that arrived first would leave the old value in the client's cache for good.

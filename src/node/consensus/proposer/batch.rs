@@ -281,7 +281,10 @@ impl Proposal for BriefProposal<'_> {
             })
             .map(|(proposal, _)| proposal)
             .peekable();
-        if let Some(replica) = accepting.peek().and_then(|proposal| proposal.proposer.node().replica()) {
+        if let Some(replica) = accepting
+            .peek()
+            .and_then(|proposal| proposal.proposer.node().replica())
+        {
             replica.prefetch_for_votes(accepting.map(|proposal| proposal.round.key));
         }
     }

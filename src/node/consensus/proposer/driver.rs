@@ -126,7 +126,9 @@ impl<P: Proposal, E: FnMut(Box<P>) + Send> UpdateDriver<P, E> {
         let is_alone = self.proposals.len() == 1;
         for number in 0..self.proposals.len() {
             let proposal = self.proposals[number].as_deref_mut();
-            if let Some(proposal) = proposal.filter(|proposal| is_alone || proposal.wakes_at() <= wake) {
+            if let Some(proposal) =
+                proposal.filter(|proposal| is_alone || proposal.wakes_at() <= wake)
+            {
                 proposal.resume(now);
                 if let Some(action) = proposal.on_wake(wake) {
                     self.perform(number, action).await;

@@ -74,7 +74,9 @@ impl Proposer {
         round: &Round<'_>,
     ) {
         let mut lost = round.lost_replies.iter().copied();
-        let lost = lost.find(|replies| replies.coordinator == id.coordinator && replies.sequence == id.sequence);
+        let lost = lost.find(|replies| {
+            replies.coordinator == id.coordinator && replies.sequence == id.sequence
+        });
         let Some(lost) = lost.filter(|_| matches!(updated, Updated::Lost(_))) else {
             // The caller may have given up.
             let _gone = reply_to.send(updated);

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::reply::ReplicaReply;
 use super::{Batch, State, Turn};
 use crate::calls::outbox::{FrameKeys, FrameKind, OpenFrame, Outbox};
-use crate::local_reads::requests::ReadyCall;
+use crate::drivers::leases::requests::ReadyCall;
 use crate::service::own::{SlowOperation, transfers_large};
 use quorate_core::model::{NodeTag, Version};
 use quorate_core::wire::{Answer, FrameError, Operation, RESPONSE_VALUES_BYTES_MAX, call, encode};
@@ -259,7 +259,9 @@ impl Batch {
         is_to_retry: bool,
     ) -> Result<(), FrameError> {
         let mut malformed = Ok(());
-        let is_ambiguous = response.as_ref().is_some_and(|response| !response.is_complete)
+        let is_ambiguous = response
+            .as_ref()
+            .is_some_and(|response| !response.is_complete)
             && state.has_several_partitions(all);
         for &expected in all {
             let read = if matches!(expected.purpose, Purpose::Leases) {
@@ -294,23 +296,24 @@ impl Batch {
             Some(op) if op.is_unneeded(bytes) => false,
             _ => !item.may_be_deferred() || room.fits(bytes),
         };
-        let (reply, malformed) = match response.map(|response| ReplicaReply::read(response, has_room)) {
-            Some(Ok((reply, is_final))) => {
-                if matches!(expected.purpose, Purpose::Held) {
-                    if item.final_from == Some(expected.replica) {
-                        self.shared
-                            .final_odds
-                            .on_answer(is_final, self.view.has_zones());
+        let (reply, malformed) =
+            match response.map(|response| ReplicaReply::read(response, has_room)) {
+                Some(Ok((reply, is_final))) => {
+                    if matches!(expected.purpose, Purpose::Held) {
+                        if item.final_from == Some(expected.replica) {
+                            self.shared
+                                .final_odds
+                                .on_answer(is_final, self.view.has_zones());
+                        }
+                        if is_final {
+                            expected.purpose = Purpose::Final;
+                        }
                     }
-                    if is_final {
-                        expected.purpose = Purpose::Final;
-                    }
+                    (reply, Ok(()))
                 }
-                (reply, Ok(()))
-            }
-            Some(Err(error)) => (ReplicaReply::Failed(None), Err(error)),
-            None => (ReplicaReply::Failed(None), Ok(())),
-        };
+                Some(Err(error)) => (ReplicaReply::Failed(None), Err(error)),
+                None => (ReplicaReply::Failed(None), Ok(())),
+            };
         self.on_reply(state, expected, reply);
         malformed
     }

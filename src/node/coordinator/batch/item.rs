@@ -10,17 +10,17 @@ use crate::context::NodeContext;
 use crate::coordinator::slot::{Deferred, Earlier, Slot};
 use crate::coordinator::state_read::StateRead;
 use crate::coordinator::{Action, Inner, Outcome, Request, RequestError};
-use crate::handoff::Owed;
 use crate::peers::joint::{other_homes, voters};
+use crate::state::handoff::Owed;
 use quorate_command::{ExpiryArg, Queries, Reply};
 use quorate_core::model::{
     Body, Expiry, HashedKey, Kind, Lead, Level, Millis, NodeTag, PartitionId, Record, Stamp,
     Summary, Version, majority,
 };
 use quorate_core::ring::{Member, MemberState, View};
-use quorate_protocol::{replica_count, 
+use quorate_protocol::{
     FirstTry, JointVoters, NearestHomes, OtherHomes, QuorumNotMet, ReadOp, ReadPlan, StandIn,
-    StandIns, Voters, Want, WriteOp, WritePlan, needs_synced_homes,
+    StandIns, Voters, Want, WriteOp, WritePlan, needs_synced_homes, replica_count,
 };
 
 /// One request in progress.
@@ -666,7 +666,8 @@ impl<'a> Homes<'a> {
             owed: Voters::NOBODY,
             others: view.others(partition).map(|_| {
                 let writers = view.writers(partition);
-                let is_removed = |member: &Member| member.state == MemberState::Leaving && !member.reachable;
+                let is_removed =
+                    |member: &Member| member.state == MemberState::Leaving && !member.reachable;
                 BothSides {
                     voters: voters(view, partition),
                     near: writers.iter().map(is_near).collect(),

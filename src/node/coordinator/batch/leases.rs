@@ -6,8 +6,8 @@ use tokio::time::{Instant, timeout_at};
 
 use super::item::{Item, Mode, Op};
 use super::{Batch, State};
-use crate::leases::TIMEOUT_MIN;
-use crate::local_reads::requests::{Dropped, FoundState, StartedRequest};
+use crate::drivers::leases::requests::{Dropped, FoundState, StartedRequest};
+use crate::state::leases::TIMEOUT_MIN;
 use crate::trace::{self, Wait, Waits};
 use quorate_core::model::{Body, Kind, Level, NodeTag, Stamp};
 use quorate_net::LARGE_BYTES;

@@ -37,7 +37,7 @@ use self::reply::ReplicaReply;
 pub(super) use self::run::{run, run_admitted};
 use super::Inner;
 use super::slot::Slot;
-use crate::handoff::Owed;
+use crate::state::handoff::Owed;
 use quorate_core::model::{HlcTime, Millis, NodeTag, PartitionId, Prior, Summary, lock};
 use quorate_core::ring::View;
 use quorate_core::wire::Refusal;

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::{Batch, count};
 use crate::context::NodeContext;
-use crate::leases::TIMEOUT_MIN;
+use crate::state::leases::TIMEOUT_MIN;
 use quorate_core::model::NodeTag;
 use quorate_core::ring::View;
 use quorate_protocol::{HomeDistance, Liveness, NearestHomes, ReadOp, has_standing_grants};

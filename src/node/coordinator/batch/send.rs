@@ -158,7 +158,9 @@ impl Batch {
                 let tasks = env.tasks.clone();
                 let finished = operation.finish(service, &env.tasks, move |answer, is_complete| {
                     let keep = |value: &[u8]| tasks.free_aside(value.to_vec());
-                    ReplicaReply::of(answer, is_complete, |record| Some(record.to_record_with(keep)))
+                    ReplicaReply::of(answer, is_complete, |record| {
+                        Some(record.to_record_with(keep))
+                    })
                 });
                 let reply = finished.await.unwrap_or(ReplicaReply::Failed(None));
                 batch.with_state(env.clock.now(), deadline, |batch, state| {

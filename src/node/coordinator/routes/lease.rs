@@ -9,7 +9,7 @@ use crate::admission::of_plain;
 use crate::coordinator::Coordinator;
 use crate::coordinator::request::{Action, Outcome, Request, RequestError};
 use crate::coordinator::slot::{Deferred, Next, Slot};
-use crate::local_reads::{LocalReads, LocalValue, NotCached};
+use crate::drivers::leases::{LocalReads, LocalValue, NotCached};
 use quorate_core::model::{Body, HashedKey, Kind, Level, Millis, Stamp, Summary};
 use quorate_net::LARGE_BYTES;
 use quorate_protocol::{KeyUse, Route};

@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use super::transaction::Together;
 use crate::coordinator::Coordinator;
 use crate::coordinator::request::{Action, Request};
-use crate::local_reads::LocalReads;
+use crate::drivers::leases::LocalReads;
 use quorate_command::{Commands, Joint, Reply};
 use quorate_core::model::{Database, Level};
 use quorate_protocol::Route;

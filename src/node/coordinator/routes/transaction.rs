@@ -13,7 +13,7 @@ use crate::coordinator::Coordinator;
 use crate::coordinator::producers::check_transaction;
 use crate::coordinator::request::{Action, Barrier, Outcome, Request, RequestError};
 use crate::coordinator::slot::Slot;
-use crate::pubsub::StreamId;
+use crate::state::pubsub::StreamId;
 use crate::transactions::{Messenger, Notes, SLICE_COMMANDS, Transactions, WatchedKey, Work};
 use quorate_command::{
     Change, Commands, Host, Joint, Pattern, Reply, RingQuery, Script, ScriptReads, Sighting, Update,

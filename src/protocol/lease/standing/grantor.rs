@@ -153,7 +153,11 @@ impl StandingGrantor {
     /// The records of a key below this stamp are outdated.
     pub fn recall(&mut self, key: HashedKey<'_>, stamp: Stamp, bytes_max: usize) {
         self.last_number += 1;
-        for session in self.sessions.iter_mut().filter(|session| session.covers(key)) {
+        for session in self
+            .sessions
+            .iter_mut()
+            .filter(|session| session.covers(key))
+        {
             let recall = QueuedRecall {
                 stamp,
                 number: self.last_number,
@@ -169,7 +173,10 @@ impl StandingGrantor {
             }
         }
         if self.bytes() > bytes_max
-            && let Some(longest) = self.sessions.iter_mut().max_by_key(|session| session.queued.len())
+            && let Some(longest) = self
+                .sessions
+                .iter_mut()
+                .max_by_key(|session| session.queued.len())
         {
             longest.revoke();
         }
@@ -219,7 +226,8 @@ impl StandingGrantor {
                     key.counts = false;
                 }
             }
-            let left = u16::try_from((session.until - now).as_millis() + 1).expect("a session is shorter than a second");
+            let left = u16::try_from((session.until - now).as_millis() + 1)
+                .expect("a session is shorter than a second");
             reports
                 .holders
                 .extend(is_named.then_some((session.holder, left)));
@@ -238,7 +246,11 @@ impl StandingGrantor {
     pub fn on_wait(&mut self, hashes: &[u64], now: Uptime) -> u64 {
         for session in &mut self.sessions {
             for hash in hashes {
-                if let Some(&recall) = session.queued.get(hash).filter(|recall| now < recall.open_until) {
+                if let Some(&recall) = session
+                    .queued
+                    .get(hash)
+                    .filter(|recall| now < recall.open_until)
+                {
                     let awaited = AwaitedRecall {
                         recall,
                         since: now,
@@ -299,7 +311,11 @@ impl StandingGrantor {
         let Some(recalls) = &push.recalls else {
             return self.end(push.holder, push.session, now);
         };
-        for session in self.sessions.iter_mut().filter(|session| session.id == push.session) {
+        for session in self
+            .sessions
+            .iter_mut()
+            .filter(|session| session.id == push.session)
+        {
             for &(hash, stamp) in &recalls.keys {
                 session.on_known(hash, stamp, now);
             }
@@ -429,10 +445,9 @@ impl StandingSession {
         if !std::mem::take(&mut self.has_push) || self.until <= now {
             return None;
         }
-        let keys =
-            Vec::from_iter(self.wanted.iter_mut().filter_map(|(key, wanted)| {
-                (!std::mem::replace(&mut wanted.is_pushed, true)).then_some(*key)
-            }));
+        let keys = Vec::from_iter(self.wanted.iter_mut().filter_map(|(key, wanted)| {
+            (!std::mem::replace(&mut wanted.is_pushed, true)).then_some(*key)
+        }));
         let position = RecallPosition {
             session: self.id,
             number,

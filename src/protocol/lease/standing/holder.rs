@@ -117,7 +117,11 @@ impl StandingHolder {
     /// The present era, if enough sessions are live for some keys to be served.
     #[must_use]
     pub fn live_era(&self, now: Uptime) -> Option<u64> {
-        let live = self.sessions.values().filter(|session| now < session.until).count();
+        let live = self
+            .sessions
+            .values()
+            .filter(|session| now < session.until)
+            .count();
         (live + 1 >= self.need).then_some(self.era)
     }
 
@@ -190,7 +194,10 @@ impl StandingHolder {
     }
 
     fn warm(&self, now: Uptime) -> Vec<NodeTag> {
-        let warm = self.sessions.iter().filter(|(_, session)| session.is_warm(now));
+        let warm = self
+            .sessions
+            .iter()
+            .filter(|(_, session)| session.is_warm(now));
         let mut warm = Vec::from_iter(warm.map(|(home, _)| *home));
         warm.sort_by_key(|home| Reverse(self.sessions[home].warm_until));
         warm.truncate(WARM_SESSIONS);

@@ -18,7 +18,7 @@ use quorate_command::{
 };
 use quorate_core::model::Database;
 use quorate_core::resp::{Protocol, Received};
-use quorate_node::watching::Watching;
+use quorate_node::drivers::watches::Watching;
 
 impl Executor<'_> {
     /// Whether this connection tracks keys, or has invalidations to send for another one.

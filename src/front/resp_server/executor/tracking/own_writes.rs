@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use crate::resp_server::executor::Executor;
 use quorate_command::{Commands, DataCommand, Reply, ScriptReads, is_unchanged};
 use quorate_node::coordinator::{Footprint, RequestError, Together};
-use quorate_node::watches::{Follower, WatchEnd};
+use quorate_node::state::watches::{Follower, WatchEnd};
 use quorate_protocol::PrefixLog;
 
 impl Executor<'_> {

@@ -23,7 +23,9 @@ use quorate_core::model::{DotRange, HlcTime, Kind, Level, Mergeable, NodeTag, Re
 use quorate_core::wire::{DotsWanted, Refusal, call};
 use quorate_net::{LARGE_BYTES, Lane};
 use quorate_protocol::times::late_after;
-use quorate_protocol::{replica_count, EditLimits, MergeError, MergeRead, MergeReply, QuorumNotMet, Source};
+use quorate_protocol::{
+    EditLimits, MergeError, MergeRead, MergeReply, QuorumNotMet, Source, replica_count,
+};
 
 /// One request in progress.
 struct Merger<'a> {

@@ -25,8 +25,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{debug, info};
 
 use crate::context::NodeContext;
-use crate::handoff::Handoff;
 use crate::service::{CallerRing, Context, ReplicaService};
+use crate::state::handoff::Handoff;
 use quorate_core::model::{Backoff, Millis, NodeTag, PartitionId, RecordRef, Stamp};
 use quorate_core::ring::{Member, MemberState, Phase, View};
 use quorate_core::wire::{Answer, FrameError, Operation, Refusal, call, to_wire};
@@ -434,8 +434,9 @@ impl Replay {
         let view = Arc::clone(&self.node.view.borrow());
         // Otherwise hints would go back and forth between two homes that are removed together.
         let stays = |_, home| home != removed && !is_removed(view.member(home));
-        let is_up =
-            |home| home != self.node.self_tag && view.member(home).is_some_and(|member| member.reachable);
+        let is_up = |home| {
+            home != self.node.self_tag && view.member(home).is_some_and(|member| member.reachable)
+        };
         let movable: Vec<_>;
         let (moved, done) = if self.is_bypassed(&view, removed) {
             let can_move = |(key, _): &&(bytes::Bytes, Missed)| {

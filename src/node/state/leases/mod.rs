@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use self::standing::StandingGrants;
 use self::waits::RecallWaits;
-use crate::watches::Watches;
+use crate::state::watches::Watches;
 use quorate_core::model::{
     Database, HashedKey, Keyspaces, MemoryLimit, MemoryPart, MemoryShare, Metric, Millis, NodeTag,
     Quorum, Stamp, Summary, counters, lock, read_lock, write_lock,
@@ -171,7 +171,8 @@ impl Leases {
 
     /// Whether leases take more than their memory, which has become less.
     pub(crate) fn is_overfull(&self) -> bool {
-        let used = [&self.cached_bytes, &self.grants_bytes].map(|bytes| bytes.load(Ordering::Relaxed));
+        let used =
+            [&self.cached_bytes, &self.grants_bytes].map(|bytes| bytes.load(Ordering::Relaxed));
         used[0] + used[1] > self.single_keys_max()
     }
 

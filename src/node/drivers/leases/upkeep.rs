@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::LocalReads;
-use crate::leases::Leases;
+use crate::state::leases::Leases;
 use quorate_core::model::{Millis, lock};
 use quorate_core::wire::{LeaseRequest, call};
 use quorate_protocol::Holder;

@@ -127,10 +127,8 @@ impl RecallWaits {
 
     pub(crate) fn count(&self, waited: Duration) {
         self.count.fetch_add(1, Ordering::Relaxed);
-        self.micros.fetch_add(
-            waited.as_micros() as u64,
-            Ordering::Relaxed,
-        );
+        self.micros
+            .fetch_add(waited.as_micros() as u64, Ordering::Relaxed);
     }
 
     pub(super) fn metrics(&self) -> [Metric; 2] {

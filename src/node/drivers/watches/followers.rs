@@ -8,7 +8,7 @@ use futures_util::future::{BoxFuture, join};
 use super::Watching;
 use crate::context::NodeContext;
 use crate::coordinator::Coordinator;
-use crate::watches::{Follower, WatchEnd};
+use crate::state::watches::{Follower, WatchEnd};
 use quorate_protocol::WatchTable;
 
 /// Notifies the followers of keys when these change. Clones share their watches.

@@ -19,7 +19,7 @@ pub use self::followers::Followers;
 use self::prefixes::PrefixFeeds;
 use crate::context::NodeContext;
 use crate::service::ReplicaService;
-use crate::watches::{Follower, Watches, WeakFollower};
+use crate::state::watches::{Follower, Watches, WeakFollower};
 use quorate_core::model::{Millis, NodeTag, lock};
 use quorate_core::wire::{
     FrameReader, WatchEdits, WatchId, WatchReply, WatchRequest, WatchedState, Watcher, call, encode,

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::Watching;
-use crate::watches::{Follower, WeakFollower};
+use crate::state::watches::{Follower, WeakFollower};
 use quorate_core::model::{NodeTag, lock};
 use quorate_core::ring::Role;
 use quorate_core::wire::{ChangedKey, WatchReply, WatchRequest};

@@ -222,7 +222,10 @@ impl PeerInterests {
 
     /// A peer had no subscriber for a message. If its filter admits the channel, subscribers may have left.
     pub(crate) fn on_unwanted(&mut self, peer: NodeTag, bits: &ChannelBits) {
-        let filter = self.peers.peek(&peer).and_then(|requested| requested.filter.as_ref());
+        let filter = self
+            .peers
+            .peek(&peer)
+            .and_then(|requested| requested.filter.as_ref());
         if filter.is_some_and(|filter| bits.0.iter().any(|bit| filter.has(*bit))) {
             self.on_recall(peer);
         }

@@ -416,8 +416,9 @@ impl Channels {
             patterns: listeners.patterns.len(),
             shards: listeners.shards.len(),
         };
-        let listens =
-            |subscribed: &&Subscribed| subscribed.channels.len() + subscribed.patterns.len() + subscribed.shards.len() > 0;
+        let listens = |subscribed: &&Subscribed| {
+            subscribed.channels.len() + subscribed.patterns.len() + subscribed.shards.len() > 0
+        };
         (names, listeners.clients.values().filter(listens).count())
     }
 

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use super::*;
 use crate::context::NodeContext;
-use crate::replay;
+use crate::drivers::handoff;
 use crate::replica::{Merging, SyncState};
 use crate::service::ReplicaService;
 use quorate_core::model::{Conflicts, Database, Expiry, Hlc, HlcTime, KeyHasher, Version};
@@ -328,7 +328,7 @@ fn replay_of(
         partitions,
         view: view.clone(),
         ring_since: Mutex::default(),
-        leases: Arc::new(crate::leases::Leases::new(
+        leases: Arc::new(crate::state::leases::Leases::new(
             self_tag,
             quorate_core::model::Quorum::majority(3).unwrap(),
             Arc::new(SystemClock),
@@ -407,7 +407,10 @@ async fn a_hint_for_a_former_home_goes_to_the_present_ones_too() {
     let replay = replay_of(&handoff, HOME, Phase::Stable, members.to_vec());
     let view = Arc::clone(&replay.node.view.borrow());
     let homes = view.homes(quorate_core::model::PartitionId(0));
-    let former = members.iter().find(|member| !homes.contains(&member.tag)).unwrap();
+    let former = members
+        .iter()
+        .find(|member| !homes.contains(&member.tag))
+        .unwrap();
     let hint = (Bytes::from("k"), Missed::Write(record(5, 9)));
     for (to, passed_on) in [(homes[0], 0), (former.tag, 3)] {
         replay
@@ -639,6 +642,9 @@ async fn what_is_stored_while_the_journal_is_read_does_not_replace_what_it_has()
         assert_eq!(held(b"older on disk"), Some(version(6)));
         assert_eq!(held(b"only on disk"), Some(version(5)));
         let flushes = handoff.replica.flushes.all();
-        assert_eq!([first, second].map(|database| flushes.of(database)), [version(1); 2]);
+        assert_eq!(
+            [first, second].map(|database| flushes.of(database)),
+            [version(1); 2]
+        );
     }
 }

@@ -7,7 +7,7 @@ use futures_util::future::{BoxFuture, join_all};
 use tokio::time::{sleep, timeout};
 
 use super::Broadcast;
-use crate::pubsub::interest::{ChannelBits, ChannelFilter, FilterTicket, Interest};
+use crate::state::pubsub::interest::{ChannelBits, ChannelFilter, FilterTicket, Interest};
 use quorate_core::model::NodeTag;
 use quorate_core::wire::call;
 use quorate_net::{CallError, Lane, Response};

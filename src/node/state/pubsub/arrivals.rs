@@ -67,7 +67,7 @@ const PUBLISHERS_MAX: usize = 8_192;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pubsub::streams::MessageNumbers;
+    use crate::state::pubsub::streams::MessageNumbers;
 
     #[tokio::test]
     async fn only_a_later_message_of_the_same_connection_makes_one_late() {

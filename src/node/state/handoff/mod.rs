@@ -26,8 +26,8 @@ use tracing::warn;
 pub use self::entry::is_hint_entry;
 pub use self::owed::Owed;
 pub use self::report::{HintsReport, HomeHints};
-use super::peers::pace::Pace;
-use super::replica::{Replica, Written};
+use crate::peers::pace::Pace;
+use crate::replica::{Replica, Written};
 use quorate_core::model::{
     Flushes, MemoryShare, Metric, Millis, NodeTag, Prior, Record, RecordRef, Stamp, Summary,
     counters, lock,
@@ -379,7 +379,10 @@ impl Handoff {
     /// Whether the hints for this home have had nowhere to go for half a minute: it is down, and so are most homes of their keys.
     #[must_use]
     pub(crate) fn is_stranded(&self, home: NodeTag) -> bool {
-        let since = self.progress().get(&home).and_then(|progress| progress.stranded_since);
+        let since = self
+            .progress()
+            .get(&home)
+            .and_then(|progress| progress.stranded_since);
         since.is_some_and(|since| self.clock.monotonic() >= since + STRANDED_AFTER)
     }
 

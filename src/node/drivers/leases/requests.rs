@@ -9,7 +9,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::LocalReads;
-use crate::leases::{GRANTED_BYTES_MAX, KEYS_MAX, Leases};
+use crate::state::leases::{GRANTED_BYTES_MAX, KEYS_MAX, Leases};
 use quorate_core::model::{Body, Kind, NodeTag, Stamp, StoredCollection, Summary};
 use quorate_core::ring::View;
 use quorate_core::wire::{FrameError, FrameReader, GrantWish, LeaseRequest, Renewed, call};
@@ -248,7 +248,8 @@ impl LocalReads {
         }
         leases.with_holder(|holder| {
             for &FoundState { hash, held, value } in states {
-                let is_wanted = holder.on_found(hash, held.map(|held| held.stamp), self.node.self_tag);
+                let is_wanted =
+                    holder.on_found(hash, held.map(|held| held.stamp), self.node.self_tag);
                 let Some((held, value)) = held.zip(value).filter(|_| is_wanted) else {
                     continue;
                 };
