@@ -62,8 +62,8 @@ pub fn payload(input: &[u8]) {
     let Some((value, &[low, high, ..])) = input.split_last_chunk::<10>() else {
         return;
     };
-    let sealed = rdb::seal(value.to_vec(), u16::from_le_bytes([low, high]));
-    let Ok(Some(held)) = rdb::restore(&sealed, terms) else {
+    let payload = rdb::with_footer(value.to_vec(), u16::from_le_bytes([low, high]));
+    let Ok(Some(held)) = rdb::restore(&payload, terms) else {
         return;
     };
     assert!(held.value.len() <= VALUE_BYTES_MAX, "over the limit");
@@ -328,7 +328,7 @@ pub fn causal_context(input: &[u8]) {
         let _count = merged.count();
         if kind == Kind::Siblings {
             assert_eq!(
-                key.open(&key.seal(merged.seen())).as_ref(),
+                key.open(&key.sign(merged.seen())).as_ref(),
                 Some(merged.seen())
             );
         }

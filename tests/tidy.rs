@@ -422,7 +422,7 @@ fn unclear_lines(source: &str) -> Vec<usize> {
             .strip_prefix("/// ")
             .filter(|_| !previous.starts_with("///"));
         let is_riddle = first_line.is_some_and(|text| {
-            let text = text.strip_prefix("Whether ").unwrap_or(text).to_lowercase();
+            let text = text.trim_prefix("Whether ").to_lowercase();
             text.starts_with("the same,") || PRONOUNS.contains(&first_word(&text))
         });
         let binds_several = line.starts_with("let (")

@@ -67,7 +67,7 @@ pub struct NodeBuilder {
 /// ```no_run
 /// # async fn example(builder: quorate::NodeBuilder) -> Result<(), quorate::StartError> {
 /// let started = builder.set("n", 0).start().await;
-/// assert!(matches!(started, Err(quorate::StartError::Settings(_))));
+/// std::assert_matches!(started, Err(quorate::StartError::Settings(_)));
 /// # Ok(()) }
 /// ```
 #[derive(Debug, Error)]

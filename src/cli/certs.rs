@@ -13,8 +13,8 @@ use super::flags;
 use super::table::{Table, TableStyle, WideArgs};
 use quorate_core::model::{Millis, NodeId};
 use quorate_net::{
-    AuthorityError, CertificateAuthority, CertificateFacts, Existing, Holder, Identity,
-    IssuedFiles, PemFileError, REPLACED_DIR, ReplacedCertificate, Revocations, Role, load_chain,
+    AuthorityError, CertificateAuthority, CertificateFacts, Existing, Identity, IssuedFiles,
+    PemFileError, REPLACED_DIR, ReplacedCertificate, Revocations, Role, Subject, load_chain,
     utc_text,
 };
 
@@ -71,7 +71,7 @@ struct InitArgs {
 #[derive(Debug, Args)]
 struct IssueArgs {
     #[command(flatten)]
-    holder: HolderArgs,
+    holder: SubjectArgs,
     /// Directory of the authority
     #[arg(long, value_name = "DIR", default_value = DIR)]
     dir: PathBuf,
@@ -107,7 +107,7 @@ struct RevokeArgs {
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-struct HolderArgs {
+struct SubjectArgs {
     /// For a node of the ring
     #[arg(long, value_name = "NAME")]
     node: Option<NodeId>,
@@ -169,7 +169,7 @@ fn revoke(args: &RevokeArgs, now: Millis, out: &mut dyn Write) -> anyhow::Result
     for (file, der) in &certificates {
         let facts = CertificateFacts::from_der(der)?;
         writeln!(out, "Revoked {} ({})", described(&facts), file.display())?;
-        names.extend(holder_name(&facts).cloned());
+        names.extend(subject_name(&facts).cloned());
     }
     writeln!(
         out,
@@ -180,7 +180,7 @@ fn revoke(args: &RevokeArgs, now: Millis, out: &mut dyn Write) -> anyhow::Result
         .valid_replaced(&args.dir, now)
         .context("the list is written, but the replaced certificates cannot be checked")?;
     for ReplacedCertificate { path, facts } in &replaced {
-        if holder_name(facts).is_some_and(|name| names.contains(name)) {
+        if subject_name(facts).is_some_and(|name| names.contains(name)) {
             writeln!(
                 out,
                 "WARNING: a replaced certificate of that name is still valid: {}\n  {}",
@@ -195,18 +195,18 @@ fn revoke(args: &RevokeArgs, now: Millis, out: &mut dyn Write) -> anyhow::Result
 /// The holder of a certificate, and what distinguishes it from others of the same holder.
 fn described(facts: &CertificateFacts) -> String {
     let who = match &facts.holder {
-        Holder::Member(identity) => identity.to_string(),
-        Holder::Authority { .. } => "an authority".to_owned(),
+        Subject::Member(identity) => identity.to_string(),
+        Subject::Authority { .. } => "an authority".to_owned(),
     };
     let fingerprint: String = facts.fingerprint.chars().take(FINGERPRINT_CHARS).collect();
     let from = utc_text(facts.not_before);
     format!("{who}, valid from {from}, fingerprint {fingerprint}")
 }
 
-fn holder_name(facts: &CertificateFacts) -> Option<&NodeId> {
+fn subject_name(facts: &CertificateFacts) -> Option<&NodeId> {
     match &facts.holder {
-        Holder::Member(identity) => Some(identity.name()),
-        Holder::Authority { .. } => None,
+        Subject::Member(identity) => Some(identity.name()),
+        Subject::Authority { .. } => None,
     }
 }
 
@@ -285,7 +285,7 @@ fn load(dir: &Path) -> anyhow::Result<CertificateAuthority> {
     })
 }
 
-impl HolderArgs {
+impl SubjectArgs {
     fn identity(&self, cluster: &str) -> anyhow::Result<Identity> {
         if let Some(prefix) = &self.node_prefix {
             return Ok(Identity::of_prefix(cluster, prefix.clone())?);
@@ -439,8 +439,8 @@ impl Line {
             Validity::Now
         };
         let (role, name, cluster) = match facts.holder {
-            Holder::Authority { cluster } => ("ca", None, cluster),
-            Holder::Member(member) => (
+            Subject::Authority { cluster } => ("ca", None, cluster),
+            Subject::Member(member) => (
                 member.role().as_str(),
                 Some(member.pattern()),
                 Some(member.cluster().to_owned()),

@@ -10,8 +10,8 @@ use tokio::time::timeout;
 use super::Client;
 use super::error::ConnectError;
 use super::near::NearCache;
+use super::relays::RelayingTransport;
 use super::requests::IN_FLIGHT_MAX;
-use super::routes::Routes;
 use super::topology::{Nodes, Topology};
 use quorate_core::model::{Hlc, KeyHasher, NodeTag};
 use quorate_core::text::{HostPort, QUIC_PORT};
@@ -258,7 +258,7 @@ async fn assemble(
         timeout: settings.timeout,
         env: env.clone(),
         view: topology.view.subscribe(),
-        transport: Arc::new(Routes {
+        transport: Arc::new(RelayingTransport {
             transport: dialler,
             reach: topology.reach.subscribe(),
         }),

@@ -131,21 +131,24 @@ impl Client {
             Command::Fill(_, command) => return Box::pin(self.run_fill(command)).await,
             command => on_keys(command)?,
         };
-        if command.keys().count() == 1 && !matches!(command, DataCommand::Joint(_)) {
+        if command.keys().count() == 1 && !matches!(command, DataCommand::MultiKey(_)) {
             let (request, question) = self.plan(command)?;
             return self.answer(self.run(request).await?, question);
         }
-        let joint = command
-            .joint()
-            .filter(|joint| joint.script().is_none_or(|script| !script.is_named));
-        let joint = joint.ok_or_else(|| Error::Refused(NOT_ONE_KEY.to_owned()))?;
-        self.check_length(joint.bytes())?;
+        let multi_key = command
+            .multi_key()
+            .filter(|multi_key| multi_key.script().is_none_or(|script| !script.is_named));
+        let multi_key = multi_key.ok_or_else(|| Error::Refused(NOT_ONE_KEY.to_owned()))?;
+        self.check_length(multi_key.bytes())?;
         let database = self.database;
         // The empty key stands for those that a script uses without naming them.
-        let keys = joint.ring_keys(database).into_iter().chain([Bytes::new()]);
-        let written: Vec<_> = keys.filter(|_| !joint.is_read()).collect();
+        let keys = multi_key
+            .ring_keys(database)
+            .into_iter()
+            .chain([Bytes::new()]);
+        let written: Vec<_> = keys.filter(|_| !multi_key.is_read()).collect();
         let running = self.shared.gateway.coordinator.run_commands(Together {
-            commands: vec![(database, joint)],
+            commands: vec![(database, multi_key)],
             watched: Vec::new(),
         });
         match self.limited(&written, running).await?.map_err(Error::of)? {

@@ -116,7 +116,7 @@ impl Error {
 /// use quorate::client::{Certificates, ConnectError};
 ///
 /// let missing = Certificates::read("/nowhere", "app");
-/// assert!(matches!(missing, Err(ConnectError::Certificates(_))));
+/// std::assert_matches!(missing, Err(ConnectError::Certificates(_)));
 /// ```
 #[derive(Debug, Error)]
 #[non_exhaustive]

@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::clock::ClockReadings;
 use super::near::{Invalidation, NearCache, POLL_INTERVAL};
-use super::routes::Reach;
+use super::relays::Reach;
 use quorate_core::model::{COLLECTION_BYTES_MAX, Flushes, HlcTime, NodeTag, lock};
 use quorate_core::ring::{RingParams, View, epoch_of};
 use quorate_core::wire::{FrameError, LogPosition, Operation, WIRE_VERSION, call};

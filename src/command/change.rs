@@ -297,7 +297,7 @@ impl Change {
             self,
             Self::Read
                 | Self::ReadAfter(_)
-                | Self::Step(Step::Lock(_) | Step::Abort(..) | Step::Inspect(..) | Step::Seal)
+                | Self::Step(Step::Lock(_) | Step::Abort(..) | Step::Inspect(..) | Step::Freeze)
         ) && !self.updates().iter().any(Update::replies_value)
     }
 

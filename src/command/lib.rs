@@ -32,8 +32,8 @@ mod fill;
 mod glob;
 mod growth;
 mod host;
-mod joint;
 mod key_event;
+mod multi_key;
 mod number;
 mod plain_set;
 mod queries;
@@ -105,14 +105,15 @@ pub use self::fill::update::{FillClaim, FillUpdate, FillValue};
 pub use self::glob::{PATTERN_BYTES_MAX, Pattern, PatternTooLong};
 pub use self::growth::Growth;
 pub use self::host::{Host, ReceiverCounts, RingQuery, ScriptReads};
-use self::joint::JointOperation;
-pub use self::joint::blocking::BlockingPop;
-use self::joint::keys::SetAll;
-pub use self::joint::streams::StreamsRead;
-pub use self::joint::{
-    Commands, Guess, Joint, Listing, Listings, SentJoint, States, TermWrites, apply_all_in,
-};
 pub use self::key_event::KeyEvent;
+use self::multi_key::MultiKeyOperation;
+pub use self::multi_key::blocking::BlockingPop;
+use self::multi_key::keys::SetAll;
+pub use self::multi_key::streams::StreamsRead;
+pub use self::multi_key::{
+    Commands, Guess, Listing, Listings, MultiKeyCommand, SentCommand, States, TermWrites,
+    apply_all_in,
+};
 pub use self::plain_set::PlainSet;
 pub use self::queries::{Effort, Queries};
 pub use self::refusals::{OUT_OF_MEMORY, TOOK_LONG};
@@ -201,7 +202,7 @@ pub enum DataCommand<'a> {
         update: Update,
     },
     /// A command on several keys together.
-    Joint(Joint),
+    MultiKey(MultiKeyCommand),
     /// `EVAL`
     Script {
         /// The key, if the script has one.
@@ -438,16 +439,16 @@ impl<'a> Command<'a> {
 impl<'a> DataCommand<'a> {
     /// The keys in the command's arguments.
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        let joint = match self {
-            Self::Joint(joint) => joint.keys.as_slice(),
+        let multi_key = match self {
+            Self::MultiKey(multi_key) => multi_key.keys.as_slice(),
             Self::Get { .. } | Self::Set { .. } | Self::Update { .. } => &[],
             Self::MGet { .. } | Self::MSet { .. } | Self::Del { .. } | Self::Exists { .. } => &[],
             Self::Script { .. } | Self::NamedScript { .. } => &[],
         };
-        self.words().chain(joint.iter().map(|key| &key[..]))
+        self.words().chain(multi_key.iter().map(|key| &key[..]))
     }
 
-    /// The keys that are borrowed from the command's arguments. Empty for a `Joint` command, which owns its keys.
+    /// The keys that are borrowed from the command's arguments. Empty for a `MultiKeyCommand`, which owns its keys.
     fn words(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         let (one, words, step) = match *self {
             Self::Get { key } | Self::Set { key, .. } | Self::Update { key, .. } => {
@@ -458,7 +459,7 @@ impl<'a> DataCommand<'a> {
                 (None, Some(keys.0), 1)
             }
             Self::MSet { pairs } => (None, Some(pairs.0), 2),
-            Self::Joint(_) => (None, None, 1),
+            Self::MultiKey(_) => (None, None, 1),
         };
         let several = words.into_iter().flat_map(Args::iter).step_by(step);
         one.into_iter().chain(several)
@@ -472,7 +473,7 @@ impl<'a> DataCommand<'a> {
             Self::Set { key, set } => Some(Self::Set { key, set }),
             Self::MGet { .. } | Self::MSet { .. } | Self::Del { .. } | Self::Exists { .. } => None,
             Self::Update { .. } | Self::Script { .. } | Self::NamedScript { .. } => None,
-            Self::Joint(_) => None,
+            Self::MultiKey(_) => None,
         }
     }
 
@@ -485,7 +486,7 @@ impl<'a> DataCommand<'a> {
             Self::Set { .. } | Self::MSet { .. } | Self::Del { .. } => false,
             Self::Update { update, .. } => update.is_read(),
             Self::Script { script, .. } | Self::NamedScript { script, .. } => script.is_read_only,
-            Self::Joint(joint) => joint.is_read(),
+            Self::MultiKey(multi_key) => multi_key.is_read(),
         }
     }
 
@@ -511,40 +512,40 @@ impl<'a> DataCommand<'a> {
             Self::Exists { keys } => Update::Metadata(MetadataQuery::Exists(keys.len())),
             Self::Update { update, .. } => update,
             Self::Script { script, .. } => Update::Script(script),
-            Self::NamedScript { .. } | Self::Joint(_) => return None,
+            Self::NamedScript { .. } | Self::MultiKey(_) => return None,
         };
         Some((key, update))
     }
 
     /// Converts the command to one that owns its keys. `None`: it is a script whose source is unknown.
     #[must_use]
-    pub fn joint(self) -> Option<Joint> {
+    pub fn multi_key(self) -> Option<MultiKeyCommand> {
         let own = |keys: Keys<'_>| keys.iter().map(Bytes::copy_from_slice).collect();
-        let is_script = matches!(self, Self::Script { .. } | Self::Joint(_));
+        let is_script = matches!(self, Self::Script { .. } | Self::MultiKey(_));
         let mut words = self.words();
         let first = words.next();
         if !is_script && first.is_some_and(|first| words.all(|key| key == first)) {
             let (key, update) = self.update()?;
             let keys = vec![Bytes::copy_from_slice(key)];
-            let operation = JointOperation::One(update);
-            return Some(Joint { keys, operation });
+            let operation = MultiKeyOperation::One(update);
+            return Some(MultiKeyCommand { keys, operation });
         }
         let (keys, operation) = match self {
-            Self::Joint(joint) => return Some(joint),
-            Self::MGet { keys } => (own(keys), JointOperation::Get),
-            Self::Del { keys } => (own(keys), JointOperation::Delete),
-            Self::Exists { keys } => (own(keys), JointOperation::Exists),
+            Self::MultiKey(multi_key) => return Some(multi_key),
+            Self::MGet { keys } => (own(keys), MultiKeyOperation::Get),
+            Self::Del { keys } => (own(keys), MultiKeyOperation::Delete),
+            Self::Exists { keys } => (own(keys), MultiKeyOperation::Exists),
             Self::MSet { pairs } => {
                 let pairs = pairs.iter();
                 let pairs = pairs.map(|(key, value)| {
                     (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))
                 });
                 let (keys, values) = pairs.unzip();
-                (keys, JointOperation::Set(SetAll::plain(values)))
+                (keys, MultiKeyOperation::Set(SetAll::plain(values)))
             }
             Self::Script { key, script } => {
                 let key = key.map(Bytes::copy_from_slice);
-                (key.into_iter().collect(), JointOperation::Script(script))
+                (key.into_iter().collect(), MultiKeyOperation::Script(script))
             }
             // They have one key, or no source.
             Self::Get { .. }
@@ -554,7 +555,7 @@ impl<'a> DataCommand<'a> {
                 return None;
             }
         };
-        Some(Joint { keys, operation })
+        Some(MultiKeyCommand { keys, operation })
     }
 }
 

@@ -3,6 +3,7 @@
 use quorate_core::model::Score;
 
 /// The result of an addition.
+#[derive(Debug)]
 pub(super) enum Sum {
     /// The sum, formatted as in Redis.
     Is(String),
@@ -151,7 +152,7 @@ impl Decimal {
 fn hexadecimal(text: &str) -> Option<Decimal> {
     let (is_negative, rest) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
-        None => (false, text.strip_prefix('+').unwrap_or(text)),
+        None => (false, text.trim_prefix('+')),
     };
     let rest = rest
         .strip_prefix("0x")
@@ -202,7 +203,7 @@ fn exact(text: &str) -> Option<Option<i128>> {
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let (is_negative, digits) = match mantissa.strip_prefix('-') {
         Some(digits) => (true, digits),
-        None => (false, mantissa.strip_prefix('+').unwrap_or(mantissa)),
+        None => (false, mantissa.trim_prefix('+')),
     };
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
     let digits: Vec<u8> = whole.bytes().chain(fraction.bytes()).collect();
@@ -366,12 +367,9 @@ mod tests {
             "", "a", "1a", " 1", "1 ", "nan", "0x", "0x1p", "0x.", "x1", "1e", "--1", ".",
             "1e5000", "-1e-5000",
         ] {
-            assert!(
-                matches!(add(text.as_bytes(), b"1"), Sum::NoNumber),
-                "{text:?}"
-            );
+            std::assert_matches!(add(text.as_bytes(), b"1"), Sum::NoNumber, "{text:?}");
         }
-        assert!(matches!(add(b"inf", b"1"), Sum::Infinite));
-        assert!(matches!(add(b"1e308", b"1e308"), Sum::Infinite));
+        std::assert_matches!(add(b"inf", b"1"), Sum::Infinite);
+        std::assert_matches!(add(b"1e308", b"1e308"), Sum::Infinite);
     }
 }

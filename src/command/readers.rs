@@ -1,6 +1,6 @@
 //! Tells the scripts that probably only read from those that write, without running them.
 
-use crate::{CommandKind, Joint, Script};
+use crate::{CommandKind, MultiKeyCommand, Script};
 
 impl Script {
     /// Whether the script names no command that writes or publishes where it calls one. Only a run can tell for certain.
@@ -19,7 +19,7 @@ impl Script {
     }
 }
 
-impl Joint {
+impl MultiKeyCommand {
     /// Whether the command is a read, or a script that [seems to be one](Script::seems_to_read).
     #[must_use]
     pub fn seems_to_read(&self) -> bool {

@@ -18,7 +18,7 @@ fn parse(line: &[u8]) -> Result<String, String> {
     let mut input = line.to_vec();
     input.extend(b"\r\n");
     let mut parser = Parser::new(LIMITS);
-    assert!(matches!(parser.parse(&input), Ok(Parsed::Request { .. })));
+    std::assert_matches!(parser.parse(&input), Ok(Parsed::Request { .. }));
     match Command::parse(parser.args(&input)) {
         Ok(Command::Data(kind, command)) => Ok(format!("{} {}", kind.name(), show(command))),
         Ok(Command::Fill(kind, command)) => Ok(format!("{} {command:?}", kind.name())),
@@ -58,7 +58,7 @@ fn show(command: DataCommand<'_>) -> String {
                 update.strip_suffix(')').unwrap_or_default()
             )
         }
-        DataCommand::Joint(joint) => format!("{joint:?}"),
+        DataCommand::MultiKey(multi_key) => format!("{multi_key:?}"),
         DataCommand::Script { script, .. } | DataCommand::NamedScript { script, .. } => {
             format!("{script:?}")
         }
@@ -237,7 +237,7 @@ fn keys_may_be_any_bytes_up_to_their_limit() {
     ];
     let input = request.concat();
     let mut parser = Parser::new(LIMITS);
-    assert!(matches!(parser.parse(&input), Ok(Parsed::Request { .. })));
+    std::assert_matches!(parser.parse(&input), Ok(Parsed::Request { .. }));
     let error = Command::parse(parser.args(&input)).unwrap_err().to_string();
     assert_eq!(error, "ERR key has 65537 bytes, the limit is 65536");
 }
@@ -439,7 +439,7 @@ fn what_does_not_fit_into_the_target_stays_in_the_source() {
         let Ok(Command::Data(_, command)) = Command::parse(request.args()) else {
             panic!("{words:?}");
         };
-        let reply = command.joint().unwrap().apply(&mut states, context);
+        let reply = command.multi_key().unwrap().apply(&mut states, context);
         assert_eq!(reply, Reply::too_long(30), "{words:?}");
         assert!(states.writes().is_empty(), "{words:?}");
     }

@@ -34,9 +34,7 @@ pub(super) fn name(name: &String) -> Result<(), BrokenRule> {
 /// Like a name, but it may be empty, or as long as that of a host.
 pub(super) fn zone(text: &String) -> Result<(), BrokenRule> {
     let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || b"._-".contains(byte);
-    (text.len() <= 253 && text.as_bytes().iter().all(is_allowed))
-        .then_some(())
-        .ok_or(BrokenRule::Zone)
+    (text.len() <= 253 && text.as_bytes().iter().all(is_allowed)).ok_or(BrokenRule::Zone)
 }
 
 /// The partition of a key is the top bits of its hash.

@@ -730,7 +730,7 @@ mod tests {
         let duration = |toml| Duration::parse(&Raw::from_toml(toml));
         assert_eq!(duration("0"), Ok(Duration::ZERO));
         assert_eq!(duration("\"1s\""), Ok(Duration::from_secs(1)));
-        assert!(matches!(duration("5"), Err(ValueRefusal::Bad(why)) if why.contains("unit")));
+        std::assert_matches!(duration("5"), Err(ValueRefusal::Bad(why)) if why.contains("unit"));
     }
 
     proptest! {

@@ -46,7 +46,7 @@ pub use transport::{
 };
 pub use trust::{
     AuthorityError, CertificateAuthority, CertificateEnd, CertificateFacts, CredentialFiles,
-    Credentials, DAYS_MAX, Existing, Holder, Identity, IdentityError, IssuedCertificate,
-    IssuedFiles, PemFileError, REPLACED_DIR, ReplacedCertificate, Revocations, Role, TlsError,
+    Credentials, DAYS_MAX, Existing, Identity, IdentityError, IssuedCertificate, IssuedFiles,
+    PemFileError, REPLACED_DIR, ReplacedCertificate, Revocations, Role, Subject, TlsError,
     crypto_provider, days_left, load_chain, load_key, utc_text,
 };

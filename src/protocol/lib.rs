@@ -67,7 +67,7 @@ pub use nearest::{FinalOdds, HomeDistance, NearestHomes};
 pub use overrides::{Override, Overrides};
 pub use plain::{FirstTry, PlainOp, PlainStep, UpdateEnd};
 pub use presence::{Presence, Standing, needs_synced_homes};
-pub use proposer::{ProposerChoice, ProposerRole, ProposerSearch, UpdateFacts};
+pub use proposer::{ProposerChoice, ProposerFacts, ProposerRole, ProposerSearch};
 pub use quorum::{JointVoters, QuorumNotMet, StandIn, Voters, replica_count};
 pub use read::{OtherHomes, ReadAction, ReadOp, ReadPlan, ReadReply, StandIns, Want};
 pub use ring_change::{
@@ -82,4 +82,4 @@ pub use watch::{
 };
 pub use write::{WriteAction, WriteOp, WritePlan};
 
-quorate_core::decodable!(Updated, runner::Order, runner::Served);
+quorate_core::decodable!(Updated, runner::ForwardedTransaction, runner::Served);

@@ -63,7 +63,7 @@ impl Survey<'_> {
     pub fn closing(&self) -> Option<RingRecord> {
         let may_decide = self.has_majority(self.record, |_| true) || self.is_unanimous();
         (may_decide
-            && self.is_sealed()
+            && self.is_shut()
             && self.has_majority(&self.without(&self.lost, HlcTime(0)), |_| true))
         .then(|| self.record.close())
     }
@@ -71,7 +71,7 @@ impl Survey<'_> {
     /// The epoch after the closed one, once nobody serves. `clock` must be later than those of all present nodes.
     #[must_use]
     pub fn reopening(&self, closed_for: Duration, clock: HlcTime) -> Option<RingRecord> {
-        let is_still = self.is_sealed() && self.present.values().all(|census| !census.has_leases);
+        let is_still = self.is_shut() && self.present.values().all(|census| !census.has_leases);
         if !is_still && closed_for < PERMIT_AT_VOTER {
             return None;
         }
@@ -150,7 +150,7 @@ impl Survey<'_> {
     }
 
     /// Whether only present nodes can have a permit.
-    fn is_sealed(&self) -> bool {
+    fn is_shut(&self) -> bool {
         let are_present =
             |nodes: &Vec<NodeTag>| nodes.iter().all(|node| self.present.contains_key(node));
         self.is_unanimous()

@@ -27,7 +27,7 @@ pub enum ProposerChoice {
 /// What the choice of a proposer depends on. By default: a short value that no other node uses.
 #[derive(Debug, Clone, Copy, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent of each other")]
-pub struct UpdateFacts {
+pub struct ProposerFacts {
     /// Whether a term probably holds the key, and the update can be part of a transaction.
     pub can_join_term: bool,
     /// Whether only this node can apply the updates and reply to them.
@@ -59,22 +59,22 @@ impl ProposerChoice {
     /// The first row of the table that fits.
     #[inline]
     #[must_use]
-    pub const fn choose(facts: UpdateFacts) -> Self {
+    pub const fn choose(facts: ProposerFacts) -> Self {
         match facts {
-            UpdateFacts {
+            ProposerFacts {
                 can_join_term: true,
                 ..
             } => Self::Runner,
-            UpdateFacts { is_bound: true, .. } => Self::OwnOnly,
-            UpdateFacts {
+            ProposerFacts { is_bound: true, .. } => Self::OwnOnly,
+            ProposerFacts {
                 has_rival: true, ..
             }
-            | UpdateFacts { is_large: true, .. } => Self::FirstHome,
-            UpdateFacts {
+            | ProposerFacts { is_large: true, .. } => Self::FirstHome,
+            ProposerFacts {
                 near_home: Some(home),
                 ..
             } => Self::NearHome(home),
-            UpdateFacts { .. } => Self::Own,
+            ProposerFacts { .. } => Self::Own,
         }
     }
 
@@ -150,14 +150,14 @@ mod tests {
 
     #[test]
     fn each_row_comes_before_those_below_it() {
-        let mut facts = UpdateFacts::default();
+        let mut facts = ProposerFacts::default();
         assert_eq!(ProposerChoice::choose(facts), ProposerChoice::Own);
         facts.near_home = Some(NodeTag(1));
         assert_eq!(
             ProposerChoice::choose(facts),
             ProposerChoice::NearHome(NodeTag(1))
         );
-        let large = UpdateFacts {
+        let large = ProposerFacts {
             is_large: true,
             ..facts
         };

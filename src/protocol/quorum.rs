@@ -84,14 +84,6 @@ impl JointVoters {
         others: None,
     };
 
-    /// A number of homes and stand-ins of one key, in the type of quorums.
-    #[inline]
-    #[must_use]
-    pub fn replica_count(count: usize) -> u8 {
-        u8::try_from(count)
-            .expect("a key has at most 16 homes on each side of a change, and as many stand-ins")
-    }
-
     /// The number of replicas for which `is_so` is true, in the group that has fewer of them.
     #[must_use]
     pub(crate) fn count(self, replicas: usize, is_so: impl Fn(usize) -> bool) -> u8 {
@@ -161,11 +153,19 @@ pub struct StandIn {
 /// Replica states of one operation; three fit without an allocation.
 pub(super) type Replicas<T> = smallvec::SmallVec<T, 3>;
 
+/// A number of homes of one key, in the type of quorums.
+#[inline]
+#[must_use]
+pub fn replica_count(count: usize) -> u8 {
+    u8::try_from(count).expect("a key has at most 16 homes on each side of a change")
+}
+
 /// The number of replicas for which `is_so` is true.
 pub(super) fn count<T>(replicas: impl IntoIterator<Item = T>, is_so: impl Fn(T) -> bool) -> u8 {
     let count = replicas
         .into_iter()
         .filter_map(|replica| is_so(replica).then_some(()))
         .count();
-    replica_count(count)
+    // One stand-in after the other may be tried, and a ring can have hundreds.
+    u8::try_from(count).unwrap_or(u8::MAX)
 }

@@ -31,8 +31,8 @@ pub fn transfer_patience(timeout: Duration) -> Duration {
 }
 
 /// For how long a transaction may hold its locks without a sign of life, where a majority answers in this time.
-pub fn holder_patience(round_trip: Duration, timeout: Duration) -> Duration {
-    (10 * round_trip).max(HOLDER_PATIENCE).min(timeout / 2)
+pub fn owner_patience(round_trip: Duration, timeout: Duration) -> Duration {
+    (10 * round_trip).max(OWNER_PATIENCE).min(timeout / 2)
 }
 
 /// For how long a sign of life of a transaction counts. One that has run for long has more to lose, and one that was
@@ -55,7 +55,7 @@ pub fn is_far(round_trip: Duration, others: impl FnOnce() -> Vec<Duration>) -> b
 /// as slow.
 pub const ROUND_TRIP_MAX: Duration = Duration::from_millis(45);
 /// The least time for which others wait for a silent transaction.
-const HOLDER_PATIENCE: Duration = Duration::from_millis(150);
+const OWNER_PATIENCE: Duration = Duration::from_millis(150);
 /// With the time that others need to end a transaction, this is the longest that a lost node may stall them.
 const HEARTBEAT_MAX: Duration = Duration::from_millis(250);
 /// More than between the zones of a region.

@@ -386,10 +386,7 @@ impl Store {
         let rehash = |slot: &Slot| table_hash(self.hasher.hash(slab.get(slot.place()).key()));
         let changed = match table.entry(table_hash(key.hash), is_key, rehash) {
             Entry::Vacant(vacant) => {
-                if let Some(purges) = purges
-                    .as_ref()
-                    .filter(|purges| purges.keeps_out(key, &arriving))
-                {
+                if let Some(purges) = purges.as_ref().filter(|all| all.keeps_out(key, &arriving)) {
                     let by = Prior::of(purges.floor(key.partition));
                     return Applied::Superseded { by };
                 }

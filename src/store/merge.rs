@@ -156,10 +156,10 @@ mod tests {
             bytes_max: 1_000,
             confirmed_at: None,
         };
-        assert!(matches!(
+        std::assert_matches!(
             store.merge(key, merge, Millis(0)),
             Some(Applied::Superseded { .. })
-        ));
+        );
         assert_eq!(store.eviction_floor(key.partition).hlc, HlcTime(9));
     }
 }

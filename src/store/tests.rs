@@ -83,9 +83,7 @@ fn a_delete_leaves_a_tombstone_that_older_writes_cannot_pass() {
     let store = store();
     put(&store, b"k", &value(5, None, "a"));
     put(&store, b"k", &Record::tombstone(version(7)));
-    assert!(
-        matches!(put(&store, b"k", &value(6, None, "b")), Applied::Superseded { by } if !by.live)
-    );
+    std::assert_matches!(put(&store, b"k", &value(6, None, "b")), Applied::Superseded { by } if !by.live);
     assert_eq!(
         held(&store, b"k", 1_000).map(|r| r.body),
         Some(Body::Tombstone)
@@ -299,10 +297,8 @@ fn a_record_that_expires_before_the_one_it_replaced_leaves_a_tombstone() {
             "its expiry changes nothing"
         );
         // A replica that missed the second write cannot bring the first one back.
-        assert!(matches!(
-            store.apply(k, (&long).into(), NOW),
-            Applied::Superseded { by } if !by.live
-        ));
+        std::assert_matches!(store.apply(k, (&long).into(), NOW),
+            Applied::Superseded { by } if !by.live);
         // Neither does a replica that has not freed the value yet bring it back.
         let late = Record {
             kind: Kind::String,

@@ -96,7 +96,7 @@ async fn updates_go_on_after_the_clock_of_their_node_was_dropped() {
     let ring = Ring::new(3, 2, 2);
     let probe = probe(&ring, 0);
     set_clock(&ring, 0, AHEAD_MS);
-    assert!(matches!(incr(&ring, 0).await, Outcome::Failed(_)));
+    std::assert_matches!(incr(&ring, 0).await, Outcome::Failed(_));
     set_clock(&ring, 0, 0);
     probe.probe_all().await;
     let node = &ring.nodes[0];

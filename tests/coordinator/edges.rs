@@ -200,7 +200,7 @@ async fn level_one_needs_one_replica_and_all_needs_every_replica() {
     );
     ring.isolate(2);
     let outcome = ring.run_at(Level::All, 0, Action::Get).await;
-    assert!(matches!(outcome, Outcome::Failed(RequestError::Read(_))));
+    std::assert_matches!(outcome, Outcome::Failed(RequestError::Read(_)));
     assert_eq!(
         ring.run_at(Level::One, 0, set("new")).await,
         Outcome::Written
@@ -246,8 +246,8 @@ async fn a_local_quorum_needs_its_own_zone_only() {
     assert_eq!(ring.run_at(local, 0, set("new")).await, Outcome::Written);
     assert_eq!(get(&ring, local, 1).await, value("new"));
     let outcome = ring.run_at(Level::Quorum, 0, Action::Get).await;
-    assert!(matches!(outcome, Outcome::Failed(RequestError::Read(_))));
+    std::assert_matches!(outcome, Outcome::Failed(RequestError::Read(_)));
     ring.isolate(1);
     let outcome = ring.run_at(local, 0, Action::Get).await;
-    assert!(matches!(outcome, Outcome::Failed(RequestError::Read(quorum)) if quorum.need == 2));
+    std::assert_matches!(outcome, Outcome::Failed(RequestError::Read(quorum)) if quorum.need == 2);
 }

@@ -31,7 +31,7 @@ async fn longest_during(
         loop {
             let begun = SystemClock.monotonic();
             let outcome = ring.run(node, Action::Update(Change::of("INCR key"))).await;
-            assert!(matches!(outcome, Outcome::Updated(_)), "{outcome:?}");
+            std::assert_matches!(outcome, Outcome::Updated(_));
             let mut longest = longest.lock().unwrap();
             *longest = begun.elapsed().max(*longest);
         }
@@ -132,7 +132,7 @@ async fn a_dead_home_does_not_delay_a_proposer_that_is_preempted() {
             };
             let now = HlcTime::from_millis(wall);
             let promised = home.store.promise(ring.key(), ballot, now, |_, _, _| ());
-            assert!(matches!(promised, Promised::Promised(())));
+            std::assert_matches!(promised, Promised::Promised(()));
             wait(150).await;
         }
     };

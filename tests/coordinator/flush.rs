@@ -158,10 +158,7 @@ async fn a_flush_without_a_majority_fails_and_does_not_block_updates() {
     ring.isolate(0);
     let all: Vec<Database> = Database::all().collect();
     let flushed = ring.nodes[0].gateway.databases.flush(&all).await;
-    assert!(
-        matches!(flushed, Err(RequestError::Write(_))),
-        "{flushed:?}"
-    );
+    std::assert_matches!(flushed, Err(RequestError::Write(_)));
     ring.heal(0);
     let one = Outcome::Updated(Reply::Integer(1));
     assert_eq!(increment(&ring, 0).await, one);

@@ -63,7 +63,7 @@ async fn a_write_outlasts_a_burst_of_other_writes_while_a_home_is_down() {
             }
         )
     );
-    assert!(matches!(outcome, Outcome::Expiry { .. }), "{outcome:?}");
+    std::assert_matches!(outcome, Outcome::Expiry { .. });
     assert_eq!(ring.held(1).unwrap().expiry.at, at);
 }
 

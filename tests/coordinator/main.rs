@@ -232,7 +232,7 @@ impl Ring {
             let applied = self.nodes[node]
                 .store
                 .apply(self.key(), held.into(), Millis(0));
-            assert!(matches!(applied, Applied::Applied { .. }));
+            std::assert_matches!(applied, Applied::Applied { .. });
         }
     }
 

@@ -290,13 +290,13 @@ async fn full_homes_refuse_updates_that_make_a_value_longer() {
     update("SET key 8").await;
     settle().await;
     (0..3).for_each(|node| ring.fill(node));
-    assert!(matches!(update("INCR key").await, Outcome::Updated(_)));
+    std::assert_matches!(update("INCR key").await, Outcome::Updated(_));
     for _ in 0..2 {
         let refused = update("INCR key").await;
         assert_eq!(refusal(&refused), Some(Refusal::OutOfMemory));
     }
     assert_eq!(ring.get(0).await, value("9"));
-    assert!(matches!(update("DEL key").await, Outcome::Updated(_)));
+    std::assert_matches!(update("DEL key").await, Outcome::Updated(_));
     assert_eq!(ring.get(0).await, None);
     // An empty value needs memory too.
     let empty = Change::of_words(&["SET", "key", "", "NX"]).unwrap();

@@ -52,10 +52,10 @@ async fn a_request_fails_at_once_after_seconds_without_connections() {
     let ring = Ring::new(3, 2, 2);
     ring.network.set_connected(ring.nodes[0].tag, false);
     for _ in 0..8 {
-        assert!(matches!(ring.set(0, "v").await, Outcome::Failed(_)));
+        std::assert_matches!(ring.set(0, "v").await, Outcome::Failed(_));
     }
     let begun = SystemClock.monotonic();
-    assert!(matches!(ring.set(0, "v").await, Outcome::Failed(_)));
+    std::assert_matches!(ring.set(0, "v").await, Outcome::Failed(_));
     assert!(begun.elapsed() < Duration::from_millis(100));
 }
 
@@ -131,10 +131,10 @@ async fn dropping_a_wrong_clock_removes_the_versions_that_it_created() {
     let ahead = i64::try_from(hour).unwrap();
     node.clock.offset_ms.store(ahead, Ordering::Relaxed);
     let before = node.replica.clock.writer(NodeTag(7));
-    assert!(matches!(ring.set(0, "wrong").await, Outcome::Failed(_)));
+    std::assert_matches!(ring.set(0, "wrong").await, Outcome::Failed(_));
     node.clock.offset_ms.store(0, Ordering::Relaxed);
     assert!(node.replica.clock.ahead(node.clock.wall()).is_some());
-    assert!(matches!(ring.set(0, "refused").await, Outcome::Failed(_)));
+    std::assert_matches!(ring.set(0, "refused").await, Outcome::Failed(_));
     assert!(node.replica.drop_clock(node.clock.wall()));
     assert!(node.replica.clock.ahead(node.clock.wall()).is_none());
     assert_ne!(
@@ -215,7 +215,7 @@ async fn the_old_homes_are_not_counted_for_a_read_after_a_join() {
         // It has not seen the join yet, although it is one of the joining nodes.
         ring.nodes[late].view.send_replace(Arc::clone(&before));
         let read = ring.run(late, Action::Get).await;
-        assert!(matches!(read, Outcome::Failed(_)), "{read:?}");
+        std::assert_matches!(read, Outcome::Failed(_));
         let view = ring.nodes[late].view.clone();
         tokio::spawn(async move {
             tokio::time::sleep(Duration::from_millis(300)).await;

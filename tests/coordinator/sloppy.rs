@@ -149,23 +149,23 @@ async fn there_are_no_stand_ins_for_strict_quorums_and_linearizable_writes() {
     away.cut_off(away.homes[1], true);
     away.ring.is_sloppy = false;
     let refused = away.ring.set(away.homes[0], "v").await;
-    assert!(matches!(
+    std::assert_matches!(
         refused,
         Outcome::Failed(RequestError::Write(QuorumNotMet {
             need: 3,
             got: 2,
             ..
         }))
-    ));
+    );
     away.ring.is_sloppy = true;
     away.cut_off(away.homes[2], true);
     let value = Bytes::from_static(b"v");
     let set = Action::set(value, None);
     let refused = away.ring.run_at(Level::Linearizable, away.homes[0], set);
-    assert!(matches!(
+    std::assert_matches!(
         refused.await,
         Outcome::Failed(RequestError::Update(UpdateError::NotApplied(_)))
-    ));
+    );
     assert_eq!(away.hints(), 0);
 }
 
@@ -261,10 +261,7 @@ async fn deletes_and_expiries_are_replayed_as_well() {
             },
         )
         .await;
-    assert!(
-        matches!(expired, Outcome::Expiry { existed: true, .. }),
-        "{expired:?}"
-    );
+    std::assert_matches!(expired, Outcome::Expiry { existed: true, .. });
     away.reconnect(gone);
     away.wait_until_replayed().await;
     let held = away.ring.nodes[gone]

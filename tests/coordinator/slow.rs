@@ -63,10 +63,7 @@ async fn a_script_of_one_key_does_not_delay_an_update_of_another() {
     for _ in 0..20 {
         let incr = Action::Update(Change::of("INCR other"));
         let outcome = run(&coordinator, request("other", incr)).await;
-        assert!(
-            matches!(outcome, Outcome::Updated(Reply::Integer(_))),
-            "{outcome:?}"
-        );
+        std::assert_matches!(outcome, Outcome::Updated(Reply::Integer(_)));
         assert!(
             receiver.try_recv().is_err(),
             "the script ran on the thread that serves requests"
@@ -74,10 +71,7 @@ async fn a_script_of_one_key_does_not_delay_an_update_of_another() {
     }
     drop(gates);
     let outcome = receiver.await.unwrap();
-    assert!(
-        matches!(outcome, Outcome::Updated(Reply::Integer(7))),
-        "{outcome:?}"
-    );
+    std::assert_matches!(outcome, Outcome::Updated(Reply::Integer(7)));
 }
 
 #[cfg(feature = "scripts")]
@@ -153,10 +147,10 @@ async fn pipelined_updates_with_long_replies_are_all_answered() {
     let coordinator = ring.nodes[node].coordinator.clone();
     let long = Bytes::from(vec![b'v'; 1_000_000]);
     let action = Action::set(long.clone(), None);
-    assert!(matches!(
+    std::assert_matches!(
         run(&coordinator, request("key", action)).await,
         Outcome::Written
-    ));
+    );
     let getex = || Action::Update(Change::of("GETEX key EX 100"));
     let requests = (0..24).map(|_| request("key", getex())).collect();
     for outcome in coordinator.run(requests).await.outcomes {

@@ -311,7 +311,7 @@ proptest! {
     fn fields_expire_as_in_a_map(steps in prop::collection::vec((0..5_u8, 0..600_usize, 0..40_u64, any::<bool>()), 1..60)) {
         let mut key = Key::with(&[&many("HSET k", 520, "field-# 0"), &many("HPEXPIRE k 30 FIELDS 300", 300, "field-#")]);
         let mut ends = [[30].repeat(300), [u64::MAX].repeat(220), [0].repeat(80)].concat();
-        for (what, field, ms, is_joint) in steps {
+        for (what, field, ms, is_multi_key) in steps {
             let (now, end) = (key.now, ends[field]);
             let if_live = |new| if end > now { new } else { end };
             let (command, end) = match what {
@@ -322,7 +322,7 @@ proptest! {
                 _ => (format!("HINCRBY k field-{field} 1"), if end > now { end } else { u64::MAX }),
             };
             ends[field] = end;
-            if is_joint { key.transact(&command, ms / 4) } else { key.run(&command) };
+            if is_multi_key { key.transact(&command, ms / 4) } else { key.run(&command) };
             let live = ends.iter().filter(|end| **end > key.now).count();
             prop_assert_eq!(key.run("HLEN k"), Reply::Integer(live.try_into().unwrap()));
             let all = key.run("HGETALL k");

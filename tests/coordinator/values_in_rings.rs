@@ -14,7 +14,9 @@ impl Ring {
         let command = |line: &&str| {
             let request = KeptRequest::of_words(&line.split(' ').collect::<Vec<_>>());
             match Command::parse(request.args()) {
-                Ok(Command::Data(_, command)) => (Database::default(), command.joint().unwrap()),
+                Ok(Command::Data(_, command)) => {
+                    (Database::default(), command.multi_key().unwrap())
+                }
                 other => panic!("{line}: {other:?}"),
             }
         };
@@ -115,10 +117,7 @@ async fn transactions_and_reads_beside_them_send_no_large_collection() {
                 tokio::join!(ring.run(0, Action::Get), ring.run(0, Action::Summary))
             };
             let (replied, read) = tokio::join!(ring.together(node, &lines), read);
-            assert!(matches!(
-                read,
-                (Outcome::Large(_), Outcome::Summary(Some(_)))
-            ));
+            std::assert_matches!(read, (Outcome::Large(_), Outcome::Summary(Some(_))));
             replies = replied;
             settle().await;
         }

@@ -121,7 +121,7 @@ async fn child() {
             })
             .collect();
         for reply in handoff.keep(&hints).await {
-            assert!(matches!(reply, HintReply::Written(Written::Applied(_))));
+            std::assert_matches!(reply, HintReply::Written(Written::Applied(_)));
         }
         next += count;
         writeln!(out, "\nkept {next}").unwrap();

@@ -82,10 +82,7 @@ async fn it_merges_siblings_and_refuses_bad_requests() {
             "context",
         ),
     ] {
-        assert!(
-            matches!(&error, Some(Error::Refused(text)) if text.contains(why)),
-            "{error:?}"
-        );
+        std::assert_matches!(&error, Some(Error::Refused(text)) if text.contains(why));
     }
 }
 

@@ -121,7 +121,7 @@ fn an_empty_home_and_an_outdated_one_are_no_strict_quorum() {
             sleep(10 * SECOND).await;
             for node in [0, 2] {
                 let strict = run(&cluster, node, key, Action::Get, false).await;
-                assert!(matches!(strict, Outcome::Failed(_)), "{key}: {strict:?}");
+                std::assert_matches!(strict, Outcome::Failed(_), "{key}: {strict:?}");
                 let sloppy = run(&cluster, node, key, Action::Get, true).await;
                 assert_eq!(sloppy, Outcome::Value(Some("ann".into())), "{key}");
             }

@@ -278,9 +278,9 @@ pub(crate) enum Breakage {
     /// A key that the term holds is locked again to fetch its value.
     LockAgain,
     /// The sender only reads its ledger before it sends an order again.
-    ResendWithoutSeal,
-    /// A runner ignores that a ledger is sealed.
-    SealIgnored,
+    ResendWithoutFreeze,
+    /// A runner ignores that a ledger is frozen.
+    FreezeIgnored,
     /// A new term drops the receipts of earlier ones.
     ReceiptsEndWithTerm,
     /// A ledger that is lost counts as one without receipts.
@@ -365,8 +365,8 @@ impl Breakage {
         Self::UnlockFromMemory,
         Self::EarlyNextTerm,
         Self::LockAgain,
-        Self::ResendWithoutSeal,
-        Self::SealIgnored,
+        Self::ResendWithoutFreeze,
+        Self::FreezeIgnored,
         Self::ReceiptsEndWithTerm,
         Self::LostLedgerIsEmpty,
         Self::ReadBehindFirstLock,

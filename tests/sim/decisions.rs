@@ -404,13 +404,13 @@ fn why_not_ready(cluster: &Cluster, node: usize) -> String {
 pub(crate) async fn fill(cluster: &Cluster, node: usize) {
     let set = Action::set(Bytes::from_static(b"value"), None);
     for outcome in on_all_keys(cluster, node, &set).await {
-        assert!(matches!(outcome, Outcome::Written), "{outcome:?}");
+        std::assert_matches!(outcome, Outcome::Written);
     }
 }
 
 pub(crate) async fn check_keys(cluster: &Cluster, node: usize) {
     for outcome in on_all_keys(cluster, node, &Action::Get).await {
-        assert!(matches!(outcome, Outcome::Value(Some(_))), "{outcome:?}");
+        std::assert_matches!(outcome, Outcome::Value(Some(_)));
     }
 }
 

@@ -185,11 +185,7 @@ fn a_member_that_cannot_store_an_epoch_is_not_ready_until_it_can() {
             let reply = ring.send(1, "INCR count").await;
             assert!(!reply.starts_with('-') || readiness().is_err(), "{reply}");
         }
-        assert!(
-            matches!(readiness(), Err(NotReady::Disk(_))),
-            "{:?}",
-            readiness()
-        );
+        std::assert_matches!(readiness(), Err(NotReady::Disk(_)), "{:?}", readiness());
         let loads = ring.cluster().status(0).unwrap().membership.loads();
         assert!(loads[&ring.cluster().nodes[1].id].details.cannot_store);
         ring.cluster().nodes[1].disk.set_failing(false);

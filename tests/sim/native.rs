@@ -170,16 +170,10 @@ fn a_cluster_that_fails_gets_few_retries() {
         (0..3).for_each(|node| cluster.kill(node));
         let hasty = client.within(Duration::from_millis(10));
         assert_eq!(hasty.get("key").await, Err(Error::TimedOut));
-        assert!(matches!(
-            hasty.set("key", "x").await,
-            Err(Error::Uncertain(_))
-        ));
+        std::assert_matches!(hasty.set("key", "x").await, Err(Error::Uncertain(_)));
         let begun = now();
         for _ in 0..1_000 {
-            assert!(matches!(
-                client.get("key").await,
-                Err(Error::Unavailable(_))
-            ));
+            std::assert_matches!(client.get("key").await, Err(Error::Unavailable(_)));
         }
         let attempts = begun.elapsed().div_duration_f64(plain_plan().timeout);
         assert!((1_100.0..1_250.0).contains(&attempts), "{attempts}");

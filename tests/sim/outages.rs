@@ -172,7 +172,7 @@ fn a_node_that_leaves_passes_on_its_hints_for_a_home_that_is_down() {
         let key = Bytes::from(key.expect("there are enough partitions"));
         let door = cluster.door(0).unwrap();
         let outcome = door.run(sloppy_set(key.clone())).await;
-        assert!(matches!(outcome, Some(Outcome::Written)), "{outcome:?}");
+        std::assert_matches!(outcome, Some(Outcome::Written));
         let handoff = Arc::clone(&cluster.status(4).unwrap().handoff);
         until(&mut cluster, "it has the hint", |_| {
             handoff.summary(&key).is_some()
@@ -317,10 +317,7 @@ async fn rests(cluster: &Cluster) {
         is_sloppy: false,
     };
     let outcome = cluster.door(0).unwrap().run(read).await;
-    assert!(
-        matches!(outcome, Some(Outcome::Value(Some(_)))),
-        "{outcome:?}"
-    );
+    std::assert_matches!(outcome, Some(Outcome::Value(Some(_))));
 }
 
 async fn ask(cluster: &Cluster, at: usize, request: RingRequest) -> Result<(), RingRequestError> {

@@ -230,10 +230,10 @@ fn a_seal_that_waits_shows_nothing_and_survives_another_stop() {
             level: Level::Quorum,
             is_sloppy: true,
         };
-        assert!(matches!(
+        std::assert_matches!(
             cluster.door(0).unwrap().run(get).await,
             Some(Outcome::Failed(_))
-        ));
+        );
         cluster.kill(0);
         (0..2).for_each(|node| cluster.start_node(node, &Memory::Kept));
         agree(&mut cluster).await;

@@ -416,12 +416,12 @@ fn get(account: usize) -> Vec<String> {
     vec!["GET".to_owned(), format!("b{account}")]
 }
 
-pub(crate) fn command(words: &[String]) -> (Database, quorate::command::Joint) {
+pub(crate) fn command(words: &[String]) -> (Database, quorate::command::MultiKeyCommand) {
     let request = KeptRequest::of_words(words);
     match Command::parse(request.args()) {
         Ok(Command::Data(_, command)) => {
-            let joint = command.joint().expect("a command on keys");
-            (Database::default(), joint)
+            let multi_key = command.multi_key().expect("a command on keys");
+            (Database::default(), multi_key)
         }
         other => panic!("{words:?}: {other:?}"),
     }

@@ -52,10 +52,7 @@ async fn applications_have_nodes_in_their_own_process() {
     let again = start(0).await;
     assert_eq!(again.get("logins").await.unwrap().unwrap(), "61");
     drop(nodes);
-    assert!(matches!(
-        again.set("alone", "now").await,
-        Err(Error::Uncertain(_))
-    ));
+    std::assert_matches!(again.set("alone", "now").await, Err(Error::Uncertain(_)));
 }
 
 #[tokio::test]

@@ -14,13 +14,13 @@ use super::scope::Scope;
 pub(super) struct RingSample {
     copies_written: usize,
     /// By member. `None`: it has not answered.
-    holders: BTreeMap<u64, Option<Holder>>,
+    reports: BTreeMap<u64, Option<MemberReport>>,
     /// The time of the last flush of the databases that matter.
     flushed: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Holder {
+struct MemberReport {
     /// Differs with each start.
     start: u64,
     evicted: u64,
@@ -31,7 +31,7 @@ struct Holder {
 #[derive(Debug)]
 pub(super) struct RingHistory {
     /// The last answer of each member.
-    known: BTreeMap<u64, Holder>,
+    known: BTreeMap<u64, MemberReport>,
     /// How many members have restarted or left since the ring was last whole.
     gone: usize,
     /// How many of the known members have not answered in the last sample.
@@ -62,7 +62,7 @@ impl RingSample {
             match name {
                 "copies_written" => sample.copies_written = value.parse().unwrap_or(0),
                 _ if let Some(member) = numbered("holder_") => {
-                    sample.holders.insert(member, Holder::parse(value));
+                    sample.reports.insert(member, MemberReport::parse(value));
                 }
                 _ if database.is_some_and(|database| scope.has_database(database)) => {
                     sample.flushed = sample.flushed.max(number);
@@ -73,13 +73,13 @@ impl RingSample {
         sample
     }
 
-    fn answers(&self) -> impl Iterator<Item = (u64, Holder)> {
-        let holders = self.holders.iter();
-        holders.filter_map(|(member, holder)| Some((*member, (*holder)?)))
+    fn answers(&self) -> impl Iterator<Item = (u64, MemberReport)> {
+        let reports = self.reports.iter();
+        reports.filter_map(|(member, report)| Some((*member, (*report)?)))
     }
 }
 
-impl Holder {
+impl MemberReport {
     fn parse(text: &str) -> Option<Self> {
         let mut numbers = text.split(',').map(|number| number.parse().ok());
         Some(Self {
@@ -106,7 +106,7 @@ impl RingHistory {
     pub(super) fn on_sample(&mut self, sample: &RingSample) {
         let before = self.known.len();
         self.known
-            .retain(|member, _| sample.holders.contains_key(member));
+            .retain(|member, _| sample.reports.contains_key(member));
         self.gone += before - self.known.len();
         for (member, now) in sample.answers() {
             match self.known.insert(member, now) {
@@ -128,8 +128,9 @@ impl RingHistory {
         } else if self.gone > 0 && self.gone + self.silent >= self.copies_written {
             self.loss = Some(Loss::Members);
         }
-        let is_whole = |holder: &Option<Holder>| holder.is_some_and(|holder| holder.is_complete);
-        if sample.holders.values().all(is_whole) {
+        let is_whole =
+            |report: &Option<MemberReport>| report.is_some_and(|report| report.is_complete);
+        if sample.reports.values().all(is_whole) {
             self.gone = 0;
         }
     }

@@ -215,12 +215,12 @@ fn ask_cluster(node: &mut RespClient, login: &ServerLogin) -> anyhow::Result<Opi
     let mut others = Vec::new();
     let ranges: Vec<Vec<Reply>> = node.query(&[b"CLUSTER", b"SLOTS"])?;
     for range in ranges {
-        let [first, last, holders @ ..] = &range[..] else {
+        let [first, last, servers @ ..] = &range[..] else {
             bail!("a slot has no primary");
         };
-        let holders = holders.iter().cloned().map(cluster_node);
-        let holders = holders.collect::<anyhow::Result<Vec<_>>>()?;
-        let (address, id) = holders.first().context("a slot has no primary")?;
+        let servers = servers.iter().cloned().map(cluster_node);
+        let servers = servers.collect::<anyhow::Result<Vec<_>>>()?;
+        let (address, id) = servers.first().context("a slot has no primary")?;
         let login = login.at(address)?;
         let id = id.clone().unwrap_or_else(|| login.name());
         let slots = Vec::new();
@@ -230,7 +230,7 @@ fn ask_cluster(node: &mut RespClient, login: &ServerLogin) -> anyhow::Result<Opi
         primary
             .slots
             .push(parsed(first.clone())?..=parsed(last.clone())?);
-        for (address, _) in holders {
+        for (address, _) in servers {
             others.extend((!others.contains(&address)).then_some(address));
         }
     }

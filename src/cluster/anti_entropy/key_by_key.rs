@@ -96,8 +96,8 @@ impl AntiEntropy {
                 state.is_some_and(|state| state.held.is_none_or(|held| held == stamp))
             };
             let is_owed = |home: &_| {
-                !owed.holders(*home).is_empty()
-                    || !self.parts.owed.borrow().holders(*home).is_empty()
+                !owed.stand_ins(*home).is_empty()
+                    || !self.parts.owed.borrow().stand_ins(*home).is_empty()
             };
             if is_stable
                 && of.states.iter().all(agrees)

@@ -51,7 +51,8 @@ pub(crate) struct CheckIn {
     /// The nodes whose loads the proxy cannot get from them directly.
     pub(crate) unreached: BTreeSet<NodeTag>,
     /// A node that has this proxy as its seed, and is looking for members.
-    pub(crate) stranger: Option<SocketAddr>,
+    #[serde(rename = "stranger")]
+    pub(crate) searching_node: Option<SocketAddr>,
     /// The clock of the proxy's machine.
     #[serde(default)]
     pub(crate) clock: Option<Millis>,

@@ -88,7 +88,7 @@ pub trait Directory: DigestGossip {
     }
 
     /// The addresses that discovery has listed several times, but at which no node of this ring is known.
-    fn strangers(&self) -> Vec<SocketAddr> {
+    fn unknown_addresses(&self) -> Vec<SocketAddr> {
         Vec::new()
     }
 

@@ -55,13 +55,13 @@ impl Inner {
             ) {
                 self.gossip_with(addr);
             }
-            self.note_strangers(&listed, asked);
+            self.note_unknown_addresses(&listed, asked);
             *lock(&self.discovered) = Some((asked, listed));
             sleep(PAUSE).await;
         }
     }
 
-    fn note_strangers(&self, listed: &BTreeSet<SocketAddr>, now: Instant) {
+    fn note_unknown_addresses(&self, listed: &BTreeSet<SocketAddr>, now: Instant) {
         let unknown = listed - &self.known_addresses();
         let mut since = lock(&self.unknown_since);
         *since = unknown
@@ -70,8 +70,8 @@ impl Inner {
             .collect();
     }
 
-    /// See [`Directory::strangers`](super::Directory::strangers).
-    pub(super) fn strangers(&self) -> Vec<SocketAddr> {
+    /// See [`Directory::unknown_addresses`](super::Directory::unknown_addresses).
+    pub(super) fn unknown_addresses(&self) -> Vec<SocketAddr> {
         let known = self.known_addresses();
         let now = self.env.clock.monotonic();
         let unknown = lock(&self.unknown_since);

@@ -387,8 +387,8 @@ impl Directory for Membership {
             .min()
     }
 
-    fn strangers(&self) -> Vec<SocketAddr> {
-        self.0.strangers()
+    fn unknown_addresses(&self) -> Vec<SocketAddr> {
+        self.0.unknown_addresses()
     }
 
     fn candidates(&self) -> Vec<Candidate> {

@@ -146,7 +146,7 @@ impl ProxyHost {
                 .policy
                 .merge(&check_in.proxy.load.0.details.overrides);
             check_in
-                .stranger
+                .searching_node
                 .inspect(|address| status.membership.greet(*address));
         }
         if !channels.is_announced(from) {

@@ -304,13 +304,13 @@ impl NodeStatus {
                 | NotReady::ClockWrong(_),
             ) => Some(ShutOut::Wholly),
             Err(NotReady::NoQuorum { .. }) => {
-                let holders = || {
+                let with_copies = || {
                     view.members()
                         .iter()
                         .filter(|member| view.homes_held(member.tag) > 0)
                 };
-                let reachable = holders().filter(|member| member.reachable).count();
-                (2 * reachable < holders().count()).then(by_homes)
+                let reachable = with_copies().filter(|member| member.reachable).count();
+                (2 * reachable < with_copies().count()).then(by_homes)
             }
             Ok(())
             | Err(

@@ -103,7 +103,7 @@ struct Progress {
     /// that has lost its disk learns of the members one by one, so at first it may see wrong homes.
     ring: u64,
     /// The other reachable nodes that hold data. Any of them may be a former home of a partition.
-    holders: BTreeSet<NodeTag>,
+    with_copies: BTreeSet<NodeTag>,
     homes: BTreeMap<PartitionId, Copying>,
     /// Since when nodes that are being removed have been unreachable.
     leaving: BTreeMap<NodeTag, Instant>,
@@ -136,14 +136,14 @@ impl Progress {
             .iter()
             .filter(|(_, since)| now >= **since + LOST_AFTER);
         // A node that sees nobody is cut off itself.
-        let lost = lost.filter(|_| !self.holders.is_empty());
+        let lost = lost.filter(|_| !self.with_copies.is_empty());
         lost.map(|(tag, _)| *tag).collect()
     }
 
     /// All nodes that may have to be copied from.
     fn sources(&self) -> BTreeSet<NodeTag> {
         let others = self.homes.values().flat_map(|copying| &copying.others);
-        others.chain(&self.holders).copied().collect()
+        others.chain(&self.with_copies).copied().collect()
     }
 
     /// The only source to ask until one has been copied; `None`: all are asked.
@@ -153,8 +153,8 @@ impl Progress {
         }
         let reachable = || {
             copying
-                .missing(&self.holders)
-                .filter(|home| self.holders.contains(home))
+                .missing(&self.with_copies)
+                .filter(|home| self.with_copies.contains(home))
         };
         reachable().nth(
             (self.turn + usize::from(Store::group(partition))).checked_rem(reachable().count())?,
@@ -182,7 +182,7 @@ impl Progress {
             last_group = group;
             let first = self.first_source(partition, copying);
             for home in copying
-                .missing(&self.holders)
+                .missing(&self.with_copies)
                 .filter(|home| first.is_none_or(|first| first == *home))
             {
                 let partitions = wanted.entry(home).or_default();
@@ -229,8 +229,8 @@ impl Copying {
     /// If several nodes join at once, all homes of a partition may be new, and only former homes hold its data.
     /// So this requires either enough complete sources, which may be former homes, or a copy of all homes
     /// and all other nodes.
-    fn is_done(&self, n: u8, w: u8, holders: &BTreeSet<NodeTag>) -> bool {
-        let has_all = self.has_all_homes() && holders.is_subset(&self.copied);
+    fn is_done(&self, n: u8, w: u8, with_copies: &BTreeSet<NodeTag>) -> bool {
+        let has_all = self.has_all_homes() && with_copies.is_subset(&self.copied);
         // The home that is replaced will delete its replica. So a new one needs a source among any w of the present ones.
         let of_change = usize::from(n.saturating_sub(w) + 1) * usize::from(self.is_next);
         let needed = sources_needed(n).max(of_change);
@@ -261,10 +261,13 @@ impl Copying {
     }
 
     /// The nodes to copy from now: first the other homes, then all other nodes.
-    fn missing<'a>(&'a self, holders: &'a BTreeSet<NodeTag>) -> impl Iterator<Item = NodeTag> + 'a {
+    fn missing<'a>(
+        &'a self,
+        with_copies: &'a BTreeSet<NodeTag>,
+    ) -> impl Iterator<Item = NodeTag> + 'a {
         let replaced = self.replaced.filter(|home| !self.copied.contains(home));
         let from = if self.has_all_homes() {
-            holders
+            with_copies
         } else {
             &self.others
         };
@@ -379,10 +382,10 @@ impl SyncTask {
         progress.collected = collects.then_some(collected);
         progress.proven.retain(|_| is_same);
         let members = view.members().iter();
-        let holders = members.filter(|member| {
+        let with_copies = members.filter(|member| {
             member.reachable && member.tag != self.node.self_tag && view.homes_held(member.tag) > 0
         });
-        progress.holders = holders.map(|member| member.tag).collect();
+        progress.with_copies = with_copies.map(|member| member.tag).collect();
         let with_data = view
             .members()
             .iter()
@@ -429,10 +432,10 @@ impl SyncTask {
             copying.is_agreed = is_agreed;
             let replaced = view.replaced_by(partition, self.node.self_tag);
             copying.replaced = replaced
-                .filter(|home| progress.holders.contains(home) && progress.collected.is_none());
+                .filter(|home| progress.with_copies.contains(home) && progress.collected.is_none());
             copying.sources_min = self.sources_min(view, partition);
             copying.counts_former = self.replica.saw_reopening();
-            if view.continues() && copying.missing(&progress.holders).next().is_none() {
+            if view.continues() && copying.missing(&progress.with_copies).next().is_none() {
                 // The others may be complete by now.
                 copying.copied.clone_from(&copying.complete);
             }
@@ -472,7 +475,7 @@ impl SyncTask {
     fn conclude(&self, progress: &mut Progress, partitions: BTreeSet<PartitionId>) {
         for partition in partitions {
             let Some(copying) = progress.homes.get(&partition).filter(|copying| {
-                copying.is_done(self.n, self.w, &progress.holders)
+                copying.is_done(self.n, self.w, &progress.with_copies)
                     || !copying.complete.is_disjoint(&progress.proven)
             }) else {
                 continue;
@@ -845,23 +848,23 @@ mod tests {
     #[test]
     fn new_homes_are_not_complete_until_former_homes_were_copied_from() {
         // Nodes 1 to 3 were the homes. The new homes are 4, 5 and 6; this node is 4.
-        let holders = tags(&[1, 2, 3, 5, 6]);
+        let with_copies = tags(&[1, 2, 3, 5, 6]);
         let mut copying = Copying {
             others: tags(&[5, 6]),
             copied: tags(&[5, 6]),
             ..Copying::default()
         };
-        assert!(!copying.is_done(3, 2, &holders));
+        assert!(!copying.is_done(3, 2, &with_copies));
         assert_eq!(
-            copying.missing(&holders).collect::<BTreeSet<_>>(),
+            copying.missing(&with_copies).collect::<BTreeSet<_>>(),
             tags(&[1, 2, 3])
         );
         copying.copied.insert(NodeTag(1));
         copying.complete.insert(NodeTag(1));
-        assert!(!copying.is_done(3, 2, &holders));
+        assert!(!copying.is_done(3, 2, &with_copies));
         copying.copied.insert(NodeTag(3));
         copying.complete.insert(NodeTag(3));
-        assert!(copying.is_done(3, 2, &holders));
+        assert!(copying.is_done(3, 2, &with_copies));
         // A ring of one node gets more: that one holds everything.
         let mut copying = Copying {
             others: tags(&[1]),
@@ -869,18 +872,18 @@ mod tests {
             complete: tags(&[1]),
             ..Copying::default()
         };
-        assert!(!copying.is_done(3, 2, &holders), "there may be others");
+        assert!(!copying.is_done(3, 2, &with_copies), "there may be others");
         copying.is_next = true;
-        assert!(copying.is_done(3, 2, &holders));
+        assert!(copying.is_done(3, 2, &with_copies));
         copying.complete.clear();
-        assert!(!copying.is_done(3, 2, &holders));
+        assert!(!copying.is_done(3, 2, &with_copies));
         // No node holds data: a new cluster.
         let copying = Copying {
             others: tags(&[5, 6]),
             copied: tags(&[1, 2, 3, 5, 6]),
             ..Copying::default()
         };
-        assert!(copying.is_done(3, 2, &holders));
+        assert!(copying.is_done(3, 2, &with_copies));
     }
 
     #[test]

@@ -15,7 +15,7 @@ impl SyncTask {
             return;
         }
         let homes = BTreeSet::from_iter(view.homes(PartitionId(0)).iter().copied());
-        for home in &(&homes & &progress.holders) - &progress.proven {
+        for home in &(&homes & &progress.with_copies) - &progress.proven {
             let deadline = self.node.env.clock.monotonic() + self.node.timeout;
             let census = self
                 .node

@@ -8,7 +8,7 @@ use thiserror::Error;
 use tracing::{debug, warn};
 
 use super::buckets::{Buckets, is_in_page};
-use super::record_pages::{BrokenSeal, RecordPage, range_digest};
+use super::record_pages::{AlteredPage, RecordPage, range_digest};
 use crate::image::{Restart, SavedRecord};
 use crate::stubs::Stub;
 use quorate_core::model::{
@@ -86,7 +86,7 @@ pub(crate) enum PageOutcome {
 #[derive(Debug, Error)]
 pub(super) enum BadPage {
     #[error(transparent)]
-    Altered(#[from] BrokenSeal),
+    Altered(#[from] AlteredPage),
     #[error(transparent)]
     Malformed(#[from] FrameError),
     #[error("the records of a page are not those that its sender holds in its range")]

@@ -10,7 +10,7 @@
 //!
 //! The digests of the two replicas are not compared: under load and with eviction they are never equal at one moment.
 //!
-//! The bytes of a page are sealed as well, and compressed if that saves a quarter.
+//! The bytes of a page have a checksum as well, and are compressed if that saves a quarter.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -26,7 +26,7 @@ use super::buckets::Buckets;
 use crate::image::Restart;
 use quorate_core::model::{Digest, PartitionId, Version, lock};
 use quorate_core::wire::call::{self, ScanReply};
-use quorate_core::wire::{Answer, FrameReader, Seal, WireRecord, encode};
+use quorate_core::wire::{Answer, FrameReader, PageCheck, WireRecord, encode};
 use quorate_env::give_way;
 use quorate_node::replica::Replica;
 use quorate_store::{KeyList, ScanSlice, Store};
@@ -45,19 +45,19 @@ pub struct RecordPage {
     /// Versions up to this one may have been evicted.
     pub floor: Version,
     /// `Some` while the page is in transit: `records` may be compressed, and must be verified.
-    pub seal: Option<Seal>,
+    pub check: Option<PageCheck>,
 }
 
 /// A page is not what its sender has read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("a page of records does not match its digest")]
-pub struct BrokenSeal;
+pub struct AlteredPage;
 
 impl RecordPage {
     /// The page in an answer, if it is one.
     #[must_use]
     pub fn from_answer(answer: &Answer<'_>) -> Option<Self> {
-        let (count, records, next, floor, seal) = match answer.reply_to::<call::Scan>().ok()? {
+        let (count, records, next, floor, check) = match answer.reply_to::<call::Scan>().ok()? {
             ScanReply::Whole {
                 count,
                 records,
@@ -69,20 +69,20 @@ impl RecordPage {
                 next,
                 floor,
             } => (count, records, next, floor, None),
-            ScanReply::Sealed {
+            ScanReply::Checked {
                 count,
                 records,
                 next,
                 floor,
-                seal,
-            } => (count, records, next, floor, Some(seal)),
+                check,
+            } => (count, records, next, floor, Some(check)),
         };
         Some(Self {
             count,
             records: records.to_vec(),
             next,
             floor,
-            seal,
+            check,
         })
     }
 
@@ -93,13 +93,13 @@ impl RecordPage {
         let Self {
             count, next, floor, ..
         } = *self;
-        Answer::of::<call::Scan>(Ok(match self.seal {
-            Some(seal) => ScanReply::Sealed {
+        Answer::of::<call::Scan>(Ok(match self.check {
+            Some(check) => ScanReply::Checked {
                 count,
                 records,
                 next,
                 floor,
-                seal,
+                check,
             },
             None if floor > Version::default() => ScanReply::Rest {
                 count,
@@ -119,23 +119,23 @@ impl RecordPage {
     ///
     /// # Errors
     /// When they were altered.
-    pub fn open(mut self) -> Result<Self, BrokenSeal> {
+    pub fn open(mut self) -> Result<Self, AlteredPage> {
         let room = self.bytes();
-        let Some(seal) = self.seal.take() else {
+        let Some(check) = self.check.take() else {
             return Ok(self);
         };
-        if seal.unpacked_bytes.is_some() {
-            self.records = zstd::bulk::decompress(&self.records, room).map_err(|_| BrokenSeal)?;
+        if check.unpacked_bytes.is_some() {
+            self.records = zstd::bulk::decompress(&self.records, room).map_err(|_| AlteredPage)?;
         }
-        (self.digest() == seal.digest)
+        (self.digest() == check.digest)
             .then_some(self)
-            .ok_or(BrokenSeal)
+            .ok_or(AlteredPage)
     }
 
     /// The length of the page's records when they are unpacked.
     #[must_use]
     pub(crate) fn bytes(&self) -> usize {
-        let unpacked = self.seal.and_then(|seal| seal.unpacked_bytes);
+        let unpacked = self.check.and_then(|check| check.unpacked_bytes);
         unpacked.map_or(self.records.len(), |bytes| {
             (bytes as usize).min(PACKED_BYTES.end)
         })
@@ -146,8 +146,8 @@ impl RecordPage {
     }
 }
 
-/// Seals the pages that have records. Once compression has not paid for one, it is not tried for the rest.
-fn seal(pages: &mut [RecordPage]) {
+/// Adds checksums to the pages that have records. Once compression has not paid for one, it is not tried for the rest.
+fn add_checks(pages: &mut [RecordPage]) {
     let mut compressor = Compressor::new(COMPRESSION_LEVEL).ok();
     for page in pages.iter_mut().filter(|page| page.count > 0) {
         let digest = page.digest();
@@ -164,7 +164,7 @@ fn seal(pages: &mut [RecordPage]) {
             Some(_) => compressor = None,
             None => {}
         }
-        page.seal = Some(Seal {
+        page.check = Some(PageCheck {
             digest,
             unpacked_bytes,
         });
@@ -237,7 +237,7 @@ impl PageReader {
         ring: u64,
     ) -> RecordPages {
         let mut read = self.read_pages(replica, wanted, compared, ring);
-        seal(&mut read.pages);
+        add_checks(&mut read.pages);
         read
     }
 
@@ -661,12 +661,12 @@ mod tests {
                 ..RecordPage::default()
             };
             let mut sent = [page.clone()];
-            seal(&mut sent);
+            add_checks(&mut sent);
             let mut received = RecordPage::from_answer(&sent[0].answer()).unwrap();
             assert_eq!(received.records.len() < 8_000, is_packed);
             assert_eq!(received.clone().open(), Ok(page));
             received.records.pop();
-            assert_eq!(received.open(), Err(BrokenSeal));
+            assert_eq!(received.open(), Err(AlteredPage));
         }
     }
 
@@ -676,12 +676,12 @@ mod tests {
             records: vec![0; 2 * PACKED_BYTES.end],
             ..RecordPage::default()
         };
-        page.seal = Some(Seal {
+        page.check = Some(PageCheck {
             digest: page.digest(),
             unpacked_bytes: Some(u32::MAX),
         });
         page.records = zstd::bulk::compress(&page.records, 1).unwrap();
-        assert_eq!(page.open(), Err(BrokenSeal));
+        assert_eq!(page.open(), Err(AlteredPage));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! Any home may do it, in a stable ring whose members are all up:
 //!
-//! 1. *Seal.* Every member vouches that it has no hints up to some time, and refuses such hints from then on. Only tombstones
+//! 1. *Bar hints.* Every member vouches that it has no hints up to some time, and refuses such hints from then on. Only tombstones
 //!    up to that time are purged.
 //! 2. *Vote*, twice. Every home is complete, holds nothing older than the tombstone, and raises its purge floor to that time.
 //!    If each votes the same twice, there was a moment between the rounds when that was true of all homes at once.
@@ -129,20 +129,20 @@ impl Purger {
         // Homes that begin at different groups share the work.
         let first = u16::try_from((self.node.self_tag.0 >> 1) % u64::from(groups)).ok()?;
         let mut found = Vec::new();
-        let mut is_sealed = false;
+        let mut are_hints_barred = false;
         let mut yielded_at = 0;
         for turn in 0..groups {
             let group = (first + turn) % groups;
             pass.examined += self
                 .store
                 .list_tombstones(group, pass.up_to, self.now(), &mut found);
-            if !is_sealed && !found.is_empty() {
-                let replies = self.ask(pass, PurgeStep::Seal, &members).await?;
+            if !are_hints_barred && !found.is_empty() {
+                let replies = self.ask(pass, PurgeStep::BarHints, &members).await?;
                 pass.up_to = replies
                     .values()
                     .map(|(up_to, _)| *up_to)
                     .fold(pass.up_to, Ord::min);
-                is_sealed = true;
+                are_hints_barred = true;
                 found.clear();
                 self.store
                     .list_tombstones(group, pass.up_to, self.now(), &mut found);
@@ -277,7 +277,7 @@ const INTERVAL: Duration = Duration::from_secs(15);
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 /// The purger's pause for each record that it has read in vain: far longer than it takes to read one.
 const PAUSE_PER_RECORD: Duration = Duration::from_micros(2);
-/// Each is sent a seal in every pass.
+/// Each is asked to bar hints in every pass.
 const PAUSE_PER_MEMBER: Duration = Duration::from_millis(10);
 /// To read so many records costs less than the delete has.
 const EXAMINED_PER_PURGED: usize = 32;

@@ -9,7 +9,7 @@ use super::commands::rule_name;
 use super::denial::{Denial, Denied};
 use super::needs::KeyAccess;
 use super::selector::Selector;
-use crate::joint::JointOperation;
+use crate::multi_key::MultiKeyOperation;
 use crate::{Command, CommandError, CommandKind, DataCommand};
 use quorate_core::resp::Args;
 
@@ -114,8 +114,8 @@ impl Rights {
         let Ok(Command::Data(kind, command)) = parsed else {
             return;
         };
-        if let DataCommand::Joint(joint) = command
-            && let JointOperation::Sort(sort) = &joint.operation
+        if let DataCommand::MultiKey(multi_key) = command
+            && let MultiKeyOperation::Sort(sort) = &multi_key.operation
             && let Some(option) = sort.first_pattern
         {
             let allows = |selector: &Selector| {
@@ -128,8 +128,8 @@ impl Rights {
         }
         if let DataCommand::Script { script, .. }
         | DataCommand::NamedScript { script, .. }
-        | DataCommand::Joint(crate::Joint {
-            operation: JointOperation::Script(script),
+        | DataCommand::MultiKey(crate::MultiKeyCommand {
+            operation: MultiKeyOperation::Script(script),
             ..
         }) = command
         {

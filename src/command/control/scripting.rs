@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::error::lossy;
-use crate::joint::{JointOperation, keys_from};
+use crate::multi_key::{MultiKeyOperation, keys_from};
 use crate::{
     Args, Call, CommandError, DataCommand, SCRIPT_SOURCE_BYTES_MAX, Script, ServerCommand,
 };
@@ -34,7 +34,7 @@ pub enum ScriptQuery<'a> {
 pub(crate) fn eval<'a>(call: Call<'a>, access: Access) -> Result<DataCommand<'a>, CommandError> {
     Ok(match script_of(call, access)? {
         (Ok(key), script) => DataCommand::Script { key, script },
-        (Err(keys), script) => JointOperation::Script(script).on(keys),
+        (Err(keys), script) => MultiKeyOperation::Script(script).on(keys),
     })
 }
 
@@ -50,7 +50,7 @@ pub(crate) fn eval_named<'a>(
                 is_named: true,
                 ..script
             };
-            JointOperation::Script(script).on(keys)
+            MultiKeyOperation::Script(script).on(keys)
         }
     })
 }

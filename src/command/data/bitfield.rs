@@ -311,7 +311,7 @@ mod tests {
                 PagedString::default(),
                 context,
             );
-            assert!(matches!(reply, Err(Reply::Error(_))), "{offset} {bits}");
+            std::assert_matches!(reply, Err(Reply::Error(_)), "{offset} {bits}");
         }
     }
 

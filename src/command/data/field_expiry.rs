@@ -477,7 +477,7 @@ mod tests {
             Reply::Array(vec![bulk("2")])
         );
         assert_eq!(run(hash, 0, "HLEN h"), Reply::Integer(1));
-        assert!(matches!(run(hash, 0, "SET h v"), Reply::Ok));
+        std::assert_matches!(run(hash, 0, "SET h v"), Reply::Ok);
         assert_eq!(run(hash, 0, "HTTL h FIELDS 1 a"), Reply::wrong_type());
     }
 }

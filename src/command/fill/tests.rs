@@ -161,9 +161,7 @@ fn a_token_is_passed_on_for_ten_turns() {
 fn the_longest_value_can_be_replaced() {
     let state = &mut State::default();
     let token = apply(state, &claim(1, false), 1);
-    assert!(
-        matches!(apply(state, &store(2, &token, 164), 2), Reply::Error(text) if text.starts_with("TOOBIG"))
-    );
+    std::assert_matches!(apply(state, &store(2, &token, 164), 2), Reply::Error(text) if text.starts_with("TOOBIG"));
     assert_eq!(apply(state, &store(2, &token, 163), 2), true.into());
     assert!(apply(state, &claim(3, false), 600).fill_id().is_some());
 }

@@ -24,7 +24,7 @@ mod values;
 
 pub use self::block::EntryFields;
 pub use self::error::RdbError;
-pub use self::payload::{PayloadError, RestoreTerms, dump, restore, seal};
+pub use self::payload::{PayloadError, RestoreTerms, dump, restore, with_footer};
 pub use self::piece::{Piece, PieceSink, StreamCounters, StreamPiece, ValueEnd};
 pub use self::primitives::{Dialect, RdbInput, RdbSource};
 pub use self::value_type::ValueType;

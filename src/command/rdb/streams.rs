@@ -59,7 +59,7 @@ fn block<S: RdbSource>(reader: &mut ValueReader<'_, S>) -> Result<(), S::Error> 
             return Ok(());
         }
     }
-    block.has_ended().then_some(()).ok_or_else(malformed)
+    block.has_ended().ok_or_else(malformed)
 }
 
 fn group<S: RdbSource>(reader: &mut ValueReader<'_, S>, code: u8) -> Result<(), S::Error> {

@@ -10,7 +10,7 @@ use super::meter::Meter;
 use super::tally::ScriptTally;
 use crate::number::general;
 use crate::{
-    Command, CommandError, CommandKind, Context, FillCommand, Host, Joint, KeysQuery,
+    Command, CommandError, CommandKind, Context, FillCommand, Host, KeysQuery, MultiKeyCommand,
     OUT_OF_MEMORY, Reply, Rights, RingCommand, ServerCommand, SessionCommand, States,
     TopologyQuery,
 };
@@ -124,8 +124,8 @@ impl Calls<'_> {
             Err(why) if why.is_limit() => self.context.limit.exceed(why.to_string()),
             Err(why) => Reply::Error(why.to_string()),
 
-            Ok(Command::Data(_, command)) => match command.joint() {
-                Some(joint) if joint.script().is_none() => self.on_keys(&joint),
+            Ok(Command::Data(_, command)) => match command.multi_key() {
+                Some(multi_key) if multi_key.script().is_none() => self.on_keys(&multi_key),
                 // A script cannot run another one.
                 Some(_) | None => self.tally.reject(NOT_ALLOWED),
             },
@@ -137,17 +137,17 @@ impl Calls<'_> {
     }
 
     /// As in Redis, a full home refuses a producer only as the first write, with an error that the script can catch.
-    fn on_keys(&mut self, joint: &Joint) -> Reply {
+    fn on_keys(&mut self, multi_key: &MultiKeyCommand) -> Reply {
         let headroom = self.context.bounds.headroom;
         if headroom.is_limited()
             && !self.has_role
-            && let Some(role) = joint.role()
+            && let Some(role) = multi_key.role()
         {
-            let is_new = matches!(&joint.keys[..], [key] if self.states.get(key).is_ok_and(|state| state.is_missing()));
+            let is_new = matches!(&multi_key.keys[..], [key] if self.states.get(key).is_ok_and(|state| state.is_missing()));
             let growth = if is_new {
-                joint.bytes()
+                multi_key.bytes()
             } else {
-                joint.certain_growth()
+                multi_key.certain_growth()
             };
             if role == WriteRole::Producer && !headroom.admits(role, growth) {
                 self.context.limit.note_lack_of_memory();
@@ -156,7 +156,7 @@ impl Calls<'_> {
             self.has_role = true;
             self.states.growth.is_working = role == WriteRole::Consumer;
         }
-        joint.apply_in(self.states, self.host, self.context)
+        multi_key.apply_in(self.states, self.host, self.context)
     }
 
     fn on_session(&mut self, command: SessionCommand<'_>) -> Reply {

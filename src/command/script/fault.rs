@@ -53,8 +53,8 @@ pub(super) fn message(error: &Error) -> String {
     let text = text
         .get(..text.floor_char_boundary(ERROR_BYTES_MAX))
         .unwrap_or_default();
-    let text = text.strip_prefix("runtime error: ").unwrap_or(text);
-    let text = text.strip_prefix("syntax error: ").unwrap_or(text);
+    let text = text.trim_prefix("runtime error: ");
+    let text = text.trim_prefix("syntax error: ");
     String::from_utf8_lossy(without_prelude(text.as_bytes())).into_owned()
 }
 

@@ -88,7 +88,7 @@ fn error(text: &[u8]) -> Vec<u8> {
     let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
     let end = text.iter().rposition(|byte| !matches!(byte, b'\r' | b'\n'));
     let text = &text[..end.map_or_default(|end| end + 1)];
-    let text = text.strip_prefix(b"-").unwrap_or(text);
+    let text = text.trim_prefix(b"-");
     if text.contains(&b' ') {
         text.to_vec()
     } else {

@@ -477,7 +477,7 @@ mod tests {
             view.collect::<String>()
         );
         let before = eval(&view);
-        assert!(matches!(before, Reply::Array(_)), "{before:?}");
+        std::assert_matches!(before, Reply::Array(_));
         let tamper = [
             "table.insert($, 1)",
             "table.insert($, 1, 1)",
@@ -527,10 +527,8 @@ mod tests {
             ("string.rep()", "ERR user_script:1: bad argument"),
         ] {
             let reply = eval(source);
-            assert!(
-                matches!(&reply, Reply::Error(text) if text.contains(part)),
-                "{source}: {reply:?}"
-            );
+            std::assert_matches!(&reply, Reply::Error(text) if text.contains(part),
+                "{source}: {reply:?}");
         }
     }
 
@@ -539,14 +537,14 @@ mod tests {
         let mut state = State::default();
         let source = "redis.call('set', KEYS[1], 'v') error('later')";
         let outcome = eval_on(&mut state, &["EVAL", source, "1", "k"]);
-        assert!(matches!(outcome, Reply::Error(_)));
+        std::assert_matches!(outcome, Reply::Error(_));
         assert_eq!(state.held().map(|held| &held.value[..]), Some(&b"v"[..]));
         let source = "return redis.call('set', KEYS[1], 'w')";
         let outcome = eval_on(&mut state, &["EVAL_RO", source, "1", "k"]);
-        assert!(matches!(outcome, Reply::Error(text) if text.contains("read-only")));
+        std::assert_matches!(outcome, Reply::Error(text) if text.contains("read-only"));
         // This error comes before the one for the wrong arguments.
         let source = "return redis.call('set', KEYS[1], 'w', 'NX', 'XX')";
         let outcome = eval_on(&mut state, &["EVAL_RO", source, "1", "k"]);
-        assert!(matches!(outcome, Reply::Error(text) if text.contains("read-only")));
+        std::assert_matches!(outcome, Reply::Error(text) if text.contains("read-only"));
     }
 }

@@ -127,10 +127,7 @@ fn precompiled_code_is_refused() {
     assert!(bytes.starts_with(b"\x1bLua"));
     let words: [&[u8]; 4] = [b"EVAL", &bytes, b"1", b"k"];
     let outcome = eval_with(&mut State::default(), &Limit::of_steps(), &words);
-    assert!(
-        matches!(&outcome, Reply::Error(text) if text.contains("Error compiling script")),
-        "{outcome:?}"
-    );
+    std::assert_matches!(&outcome, Reply::Error(text) if text.contains("Error compiling script"));
     fails("return string.dump(function() end)", "nil value");
     fails("return ('').dump(function() end)", "nil value");
     for name in [
@@ -246,10 +243,7 @@ fn a_script_that_takes_too_long_changes_nothing() {
         let source = b"redis.call('set', KEYS[1], 'v') while true do pcall(function() while true do end end) end";
         let words: [&[u8]; 4] = [b"EVAL", source, b"1", b"k"];
         let outcome = eval_with(&mut state, &limit, &words);
-        assert!(
-            matches!(&outcome, Reply::Error(text) if text.contains(part)),
-            "{outcome:?}"
-        );
+        std::assert_matches!(&outcome, Reply::Error(text) if text.contains(part));
         assert!(state.held().is_none() && !state.is_changed());
     }
 }

@@ -58,7 +58,7 @@ pub(crate) struct ContentVersion {
     pub(crate) first: Option<Version>,
     /// The version of the resulting record.
     pub(super) ballot: Option<Version>,
-    /// Whether all nodes keep content versions.
+    /// See [`State::keeping_content`](super::State::keeping_content).
     pub(super) is_kept: bool,
     /// How many new content versions the batch has needed. Writes share one unless a read comes between them.
     written: u32,

@@ -53,19 +53,19 @@ pub enum Step {
     /// On a decision record: close the term, as `Abort` does. Replies with [`StepReply::Commits`].
     #[serde(rename = "T")]
     Close(u64),
-    /// On a ledger: admit no further orders, and return its value. Unlike other steps, it waits for a lock.
+    /// On a ledger: admit no further forwarded transactions, and return its value. Unlike other steps, it waits for a lock.
     #[serde(rename = "s")]
-    Seal,
+    Freeze,
 }
 
 impl Step {
     pub(crate) fn apply(&self, state: &mut State, context: Context<'_>) -> Reply {
-        let holder = state.lock().map(|lock| lock.id);
+        let owner = state.lock().map(|lock| lock.id);
         let reply = self.take(state, context);
         let unlocks =
-            matches!(self, Self::Unlock(id, _) | Self::UnlockAndShow(id, _) if holder == Some(*id));
+            matches!(self, Self::Unlock(id, _) | Self::UnlockAndShow(id, _) if owner == Some(*id));
         assert!(
-            holder.is_none() || unlocks || state.lock().map(|lock| lock.id) == holder,
+            owner.is_none() || unlocks || state.lock().map(|lock| lock.id) == owner,
             "only its transaction ends a lock"
         );
         reply
@@ -96,7 +96,7 @@ impl Step {
                     after
                 };
             }
-            Self::Seal => return seal(state),
+            Self::Freeze => return freeze(state),
             Self::Commit(number, writes) => decision::commit(state, *number, writes, context.now),
             Self::Abort(number, key) => decision::abort(state, *number, key, context.now),
             Self::Finish(number) => decision::finish(state, *number, context.now),
@@ -123,14 +123,14 @@ impl Step {
             Self::Unlock(_, write) | Self::UnlockAndShow(_, write) => write.bytes() == 0,
             Self::Lock(_) | Self::Commit(..) | Self::Abort(..) => false,
             Self::Finish(_) | Self::Inspect(..) | Self::Replay(_) => false,
-            Self::Extend(..) | Self::Close(_) | Self::Seal => false,
+            Self::Extend(..) | Self::Close(_) | Self::Freeze => false,
         }
     }
 
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Lock(_) | Self::LockUpTo(..) | Self::Finish(_) => 0,
-            Self::Close(_) | Self::Seal => 0,
+            Self::Close(_) | Self::Freeze => 0,
             Self::Unlock(_, write) | Self::UnlockAndShow(_, write) => write.bytes(),
             Self::Evaluate(calls) => calls.bytes(),
             Self::Replay(write) => write.value.as_ref().map_or_default(Bytes::len),
@@ -153,7 +153,7 @@ fn lock_key(state: &mut State, lock: KeyLock, bytes_max: u32) -> Reply {
 }
 
 /// Clears the first byte of a ledger, and returns its value.
-fn seal(state: &mut State) -> Reply {
+fn freeze(state: &mut State) -> Reply {
     if let Some(lock) = state.lock() {
         return Reply::Step(StepReply::Locked(lock));
     }

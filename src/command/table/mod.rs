@@ -15,8 +15,8 @@ use super::data::lists::{self, End};
 use super::data::sorted_sets::{self, By};
 use super::data::streams::{self, parse_groups};
 use super::data::{bits, field_expiry, geo, hyperloglog, keys, payloads, sets, strings};
-use super::joint::operands::Combined;
-use super::{Call, Command, CommandError, TtlFormat, joint};
+use super::multi_key::operands::Combined;
+use super::{Call, Command, CommandError, TtlFormat, multi_key};
 use quorate_core::model::{ChannelKind, Kind};
 
 /// The properties of a command that clients can query.
@@ -186,10 +186,10 @@ commands! {
         => Data strings::set_many();
     MSetEx "msetex" -4 many (0 0 2 numkeys 1) [write denyoom movablekeys] [write string slow]
         string "8.4.0" "O(N) where N is the number of keys" "Sets several values together, with one expiry."
-        => Data joint::keys::set_all_for();
+        => Data multi_key::keys::set_all_for();
     MSetNx "msetnx" -3 many (1 -1 2) [write denyoom] [write string slow]
         string "1.0.1" "O(1)" "Sets several values if none of the keys exists."
-        => Data joint::keys::set_all_absent();
+        => Data multi_key::keys::set_all_absent();
     PSetEx "psetex" 4 few (1 1 1) [write denyoom] [write string slow]
         string "2.6.0" "O(1)" "Sets a value and its expiry, in milliseconds from now."
         => Data strings::set_for(Unit::MILLIS);
@@ -213,7 +213,7 @@ commands! {
         => Data strings::range();
     Lcs "lcs" -3 few (1 2 1) [readonly] [read string slow]
         string "7.0.0" "O(N*M) where N and M are the lengths" "Finds the longest common subsequence of two values."
-        => Data joint::subsequence::longest();
+        => Data multi_key::subsequence::longest();
 
     // Bits of strings
     BitCount "bitcount" -2 few (1 1 1) [readonly] [read bitmap slow]
@@ -227,7 +227,7 @@ commands! {
         => Data bits::fields(true);
     BitOp "bitop" -4 wide (2 -1 1) [write denyoom] [write bitmap slow]
         bitmap "2.6.0" "O(N)" "Combines the bits of values."
-        => Data joint::bits::combine();
+        => Data multi_key::bits::combine();
     BitPos "bitpos" -3 few (1 1 1) [readonly] [read bitmap slow]
         bitmap "2.8.7" "O(N)" "Finds the first bit that is set, or is not."
         => Data bits::find();
@@ -244,10 +244,10 @@ commands! {
         => Data hyperloglog::add();
     PfCount "pfcount" -2 wide (1 -1 1) [readonly] [read hyperloglog slow]
         hyperloglog "2.8.9" "O(N) where N is the number of keys" "Estimates how many different elements were added to some HyperLogLogs."
-        => Data joint::hyperloglog::count();
+        => Data multi_key::hyperloglog::count();
     PfMerge "pfmerge" -2 wide (1 -1 1) [write denyoom] [write hyperloglog slow]
         hyperloglog "2.8.9" "O(N) where N is the number of keys" "Adds HyperLogLogs to another one."
-        => Data joint::hyperloglog::merge();
+        => Data multi_key::hyperloglog::merge();
 
     // Hashes
     HDel "hdel" -3 list (1 1 1) [write fast] [write hash fast]
@@ -338,19 +338,19 @@ commands! {
     // Lists
     BLMove "blmove" 6 few (1 2 1) [write denyoom blocking] [write list slow blocking]
         list "6.2.0" "O(1)" "Waits for an element of a list, and moves it to another."
-        => Data joint::blocking::move_between();
+        => Data multi_key::blocking::move_between();
     BLMPop "blmpop" -5 wide (0 0 0 numkeys 2) [write blocking movablekeys] [write list slow blocking]
         list "7.0.0" "O(N+M) for N keys and M elements" "Waits for elements in one of several lists, and removes them."
-        => Data joint::blocking::pop_many(Kind::List);
+        => Data multi_key::blocking::pop_many(Kind::List);
     BLPop "blpop" -3 wide (1 -2 1) [write blocking] [write list slow blocking]
         list "2.0.0" "O(N) where N is the number of keys" "Waits for an element, and removes it from the beginning of its list."
-        => Data joint::blocking::pop_element(End::Left);
+        => Data multi_key::blocking::pop_element(End::Left);
     BRPop "brpop" -3 wide (1 -2 1) [write blocking] [write list slow blocking]
         list "2.0.0" "O(N) where N is the number of keys" "Waits for an element, and removes it from the end of its list."
-        => Data joint::blocking::pop_element(End::Right);
+        => Data multi_key::blocking::pop_element(End::Right);
     BRPopLPush "brpoplpush" 4 few (1 2 1) [write denyoom blocking] [write list slow blocking]
         list "2.2.0" "O(1)" "Waits for the last element of a list, and moves it to the beginning of another."
-        => Data joint::blocking::rotate();
+        => Data multi_key::blocking::rotate();
     LIndex "lindex" 3 few (1 1 1) [readonly] [read list slow]
         list "1.0.0" "O(N) where N is the length of the list" "Returns an element of a list."
         => Data lists::element();
@@ -362,10 +362,10 @@ commands! {
         => Data lists::length();
     LMove "lmove" 5 few (1 2 1) [write denyoom] [write list slow]
         list "6.2.0" "O(N) where N is the length of the list" "Moves an element from one end of a list to an end of the same or another one."
-        => Data joint::move_between();
+        => Data multi_key::move_between();
     LMPop "lmpop" -4 wide (0 0 0 numkeys 1) [write movablekeys] [write list slow]
         list "7.0.0" "O(N+M) for N keys and M elements" "Removes elements from the first list that has some."
-        => Data joint::pop::many(Kind::List);
+        => Data multi_key::pop::many(Kind::List);
     LPop "lpop" -2 few (1 1 1) [write fast] [write list fast]
         list "1.0.0" "O(N) where N is the length of the list" "Removes elements from the beginning of a list."
         => Data lists::pop_from(End::Left);
@@ -395,7 +395,7 @@ commands! {
         => Data lists::pop_from(End::Right);
     RPopLPush "rpoplpush" 3 few (1 2 1) [write denyoom] [write list slow]
         list "1.2.0" "O(N) where N is the length of the list" "Moves the last element of a list to the beginning of the same or another one."
-        => Data joint::rotate();
+        => Data multi_key::rotate();
     RPush "rpush" -3 list (1 1 1) [write denyoom fast] [write list fast]
         list "1.0.0" "O(N) where N is the length of the list" "Adds elements to the end of a list."
         => Data lists::push(End::Right, false);
@@ -412,19 +412,19 @@ commands! {
         => Data sets::length();
     SDiff "sdiff" -2 wide (1 -1 1) [readonly] [read set slow]
         set "1.0.0" "O(N) where N is the size of all sets" "Returns the members of a set that others do not have."
-        => Data joint::sets::combine(Combined::Difference, false);
+        => Data multi_key::sets::combine(Combined::Difference, false);
     SDiffStore "sdiffstore" -3 wide (1 -1 1) [write denyoom] [write set slow]
         set "1.0.0" "O(N) where N is the size of all sets" "Stores the members of a set that others do not have."
-        => Data joint::sets::combine(Combined::Difference, true);
+        => Data multi_key::sets::combine(Combined::Difference, true);
     SInter "sinter" -2 wide (1 -1 1) [readonly] [read set slow]
         set "1.0.0" "O(N*M) where N is the size of the smallest of M sets" "Returns the members that all sets have."
-        => Data joint::sets::combine(Combined::Intersection, false);
+        => Data multi_key::sets::combine(Combined::Intersection, false);
     SInterCard "sintercard" -3 wide (0 0 0 numkeys 1) [readonly movablekeys] [read set slow]
         set "7.0.0" "O(N*M) where N is the size of the smallest of M sets" "Counts the members that all sets have."
-        => Data joint::sets::count();
+        => Data multi_key::sets::count();
     SInterStore "sinterstore" -3 wide (1 -1 1) [write denyoom] [write set slow]
         set "1.0.0" "O(N*M) where N is the size of the smallest of M sets" "Stores the members that all sets have."
-        => Data joint::sets::combine(Combined::Intersection, true);
+        => Data multi_key::sets::combine(Combined::Intersection, true);
     SIsMember "sismember" 3 few (1 1 1) [readonly fast] [read set fast]
         set "1.0.0" "O(N) where N is the size of the set" "Checks whether a set has a member."
         => Data sets::contains();
@@ -436,7 +436,7 @@ commands! {
         => Data sets::contains_many();
     SMove "smove" 4 few (1 2 1) [write fast] [write set fast]
         set "1.0.0" "O(N) where N is the size of the sets" "Moves a member from one set to another."
-        => Data joint::sets::move_member();
+        => Data multi_key::sets::move_member();
     SPop "spop" -2 few (1 1 1) [write fast] [write set fast]
         set "1.0.0" "O(N) where N is the size of the set" "Removes random members of a set, and returns them."
         => Data sets::pop();
@@ -451,21 +451,21 @@ commands! {
         => Data sets::scan();
     SUnion "sunion" -2 wide (1 -1 1) [readonly] [read set slow]
         set "1.0.0" "O(N) where N is the size of all sets" "Returns the members of all sets."
-        => Data joint::sets::combine(Combined::Union, false);
+        => Data multi_key::sets::combine(Combined::Union, false);
     SUnionStore "sunionstore" -3 wide (1 -1 1) [write denyoom] [write set slow]
         set "1.0.0" "O(N) where N is the size of all sets" "Stores the members of all sets."
-        => Data joint::sets::combine(Combined::Union, true);
+        => Data multi_key::sets::combine(Combined::Union, true);
 
     // Sorted sets
     BZMPop "bzmpop" -5 wide (0 0 0 numkeys 2) [write blocking movablekeys] [write sortedset slow blocking]
         sorted_set "7.0.0" "O(N+M) for N keys and M members" "Waits for members in one of several sorted sets, and removes them."
-        => Data joint::blocking::pop_many(Kind::SortedSet);
+        => Data multi_key::blocking::pop_many(Kind::SortedSet);
     BZPopMax "bzpopmax" -3 wide (1 -2 1) [write blocking fast] [write sortedset fast blocking]
         sorted_set "5.0.0" "O(N) where N is the number of keys" "Waits for a member, and removes the one with the greatest score."
-        => Data joint::blocking::pop_member(true);
+        => Data multi_key::blocking::pop_member(true);
     BZPopMin "bzpopmin" -3 wide (1 -2 1) [write blocking fast] [write sortedset fast blocking]
         sorted_set "5.0.0" "O(N) where N is the number of keys" "Waits for a member, and removes the one with the least score."
-        => Data joint::blocking::pop_member(false);
+        => Data multi_key::blocking::pop_member(false);
     ZAdd "zadd" -4 list (1 1 1) [write denyoom fast] [write sortedset fast]
         sorted_set "1.2.0" "O(N) where N is the size of the set" "Adds members to a sorted set, or changes their scores."
         => Data sorted_sets::add();
@@ -477,28 +477,28 @@ commands! {
         => Data sorted_sets::count(By::Score);
     ZDiff "zdiff" -3 wide (0 0 0 numkeys 1) [readonly movablekeys] [read sortedset slow]
         sorted_set "6.2.0" "O(N) where N is the size of all sets" "Returns the members of a sorted set that others do not have."
-        => Data joint::sorted_sets::combine(Combined::Difference, false);
+        => Data multi_key::sorted_sets::combine(Combined::Difference, false);
     ZDiffStore "zdiffstore" -4 wide (1 1 1 numkeys 2) [write denyoom movablekeys] [write sortedset slow]
         sorted_set "6.2.0" "O(N) where N is the size of all sets" "Stores the members of a sorted set that others do not have."
-        => Data joint::sorted_sets::combine(Combined::Difference, true);
+        => Data multi_key::sorted_sets::combine(Combined::Difference, true);
     ZIncrBy "zincrby" 4 few (1 1 1) [write denyoom fast] [write sortedset fast]
         sorted_set "1.2.0" "O(N) where N is the size of the set" "Adds to the score of a member."
         => Data sorted_sets::increment();
     ZInter "zinter" -3 wide (0 0 0 numkeys 1) [readonly movablekeys] [read sortedset slow]
         sorted_set "6.2.0" "O(N) where N is the size of all sets" "Returns the members that all sorted sets have."
-        => Data joint::sorted_sets::combine(Combined::Intersection, false);
+        => Data multi_key::sorted_sets::combine(Combined::Intersection, false);
     ZInterCard "zintercard" -3 wide (0 0 0 numkeys 1) [readonly movablekeys] [read sortedset slow]
         sorted_set "7.0.0" "O(N) where N is the size of all sets" "Counts the members that all sorted sets have."
-        => Data joint::sorted_sets::count();
+        => Data multi_key::sorted_sets::count();
     ZInterStore "zinterstore" -4 wide (1 1 1 numkeys 2) [write denyoom movablekeys] [write sortedset slow]
         sorted_set "2.0.0" "O(N) where N is the size of all sets" "Stores the members that all sorted sets have."
-        => Data joint::sorted_sets::combine(Combined::Intersection, true);
+        => Data multi_key::sorted_sets::combine(Combined::Intersection, true);
     ZLexCount "zlexcount" 4 few (1 1 1) [readonly fast] [read sortedset fast]
         sorted_set "2.8.9" "O(N) where N is the size of the set" "Counts the members with names in a range."
         => Data sorted_sets::count(By::Name);
     ZMPop "zmpop" -4 wide (0 0 0 numkeys 1) [write movablekeys] [write sortedset slow]
         sorted_set "7.0.0" "O(N+M) for N keys and M members" "Removes members from the first sorted set that has some."
-        => Data joint::pop::many(Kind::SortedSet);
+        => Data multi_key::pop::many(Kind::SortedSet);
     ZMScore "zmscore" -3 list (1 1 1) [readonly fast] [read sortedset fast]
         sorted_set "6.2.0" "O(N) where N is the size of the set" "Returns the scores of some members."
         => Data sorted_sets::scores();
@@ -522,7 +522,7 @@ commands! {
         => Data sorted_sets::range_by(By::Score, false);
     ZRangeStore "zrangestore" -5 few (1 2 1) [write denyoom] [write sortedset slow]
         sorted_set "6.2.0" "O(N) where N is the size of the set" "Stores the members in a range of ranks, scores or names."
-        => Data joint::sorted_sets::store_range();
+        => Data multi_key::sorted_sets::store_range();
     ZRank "zrank" -3 few (1 1 1) [readonly fast] [read sortedset fast]
         sorted_set "2.0.0" "O(N) where N is the size of the set" "Returns the rank of a member, from the least score on."
         => Data sorted_sets::rank(false);
@@ -558,10 +558,10 @@ commands! {
         => Data sorted_sets::score();
     ZUnion "zunion" -3 wide (0 0 0 numkeys 1) [readonly movablekeys] [read sortedset slow]
         sorted_set "6.2.0" "O(N) where N is the size of all sets" "Returns the members of all sorted sets."
-        => Data joint::sorted_sets::combine(Combined::Union, false);
+        => Data multi_key::sorted_sets::combine(Combined::Union, false);
     ZUnionStore "zunionstore" -4 wide (1 1 1 numkeys 2) [write denyoom movablekeys] [write sortedset slow]
         sorted_set "2.0.0" "O(N) where N is the size of all sets" "Stores the members of all sorted sets."
-        => Data joint::sorted_sets::combine(Combined::Union, true);
+        => Data multi_key::sorted_sets::combine(Combined::Union, true);
 
     // Places
     GeoAdd "geoadd" -5 list (1 1 1) [write denyoom] [write geo slow]
@@ -628,10 +628,10 @@ commands! {
         => Data streams::parse::range(false);
     XRead "xread" -4 wide (0 0 0) [readonly blocking movablekeys] [read stream slow blocking]
         stream "5.0.0" "O(N) where N is the number of entries returned" "Returns the entries of streams after given IDs, or waits for some."
-        => Data joint::streams::read(false);
+        => Data multi_key::streams::read(false);
     XReadGroup "xreadgroup" -7 wide (0 0 0) [write blocking movablekeys] [write stream slow blocking]
         stream "5.0.0" "O(log(N)) for each entry" "Delivers entries to a consumer of a group, or waits for some."
-        => Data joint::streams::read(true);
+        => Data multi_key::streams::read(true);
     XRevRange "xrevrange" -4 few (1 1 1) [readonly] [read stream slow]
         stream "5.0.0" "O(N) where N is the number of entries returned" "Returns the entries between two IDs, the newest first."
         => Data streams::parse::range(true);
@@ -645,7 +645,7 @@ commands! {
     // Keys
     Copy "copy" -3 few (1 2 1) [write denyoom] [keyspace write slow]
         generic "6.2.0" "O(1)" "Writes a value under another key."
-        => Data joint::keys::copy();
+        => Data multi_key::keys::copy();
     Del "del" -2 many (1 -1 1) [write] [keyspace write slow]
         generic "1.0.0" "O(N) where N is the number of keys" "Deletes one or more keys."
         => Data keys::delete();
@@ -669,7 +669,7 @@ commands! {
         => key_or_node keys::memory();
     Move "move" 3 few (1 1 1) [write fast] [keyspace write fast]
         generic "1.0.0" "O(N) where N is the size of the value" "Moves a key to another database."
-        => Data joint::keys::move_to();
+        => Data multi_key::keys::move_to();
     Object "object" -2 few (0 0 0) [] [slow]
         generic "2.2.3" "O(1)" "Describes how a value is kept."
         => Data keys::object();
@@ -678,10 +678,10 @@ commands! {
         => Ring keys::random();
     Rename "rename" 3 few (1 2 1) [write] [keyspace write slow]
         generic "1.0.0" "O(1)" "Renames a key."
-        => Data joint::keys::rename(false);
+        => Data multi_key::keys::rename(false);
     RenameNx "renamenx" 3 few (1 2 1) [write fast] [keyspace write fast]
         generic "1.0.0" "O(1)" "Renames a key if the new name is free."
-        => Data joint::keys::rename(true);
+        => Data multi_key::keys::rename(true);
     Restore "restore" -4 few (1 1 1) [write denyoom] [keyspace write slow dangerous]
         generic "2.6.0" "O(N*log(N)) where N is the size of the value" "Creates a key from the reply to DUMP."
         => Data payloads::restore();
@@ -690,10 +690,10 @@ commands! {
         => Ring keys::scan();
     Sort "sort" -2 few (1 1 1) [write denyoom movablekeys] [write set sortedset list slow dangerous]
         generic "1.0.0" "O(N*log(N)) where N is the number of elements" "Returns or stores the sorted elements of a list, a set or a sorted set."
-        => Data joint::sort::sort(true);
+        => Data multi_key::sort::sort(true);
     SortRo "sort_ro" -2 few (1 1 1) [readonly movablekeys] [read set sortedset list slow dangerous]
         generic "7.0.0" "O(N*log(N)) where N is the number of elements" "Returns the sorted elements of a list, a set or a sorted set."
-        => Data joint::sort::sort(false);
+        => Data multi_key::sort::sort(false);
     Touch "touch" -2 many (1 -1 1) [readonly fast] [keyspace read fast]
         generic "3.2.1" "O(N) where N is the number of keys" "Counts the keys that exist."
         => Data keys::exists();

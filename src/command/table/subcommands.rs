@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use super::CommandKind;
 use crate::fill::parse::invalidated_key_places;
-use crate::joint::streams;
+use crate::multi_key::streams;
 use quorate_core::resp::Args;
 
 /// A subcommand, such as `CLIENT LIST`.

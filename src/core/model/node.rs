@@ -148,18 +148,15 @@ mod tests {
     fn names_are_checked() {
         assert!("node-0".parse::<NodeId>().is_ok());
         assert!("a".repeat(NODE_NAME_BYTES_MAX).parse::<NodeId>().is_ok());
-        assert!(matches!(
-            "".parse::<NodeId>(),
-            Err(NodeIdError::Length { .. })
-        ));
-        assert!(matches!(
+        std::assert_matches!("".parse::<NodeId>(), Err(NodeIdError::Length { .. }));
+        std::assert_matches!(
             "a".repeat(64).parse::<NodeId>(),
             Err(NodeIdError::Length { .. })
-        ));
-        assert!(matches!(
+        );
+        std::assert_matches!(
             "a/b".parse::<NodeId>(),
             Err(NodeIdError::Character { found: '/', .. })
-        ));
+        );
     }
 
     #[test]

@@ -480,7 +480,7 @@ mod tests {
             let mut bytes = bytes_hash(&body).to_le_bytes().to_vec();
             bytes.extend(body);
             let error = MemberTable::from_bytes(&bytes, "blue", 64).unwrap_err();
-            assert!(matches!(error, TableError::Format { found: 2 }), "{error}");
+            std::assert_matches!(error, TableError::Format { found: 2 }, "{error}");
         }
     }
 
@@ -495,7 +495,7 @@ mod tests {
         let bytes = table_of((0..ENTRIES_MAX).map(long)).to_bytes("blue", 64);
         assert!(MemberTable::from_bytes(&bytes, "blue", 64).is_ok());
         let error = MemberTable::from_bytes(&vec![0; TABLE_BYTES_MAX + 1], "blue", 64);
-        assert!(matches!(error, Err(TableError::Damaged("too long"))));
+        std::assert_matches!(error, Err(TableError::Damaged("too long")));
     }
 
     #[test]
@@ -533,12 +533,12 @@ mod tests {
             error.contains("`blue`") && error.contains("`green`"),
             "{error}"
         );
-        assert!(matches!(
+        std::assert_matches!(
             MemberTable::from_bytes(&bytes, "blue", 128),
             Err(TableError::Partitions {
                 found: 64,
                 expected: 128
             })
-        ));
+        );
     }
 }

@@ -59,7 +59,7 @@ pub fn lines(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     let separator = if bytes.contains(&b'\n') { b'\n' } else { b'\r' };
     bytes
         .split(move |byte| *byte == separator)
-        .map(|line| without_bom(line.strip_suffix(b"\r").unwrap_or(line)))
+        .map(|line| without_bom(line.trim_suffix(b"\r")))
 }
 
 /// The lines that are neither blank nor comments, without white space around them.

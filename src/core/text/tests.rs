@@ -50,14 +50,11 @@ fn other_formats_are_named() {
 #[test]
 fn a_limit_is_exact_and_ends_an_endless_input() {
     assert_eq!(read_limited(&b"abc"[..], 3).unwrap(), b"abc");
-    assert!(matches!(
-        read_limited(&b"abc"[..], 2),
-        Err(FileError::TooLong(2))
-    ));
-    assert!(matches!(
+    std::assert_matches!(read_limited(&b"abc"[..], 2), Err(FileError::TooLong(2)));
+    std::assert_matches!(
         read_limited(io::repeat(1), 200_000),
         Err(FileError::TooLong(200_000))
-    ));
+    );
 }
 
 #[test]

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes;
 use thiserror::Error;
 
-use super::{LogPosition, Seal, WireLineage, WireRecord, WireVersion};
+use super::{LogPosition, PageCheck, WireLineage, WireRecord, WireVersion};
 use crate::model::{DotRange, HlcTime, KeyUsage, Millis, Prior, Stamp, Summary};
 
 /// Any reply, or a refusal. Make one with [`Self::of`], and read it with [`Self::reply_to`].
@@ -69,7 +69,7 @@ pub enum Answer<'a> {
     #[serde(rename = "P")]
     PageOfRest(u32, &'a Bytes, Option<u64>, WireVersion),
     #[serde(rename = "Ps")]
-    SealedPage(u32, &'a Bytes, Option<u64>, WireVersion, Seal),
+    CheckedPage(u32, &'a Bytes, Option<u64>, WireVersion, PageCheck),
     #[serde(rename = "Pu")]
     Purge(HlcTime, &'a Bytes),
     #[serde(rename = "D")]

@@ -98,7 +98,7 @@ mod tests {
             let mut encoded = Vec::new();
             encode(&read.or_final(), &mut encoded);
             let received: Operation<'_> = FrameReader::new(&encoded).read().unwrap();
-            assert!(matches!(received, Operation::Final(_)));
+            std::assert_matches!(received, Operation::Final(_));
             assert_eq!((received.plain(), received.class()), (read, read.class()));
         }
         let of_stand_in = Operation::HintedRead(call::HintedRead { key });

@@ -215,7 +215,7 @@ mod tests {
         PartitionId, Prior, Record, RecordRef, Stamp, Summary, Version,
     };
     use crate::wire::{
-        Answer, DotsWanted, LogPosition, Operation, Refusal, Seal, StatePart, StateWanted,
+        Answer, DotsWanted, LogPosition, Operation, PageCheck, Refusal, StatePart, StateWanted,
         WireEviction, WireProposal, WireRelay, WireUpdates, call,
     };
 
@@ -542,7 +542,7 @@ mod tests {
             Operation::Relay(relay),
             Operation::Usage(call::Usage { key }),
         ];
-        let seal = Seal {
+        let check = PageCheck {
             digest: 2,
             unpacked_bytes: Some(3),
         };
@@ -562,7 +562,7 @@ mod tests {
             is_main: false,
         };
         let answers = [
-            Answer::SealedPage(1, key, None, ballot, seal),
+            Answer::CheckedPage(1, key, None, ballot, check),
             Answer::State(key, summary),
             Answer::Issued(range),
             Answer::Usage(Some(usage)),
@@ -728,10 +728,10 @@ mod tests {
     #[test]
     fn an_announced_length_over_the_limit_is_refused_before_it_arrives() {
         let mut input = BytesMut::from(&u32::MAX.to_le_bytes()[..]);
-        assert!(matches!(
+        std::assert_matches!(
             split_frame(&mut input, 1_000),
             Err(FrameError::TooLong { limit: 1_000, .. })
-        ));
+        );
     }
 
     #[test]

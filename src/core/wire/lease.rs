@@ -32,14 +32,14 @@ pub enum LeaseRequest {
     #[serde(rename = "ss")]
     Settled(Vec<SettledNotice>),
     /// To a home: renew the session. The holder has dropped its cached values of these keys from calls before this ticket,
-    /// and has these wishes. Grants last as long as the session.
+    /// and has these lease requests. Grants last as long as the session.
     #[serde(rename = "l")]
-    RenewLasting(Renewal, u64, Vec<(Bytes, GrantWish)>),
+    RenewLasting(Renewal, u64, Vec<(Bytes, LeaseWanted)>),
 }
 
 /// What a holder wants of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum GrantWish {
+pub enum LeaseWanted {
     /// A grant, together with the value if that is shorter than this.
     #[serde(rename = "r")]
     Read(u32),

@@ -43,7 +43,7 @@ pub use frame::{
     split_frame, start_frame,
 };
 pub use lease::{
-    CachedMark, GrantWish, Granted, LeaseMarks, LeaseRequest, OwnMarks, Renewal, Renewed,
+    CachedMark, Granted, LeaseMarks, LeaseRequest, LeaseWanted, OwnMarks, Renewal, Renewed,
     WantedGrant, pack_hashes, unpack_hashes,
 };
 pub use listing::{KeyQuery, KeysRequest, ListedKeys};
@@ -272,7 +272,7 @@ pub struct WireExpiry {
 
 /// What the receiver of a page needs to check and unpack its records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seal {
+pub struct PageCheck {
     /// XXH3 of the records before compression, seeded with their number.
     pub digest: u64,
     /// The length of the records in bytes before compression, if they are compressed with Zstandard.

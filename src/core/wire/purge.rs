@@ -23,7 +23,8 @@ pub struct WirePurge<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PurgeStep {
     /// Store no more hints up to that time, and return up to which time there are none.
-    Seal,
+    #[serde(rename = "PageCheck")]
+    BarHints,
     /// Return a vote on each tombstone.
     Vote,
     /// Remove the tombstones, from this digest epoch on.

@@ -30,7 +30,7 @@ fn operations() -> Vec<String> {
     };
     let all = [
         Operation::StopCensus,
-        Operation::Run(call::Run { order: inner }),
+        Operation::Run(call::Run { forwarded: inner }),
         Operation::EndTerm(call::EndTerm { id, gap_us: 6 }),
         Operation::Update(call::Update { key, updates }),
     ];
@@ -44,7 +44,11 @@ fn payloads() -> Vec<String> {
         session: Some(1),
         applied: 2,
     };
-    let wanted = [GrantWish::Read(7), GrantWish::Written, GrantWish::Nothing];
+    let wanted = [
+        LeaseWanted::Read(7),
+        LeaseWanted::Written,
+        LeaseWanted::Nothing,
+    ];
     let keys = wanted.map(|wanted| (bytes::Bytes::from_static(b"key"), wanted));
     let intents = [
         StopIntent::Starts,

@@ -640,31 +640,3 @@ pub const fn messages_bytes_max(value_bytes_max: usize) -> usize {
 }
 
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_previous_version_and_this_one_read_each_others_plan_requests() {
-        #[derive(Debug, PartialEq, Serialize, Deserialize)]
-        enum Previous {
-            RingPlan {
-                joining: Vec<String>,
-                leaving: Vec<String>,
-            },
-        }
-        let previous = Previous::RingPlan {
-            joining: vec!["a".to_owned()],
-            leaving: Vec::new(),
-        };
-        let present = AdminRequest::RingPlan(PlanRequest {
-            joining: vec!["a".to_owned()],
-            ..PlanRequest::default()
-        });
-        let read: AdminRequest = decode(&encode_named(&previous)).unwrap();
-        assert_eq!(read, present);
-        let read: Previous = decode(&encode_named(&present)).unwrap();
-        assert_eq!(read, previous);
-    }
-}

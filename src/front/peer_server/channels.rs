@@ -14,7 +14,7 @@ use quorate_core::wire::{
     FrameError, FrameReader, Onward, ResponseHeader, WireMessage, call, encode,
 };
 use quorate_net::LateResponse;
-use quorate_node::drivers::pubsub::Letter;
+use quorate_node::drivers::pubsub::PeerMessage;
 use quorate_node::state::pubsub::Channels;
 
 impl PeerServer {
@@ -25,16 +25,16 @@ impl PeerServer {
         frame: &Bytes,
         header: ResponseHeader<'static>,
     ) -> Result<LateResponse, FrameError> {
-        let letters = deferred::operations(frame)?
-            .map(|operation| Letter::received(frame, &operation?).ok_or(FrameError::Mixed));
-        let letters = letters.collect::<Result<Vec<_>, _>>()?;
+        let peer_messages = deferred::operations(frame)?
+            .map(|operation| PeerMessage::received(frame, &operation?).ok_or(FrameError::Mixed));
+        let peer_messages = peer_messages.collect::<Result<Vec<_>, _>>()?;
         let broadcast = self.host.coordinator().broadcast();
         let now = self.service.clock.monotonic();
 
         let channels = broadcast.channels;
-        let relayed = broadcast.pass_on(from, &letters);
-        let own = Vec::from_iter(letters.iter().map(
-            |Letter {
+        let relayed = broadcast.pass_on(from, &peer_messages);
+        let own = Vec::from_iter(peer_messages.iter().map(
+            |PeerMessage {
                  id,
                  message,
                  onward,

@@ -130,8 +130,8 @@ impl PeerServer {
                 respond(call, Ok(loss), out)
             }
             Operation::Run(call) => {
-                let order = FrameReader::new(call.order).read()?;
-                incoming.if_alone(|header| self.run(order, call.order.len(), header))
+                let forwarded = FrameReader::new(call.forwarded).read()?;
+                incoming.if_alone(|header| self.run(forwarded, call.forwarded.len(), header))
             }
             Operation::EndTerm(call) => incoming.if_alone(|header| self.end_term(call, header)),
 

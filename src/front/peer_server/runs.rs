@@ -9,20 +9,20 @@ use super::PeerServer;
 use super::deferred::DeferredReply;
 use quorate_core::wire::{ResponseHeader, call, encode};
 use quorate_net::LateResponse;
-use quorate_protocol::runner::Order;
+use quorate_protocol::runner::ForwardedTransaction;
 
 impl PeerServer {
-    /// Runs an order that has arrived in so many bytes.
+    /// Runs a forwarded transaction that has arrived in so many bytes.
     pub(super) fn run(
         &self,
-        order: Order,
+        forwarded: ForwardedTransaction,
         bytes: usize,
         header: ResponseHeader<'static>,
     ) -> LateResponse {
         let coordinator = self.host.coordinator().clone();
         let replica = Arc::clone(&self.service.replica);
         Box::pin(async move {
-            let served = coordinator.run_order(order, bytes).await;
+            let served = coordinator.run_forwarded(forwarded, bytes).await;
             let mut outcome = Vec::new();
             let encoded = served.map(|served| encode(&served, &mut outcome));
             let outcome = ByteSlice::new(&outcome);

@@ -583,7 +583,7 @@ mod tests {
         for role in ["client", "admin"] {
             let member = credentials(&ca, &format!("quorate://blue/{role}/a"));
             let refused = quic_server(&member, &[PEER_ALPN]);
-            assert!(matches!(refused, Err(TlsError::NotANode { .. })));
+            std::assert_matches!(refused.err(), Some(TlsError::NotANode { .. }));
         }
     }
 

@@ -12,7 +12,7 @@ use rcgen::{
 use rustls::pki_types::ServerName;
 use thiserror::Error;
 
-use super::certificate::{CertificateFacts, Holder, utc_text};
+use super::certificate::{CertificateFacts, Subject, utc_text};
 use super::identity::{Identity, IdentityError, Role, SCHEME, check_cluster, parse_certificate};
 use super::pem_files::{self, Existing, PemFileError, Readers};
 use quorate_core::model::Millis;
@@ -151,7 +151,7 @@ impl CertificateAuthority {
             _ => return Err(AuthorityError::NotAnAuthority { path: cert }),
         };
         let facts = CertificateFacts::from_der(&der).map_err(PemFileError::certificate(&cert))?;
-        let Holder::Authority {
+        let Subject::Authority {
             cluster: Some(cluster),
         } = facts.holder
         else {
@@ -407,7 +407,7 @@ mod tests {
         assert_eq!(mode(&files.key), 0o600);
         assert_eq!(
             facts(&first.cert_pem).holder,
-            Holder::Member(node("blue", "a"))
+            Subject::Member(node("blue", "a"))
         );
     }
 
@@ -417,10 +417,10 @@ mod tests {
         let ca = CertificateAuthority::create("blue", 1, NOW).unwrap();
         ca.save(dir.path()).unwrap();
         let again = CertificateAuthority::create("blue", 1, NOW).unwrap();
-        assert!(matches!(
+        std::assert_matches!(
             again.save(dir.path()),
             Err(AuthorityError::File(PemFileError::Exists { .. }))
-        ));
+        );
         assert_eq!(
             CertificateAuthority::load(dir.path()).unwrap().cert_pem(),
             ca.cert_pem()
@@ -445,10 +445,10 @@ mod tests {
         let ca = CertificateAuthority::create("blue", 1, NOW).unwrap();
         for name in ["ca", "CA"] {
             let issued = ca.issue(&node("blue", name), &[], 1, NOW).unwrap();
-            assert!(matches!(
+            std::assert_matches!(
                 issued.save(dir.path(), Existing::Replace),
                 Err(AuthorityError::NameTaken { .. })
-            ));
+            );
         }
     }
 
@@ -460,16 +460,16 @@ mod tests {
         assert_eq!(issued.not_after, ca.not_after());
         assert_eq!(facts(&issued.cert_pem).not_after, ca.not_after());
         let over = ca.issue(&node("blue", "a"), &[], 1, Millis(NOW.0 + 11 * DAY_MS));
-        assert!(matches!(over, Err(AuthorityError::Expired { .. })));
+        std::assert_matches!(over, Err(AuthorityError::Expired { .. }));
     }
 
     #[test]
     fn days_have_bounds_and_so_has_time() {
         for days in [0, DAYS_MAX + 1] {
-            assert!(matches!(
+            std::assert_matches!(
                 CertificateAuthority::create("blue", days, NOW),
                 Err(AuthorityError::Days { .. })
-            ));
+            );
         }
         for now in [Millis(0), Millis(u64::MAX)] {
             let ca = CertificateAuthority::create("blue", DAYS_MAX, now).unwrap();
@@ -485,7 +485,7 @@ mod tests {
             assert!(issue(host).is_ok(), "{host}");
         }
         for host in ["", "a b", "https://x", "x:1"] {
-            assert!(matches!(issue(host), Err(AuthorityError::Host { .. })));
+            std::assert_matches!(issue(host), Err(AuthorityError::Host { .. }));
         }
     }
 
@@ -498,10 +498,10 @@ mod tests {
             ca.save(dir.path()).unwrap();
         }
         fs::copy(other.path().join(KEY_FILE), dir.path().join(KEY_FILE)).unwrap();
-        assert!(matches!(
+        std::assert_matches!(
             CertificateAuthority::load(dir.path()),
             Err(AuthorityError::KeyMismatch { .. })
-        ));
+        );
         let broken = "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n";
         fs::write(dir.path().join(KEY_FILE), broken).unwrap();
         let error = CertificateAuthority::load(dir.path()).unwrap_err();
@@ -516,10 +516,10 @@ mod tests {
         let files = member.save(dir.path(), Existing::Keep).unwrap();
         fs::rename(files.cert, dir.path().join(CERT_FILE)).unwrap();
         fs::rename(files.key, dir.path().join(KEY_FILE)).unwrap();
-        assert!(matches!(
+        std::assert_matches!(
             CertificateAuthority::load(dir.path()),
             Err(AuthorityError::NotAnAuthority { .. })
-        ));
+        );
     }
 
     #[test]

@@ -16,7 +16,7 @@ use quorate_core::model::Millis;
 
 /// The holder of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Holder {
+pub enum Subject {
     /// An authority and the cluster it was created for; `None` if it was not created by Quorate.
     Authority {
         /// The cluster's name.
@@ -30,7 +30,7 @@ pub enum Holder {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateFacts {
     /// The identity that it certifies.
-    pub holder: Holder,
+    pub holder: Subject,
     /// The distinguished name of its issuer.
     pub issuer: String,
     /// When the certificate becomes valid.
@@ -142,9 +142,9 @@ pub fn utc_text(moment: Millis) -> String {
     format!("{}T{hour:02}:{minute:02}:{second:02}Z", time.date())
 }
 
-fn holder(certificate: &X509Certificate<'_>) -> Result<Holder, IdentityError> {
+fn holder(certificate: &X509Certificate<'_>) -> Result<Subject, IdentityError> {
     if !certificate.is_ca() {
-        return Identity::from_x509(certificate).map(Holder::Member);
+        return Identity::from_x509(certificate).map(Subject::Member);
     }
     let uris = quorate_uris(certificate)?;
     let subject = certificate.subject();
@@ -153,7 +153,7 @@ fn holder(certificate: &X509Certificate<'_>) -> Result<Holder, IdentityError> {
         .find_map(|uri| uri.strip_prefix(SCHEME))
         .or_else(|| subject.iter_common_name().find_map(|cn| cn.as_str().ok()))
         .filter(|name| check_cluster(name).is_ok());
-    Ok(Holder::Authority {
+    Ok(Subject::Authority {
         cluster: cluster.map(str::to_owned),
     })
 }
@@ -193,7 +193,7 @@ mod tests {
     #[test]
     fn days_left_round_down_and_go_below_zero() {
         let facts = CertificateFacts {
-            holder: Holder::Authority { cluster: None },
+            holder: Subject::Authority { cluster: None },
             issuer: String::new(),
             not_before: Millis(0),
             not_after: Millis(172_800_000),

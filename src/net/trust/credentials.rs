@@ -19,7 +19,7 @@ use rustls::{InconsistentKeys, RootCertStore};
 use thiserror::Error;
 
 use super::authority::IssuedCertificate;
-use super::certificate::{CertificateEnd, CertificateFacts, Holder, utc_text};
+use super::certificate::{CertificateEnd, CertificateFacts, Subject, utc_text};
 use super::claim::claim;
 use super::identity::{Identity, IdentityError, Role, parse_certificate};
 use super::pem_files::{self, PemFileError};
@@ -379,7 +379,7 @@ impl Credentials {
         // `certificates` returns at least one.
         let facts = current_facts(&chain[0], &files.cert, now)
             .map_err(|own| outdated.take().unwrap_or(own))?;
-        let Holder::Member(identity) = facts.holder else {
+        let Subject::Member(identity) = facts.holder else {
             return Err(TlsError::NotAMember {
                 path: files.cert.clone(),
             });
@@ -475,7 +475,7 @@ fn trusted(
     for der in ders {
         let facts =
             CertificateFacts::from_der(der).map_err(PemFileError::certificate(&files.ca))?;
-        if matches!(facts.holder, Holder::Member(_)) {
+        if matches!(facts.holder, Subject::Member(_)) {
             return Err(TlsError::NotAnAuthority {
                 path: files.ca.clone(),
             });
@@ -648,7 +648,7 @@ mod tests {
         let mut mixed = issue(&ca, "quorate://blue/node/a");
         mixed.key_pem = issue(&ca, "quorate://blue/node/a").key_pem;
         let refused = Credentials::from_issued(ca.cert_pem(), &mixed, NOW).unwrap_err();
-        assert!(matches!(refused, TlsError::KeyMismatch { .. }), "{refused}");
+        std::assert_matches!(refused, TlsError::KeyMismatch { .. }, "{refused}");
     }
 
     #[test]
@@ -656,10 +656,7 @@ mod tests {
         let node = issue(&authority(), "quorate://blue/node/a");
         // Same name, another key.
         let refused = Credentials::from_issued(authority().cert_pem(), &node, NOW).unwrap_err();
-        assert!(
-            matches!(refused, TlsError::NotFromAuthority { .. }),
-            "{refused}"
-        );
+        std::assert_matches!(refused, TlsError::NotFromAuthority { .. }, "{refused}");
     }
 
     #[test]
@@ -678,13 +675,10 @@ mod tests {
         let ca = authority();
         let mut node = issue(&ca, "quorate://blue/node/a");
         let refused = Credentials::from_issued(&node.cert_pem, &node, NOW).unwrap_err();
-        assert!(
-            matches!(refused, TlsError::NotAnAuthority { .. }),
-            "{refused}"
-        );
+        std::assert_matches!(refused, TlsError::NotAnAuthority { .. }, "{refused}");
         ca.cert_pem().clone_into(&mut node.cert_pem);
         let refused = Credentials::from_issued(ca.cert_pem(), &node, NOW).unwrap_err();
-        assert!(matches!(refused, TlsError::NotAMember { .. }), "{refused}");
+        std::assert_matches!(refused, TlsError::NotAMember { .. }, "{refused}");
     }
 
     #[test]

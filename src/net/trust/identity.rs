@@ -358,22 +358,13 @@ mod tests {
             "quorate://blue/node",
             "https://blue/node/x",
         ] {
-            assert!(matches!(wrong(uri), IdentityError::Form { .. }), "{uri}");
+            std::assert_matches!(wrong(uri), IdentityError::Form { .. }, "{uri}");
         }
-        assert!(matches!(
-            wrong("quorate:///node/x"),
-            IdentityError::Cluster { .. }
-        ));
-        assert!(matches!(
-            wrong("quorate://blue/king/x"),
-            IdentityError::Role { .. }
-        ));
-        assert!(matches!(
-            wrong("quorate://blue/Node/x"),
-            IdentityError::Role { .. }
-        ));
+        std::assert_matches!(wrong("quorate:///node/x"), IdentityError::Cluster { .. });
+        std::assert_matches!(wrong("quorate://blue/king/x"), IdentityError::Role { .. });
+        std::assert_matches!(wrong("quorate://blue/Node/x"), IdentityError::Role { .. });
         for uri in ["quorate://blue/node/", "quorate://blue/node/x/y"] {
-            assert!(matches!(wrong(uri), IdentityError::Name { .. }), "{uri}");
+            std::assert_matches!(wrong(uri), IdentityError::Name { .. }, "{uri}");
         }
     }
 
@@ -383,10 +374,7 @@ mod tests {
         assert_eq!(shared.to_string(), "quorate://blue/node/app-*");
         for holder in ["node/*", "node/a**", "node/a*b", "admin/a*", "client/a*"] {
             let parsed = format!("quorate://blue/{holder}").parse::<Identity>();
-            assert!(
-                matches!(parsed, Err(IdentityError::Name { .. })),
-                "{holder}"
-            );
+            std::assert_matches!(parsed, Err(IdentityError::Name { .. }), "{holder}");
         }
     }
 
@@ -403,19 +391,19 @@ mod tests {
             Identity::from_certificate(&certificate(&[ours, "quorate://blue/node/x"])),
             Err(IdentityError::ManyUris { count: 2 })
         );
-        assert!(matches!(
+        std::assert_matches!(
             Identity::from_certificate(&certificate(&["quorate://blue/king/x"])),
             Err(IdentityError::Role { .. })
-        ));
+        );
     }
 
     #[test]
     fn bytes_after_a_certificate_are_refused() {
         let mut der = certificate(&["quorate://blue/client/app"]);
         der.push(0);
-        assert!(matches!(
+        std::assert_matches!(
             Identity::from_certificate(&der),
             Err(IdentityError::Malformed { .. })
-        ));
+        );
     }
 }

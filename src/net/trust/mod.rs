@@ -15,7 +15,7 @@ pub(super) mod verifier;
 
 pub use authority::DAYS_MAX;
 pub use authority::{AuthorityError, CertificateAuthority, IssuedCertificate, IssuedFiles};
-pub use certificate::{CertificateEnd, CertificateFacts, Holder};
+pub use certificate::{CertificateEnd, CertificateFacts, Subject};
 pub use certificate::{days_left, utc_text};
 pub use credentials::{CredentialFiles, Credentials, TlsError};
 pub use crypto::crypto_provider;

@@ -330,11 +330,8 @@ mod tests {
         check_free(&path).unwrap();
         write(&path, "one", Readers::Anyone, Existing::Keep).unwrap();
         let refused = write(&path, "two", Readers::Anyone, Existing::Keep).unwrap_err();
-        assert!(matches!(refused, PemFileError::Exists { .. }), "{refused}");
-        assert!(matches!(
-            check_free(&path),
-            Err(PemFileError::Exists { .. })
-        ));
+        std::assert_matches!(refused, PemFileError::Exists { .. }, "{refused}");
+        std::assert_matches!(check_free(&path), Err(PemFileError::Exists { .. }));
         assert_eq!(read(&path).unwrap(), b"one");
         fs::write(dir.path().join("x.pem.new"), "left behind").unwrap();
         write(&path, "two", Readers::Anyone, Existing::Replace).unwrap();
@@ -364,22 +361,19 @@ mod tests {
     fn errors_name_the_file() {
         let path = Path::new("x.pem");
         let empty = certificates(b"no pem at all", path).unwrap_err();
-        assert!(
-            matches!(empty, PemFileError::NoCertificate { .. }),
-            "{empty}"
-        );
+        std::assert_matches!(empty, PemFileError::NoCertificate { .. }, "{empty}");
         let empty = private_key(b"", path).unwrap_err();
-        assert!(matches!(empty, PemFileError::NoKey { .. }), "{empty}");
+        std::assert_matches!(empty, PemFileError::NoKey { .. }, "{empty}");
         let broken = b"-----BEGIN CERTIFICATE-----\n!!!\n-----END CERTIFICATE-----\n";
         let broken = certificates(broken, path).unwrap_err();
-        assert!(matches!(broken, PemFileError::NotPem { .. }), "{broken}");
+        std::assert_matches!(broken, PemFileError::NotPem { .. }, "{broken}");
         assert!(broken.to_string().contains("x.pem"), "{broken}");
     }
 
     #[test]
     fn a_file_that_never_ends_is_refused() {
         let refused = read(Path::new("/dev/zero")).unwrap_err();
-        assert!(matches!(refused, PemFileError::TooLong { .. }), "{refused}");
+        std::assert_matches!(refused, PemFileError::TooLong { .. }, "{refused}");
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use super::authority::{AuthorityError, CertificateAuthority, IssuedCertificate};
-use super::certificate::{CertificateFacts, Holder};
+use super::certificate::{CertificateFacts, Subject};
 use super::identity::parse_certificate;
 use super::pem_files::{self, Existing, PemFileError, Readers, load_chain};
 use super::revocation::{LIST_FILE, Revocations};
@@ -91,7 +91,7 @@ fn member_certificate(text: &str) -> Option<(String, CertificateFacts)> {
     let pem = format!("{BEGIN}{body}{END}\n");
     let chain = pem_files::certificates(pem.as_bytes(), Path::new("")).ok()?;
     let facts = CertificateFacts::from_der(chain.first()?).ok()?;
-    matches!(facts.holder, Holder::Member(_)).then_some((pem, facts))
+    matches!(facts.holder, Subject::Member(_)).then_some((pem, facts))
 }
 
 /// The PEM files in a directory; none if it does not exist.

@@ -277,16 +277,10 @@ mod tests {
         assert_eq!((list.len(), list.foreign()), (0, 1));
         assert!(!list.covers(&a));
         let refused = other.revoke(&[], dir.path(), 30, NOW).unwrap_err();
-        assert!(
-            matches!(refused, AuthorityError::OtherList { .. }),
-            "{refused}"
-        );
+        std::assert_matches!(refused, AuthorityError::OtherList { .. }, "{refused}");
         let elsewhere = tempfile::tempdir().unwrap();
         let refused = other.revoke(&[&a], elsewhere.path(), 30, NOW).unwrap_err();
-        assert!(
-            matches!(refused, AuthorityError::NotIssuedHere),
-            "{refused}"
-        );
+        std::assert_matches!(refused, AuthorityError::NotIssuedHere, "{refused}");
     }
 
     #[test]

@@ -144,14 +144,11 @@ fn a_spare_root_counts_only_while_it_is_valid() {
         [0, 2, 10].map(|hours| trusts(&own, &of_next, NOW + hours)),
         [false, true, false]
     );
-    assert!(matches!(
-        load(&of_old, &roots, None),
-        Err(TlsError::Expired { .. })
-    ));
-    assert!(matches!(
+    std::assert_matches!(load(&of_old, &roots, None), Err(TlsError::Expired { .. }));
+    std::assert_matches!(
         load(&of_next, &roots, None),
         Err(TlsError::NotYetValid { .. })
-    ));
+    );
 }
 
 #[test]

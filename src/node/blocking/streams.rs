@@ -86,7 +86,7 @@ impl Pops {
             let mut read = read.clone();
             last_ids.iter().for_each(|ids| read.wait_after(ids));
             let commands = std::iter::once(read.attempt()).chain(read.questions());
-            let commands = commands.map(|joint| (database, joint)).collect();
+            let commands = commands.map(|multi_key| (database, multi_key)).collect();
             let mut replies = match self.coordinator.execute(commands).await? {
                 Reply::Array(replies) => replies.into_iter(),
                 error => return Ok(PopProgress::Done(error)),

@@ -15,10 +15,13 @@ use quorate_protocol::times::{AVOIDED_MAX, AVOIDED_MIN};
 use quorate_protocol::{QuorumNotMet, Updated, Updates};
 
 /// Updates that are sent to one home after the other.
+#[expect(clippy::struct_excessive_bools, reason = "independent of each other")]
 pub(crate) struct Attempt {
     pub(super) started: Instant,
-    /// See [`UpdateFacts::has_rival`](quorate_protocol::UpdateFacts::has_rival).
+    /// See [`ProposerFacts::has_rival`](quorate_protocol::ProposerFacts::has_rival).
     pub(super) has_rival: bool,
+    /// No node has been chosen as the proposer yet.
+    pub(super) is_first_try: bool,
     /// The present try goes to a home because that is in this node's zone.
     pub(super) is_near: bool,
     pub(crate) updates: Updates,
@@ -252,6 +255,7 @@ mod tests {
         let mut attempt = Attempt {
             started: SystemClock.monotonic(),
             has_rival: true,
+            is_first_try: true,
             is_near: false,
             updates: Updates {
                 id: UpdateId {
@@ -290,6 +294,6 @@ mod tests {
         assert_eq!(result_after(2, vec![empty()]), Err(UpdateError::Uncertain));
         assert_eq!(result_after(1, Vec::new()), Err(UpdateError::Uncertain));
         let result = result_after(1, vec![refused()]);
-        assert!(matches!(result, Err(UpdateError::NotApplied(_))));
+        std::assert_matches!(result, Err(UpdateError::NotApplied(_)));
     }
 }

@@ -44,7 +44,7 @@ impl Hinted {
 
 impl Updater {
     /// The nodes that may hold a sloppy write of a key, and answer. Usually there are none.
-    pub(crate) fn sloppy_holders(&self, key: &[u8]) -> Vec<NodeTag> {
+    pub(crate) fn sloppy_stand_ins(&self, key: &[u8]) -> Vec<NodeTag> {
         let node = &self.0.node;
         let owed = self.0.owed.borrow();
         if owed.sloppy().is_empty() {
@@ -58,9 +58,9 @@ impl Updater {
                 && view
                     .homes(partition)
                     .iter()
-                    .any(|home| owed.holders(*home).contains(tag))
+                    .any(|home| owed.stand_ins(*home).contains(tag))
         };
-        // After a change of the ring, a holder may be a home.
+        // After a change of the ring, a stand-in may be a home.
         view.homes(partition)
             .iter()
             .copied()
@@ -71,12 +71,17 @@ impl Updater {
     }
 
     /// Applies the newest write that these nodes hold, if that is possible now.
-    pub(super) async fn catch_up(&self, key: &Bytes, holders: Vec<NodeTag>) {
+    pub(super) async fn catch_up(&self, key: &Bytes, stand_ins: Vec<NodeTag>) {
         let node = &self.0.node;
         if !node.presence(key, false).has_voters() {
             return;
         }
-        let hints = join_all(holders.into_iter().map(|holder| self.hint_at(holder, key))).await;
+        let hints = join_all(
+            stand_ins
+                .into_iter()
+                .map(|stand_in| self.hint_at(stand_in, key)),
+        )
+        .await;
         let Some(hint) = hints
             .into_iter()
             .flatten()
@@ -96,9 +101,9 @@ impl Updater {
         Step::Replay(Box::new(hint.into()))
     }
 
-    async fn hint_at(&self, holder: NodeTag, key: &Bytes) -> Option<Record> {
+    async fn hint_at(&self, stand_in: NodeTag, key: &Bytes) -> Option<Record> {
         let node = &self.0.node;
-        if holder == node.self_tag {
+        if stand_in == node.self_tag {
             return node
                 .service
                 .as_ref()?
@@ -110,7 +115,7 @@ impl Updater {
         for lane in [Lane::Foreground, Lane::Large] {
             let deadline =
                 node.env.clock.monotonic() + time_budget(absent_after(node.timeout), bytes);
-            let call = node.call(holder, lane, deadline).timed();
+            let call = node.call(stand_in, lane, deadline).timed();
             let reply = match lane {
                 Lane::Large => call.send_one(call::HintedReadLarge { key }, Hinted::read),
                 _ => call.send_one(call::HintedRead { key }, Hinted::read),

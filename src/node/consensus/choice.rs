@@ -9,15 +9,31 @@ use super::Updater;
 use super::attempt::Attempt;
 use quorate_command::Change;
 use quorate_core::model::{LARGE_COLLECTION_BYTES, NodeTag};
-use quorate_protocol::{ProposerChoice, ProposerSearch, UpdateFacts};
+use quorate_protocol::{ProposerChoice, ProposerFacts, ProposerSearch};
 
 impl Updater {
     /// The choice for updates of a key that begin now, as far as the key alone decides it.
     pub(super) fn choice_for_key(&self, key: &[u8], now: Instant) -> ProposerChoice {
-        ProposerChoice::choose(UpdateFacts {
+        ProposerChoice::choose(ProposerFacts {
             has_rival: self.0.proposer.has_rival(key, now),
-            ..UpdateFacts::default()
+            ..ProposerFacts::default()
         })
+    }
+
+    /// The node that is to propose an attempt's updates after those that were `tried`.
+    pub(super) fn next_proposer(
+        &self,
+        key: &Bytes,
+        attempt: &mut Attempt,
+        tried: &[NodeTag],
+    ) -> Option<NodeTag> {
+        let choice = if std::mem::take(&mut attempt.is_first_try) {
+            self.first_choice(key, attempt)
+        } else {
+            ProposerChoice::choose(self.facts(attempt, tried))
+        };
+        attempt.is_near = matches!(choice, ProposerChoice::NearHome(_));
+        self.proposer_of(choice, key, attempt, tried)
     }
 
     /// The choice for the first try of an attempt. Only that may go to a home because it is near.
@@ -32,19 +48,14 @@ impl Updater {
             let liveness = node.liveness(&view, attempt.started);
             liveness.near_proposer(node.hashed(&view, key).partition)
         });
-        ProposerChoice::choose(UpdateFacts {
+        ProposerChoice::choose(ProposerFacts {
             near_home: near_home.flatten(),
             ..self.facts(attempt, &[])
         })
     }
 
-    /// The choice for an attempt after the nodes that were `tried`.
-    pub(super) fn next_choice(&self, attempt: &Attempt, tried: &[NodeTag]) -> ProposerChoice {
-        ProposerChoice::choose(self.facts(attempt, tried))
-    }
-
     /// The node that a choice names after those that were `tried`.
-    pub(super) fn proposer_of(
+    fn proposer_of(
         &self,
         choice: ProposerChoice,
         key: &Bytes,
@@ -64,13 +75,13 @@ impl Updater {
         choice.node(&node.liveness(&view, now), search)
     }
 
-    fn facts(&self, attempt: &Attempt, tried: &[NodeTag]) -> UpdateFacts {
-        UpdateFacts {
+    fn facts(&self, attempt: &Attempt, tried: &[NodeTag]) -> ProposerFacts {
+        ProposerFacts {
             is_bound: attempt.wire_version() > self.0.node.versions.oldest()
                 || (tried.is_empty() && attempt.updates.has_unrecorded_replies()),
             has_rival: attempt.has_rival,
             is_large: attempt.value_bytes >= LARGE_COLLECTION_BYTES,
-            ..UpdateFacts::default()
+            ..ProposerFacts::default()
         }
     }
 }

@@ -12,8 +12,8 @@ mod budget;
 mod catch_up;
 mod choice;
 mod forward;
-mod holders;
 mod kept_replies;
+mod lock_owners;
 mod lost_decisions;
 mod pending;
 pub mod proposer;
@@ -35,8 +35,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::attempt::{Attempt, CallOutcome, Judged, Results, applied, lost};
-pub(crate) use self::holders::{INQUIRE_AFTER, LockWait, Waited, Waiter};
 pub use self::kept_replies::KeptReplies;
+pub(crate) use self::lock_owners::{INQUIRE_AFTER, LockWait, Waited, Waiter};
 pub(crate) use self::pending::{PendingUpdate, ReplyTo, reply_channel};
 use self::proposer::batch::{KEYS_TOGETHER_MAX, Tried};
 pub use self::proposer::large::UPDATED_BYTES_MAX;
@@ -121,7 +121,7 @@ struct Inner {
 
     sequence: AtomicU64,
     begun: Mutex<Begun>,
-    inquiries: holders::Inquiries,
+    inquiries: lock_owners::Inquiries,
     terms: terms::OpenTerms,
 }
 
@@ -144,7 +144,7 @@ impl Updater {
 
             sequence: AtomicU64::new(0),
             begun: Mutex::default(),
-            inquiries: holders::Inquiries::default(),
+            inquiries: lock_owners::Inquiries::default(),
             terms: Mutex::default(),
         }))
     }
@@ -207,7 +207,7 @@ impl Updater {
         let now = self.0.node.env.clock.monotonic();
         if self.choice_for_key(&key, now) != ProposerChoice::Own
             || self.0.proposer.is_active(&key)
-            || !self.sloppy_holders(&key).is_empty()
+            || !self.sloppy_stand_ins(&key).is_empty()
         {
             tasks.spawn(Box::pin(async move { this.work(key, None).await }));
             return;
@@ -349,9 +349,9 @@ impl Updater {
                 lock = self.deliver(&key, changes, reply_to, results);
                 continue;
             }
-            let holders = self.sloppy_holders(&key);
-            if !holders.is_empty() {
-                Box::pin(self.catch_up(&key, holders)).await;
+            let stand_ins = self.sloppy_stand_ins(&key);
+            if !stand_ins.is_empty() {
+                Box::pin(self.catch_up(&key, stand_ins)).await;
             }
             let mut attempt = self.attempt(&key, changes);
             attempt.has_rival = self.0.proposer.has_rival(&key, attempt.started);
@@ -516,6 +516,7 @@ impl Updater {
         Attempt {
             started,
             has_rival: true,
+            is_first_try: true,
             is_near: false,
             // This node's own copy may be a different one, but usually has about that length.
             value_bytes: self.0.proposer.known_bytes(key, started),
@@ -538,7 +539,6 @@ impl Updater {
         let mut tried = Vec::new();
         let mut backoff = BACKOFF;
         let mut cut_off_at = None;
-        let mut first = Some(self.first_choice(key, &attempt));
         let mut unanswered = Vec::new();
         loop {
             let now = node.env.clock.monotonic();
@@ -558,15 +558,8 @@ impl Updater {
             // If this node is cut off, no other home could reach a majority either.
             let home = cut_off_at
                 .is_none()
-                .then(|| {
-                    let choice = first
-                        .take()
-                        .unwrap_or_else(|| self.next_choice(&attempt, &tried));
-                    attempt.is_near = matches!(choice, ProposerChoice::NearHome(_));
-                    self.proposer_of(choice, key, &attempt, &tried)
-                })
-                .flatten();
-            let Some(home) = home else {
+                .then(|| self.next_proposer(key, &mut attempt, &tried));
+            let Some(home) = home.flatten() else {
                 if attempt.refused_for_good > 0 && attempt.refused_for_good == tried.len() {
                     // All of them would refuse again. A home that was tried before may have applied it.
                     break;

@@ -116,14 +116,13 @@ impl Updater {
         let mut aside = Vec::new();
         let mut forwarded = BTreeMap::<NodeTag, (Vec<usize>, Vec<_>)>::new();
         for (place, (key, step)) in steps.iter().enumerate() {
-            let attempt = self.step_attempt(key, Change::Step(step.clone()));
+            let mut attempt = self.step_attempt(key, Change::Step(step.clone()));
             let is_short = !attempt.is_alone();
             if is_short && self.choice_for_key(key, now) == ProposerChoice::Own {
                 batch.push((key.clone(), attempt.updates));
                 places.push(place);
             } else if is_short
-                && let Some(home) =
-                    self.proposer_of(self.next_choice(&attempt, &[]), key, &attempt, &[])
+                && let Some(home) = self.next_proposer(key, &mut attempt, &[])
                 && home != self.0.node.self_tag
             {
                 let (places, steps) = forwarded.entry(home).or_default();
@@ -182,7 +181,7 @@ impl Updater {
             .iter()
             .filter(|(_, step)| matches!(step, Step::Lock(_) | Step::LockUpTo(..)));
         let behind = locks
-            .map(|(key, _)| (key, self.sloppy_holders(key)))
+            .map(|(key, _)| (key, self.sloppy_stand_ins(key)))
             .filter(|(_, holders)| !holders.is_empty());
         join_all(behind.map(|(key, holders)| Box::pin(self.catch_up(key, holders)))).await;
     }

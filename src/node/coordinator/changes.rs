@@ -3,8 +3,8 @@
 use super::request::{Action, Barrier, Outcome, Request};
 use crate::consensus::UpdateError;
 use quorate_command::{
-    Change, Commands, Condition, ExpireCondition, ExpiryArg, ExpiryUpdate, Joint, KeyUpdate,
-    MetadataQuery, Reply, StringUpdate, Update,
+    Change, Commands, Condition, ExpireCondition, ExpiryArg, ExpiryUpdate, KeyUpdate,
+    MetadataQuery, MultiKeyCommand, Reply, StringUpdate, Update,
 };
 use quorate_core::model::{Database, Kind, Lead, Millis, Stamp, Summary};
 use quorate_core::wire::Refusal;
@@ -62,7 +62,10 @@ pub(super) fn commands_of(request: &Request) -> Commands {
     match request.barrier() {
         Some(Barrier::Fence) => Vec::new(),
         Some(Barrier::Publish(message)) => {
-            vec![(Database::default(), Joint::of_message(message.clone()))]
+            vec![(
+                Database::default(),
+                MultiKeyCommand::of_message(message.clone()),
+            )]
         }
         Some(Barrier::Commands(commands)) => commands.clone(),
         None => {
@@ -70,7 +73,7 @@ pub(super) fn commands_of(request: &Request) -> Commands {
             let command = |update| {
                 (
                     database,
-                    Joint::of_update(request.key.slice_ref(name), update),
+                    MultiKeyCommand::of_update(request.key.slice_ref(name), update),
                 )
             };
             updates_of(&request.action).map(command).collect()

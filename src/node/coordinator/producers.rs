@@ -74,14 +74,14 @@ pub(super) async fn check_transaction(
     node: &Arc<NodeContext>,
     commands: &Commands,
 ) -> Result<(), RequestError> {
-    let may_free = commands
+    let may_free = commands.iter().any(|(_, multi_key)| {
+        multi_key.script().is_some() || multi_key.role() == Some(WriteRole::Consumer)
+    });
+    if let Some((database, multi_key)) = commands
         .iter()
-        .any(|(_, joint)| joint.script().is_some() || joint.role() == Some(WriteRole::Consumer));
-    if let Some((database, joint)) = commands
-        .iter()
-        .find(|(_, joint)| !may_free && joint.certain_growth() > 0)
-        && let Some(key) = joint.ring_keys(*database).pop()
-        && !node.admits(&key, joint.certain_growth(), false).await
+        .find(|(_, multi_key)| !may_free && multi_key.certain_growth() > 0)
+        && let Some(key) = multi_key.ring_keys(*database).pop()
+        && !node.admits(&key, multi_key.certain_growth(), false).await
     {
         return Err(OUT_OF_MEMORY);
     }

@@ -3,9 +3,9 @@
 pub(crate) mod flush_exchange;
 pub mod full_homes;
 pub mod hedging;
-pub(crate) mod joint;
 pub mod neighbours;
 pub mod pace;
 pub(crate) mod ring_wait;
 pub mod uses;
 pub mod versions;
+pub(crate) mod voters;

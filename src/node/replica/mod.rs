@@ -4,7 +4,6 @@ mod flushes;
 pub(crate) mod holds;
 mod late_writes;
 pub(crate) mod merge;
-mod order;
 mod permit;
 mod reserve;
 mod room;
@@ -14,6 +13,7 @@ pub mod survey;
 mod sync_state;
 pub(crate) mod terms;
 mod unlocks;
+mod votes;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

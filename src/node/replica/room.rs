@@ -457,7 +457,7 @@ impl Replica {
                 // Buffers fill the memory, for a moment. Records keep their least share, and writes are slowed.
                 let is_all = self.memory.policy() == EvictionPolicy::All;
                 let fits = is_all && !self.memory.may_evict(growth as u64);
-                return fits.then_some(()).ok_or(NoRoom::FewRecords);
+                return fits.ok_or(NoRoom::FewRecords);
             }
             let has_seen_all = fruitless_turns > self.store.groups().max(FRUITLESS_MIN);
             if has_seen_all || fruitless_cost > SEARCH_COST_MAX {
@@ -727,7 +727,7 @@ mod tests {
                 is_sloppy: false,
             };
             let written = replica.write(key, record, Millis(500));
-            assert!(matches!(written, Ok(Written::Applied(_))), "{number}");
+            std::assert_matches!(written, Ok(Written::Applied(_)), "{number}");
         }
         assert!(replica.store.keys() <= 10);
     }

@@ -265,7 +265,7 @@ impl Keyspace<'_> {
         owed: &Owed,
         partition: PartitionId,
     ) -> Option<Vec<NodeTag>> {
-        let is_owed = |home: &&NodeTag| !owed.holders(**home).is_empty();
+        let is_owed = |home: &&NodeTag| !owed.stand_ins(**home).is_empty();
         let homes = view.homes(partition).iter();
         let need = usize::from(view.needed(self.node.quorum.r()));
         let is_current = |home: &&NodeTag| !is_owed(home) && view.is_reachable(**home);

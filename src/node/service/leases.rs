@@ -12,7 +12,7 @@ use quorate_core::model::cache_line::PREFETCH_KEYS;
 use quorate_core::model::{DatabaseSet, HlcTime, NodeTag, lock};
 use quorate_core::ring::View;
 use quorate_core::wire::{
-    GrantWish, Granted, HoldWords, LeaseMarks, LeaseRequest, Operation, OperationRole, OwnMarks,
+    Granted, HoldWords, LeaseMarks, LeaseRequest, LeaseWanted, Operation, OperationRole, OwnMarks,
     RESPONSE_VALUES_BYTES_MAX, Refusal, Renewed, WantedGrant, call, encode, unpack_hashes,
 };
 use quorate_env::Now;
@@ -76,11 +76,11 @@ impl ReplicaService {
             LeaseRequest::RenewLasting(renewal, ticket, keys) => (renewal, Some(ticket), keys),
             // For 0.4.0, there may be keys; they go in 0.6.0.
             LeaseRequest::Renew(renewal, keys) => {
-                let wish = |wanted: WantedGrant| {
+                let wanted_lease = |wanted: WantedGrant| {
                     let bytes_max = u32::from(wanted.with_value) * GRANTED_BYTES_MAX;
-                    (wanted.key, GrantWish::Read(bytes_max))
+                    (wanted.key, LeaseWanted::Read(bytes_max))
                 };
-                (renewal, None, keys.into_iter().map(wish).collect())
+                (renewal, None, keys.into_iter().map(wanted_lease).collect())
             }
             _ => return None,
         };
@@ -116,7 +116,7 @@ impl ReplicaService {
         let ticket = ticket.unwrap_or(u64::MAX);
         for wanted in keys
             .iter()
-            .take_while(|(_, wish)| *wish != GrantWish::Nothing)
+            .take_while(|(_, wanted_lease)| *wanted_lease != LeaseWanted::Nothing)
         {
             let granted = self.grant(renewed.session, ticket, wanted, &view, now);
             let bytes = granted
@@ -136,11 +136,11 @@ impl ReplicaService {
         &self,
         session: u64,
         ticket: u64,
-        wanted: &(Bytes, GrantWish),
+        wanted: &(Bytes, LeaseWanted),
         view: &View,
         now: Now,
     ) -> Option<Granted> {
-        let (key, wish) = wanted;
+        let (key, wanted_lease) = wanted;
         let key = self.hashed(key).ok()?;
         let leases = &self.leases;
         if view.others(key.partition).is_some()
@@ -157,13 +157,13 @@ impl ReplicaService {
                     ticket,
                     key_hash: key.hash,
                     expires_at: held.and_then(|held| held.expires_at),
-                    is_writer: *wish == GrantWish::Written,
+                    is_writer: *wanted_lease == LeaseWanted::Written,
                 };
                 if held.is_some_and(|held| !may_serve(held, clock)) || !leases.grant(request) {
                     return None;
                 }
                 let is_wanted = |bytes| {
-                    matches!(*wish, GrantWish::Read(most) if bytes < most.min(GRANTED_BYTES_MAX).into())
+                    matches!(*wanted_lease, LeaseWanted::Read(most) if bytes < most.min(GRANTED_BYTES_MAX).into())
                 };
                 let has_value = held.and_then(|held| held.value_bytes).is_some_and(is_wanted);
                 Some(Granted {

@@ -4,11 +4,11 @@ mod differences;
 pub mod large;
 mod leases;
 mod listing;
-mod order;
 pub(crate) mod own;
 mod purge;
 mod queries;
 mod standing;
+mod votes;
 mod watches;
 
 use std::sync::{Arc, Mutex};
@@ -18,7 +18,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 pub(crate) use self::differences::is_short_change;
-use self::order::Vote;
+use self::votes::Vote;
 use crate::replica::merge::{Merging, reply_with_state};
 use crate::replica::{Followed, Replica, Written};
 use crate::state::handoff::{Handoff, HintReply, MissedRef, NewHint};

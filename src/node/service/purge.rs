@@ -43,7 +43,7 @@ impl ReplicaService {
             }
         };
         match purge.step {
-            PurgeStep::Seal => Ok((self.handoff.seal(up_to.min(now)), Vec::new())),
+            PurgeStep::BarHints => Ok((self.handoff.bar_up_to(up_to.min(now)), Vec::new())),
             PurgeStep::Vote | PurgeStep::Remove(_) if up_to > now => Err(Refusal::ClockDrift),
             PurgeStep::Vote => Ok((up_to, tombstones.map(vote).collect())),
             PurgeStep::Remove(epoch) => {

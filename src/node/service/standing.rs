@@ -23,7 +23,7 @@ impl ReplicaService {
     }
 
     /// The other homes of a partition, if this node is one and they do not change.
-    pub(crate) fn fellow_homes(
+    pub(crate) fn co_homes(
         &self,
         view: &View,
         partition: PartitionId,
@@ -58,7 +58,7 @@ impl ReplicaService {
                 leases.wake.notify_one();
             }
             let is_shared = |partition| {
-                self.fellow_homes(&view, partition)
+                self.co_homes(&view, partition)
                     .is_some_and(|homes| homes.contains(&from))
             };
             let scope = || self.partitions.all().map(is_shared).collect();
@@ -132,7 +132,7 @@ impl ReplicaService {
             if number % PREFETCH_KEYS == 0 {
                 self.replica.store.prefetch_by_hash(&mut ahead);
             }
-            let Some(others) = self.fellow_homes(&view, self.partitions.of(notice.hash)) else {
+            let Some(others) = self.co_homes(&view, self.partitions.of(notice.hash)) else {
                 continue;
             };
             self.replica.store.settle(notice.hash, notice.stamp, || {

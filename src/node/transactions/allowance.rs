@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
-use super::{KEYS_MAX, Setback, Transactions, Work};
+use super::{KEYS_MAX, RetryReason, Transactions, Work};
 use crate::consensus::UpdateError;
 use crate::replica::DECISION_BYTES_MIN;
 use quorate_command::Bounds;
@@ -60,16 +60,18 @@ impl Transactions {
         bytes: usize,
         keys: usize,
         turn: &LargeTurn,
-    ) -> Result<(), Setback> {
+    ) -> Result<(), RetryReason> {
         let bytes_max = self.read_bytes_max(turn);
         if bytes > bytes_max {
-            return Err(Setback::TooLarge(Err(UpdateError::TooManyBytes(bytes_max))));
+            return Err(RetryReason::TooLarge(Err(UpdateError::TooManyBytes(
+                bytes_max,
+            ))));
         }
         let small = SMALL_BYTES.max(self.0.node.memory.work_bytes() / 4);
         if bytes + keys * KEY_BYTES > small && turn.get().is_none() {
             let permit = Arc::clone(&self.0.large)
                 .try_acquire_owned()
-                .map_err(|_| Setback::NoTurn)?;
+                .map_err(|_| RetryReason::NoTurn)?;
             turn.get_or_init(|| self.allowance(permit));
         }
         Ok(())

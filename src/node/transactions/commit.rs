@@ -10,7 +10,7 @@ use super::locks::LockSet;
 use super::messages::AfterCommit;
 use super::placement::FEW_SLOTS;
 use super::slots::DecisionSlot;
-use super::{SHORT_BYTES, Setback, Transactions, not_applied};
+use super::{RetryReason, SHORT_BYTES, Transactions, not_applied};
 use crate::consensus::{Unlocked, UpdateError};
 use quorate_command::{LOCKED_MS_MAX, Reply, Step, StepReply, Write};
 use quorate_core::model::{TransactionId, lock};
@@ -25,7 +25,7 @@ impl Transactions {
         slot: DecisionSlot,
         after: AfterCommit,
         on_commit: impl FnOnce(bool),
-    ) -> Result<(), Setback> {
+    ) -> Result<(), RetryReason> {
         let node = &self.0.node;
         let env = &self.0.node.env;
         if locks.held.is_empty() {
@@ -45,7 +45,7 @@ impl Transactions {
         let writes = if bytes.max(locks.bytes) > SHORT_BYTES {
             let writes = env.tasks.offload(move || states.writes()).await;
             // The node is stopping, and others abort the attempt.
-            writes.map_err(|_| Setback::Failed(UpdateError::Overloaded))?
+            writes.map_err(|_| RetryReason::Failed(UpdateError::Overloaded))?
         } else {
             states.writes()
         };
@@ -53,18 +53,18 @@ impl Transactions {
             // If all keys were locked until now, the replies are right.
             return match self.release(keys, id).await {
                 Unlocked::All => Ok(()),
-                Unlocked::Some | Unlocked::Unknown => Err(Setback::Conflict),
+                Unlocked::Some | Unlocked::Unknown => Err(RetryReason::Conflict),
             };
         }
         let bytes = decision_bytes(writes.iter().map(|(key, write)| (key, write)));
-        if let Err(setback) = self.decide(id, writes.clone(), bytes).await {
-            if matches!(setback, Setback::Failed(UpdateError::Uncertain)) {
+        if let Err(reason) = self.decide(id, writes.clone(), bytes).await {
+            if matches!(reason, RetryReason::Failed(UpdateError::Uncertain)) {
                 // A node that finds a lock asks the decision record, so nobody may use it again.
                 self.abandon(slot);
             } else {
                 self.release(keys, id).await;
             }
-            return Err(setback);
+            return Err(reason);
         }
         let in_order = self.turn_to_publish(&after).await;
         after.publish().await;
@@ -135,11 +135,11 @@ impl Transactions {
         id: TransactionId,
         writes: Vec<(Bytes, Write)>,
         bytes: usize,
-    ) -> Result<(), Setback> {
+    ) -> Result<(), RetryReason> {
         let updater = &self.0.updater;
         let bytes_max = self.written_bytes_max();
         if bytes > bytes_max {
-            return Err(Setback::TooLarge(Ok(Reply::writes_too_much(
+            return Err(RetryReason::TooLarge(Ok(Reply::writes_too_much(
                 bytes, bytes_max,
             ))));
         }
@@ -152,9 +152,9 @@ impl Transactions {
         }
         match (decided, error) {
             (Ok(Reply::Step(StepReply::Committed(_))), _) => Ok(()),
-            (Ok(_), None) => Err(Setback::Conflict),
-            (Ok(_), Some(error)) => Err(Setback::Failed(not_applied(error))),
-            (Err(_), _) => Err(Setback::Failed(UpdateError::Uncertain)),
+            (Ok(_), None) => Err(RetryReason::Conflict),
+            (Ok(_), Some(error)) => Err(RetryReason::Failed(not_applied(error))),
+            (Err(_), _) => Err(RetryReason::Failed(UpdateError::Uncertain)),
         }
     }
 

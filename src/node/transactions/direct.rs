@@ -34,7 +34,7 @@ impl Transactions {
         let node = &self.0.node;
         // The caches of clients need to know what was read and written.
         if !self.is_alone()
-            || work.order.is_some()
+            || work.forwarded.is_some()
             || work.notes_writes
             || lock(&work.notes).host.wants_reads()
         {

@@ -48,7 +48,7 @@ impl Transactions {
             let mut wait = LockWait::default();
             while let keys @ [_, ..] = &replica.locked_by(term)[..] {
                 let updater = &self.0.updater;
-                updater.wait_for_holder(keys, term.lock, &mut wait).await;
+                updater.wait_for_owner(keys, term.lock, &mut wait).await;
             }
         };
         // The rest of the timeout is for the listing.

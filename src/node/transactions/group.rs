@@ -16,8 +16,8 @@ use super::placement::KEYS_CONSIDERED;
 use super::queues::{QueueId, Ticket};
 use super::remote::Needed;
 use super::slots::DecisionSlot;
-use super::work::{Need, Venue, Work};
-use super::{PAUSE, SHORT_BYTES, Setback, Transactions};
+use super::work::{Location, Need, Work};
+use super::{PAUSE, RetryReason, SHORT_BYTES, Transactions};
 use crate::consensus::UpdateError;
 use crate::trace;
 use quorate_command::{Pace, ReceiverCounts, Reply, States};
@@ -82,8 +82,8 @@ impl<'a> CommitGroup<'a> {
                 Some(first) if first.work.is_of_term() => Box::pin(self.run_term()).await,
                 Some(_) => self.attempt().await.map(|replies| self.reply(replies)),
             };
-            if let Err(setback) = attempted {
-                self.on_setback(setback).await;
+            if let Err(reason) = attempted {
+                self.on_retry(reason).await;
             }
         }
     }
@@ -107,45 +107,45 @@ impl<'a> CommitGroup<'a> {
         }
     }
 
-    async fn on_setback(&mut self, setback: Setback) {
+    async fn on_retry(&mut self, reason: RetryReason) {
         let inner = &self.transactions.0;
         let begun = self.begun.take();
-        match setback {
-            Setback::Conflict => {
+        match reason {
+            RetryReason::Conflict => {
                 inner.stats.repeated.fetch_add(1, Ordering::Relaxed);
                 self.conflicts += 1;
                 let pause_max = PAUSE * self.conflicts.min(PAUSES_MAX);
                 sleep(pause_max.mul_f64(inner.node.env.rng.fraction())).await;
             }
-            Setback::Deadlock(key) => {
+            RetryReason::Deadlock(key) => {
                 inner.stats.repeated.fetch_add(1, Ordering::Relaxed);
                 self.begun = begun;
                 // A read waits for the end of the older transaction. If it fails, so will the next attempt.
                 let _ended = self.transactions.sightings(&[key]).await;
             }
-            Setback::Busy(key, runner) => {
+            RetryReason::Busy(key, runner) => {
                 self.transactions
                     .on_busy(&[inner.node.hasher.hash(&key)], runner);
-                let may_leave = |ticket: &mut Ticket| ticket.work.place != Venue::Here;
+                let may_leave = |ticket: &mut Ticket| ticket.work.place != Location::Here;
                 for ticket in self.tickets.extract_if(.., may_leave) {
                     self.transactions.redirect(&ticket.work, runner);
-                    ticket.detour(Venue::Runner(runner));
+                    ticket.redirect(Location::Runner(runner));
                 }
             }
-            Setback::TermOver => {}
-            Setback::Unavailable(keys, error) => {
+            RetryReason::TermOver => {}
+            RetryReason::Unavailable(keys, error) => {
                 // It may be a key that none of them needs.
                 self.rehearsals_left = 0;
                 self.fail(error, |ticket| {
-                    let ledger = ticket.work.order.iter().map(|(key, _)| key);
+                    let ledger = ticket.work.forwarded.iter().map(|(key, _)| key);
                     let mut used = ticket.work.keys.keys().chain(ledger);
                     used.any(|key| keys.contains(key))
                 });
             }
-            Setback::TooLarge(result) if self.tickets.len() == 1 => {
+            RetryReason::TooLarge(result) if self.tickets.len() == 1 => {
                 self.tickets.remove(0).reply(result);
             }
-            Setback::TooLarge(_) => {
+            RetryReason::TooLarge(_) => {
                 for ticket in &mut self.tickets {
                     ticket.is_alone = true;
                 }
@@ -153,12 +153,12 @@ impl<'a> CommitGroup<'a> {
                     .queues
                     .put_back(self.queue, std::mem::take(&mut self.tickets));
             }
-            Setback::NoTurn => {
+            RetryReason::NoTurn => {
                 self.transactions
                     .await_turn(self.turn, self.tickets[0].until)
                     .await;
             }
-            Setback::Failed(error) => self.fail(error, |_| true),
+            RetryReason::Failed(error) => self.fail(error, |_| true),
         }
     }
 
@@ -166,7 +166,7 @@ impl<'a> CommitGroup<'a> {
         for ticket in self.tickets.extract_if(.., |ticket| is_affected(ticket)) {
             if error == UpdateError::Locked && ticket.work.is_of_term() {
                 // It may wait for longer than a term does.
-                ticket.detour(Venue::Here);
+                ticket.redirect(Location::Here);
             } else {
                 ticket.reply(Err(error));
             }
@@ -177,7 +177,7 @@ impl<'a> CommitGroup<'a> {
     pub(super) async fn begin(
         &mut self,
         is_term: bool,
-    ) -> Result<(DecisionSlot, Heartbeat<'a>), Setback> {
+    ) -> Result<(DecisionSlot, Heartbeat<'a>), RetryReason> {
         let transactions = self.transactions;
         let node = &transactions.0.node;
         let slot = transactions.slot(&self.common_keys(), is_term).await?;
@@ -199,14 +199,14 @@ impl<'a> CommitGroup<'a> {
     }
 
     /// Locks, evaluates, commits and unlocks. Returns the reply of each transaction that is still in the group.
-    async fn attempt(&mut self) -> Result<Vec<Reply>, Setback> {
+    async fn attempt(&mut self) -> Result<Vec<Reply>, RetryReason> {
         let transactions = self.transactions;
         let (slot, heartbeat) = self.begin(false).await?;
         let id = heartbeat.lock.id;
         let may_leave = self
             .tickets
             .iter()
-            .any(|ticket| ticket.work.place == Venue::Any);
+            .any(|ticket| ticket.work.place == Location::Any);
         let on_lock = if may_leave {
             OnLock::Leave
         } else {
@@ -238,11 +238,11 @@ impl<'a> CommitGroup<'a> {
                         .await?;
                     Ok(replies)
                 }
-                Err(setback) => {
+                Err(reason) => {
                     transactions
                         .release(locks.held.into_keys().collect(), id)
                         .await;
-                    Err(setback)
+                    Err(reason)
                 }
             }
         });
@@ -260,7 +260,7 @@ impl<'a> CommitGroup<'a> {
 
     /// Some keys of the first transaction: if possible, those that all others have too. A ledger is beside one of them.
     fn common_keys(&self) -> Vec<Bytes> {
-        if let Some((ledger, _)) = &self.tickets[0].work.order {
+        if let Some((ledger, _)) = &self.tickets[0].work.forwarded {
             return vec![ledger.clone()];
         }
         let keys = self.tickets[0].work.keys.keys();
@@ -283,7 +283,10 @@ impl<'a> CommitGroup<'a> {
     }
 
     /// Locks the keys and evaluates the transactions.
-    pub(super) async fn prepare(&mut self, locks: &mut LockSet<'_>) -> Result<Vec<Reply>, Setback> {
+    pub(super) async fn prepare(
+        &mut self,
+        locks: &mut LockSet<'_>,
+    ) -> Result<Vec<Reply>, RetryReason> {
         let inner = &self.transactions.0;
         let mut wanted = 0;
         self.asked_at = None;
@@ -307,7 +310,7 @@ impl<'a> CommitGroup<'a> {
         if self
             .tickets
             .iter()
-            .any(|ticket| ticket.work.order.is_some())
+            .any(|ticket| ticket.work.forwarded.is_some())
         {
             self.read_ledgers(locks);
         }
@@ -338,7 +341,7 @@ impl<'a> CommitGroup<'a> {
         while locks.supply(Needed::Writes).await? {}
         locks.recalls.closed().await;
         if locks.was_flushed() {
-            return Err(Setback::Conflict);
+            return Err(RetryReason::Conflict);
         }
         Ok(replies)
     }
@@ -348,7 +351,7 @@ impl<'a> CommitGroup<'a> {
         &mut self,
         place: usize,
         locks: &mut LockSet<'_>,
-    ) -> Result<Option<Reply>, Setback> {
+    ) -> Result<Option<Reply>, RetryReason> {
         let transactions = self.transactions;
         let queues = &transactions.0.queues;
         loop {
@@ -377,7 +380,7 @@ impl<'a> CommitGroup<'a> {
                 }
             };
             if !transactions.add_receipt(&ticket.work, &trial.effect, locks) {
-                self.tickets.remove(place).detour(Venue::Here);
+                self.tickets.remove(place).redirect(Location::Here);
                 return Ok(None);
             }
             if matches!(trial.effect, Effect::Applied(..) | Effect::Refused(_)) {
@@ -420,7 +423,7 @@ impl<'a> CommitGroup<'a> {
     fn sets_aside(&mut self, place: usize, locks: &LockSet<'_>) -> bool {
         let work = &self.tickets[place].work;
         if let Some(elsewhere) = locks.refuses(work) {
-            self.tickets.remove(place).detour(elsewhere);
+            self.tickets.remove(place).redirect(elsewhere);
         } else if work.pace == Pace::Long && self.tickets.len() > 1 {
             // The others, and their keys, must not wait for it.
             let mut ticket = self.tickets.remove(place);
@@ -442,7 +445,7 @@ impl<'a> CommitGroup<'a> {
         locks: &mut LockSet<'_>,
         made_up: States,
         now: Millis,
-    ) -> Result<(), Setback> {
+    ) -> Result<(), RetryReason> {
         if let Some(left) = self.rehearsals_left.checked_sub(1) {
             self.rehearsals_left = left;
             let found = Box::pin(self.rehearse(place + 1, locks, made_up, now)).await;

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Transactions;
 use quorate_core::model::KeyLock;
-use quorate_protocol::times::{heartbeat_lasts, holder_patience};
+use quorate_protocol::times::{heartbeat_lasts, owner_patience};
 
 pub(super) struct Heartbeat<'a> {
     transactions: &'a Transactions,
@@ -33,7 +33,7 @@ impl<'a> Heartbeat<'a> {
     /// Runs the attempt, and renews the heartbeat meanwhile. Most attempts end before the first renewal.
     pub(super) async fn during<T>(&self, attempt: impl Future<Output = T>) -> T {
         let renewing = async {
-            let least = holder_patience(Duration::ZERO, self.transactions.0.node.timeout);
+            let least = owner_patience(Duration::ZERO, self.transactions.0.node.timeout);
             sleep(least / RENEWALS).await;
             let patience = self.transactions.0.updater.patience_for(self.lock.id);
             sleep(patience.saturating_sub(least) / RENEWALS).await;

@@ -59,15 +59,15 @@ fn only_script(work: &Work) -> Option<(u64, Vec<Bytes>)> {
     let [commands] = &work.slices[..] else {
         return None;
     };
-    let [(database, joint)] = &commands[..] else {
+    let [(database, multi_key)] = &commands[..] else {
         return None;
     };
     let is_plain = work.watched.is_empty() && work.listings.is_empty();
-    let script = joint
+    let script = multi_key
         .script()
-        .filter(|_| is_plain && (3..=64).contains(&joint.uses()))?;
-    let hash = xxh3_64_with_seed(&script.source, joint.uses() as u64);
-    Some((hash, joint.ring_keys(*database)))
+        .filter(|_| is_plain && (3..=64).contains(&multi_key.uses()))?;
+    let hash = xxh3_64_with_seed(&script.source, multi_key.uses() as u64);
+    Some((hash, multi_key.ring_keys(*database)))
 }
 
 const SCRIPTS_MAX: usize = 4_096;

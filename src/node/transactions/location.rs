@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::work::{Venue, Work};
+use super::work::{Location, Work};
 use super::{Transactions, lock};
 use quorate_command::Pace;
 use quorate_core::model::{KeyLock, NodeTag, Published};
@@ -20,69 +20,70 @@ impl Work {
         let [commands] = &self.slices[..] else {
             return false;
         };
-        let joints = || commands.iter().map(|(_, joint)| joint);
-        let messages = joints().filter_map(|joint| joint.message().map(Published::bytes));
-        let sources = joints().filter_map(|joint| Some(joint.script()?.source.len()));
+        let multi_keys = || commands.iter().map(|(_, multi_key)| multi_key);
+        let messages =
+            multi_keys().filter_map(|multi_key| multi_key.message().map(Published::bytes));
+        let sources = multi_keys().filter_map(|multi_key| Some(multi_key.script()?.source.len()));
         self.watched.is_empty()
             && self.listings.is_empty()
             && !self.notes_writes
             && self.pace != Pace::Long
             && self.keys.len() <= KEYS_MAX
             && self.bytes + messages.sum::<usize>() + sources.max().unwrap_or(0) <= BYTES_MAX
-            && joints().all(|joint| joint.can_be_sent())
+            && multi_keys().all(|multi_key| multi_key.can_be_sent())
             && !lock(&self.notes).host.wants_reads()
     }
 }
 
 impl Transactions {
     /// The place of a transaction that is about to begin.
-    pub(super) fn place(&self, work: &Work) -> Venue {
+    pub(super) fn place(&self, work: &Work) -> Location {
         let node = &self.0.node;
         // A native client may exit at any time, and its ledgers would stay.
-        let may_move = work.place != Venue::Here
+        let may_move = work.place != Location::Here
             && node.service.is_some()
             && work.may_move()
             && !self.is_alone();
         if !may_move {
-            return Venue::Here;
+            return Location::Here;
         }
         let now = node.env.clock.monotonic();
         let hashes = self.hashes(work);
         let busy = self.0.queues.busy(&hashes);
         let known = match work.place {
-            Venue::Runner(named) => Some(named),
-            Venue::Any | Venue::Here => lock(&node.busy_keys).runner(&hashes, now),
+            Location::Runner(named) => Some(named),
+            Location::Any | Location::Here => lock(&node.busy_keys).runner(&hashes, now),
         };
         let runner = match (known, busy.first()) {
             (Some(known), _) => self.or_successor(known),
-            (None, None) => return Venue::Any,
+            (None, None) => return Location::Any,
             (None, Some(_)) if self.may_run_terms() => Some(node.self_tag),
             (None, Some(key)) => self.first_home(*key),
         };
         let Some(runner) = runner else {
-            return Venue::Here;
+            return Location::Here;
         };
         lock(&self.0.node.busy_keys).redirect(&hashes, runner);
-        if work.keeps_routes() {
+        if work.keeps_runners() {
             self.on_busy(&busy, runner);
         }
-        Venue::Runner(runner)
+        Location::Runner(runner)
     }
 
     /// The runner for transactions that have found this lock on a key.
-    pub(super) fn runner_after(&self, key: &Bytes, holder: KeyLock) -> Option<NodeTag> {
-        match self.0.updater.runner_of(holder.id) {
+    pub(super) fn runner_after(&self, key: &Bytes, owner: KeyLock) -> Option<NodeTag> {
+        match self.0.updater.runner_of(owner.id) {
             Some(holding) => self.or_successor(holding),
             None => self.first_home(self.0.node.hasher.hash(key)),
         }
     }
 
     /// The runner that has this lock, if this one defers to it.
-    pub(super) fn senior_runner(&self, holder: KeyLock) -> Option<NodeTag> {
+    pub(super) fn senior_runner(&self, owner: KeyLock) -> Option<NodeTag> {
         let node = &self.0.node;
-        let other = self.0.updater.runner_of(holder.id)?;
+        let other = self.0.updater.runner_of(owner.id)?;
         let is_alive = !node.contacts.is_late(other, node.env.clock.monotonic())
-            && !self.0.updater.is_overdue(holder);
+            && !self.0.updater.is_overdue(owner);
         (defers_to(node.self_tag, other) && is_alive && self.is_fit(other)).then_some(other)
     }
 
@@ -130,7 +131,7 @@ impl Transactions {
                 .is_willing(node.env.clock.monotonic())
     }
 
-    /// See [`Order::silent`](quorate_protocol::runner::Order::silent).
+    /// See [`ForwardedTransaction::silent`](quorate_protocol::runner::ForwardedTransaction::silent).
     pub(super) fn silent_runners(&self) -> Vec<(NodeTag, u32)> {
         let node = &self.0.node;
         let now = node.env.clock.monotonic();
@@ -185,7 +186,7 @@ impl Transactions {
             && !lock(&self.0.shunned).members(now).contains(&runner)
     }
 
-    /// The first home of a key that may take orders.
+    /// The first home of a key that may take forwarded transactions.
     fn first_home(&self, key_hash: u64) -> Option<NodeTag> {
         let node = &self.0.node;
         let now = node.env.clock.monotonic();
@@ -198,7 +199,7 @@ impl Transactions {
     }
 }
 
-/// If so many take no orders, probably none does.
+/// If so many take no forwarded transactions, probably none does.
 const RUNNERS_TRIED: usize = 3;
 const KEYS_MAX: usize = 256;
 const BYTES_MAX: usize = 256 * 1024;

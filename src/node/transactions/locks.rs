@@ -20,7 +20,7 @@ use super::heartbeat::Heartbeat;
 use super::remote::Needed;
 use super::snapshot::bytes_wanted;
 use super::work::Need;
-use super::{KEYS_AT_ONCE, Setback, Transactions, not_applied};
+use super::{KEYS_AT_ONCE, RetryReason, Transactions, not_applied};
 use crate::consensus::{INQUIRE_AFTER, LockWait, Recalls, UpdateError, Waited, Waiter};
 use quorate_command::{Reply, State, States, Step, StepReply};
 use quorate_core::model::{Database, HlcTime, KeyLock, Kind, Millis, NodeTag, lock};
@@ -73,7 +73,7 @@ struct WantedKey {
     /// No transaction needs it yet, so nothing waits for it.
     is_guess: bool,
     /// The lock that was last found on it.
-    holder: Option<KeyLock>,
+    owner: Option<KeyLock>,
 }
 
 impl<'a> LockSet<'a> {
@@ -120,7 +120,7 @@ impl<'a> LockSet<'a> {
                     && lock(&inner.node.busy_keys)
                         .is_often_locked(inner.node.hasher.hash(key), now),
                 is_guess: false,
-                holder: None,
+                owner: None,
             });
             wanted.need = wanted.need.max(need);
         }
@@ -139,14 +139,14 @@ impl<'a> LockSet<'a> {
                     need: Need::Value,
                     is_hot: false,
                     is_guess: true,
-                    holder: None,
+                    owner: None,
                 });
             }
         }
     }
 
     /// Locks the keys that it can, and waits a moment if others are left. Returns whether it has them all.
-    pub(super) async fn advance(&mut self) -> Result<bool, Setback> {
+    pub(super) async fn advance(&mut self) -> Result<bool, RetryReason> {
         let mut first = Vec::new();
         let mut hot = Vec::new();
         let mut gate = None;
@@ -167,9 +167,9 @@ impl<'a> LockSet<'a> {
             self.heartbeat.set_blocked(false);
             return Ok(true);
         };
-        if let Some(holder) = wanted.holder {
-            self.may_wait_for(key, holder)?;
-            Box::pin(self.wait_for(key.clone(), holder)).await?;
+        if let Some(owner) = wanted.owner {
+            self.may_wait_for(key, owner)?;
+            Box::pin(self.wait_for(key.clone(), owner)).await?;
         }
         Ok(false)
     }
@@ -187,7 +187,7 @@ impl<'a> LockSet<'a> {
     }
 
     /// See [`Transactions::supply`].
-    pub(super) async fn supply(&mut self, wanted: Needed) -> Result<bool, Setback> {
+    pub(super) async fn supply(&mut self, wanted: Needed) -> Result<bool, RetryReason> {
         Box::pin(self.transactions.supply(
             &mut self.states,
             Some(self.heartbeat.lock),
@@ -240,7 +240,7 @@ impl<'a> LockSet<'a> {
     }
 
     /// Locks those of these keys that are free.
-    async fn try_lock(&mut self, keys: &[(Bytes, Need)]) -> Result<(), Setback> {
+    async fn try_lock(&mut self, keys: &[(Bytes, Need)]) -> Result<(), RetryReason> {
         let transactions = self.transactions;
         let lock = self.heartbeat.lock;
         let updater = &transactions.0.updater;
@@ -262,7 +262,7 @@ impl<'a> LockSet<'a> {
                 }
             }
             if let Some(error) = error {
-                return Err(Setback::Unavailable(failed, error));
+                return Err(RetryReason::Unavailable(failed, error));
             }
             transactions.reserve(self.moved, self.held.len() + self.wanted.len(), self.turn)?;
         }
@@ -275,10 +275,10 @@ impl<'a> LockSet<'a> {
         need: Need,
         reply: Result<Reply, UpdateError>,
     ) -> Result<(), UpdateError> {
-        if let Ok(Reply::Step(StepReply::Locked(holder))) = reply {
+        if let Ok(Reply::Step(StepReply::Locked(owner))) = reply {
             if let Some(wanted) = self.wanted.get_mut(key) {
                 wanted.is_hot = true;
-                wanted.holder = Some(holder);
+                wanted.owner = Some(owner);
             }
             return Ok(());
         }
@@ -317,30 +317,30 @@ impl<'a> LockSet<'a> {
         Ok(())
     }
 
-    fn may_wait_for(&self, key: &Bytes, holder: KeyLock) -> Result<(), Setback> {
+    fn may_wait_for(&self, key: &Bytes, owner: KeyLock) -> Result<(), RetryReason> {
         let transactions = self.transactions;
         let node = &transactions.0.node;
         let runner = match self.on_lock {
             OnLock::Wait => None,
-            OnLock::EndTerm => return Err(Setback::TermOver),
+            OnLock::EndTerm => return Err(RetryReason::TermOver),
             // The last transaction of the same client may still be unlocking its keys.
-            OnLock::Leave if holder.id.coordinator == node.writer => None,
-            OnLock::Leave => transactions.runner_after(key, holder),
+            OnLock::Leave if owner.id.coordinator == node.writer => None,
+            OnLock::Leave => transactions.runner_after(key, owner),
             // The other transactions of its senders wait too, whatever their keys are.
             OnLock::Defer if self.wait.time(node.env.clock.monotonic()) > node.timeout / 2 => {
                 let locked = self
                     .wanted
                     .iter()
-                    .filter(|(_, wanted)| wanted.holder.is_some());
+                    .filter(|(_, wanted)| wanted.owner.is_some());
                 let locked = locked.map(|(key, _)| key.clone()).collect();
-                return Err(Setback::Unavailable(locked, UpdateError::Locked));
+                return Err(RetryReason::Unavailable(locked, UpdateError::Locked));
             }
-            OnLock::Defer => transactions.senior_runner(holder),
+            OnLock::Defer => transactions.senior_runner(owner),
         };
-        runner.map_or(Ok(()), |runner| Err(Setback::Busy(key.clone(), runner)))
+        runner.map_or(Ok(()), |runner| Err(RetryReason::Busy(key.clone(), runner)))
     }
 
-    async fn wait_for(&mut self, key: Bytes, holder: KeyLock) -> Result<(), Setback> {
+    async fn wait_for(&mut self, key: Bytes, owner: KeyLock) -> Result<(), RetryReason> {
         let node = &self.transactions.0.node;
         let now = node.env.clock.monotonic();
         self.window_keys = WINDOW_KEYS_MIN;
@@ -352,32 +352,32 @@ impl<'a> LockSet<'a> {
         {
             lock(&node.busy_keys).on_locked(node.hasher.hash(key), now);
         }
-        self.blocker.take_if(|(lock, _)| *lock != holder);
-        let (_, since) = *self.blocker.get_or_insert((holder, now));
-        let is_older = seniority(self.heartbeat.lock) < seniority(holder);
+        self.blocker.take_if(|(lock, _)| *lock != owner);
+        let (_, since) = *self.blocker.get_or_insert((owner, now));
+        let is_older = seniority(self.heartbeat.lock) < seniority(owner);
         let holds_some = !self.held.is_empty();
         self.heartbeat
             .set_blocked(is_older && holds_some && now >= since + INQUIRE_AFTER);
         self.wait.waiter = if holds_some {
-            Waiter::Holder
+            Waiter::Owner
         } else {
             Waiter::Writer
         };
-        let of_holder = self
+        let of_owner = self
             .wanted
             .iter()
-            .filter(|(_, wanted)| wanted.holder == Some(holder));
-        let keys = Vec::from_iter(of_holder.map(|(key, _)| key.clone()));
+            .filter(|(_, wanted)| wanted.owner == Some(owner));
+        let keys = Vec::from_iter(of_owner.map(|(key, _)| key.clone()));
         match self
             .transactions
             .0
             .updater
-            .wait_for_holder(&keys, holder, &mut self.wait)
+            .wait_for_owner(&keys, owner, &mut self.wait)
             .await
         {
-            Waited::HolderBlocked if !is_older && holds_some => Err(Setback::Deadlock(key)),
-            Waited::HolderBlocked | Waited::Retry => Ok(()),
-            Waited::TimedOut => Err(Setback::Unavailable(
+            Waited::OwnerBlocked if !is_older && holds_some => Err(RetryReason::Deadlock(key)),
+            Waited::OwnerBlocked | Waited::Retry => Ok(()),
+            Waited::TimedOut => Err(RetryReason::Unavailable(
                 BTreeSet::from_iter(keys),
                 UpdateError::Locked,
             )),

@@ -83,8 +83,8 @@ impl Work {
     /// Gives each `PUBLISH` outside a script its reply, in place of the number of its message.
     pub(crate) fn fill_in_receivers(&self, replies: &mut [Reply]) {
         let notes = lock(&self.notes);
-        for ((_, joint), reply) in self.slices.iter().flatten().zip(replies) {
-            if let (Some(_), Reply::Integer(number)) = (joint.message(), &*reply) {
+        for ((_, multi_key), reply) in self.slices.iter().flatten().zip(replies) {
+            if let (Some(_), Reply::Integer(number)) = (multi_key.message(), &*reply) {
                 let count = usize::try_from(*number)
                     .ok()
                     .and_then(|number| notes.receivers.get(number));

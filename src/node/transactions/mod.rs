@@ -47,7 +47,7 @@
 //! needs no locks (`snapshot.rs`), and neither does a short one on a node that is alone (`direct.rs`). Keys that a script
 //! declares but has never used are not locked (`key_usage.rs`).
 //!
-//! Nodes do not take turns on busy keys. They send such transactions to one member (`location.rs`, `sender.rs`, `orders.rs`), whose
+//! Nodes do not take turns on busy keys. They send such transactions to one member (`location.rs`, `sender.rs`, `forwarded.rs`), whose
 //! groups keep their locks for a term (`term.rs`): see [`quorate_protocol::runner`].
 
 mod allowance;
@@ -55,6 +55,7 @@ mod commit;
 mod direct;
 mod evaluation;
 mod forgotten;
+mod forwarded;
 mod group;
 mod guesses;
 mod heartbeat;
@@ -64,7 +65,6 @@ mod leased;
 mod location;
 mod locks;
 mod messages;
-mod orders;
 mod placement;
 mod queues;
 mod remote;
@@ -93,8 +93,8 @@ use self::sender::Accounts;
 use self::sequences::Sequences;
 use self::slots::Slots;
 use self::unlocking::Unlocking;
+use self::work::Location;
 pub(crate) use self::work::SLICE_COMMANDS;
-use self::work::Venue;
 pub use self::work::WatchedKey;
 pub(crate) use self::work::{Messenger, Notes, Work};
 use super::consensus::{UpdateError, Updater, reply_channel};
@@ -113,7 +113,7 @@ counters! {
         reruns = "transaction_reruns", "Times that a transaction was evaluated again because a script had used undeclared keys";
         sent = "transactions_sent", "Transactions on busy keys that another member has run for this node";
         terms = "transaction_terms", "Terms in which this member has kept its locks for the groups on busy keys";
-        seals = "transaction_runners_lost", "Times that a member left transactions of this node unanswered, so that their receipts had to be read";
+        runners_lost = "transaction_runners_lost", "Times that a member left transactions of this node unanswered, so that their receipts had to be read";
         not_atomic = "transactions_not_atomic", "Transactions that exceeded a limit and ran in parts. The log names the client and the limit";
     } and {}
 }
@@ -135,7 +135,7 @@ struct Inner {
     kept_values: KeptValues,
     sequences: Sequences,
     /// The memory for the transactions of other nodes.
-    orders: ByteSemaphore,
+    forwarded: ByteSemaphore,
     key_usage: UsedKeys,
     /// See [`Transactions::turn_to_publish`].
     publishing: tokio::sync::Mutex<()>,
@@ -148,7 +148,7 @@ struct Inner {
 }
 
 /// Why an attempt of a group has no replies.
-enum Setback {
+enum RetryReason {
     /// Another transaction or a flush came between. It is tried again.
     Conflict,
     /// The attempt gives way to the older transaction that has locked this key, and is tried again after that.
@@ -166,7 +166,7 @@ enum Setback {
     Failed(UpdateError),
 }
 
-impl From<UpdateError> for Setback {
+impl From<UpdateError> for RetryReason {
     fn from(error: UpdateError) -> Self {
         Self::Failed(error)
     }
@@ -176,10 +176,10 @@ impl Transactions {
     pub(crate) fn new(node: Arc<NodeContext>, updater: Updater) -> Self {
         let this = Self(Arc::new(Inner {
             queues: Queues::new(node.hasher),
-            orders: ByteSemaphore::new(
+            forwarded: ByteSemaphore::new(
                 &node.memory,
                 MemoryShare::Updates,
-                orders::ORDERS_BYTES_MAX,
+                forwarded::WAITING_BYTES_MAX,
             ),
             kept_values: KeptValues::new(&node.memory),
             node,
@@ -224,7 +224,7 @@ impl Transactions {
 
     /// Runs a transaction and returns the array of its replies. With any other reply, nothing was changed:
     /// [`Reply::NoArray`] if a watched key has changed, an error if a limit was exceeded, and [`Reply::Nil`] if a script
-    /// needs something that is in its notes, or if it [takes a detour](Work::takes_detour).
+    /// needs something that is in its notes, or if it [is redirected](Work::is_redirected).
     ///
     /// # Errors
     /// If it was not committed, or this is not known.
@@ -238,7 +238,7 @@ impl Transactions {
             return Ok(reply);
         }
         work.place = self.place(&work);
-        if let Venue::Runner(runner) = work.place {
+        if let Location::Runner(runner) = work.place {
             if runner != self.0.node.self_tag {
                 return Box::pin(self.send(runner, work)).await;
             }

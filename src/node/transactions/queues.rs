@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::work::{Venue, Work};
+use super::work::{Location, Work};
 use crate::consensus::{ReplyTo, UpdateError};
 use crate::trace::{self, Wait};
 use quorate_command::Reply;
@@ -100,8 +100,8 @@ impl Ticket {
     }
 
     /// Nothing was done, and the transaction is to run elsewhere.
-    pub(super) fn detour(self, to: Venue) {
-        let reply = self.work.detour(to);
+    pub(super) fn redirect(self, to: Location) {
+        let reply = self.work.redirect(to);
         self.reply(Ok(reply));
     }
 
@@ -227,7 +227,7 @@ impl Queues {
     }
 
     fn hashes(&self, work: &Work) -> Vec<u64> {
-        let ledger = work.order.iter().map(|(key, _)| key);
+        let ledger = work.forwarded.iter().map(|(key, _)| key);
         let keys = work.keys.keys().chain(ledger);
         keys.map(|key| self.hasher.hash(key)).collect()
     }
@@ -275,5 +275,5 @@ impl Drop for KeyClaim {
 
 /// With longer commands, a commit costs little compared with their transfer.
 const GROUP_BYTES_MAX: usize = 256 * 1024;
-/// So many transactions at the end of a queue probably include the latest order of each sender.
+/// So many transactions at the end of a queue probably include the latest transaction of each sender.
 const LATEST: usize = 64;

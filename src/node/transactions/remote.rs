@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 
 use super::allowance::LargeTurn;
-use super::{KEYS_AT_ONCE, Setback, Transactions, Work, not_applied};
+use super::{KEYS_AT_ONCE, RetryReason, Transactions, Work, not_applied};
 use crate::consensus::{Recalls, UpdateError};
 use quorate_command::{Asker, Change, Context, Lack, Limit, RemoteCalls, State, States, Step};
 use quorate_core::model::{Database, Headroom, KeyLock, Millis};
@@ -78,14 +78,14 @@ impl Transactions {
     /// Asks the homes for what is missing in any of these states. Returns whether anything was.
     ///
     /// # Errors
-    /// [`Setback::Conflict`] if a key has changed since it was read, or since it got this lock.
+    /// [`RetryReason::Conflict`] if a key has changed since it was read, or since it got this lock.
     pub(super) async fn supply(
         &self,
         states: &mut States,
         lock: Option<KeyLock>,
         wanted: Needed,
         turn: &LargeTurn,
-    ) -> Result<bool, Setback> {
+    ) -> Result<bool, RetryReason> {
         if states.remote().next().is_none() {
             return Ok(false);
         }
@@ -134,7 +134,7 @@ impl Transactions {
         asked: Vec<(Bytes, State, RemoteCalls)>,
         mut moved: usize,
         turn: &LargeTurn,
-    ) -> Result<(), Setback> {
+    ) -> Result<(), RetryReason> {
         let node = &self.0.node;
         let mut asked = asked.into_iter().peekable();
         while asked.peek().is_some() {
@@ -160,7 +160,7 @@ impl Transactions {
                 .await;
             for ((key, state), reply) in round.iter().zip(replies) {
                 if !state.on_answers(&reply.map_err(|error| unavailable(key, error))?) {
-                    return Err(Setback::Conflict);
+                    return Err(RetryReason::Conflict);
                 }
                 moved += state.received_bytes();
             }
@@ -205,7 +205,7 @@ impl Transactions {
         key: &Bytes,
         remote: &State,
         lock: Option<KeyLock>,
-    ) -> Result<[State; 2], Setback> {
+    ) -> Result<[State; 2], RetryReason> {
         let node = &self.0.node;
         let updater = &self.0.updater;
         let reply = match lock {
@@ -227,7 +227,7 @@ impl Transactions {
         let first = State::of_reply(&reply.map_err(|error| unavailable(key, error))?, None);
         let first = first
             .filter(|first| first.sighting() == remote.sighting())
-            .ok_or(Setback::Conflict)?
+            .ok_or(RetryReason::Conflict)?
             .keeping_content(true);
         if !remote.has_calls() {
             return Ok([first.clone(), first]);
@@ -252,12 +252,12 @@ impl Transactions {
         node.env
             .compute_update(replay)
             .await
-            .map_err(|_| Setback::Failed(UpdateError::Overloaded))
+            .map_err(|_| RetryReason::Failed(UpdateError::Overloaded))
     }
 }
 
-fn unavailable(key: &Bytes, error: UpdateError) -> Setback {
-    Setback::Unavailable([key.clone()].into(), not_applied(error))
+fn unavailable(key: &Bytes, error: UpdateError) -> RetryReason {
+    RetryReason::Unavailable([key.clone()].into(), not_applied(error))
 }
 
 /// The scripts of job queues need fewer runs, and a group shares the round trips between these.

@@ -10,16 +10,18 @@ use tokio::sync::OnceCell;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::work::{Venue, Work};
+use super::work::{Location, Work};
 use super::{Transactions, lock};
 use crate::consensus::{UpdateError, reply_channel};
 use crate::state::pubsub::repeatable_id;
 use crate::trace::{self, Wait};
-use quorate_command::{Change, KeyEvent, Reply, SentJoint, Step};
+use quorate_command::{Change, KeyEvent, Reply, SentCommand, Step};
 use quorate_core::model::NodeTag;
 use quorate_core::wire::{FrameReader, call, encode};
 use quorate_net::Lane;
-use quorate_protocol::runner::{Ledger, OpenOrders, Order, OrderNumber, Receipt, Served};
+use quorate_protocol::runner::{
+    ForwardNumber, ForwardedTransaction, Ledger, OpenForwards, Receipt, Served,
+};
 use quorate_protocol::times::{SILENCE_MIN, probe_patience};
 
 /// This node's present ledger for each runner.
@@ -34,18 +36,18 @@ struct Account {
     key: Bytes,
     runner: NodeTag,
     is_created: OnceCell<bool>,
-    orders: Mutex<OpenOrders>,
-    /// One order at a time watches the runner for all.
+    open: Mutex<OpenForwards>,
+    /// One transaction at a time watches the runner for all.
     watching: tokio::sync::Mutex<()>,
     is_silent: CancellationToken,
-    /// The receipts of the open orders, once the ledger is sealed. `None`: they cannot be read.
-    sealed: OnceCell<Option<BTreeMap<u64, Receipt>>>,
+    /// The receipts of the open transactions, once the ledger is frozen. `None`: they cannot be read.
+    frozen: OnceCell<Option<BTreeMap<u64, Receipt>>>,
 }
 
 /// What a runner has answered.
 enum Answer {
     Served(Served),
-    /// The runner has not got the order, or takes none.
+    /// The runner has not got the transaction, or takes none.
     Unwilling,
     Silent,
 }
@@ -67,9 +69,9 @@ impl Transactions {
 
     async fn send_now(&self, runner: NodeTag, work: &Work) -> Result<Reply, UpdateError> {
         let Some(account) = self.account(runner, work).await else {
-            return Ok(work.detour(Venue::Here));
+            return Ok(work.redirect(Location::Here));
         };
-        let number = lock(&account.orders).begin();
+        let number = lock(&account.open).begin();
         let mut answer = self.call(&account, number, work, true).await;
         if matches!(answer, Answer::Served(Served::NoScript)) {
             answer = self.call(&account, number, work, false).await;
@@ -87,22 +89,22 @@ impl Transactions {
                 receivers,
                 busy,
             }) => {
-                lock(&account.orders).end(number);
-                if work.keeps_routes() {
+                lock(&account.open).end(number);
+                if work.keeps_runners() {
                     self.on_busy(&busy, runner);
                 }
                 return Ok(self.reply_of(work, receipt, receivers));
             }
-            Answer::Unwilling => Venue::Any,
-            Answer::Served(Served::Back | Served::NoScript) => Venue::Here,
-            Answer::Served(Served::Referred(other)) => Venue::Runner(other),
-            Answer::Served(Served::Sealed) => {
+            Answer::Unwilling => Location::Any,
+            Answer::Served(Served::Back | Served::NoScript) => Location::Here,
+            Answer::Served(Served::Referred(other)) => Location::Runner(other),
+            Answer::Served(Served::Frozen) => {
                 self.retire(&account);
-                Venue::Runner(runner)
+                Location::Runner(runner)
             }
         };
-        lock(&account.orders).end(number);
-        Ok(work.detour(elsewhere))
+        lock(&account.open).end(number);
+        Ok(work.redirect(elsewhere))
     }
 
     /// The ledger for a runner. `None`: none can be created.
@@ -138,16 +140,16 @@ impl Transactions {
             key: self.ledger_key(accounts.opened, runner, &self.hashes(work))?,
             runner,
             is_created: OnceCell::new(),
-            orders: Mutex::default(),
+            open: Mutex::default(),
             watching: tokio::sync::Mutex::default(),
             is_silent: CancellationToken::new(),
-            sealed: OnceCell::new(),
+            frozen: OnceCell::new(),
         });
         accounts.of.insert(runner, (Arc::clone(&account), now));
         Some(account)
     }
 
-    /// Later orders get a new ledger.
+    /// Later transactions get a new ledger.
     fn retire(&self, account: &Account) {
         let mut accounts = lock(&self.0.accounts);
         accounts.of.retain(|_, (open, _)| open.key != account.key);
@@ -156,19 +158,19 @@ impl Transactions {
     async fn call(
         &self,
         account: &Account,
-        number: OrderNumber,
+        number: ForwardNumber,
         work: &Work,
         has_names: bool,
     ) -> Answer {
         let node = &self.0.node;
-        let Some(order) = self.order(account, number, work, has_names) else {
+        let Some(forwarded) = self.encoded(account, number, work, has_names) else {
             return Answer::Served(Served::Back);
         };
-        let lane = Lane::for_requests(1, order.len());
+        let lane = Lane::for_requests(1, forwarded.len());
         let deadline = node.env.clock.monotonic() + self.order_wait_max() + 3 * node.timeout;
-        let order = ByteSlice::new(&order);
+        let forwarded = ByteSlice::new(&forwarded);
         let call = node.call_on_keys(account.runner, lane, deadline);
-        let sent = call.send_one(call::Run { order }, |reply, _| {
+        let sent = call.send_one(call::Run { forwarded }, |reply, _| {
             Ok(match reply {
                 Ok(ran) => Answer::Served(FrameReader::new(ran.outcome).read()?),
                 Err(call::NoReply::Refused(_)) => Answer::Unwilling,
@@ -193,26 +195,26 @@ impl Transactions {
         }
     }
 
-    fn order(
+    fn encoded(
         &self,
         account: &Account,
-        number: OrderNumber,
+        number: ForwardNumber,
         work: &Work,
         has_names: bool,
     ) -> Option<Vec<u8>> {
         let commands = work.slices.iter().flatten();
-        let commands = commands.map(|(database, joint)| SentJoint::of(*database, joint));
+        let commands = commands.map(|(database, multi_key)| SentCommand::of(*database, multi_key));
         let mut commands: Vec<_> = commands.collect::<Option<_>>()?;
         let names = self.0.updater.proposer().script_names();
         let mut source_bytes = 0;
-        for source in commands.iter_mut().filter_map(SentJoint::source_mut) {
+        for source in commands.iter_mut().filter_map(SentCommand::source_mut) {
             if has_names {
                 *source = names.name(source);
             }
             source_bytes += source.len();
         }
         (source_bytes <= SOURCES_BYTES_MAX).then_some(())?;
-        let order = Order {
+        let forwarded = ForwardedTransaction {
             ledger: account.key.clone(),
             number,
             commands,
@@ -222,39 +224,39 @@ impl Transactions {
             silent: self.silent_runners(),
         };
         let mut encoded = Vec::new();
-        encode(&order, &mut encoded);
+        encode(&forwarded, &mut encoded);
         Some(encoded)
     }
 
-    /// Seals the ledger, and replies from it. An order without a receipt runs again.
+    /// Freezes the ledger, and replies from it. A forwarded transaction without a receipt runs again.
     async fn recover(
         &self,
         account: &Account,
-        number: OrderNumber,
+        number: ForwardNumber,
         work: &Work,
     ) -> Result<Reply, UpdateError> {
         self.retire(account);
-        let sealed = account.sealed.get_or_init(|| self.seal(account, work));
-        let receipts = sealed.await.as_ref().ok_or(UpdateError::Uncertain)?;
+        let frozen = account.frozen.get_or_init(|| self.freeze(account, work));
+        let receipts = frozen.await.as_ref().ok_or(UpdateError::Uncertain)?;
         let Some(receipt) = receipts.get(&number.own).cloned() else {
-            return Ok(work.detour(Venue::Any));
+            return Ok(work.redirect(Location::Any));
         };
         let receivers = work.messenger.count(&receipt.messages).await;
         Ok(self.reply_of(work, receipt, receivers))
     }
 
-    /// Also publishes the messages of the open orders, because the runner may not have. Nodes that have them drop them.
-    async fn seal(&self, account: &Account, work: &Work) -> Option<BTreeMap<u64, Receipt>> {
-        self.0.stats.seals.fetch_add(1, Ordering::Relaxed);
+    /// Also publishes the messages of the open transactions, because the runner may not have. Nodes that have them drop them.
+    async fn freeze(&self, account: &Account, work: &Work) -> Option<BTreeMap<u64, Receipt>> {
+        self.0.stats.runners_lost.fetch_add(1, Ordering::Relaxed);
         let key = &account.key;
-        let seal = Change::Step(Step::Seal);
-        let pending = self.0.updater.submit(key, seal.clone());
-        let sealed = self.finish_read(key, seal, pending, self.step_deadline());
-        let mut receipts = match sealed.await {
+        let freeze = Change::Step(Step::Freeze);
+        let pending = self.0.updater.submit(key, freeze.clone());
+        let frozen = self.finish_read(key, freeze, pending, self.step_deadline());
+        let mut receipts = match frozen.await {
             Ok(Reply::Bulk(value)) => Ledger::decode(&value)?.receipts()?,
             _ => return None,
         };
-        receipts.retain(|(order, ..)| lock(&account.orders).is_open(*order));
+        receipts.retain(|(forwarded, ..)| lock(&account.open).is_open(*forwarded));
         let ledger = self.0.node.hasher.hash(key);
         let mut messages = Vec::new();
         let mut ids = Vec::new();
@@ -264,10 +266,10 @@ impl Transactions {
             messages.extend_from_slice(&receipt.messages);
         }
         work.messenger.deliver(&messages, &ids).await;
-        let by_order = receipts.into_iter();
+        let by_number = receipts.into_iter();
         Some(
-            by_order
-                .map(|(order, _, receipt)| (order, receipt))
+            by_number
+                .map(|(forwarded, _, receipt)| (forwarded, receipt))
                 .collect(),
         )
     }
@@ -286,5 +288,5 @@ impl Transactions {
     }
 }
 
-/// The sources of the scripts in one order, if the runner does not know them yet.
+/// The sources of the scripts in one transaction, if the runner does not know them yet.
 const SOURCES_BYTES_MAX: usize = 2 * 1024 * 1024;

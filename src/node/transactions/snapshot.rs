@@ -9,7 +9,7 @@ use super::allowance::LargeTurn;
 use super::evaluation::{Basis, Effect};
 use super::remote::Needed;
 use super::work::{Need, WatchedKey, Work};
-use super::{KEYS_AT_ONCE, PAUSE, Setback, Transactions, not_applied};
+use super::{KEYS_AT_ONCE, PAUSE, RetryReason, Transactions, not_applied};
 use crate::consensus::{PendingUpdate, UpdateError};
 use quorate_command::{Change, Reply, Sighting, State, States};
 use quorate_core::model::{Database, KeyLock, Kind, LARGE_COLLECTION_BYTES, Millis};
@@ -47,14 +47,16 @@ impl Transactions {
         for _ in 0..SNAPSHOTS_MAX {
             match self.snapshot(work, until, &turn).await {
                 Ok(reply) => return Ok(Some(reply)),
-                Err(Setback::TooLarge(result)) => return result.map(Some),
-                Err(Setback::Unavailable(_, error) | Setback::Failed(error)) => return Err(error),
-                Err(Setback::NoTurn) => self.await_turn(&turn, until).await,
+                Err(RetryReason::TooLarge(result)) => return result.map(Some),
+                Err(RetryReason::Unavailable(_, error) | RetryReason::Failed(error)) => {
+                    return Err(error);
+                }
+                Err(RetryReason::NoTurn) => self.await_turn(&turn, until).await,
                 Err(
-                    Setback::Conflict
-                    | Setback::Deadlock(_)
-                    | Setback::Busy(..)
-                    | Setback::TermOver,
+                    RetryReason::Conflict
+                    | RetryReason::Deadlock(_)
+                    | RetryReason::Busy(..)
+                    | RetryReason::TermOver,
                 ) => {}
             }
             self.0.stats.repeated.fetch_add(1, Ordering::Relaxed);
@@ -69,7 +71,7 @@ impl Transactions {
         work: &mut Work,
         until: Instant,
         turn: &LargeTurn,
-    ) -> Result<Reply, Setback> {
+    ) -> Result<Reply, RetryReason> {
         let mut states = States::new(Database::default());
         let mut seen = Vec::new();
         let mut bytes = 0;
@@ -120,7 +122,7 @@ impl Transactions {
             }
         };
         let is_torn = seen.len() > 1 && self.is_outdated(&seen).await?;
-        (!is_torn).then_some(reply).ok_or(Setback::Conflict)
+        (!is_torn).then_some(reply).ok_or(RetryReason::Conflict)
     }
 
     /// The state that a read, or this lock, has found. A value is copied from this node's store only if it fits into `room`.

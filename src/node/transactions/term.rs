@@ -12,21 +12,21 @@ use super::group::CommitGroup;
 use super::locks::{LockSet, OnLock};
 use super::queues::{KeyClaim, NextInTerm, Ticket};
 use super::slots::DecisionSlot;
-use super::work::Venue;
-use super::{SHORT_BYTES, Setback, Transactions, not_applied};
+use super::work::Location;
+use super::{RetryReason, SHORT_BYTES, Transactions, not_applied};
 use crate::consensus::{OpenTerm, Unlocked, UpdateError};
 use quorate_command::{Reply, State, States, StepReply, TermWrites, Write};
 use quorate_core::model::{HlcTime, TransactionId};
 use quorate_protocol::runner::Term;
 
 impl CommitGroup<'_> {
-    /// Commits this group, and further ones for as long as the term lasts. After a setback, the group has the transactions that
+    /// Commits this group, and further ones for as long as the term lasts. After a failed attempt, the group has the transactions that
     /// have met it.
-    pub(super) async fn run_term(&mut self) -> Result<(), Setback> {
+    pub(super) async fn run_term(&mut self) -> Result<(), RetryReason> {
         let transactions = self.transactions;
         if !transactions.may_run_terms() {
             let tickets = self.tickets.drain(..);
-            tickets.for_each(|ticket| ticket.detour(Venue::Here));
+            tickets.for_each(|ticket| ticket.redirect(Location::Here));
             return Ok(());
         }
         let (slot, heartbeat) = self.begin(true).await?;
@@ -43,8 +43,8 @@ impl CommitGroup<'_> {
                     .await
                 {
                     // It may fit into a term of its own.
-                    Err(Setback::TooLarge(_)) if term.commits() > 0 => {
-                        break Err(Setback::TermOver);
+                    Err(RetryReason::TooLarge(_)) if term.commits() > 0 => {
+                        break Err(RetryReason::TermOver);
                     }
                     Ok(true) if self.next_group(id, &term, &locks, &open).await => {}
                     ended => break ended.map(drop),
@@ -73,7 +73,7 @@ impl CommitGroup<'_> {
         term: &mut Term<Instant>,
         locks: &mut LockSet<'_>,
         claims: &mut Vec<KeyClaim>,
-    ) -> Result<bool, Setback> {
+    ) -> Result<bool, RetryReason> {
         let transactions = self.transactions;
         let node = &transactions.0.node;
         let begun = node.clock.tick(node.env.clock.wall());
@@ -102,7 +102,7 @@ impl CommitGroup<'_> {
         let clock = &inner.node.env.clock;
         let to_end = &open.requests.to_end;
         // Only a new lock fetches a write that waits on a stand-in.
-        let has_hints = |key| !inner.updater.sloppy_holders(key).is_empty();
+        let has_hints = |key| !inner.updater.sloppy_stand_ins(key).is_empty();
         if !self.transactions.may_run_terms() || locks.held.keys().any(|key| has_hints(key)) {
             return false;
         }
@@ -140,7 +140,7 @@ impl Transactions {
         term: &Term<Instant>,
         locks: &mut LockSet<'_>,
         begun: HlcTime,
-    ) -> Result<TermWrites, Setback> {
+    ) -> Result<TermWrites, RetryReason> {
         let mut writes = term.committed().clone();
         let states = locks.held.keys().filter_map(|key| locks.states.of(key));
         let changed = states.filter(|state| state.is_changed());
@@ -161,7 +161,7 @@ impl Transactions {
         let bytes = decision_bytes(writes.0.iter());
         let bytes_max = self.written_bytes_max();
         if bytes > bytes_max {
-            return Err(Setback::TooLarge(Ok(Reply::writes_too_much(
+            return Err(RetryReason::TooLarge(Ok(Reply::writes_too_much(
                 bytes, bytes_max,
             ))));
         }
@@ -175,7 +175,7 @@ impl Transactions {
         term: &mut Term<Instant>,
         writes: TermWrites,
         locks: &LockSet<'_>,
-    ) -> Result<bool, Setback> {
+    ) -> Result<bool, RetryReason> {
         let step = |step| {
             self.0
                 .updater
@@ -187,12 +187,12 @@ impl Transactions {
             reply = step(term.close()).await;
         }
         let Ok(Reply::Step(StepReply::Commits(commits))) = reply else {
-            return Err(Setback::Failed(UpdateError::Uncertain));
+            return Err(RetryReason::Failed(UpdateError::Uncertain));
         };
         match (term.on_commits(commits), error) {
             (true, _) => Ok(error.is_none()),
-            (false, None) => Err(Setback::Conflict),
-            (false, Some(error)) => Err(Setback::Failed(not_applied(error))),
+            (false, None) => Err(RetryReason::Conflict),
+            (false, Some(error)) => Err(RetryReason::Failed(not_applied(error))),
         }
     }
 

@@ -12,7 +12,7 @@ use quorate_command::{
 };
 use quorate_core::model::{NodeTag, Published, lock};
 use quorate_core::wire::MessageId;
-use quorate_protocol::runner::OrderNumber;
+use quorate_protocol::runner::ForwardNumber;
 
 /// A transaction. It may be evaluated several times, each time on other states.
 #[derive(Debug, Clone)]
@@ -58,16 +58,16 @@ pub(crate) struct Work {
     /// True if it stands for an update of one key, and is of use only in a term. Otherwise its reply is nil.
     pub(crate) is_update: bool,
     /// Where the transaction runs.
-    pub(super) place: Venue,
+    pub(super) place: Location,
     /// How often it was told to run elsewhere.
-    pub(super) detours: u32,
+    pub(super) redirects: u32,
     /// Set if another node has sent it: the key of its ledger, and its number in that.
-    pub(super) order: Option<(Bytes, OrderNumber)>,
+    pub(super) forwarded: Option<(Bytes, ForwardNumber)>,
 }
 
 /// Where a transaction runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Venue {
+pub(super) enum Location {
     /// On the node of its client, unless it meets another transaction.
     Any,
     /// On the node of its client, whatever it meets.
@@ -108,10 +108,10 @@ pub(crate) struct Notes {
     pub(crate) messages: Vec<Published>,
     /// How many clients have received each of the messages.
     pub(super) receivers: Vec<u64>,
-    /// For an order: the hash of its ledger, and the number of its first message in that.
+    /// For a forwarded transaction: the hash of its ledger, and the number of its first message in that.
     pub(super) first_message: Option<(u64, u64)>,
     /// Set if nothing was done, and the transaction is to run in this place.
-    pub(super) detour: Option<Venue>,
+    pub(super) redirect: Option<Location>,
     /// The keys that the transaction has changed, as they were right afterwards.
     pub(crate) written: BTreeMap<Bytes, Sighting>,
 }
@@ -133,8 +133,8 @@ impl Work {
         seed: u64,
         messenger: Arc<dyn Messenger>,
     ) -> Self {
-        let joints = || commands.iter().map(|(_, joint)| joint);
-        let finds_keys = joints().any(|joint| joint.finds_keys());
+        let multi_keys = || commands.iter().map(|(_, multi_key)| multi_key);
+        let finds_keys = multi_keys().any(|multi_key| multi_key.finds_keys());
         // Such a command may read any key.
         let least = if finds_keys {
             Need::Value
@@ -143,16 +143,20 @@ impl Work {
         };
         let mut keys =
             BTreeMap::from_iter(watched.iter().map(|watched| (watched.key.clone(), least)));
-        for (database, joint) in &commands {
-            let need = if joint.is_blind() { least } else { Need::Value };
-            for key in joint.ring_keys(*database) {
+        for (database, multi_key) in &commands {
+            let need = if multi_key.is_blind() {
+                least
+            } else {
+                Need::Value
+            };
+            for key in multi_key.ring_keys(*database) {
                 let known = keys.entry(key).or_insert(need);
                 *known = need.max(*known);
             }
         }
-        let bytes = joints().map(|joint| joint.bytes()).sum();
-        let uses: usize = joints().map(|joint| joint.uses()).sum();
-        let sources = joints().filter_map(|joint| Some(joint.script()?.source.len()));
+        let bytes = multi_keys().map(|multi_key| multi_key.bytes()).sum();
+        let uses: usize = multi_keys().map(|multi_key| multi_key.uses()).sum();
+        let sources = multi_keys().filter_map(|multi_key| Some(multi_key.script()?.source.len()));
         // A script may have to be compiled.
         let is_long = uses > SLICE_COMMANDS || bytes + sources.max().unwrap_or(0) > FEW_BYTES;
         Self {
@@ -161,7 +165,7 @@ impl Work {
             listings: Arc::default(),
             notes: Arc::default(),
             bytes,
-            is_read: joints().all(|joint| joint.is_read()),
+            is_read: multi_keys().all(|multi_key| multi_key.is_read()),
             pace: if is_long { Pace::Pooled } else { Pace::Brief },
             unused: BTreeSet::new(),
             finds_keys,
@@ -175,9 +179,9 @@ impl Work {
             messenger,
             notes_writes: false,
             is_update: false,
-            place: Venue::Any,
-            detours: 0,
-            order: None,
+            place: Location::Any,
+            redirects: 0,
+            forwarded: None,
             slices: sliced(commands),
         }
     }
@@ -200,13 +204,13 @@ impl Work {
     }
 
     /// Prepares the next run, if the last one has said that the transaction is to run elsewhere. Returns whether it has.
-    pub(crate) fn takes_detour(&mut self) -> bool {
-        let Some(place) = lock(&self.notes).detour.take() else {
+    pub(crate) fn is_redirected(&mut self) -> bool {
+        let Some(place) = lock(&self.notes).redirect.take() else {
             return false;
         };
-        self.detours += 1;
-        self.place = if self.detours > DETOURS_MAX {
-            Venue::Here
+        self.redirects += 1;
+        self.place = if self.redirects > DETOURS_MAX {
+            Location::Here
         } else {
             place
         };
@@ -214,18 +218,18 @@ impl Work {
     }
 
     /// Ends a run that has done nothing.
-    pub(super) fn detour(&self, to: Venue) -> Reply {
-        lock(&self.notes).detour = Some(to);
+    pub(super) fn redirect(&self, to: Location) -> Reply {
+        lock(&self.notes).redirect = Some(to);
         Reply::Nil
     }
 
     /// Whether keys stay with their runner if this transaction finds them busy. The others are better off without one.
-    pub(super) const fn keeps_routes(&self) -> bool {
+    pub(super) const fn keeps_runners(&self) -> bool {
         !self.is_read && !self.is_update
     }
 
     pub(super) const fn is_of_term(&self) -> bool {
-        matches!(self.place, Venue::Runner(_))
+        matches!(self.place, Location::Runner(_))
     }
 
     /// The keys whose values it reads.
@@ -240,7 +244,7 @@ impl Work {
             .keys
             .iter()
             .filter(|(key, _)| !self.unused.contains(*key));
-        let ledger = self.order.iter().map(|(key, _)| (key, Need::Whole));
+        let ledger = self.forwarded.iter().map(|(key, _)| (key, Need::Whole));
         // A term locks each key once, and a later group may need its value.
         let least = if self.is_of_term() {
             Need::Value

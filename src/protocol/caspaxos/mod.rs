@@ -309,11 +309,12 @@ impl UpdateOp {
 
     /// A majority has promised: the updates are applied to the newest state that it returned.
     fn conclude(&mut self) -> UpdateAction {
+        assert!(self.has_promises(), "only a majority knows the state");
         if self.misses_lineage() {
             return self.again(PAUSE_MIN);
         }
         let Phase::Preparing(votes) = &mut self.phase else {
-            return self.on_deadline();
+            unreachable!("there are promises");
         };
         let plan = self.plan;
         let mut votes = std::mem::take(votes);
@@ -757,11 +758,19 @@ impl UpdateOp {
     }
 
     fn finish(&mut self) -> UpdateAction {
+        assert!(
+            self.outcomes.len() == self.of.len(),
+            "each sender gets one outcome"
+        );
         self.phase = Phase::Done;
         UpdateAction::Finished
     }
 
     fn propose(&mut self, proposed: Proposed, outcomes: Vec<Updated>) -> UpdateAction {
+        assert!(
+            outcomes.len() == self.of.len(),
+            "each sender gets one outcome"
+        );
         // The result closes the older promises too.
         self.unused.clear();
         self.phase = Phase::Accepting {

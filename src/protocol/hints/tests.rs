@@ -130,7 +130,7 @@ fn a_full_store_refuses_but_lets_values_be_replaced() {
     keep(&mut queues, "a", 1);
     keep(&mut queues, "b", 2);
     assert_eq!(keep(&mut queues, "c", 3), Kept::Full);
-    assert!(matches!(keep(&mut queues, "a", 4), Kept::Kept(_)));
+    std::assert_matches!(keep(&mut queues, "a", 4), Kept::Kept(_));
     assert_eq!(queues.count(), 2);
     assert_eq!(queues.remove_all(HOME).len(), 2);
     assert_eq!((queues.count(), queues.bytes()), (0, 0));
@@ -175,7 +175,7 @@ fn a_change_of_expiry_is_merged_with_its_value_in_either_order() {
         // A newer value has its own expiry.
         keep(&mut queues, "a", 8);
         assert_eq!(queues.read(b"a").unwrap().expiry.at, None);
-        assert!(matches!(change(&mut queues), Kept::Superseded(_)));
+        std::assert_matches!(change(&mut queues), Kept::Superseded(_));
     }
 }
 
@@ -205,7 +205,7 @@ fn a_later_change_of_expiry_of_an_older_value_is_ignored() {
     let mut queues = queues(10_000);
     keep(&mut queues, "a", 5);
     let kept = queues.keep_expiry(HOME, b"a", missed(7, 9_000, Some(3)), Millis(7));
-    assert!(matches!(kept, Kept::Kept(_)));
+    std::assert_matches!(kept, Kept::Kept(_));
     let hint = queues.get(HOME, b"a").unwrap();
     assert_eq!(hint.missed, Missed::Write(record(5, 10)));
     // The home has taken the later value itself.

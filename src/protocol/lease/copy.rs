@@ -1,4 +1,4 @@
-//! One cached value of a holder, from the wish for it until it is dropped.
+//! One cached value of a holder, from the request for it until it is dropped.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::payoff::Earnings;
 use super::sessions::HomeList;
 use super::{EXPIRY_MARGIN, SESSION_AT_HOLDER, Uptime};
 use quorate_core::model::{Body, Millis, NodeTag, Stamp, Summary};
-use quorate_core::wire::{GrantWish, Granted};
+use quorate_core::wire::{Granted, LeaseWanted};
 
 /// A cached value, or the place for one that has been requested.
 #[derive(Debug)]
@@ -17,7 +17,7 @@ pub(super) struct CopySlot {
     pub(super) key: Bytes,
     pub(super) ticket: u64,
     /// The homes have not been asked yet.
-    pub(super) wish: Option<GrantWish>,
+    pub(super) wanted_lease: Option<LeaseWanted>,
     /// The homes that were asked. Recalls of others are about an earlier slot.
     pub(super) asked: HomeList,
     /// The state is that of this node's own write, which is not acknowledged yet.
@@ -36,14 +36,14 @@ impl CopySlot {
     /// The size of a slot, with its entry in the table and the headers of its allocations.
     pub(super) const BYTES: usize = size_of::<Self>() + 64;
 
-    pub(super) fn new(key: &[u8], ticket: u64, wish: GrantWish, now: Uptime) -> Self {
+    pub(super) fn new(key: &[u8], ticket: u64, wanted_lease: LeaseWanted, now: Uptime) -> Self {
         Self {
             // A slice would keep the input of its client in memory.
             key: Bytes::copy_from_slice(key),
             ticket,
-            wish: Some(wish),
+            wanted_lease: Some(wanted_lease),
             asked: HomeList::new(),
-            is_writing: wish == GrantWish::Written,
+            is_writing: wanted_lease == LeaseWanted::Written,
             used_at: now,
             grants: SmallVec::new(),
             held: None,

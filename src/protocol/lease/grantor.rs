@@ -166,6 +166,10 @@ impl Grantor {
             (oldest.until <= now).then_some(())?;
             self.end(oldest.holder, *id);
         }
+        assert!(
+            self.sessions.len() < SESSIONS_MAX,
+            "the oldest session has made room"
+        );
         self.last_session = self.last_session.wrapping_add(1);
         self.of_holders.insert(holder, self.last_session);
         self.sessions.insert(
@@ -217,6 +221,14 @@ impl Grantor {
             granted_at: now,
             recall: None,
         });
+        debug_assert!(
+            key.grants
+                .iter()
+                .filter(|grant| grant.session == session)
+                .count()
+                == 1,
+            "a session has one grant of a key"
+        );
         self.entries += key.grants.len();
         key.expires_at = earlier(key.expires_at, request.expires_at);
         self.first_expiry = earlier(self.first_expiry, request.expires_at);

@@ -7,7 +7,7 @@ use super::payoff::{KeyUse, Payoff};
 use super::sessions::{HeldSessions, HomeList, HomeSession};
 use super::{HITS_REPORTED, REPORT_EVERY, SESSION_AT_HOLDER, Uptime, oldest_quarter};
 use quorate_core::model::{Body, ByKeyHash, Millis, NodeTag, Stamp, Summary};
-use quorate_core::wire::{GrantWish, Renewal, Renewed};
+use quorate_core::wire::{LeaseWanted, Renewal, Renewed};
 
 /// The values that one node caches under read leases, and its sessions with their homes.
 #[derive(Debug)]
@@ -193,7 +193,7 @@ impl Holder {
         &mut self,
         key: &[u8],
         key_hash: u64,
-        wish: GrantWish,
+        wanted_lease: LeaseWanted,
         now: Uptime,
         bytes_max: usize,
     ) -> bool {
@@ -202,7 +202,7 @@ impl Holder {
             return false;
         }
         self.last_ticket += 1;
-        let slot = CopySlot::new(key, self.last_ticket, wish, now);
+        let slot = CopySlot::new(key, self.last_ticket, wanted_lease, now);
         self.bytes += slot.bytes();
         self.slots.insert(key_hash, Box::new(slot));
         self.is_tidy = false;
@@ -218,10 +218,10 @@ impl Holder {
         now: Uptime,
         bytes_max: usize,
     ) -> bool {
-        let Some(earnings) = self.payoff.wish(key, key_hash, usage) else {
+        let Some(earnings) = self.payoff.wanted_lease(key, key_hash, usage) else {
             return false;
         };
-        let is_made = self.reserve(key, key_hash, usage.wish(), now, bytes_max);
+        let is_made = self.reserve(key, key_hash, usage.wanted_lease(), now, bytes_max);
         if let Some(slot) = self.slots.get_mut(&key_hash) {
             slot.earnings = earnings;
         }
@@ -229,23 +229,23 @@ impl Holder {
     }
 
     /// Takes what is to be asked for a key that has a new slot. `homes` chooses whom to ask; without any, the slot is dropped.
-    pub fn take_wish(
+    pub fn take_wanted(
         &mut self,
         key: &[u8],
         key_hash: u64,
         homes: impl FnOnce() -> Option<HomeList>,
-    ) -> Option<(GrantWish, HomeList)> {
+    ) -> Option<(LeaseWanted, HomeList)> {
         let slot = self
             .slots
             .get_mut(&key_hash)
             .filter(|slot| slot.key == key)?;
-        let wish = slot.wish.take()?;
+        let wanted_lease = slot.wanted_lease.take()?;
         let Some(homes) = homes() else {
             self.remove(key_hash);
             return None;
         };
         slot.asked.clone_from(&homes);
-        Some((wish, homes))
+        Some((wanted_lease, homes))
     }
 
     /// The homes have answered a read with this state. Returns whether a slot lacks its value, and does not rest on this node's `own`

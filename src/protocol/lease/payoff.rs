@@ -9,7 +9,7 @@
 //! No rule depends on the time.
 
 use quorate_core::model::Stamp;
-use quorate_core::wire::GrantWish;
+use quorate_core::wire::LeaseWanted;
 
 /// What a request without a cached value does with a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub enum KeyUse {
     /// A plain read, which fetches the value by itself.
     Read,
     /// A read by a script or a transaction.
-    JointRead,
+    MultiKeyRead,
     /// A plain write, which knows the value.
     Write,
     /// An update that has ended.
@@ -26,11 +26,11 @@ pub enum KeyUse {
 
 impl KeyUse {
     /// What the homes are asked for.
-    pub(super) const fn wish(self) -> GrantWish {
+    pub(super) const fn wanted_lease(self) -> LeaseWanted {
         match self {
-            Self::Read => GrantWish::Read(0),
-            Self::JointRead | Self::Update => GrantWish::Read(FETCHED_BYTES_MAX),
-            Self::Write => GrantWish::Written,
+            Self::Read => LeaseWanted::Read(0),
+            Self::MultiKeyRead | Self::Update => LeaseWanted::Read(FETCHED_BYTES_MAX),
+            Self::Write => LeaseWanted::Written,
         }
     }
 
@@ -86,7 +86,12 @@ struct RecentKey {
 
 impl Payoff {
     /// Notes a request. Returns the earnings to begin with, if it is to take a lease.
-    pub(super) fn wish(&mut self, key: &[u8], key_hash: u64, usage: KeyUse) -> Option<Earnings> {
+    pub(super) fn wanted_lease(
+        &mut self,
+        key: &[u8],
+        key_hash: u64,
+        usage: KeyUse,
+    ) -> Option<Earnings> {
         let kind = kind_of(key);
         self.remember(key_hash);
         let recent = &mut self.recent[place_of(key_hash)][0];
@@ -309,7 +314,7 @@ mod tests {
 
         fn ask(&mut self, key: &str, usage: KeyUse) {
             self.leased.remove(&hash(key));
-            if let Some(earnings) = self.payoff.wish(key.as_bytes(), hash(key), usage) {
+            if let Some(earnings) = self.payoff.wanted_lease(key.as_bytes(), hash(key), usage) {
                 self.grants += 1;
                 self.leased.insert(hash(key), earnings);
             }

@@ -3,7 +3,7 @@ use bytes::Bytes;
 use super::grantor::RECALLS_MAX;
 use super::*;
 use quorate_core::model::{Body, HlcTime, Kind, Millis, NodeTag, Stamp, Summary, Version};
-use quorate_core::wire::{GrantWish, Granted, Renewed};
+use quorate_core::wire::{Granted, LeaseWanted, Renewed};
 
 const KEY: u64 = 7;
 const HOLDER: NodeTag = NodeTag(9);
@@ -44,7 +44,7 @@ struct World {
     holder: Holder,
     homes: [Grantor; 2],
     stamps: [u64; 2],
-    wish: GrantWish,
+    wanted_lease: LeaseWanted,
     expires_at: Option<Millis>,
 }
 
@@ -56,7 +56,7 @@ impl World {
             holder: Holder::new(HOLDER, 2),
             homes: [1, 2].map(Grantor::new),
             stamps: [1, 1],
-            wish: GrantWish::Nothing,
+            wanted_lease: LeaseWanted::Nothing,
             expires_at: None,
         }
     }
@@ -69,20 +69,20 @@ impl World {
     }
 
     fn ask(&mut self, at: u64) -> [Exchange; 2] {
-        self.reserve(GrantWish::Read(2), at);
+        self.reserve(LeaseWanted::Read(2), at);
         [0, 1].map(|home| self.call(home, Some(KEY), at))
     }
 
-    fn reserve(&mut self, wish: GrantWish, at: u64) {
-        assert!(self.holder.reserve(b"key", KEY, wish, ms(at), ROOM));
+    fn reserve(&mut self, wanted_lease: LeaseWanted, at: u64) {
+        assert!(self.holder.reserve(b"key", KEY, wanted_lease, ms(at), ROOM));
         let homes = || Some([NodeTag(0), NodeTag(1)].into());
-        assert!(self.holder.take_wish(b"key", KEY, homes).is_some());
-        self.wish = wish;
+        assert!(self.holder.take_wanted(b"key", KEY, homes).is_some());
+        self.wanted_lease = wanted_lease;
     }
 
     /// The holder writes a new state, and asks for a lease on it.
     fn write(&mut self, number: u64, at: u64) {
-        self.reserve(GrantWish::Written, at);
+        self.reserve(LeaseWanted::Written, at);
         let value = Body::Value(Bytes::from_static(b"v"));
         assert!(self.holder.on_value(KEY, stamp(number), value, ROOM));
         for home in [0, 1] {
@@ -106,7 +106,7 @@ impl World {
             let request = GrantRequest {
                 ticket: call.ticket,
                 expires_at: self.expires_at,
-                is_writer: self.wish == GrantWish::Written,
+                is_writer: self.wanted_lease == LeaseWanted::Written,
                 ..request(reply.session, key)
             };
             self.homes[home].release(reply.session, call.ticket, key, ms(at));
@@ -176,7 +176,7 @@ fn a_recall_that_overtakes_a_grant_voids_it() {
     let late = world.ask(0);
     world.homes[0].recall(KEY, ms(1));
     world.push(2);
-    world.reserve(GrantWish::Read(0), 3);
+    world.reserve(LeaseWanted::Read(0), 3);
     for exchange in late {
         world.deliver(exchange);
     }
@@ -316,7 +316,7 @@ fn tables_are_bounded_and_empty_themselves() {
     let home = &mut world.homes[0];
     let holder = &mut world.holder;
     assert!(!home.grant(request(session, 8), ms(1), home.bytes()) && home.is_granted(KEY));
-    assert!(!holder.reserve(b"other", 8, GrantWish::Written, ms(1), holder.bytes()));
+    assert!(!holder.reserve(b"other", 8, LeaseWanted::Written, ms(1), holder.bytes()));
     for hash in (100..).take(RECALLS_MAX + 1) {
         assert!(home.grant(request(session, hash), ms(1), ROOM));
         home.recall(hash, ms(1));
@@ -420,8 +420,9 @@ fn a_full_holder_makes_room_by_dropping_what_it_has_not_read() {
     let mut keys = (100..).map(|hash| (hash, ms(hash / 2)));
     while keys
         .next()
-        .is_some_and(|(hash, at)| holder.reserve(b"key", hash, GrantWish::Read(0), at, room))
-    {}
+        .is_some_and(|(hash, at)| holder.reserve(b"key", hash, LeaseWanted::Read(0), at, room))
+    {
+    }
     assert!(world.hits(200) && world.holder.take_lack_of_room());
     world.holder.sweep(ms(200), true);
     assert!((room / 2..room * 4 / 5).contains(&world.holder.bytes()));

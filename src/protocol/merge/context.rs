@@ -22,23 +22,23 @@ impl ContextKey {
 
     /// Encodes a context as text that fits into a URL or a cookie.
     #[must_use]
-    pub fn seal(&self, context: &Dots) -> Bytes {
-        let mut sealed = Vec::new();
-        context.encode(false, HlcTime(0), &mut sealed);
-        let tag = hmac::sign(&self.0, &sealed);
-        sealed.extend_from_slice(tag.as_ref());
-        URL_SAFE_NO_PAD.encode(sealed).into()
+    pub fn sign(&self, context: &Dots) -> Bytes {
+        let mut signed = Vec::new();
+        context.encode(false, HlcTime(0), &mut signed);
+        let tag = hmac::sign(&self.0, &signed);
+        signed.extend_from_slice(tag.as_ref());
+        URL_SAFE_NO_PAD.encode(signed).into()
     }
 
     /// Decodes a context, in linear time. The empty text is that of a client that has read nothing. `None`: it was not
-    /// sealed with this key.
+    /// signed with this key.
     #[must_use]
     pub fn open(&self, text: &[u8]) -> Option<Dots> {
         if text.is_empty() {
             return Some(Dots::default());
         }
-        let sealed = URL_SAFE_NO_PAD.decode(text).ok()?;
-        let (mut context, tag) = sealed.split_last_chunk::<TAG_BYTES>()?;
+        let signed = URL_SAFE_NO_PAD.decode(text).ok()?;
+        let (mut context, tag) = signed.split_last_chunk::<TAG_BYTES>()?;
         hmac::verify(&self.0, context, tag).ok()?;
         Dots::decode(false, HlcTime(0), &mut context).filter(|_| context.is_empty())
     }

@@ -87,7 +87,7 @@ impl EditLimits {
     /// Checks the length of a value.
     pub fn check(self, bytes: usize) -> Result<(), MergeError> {
         let error = MergeError::TooBig(u32::try_from(self.bytes_max).unwrap_or(u32::MAX));
-        (bytes <= self.bytes_max).then_some(()).ok_or(error)
+        (bytes <= self.bytes_max).ok_or(error)
     }
 }
 

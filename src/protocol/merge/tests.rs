@@ -233,12 +233,12 @@ fn a_context_is_valid_only_unchanged_and_for_its_key_and_ring() {
     let [mut a, ..] = homes(Kind::Siblings);
     let context = a.put(&Dots::default(), "x");
     let key = ContextKey::new(7, b"cart");
-    let sealed = key.seal(&context);
-    assert_eq!(key.open(&sealed), Some(context));
-    assert_eq!(ContextKey::new(8, b"cart").open(&sealed), None);
-    assert_eq!(ContextKey::new(7, b"card").open(&sealed), None);
-    for place in 0..sealed.len() {
-        let mut forged = sealed.to_vec();
+    let signed = key.sign(&context);
+    assert_eq!(key.open(&signed), Some(context));
+    assert_eq!(ContextKey::new(8, b"cart").open(&signed), None);
+    assert_eq!(ContextKey::new(7, b"card").open(&signed), None);
+    for place in 0..signed.len() {
+        let mut forged = signed.to_vec();
         forged[place] ^= 1;
         assert_eq!(key.open(&forged), None);
     }

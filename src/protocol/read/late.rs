@@ -37,7 +37,7 @@ impl ReadOp {
 
     /// If only late homes hold the newest state, goes on as if they had not replied yet: any r complete homes are a
     /// quorum. Returns whether there were any.
-    pub(super) fn set_late_holders_aside(&mut self) -> bool {
+    pub(super) fn set_late_homes_aside(&mut self) -> bool {
         let others = self.count(|r| r.is_complete() && !r.is_fetch_late);
         // The record of the reply must not be newer than what the others hold.
         let is_backed = self.record.as_ref().is_none_or(|record| {

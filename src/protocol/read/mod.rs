@@ -31,7 +31,6 @@ use self::replica::{Replica, State, is_newer, rank_of};
 use self::reports::Reports;
 use super::Voters;
 use super::quorum::{QuorumNotMet, Replicas, StandIn, count};
-use crate::quorum::replica_count;
 use quorate_core::model::{Prior, Record, Stamp, Summary, Version};
 use quorate_core::wire::Refusal;
 
@@ -592,7 +591,7 @@ impl ReadOp {
                     actions,
                 );
             }
-            if self.set_late_holders_aside() {
+            if self.set_late_homes_aside() {
                 self.advance(actions);
             } else if self.is_outrun() {
                 self.start_counting(actions);
@@ -712,7 +711,7 @@ impl ReadOp {
         let counts = |replica: &&Replica| replica.stand_in.is_some_and(|s| s.counts) && of(replica);
         let stand_ins = self.replicas[self.homes..].iter().filter(counts).count();
         let voters = self.count(|replica| !matches!(replica.state, State::Out));
-        replica_count(stand_ins).min(voters.saturating_sub(replied))
+        stand_ins.min(voters.saturating_sub(replied).into()) as u8
     }
 
     /// The number of homes that have replied, themselves or by a stand-in.

@@ -1,4 +1,4 @@
-//! The receipts of the orders that one node has sent to one runner.
+//! The receipts of the transactions that one node has sent to one runner.
 
 use std::collections::BTreeSet;
 
@@ -9,16 +9,16 @@ use quorate_command::Reply;
 use quorate_core::model::Published;
 use quorate_core::wire::{FrameReader, encode};
 
-/// Identifies an order in its ledger.
+/// Identifies a forwarded transaction in its ledger.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OrderNumber {
-    /// The number of the order. Later ones are greater.
+pub struct ForwardNumber {
+    /// The number of the transaction. Later ones are greater.
     pub own: u64,
     /// The sender needs no receipt with a lower number than this.
     pub open_from: u64,
 }
 
-/// The result of an order that is committed.
+/// The result of a forwarded transaction that is committed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipt {
     /// The replies to its commands.
@@ -29,13 +29,13 @@ pub struct Receipt {
     pub messages: Vec<Published>,
 }
 
-/// The value of a ledger. Its first byte is 1 until it is sealed.
+/// The value of a ledger. Its first byte is 1 until it is frozen.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ledger {
     #[serde(skip)]
-    is_sealed: bool,
+    is_frozen: bool,
     open_from: u64,
-    /// How many messages all its orders have published.
+    /// How many messages all its transactions have published.
     published: u64,
     /// In the order of their commits.
     entries: Vec<Entry>,
@@ -43,7 +43,7 @@ pub struct Ledger {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Entry {
-    order: u64,
+    forwarded: u64,
     first_message: u64,
     /// Encoded, because it is stored again and again, and hardly ever read.
     receipt: Bytes,
@@ -55,7 +55,7 @@ impl Ledger {
     pub fn decode(value: &[u8]) -> Option<Self> {
         let (first, rest) = value.split_first()?;
         Some(Self {
-            is_sealed: *first != 1,
+            is_frozen: *first != 1,
             ..FrameReader::new(rest).read_own().ok()?
         })
     }
@@ -63,28 +63,32 @@ impl Ledger {
     /// The value of its key.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut value = vec![u8::from(!self.is_sealed)];
+        let mut value = vec![u8::from(!self.is_frozen)];
         encode(self, &mut value);
         value.into()
     }
 
-    /// Drops the receipts that the sender of this order no longer needs.
-    pub fn acknowledge(&mut self, order: OrderNumber) {
-        self.open_from = self.open_from.max(order.open_from);
-        self.entries.retain(|entry| entry.order >= self.open_from);
+    /// Drops the receipts that the sender of this transaction no longer needs.
+    pub fn acknowledge(&mut self, forwarded: ForwardNumber) {
+        self.open_from = self.open_from.max(forwarded.open_from);
+        self.entries
+            .retain(|entry| entry.forwarded >= self.open_from);
     }
 
-    /// Whether an order may run.
+    /// Whether a forwarded transaction may run.
     #[must_use]
-    pub fn admits(&self, order: OrderNumber) -> bool {
-        !self.is_sealed
-            && order.own >= self.open_from
-            && self.entries.iter().all(|entry| entry.order != order.own)
+    pub fn admits(&self, forwarded: ForwardNumber) -> bool {
+        !self.is_frozen
+            && forwarded.own >= self.open_from
+            && self
+                .entries
+                .iter()
+                .all(|entry| entry.forwarded != forwarded.own)
     }
 
-    /// Adds a receipt, and returns the number of its first message. `None`: there is no room, so the order must not be committed.
-    pub fn add(&mut self, order: OrderNumber, receipt: &Receipt) -> Option<u64> {
-        debug_assert!(self.admits(order), "an order runs once");
+    /// Adds a receipt, and returns the number of its first message. `None`: there is no room, so the transaction must not be committed.
+    pub fn add(&mut self, forwarded: ForwardNumber, receipt: &Receipt) -> Option<u64> {
+        assert!(self.admits(forwarded), "a transaction runs once");
         let used: usize = self.entries.iter().map(|entry| entry.receipt.len()).sum();
         let room = BYTES_MAX.saturating_sub(used);
         let replies = receipt.replies.iter().map(Reply::bytes);
@@ -97,51 +101,51 @@ impl Ledger {
         let first_message = self.published;
         self.published += receipt.messages.len() as u64;
         self.entries.push(Entry {
-            order: order.own,
+            forwarded: forwarded.own,
             first_message,
             receipt: encoded.into(),
         });
         Some(first_message)
     }
 
-    /// The receipts in the order of their commits, each with the number of its order and that of its first message. `None`: one
+    /// The receipts in the order of their commits, each with the number of its transaction and that of its first message. `None`: one
     /// is damaged.
     #[must_use]
     pub fn receipts(&self) -> Option<Vec<(u64, u64, Receipt)>> {
         let decoded = self.entries.iter().map(|entry| {
             let receipt = FrameReader::new(&entry.receipt).read_own().ok()?;
-            Some((entry.order, entry.first_message, receipt))
+            Some((entry.forwarded, entry.first_message, receipt))
         });
         decoded.collect()
     }
 }
 
-/// The sender's side of a ledger: the orders whose fate it does not know yet.
+/// The sender's side of a ledger: the transactions whose fate it does not know yet.
 #[derive(Debug, Default)]
-pub struct OpenOrders {
+pub struct OpenForwards {
     next: u64,
     open: BTreeSet<u64>,
 }
 
-impl OpenOrders {
-    /// Numbers an order that is about to be sent.
-    pub fn begin(&mut self) -> OrderNumber {
+impl OpenForwards {
+    /// Numbers a forwarded transaction that is about to be sent.
+    pub fn begin(&mut self) -> ForwardNumber {
         let own = self.next;
         self.next += 1;
         self.open.insert(own);
-        let open_from = self.open.first().copied().unwrap_or(own);
-        OrderNumber { own, open_from }
+        let open_from = *self.open.first().expect("this one is open");
+        ForwardNumber { own, open_from }
     }
 
-    /// The runner has said what has become of an order.
-    pub fn end(&mut self, order: OrderNumber) {
-        self.open.remove(&order.own);
+    /// The runner has said what has become of a forwarded transaction.
+    pub fn end(&mut self, forwarded: ForwardNumber) {
+        self.open.remove(&forwarded.own);
     }
 
     /// Whether the runner has not said that yet.
     #[must_use]
-    pub fn is_open(&self, order: u64) -> bool {
-        self.open.contains(&order)
+    pub fn is_open(&self, forwarded: u64) -> bool {
+        self.open.contains(&forwarded)
     }
 }
 
@@ -160,13 +164,13 @@ mod tests {
     }
 
     #[test]
-    fn a_receipt_stays_until_all_earlier_orders_are_answered() {
-        let mut sender = OpenOrders::default();
+    fn a_receipt_stays_until_all_earlier_transactions_are_answered() {
+        let mut sender = OpenForwards::default();
         let mut ledger = Ledger::default();
         let [first, second] = [sender.begin(), sender.begin()];
-        for order in [second, first] {
-            assert_eq!(ledger.add(order, &receipt(1)), Some(0));
-            assert!(!ledger.admits(order));
+        for forwarded in [second, first] {
+            assert_eq!(ledger.add(forwarded, &receipt(1)), Some(0));
+            assert!(!ledger.admits(forwarded));
         }
         sender.end(second);
         ledger.acknowledge(sender.begin());
@@ -178,22 +182,22 @@ mod tests {
     }
 
     #[test]
-    fn a_sealed_ledger_admits_nothing_and_keeps_its_receipts() {
-        let mut sender = OpenOrders::default();
+    fn a_frozen_ledger_admits_nothing_and_keeps_its_receipts() {
+        let mut sender = OpenForwards::default();
         let mut ledger = Ledger::default();
         ledger.add(sender.begin(), &receipt(1));
         let mut value = ledger.encode().to_vec();
         let next = sender.begin();
         assert!(Ledger::decode(&value).unwrap().admits(next));
         value[0] = 0;
-        let sealed = Ledger::decode(&value).unwrap();
-        assert!(!sealed.admits(next));
-        assert_eq!(sealed.receipts(), Some(vec![(0, 0, receipt(1))]));
+        let frozen = Ledger::decode(&value).unwrap();
+        assert!(!frozen.admits(next));
+        assert_eq!(frozen.receipts(), Some(vec![(0, 0, receipt(1))]));
     }
 
     #[test]
     fn a_receipt_that_does_not_fit_changes_nothing() {
-        let mut sender = OpenOrders::default();
+        let mut sender = OpenForwards::default();
         let mut ledger = Ledger::default();
         assert!(
             ledger

@@ -48,6 +48,10 @@ impl<T: TimePoint> Term<T> {
         held: impl Iterator<Item = &'a Bytes>,
     ) -> Step {
         assert!(self.proposed.is_none(), "a term has one commit in progress");
+        assert!(
+            self.commits < COMMITS_MAX,
+            "a term that may not go on commits no more"
+        );
         let write_of = |key: &Bytes| {
             let write = writes.0.get(key);
             (key.clone(), write.cloned().unwrap_or(Write::Nothing))

@@ -220,8 +220,10 @@ impl WriteOp {
     /// The version to write now.
     #[must_use]
     pub fn version(&self) -> Version {
-        // `new` adds the first, and none is ever removed.
-        self.versions.last().copied().unwrap_or_default()
+        *self
+            .versions
+            .last()
+            .expect("`new` adds the first, and none is removed")
     }
 
     /// A replica applied the record with this version.
@@ -362,6 +364,7 @@ impl WriteOp {
         stand_in: Option<StandIn>,
         actions: &mut Vec<WriteAction>,
     ) -> Option<usize> {
+        assert!(home < self.homes, "a stand-in replaces a home");
         if stand_in.is_some() {
             self.replicas.push(Replica {
                 state: State::Waiting,
@@ -498,12 +501,14 @@ impl WriteOp {
     }
 
     fn succeed(&mut self, actions: &mut Vec<WriteAction>) {
+        assert!(self.outcome.is_none(), "a write has one outcome");
         self.was_sloppy = self.homes_that(Replica::has_applied) < self.plan.need;
         self.outcome = Some(Ok(self.prior));
         actions.push(WriteAction::Finished);
     }
 
     fn fail(&mut self, actions: &mut Vec<WriteAction>) {
+        assert!(self.outcome.is_none(), "a write has one outcome");
         let got = self.count(Replica::has_applied);
         // To a client, "out of memory" means that nothing was written. A replica that did not reply may have
         // written it.

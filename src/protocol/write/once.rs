@@ -243,10 +243,7 @@ mod tests {
     #[test]
     fn a_majority_decides_and_a_split_waits_for_the_last_home() {
         for votes in ["aa", "ana", "pww", "ss", "asd"] {
-            assert!(
-                matches!(after(votes, 2).0.outcome(), Some(Ok(_))),
-                "{votes}"
-            );
+            std::assert_matches!(after(votes, 2).0.outcome(), Some(Ok(_)), "{votes}");
         }
         for votes in ["an", "aw", "apl", "as", "ad", "all"] {
             assert_eq!(after(votes, 2).1, [], "{votes}");
@@ -280,7 +277,7 @@ mod tests {
         let (mut op, mut actions) = after("apa", 3);
         assert_eq!(actions, [WriteAction::Copy { home: 1 }]);
         op.on_applied(1, OWN, Prior::default(), &mut actions);
-        assert!(matches!(op.outcome(), Some(Ok(_))));
+        std::assert_matches!(op.outcome(), Some(Ok(_)));
         assert_eq!(after("daa", 3).1, [WriteAction::StandIn { home: 0 }]);
     }
 }

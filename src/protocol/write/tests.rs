@@ -314,7 +314,7 @@ fn a_restamped_write_goes_to_its_stand_ins_as_well() {
     actions.clear();
     // The stand-in holds something newer.
     op.on_superseded(2, version(5), held(9), &mut actions);
-    assert!(matches!(actions[..], [WriteAction::Restamp { .. }]));
+    std::assert_matches!(actions[..], [WriteAction::Restamp { .. }]);
     op.on_restamped(version(10));
     assert!([0, 1, 2].iter().all(|&replica| op.is_contacted(replica)));
     actions.clear();
@@ -369,5 +369,5 @@ fn a_write_whose_key_has_other_homes_does_not_wait_for_a_late_one() {
     assert_eq!((&actions, op.outcome()), (&vec![], None));
     op.on_late(2, &mut actions);
     assert_eq!(actions, [WriteAction::Finished]);
-    assert!(matches!(op.outcome(), Some(Err(_))));
+    std::assert_matches!(op.outcome(), Some(Err(_)));
 }

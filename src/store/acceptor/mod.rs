@@ -553,7 +553,7 @@ mod tests {
         promise(&store, 5);
         let newer = record(6, "plain");
         let taken = store.apply(KEY, (&newer).into(), now().millis());
-        assert!(matches!(taken, Applied::Applied { .. }));
+        std::assert_matches!(taken, Applied::Applied { .. });
         let by = version(6);
         assert_eq!(accept(&store, 5), Accepted::Refused { by });
         // The lineage of a plain write is not known.
@@ -575,10 +575,10 @@ mod tests {
             ..KEY
         };
         let taken = store.apply(other, (&older).into(), now().millis());
-        assert!(matches!(taken, Applied::Applied { .. }));
+        std::assert_matches!(taken, Applied::Applied { .. });
         let later = HlcTime::from_millis(Millis(10_001 + BALLOT_AGE_MS_MAX));
         let late = store.promise(other, version(9), later, |_, _, _| ());
-        assert!(matches!(late, Promised::Refused { by } if by > version(9)));
+        std::assert_matches!(late, Promised::Refused { by } if by > version(9));
     }
 
     #[test]
@@ -669,7 +669,7 @@ mod tests {
         promise(&store, 5);
         let repaired = record(5, "v");
         let taken = store.apply(KEY, (&repaired).into(), now().millis());
-        assert!(matches!(taken, Applied::Applied { .. }));
+        std::assert_matches!(taken, Applied::Applied { .. });
         assert_eq!(accept(&store, 5), ACCEPTED);
         // Nor does a later repair remove it.
         store.apply(KEY, (&repaired).into(), now().millis());
@@ -690,10 +690,7 @@ mod tests {
             };
             store.accept(KEY, proposal, now())
         };
-        assert!(
-            matches!(propose(), Accepted::Refused { .. }),
-            "nothing is held"
-        );
+        std::assert_matches!(propose(), Accepted::Refused { .. }, "nothing is held");
         accept(&store, 5);
         let expiry = Expiry {
             version: version(7),

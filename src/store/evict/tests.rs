@@ -102,10 +102,7 @@ fn tombstones_leave_before_older_values_even_if_only_volatile_keys_may() {
             (store.keys(), store.tombstones(), store.tombstone_bytes()),
             (100, 0, 0)
         );
-        assert!(matches!(
-            put(&store, 100, 1_500),
-            Applied::Superseded { .. }
-        ));
+        std::assert_matches!(put(&store, 100, 1_500), Applied::Superseded { .. });
     }
 }
 
@@ -151,7 +148,7 @@ fn an_older_version_is_never_applied_after_an_eviction() {
     let now = HlcTime::from_millis(Millis(9_000));
     let promised = store.promise(one, version(4_500), now, |_, _, _| ());
     assert_eq!(promised, Promised::Refused { by: version(5_000) });
-    assert!(matches!(put(&store, 1, 5_001), Applied::Applied { .. }));
+    std::assert_matches!(put(&store, 1, 5_001), Applied::Applied { .. });
     // A change of expiry counts too: the record had a newer stamp than its value.
     let expiry = Expiry {
         version: version(7_000),
@@ -167,7 +164,7 @@ fn an_older_version_is_never_applied_after_an_eviction() {
     );
     evict(&store, 9_000);
     assert_eq!(store.eviction_floor(one.partition), version(7_000));
-    assert!(matches!(put(&store, 1, 6_999), Applied::Superseded { .. }));
+    std::assert_matches!(put(&store, 1, 6_999), Applied::Superseded { .. });
 }
 
 /// If the floor stayed, the value that the expired record replaced could come back from a home that missed the write.
@@ -183,7 +180,7 @@ fn an_expired_record_that_is_freed_raises_the_floor() {
         store.roll(0, Epoch::of(now), now);
     }
     assert!(!holds_unused(&store, 1));
-    assert!(matches!(put(&store, 1, 5_000), Applied::Superseded { .. }));
+    std::assert_matches!(put(&store, 1, 5_000), Applied::Superseded { .. });
 }
 
 #[test]
@@ -195,8 +192,8 @@ fn a_record_is_restored_only_at_the_floor_that_was_reported() {
     let one = key(&store, &bytes);
     let record = Record::value(version(4_000), None, Bytes::from_static(b"old"));
     let restore = |floor| store.restore(one, (&record).into(), version(floor), Millis(9_000));
-    assert!(matches!(restore(4_999), Applied::Superseded { .. }));
-    assert!(matches!(restore(5_000), Applied::Applied { .. }));
+    std::assert_matches!(restore(4_999), Applied::Superseded { .. });
+    std::assert_matches!(restore(5_000), Applied::Applied { .. });
     assert!(holds(&store, 1));
 }
 
@@ -263,7 +260,7 @@ fn an_eviction_that_overtakes_writes_drops_them_when_they_arrive() {
     assert_eq!(late.follow_eviction(&eviction, true), Some(11));
     (10..100).for_each(|number| _ = put(&late, number, 1_000 + number));
     assert!((0..100).all(|number| holds(&late, number) == holds(&one, number)));
-    assert!(matches!(put(&late, 15, 9_001), Applied::Applied { .. }));
+    std::assert_matches!(put(&late, 15, 9_001), Applied::Applied { .. });
     // A home that copies its records gets them in any order, and must take the old ones that stay.
     let copying = store();
     copying.set_copying(true);
@@ -583,7 +580,7 @@ fn a_store_that_copies_a_partition_takes_over_the_floor_of_its_source() {
     }
     // The source has evicted the first key, or something newer of it.
     assert!(!holds(&store, 1) && holds(&store, 2) && holds(&store, 3));
-    assert!(matches!(put(&store, 1, 4_000), Applied::Superseded { .. }));
+    std::assert_matches!(put(&store, 1, 4_000), Applied::Superseded { .. });
 }
 
 #[test]
@@ -647,5 +644,5 @@ fn the_floor_does_not_count_for_keys_that_are_never_evicted() {
         by: Prior::of(version(1_000)),
     };
     assert_eq!(put(&store, 7, 900), refused);
-    assert!(matches!(put(&store, 7, 4_000), Applied::Applied { .. }));
+    std::assert_matches!(put(&store, 7, 4_000), Applied::Applied { .. });
 }

@@ -124,8 +124,9 @@ fn increments_beside_a_reset_are_before_it_or_after_it() {
         counts.sort_unstable();
         let last: Option<u8> = send(&mut reader, &format!("GET k{round}")).unwrap();
         let result = (&counts[..], last.unwrap_or(0));
-        assert!(
-            matches!(result, ([11, 12], 0) | ([1, 11], 1) | ([1, 2], 2)),
+        std::assert_matches!(
+            result,
+            ([11, 12], 0) | ([1, 11], 1) | ([1, 2], 2),
             "round {round}: {result:?}"
         );
     }

@@ -163,7 +163,7 @@ fn fails(command: &mut Command, expected: &[&str]) {
     let Output { status, stderr, .. } = command.output().unwrap();
     let stderr = text(&stderr);
     // 78: a wrong configuration.
-    assert!(matches!(status.code(), Some(1 | 78)), "{stderr}");
+    std::assert_matches!(status.code(), Some(1 | 78), "{stderr}");
     expected
         .iter()
         .for_each(|text| assert!(stderr.contains(text), "`{text}` in: {stderr}"));

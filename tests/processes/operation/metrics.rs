@@ -68,7 +68,7 @@ fn labels(series: &str) -> String {
 
 /// The place of a metric in [`TOPICS`].
 fn topic(name: &str) -> usize {
-    let name = name.strip_prefix("quorate_").unwrap_or(name);
+    let name = name.trim_prefix("quorate_");
     let has_it = |starts: &str| {
         starts
             .split_whitespace()

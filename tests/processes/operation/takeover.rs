@@ -288,7 +288,7 @@ fn a_supervised_node_is_not_taken_over() {
     }
     // The node refuses too, if it is asked all the same.
     let reply = cluster.request(0, &AdminRequest::TakeOver);
-    assert!(matches!(reply, Some(AdminReply::Error(why)) if why.contains("systemctl restart")));
+    std::assert_matches!(reply, Some(AdminReply::Error(why)) if why.contains("systemctl restart"));
     assert!(cluster.settled());
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate::model::{NodeTag, RecordRef};
 use quorate::net::PeerService;
 use quorate::wire::{
-    Answer, FrameReader, GrantWish, LENGTH_BYTES, LeaseMarks, LeaseRequest, Operation, Renewed,
+    Answer, FrameReader, LENGTH_BYTES, LeaseMarks, LeaseRequest, LeaseWanted, Operation, Renewed,
     RequestHeader, ResponseHeader, call,
 };
 use serde_bytes::Bytes as ByteSlice;
@@ -146,8 +146,8 @@ pub(super) fn serve(
     {
         let reads = keys
             .iter_mut()
-            .filter(|(_, wish)| *wish == GrantWish::Read(0));
-        reads.for_each(|(_, wish)| *wish = GrantWish::Written);
+            .filter(|(_, wanted_lease)| *wanted_lease == LeaseWanted::Read(0));
+        reads.for_each(|(_, wanted_lease)| *wanted_lease = LeaseWanted::Written);
     }
     let mut served = serve(&request);
     let (LeaseRequest::Renew(renewal, _) | LeaseRequest::RenewLasting(renewal, ..)) = request
@@ -159,8 +159,8 @@ pub(super) fn serve(
     {
         let written = keys
             .into_iter()
-            .filter(|(_, wish)| *wish == GrantWish::Written);
-        let released = written.map(|(key, _)| (key, GrantWish::Nothing));
+            .filter(|(_, wanted_lease)| *wanted_lease == LeaseWanted::Written);
+        let released = written.map(|(key, _)| (key, LeaseWanted::Nothing));
         serve(&LeaseRequest::RenewLasting(
             renewal,
             ticket + 1,

@@ -643,16 +643,18 @@ fn serve_copying(
             Operation::Scan(_) | Operation::ScanDiffering(_),
             Ok(Answer::PageOfRest(count, records, next, _)),
         ) => encoded(&Answer::Page(count, records, next)),
-        (Breakage::RingFloorUncopied, _, Ok(Answer::SealedPage(count, records, next, _, seal))) => {
-            encoded(&Answer::SealedPage(count, records, next, (0, 0), seal))
-        }
+        (
+            Breakage::RingFloorUncopied,
+            _,
+            Ok(Answer::CheckedPage(count, records, next, _, check)),
+        ) => encoded(&Answer::CheckedPage(count, records, next, (0, 0), check)),
         (Breakage::DotReused, _, Ok(Answer::Issued(range))) => {
             encoded(&Answer::Issued(merging::broken::reused(range, to)))
         }
         (
             Breakage::ContextDroppedByRepair,
             _,
-            Ok(page @ (Answer::Page(..) | Answer::SealedPage(..))),
+            Ok(page @ (Answer::Page(..) | Answer::CheckedPage(..))),
         ) => {
             let mut page = RecordPage::from_answer(&page).unwrap().open().unwrap();
             page.records = merging::broken::page(breakage, page.count, &page.records);

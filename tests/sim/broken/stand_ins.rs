@@ -87,7 +87,9 @@ pub(super) fn serve(
         {
             without_origin(breakage, pass(operation))
         }
-        (Breakage::PurgeIgnoresHints, Operation::Purge(purge)) if purge.step == PurgeStep::Seal => {
+        (Breakage::PurgeIgnoresHints, Operation::Purge(purge))
+            if purge.step == PurgeStep::BarHints =>
+        {
             answer(header, Answer::Purge(purge.up_to, ByteSlice::new(&[])))
         }
         (Breakage::HintsUncollected, Operation::HintedRead(_)) => {

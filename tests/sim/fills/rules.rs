@@ -106,10 +106,7 @@ fn an_invalidation_uses_no_stand_ins() {
             level: Level::Quorum,
             is_sloppy: true,
         };
-        assert!(matches!(
-            minority.run(delete).await,
-            Some(Outcome::Deleted(_))
-        ));
+        std::assert_matches!(minority.run(delete).await, Some(Outcome::Deleted(_)));
         assert_eq!(minority.fill_command("INVALIDATE KEYS k").await, None);
         sleep(3 * SECOND).await;
         // This is why: the delete was acknowledged, and the other two homes know nothing of it.
@@ -142,8 +139,9 @@ fn a_syncing_home_does_not_confirm_an_invalidated_value() {
             is_sloppy: true,
         };
         let found = door.run(get).await;
-        assert!(
-            matches!(found, Some(Outcome::Collection(..))),
+        std::assert_matches!(
+            found,
+            Some(Outcome::Collection(..)),
             "a sloppy read finds it: {found:?}"
         );
     });

@@ -24,7 +24,7 @@ fn with_zones(zones: &'static [&str], test: impl AsyncFnOnce(Deployed) + Send + 
 
 impl Deployed {
     /// The time of some work, and the nodes that `from` has called meanwhile or soon afterwards, apart from its check-ins and its
-    /// wishes for leases, for which no client waits.
+    /// requests for leases, for which no client waits.
     async fn calls_of(&self, from: NodeTag, work: impl Future) -> (Duration, Vec<usize>) {
         self.cluster().network.lock().calls = Some(Vec::new());
         let begun = now();

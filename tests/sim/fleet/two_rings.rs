@@ -78,7 +78,13 @@ fn the_side_that_kept_a_majority_wins() {
 fn a_listed_node_outside_the_ring_is_reported_and_greeted() {
     with_ring(0, 3, CONTINUES, async |ring| {
         let pods = use_discovery(&ring).await;
-        let strangers = || ring.cluster().status(0).unwrap().membership.strangers();
+        let strangers = || {
+            ring.cluster()
+                .status(0)
+                .unwrap()
+                .membership
+                .unknown_addresses()
+        };
         lock(&pods.0).insert(ring.spare);
         ring.write_keys(0, "kept").await;
         // It sees only itself, and begins a ring.

@@ -143,10 +143,10 @@ fn holders_are_not_aborted_under_load_or_far_apart() {
             ];
             let before = names.map(|name| world.sum(name));
             sleep(SECOND * delay_ms as u32 / 4).await;
-            let [repeated, seals, done] = [0, 1, 2].map(|of| world.sum(names[of]) - before[of]);
+            let [repeated, freezes, done] = [0, 1, 2].map(|of| world.sum(names[of]) - before[of]);
             assert!(
-                repeated + seals == 0 && done > 100,
-                "{delay_ms} ms: {repeated} {seals} {done}"
+                repeated + freezes == 0 && done > 100,
+                "{delay_ms} ms: {repeated} {freezes} {done}"
             );
         });
     }

@@ -30,8 +30,11 @@ const PADDING: usize = 100;
 #[test]
 #[ignore = "slow: many seeds"]
 fn a_queue_loses_and_doubles_nothing_while_its_runners_fail() {
-    let seals = Family::Queues.run_all(series(24), |seed| run(seed, None));
-    assert!(seals.iter().sum::<u64>() > seals.len() as u64, "{seals:?}");
+    let freezes = Family::Queues.run_all(series(24), |seed| run(seed, None));
+    assert!(
+        freezes.iter().sum::<u64>() > freezes.len() as u64,
+        "{freezes:?}"
+    );
 }
 
 #[test]
@@ -66,7 +69,7 @@ struct World {
     complaints: RefCell<Vec<(usize, String)>>,
 }
 
-/// Returns how often a sender has sealed its ledger.
+/// Returns how often a sender has frozen its ledger.
 pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<u64, String> {
     run_seed_with(seed, async move || {
         if breakage == Some(Breakage::ReadsSkipCommit) {
@@ -130,7 +133,7 @@ impl World {
         let work = join_all(workers.map(|node| self.work(node)));
         let readers = join_all([Some(second), None].map(|node| self.read(node)));
         tokio::join!(biased; Box::pin(faults), work, readers);
-        let seals = self.sum("transaction_runners_lost");
+        let freezes = self.sum("transaction_runners_lost");
         self.ring.cluster().network.heal();
         self.ring.set_delay(1);
         let history = self.history.take();
@@ -153,7 +156,7 @@ impl World {
             .find(|of| victim.is_some_and(|node| node != of.0))
         {
             Some((node, what)) => Err(format!("n{node}, while {victim:?} fails: {what}")),
-            None => Ok(seals),
+            None => Ok(freezes),
         }
     }
 

@@ -1,7 +1,7 @@
 //! `DUMP` and `RESTORE` at the limits, and on values that Redis lacks.
 
 use futures_util::future::join;
-use quorate::command::rdb::seal;
+use quorate::command::rdb::with_footer;
 use redis::{RedisResult, Value};
 use tokio::time::sleep;
 
@@ -29,7 +29,7 @@ fn compressed(length: u32) -> Vec<u8> {
         value.extend(length.to_be_bytes());
     }
     value.extend(packed);
-    seal(value, 6)
+    with_footer(value, 6)
 }
 
 #[test]

@@ -208,10 +208,7 @@ fn each_command_gets_its_own_reply_if_a_script_is_unknown() {
             panic!("{replies:?}");
         };
         assert_eq!(replies.len(), 4, "{replies:?}");
-        assert!(
-            matches!(replies[1], redis::Value::ServerError(_)),
-            "{replies:?}"
-        );
+        std::assert_matches!(replies[1], redis::Value::ServerError(_), "{replies:?}");
         assert_eq!(replies[2], redis::Value::BulkString(b"value".to_vec()));
         assert_eq!(replies[3], redis::Value::Okay);
     });

@@ -88,7 +88,7 @@ impl Entry {
         let mut calls = self.request.calls().iter();
         self.has_limits
             && matches!(error, Some(Reply::Error(text)) if text.starts_with("TOOBIG ") || text.starts_with(OUT_OF_MEMORY))
-            && calls.any(|call| parse(&call.meant).is_some_and(|joint| !joint.is_read()))
+            && calls.any(|call| parse(&call.meant).is_some_and(|multi_key| !multi_key.is_read()))
     }
 }
 

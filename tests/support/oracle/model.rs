@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate::command::{
-    self, Command, CommandKind, Context, Host, Joint, Limit, Part, State, States,
+    self, Command, CommandKind, Context, Host, Limit, MultiKeyCommand, Part, State, States,
 };
 use quorate::model::{ChannelKind, Database, Millis};
 use quorate::resp::{KeptRequest, Reply};
@@ -89,9 +89,9 @@ pub fn split(line: &str) -> Words {
 }
 
 /// `None`: it is not a valid command on keys.
-pub fn parse<W: AsRef<[u8]>>(words: &[W]) -> Option<Joint> {
+pub fn parse<W: AsRef<[u8]>>(words: &[W]) -> Option<MultiKeyCommand> {
     match Command::parse(KeptRequest::of_words(words).args()).ok()? {
-        Command::Data(_, command) => command.joint(),
+        Command::Data(_, command) => command.multi_key(),
         Command::Fill(..) | Command::Ring(..) | Command::Session(..) | Command::Server(..) => None,
     }
 }
@@ -108,7 +108,7 @@ pub fn is_alike(name: &str, expected: &Reply, got: &Reply) -> bool {
             expected.split(' ').next() == got.split(' ').next()
         }
         (Reply::Integer(expected), Reply::Integer(got)) if *expected > 0 && *got > 0 => {
-            let apart_max = match name.strip_prefix('H').unwrap_or(name) {
+            let apart_max = match name.trim_prefix('H') {
                 "TTL" | "EXPIRETIME" => TTL_STEP_S / 2,
                 "PTTL" | "PEXPIRETIME" => TTL_STEP_S * 500,
                 // A script rounds numbers to 53 bits.

@@ -22,7 +22,7 @@ impl RingChanges {
     /// such an epoch.
     pub(super) fn wanted_policy(&self, members: &[RingMember]) -> Option<bool> {
         let loads = self.directory.loads();
-        let mut wishes = members
+        let mut choices = members
             .iter()
             .filter(|member| member.holds_data())
             .map(|member| {
@@ -38,8 +38,8 @@ impl RingChanges {
                         .contains("continue"),
                 )
             });
-        let first = wishes.next()??;
-        wishes.all(|wish| wish == Some(first)).then_some(first)
+        let first = choices.next()??;
+        choices.all(|choice| choice == Some(first)).then_some(first)
     }
 
     /// A node that was removed while it was cut off joins again, or stays if that has not begun.

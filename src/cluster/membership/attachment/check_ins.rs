@@ -283,7 +283,7 @@ impl Attending {
             } else {
                 BTreeSet::new()
             },
-            stranger: lock(&state.stranger).take(),
+            searching_node: lock(&state.searching_node).take(),
             clock: Some(self.node.env.clock.machine_wall()),
         }))
     }

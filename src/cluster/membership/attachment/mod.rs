@@ -51,8 +51,8 @@ struct AttachmentState {
     /// The task that checks in with each node, and what wakes it. Locked after `sightings`.
     followers: Mutex<BTreeMap<NodeTag, (Tasks, Arc<Notify>)>>,
     check_ins: AtomicU64,
-    /// See [`CheckIn::stranger`](super::briefing::CheckIn::stranger).
-    stranger: Mutex<Option<SocketAddr>>,
+    /// See [`CheckIn::searching_node`](super::briefing::CheckIn::searching_node).
+    searching_node: Mutex<Option<SocketAddr>>,
     view: watch::Sender<Arc<View>>,
     changes: watch::Sender<()>,
 }
@@ -94,7 +94,7 @@ impl Attachment {
             table_file,
             followers: Mutex::default(),
             check_ins: AtomicU64::new(0),
-            stranger: Mutex::default(),
+            searching_node: Mutex::default(),
             changes: watch::Sender::default(),
         })))
     }

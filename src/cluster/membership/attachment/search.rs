@@ -96,7 +96,7 @@ impl Attachment {
                     .nodes
                     .contains_key(&message.from.tag())
                 {
-                    *lock(&state.stranger) = Some(message.from_addr);
+                    *lock(&state.searching_node) = Some(message.from_addr);
                 }
             }
         });

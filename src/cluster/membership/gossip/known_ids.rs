@@ -249,7 +249,7 @@ mod tests {
         assert_eq!(left_out, Ok(BTreeSet::from([earlier])));
         for number in 150..1_000 {
             let refused = known.admit(&name(number), &[id(number, 2)]);
-            assert!(matches!(refused, Ok(_) | Err(GossipRefusal::NoRoomYet)));
+            std::assert_matches!(refused, Ok(_) | Err(GossipRefusal::NoRoomYet));
         }
         assert!((DIGEST_BYTES_MAX - 52..=DIGEST_BYTES_MAX).contains(&bytes(&known)));
         // The earlier starts are forgotten.

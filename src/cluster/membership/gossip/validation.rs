@@ -282,10 +282,10 @@ mod tests {
 
     #[test]
     fn a_digest_must_contain_its_sender() {
-        assert!(matches!(
+        std::assert_matches!(
             validate("a", &syn(&["a", "b"]), &known()),
             Ok(ChitchatMessage::Syn { .. })
-        ));
+        );
         let refused = |from: &str, names: &[&str]| validate(from, &syn(names), &known()).err();
         assert_eq!(refused("c", &["a", "b"]), Some(GossipRefusal::OtherName));
         assert_eq!(refused("a", &[]), Some(GossipRefusal::OtherName));
@@ -325,10 +325,10 @@ mod tests {
         let accepted = length(validate("n0", &syn(&crowd), &known).unwrap());
         // The node itself is the 1,000th.
         assert_eq!(accepted, syn(&crowd[..999]).len());
-        assert!(matches!(
+        std::assert_matches!(
             validate("n1100", &syn(&["n1100"]), &known),
             Err(GossipRefusal::RingIsFull { .. })
-        ));
+        );
         let again = length(validate("n0", &syn(&crowd), &known).unwrap());
         assert_eq!(again, accepted, "known nodes are still accepted");
     }

@@ -5,7 +5,7 @@ use super::search::{Center, Columns, Extent, GeoSearch, Number, Order, Output};
 use super::{GeoOperation, GeoUpdate};
 use crate::data::sorted_sets::AddOptions;
 use crate::error::{OPTIONS_MAX, lossy};
-use crate::joint::JointOperation;
+use crate::multi_key::MultiKeyOperation;
 use crate::number::float;
 use crate::{Call, CommandError, DataCommand, KeyEvent};
 
@@ -167,7 +167,7 @@ impl SearchArgs {
         } else {
             KeyEvent::GeoRadiusStore
         };
-        Ok(JointOperation::StorePlaces(search.into(), event).on(keys))
+        Ok(MultiKeyOperation::StorePlaces(search.into(), event).on(keys))
     }
 
     /// Parses the option at a position. Returns how many arguments it has.

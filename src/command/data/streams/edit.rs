@@ -22,9 +22,7 @@ impl StreamEdit {
     }
 
     pub(super) fn must_exist(&self, error: &str) -> Result<(), Reply> {
-        self.exists()
-            .then_some(())
-            .ok_or_else(|| Reply::error(error))
+        self.exists().ok_or_else(|| Reply::error(error))
     }
 
     /// Notes a change that has a keyspace event.
@@ -40,8 +38,7 @@ impl StreamEdit {
 
     pub(super) fn check_room(&self, bytes: usize) -> Result<(), Reply> {
         let fits = bytes <= self.room();
-        fits.then_some(())
-            .ok_or_else(|| Reply::too_long(self.record_bytes_max))
+        fits.ok_or_else(|| Reply::too_long(self.record_bytes_max))
     }
 }
 

@@ -1,4 +1,4 @@
-//! The commands on streams. `XREAD` and `XREADGROUP` may name several, and are in `joint/streams.rs`.
+//! The commands on streams. `XREAD` and `XREADGROUP` may name several, and are in `multi_key/streams.rs`.
 
 mod claims;
 mod edit;

@@ -41,7 +41,7 @@ fn a_full_stream_can_be_worked_off_and_a_capped_one_goes_on() {
     let added = added.count();
     assert_eq!(run_at(state, 1, "XLEN s"), Reply::integer(added));
     let capped = format!("XADD s MAXLEN {added} * f v");
-    assert!(matches!(run_at(state, 1, &capped), Reply::Bulk(_)));
+    std::assert_matches!(run_at(state, 1, &capped), Reply::Bulk(_));
     let mut delivered = 0;
     while let Reply::Streams(streams) = run_at(state, 1, "XREADGROUP GROUP g c STREAMS s >") {
         assert!(state.held_bytes() <= VALUE_BYTES_MAX);

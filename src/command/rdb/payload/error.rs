@@ -28,12 +28,11 @@ impl From<PayloadError> for Reply {
 
 /// Fails with [`PayloadError::BadData`] unless the condition holds.
 pub(super) fn require(holds: bool) -> Result<(), PayloadError> {
-    holds.then_some(()).ok_or(PayloadError::BadData)
+    holds.ok_or(PayloadError::BadData)
 }
 
 /// Fails with [`PayloadError::TooLarge`] if a size is over its limit.
 pub(super) fn check_size(bytes: usize, bytes_max: usize) -> Result<(), PayloadError> {
     let fits = bytes <= bytes_max;
-    fits.then_some(())
-        .ok_or(PayloadError::TooLarge { bytes_max })
+    fits.ok_or(PayloadError::TooLarge { bytes_max })
 }

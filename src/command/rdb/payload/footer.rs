@@ -7,7 +7,7 @@ use crate::rdb::Dialect;
 
 /// Makes a payload of a type and a value in the RDB format.
 #[must_use]
-pub fn seal(mut value: Vec<u8>, version: u16) -> Vec<u8> {
+pub fn with_footer(mut value: Vec<u8>, version: u16) -> Vec<u8> {
     value.reserve_exact(size_of::<u16>() + size_of::<u64>());
     value.extend(version.to_le_bytes());
     let checksum = CRC.checksum(&value);
@@ -16,7 +16,7 @@ pub fn seal(mut value: Vec<u8>, version: u16) -> Vec<u8> {
 }
 
 /// Checks the footer. Returns what precedes it, and the dialect that the version stands for.
-pub(super) fn unseal(payload: &[u8]) -> Result<(&[u8], Dialect), PayloadError> {
+pub(super) fn without_footer(payload: &[u8]) -> Result<(&[u8], Dialect), PayloadError> {
     let (summed, checksum) = payload.split_last_chunk().ok_or(PayloadError::Footer)?;
     let (value, version) = summed.split_last_chunk().ok_or(PayloadError::Footer)?;
     let version = u16::from_le_bytes(*version);

@@ -23,6 +23,6 @@ mod tests;
 
 pub use self::dump::dump;
 pub use self::error::PayloadError;
-pub use self::footer::seal;
+pub use self::footer::with_footer;
 pub use self::restore::restore;
 pub use self::terms::RestoreTerms;

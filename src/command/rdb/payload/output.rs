@@ -2,7 +2,7 @@
 
 use bytes::BufMut;
 
-use super::footer::seal;
+use super::footer::with_footer;
 use quorate_core::model::{Lead, Millis};
 
 /// A payload that is being written.
@@ -63,6 +63,6 @@ impl RdbOutput {
     }
 
     pub(super) fn finish(self) -> Vec<u8> {
-        seal(self.bytes, self.version)
+        with_footer(self.bytes, self.version)
     }
 }

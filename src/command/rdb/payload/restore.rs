@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::entry_buffer::EntryBuffer;
 use super::error::{PayloadError, check_size, require};
-use super::footer::unseal;
+use super::footer::without_footer;
 use super::restore_stream::RestoredStream;
 use super::source::PayloadSource;
 use super::terms::RestoreTerms;
@@ -23,7 +23,7 @@ use quorate_core::model::{
 /// The payload is untrusted. With n for the lesser of the value's limit and 88 times the payload's length, this takes
 /// O(n log n) time besides one pass over the payload, and O(n) memory.
 pub fn restore(payload: &[u8], terms: RestoreTerms) -> Result<Option<Held>, PayloadError> {
-    let (value, dialect) = unseal(payload)?;
+    let (value, dialect) = without_footer(payload)?;
     let mut input = RdbInput::new(PayloadSource::new(value), dialect);
     let mut code = input.byte()?;
     if code == KEY_META && dialect == Dialect::Redis {

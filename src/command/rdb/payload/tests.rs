@@ -6,7 +6,7 @@ use super::footer::VALKEY_9;
 use super::listpack::ListpackWriter;
 use super::output::RdbOutput;
 use super::recorded::{self, Recorded};
-use super::{PayloadError, RestoreTerms, dump, restore, seal};
+use super::{PayloadError, RestoreTerms, dump, restore, with_footer};
 use crate::{Bounds, Change, Context, Held, Limit, Reply, State};
 use quorate_core::model::{
     Collected, Collection, ConsumerTimes, Database, EntryId, Kind, Lead, Millis, StreamLog,
@@ -173,8 +173,8 @@ fn a_payload_has_unix_times_and_no_expired_fields() {
         field(b'a', 9_000_000_000_000),
         field(b'b', 9_000_000_000_777),
     ];
-    let whole = seal([&[22, 2][..], &a, &b].concat(), VALKEY_9);
-    let rest = seal([&[22, 1][..], &b].concat(), VALKEY_9);
+    let whole = with_footer([&[22, 2][..], &a, &b].concat(), VALKEY_9);
+    let rest = with_footer([&[22, 1][..], &b].concat(), VALKEY_9);
     assert_eq!(dumped(&state), whole);
     for (at, left) in [(9_000_000_000_000, Some(rest)), (9_000_000_000_777, None)] {
         let now = TERMS.lead.to_ring(Millis(at));
@@ -186,7 +186,7 @@ fn a_payload_has_unix_times_and_no_expired_fields() {
 
 #[test]
 fn a_wrong_footer_is_refused() {
-    let payload = seal(b"\0\x01a".to_vec(), 11);
+    let payload = with_footer(b"\0\x01a".to_vec(), 11);
     assert_eq!(restored(&payload).value, "a");
     for place in 0..payload.len() {
         let mut flipped = payload.clone();
@@ -195,7 +195,7 @@ fn a_wrong_footer_is_refused() {
         assert_eq!(restore(&payload[..place], TERMS), Err(PayloadError::Footer));
     }
     for version in [15, 79, 81] {
-        let payload = seal(b"\0\x01a".to_vec(), version);
+        let payload = with_footer(b"\0\x01a".to_vec(), version);
         assert_eq!(restore(&payload, TERMS), Err(PayloadError::Footer));
     }
 }
@@ -232,7 +232,7 @@ fn a_broken_collection_is_refused() {
         ("NaN as a mark", b"\x03\x01\x01a\xfd"),
         ("NaN as text", b"\x03\x01\x01a\x03nan"),
     ] {
-        let refusal = restore(&seal(value.to_vec(), 12), TERMS);
+        let refusal = restore(&with_footer(value.to_vec(), 12), TERMS);
         assert_eq!(refusal, Err(PayloadError::BadData), "{what}");
     }
 }

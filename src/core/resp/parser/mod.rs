@@ -285,7 +285,7 @@ impl Parser {
         if end > line_bytes_max {
             return Err(ProtocolError::InlineLine);
         }
-        let line = input[..end].strip_suffix(b"\r").unwrap_or(&input[..end]);
+        let line = input[..end].trim_suffix(b"\r");
         if is_http(line) {
             return Err(ProtocolError::Http);
         }

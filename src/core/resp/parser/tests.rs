@@ -72,10 +72,7 @@ fn before_the_login_a_request_is_short() {
         assert_eq!(parser.parse(&bytes), Err(error));
         parser = Parser::new(parser.limits);
         let parsed = parser.parse(&bytes);
-        assert!(
-            matches!(parsed, Ok(Parsed::Incomplete { .. })),
-            "{parsed:?}"
-        );
+        std::assert_matches!(parsed, Ok(Parsed::Incomplete { .. }));
     }
     parser = Parser::new(parser.limits);
     parser.set_authenticated(false);

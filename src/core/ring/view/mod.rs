@@ -234,7 +234,7 @@ impl Homes {
     /// Takes over the placements of the `previous` ring where they fit: the phases of a change have only one that is new.
     fn new(params: &RingParams, phase: Phase, members: &[Member], previous: Option<&Self>) -> Self {
         let place = |side| {
-            let holders = holders(members, side);
+            let candidates_of = candidates_of(members, side);
             let others = previous.and_then(|homes| homes.others.as_ref());
             let known = [
                 previous.map(|homes| &homes.placement),
@@ -243,9 +243,9 @@ impl Homes {
             let known = known
                 .into_iter()
                 .flatten()
-                .find(|known| known.is_of(&holders));
+                .find(|known| known.is_of(&candidates_of));
             known.map_or_else(
-                || Arc::new(Placement::new(&holders, params.n, params.partitions)),
+                || Arc::new(Placement::new(&candidates_of, params.n, params.partitions)),
                 Arc::clone,
             )
         };
@@ -685,19 +685,21 @@ impl View {
     /// The load of the fullest member relative to its share; 1.0 is perfectly even.
     #[must_use]
     pub fn balance(&self) -> f64 {
-        let holders = || {
+        let candidates_of = || {
             let members = self.members.iter();
             members.filter(|member| self.homes_held(member.tag) > 0)
         };
-        let weights: u64 = holders()
+        let weights: u64 = candidates_of()
             .map(|member| u64::from(member.weight.max(1)))
             .sum();
-        let slots: usize = holders().map(|member| self.homes_held(member.tag)).sum();
+        let slots: usize = candidates_of()
+            .map(|member| self.homes_held(member.tag))
+            .sum();
         let fullness = |member: &Member| {
             let share = slots as f64 * f64::from(member.weight.max(1)) / weights as f64;
             self.homes_held(member.tag) as f64 / share
         };
-        holders().map(fullness).fold(1.0, f64::max)
+        candidates_of().map(fullness).fold(1.0, f64::max)
     }
 }
 
@@ -734,7 +736,7 @@ enum Side {
 }
 
 /// The members that hold data on one side.
-fn holders(members: &[Member], side: Side) -> Vec<Candidate<'_>> {
+fn candidates_of(members: &[Member], side: Side) -> Vec<Candidate<'_>> {
     let is_in = |member: &&Member| {
         let is_in = match member.state {
             MemberState::Up => true,

@@ -5,7 +5,7 @@ use serde_bytes::Bytes;
 use super::{Call, ReadReply, WriteReply};
 use crate::model::{Epoch, HlcTime, PartitionId, Stamp, Version};
 use crate::wire::{
-    Seal, SessionWords, StateWords, WireComparison, WireEviction, WirePurge, WireRecord,
+    PageCheck, SessionWords, StateWords, WireComparison, WireEviction, WirePurge, WireRecord,
     WireVersion,
 };
 
@@ -57,8 +57,8 @@ replies! {
         Whole { count: u32, records: &'r Bytes, next: Option<u64> } = Page,
         /// Records were evicted up to the version `floor`.
         Rest { count: u32, records: &'r Bytes, next: Option<u64>, floor: Version } = PageOfRest,
-        /// Like `Rest`, with a seal by which to check and unpack the records.
-        Sealed { count: u32, records: &'r Bytes, next: Option<u64>, floor: Version, seal: Seal } = SealedPage,
+        /// Like `Rest`, with a check by which to check and unpack the records.
+        Checked { count: u32, records: &'r Bytes, next: Option<u64>, floor: Version, check: PageCheck } = CheckedPage,
     }
 
     /// What a home has done about the eviction of another.

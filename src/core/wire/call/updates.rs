@@ -31,8 +31,8 @@ calls! {
     /// Reply whether writes of this partition since that time may be lost.
     HasLost { partition: PartitionId, since: HlcTime } -> Loss;
 
-    /// Run the transaction of this encoded `Order`. This is the only operation in its frame.
-    Run<'a> { order: &'a Bytes } -> Ran<'r>;
+    /// Run the transaction of this encoded `ForwardedTransaction`. This is the only operation in its frame.
+    Run<'a> { forwarded: &'a Bytes } -> Ran<'r>;
     /// End this term, and reply when its keys are unlocked. Then leave them to others for so many microseconds. This is the only
     /// operation in its frame.
     EndTerm { id: TransactionId, gap_us: u32 } -> Noted;

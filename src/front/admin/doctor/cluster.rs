@@ -67,7 +67,7 @@ impl Doctor {
             );
             findings.push(Finding::problem("parameters", found, advice));
         }
-        findings.extend(self.status.membership.strangers().into_iter().map(|address| Finding::warning("discovery",
+        findings.extend(self.status.membership.unknown_addresses().into_iter().map(|address| Finding::warning("discovery",
 format!("discovery lists {address}, which is no node of this ring"),
 "run `quorate doctor` there, and check that UDP gets through; if that node is gone, take it off the list")));
         if findings.is_empty() {

@@ -75,19 +75,19 @@ fn uneven_zones(view: &View) -> Option<Finding> {
     }
     let held = |member: &Member| view.homes_held(member.tag) as u64;
     let weight = |member: &Member| u64::from(member.weight.max(1));
-    let holders = || view.members().iter().filter(|member| held(member) > 0);
-    let copies: u64 = holders().map(held).sum();
-    let weights: u64 = holders().map(weight).sum();
+    let with_copies = || view.members().iter().filter(|member| held(member) > 0);
+    let copies: u64 = with_copies().map(held).sum();
+    let weights: u64 = with_copies().map(weight).sum();
     let share = |member: &Member| (copies * weight(member) / weights).max(1);
     let partitions = u64::from(view.params().partitions.count());
     // A node holds a partition only once. With a weight beyond that, the others hold more without zones too.
-    if holders().any(|member| share(member) > partitions) {
+    if with_copies().any(|member| share(member) > partitions) {
         return None;
     }
     let is_overfull =
         |member: &&Member| held(member) > share(member) + (share(member) / 4).max(SPARE_PARTITIONS);
     let percent = |member: &Member| held(member) * 100 / share(member) - 100;
-    let overfull = holders().filter(is_overfull);
+    let overfull = with_copies().filter(is_overfull);
     let fullest = overfull.max_by_key(|member| percent(member))?;
     let zone = match fullest.zone.as_str() {
         "" => "no zone".to_owned(),

@@ -385,7 +385,7 @@ mod tests {
         // The connections that were idle for longest have lost their places.
         let mut first = silent.swap_remove(0);
         let closed = timeout(Duration::from_secs(1), first.read(&mut [0])).await;
-        assert!(matches!(closed, Ok(Ok(0) | Err(_))), "{closed:?}");
+        std::assert_matches!(closed, Ok(Ok(0) | Err(_)));
         assert!(tasks.shutdown(Duration::from_secs(5)).await);
     }
 }

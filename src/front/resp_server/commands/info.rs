@@ -433,7 +433,7 @@ pub(super) async fn text_for_transfers(shared: &Shared) -> String {
     let mut text = String::new();
     line!(text, "quorate_version:{}", env!("CARGO_PKG_VERSION"));
     transfer_facts(shared, &mut text);
-    text + &super::holders::text(shared).await
+    text + &super::members::text(shared).await
 }
 
 fn transfer_facts(shared: &Shared, text: &mut String) {

@@ -2,9 +2,9 @@
 
 pub(crate) mod command_info;
 mod export;
-mod holders;
 pub(crate) mod info;
 pub(crate) mod keys;
+mod members;
 pub(crate) mod memory;
 pub(crate) mod monitor;
 pub(crate) mod remote_clients;

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::fellows::Fellow;
+use super::other_nodes::OfferedNode;
 use quorate_cluster::membership::ListedServer;
 
 /// The address from which the Sentinels of other hosts see a client that has connected from `peer` to the node `own`.
@@ -21,7 +21,7 @@ pub(super) fn host_of(peer: IpAddr, own: &ListedServer) -> IpAddr {
 }
 
 /// Orders nodes for the clients of a host: their primary comes first.
-pub(super) fn rank(nodes: &mut [&Fellow], host: IpAddr) {
+pub(super) fn rank(nodes: &mut [&OfferedNode], host: IpAddr) {
     let name = host.to_string();
     nodes.sort_by_cached_key(|(node, server)| {
         Reverse((
@@ -47,10 +47,10 @@ pub(super) fn announced_ip(server: &ListedServer) -> Option<IpAddr> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fellows::tests::server;
+    use super::super::other_nodes::tests::server;
     use super::*;
 
-    fn primary(nodes: &[Fellow], host: IpAddr) -> u64 {
+    fn primary(nodes: &[OfferedNode], host: IpAddr) -> u64 {
         let mut nodes = Vec::from_iter(nodes);
         rank(&mut nodes, host);
         nodes[0].0.0

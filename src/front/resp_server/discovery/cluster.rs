@@ -2,7 +2,7 @@
 
 use crc::{CRC_16_XMODEM, Crc};
 
-use super::fellows::following;
+use super::other_nodes::following;
 use super::{Offer, Server, named, text, verbatim};
 use crate::resp_server::Shared;
 use crate::resp_server::executor::Executor;
@@ -30,7 +30,7 @@ impl Shared {
     /// The other nodes in cluster mode, if clients should leave this one.
     fn refuges(&self) -> Vec<Server> {
         let offer = self.discovery.offer();
-        let mut refuges = self.fellows(&offer);
+        let mut refuges = self.other_nodes(&offer);
         refuges.retain(|_| offer.is_leaving && self.config().topology.is_cluster);
         let second = (self.env.clock.wall().0 / 1_000) as usize;
         let first = second.checked_rem(refuges.len()).unwrap_or(0);
@@ -38,7 +38,7 @@ impl Shared {
         refuges
     }
 
-    fn fellows(&self, offer: &Offer) -> Vec<Server> {
+    fn other_nodes(&self, offer: &Offer) -> Vec<Server> {
         let of_cluster = offer
             .others
             .iter()
@@ -97,7 +97,7 @@ impl Executor<'_> {
             DataCommand::Update { key, update } => {
                 update.needs() != Needs::Consensus || self.is_mergeable(key)
             }
-            DataCommand::Joint(_)
+            DataCommand::MultiKey(_)
             | DataCommand::Script { .. }
             | DataCommand::NamedScript { .. } => false,
         };
@@ -153,7 +153,7 @@ impl Executor<'_> {
         }
         Shard {
             primary: self.own_server(),
-            replicas: self.shared.fellows(&self.shared.discovery.offer()),
+            replicas: self.shared.other_nodes(&self.shared.discovery.offer()),
         }
     }
 }

@@ -6,7 +6,7 @@
 
 mod choice;
 pub(super) mod cluster;
-mod fellows;
+mod other_nodes;
 pub(super) mod sentinel;
 mod switches;
 mod watch;
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use self::fellows::{Fellow, Fellows};
+use self::other_nodes::{OfferedNode, OtherNodes};
 use self::switches::Follower;
 use super::Shared;
 use super::executor::Executor;
@@ -31,12 +31,12 @@ use quorate_node::state::pubsub::Channels;
 /// The state of cluster mode and Sentinel mode.
 #[derive(Debug, Default)]
 pub(super) struct Discovery {
-    fellows: Mutex<Fellows>,
+    other_nodes: Mutex<OtherNodes>,
     /// The result of the last check.
     offer: tokio::sync::watch::Sender<Arc<Offer>>,
-    /// Mirrors [`Fellows::is_shut_out`].
+    /// Mirrors [`OtherNodes::is_shut_out`].
     is_shut_out: AtomicBool,
-    /// Mirrors [`Fellows::sends_away`], so that each command can read it without the lock.
+    /// Mirrors [`OtherNodes::sends_away`], so that each command can read it without the lock.
     sends_away: AtomicBool,
     /// The Sentinel's own channels. Applications' messages do not reach them.
     channels: Channels,
@@ -50,8 +50,8 @@ pub(super) struct Discovery {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Offer {
     /// This node. `None`: the clients of other nodes cannot reach it, so it lists no others either.
-    own: Option<Fellow>,
-    others: Vec<Fellow>,
+    own: Option<OfferedNode>,
+    others: Vec<OfferedNode>,
     /// Whether this node has heard of the others since its start.
     is_informed: bool,
     is_starting: bool,
@@ -202,8 +202,8 @@ struct Server {
 }
 
 impl Server {
-    fn of(fellow: &Fellow) -> Self {
-        let (node, server) = fellow;
+    fn of(offered: &OfferedNode) -> Self {
+        let (node, server) = offered;
         let (host, port) = server.addresses.resp.clone();
         Self {
             id: id_of(*node),

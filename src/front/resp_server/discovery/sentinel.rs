@@ -1,9 +1,9 @@
-//! Answers as a Sentinel that names one node as a client's primary, and others as replicas and as fellow Sentinels.
+//! Answers as a Sentinel that names one node as a client's primary, and others as replicas and as other node Sentinels.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-use super::fellows::{Fellow, LISTED_MAX};
+use super::other_nodes::{LISTED_MAX, OfferedNode};
 use super::switches::Origin;
 use super::{Server, id_of, named, text, verbatim};
 use crate::resp_server::Shared;
@@ -112,8 +112,8 @@ impl Executor<'_> {
         nodes.retain(|(node, _)| Some(*node) != ended);
         nodes.truncate(1 + LISTED_MAX);
         let own = self.shared.coordinator.node().self_tag;
-        let sentinel = |fellow: &&Fellow| {
-            let (node, server) = fellow;
+        let sentinel = |offered: &&OfferedNode| {
+            let (node, server) = offered;
             let (host, port) = server.addresses.sentinel.clone().filter(|_| *node != own)?;
             let id = id_of(*node);
             Some(Server { id, host, port })
@@ -124,11 +124,11 @@ impl Executor<'_> {
         Monitored {
             is_down: offer.is_unsure(origin)
                 || (nodes.is_empty() && self.shared.discovery.sends_away()),
-            primary: primary.map_or_else(|| self.own_server(), |fellow| Server::of(fellow)),
+            primary: primary.map_or_else(|| self.own_server(), |offered| Server::of(offered)),
             replicas: nodes
                 .iter()
                 .skip(1)
-                .map(|fellow| Server::of(fellow))
+                .map(|offered| Server::of(offered))
                 .collect(),
             sentinels: nodes.iter().filter_map(sentinel).take(LISTED_MAX).collect(),
         }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::Offer;
 use super::choice::{host_of, is_on, rank};
-use super::fellows::Fellow;
+use super::other_nodes::OfferedNode;
 use crate::resp_server::Shared;
 use crate::resp_server::state::listening::Subscriber;
 use crate::resp_server::state::topology::Reached;
@@ -37,11 +37,11 @@ pub(super) enum Origin {
 
 impl Offer {
     /// The nodes with a Sentinel that a client may use, its primary first. Empty: this node can name none but itself.
-    pub(super) fn ranked(&self, origin: Origin) -> Vec<&Fellow> {
+    pub(super) fn ranked(&self, origin: Origin) -> Vec<&OfferedNode> {
         let Some(own) = &self.own else {
             return Vec::new();
         };
-        let has_sentinel = |fellow: &&Fellow| fellow.1.addresses.sentinel.is_some();
+        let has_sentinel = |offered: &&OfferedNode| offered.1.addresses.sentinel.is_some();
         let mut nodes = Vec::from_iter(self.others.iter().filter(has_sentinel));
         let is_fit = !self.is_leaving && (!self.is_starting || nodes.is_empty());
         match origin {

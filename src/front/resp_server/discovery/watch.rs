@@ -12,7 +12,7 @@ use tracing::{info, warn};
 
 use super::Offer;
 use super::choice::announced_ip;
-use super::fellows::{Fellow, Fellows, Knock};
+use super::other_nodes::{OfferedNode, OtherNodes, PortProbe};
 use super::switches::Origin;
 use crate::resp_server::Shared;
 use quorate_cluster::membership::ListedServer;
@@ -32,10 +32,10 @@ impl Shared {
                 () = self.drained() => return,
                 () = async { drop(config.wait_for(|config| !config.topology.has_discovery()).await) } => {}
                 () = self.keep_checking() => {}
-                () = Box::pin(self.keep_knocking()) => {}
+                () = Box::pin(self.keep_probing()) => {}
             }
             let discovery = &self.discovery;
-            *lock(&discovery.fellows) = Fellows::default();
+            *lock(&discovery.other_nodes) = OtherNodes::default();
             discovery.offer.send_replace(Arc::default());
             discovery.sends_away.store(false, Ordering::Relaxed);
         }
@@ -75,10 +75,10 @@ impl Shared {
         });
 
         // Locked until all is published, so that an older state never replaces a newer one.
-        let mut fellows = lock(&discovery.fellows);
-        fellows.on_check(list.nodes, shut_out, self.env.clock.monotonic());
-        let sends_away = fellows.sends_away(config.levels.has_level_one());
-        let is_shut_out = fellows.is_shut_out();
+        let mut other_nodes = lock(&discovery.other_nodes);
+        other_nodes.on_check(list.nodes, shut_out, self.env.clock.monotonic());
+        let sends_away = other_nodes.sends_away(config.levels.has_level_one());
+        let is_shut_out = other_nodes.is_shut_out();
         discovery.is_shut_out.store(is_shut_out, Ordering::Relaxed);
         let addresses = self.public_addresses();
         if addresses != published {
@@ -99,7 +99,7 @@ impl Shared {
             others: if is_shut_out && !sends_away {
                 Vec::new()
             } else {
-                fellows.others()
+                other_nodes.others()
             },
             is_informed: was_informed || !list.is_partial || local.uptime_s >= UNINFORMED_MAX_S,
             is_starting: local.is_starting,
@@ -135,22 +135,22 @@ impl Shared {
     }
 
     /// While this node is shut out, finds out whether the others still run. Gossip cannot tell.
-    async fn keep_knocking(&self) {
-        let fellows = &self.discovery.fellows;
+    async fn keep_probing(&self) {
+        let other_nodes = &self.discovery.other_nodes;
         loop {
-            let nodes = lock(fellows).to_knock_at(self.coordinator.node().self_tag);
+            let nodes = lock(other_nodes).to_probe(self.coordinator.node().self_tag);
             if nodes.is_empty() {
                 sleep(CHECK_INTERVAL).await;
                 continue;
             }
-            let knocks = join_all(
+            let probes = join_all(
                 nodes
                     .iter()
-                    .map(async |fellow| (fellow.0, knock(fellow, KNOCK_MAX).await)),
+                    .map(async |offered| (offered.0, probe(offered, PROBE_MAX).await)),
             )
             .await;
-            lock(fellows).on_knocks(knocks.into_iter().collect());
-            sleep(KNOCK_PAUSE).await;
+            lock(other_nodes).on_probes(probes.into_iter().collect());
+            sleep(PROBE_PAUSE).await;
         }
     }
 
@@ -161,34 +161,35 @@ impl Shared {
             return None;
         };
         let offer = self.discovery.offer();
-        let is_neighbour = |fellow: &&Fellow| announced_ip(&fellow.1) == Some(peer.to_canonical());
+        let is_neighbour =
+            |offered: &&OfferedNode| announced_ip(&offered.1) == Some(peer.to_canonical());
         let primary = offer
             .ranked(origin)
             .into_iter()
             .next()
             .filter(is_neighbour)?;
         let has_ended = primary.0 != self.coordinator.node().self_tag
-            && knock(primary, CLIENT_KNOCK_MAX).await == Knock::Refused;
+            && probe(primary, CLIENT_PROBE_MAX).await == PortProbe::Refused;
         has_ended.then_some(primary.0)
     }
 }
 
-async fn knock(fellow: &Fellow, wait_max: Duration) -> Knock {
-    let (host, port) = &fellow.1.addresses.resp;
+async fn probe(offered: &OfferedNode, wait_max: Duration) -> PortProbe {
+    let (host, port) = &offered.1.addresses.resp;
     match timeout(wait_max, TcpStream::connect((host.as_str(), *port))).await {
-        Ok(Ok(_)) => Knock::Accepted,
-        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Knock::Refused,
-        Ok(Err(_)) | Err(_) => Knock::Unanswered,
+        Ok(Ok(_)) => PortProbe::Accepted,
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => PortProbe::Refused,
+        Ok(Err(_)) | Err(_) => PortProbe::Unanswered,
     }
 }
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Within so many checks after a restart, the Sentinel's subscribers have connected again.
 const RETURN_CHECKS: u32 = 10;
-/// A knock ends about when this node is sure that it is shut out.
-const KNOCK_MAX: Duration = Duration::from_millis(300);
-/// A client waits for such a knock. Twice the longest round trip that the defaults support.
-const CLIENT_KNOCK_MAX: Duration = Duration::from_millis(90);
-const KNOCK_PAUSE: Duration = Duration::from_secs(1);
+/// A probe ends about when this node is sure that it is shut out.
+const PROBE_MAX: Duration = Duration::from_millis(300);
+/// A client waits for such a probe. Twice the longest round trip that the defaults support.
+const CLIENT_PROBE_MAX: Duration = Duration::from_millis(90);
+const PROBE_PAUSE: Duration = Duration::from_secs(1);
 /// After so many seconds, the nodes of which a new node has not heard are taken to be down.
 const UNINFORMED_MAX_S: u64 = 5;

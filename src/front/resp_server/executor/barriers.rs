@@ -5,21 +5,21 @@ use bytes::Bytes;
 use super::Executor;
 use crate::resp_server::state::session::Queue;
 use quorate_command::{
-    ClientCommand, Command, CommandKind, DataCommand, Joint, RingCommand, SessionCommand,
+    ClientCommand, Command, CommandKind, DataCommand, MultiKeyCommand, RingCommand, SessionCommand,
     TrackingCommand,
 };
 use quorate_core::model::{Level, Published};
 
 impl Executor<'_> {
     /// Whether a command on several keys goes into the plan.
-    pub(crate) fn may_plan(&self, joint: &Joint) -> bool {
+    pub(crate) fn may_plan(&self, multi_key: &MultiKeyCommand) -> bool {
         self.plans_barriers()
-            && joint.uses() <= USES_MAX
-            && joint.bytes() <= BYTES_MAX
-            && (joint.is_read() || !self.skips_own())
+            && multi_key.uses() <= USES_MAX
+            && multi_key.bytes() <= BYTES_MAX
+            && (multi_key.is_read() || !self.skips_own())
             // What a script has read is tracked right after it.
-            && !(joint.script().is_some() && self.tracks_reads())
-            && !joint.keys.iter().any(|key| self.is_mergeable(key))
+            && !(multi_key.script().is_some() && self.tracks_reads())
+            && !multi_key.keys.iter().any(|key| self.is_mergeable(key))
     }
 
     /// Whether a transaction can replace a plain write of a key: it needs a majority of the homes, and waits for no more.
@@ -59,30 +59,31 @@ impl Executor<'_> {
         let Some(commands) = self.short_commands(queue).await else {
             return false;
         };
-        let joints = || commands.iter().map(|(_, joint)| joint);
-        let on_keys = Vec::from_iter(joints().filter(|joint| joint.message().is_none()));
+        let multi_keys = || commands.iter().map(|(_, multi_key)| multi_key);
+        let on_keys =
+            Vec::from_iter(multi_keys().filter(|multi_key| multi_key.message().is_none()));
         // One command on one key is atomic anyway, and keeps its level. Only a lock puts messages in the order of its writes.
         let has_messages = on_keys.len() < commands.len();
         let is_single = on_keys.len() <= 1
-            && on_keys.iter().all(|joint| {
-                joint.has_one_key() && !(has_messages && self.may_lock(&joint.keys[0]))
+            && on_keys.iter().all(|multi_key| {
+                multi_key.has_one_key() && !(has_messages && self.may_lock(&multi_key.keys[0]))
             })
             && !has_wide_command(queue);
         // Of these, the parts may exceed a limit too, and then need plans of their own.
-        let may_split = |(kind, _): &(CommandKind, Joint)| {
+        let may_split = |(kind, _): &(CommandKind, MultiKeyCommand)| {
             matches!(
                 kind,
                 CommandKind::MGet | CommandKind::Publish | CommandKind::SPublish
             )
         };
         if !is_single
-            && on_keys.iter().all(|joint| joint.is_read())
+            && on_keys.iter().all(|multi_key| multi_key.is_read())
             && commands.iter().any(may_split)
         {
             return false;
         }
         let database = self.session.database();
-        let in_database = Vec::from_iter(joints().map(|joint| (database, joint)));
+        let in_database = Vec::from_iter(multi_keys().map(|multi_key| (database, multi_key)));
         if !is_single && self.has_leases_for(&in_database).await {
             return false;
         }
@@ -120,15 +121,15 @@ impl Executor<'_> {
     }
 
     fn plan_single(&mut self, kind: CommandKind, command: DataCommand<'_>) {
-        if let DataCommand::Joint(joint) = command {
-            self.plan.push_joint(kind, joint);
+        if let DataCommand::MultiKey(multi_key) = command {
+            self.plan.push_multi_key(kind, multi_key);
         } else {
             self.plan_narrow(kind, command);
         }
     }
 
     /// The queued commands, if they are few, valid, and all on keys or channels.
-    async fn short_commands(&self, queue: &Queue) -> Option<Vec<(CommandKind, Joint)>> {
+    async fn short_commands(&self, queue: &Queue) -> Option<Vec<(CommandKind, MultiKeyCommand)>> {
         let mut commands = Vec::new();
         let mut uses = USES_MAX;
         let mut bytes = BYTES_MAX;
@@ -137,16 +138,16 @@ impl Executor<'_> {
             bytes = bytes.checked_sub(request.bytes)?;
             let command = queue.parse(request.args).ok()?;
             let kind = command.kind();
-            let joint = match command {
+            let multi_key = match command {
                 Command::Data(
                     CommandKind::Object | CommandKind::EvalSha | CommandKind::EvalShaRo,
                     _,
                 ) => return None,
-                Command::Data(_, command) => self.prepare(command.joint()?).await.ok()?,
-                command => Joint::of_message(message_of(&command, BYTES_MAX)?),
+                Command::Data(_, command) => self.prepare(command.multi_key()?).await.ok()?,
+                command => MultiKeyCommand::of_message(message_of(&command, BYTES_MAX)?),
             };
-            uses = uses.checked_sub(joint.uses().max(1))?;
-            commands.push(self.may_plan(&joint).then_some((kind, joint))?);
+            uses = uses.checked_sub(multi_key.uses().max(1))?;
+            commands.push(self.may_plan(&multi_key).then_some((kind, multi_key))?);
         }
         Some(commands)
     }

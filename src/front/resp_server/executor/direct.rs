@@ -6,7 +6,7 @@ use super::Executor;
 use super::local::{RequestFacts, run_local};
 use crate::resp_server::state::levels::level_of;
 use crate::resp_server::{Shared, replies};
-use quorate_command::{CommandKind, Commands, DataCommand, Joint, Reply, WRONG_TYPE};
+use quorate_command::{CommandKind, Commands, DataCommand, MultiKeyCommand, Reply, WRONG_TYPE};
 use quorate_core::model::{Database, Kind, Level};
 use quorate_protocol::{RequestKind, Route};
 
@@ -85,7 +85,10 @@ impl Executor<'_> {
     }
 
     /// Whether commands that are executed together may do so on this node's cached values. See [`Self::read_leased`].
-    pub(super) async fn has_leases_for(&mut self, commands: &[(Database, &Joint)]) -> bool {
+    pub(super) async fn has_leases_for(
+        &mut self,
+        commands: &[(Database, &MultiKeyCommand)],
+    ) -> bool {
         let takes_leases = |key: &Bytes| {
             let level = self.session.levels().of(key, &self.config.levels).read;
             matches!(level, Level::Quorum | Level::One)
@@ -95,7 +98,7 @@ impl Executor<'_> {
             && !self.is_tracking()
             && commands
                 .iter()
-                .all(|(_, joint)| joint.keys.iter().all(takes_leases))
+                .all(|(_, multi_key)| multi_key.keys.iter().all(takes_leases))
             && self
                 .shared
                 .coordinator
@@ -112,12 +115,16 @@ impl Executor<'_> {
     }
 
     /// Runs a script or a command on several keys, if it only reads and they are leased. Returns whether it did.
-    pub(super) async fn run_leased(&mut self, kind: CommandKind, joint: &Joint) -> bool {
+    pub(super) async fn run_leased(
+        &mut self,
+        kind: CommandKind,
+        multi_key: &MultiKeyCommand,
+    ) -> bool {
         let database = self.session.database();
-        if !self.has_leases_for(&[(database, joint)]).await {
+        if !self.has_leases_for(&[(database, multi_key)]).await {
             return false;
         }
-        let replies = self.read_leased(vec![(database, joint.clone())]).await;
+        let replies = self.read_leased(vec![(database, multi_key.clone())]).await;
         let Some(reply) = replies.and_then(|mut replies| replies.pop()) else {
             return false;
         };

@@ -101,7 +101,7 @@ pub(super) fn run_local(
         | DataCommand::MSet { .. }
         | DataCommand::Del { .. }
         | DataCommand::Exists { .. }
-        | DataCommand::Joint(_) => return None,
+        | DataCommand::MultiKey(_) => return None,
         // A script would block other connections.
         DataCommand::Script { .. } | DataCommand::NamedScript { .. } => return None,
     };

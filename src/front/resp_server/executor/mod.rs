@@ -46,9 +46,9 @@ use super::stats::counters::Counters;
 use super::tracking::state::{Tracking, read_level};
 use super::{Config, Shared};
 use quorate_command::{
-    ClientCommand, Command, CommandError, CommandKind, DataCommand, FillCommand, Joint, KeyUpdate,
-    Needs, ObjectQuery, Replies, Reply, RingCommand, Script, ServerCommand, SessionCommand,
-    SetUpdate, Update,
+    ClientCommand, Command, CommandError, CommandKind, DataCommand, FillCommand, KeyUpdate,
+    MultiKeyCommand, Needs, ObjectQuery, Replies, Reply, RingCommand, Script, ServerCommand,
+    SessionCommand, SetUpdate, Update,
 };
 use quorate_core::model::{EntryId, Millis};
 use quorate_core::resp::{Args, Encoder, KeptRequest, Limits, ProtocolError, Received};
@@ -351,15 +351,15 @@ impl Executor<'_> {
     /// Runs a command of so many bytes, or adds it to the plan.
     pub(super) async fn run(&mut self, command: Command<'_>, bytes: usize) -> Next {
         match command {
-            Command::Data(kind, DataCommand::Joint(ref joint))
+            Command::Data(kind, DataCommand::MultiKey(ref multi_key))
                 if !self.is_ordered
-                    && let Some(pop) = joint.blocking() =>
+                    && let Some(pop) = multi_key.blocking() =>
             {
                 return Box::pin(self.run_blocking(kind, Blocking::Pop(pop))).await;
             }
-            Command::Data(kind, ref command @ DataCommand::Joint(ref joint))
+            Command::Data(kind, ref command @ DataCommand::MultiKey(ref multi_key))
                 if !self.is_ordered
-                    && let Some(read) = joint.waiting_read() =>
+                    && let Some(read) = multi_key.waiting_read() =>
             {
                 self.track(self.session.database(), kind, command);
                 return Box::pin(self.run_blocking(kind, Blocking::Read(read))).await;
@@ -429,7 +429,7 @@ impl Executor<'_> {
                     self.refuse(NotRun::Unknown.to_string()).await;
                 }
             },
-            DataCommand::Joint(joint) => Box::pin(self.run_joint(kind, joint)).await,
+            DataCommand::MultiKey(multi_key) => Box::pin(self.run_multi_key(kind, multi_key)).await,
             DataCommand::Update {
                 key,
                 update: Update::Key(KeyUpdate::Object(query)),
@@ -591,10 +591,11 @@ impl Executor<'_> {
             None => script.calls_commands(),
         };
         if is_transaction {
-            Box::pin(self.run_prepared(kind, Joint::of_script(script))).await;
+            Box::pin(self.run_prepared(kind, MultiKeyCommand::of_script(script))).await;
         } else if let Some(name) = key {
             if script.seems_to_read()
-                && Box::pin(self.run_leased(kind, &Joint::of_script(script.clone()))).await
+                && Box::pin(self.run_leased(kind, &MultiKeyCommand::of_script(script.clone())))
+                    .await
             {
                 return;
             }

@@ -17,8 +17,8 @@ use crate::resp_server::state::levels::level_of;
 use crate::resp_server::state::scripts::NotRun;
 use crate::resp_server::state::session::{Next, Queue, Session};
 use quorate_command::{
-    ClientCommand, Command, CommandError, CommandKind, Commands, DataCommand, Joint, Keys,
-    OUT_OF_MEMORY, Reply, RingCommand, SessionCommand, TrackingCommand,
+    ClientCommand, Command, CommandError, CommandKind, Commands, DataCommand, Keys,
+    MultiKeyCommand, OUT_OF_MEMORY, Reply, RingCommand, SessionCommand, TrackingCommand,
 };
 use quorate_core::model::{Database, Level, WriteRole};
 use quorate_core::resp::{QueueReader, Received, RequestQueue};
@@ -109,36 +109,39 @@ pub(super) async fn watch(
 
 impl Executor<'_> {
     /// Runs a command on several keys.
-    pub(crate) async fn run_joint(&mut self, kind: CommandKind, joint: Joint) {
-        let joint = match self.prepare(joint).await {
-            Ok(joint) => joint,
+    pub(crate) async fn run_multi_key(&mut self, kind: CommandKind, multi_key: MultiKeyCommand) {
+        let multi_key = match self.prepare(multi_key).await {
+            Ok(multi_key) => multi_key,
             Err(error) => {
                 self.shared.stats.count(kind, false);
                 return self.refuse(error.to_string()).await;
             }
         };
-        self.run_prepared(kind, joint).await;
+        self.run_prepared(kind, multi_key).await;
     }
 
     /// Makes a command ready to run: a script needs its source, and `SORT` the rule of cluster mode.
-    pub(super) async fn prepare(&self, mut joint: Joint) -> Result<Joint, NotRun> {
+    pub(super) async fn prepare(
+        &self,
+        mut multi_key: MultiKeyCommand,
+    ) -> Result<MultiKeyCommand, NotRun> {
         if self.config.topology.is_cluster {
-            joint.keep_to_slot();
+            multi_key.keep_to_slot();
         }
         let Shared { scripts, env, .. } = self.shared;
-        scripts.prepare(joint, &env.tasks).await
+        scripts.prepare(multi_key, &env.tasks).await
     }
 
     /// Runs a command on several keys whose script, if it has one, is known by its source.
-    pub(super) async fn run_prepared(&mut self, kind: CommandKind, joint: Joint) {
-        if joint.seems_to_read() && Box::pin(self.run_leased(kind, &joint)).await {
+    pub(super) async fn run_prepared(&mut self, kind: CommandKind, multi_key: MultiKeyCommand) {
+        if multi_key.seems_to_read() && Box::pin(self.run_leased(kind, &multi_key)).await {
             return;
         }
-        if self.may_plan(&joint) {
-            self.plan.push_joint(kind, joint);
+        if self.may_plan(&multi_key) {
+            self.plan.push_multi_key(kind, multi_key);
             return self.flush_if_full().await;
         }
-        let reply = self.transact_one(joint).await;
+        let reply = self.transact_one(multi_key).await;
         self.send_result(kind, None, reply).await;
     }
 
@@ -171,8 +174,8 @@ impl Executor<'_> {
         } else {
             None
         };
-        let reply = match copy.and_then(DataCommand::joint) {
-            Some(joint) => self.transact_one(joint).await,
+        let reply = match copy.and_then(DataCommand::multi_key) {
+            Some(multi_key) => self.transact_one(multi_key).await,
             None => Err(NotExecuted::Unfit(format!(
                 "it has more than {KEYS_MAX} keys"
             ))),
@@ -193,10 +196,10 @@ impl Executor<'_> {
         kind: CommandKind,
         command: DataCommand<'_>,
     ) -> bool {
-        let Some(joint) = command.joint() else {
+        let Some(multi_key) = command.multi_key() else {
             return false;
         };
-        match self.transact_one(joint).await {
+        match self.transact_one(multi_key).await {
             Err(NotExecuted::Failed(error)) if has_no_effect(error) => {}
             Err(NotExecuted::Unfit(_)) => {}
             reply => {
@@ -208,9 +211,9 @@ impl Executor<'_> {
         false
     }
 
-    async fn transact_one(&mut self, joint: Joint) -> Result<Reply, NotExecuted> {
+    async fn transact_one(&mut self, multi_key: MultiKeyCommand) -> Result<Reply, NotExecuted> {
         self.flush().await;
-        let commands = vec![(self.session.database(), joint)];
+        let commands = vec![(self.session.database(), multi_key)];
         let mut replies = self.transact(commands, Vec::new()).await?;
         Ok(replies.pop().unwrap_or(Reply::Nil))
     }
@@ -377,11 +380,16 @@ impl Executor<'_> {
                 extent.bytes += bytes;
                 extent.has_writes |= !command.is_read();
                 if !command.is_read() && uses <= PART_USES_MAX && bytes <= PART_BYTES_MAX {
-                    let joint = command.joint();
-                    extent.takers += usize::from(joint.as_ref().is_some_and(Joint::takes_entries));
-                    extent.producers += usize::from(
-                        joint.is_some_and(|joint| joint.role() == Some(WriteRole::Producer)),
+                    let multi_key = command.multi_key();
+                    extent.takers += usize::from(
+                        multi_key
+                            .as_ref()
+                            .is_some_and(MultiKeyCommand::takes_entries),
                     );
+                    extent.producers +=
+                        usize::from(multi_key.is_some_and(|multi_key| {
+                            multi_key.role() == Some(WriteRole::Producer)
+                        }));
                 } else {
                     extent.producers += usize::from(!command.is_read());
                 }
@@ -429,13 +437,13 @@ impl Executor<'_> {
                         break;
                     }
                     self.track(database, kind, &command);
-                    let joint = match command.joint() {
-                        Some(joint) => self.prepare(joint).await,
+                    let multi_key = match command.multi_key() {
+                        Some(multi_key) => self.prepare(multi_key).await,
                         None => Err(NotRun::Unknown),
                     };
                     part.refused
-                        .push_back(joint.as_ref().err().map(NotRun::to_string));
-                    commands.extend(joint.map(|joint| (database, joint)));
+                        .push_back(multi_key.as_ref().err().map(NotRun::to_string));
+                    commands.extend(multi_key.map(|multi_key| (database, multi_key)));
                 }
                 Ok(Command::Session(_, SessionCommand::Select(number))) => {
                     // An index out of range is an error and selects nothing.
@@ -456,7 +464,7 @@ impl Executor<'_> {
                 {
                     part.messages += 1;
                     part.refused.push_back(None);
-                    commands.push((database, Joint::of_message(message)));
+                    commands.push((database, MultiKeyCommand::of_message(message)));
                 }
                 Ok(Command::Ring(_, command)) if is_about_keys(&command) => {
                     part.requests += 1;
@@ -529,10 +537,14 @@ impl Executor<'_> {
         commands: Commands,
         watched: Vec<WatchedKey>,
     ) -> Result<Vec<Reply>, NotExecuted> {
-        let joints = Vec::from_iter(commands.iter().map(|(database, joint)| (*database, joint)));
-        if !joints.is_empty()
+        let multi_keys = Vec::from_iter(
+            commands
+                .iter()
+                .map(|(database, multi_key)| (*database, multi_key)),
+        );
+        if !multi_keys.is_empty()
             && watched.is_empty()
-            && self.has_leases_for(&joints).await
+            && self.has_leases_for(&multi_keys).await
             && let Some(replies) = self.read_leased(commands.clone()).await
         {
             return Ok(replies);
@@ -553,11 +565,11 @@ impl Executor<'_> {
         // The replies may contain the values.
         let mut held = 0;
         let mut seen = HashSet::new();
-        for (database, joint) in &commands {
-            if joint.is_blind() {
+        for (database, multi_key) in &commands {
+            if multi_key.is_blind() {
                 continue;
             }
-            for key in joint.ring_keys(*database) {
+            for key in multi_key.ring_keys(*database) {
                 let bytes = coordinator.updater().proposer().held_bytes(&key);
                 held += if bytes > 0 && seen.insert(key) {
                     bytes

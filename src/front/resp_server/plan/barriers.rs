@@ -9,7 +9,7 @@ use super::{Plan, Planned, Run};
 use crate::resp_server::clients::calls::CallStage;
 use crate::resp_server::replies::retry::Retry;
 use crate::resp_server::replies::{self, Shape};
-use quorate_command::{CommandKind, Commands, Joint, Reply};
+use quorate_command::{CommandKind, Commands, MultiKeyCommand, Reply};
 use quorate_core::model::Published;
 use quorate_net::LARGE_BYTES;
 use quorate_node::consensus::UpdateError;
@@ -32,21 +32,25 @@ impl Plan {
     }
 
     /// Adds a command on several keys.
-    pub(crate) fn push_joint(&mut self, kind: CommandKind, joint: Joint) {
-        self.push_together(vec![(kind, joint)], false);
+    pub(crate) fn push_multi_key(&mut self, kind: CommandKind, multi_key: MultiKeyCommand) {
+        self.push_together(vec![(kind, multi_key)], false);
     }
 
     /// Adds commands that are executed together.
-    pub(crate) fn push_together(&mut self, commands: Vec<(CommandKind, Joint)>, is_exec: bool) {
-        for (_, joint) in &commands {
-            self.has_writes |= !joint.is_read();
-            self.apart_bytes += size_of::<Joint>()
-                + joint.bytes()
-                + joint.message().map_or_default(Published::bytes);
+    pub(crate) fn push_together(
+        &mut self,
+        commands: Vec<(CommandKind, MultiKeyCommand)>,
+        is_exec: bool,
+    ) {
+        for (_, multi_key) in &commands {
+            self.has_writes |= !multi_key.is_read();
+            self.apart_bytes += size_of::<MultiKeyCommand>()
+                + multi_key.bytes()
+                + multi_key.message().map_or_default(Published::bytes);
         }
         let (kinds, commands) = commands
             .into_iter()
-            .map(|(kind, joint)| (kind, (self.database, joint)))
+            .map(|(kind, multi_key)| (kind, (self.database, multi_key)))
             .unzip();
         let step = self.barrier(Barrier::Commands(commands));
         self.replies.push(Planned::Together {
@@ -108,7 +112,7 @@ impl Run<'_, '_> {
                     self.send_reply(*kind, reply).await;
                 }
             }
-            _ if is_too_large && commands.iter().all(|(_, joint)| joint.is_read()) => {
+            _ if is_too_large && commands.iter().all(|(_, multi_key)| multi_key.is_read()) => {
                 self.read_in_parts(kinds, commands).await;
             }
             failed => {
@@ -124,9 +128,12 @@ impl Run<'_, '_> {
         let mut outcome = self.stream.take_done();
         if outcome.is_none() {
             // The replies may contain the values.
-            let read = commands.iter().filter(|(_, joint)| !joint.is_blind());
-            let keys =
-                BTreeSet::from_iter(read.flat_map(|(database, joint)| joint.ring_keys(*database)));
+            let read = commands
+                .iter()
+                .filter(|(_, multi_key)| !multi_key.is_blind());
+            let keys = BTreeSet::from_iter(
+                read.flat_map(|(database, multi_key)| multi_key.ring_keys(*database)),
+            );
             let held: usize = keys
                 .iter()
                 .map(|key| self.coordinator.updater().proposer().held_bytes(key))

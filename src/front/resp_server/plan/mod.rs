@@ -302,8 +302,8 @@ impl Plan {
                 self.push_update(key.unwrap_or_default(), Update::Script(script), now, lead)
             }
             // The names of known scripts were replaced with their sources before.
-            // Commands on several keys together have `push_joint`.
-            DataCommand::NamedScript { .. } | DataCommand::Joint(_) => {
+            // Commands on several keys together have `push_multi_key`.
+            DataCommand::NamedScript { .. } | DataCommand::MultiKey(_) => {
                 return self.push_error(super::state::scripts::NotRun::Unknown.to_string());
             }
         };

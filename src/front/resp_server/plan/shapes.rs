@@ -45,7 +45,7 @@ impl<'a> Wide<'a> {
             D::Exists { keys } => (Self::Exists(keys), keys.len() > KEYS_MAX),
             D::MSet { pairs } => (Self::Set(pairs), pairs.len() > PAIRS_MAX),
             D::Get { .. } | D::Set { .. } | D::Update { .. } => return None,
-            D::Script { .. } | D::NamedScript { .. } | D::Joint(_) => return None,
+            D::Script { .. } | D::NamedScript { .. } | D::MultiKey(_) => return None,
         };
         is_wide.then_some(wide)
     }

@@ -259,15 +259,15 @@ mod tests {
         assert_eq!(Password::parse("\n"), Err(PasswordError::Empty));
         assert_eq!(Password::parse("$argon2id$x"), Err(PasswordError::BadHash));
         let costly = hash.replace("m=19456", "m=4194304");
-        assert!(matches!(
+        std::assert_matches!(
             Password::parse(&costly),
             Err(PasswordError::TooCostly { .. })
-        ));
+        );
         let other = hash.replace("$argon2id$", "$argon2d$");
-        assert!(matches!(
+        std::assert_matches!(
             Password::parse(&other),
             Err(PasswordError::OtherKind { .. })
-        ));
+        );
         assert_eq!(format!("{plain:?}"), "Password");
     }
 

@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard};
 use bytes::Bytes;
 use thiserror::Error;
 
-use quorate_command::{Joint, KnownScripts, Reply, Script, ScriptError, check_script};
+use quorate_command::{KnownScripts, MultiKeyCommand, Reply, Script, ScriptError, check_script};
 use quorate_core::model::lock;
 use quorate_env::{ComputeError, Tasks};
 
@@ -54,16 +54,20 @@ impl Scripts {
     }
 
     /// Loads the script of a command on several keys, or replaces its name with its source.
-    pub(crate) async fn prepare(&self, joint: Joint, tasks: &Tasks) -> Result<Joint, NotRun> {
-        let Some(script) = joint.script() else {
-            return Ok(joint);
+    pub(crate) async fn prepare(
+        &self,
+        multi_key: MultiKeyCommand,
+        tasks: &Tasks,
+    ) -> Result<MultiKeyCommand, NotRun> {
+        let Some(script) = multi_key.script() else {
+            return Ok(multi_key);
         };
         if script.is_named {
             let source = self.get(&script.source).ok_or(NotRun::Unknown)?;
-            return Ok(joint.with_source(source));
+            return Ok(multi_key.with_source(source));
         }
         self.load(&script.source, tasks).await?;
-        Ok(joint)
+        Ok(multi_key)
     }
 
     /// The script with this name, in upper or lower case.

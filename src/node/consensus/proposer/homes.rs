@@ -14,7 +14,7 @@ use super::offers::Offer;
 use super::reply_queue::{ReplyQueue, Waiting};
 use super::sender::{Call, RequestSender};
 use crate::context::NodeContext;
-use crate::peers::joint::voters;
+use crate::peers::voters::voters;
 use crate::service::own::{NO_VALUE, OwnReply, OwnRequest, SlowOperation};
 use crate::service::{CallerRing, accept_answer};
 use quorate_core::model::{

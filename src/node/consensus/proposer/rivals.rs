@@ -15,7 +15,7 @@ use crate::context::NodeContext;
 use crate::peers::ring_wait::wait_for_ring;
 use quorate_core::model::{HashedKey, LARGE_COLLECTION_BYTES, Stamp, Version, lock};
 use quorate_protocol::times::late_after;
-use quorate_protocol::{ProposerChoice, ProposerRole, UpdateFacts, UpdateOp};
+use quorate_protocol::{ProposerChoice, ProposerFacts, ProposerRole, UpdateOp};
 
 impl Proposer {
     /// Sets whether this node is about to stop.
@@ -44,10 +44,10 @@ impl Proposer {
     #[must_use]
     pub fn declines_near(&self, key: HashedKey<'_>, held_bytes: u64, now: Instant) -> bool {
         let node = &self.0.node;
-        let facts = UpdateFacts {
+        let facts = ProposerFacts {
             has_rival: self.has_rival(key.bytes, now),
             is_large: held_bytes >= LARGE_COLLECTION_BYTES as u64,
-            ..UpdateFacts::default()
+            ..ProposerFacts::default()
         };
         ProposerChoice::choose(facts) == ProposerChoice::FirstHome
             && node

@@ -10,7 +10,7 @@ use crate::context::NodeContext;
 use crate::coordinator::slot::{Deferred, Earlier, Slot};
 use crate::coordinator::state_read::StateRead;
 use crate::coordinator::{Action, Inner, Outcome, Request, RequestError};
-use crate::peers::joint::{other_homes, voters};
+use crate::peers::voters::{other_homes, voters};
 use crate::state::handoff::Owed;
 use quorate_command::{ExpiryArg, Queries, Reply};
 use quorate_core::model::{
@@ -874,7 +874,7 @@ fn owed_homes(owed: &Owed, homes: &[NodeTag]) -> Voters {
     if owed.is_empty() {
         return Voters::NOBODY;
     }
-    Voters::those(homes.len(), |home| !owed.holders(homes[home]).is_empty())
+    Voters::those(homes.len(), |home| !owed.stand_ins(homes[home]).is_empty())
 }
 
 /// The error of a request that no replica has answered.

@@ -26,7 +26,7 @@ impl Batch {
         })
     }
 
-    /// Adds the wishes for leases to the frames of the requests that have just started.
+    /// Adds the requests for leases to the frames of the requests that have just started.
     pub(super) fn ask_for_leases(&self, state: &mut State, dropped: Dropped) {
         let Some(reads) = &self.shared.local_reads else {
             return;
@@ -48,7 +48,7 @@ impl Batch {
         reads.ask_with(&started, dropped, |ready| state.unsent.attach(ready));
     }
 
-    /// The state and the value of a write that may take a lease: its acknowledgement waits for all recalls, and its frames have room for the wish.
+    /// The state and the value of a write that may take a lease: its acknowledgement waits for all recalls, and its frames have room for the lease request.
     pub(super) fn leasable_write<'a>(&self, item: &'a Item) -> Option<(Stamp, &'a Bytes)> {
         let Op::Write { op, payload } = &item.operation else {
             return None;

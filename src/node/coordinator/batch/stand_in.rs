@@ -41,7 +41,7 @@ impl Batch {
         let mut found: Vec<(usize, NodeTag)> = Vec::new();
         found.extend(self.next_stand_in(partition, home, &used));
         if !is_expiry {
-            let holders = self.owed.holders(self.homes(partition)[home]);
+            let holders = self.owed.stand_ins(self.homes(partition)[home]);
             let stand_ins = self.view.stand_ins(partition).enumerate();
             let holding = stand_ins.filter(|(_, tag)| holders.contains(tag));
             // They are near the beginning of a list that can be long.

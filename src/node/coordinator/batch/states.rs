@@ -45,7 +45,7 @@ impl Batch {
         let item = &mut state.items[number];
         let source = if item.stand_in(replica).is_some() {
             Source::StandIn
-        } else if read.is_complete && self.owed.holders(from).is_empty() {
+        } else if read.is_complete && self.owed.stand_ins(from).is_empty() {
             Source::CompleteHome
         } else {
             Source::IncompleteHome

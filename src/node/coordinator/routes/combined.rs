@@ -150,7 +150,7 @@ impl OrderFacts for Coordinator {
             (_, Some(Barrier::Commands(commands))) => {
                 return commands
                     .iter()
-                    .flat_map(|(database, joint)| joint.ring_keys(*database))
+                    .flat_map(|(database, multi_key)| multi_key.ring_keys(*database))
                     .all(|key| has_voters(&key));
             }
             (_, Some(Barrier::Fence | Barrier::Publish(_))) => return true,

@@ -6,9 +6,9 @@ use crate::coordinator::Coordinator;
 use crate::coordinator::request::{Action, Outcome, Request, RequestError};
 use crate::coordinator::slot::Slot;
 use crate::transactions::Work;
-use quorate_command::{Change, Joint, Reply, Update};
+use quorate_command::{Change, MultiKeyCommand, Reply, Update};
 use quorate_core::model::Database;
-use quorate_protocol::{ProposerChoice, UpdateFacts};
+use quorate_protocol::{ProposerChoice, ProposerFacts};
 
 /// Returns `false` if nothing was done, and the update is to take its own route.
 pub(in crate::coordinator) async fn run(coordinator: &Coordinator, slot: &mut Slot) -> bool {
@@ -26,9 +26,9 @@ pub(in crate::coordinator) async fn run(coordinator: &Coordinator, slot: &mut Sl
         && !database.is_hidden()
         && !coordinator.is_notifying()
         && updates.iter().all(is_plain);
-    let facts = UpdateFacts {
+    let facts = ProposerFacts {
         can_join_term,
-        ..UpdateFacts::default()
+        ..ProposerFacts::default()
     };
     if ProposerChoice::choose(facts) != ProposerChoice::Runner {
         return false;
@@ -36,7 +36,7 @@ pub(in crate::coordinator) async fn run(coordinator: &Coordinator, slot: &mut Sl
     let command = |update: &Update| {
         (
             database,
-            Joint::of_update(key.slice_ref(name), update.clone()),
+            MultiKeyCommand::of_update(key.slice_ref(name), update.clone()),
         )
     };
     let together = Together {

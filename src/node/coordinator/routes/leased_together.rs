@@ -7,7 +7,7 @@ use super::transaction::Together;
 use crate::coordinator::Coordinator;
 use crate::coordinator::request::{Action, Request};
 use crate::drivers::leases::LocalReads;
-use quorate_command::{Commands, Joint, Reply};
+use quorate_command::{Commands, MultiKeyCommand, Reply};
 use quorate_core::model::{Database, Level};
 use quorate_protocol::Route;
 
@@ -17,21 +17,21 @@ impl Coordinator {
     /// clears it.
     pub fn has_leases_for<'f>(
         &'f self,
-        commands: &'f [(Database, &Joint)],
+        commands: &'f [(Database, &MultiKeyCommand)],
         may_wait: &'f mut bool,
     ) -> BoxFuture<'f, bool> {
         Box::pin(async move {
-            let joints = || commands.iter().map(|(_, joint)| *joint);
+            let multi_keys = || commands.iter().map(|(_, multi_key)| *multi_key);
             let Some(reads) = self.local_reads().filter(|_| {
-                joints().all(Joint::seems_to_read)
-                    && joints().map(Joint::uses).sum::<usize>() <= KEYS_MAX
+                multi_keys().all(MultiKeyCommand::seems_to_read)
+                    && multi_keys().map(MultiKeyCommand::uses).sum::<usize>() <= KEYS_MAX
                     && !self.is_notifying()
             }) else {
                 return false;
             };
             let keys = commands
                 .iter()
-                .flat_map(|(database, joint)| joint.ring_keys(*database));
+                .flat_map(|(database, multi_key)| multi_key.ring_keys(*database));
             self.lease_all(reads, &Vec::from_iter(keys), may_wait).await
         })
     }

@@ -16,12 +16,13 @@ use crate::coordinator::slot::Slot;
 use crate::state::pubsub::StreamId;
 use crate::transactions::{Messenger, Notes, SLICE_COMMANDS, Transactions, WatchedKey, Work};
 use quorate_command::{
-    Change, Commands, Host, Joint, Pattern, Reply, RingQuery, Script, ScriptReads, Sighting, Update,
+    Change, Commands, Host, MultiKeyCommand, Pattern, Reply, RingQuery, Script, ScriptReads,
+    Sighting, Update,
 };
 use quorate_core::model::{Database, Level, Published, lock};
 use quorate_core::wire::{MessageId, Refusal};
 use quorate_protocol::Route;
-use quorate_protocol::runner::{Order, Served};
+use quorate_protocol::runner::{ForwardedTransaction, Served};
 
 /// Runs one transaction after the other. `_admitted` is the turn of scripts that have begun as updates.
 pub(in crate::coordinator) async fn run(
@@ -108,7 +109,7 @@ impl Together {
             return Err(self);
         };
         let commands = self.commands.into_iter();
-        let updates = commands.filter_map(|(_, joint)| Some(joint.into_update()?.1));
+        let updates = commands.filter_map(|(_, multi_key)| Some(multi_key.into_update()?.1));
         let updates = updates.collect();
         let change = match self.watched.first().map(|watched| watched.seen) {
             None => Change::Together(updates),
@@ -127,17 +128,17 @@ impl Together {
 }
 
 pub(super) fn only_key(commands: &Commands, watched: &[WatchedKey]) -> Option<Bytes> {
-    let joints = || commands.iter().map(|(_, joint)| joint);
+    let multi_keys = || commands.iter().map(|(_, multi_key)| multi_key);
     let fits = commands.len() <= SLICE_COMMANDS
         // A script may use other keys than the one that it names.
-        && joints().all(|joint| joint.has_one_key() && joint.script().is_none())
-        && joints().map(Joint::bytes).sum::<usize>() <= UPDATE_BYTES_MAX;
+        && multi_keys().all(|multi_key| multi_key.has_one_key() && multi_key.script().is_none())
+        && multi_keys().map(MultiKeyCommand::bytes).sum::<usize>() <= UPDATE_BYTES_MAX;
     if !fits {
         return None;
     }
     let named = commands
         .iter()
-        .flat_map(|(database, joint)| joint.ring_keys(*database));
+        .flat_map(|(database, multi_key)| multi_key.ring_keys(*database));
     let mut keys = named.chain(watched.iter().map(|watched| watched.key.clone()));
     keys.next().filter(|key| keys.all(|other| other == *key))
 }
@@ -194,7 +195,7 @@ impl Coordinator {
         let uses: usize = together
             .commands
             .iter()
-            .map(|(_, joint)| joint.uses())
+            .map(|(_, multi_key)| multi_key.uses())
             .sum();
         let (mut work, held) = if uses + together.watched.len() > FEW_KEYS {
             let this = self.clone();
@@ -287,7 +288,7 @@ impl Coordinator {
     /// Runs a script that needs more than the key that it has named. It was admitted as an update, and must not wait for that again.
     async fn run_script(&self, key: &[u8], script: Script) -> Result<Reply, UpdateError> {
         let (work, _) = self.work(Together {
-            commands: vec![(Database::split(key).0, Joint::of_script(script))],
+            commands: vec![(Database::split(key).0, MultiKeyCommand::of_script(script))],
             watched: Vec::new(),
         });
         Ok(match self.transact(work).await? {
@@ -320,12 +321,16 @@ impl Coordinator {
     /// Runs a transaction of another node, which has arrived in so many bytes.
     ///
     /// # Errors
-    /// If this node takes no orders now.
-    pub fn run_order(&self, order: Order, bytes: usize) -> BoxFuture<'_, Result<Served, Refusal>> {
+    /// If this node takes no forwarded transactions now.
+    pub fn run_forwarded(
+        &self,
+        forwarded: ForwardedTransaction,
+        bytes: usize,
+    ) -> BoxFuture<'_, Result<Served, Refusal>> {
         Box::pin(
             self.0
                 .transactions
-                .run_order(order, bytes, self.messenger()),
+                .run_forwarded(forwarded, bytes, self.messenger()),
         )
     }
 
@@ -334,7 +339,7 @@ impl Coordinator {
         self.count_route(Route::Transaction, 1);
         loop {
             let mut reply = self.0.transactions.run(work.clone()).await?;
-            if work.takes_detour() {
+            if work.is_redirected() {
                 continue;
             }
             let unlisted = std::mem::take(&mut lock(&work.notes).unlisted);

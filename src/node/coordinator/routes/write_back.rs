@@ -45,7 +45,9 @@ impl WriteBack<'_> {
         let view = Arc::clone(&node.view.borrow());
         let may_have_missed = |write: &&Request| {
             let homes = view.homes(node.hashed(&view, &write.key).partition);
-            let missing = homes.iter().filter(|home| !owed.holders(**home).is_empty());
+            let missing = homes
+                .iter()
+                .filter(|home| !owed.stand_ins(**home).is_empty());
             missing.count() >= majority(homes.len())
         };
         let read = |write: &Request| {

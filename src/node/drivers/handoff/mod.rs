@@ -46,7 +46,7 @@ pub struct Replay {
 
 /// Why a replay is interrupted. It is retried after a pause.
 #[derive(Debug, PartialEq, Eq, Error)]
-pub(super) enum ReplayError {
+pub(crate) enum ReplayError {
     #[error("the home node's clock is far ahead of this one")]
     ClockAhead,
     #[error("this node cannot apply the hints at the moment")]
@@ -256,7 +256,7 @@ impl Replay {
 
     /// Whether this node's clock is far behind that of a home. If this machine was suspended, its hints may be far too old.
     /// The clock is corrected soon, and then they are dropped.
-    pub(super) fn is_behind(&self, theirs: Millis) -> bool {
+    pub(crate) fn is_behind(&self, theirs: Millis) -> bool {
         let now = self
             .handoff
             .replica
@@ -267,14 +267,14 @@ impl Replay {
     }
 
     /// The clock that a home has agreed on with others; `None`: it does not reply.
-    pub(super) async fn clock_of(&self, home: NodeTag) -> Option<Millis> {
+    pub(crate) async fn clock_of(&self, home: NodeTag) -> Option<Millis> {
         let deadline = self.node.env.clock.monotonic() + CALL_MAX;
         let call = self.node.call(home, Lane::Bulk, deadline);
         call.ask(call::Clock, |clocks| Some(clocks.agreed)).await
     }
 
     /// Sends one batch. Returns how many hints and bytes the home acknowledged.
-    pub(super) async fn send_batch(
+    pub(crate) async fn send_batch(
         &self,
         home: NodeTag,
         hints: &[(bytes::Bytes, Missed)],
@@ -338,7 +338,7 @@ impl Replay {
     }
 
     /// Removes hints that were acknowledged, and those that the home will never accept.
-    pub(super) fn settle(
+    pub(crate) fn settle(
         &self,
         home: NodeTag,
         hints: &[&(bytes::Bytes, Missed)],
@@ -425,7 +425,7 @@ impl Replay {
 
     /// Readdresses hints for a node that is no longer in the ring, or is bypassed, to the present homes of their keys.
     /// Returns how many it could; the others are tried again last.
-    pub(super) async fn readdress(
+    pub(crate) async fn readdress(
         &self,
         removed: NodeTag,
         hints: &[(bytes::Bytes, Missed)],
@@ -627,7 +627,7 @@ type Addressed<'a> = (NodeTag, &'a bytes::Bytes, &'a Missed);
 
 /// The homes to which a replay has sent readdressed hints, and whether each has replied. The replay does not wait for a silent
 /// home again: it stores that home's hints.
-pub(super) type Recipients = BTreeMap<NodeTag, bool>;
+pub(crate) type Recipients = BTreeMap<NodeTag, bool>;
 
 /// Whether a home will not come back, as far as the ring shows.
 fn is_removed(member: Option<&Member>) -> bool {
@@ -653,7 +653,7 @@ fn key_and_stamp(hint: &(bytes::Bytes, Missed)) -> (&[u8], Stamp) {
 
 /// A home's reply to one hint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Ack {
+pub(crate) enum Ack {
     /// The home holds the hint's record or a newer one.
     Taken,
     /// The home will never accept the hint.
@@ -710,19 +710,19 @@ fn read_acks(response: &mut Response<'_>, operations: &[u32]) -> Result<Vec<Ack>
 }
 
 /// About a millisecond of work for the home.
-pub(super) const BATCH_BYTES: u64 = 16 * 1024;
+pub(crate) const BATCH_BYTES: u64 = 16 * 1024;
 /// Several homes share these.
 const MOVED_BYTES: u64 = 2 * BATCH_BYTES;
 /// Meanwhile, others can store hints.
-pub(super) const MOVE_PAUSE_MIN: Duration = Duration::from_millis(1);
+pub(crate) const MOVE_PAUSE_MIN: Duration = Duration::from_millis(1);
 /// One home that does not reply must not hold up the hints for all others.
-pub(super) const MOVE_PAUSE_MAX: Duration = Duration::from_millis(250);
+pub(crate) const MOVE_PAUSE_MAX: Duration = Duration::from_millis(250);
 const CALL_MAX: Duration = Duration::from_secs(5);
 /// Clocks that differ more are wrong, or one of the machines was suspended.
 const AHEAD_MAX: Duration = Duration::from_secs(60);
 /// Measured with 206,000 hints and all cores busy, compared with no replay: with a factor of 3 the p99 of
 /// requests was 1.3 to 1.5 times as high, with 6 it was the same.
-pub(super) const PAUSE_FACTOR: u32 = 6;
+pub(crate) const PAUSE_FACTOR: u32 = 6;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const EXPIRE_INTERVAL: Duration = Duration::from_secs(10);
 const ABSENT_MIN: Duration = Duration::from_secs(10);

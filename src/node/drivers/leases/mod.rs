@@ -1,6 +1,6 @@
 //! Answers reads from this node's cached values, and renews their sessions.
 
-mod joint;
+mod multi_key;
 pub(crate) mod requests;
 mod settling;
 mod standing;
@@ -27,7 +27,7 @@ use quorate_protocol::{Holder, Lookup};
 /// A node as a holder of leases.
 pub(crate) struct LocalReads {
     pub(crate) node: Arc<NodeContext>,
-    pub(super) service: Arc<ReplicaService>,
+    pub(crate) service: Arc<ReplicaService>,
     owed: watch::Receiver<Arc<Owed>>,
     unsettled: UnsettledReads,
 }
@@ -156,13 +156,13 @@ impl LocalReads {
     }
 
     /// Whether a home may have missed an acknowledged write.
-    pub(super) fn is_owed(&self, home: NodeTag) -> bool {
-        !self.owed.borrow().holders(home).is_empty()
+    pub(crate) fn is_owed(&self, home: NodeTag) -> bool {
+        !self.owed.borrow().stand_ins(home).is_empty()
     }
 
     /// Whether a home has stopped answering. It may still hear this node, and writes would then wait for a session whose
     /// recalls never arrive. So it gets only probes.
-    pub(super) fn is_silent(&self, home: NodeTag) -> bool {
+    pub(crate) fn is_silent(&self, home: NodeTag) -> bool {
         let contacts = &self.node.contacts;
         let now = self.node.env.clock.monotonic();
         if contacts.needs_probe(home, now) {
@@ -171,7 +171,7 @@ impl LocalReads {
         contacts.is_late(home, now)
     }
 
-    pub(super) fn renew(&self, home: NodeTag) {
+    pub(crate) fn renew(&self, home: NodeTag) {
         let leases = self.leases();
         if self.is_owed(home) {
             return leases.with_holder(|holder| holder.end_session(home));
@@ -199,7 +199,7 @@ impl LocalReads {
         }
     }
 
-    pub(super) fn clock(&self) -> Millis {
+    pub(crate) fn clock(&self) -> Millis {
         self.node.clock.read(self.node.env.clock.wall()).millis()
     }
 }

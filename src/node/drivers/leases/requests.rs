@@ -1,4 +1,4 @@
-//! Asks for leases. A request that is to take one makes a slot, and its batch takes the wish to the homes.
+//! Asks for leases. A request that is to take one makes a slot, and its batch takes the lease request to the homes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use super::LocalReads;
 use crate::state::leases::{GRANTED_BYTES_MAX, KEYS_MAX, Leases};
 use quorate_core::model::{Body, Kind, NodeTag, Stamp, StoredCollection, Summary};
 use quorate_core::ring::View;
-use quorate_core::wire::{FrameError, FrameReader, GrantWish, LeaseRequest, Renewed, call};
+use quorate_core::wire::{FrameError, FrameReader, LeaseRequest, LeaseWanted, Renewed, call};
 use quorate_net::LARGE_BYTES;
 use quorate_protocol::{Holder, KeyUse, LeaseCall, Voters, grants_needed};
 
@@ -43,9 +43,9 @@ pub(crate) type ReadyCall = (LeaseCall, LeaseRequest);
 
 /// What one call asks for.
 #[derive(Default)]
-struct Wishes {
+struct WantedLeases {
     hashes: Vec<u64>,
-    keys: Vec<(Bytes, GrantWish)>,
+    keys: Vec<(Bytes, LeaseWanted)>,
 }
 
 impl LocalReads {
@@ -57,11 +57,11 @@ impl LocalReads {
     /// Makes slots for keys whose values a client is about to read and cache.
     pub(crate) fn reserve_followed(&self, keys: &[Bytes]) {
         let leases = self.leases();
-        let wish = GrantWish::Read(GRANTED_BYTES_MAX);
+        let wanted_lease = LeaseWanted::Read(GRANTED_BYTES_MAX);
         self.with_holder_in_ring(|holder, _| {
             for key in keys {
                 let hash = self.node.hasher.hash(key);
-                holder.reserve(key, hash, wish, leases.now(), leases.cached_max());
+                holder.reserve(key, hash, wanted_lease, leases.now(), leases.cached_max());
             }
         });
     }
@@ -126,38 +126,40 @@ impl LocalReads {
         }
         // Under one lock, so that the tickets of the calls are in the order of the slots.
         let calls = self.with_holder_in_ring(|holder, view| {
-            let mut wishes = BTreeMap::<NodeTag, Vec<Wishes>>::new();
+            let mut wanted_leases = BTreeMap::<NodeTag, Vec<WantedLeases>>::new();
             for request in requests {
                 if let Some((stamp, value)) = request.written {
                     self.reserve_written(holder, view, request, stamp, value);
                 }
                 let homes = || self.homes_to_ask(view, request);
-                let Some((wish, homes)) = holder.take_wish(request.key, request.hash, homes) else {
+                let Some((wanted_lease, homes)) =
+                    holder.take_wanted(request.key, request.hash, homes)
+                else {
                     continue;
                 };
                 // A home reads the value from its own store.
                 let mut has_value = homes.contains(&self.node.self_tag);
                 for home in homes {
-                    let wish = match wish {
-                        GrantWish::Read(_) if has_value => GrantWish::Read(0),
-                        wish => wish,
+                    let wanted_lease = match wanted_lease {
+                        LeaseWanted::Read(_) if has_value => LeaseWanted::Read(0),
+                        wanted_lease => wanted_lease,
                     };
                     has_value = true;
-                    let of_call = Wishes::last_of(wishes.entry(home).or_default());
+                    let of_call = WantedLeases::last_of(wanted_leases.entry(home).or_default());
                     of_call.hashes.push(request.hash);
-                    of_call.keys.push((request.key.clone(), wish));
+                    of_call.keys.push((request.key.clone(), wanted_lease));
                 }
             }
             for (home, hash, key) in dropped {
                 // A new request for the key releases the old grant too, and its own grant must stay.
                 if !holder.has_asked(home, hash) {
-                    let of_call = Wishes::last_of(wishes.entry(home).or_default());
-                    of_call.keys.push((key, GrantWish::Nothing));
+                    let of_call = WantedLeases::last_of(wanted_leases.entry(home).or_default());
+                    of_call.keys.push((key, LeaseWanted::Nothing));
                 }
             }
             let mut calls = Vec::new();
-            for (home, all) in wishes {
-                for Wishes { hashes, keys } in all {
+            for (home, all) in wanted_leases {
+                for WantedLeases { hashes, keys } in all {
                     let call = holder.call(home, hashes, self.leases().now());
                     calls.push(ready(call, keys));
                 }
@@ -292,7 +294,7 @@ impl LocalReads {
     }
 }
 
-impl Wishes {
+impl WantedLeases {
     /// The last call to a home, or a new one if that is full.
     fn last_of(calls: &mut Vec<Self>) -> &mut Self {
         if calls.last().is_none_or(|last| last.keys.len() >= KEYS_MAX) {
@@ -304,7 +306,7 @@ impl Wishes {
 }
 
 /// A call with its request.
-pub(super) fn ready(call: LeaseCall, keys: Vec<(Bytes, GrantWish)>) -> ReadyCall {
+pub(super) fn ready(call: LeaseCall, keys: Vec<(Bytes, LeaseWanted)>) -> ReadyCall {
     let request = if keys.is_empty() {
         LeaseRequest::Renew(call.renewal, Vec::new())
     } else {

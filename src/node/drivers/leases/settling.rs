@@ -116,11 +116,7 @@ impl LocalReads {
         let mut by_home = BTreeMap::<NodeTag, Vec<u64>>::new();
         for &hash in hashes {
             let partition = self.service.partitions.of(hash);
-            for home in self
-                .service
-                .fellow_homes(&view, partition)
-                .unwrap_or_default()
-            {
+            for home in self.service.co_homes(&view, partition).unwrap_or_default() {
                 by_home.entry(home).or_default().push(hash);
             }
         }

@@ -112,7 +112,7 @@ impl LocalReads {
             let is_small = has_standing_grants(&view, self.node.quorum);
             (
                 service
-                    .fellow_homes(&view, key.partition)
+                    .co_homes(&view, key.partition)
                     .filter(|others| is_small && !others.is_empty()),
                 view.version(),
             )
@@ -169,7 +169,7 @@ impl LocalReads {
             lock(&leases.standing.holder).state(others, leases.now()) != StandingState::Missing
         };
         self.service
-            .fellow_homes(view, key.partition)
+            .co_homes(view, key.partition)
             .is_some_and(|others| has_sessions(&others))
             && self.allows(key.bytes)
             && self

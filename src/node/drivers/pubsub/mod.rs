@@ -2,7 +2,7 @@
 
 mod filters;
 mod inquiry;
-mod letter;
+mod message;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout_at;
 
 pub use self::inquiry::{ChannelNames, Respondents};
-pub use self::letter::Letter;
+pub use self::message::PeerMessage;
 use crate::calls::canvass::canvass;
 use crate::calls::collector::Collector;
 use crate::context::NodeContext;
@@ -45,7 +45,7 @@ impl Broadcast<'_> {
     }
 
     /// Like [`Self::deliver`], for messages of which some have their IDs already.
-    pub(super) async fn deliver_as(
+    pub(crate) async fn deliver_as(
         self,
         messages: &[Published],
         ids: &[Option<MessageId>],
@@ -54,7 +54,7 @@ impl Broadcast<'_> {
     }
 
     /// How many clients would receive each of these messages.
-    pub(super) async fn count(self, messages: &[Published]) -> Vec<u64> {
+    pub(crate) async fn count(self, messages: &[Published]) -> Vec<u64> {
         self.reach(messages, &[], true).await
     }
 
@@ -102,30 +102,32 @@ impl Broadcast<'_> {
                 .iter()
                 .map(|message| ChannelBits::of(message.kind, &message.channel)),
         );
-        let mut letters = Vec::from_iter(messages.iter().map(|message| Letter {
+        let mut peer_messages = Vec::from_iter(messages.iter().map(|message| PeerMessage {
             is_probe,
             ..self.numbered(message.clone())
         }));
-        for (letter, id) in letters.iter_mut().zip(ids) {
-            letter.id = id.or(letter.id);
+        for (peer_message, id) in peer_messages.iter_mut().zip(ids) {
+            peer_message.id = id.or(peer_message.id);
         }
         let frames = Vec::from_iter(self.peers(&view).into_iter().filter_map(|peer| {
-            let routed = |place: usize| {
+            let addressed = |place: usize| {
                 Some((
                     place,
                     (
-                        &letters[place],
-                        self.route(&view, peer, Audience::Ring, &bits[place])?,
+                        &peer_messages[place],
+                        self.onward_to(&view, peer, Audience::Ring, &bits[place])?,
                     ),
                 ))
             };
-            let (places, routed): (Vec<_>, Vec<_>) = (0..letters.len()).filter_map(routed).unzip();
-            (!places.is_empty()).then(|| (peer, self.frame(&routed), places))
+            let (places, addressed): (Vec<_>, Vec<_>) =
+                (0..peer_messages.len()).filter_map(addressed).unzip();
+            (!places.is_empty()).then(|| (peer, self.frame(&addressed), places))
         }));
         let replies = join_all(frames.iter().map(|(peer, frame, _)| {
             canvass(self.node, vec![*peer], frame, frame.bytes(), read_counts)
         }));
-        let (replies, relayed) = join(replies, self.pass_on(self.node.self_tag, &letters)).await;
+        let (replies, relayed) =
+            join(replies, self.pass_on(self.node.self_tag, &peer_messages)).await;
         let mut received = Vec::from_iter(relayed.into_iter().map(u64::from));
         for ((peer, _, places), reply) in frames.iter().zip(replies) {
             for (&place, count) in places
@@ -147,12 +149,16 @@ impl Broadcast<'_> {
 
     /// Sends messages to the proxies that get them through this node, except to the one that they are from. They are queued
     /// before this returns, which keeps their order. The future yields how many clients have received each.
-    pub fn pass_on(self, from: NodeTag, letters: &[Letter]) -> BoxFuture<'static, Vec<u32>> {
+    pub fn pass_on(
+        self,
+        from: NodeTag,
+        peer_messages: &[PeerMessage],
+    ) -> BoxFuture<'static, Vec<u32>> {
         let mut wanted = BTreeMap::<NodeTag, Vec<usize>>::new();
-        for (place, letter) in letters.iter().enumerate() {
+        for (place, peer_message) in peer_messages.iter().enumerate() {
             let proxies = self
                 .channels
-                .relayed_to(letter.message.kind, &letter.message.channel);
+                .relayed_to(peer_message.message.kind, &peer_message.message.channel);
             for proxy in proxies.into_iter().filter(|proxy| *proxy != from) {
                 wanted.entry(proxy).or_default().push(place);
             }
@@ -164,7 +170,7 @@ impl Broadcast<'_> {
             let frame = self.frame(&Vec::from_iter(
                 places
                     .iter()
-                    .map(|place| (&letters[*place], Onward::Clients)),
+                    .map(|place| (&peer_messages[*place], Onward::Clients)),
             ));
             let mut call = Box::pin(maybe_done(async move {
                 canvass(&node, vec![proxy], &frame, frame.bytes(), read_counts).await
@@ -180,7 +186,7 @@ impl Broadcast<'_> {
                 )
             }
         }));
-        let mut sums = vec![0_u32; letters.len()];
+        let mut sums = vec![0_u32; peer_messages.len()];
         Box::pin(async move {
             for (place, count) in join_all(calls).await.into_iter().flatten() {
                 sums[place] = sums[place].saturating_add(count.unwrap_or(0));
@@ -209,39 +215,39 @@ impl Broadcast<'_> {
         self,
         messages: impl Iterator<Item = (&'m Audience, &'m Published)>,
     ) -> mpsc::Receiver<(NodeTag, ())> {
-        let letters: Vec<_> = messages
+        let peer_messages: Vec<_> = messages
             .filter(|(to, message)| {
                 **to != Audience::Own && message.channel.len() <= CHANNEL_BYTES_MAX
             })
             .map(|(to, message)| (*to, self.numbered(message.clone())))
             .collect();
         let view = Arc::clone(&self.node.view.borrow());
-        let peers = if letters.is_empty() {
+        let peers = if peer_messages.is_empty() {
             Vec::new()
         } else {
             self.peers(&view)
         };
         let mut wanted = BTreeMap::<NodeTag, Vec<_>>::new();
-        for (audience, letter) in &letters {
-            let Published { kind, channel, .. } = &letter.message;
+        for (audience, peer_message) in &peer_messages {
+            let Published { kind, channel, .. } = &peer_message.message;
             let bits = ChannelBits::of(*kind, channel);
             let peers = peers
                 .iter()
-                .filter_map(|&peer| Some((peer, self.route(&view, peer, *audience, &bits)?)));
+                .filter_map(|&peer| Some((peer, self.onward_to(&view, peer, *audience, &bits)?)));
             let proxies = self
                 .channels
                 .relayed_to(*kind, channel)
                 .into_iter()
                 .map(|proxy| (proxy, Onward::Clients));
             for (to, onward) in peers.chain(proxies) {
-                wanted.entry(to).or_default().push((letter, onward));
+                wanted.entry(to).or_default().push((peer_message, onward));
             }
         }
         let deadline = self.node.env.clock.monotonic() + self.node.timeout;
-        let frames = wanted.len() * letters.len().div_ceil(MESSAGES_A_FRAME);
+        let frames = wanted.len() * peer_messages.len().div_ceil(MESSAGES_A_FRAME);
         let (collector, replies) = Collector::new(frames, |_: &mut Response<'_>| Ok(()));
-        for (to, letters) in wanted {
-            for some in letters.chunks(MESSAGES_A_FRAME) {
+        for (to, peer_messages) in wanted {
+            for some in peer_messages.chunks(MESSAGES_A_FRAME) {
                 collector.call(self.node, to, &self.frame(some), deadline);
             }
         }
@@ -249,7 +255,7 @@ impl Broadcast<'_> {
     }
 
     /// What a peer is to do with a message. `None`: it does not need it.
-    fn route(
+    fn onward_to(
         self,
         view: &View,
         peer: NodeTag,
@@ -265,8 +271,8 @@ impl Broadcast<'_> {
         self.may_listen(peer, bits).then_some(onward)
     }
 
-    fn numbered(self, message: Published) -> Letter {
-        Letter {
+    fn numbered(self, message: Published) -> PeerMessage {
+        PeerMessage {
             id: Some((self.node.writer, self.channels.next_number())),
             message,
             onward: Onward::Clients,
@@ -274,11 +280,11 @@ impl Broadcast<'_> {
         }
     }
 
-    fn frame(self, letters: &[(&Letter, Onward)]) -> Operations {
+    fn frame(self, peer_messages: &[(&PeerMessage, Onward)]) -> Operations {
         let mut operations = self.operations();
-        for (letter, onward) in letters {
-            let operation = letter.operation(*onward);
-            operations.push_sharing(operation, &letter.message.text);
+        for (peer_message, onward) in peer_messages {
+            let operation = peer_message.operation(*onward);
+            operations.push_sharing(operation, &peer_message.message.text);
         }
         operations
     }

@@ -41,7 +41,7 @@ pub struct Watching {
 
 impl Watching {
     /// `None` for a native client.
-    pub(super) fn start(node: &Arc<NodeContext>) -> Option<Arc<Self>> {
+    pub(crate) fn start(node: &Arc<NodeContext>) -> Option<Arc<Self>> {
         let this = Arc::new(Self {
             service: node.service.clone()?,
             node: Arc::clone(node),
@@ -68,7 +68,7 @@ impl Watching {
 
     /// Has a follower notified of the next change of these keys. `waits_since` makes them queues. Returns their states;
     /// `None` if the follower has been notified already.
-    pub(super) async fn follow(
+    pub(crate) async fn follow(
         &self,
         keys: &[Bytes],
         waits_since: Option<u64>,
@@ -102,13 +102,13 @@ impl Watching {
         states
     }
 
-    pub(super) fn is_followed(&self, key: &[u8], follower: &Arc<dyn Follower>) -> bool {
+    pub(crate) fn is_followed(&self, key: &[u8], follower: &Arc<dyn Follower>) -> bool {
         self.watches()
             .table(|table| table.has(self.id(key, false), &WeakFollower::of(follower)))
     }
 
     /// Whether a followed key is known not to exist, in such a way that it can be [held](Self::hold).
-    pub(super) fn is_missing(&self, key: &[u8], follower: &Arc<dyn Follower>) -> bool {
+    pub(crate) fn is_missing(&self, key: &[u8], follower: &Arc<dyn Follower>) -> bool {
         let id = self.id(key, false);
         let follower = WeakFollower::of(follower);
         let watches = self.watches();
@@ -121,12 +121,12 @@ impl Watching {
 
     /// While the guard exists, this node acknowledges no notice. So a key that is found [missing](Self::is_missing) afterwards
     /// stays so for all clients, unless its homes stop waiting for this node.
-    pub(super) async fn hold(&self) -> RwLockReadGuard<'_, ()> {
+    pub(crate) async fn hold(&self) -> RwLockReadGuard<'_, ()> {
         self.holds.read().await
     }
 
     /// Ends the watch of a queue.
-    pub(super) fn leave_queue(&self, key: &[u8]) {
+    pub(crate) fn leave_queue(&self, key: &[u8]) {
         self.change(|table, _| table.end(self.id(key, true), WatchEnd::Other));
     }
 

@@ -4,11 +4,11 @@
 //! no acknowledged hint is lost in a restart. The module `replay` sends hints to their homes.
 
 mod entry;
+mod floor;
 mod flushes;
 mod load;
 mod owed;
 mod report;
-mod seal;
 mod spare;
 
 use std::collections::BTreeMap;
@@ -77,7 +77,7 @@ pub struct Handoff {
     /// The rate limit of the replay.
     pub(crate) pace: Pace,
     pub(crate) stats: HandoffStats,
-    seal: seal::Seal,
+    hint_floor: floor::HintFloor,
     pub(crate) sloppy: SloppyReplay,
 }
 
@@ -157,7 +157,7 @@ impl Handoff {
             changed: Notify::new(),
             wake: Notify::new(),
             stats: HandoffStats::default(),
-            seal: seal::Seal::default(),
+            hint_floor: floor::HintFloor::default(),
             sloppy: SloppyReplay::default(),
         });
         handoff.load(&found);
@@ -267,9 +267,9 @@ impl Handoff {
                 if let Some(flush) = flush.filter(|flush| record.version <= *flush) {
                     return HintReply::Written(Written::Superseded(Prior::of(flush)));
                 }
-                let sealed = self.seal.floor(self.replica.clock.read(wall));
+                let barred = self.hint_floor.floor(self.replica.clock.read(wall));
                 if let Some(floor) =
-                    sealed.filter(|floor| record.version <= *floor && !record.kind.is_mergeable())
+                    barred.filter(|floor| record.version <= *floor && !record.kind.is_mergeable())
                 {
                     return HintReply::Written(Written::Promised(floor));
                 }
@@ -509,7 +509,7 @@ impl Handoff {
         };
         if !changes.removes.is_empty() {
             let done = Box::new(|_result| {});
-            self.seal.on_erased();
+            self.hint_floor.on_erased();
             let queued = self.journal.commit(changes, Durability::Written, done);
             if queued.is_err() {
                 warn!("cannot remove finished hints from disk: its queue is full");
@@ -651,7 +651,7 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    pub(super) fn bytes_per_s(&self) -> u64 {
+    pub(crate) fn bytes_per_s(&self) -> u64 {
         if !self.is_running || self.lasted.is_zero() {
             return 0;
         }

@@ -7,7 +7,7 @@ use quorate_core::model::NodeTag;
 /// The home nodes for which other nodes still hold hints.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Owed {
-    holders: BTreeMap<NodeTag, Vec<NodeTag>>,
+    stand_ins: BTreeMap<NodeTag, Vec<NodeTag>>,
     sloppy: Vec<NodeTag>,
 }
 
@@ -16,11 +16,11 @@ impl Owed {
     #[must_use]
     pub fn new(held: impl IntoIterator<Item = (NodeTag, NodeTag)>) -> Self {
         let mut owed = BTreeMap::<_, Vec<_>>::new();
-        for (holder, home) in held {
-            owed.entry(home).or_default().push(holder);
+        for (stand_in, home) in held {
+            owed.entry(home).or_default().push(stand_in);
         }
         Self {
-            holders: owed,
+            stand_ins: owed,
             sloppy: Vec::new(),
         }
     }
@@ -41,20 +41,20 @@ impl Owed {
 
     /// What [`Owed::new`] takes.
     pub fn pairs(&self) -> impl Iterator<Item = (NodeTag, NodeTag)> {
-        self.holders
+        self.stand_ins
             .iter()
-            .flat_map(|(home, holders)| holders.iter().map(|holder| (*holder, *home)))
+            .flat_map(|(home, stand_ins)| stand_ins.iter().map(|stand_in| (*stand_in, *home)))
     }
 
     /// Whether there are no hints in the ring.
     #[must_use]
     pub(crate) fn is_empty(&self) -> bool {
-        self.holders.is_empty()
+        self.stand_ins.is_empty()
     }
 
     /// The nodes that hold hints for a home.
     #[must_use]
-    pub fn holders(&self, home: NodeTag) -> &[NodeTag] {
-        self.holders.get(&home).map_or(&[], Vec::as_slice)
+    pub fn stand_ins(&self, home: NodeTag) -> &[NodeTag] {
+        self.stand_ins.get(&home).map_or(&[], Vec::as_slice)
     }
 }

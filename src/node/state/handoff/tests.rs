@@ -308,7 +308,7 @@ fn replay_of(
     self_tag: NodeTag,
     phase: Phase,
     members: Vec<Member>,
-) -> replay::Replay {
+) -> handoff::Replay {
     let params = RingParams {
         cluster: "test".to_owned(),
         partitions: Partitions::new(1).unwrap(),
@@ -347,7 +347,7 @@ fn replay_of(
         tasks,
         disk: Arc::new(MemoryDisk::default()),
     };
-    replay::Replay {
+    handoff::Replay {
         node: NodeContext::for_tests(
             self_tag,
             &handoff.replica,
@@ -385,15 +385,15 @@ async fn a_hint_that_the_own_replica_refuses_for_now_stays_and_reaches_the_other
         Phase::Copying,
         vec![other.clone(), joining],
     );
-    let settled = replay.settle(other.tag, &[&hint], &[replay::Ack::Taken], 0);
-    assert_eq!(settled, Err(replay::ReplayError::RefusedHere));
+    let settled = replay.settle(other.tag, &[&hint], &[handoff::Ack::Taken], 0);
+    assert_eq!(settled, Err(handoff::ReplayError::RefusedHere));
     assert_eq!(handoff.count(), 1);
 
     let handoff = open_for(HOME);
     let replay = replay_of(&handoff, own.tag, Phase::Stable, vec![other.clone(), own]);
     for _attempt in 0..2 {
         let hints = std::slice::from_ref(&hint);
-        let recipients = &mut replay::Recipients::new();
+        let recipients = &mut handoff::Recipients::new();
         assert_eq!(replay.readdress(HOME, hints, recipients).await, 0);
         assert_eq!(handoff.summaries()[&other.tag].count, 1);
         assert_eq!(handoff.count(), 2);
@@ -414,7 +414,7 @@ async fn a_hint_for_a_former_home_goes_to_the_present_ones_too() {
     let hint = (Bytes::from("k"), Missed::Write(record(5, 9)));
     for (to, passed_on) in [(homes[0], 0), (former.tag, 3)] {
         replay
-            .settle(to, &[&hint], &[replay::Ack::Taken], 0)
+            .settle(to, &[&hint], &[handoff::Ack::Taken], 0)
             .unwrap();
         assert_eq!(handoff.count(), passed_on);
     }
@@ -435,7 +435,7 @@ async fn of_a_batch_only_hints_that_the_own_replica_refuses_stay() {
         handoff.queues().restore(home, key, Hint { missed, since });
     }
     let replay = replay_of(&handoff, own.tag, Phase::Copying, vec![other, own]);
-    let settled = replay.settle(home, &hints.each_ref(), &[replay::Ack::Taken; 3], 0);
+    let settled = replay.settle(home, &hints.each_ref(), &[handoff::Ack::Taken; 3], 0);
     assert_eq!(settled, Ok((2, 0)));
     assert_eq!(handoff.count(), 1);
     assert!(handoff.queues().get(home, b"y").is_some());
@@ -531,7 +531,7 @@ async fn the_hints_for_a_removed_node_are_stored_again_only_for_homes_that_do_no
         network.connect(*tag, Arc::<WillingHome>::clone(home));
     }
     let hints = handoff.queues().oldest(HOME, u64::MAX);
-    let recipients = &mut replay::Recipients::new();
+    let recipients = &mut handoff::Recipients::new();
     assert_eq!(replay.readdress(HOME, &hints, recipients).await, 1);
     assert_eq!(homes.map(|home| home.1.load(Ordering::Relaxed)), [1, 0]);
     let stored = handoff.summaries();

@@ -8,7 +8,7 @@ use super::StreamId;
 use quorate_core::model::NodeTag;
 use quorate_core::wire::MessageId;
 
-/// The messages that may reach this node twice: all on a proxy, and those of orders on a member.
+/// The messages that may reach this node twice: all on a proxy, and those of forwarded transactions on a member.
 #[derive(Debug)]
 pub(super) struct Arrivals {
     recent: BTreeSet<MessageId>,

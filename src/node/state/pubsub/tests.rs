@@ -56,8 +56,8 @@ fn messages_reach_subscribers() {
         ),
         0
     );
-    assert!(matches!(mail.take(), Some(Delivery::Message(m)) if m.text == text));
-    assert!(matches!(mail.take(), Some(Delivery::Matched(p, m)) if p == "n*" && m.channel == news));
+    std::assert_matches!(mail.take(), Some(Delivery::Message(m)) if m.text == text);
+    std::assert_matches!(mail.take(), Some(Delivery::Matched(p, m)) if p == "n*" && m.channel == news);
     assert!(mail.take().is_none());
     assert_eq!(channels.waiting.bytes(), 0);
     let mut names = Vec::new();

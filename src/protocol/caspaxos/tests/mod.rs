@@ -311,7 +311,7 @@ fn a_majority_that_refuses_the_clock_ends_it_at_once() {
     assert_eq!(op.on_failed(0, version(20), drift), None);
     let action = op.on_failed(1, version(20), drift);
     assert_eq!(action, Some(UpdateAction::Finished));
-    assert!(matches!(only(op), Updated::NotApplied(why) if why.refusal == drift));
+    std::assert_matches!(only(op), Updated::NotApplied(why) if why.refusal == drift);
 }
 
 #[test]
@@ -322,7 +322,7 @@ fn a_home_that_refuses_twice_counts_once() {
     assert_eq!(op.on_failed(2, ballot, drift), None);
     assert_eq!(promised(&mut op, 0, ballot, holds(5, "1")), None);
     let action = promised(&mut op, 1, ballot, holds(5, "1"));
-    assert!(matches!(action, Some(UpdateAction::Accept)), "{action:?}");
+    std::assert_matches!(action, Some(UpdateAction::Accept));
     // The result was sent to all homes. The other two are enough.
     assert_eq!(op.on_failed(2, ballot, drift), None);
     assert_eq!(op.on_accepted(0, ballot), None);
@@ -489,7 +489,7 @@ fn only_updates_whose_replies_fit_into_a_frame_are_applied_together() {
         .into_iter()
         .map(|(_, outcome)| outcome)
         .collect();
-    assert!(matches!(&outcomes[0], Updated::Applied(replies) if replies.len() == 2));
+    std::assert_matches!(&outcomes[0], Updated::Applied(replies) if replies.len() == 2);
     assert_eq!(outcomes[1], Updated::refused(Refusal::Busy));
     // A retry learns how many were applied.
     assert_eq!(lineage.verdict(many.id, many.begun), Verdict::Lost(2));
@@ -572,10 +572,8 @@ fn a_transaction_that_takes_too_long_changes_nothing() {
     let [Updated::Applied(replies)] = &evaluated.outcomes[..] else {
         panic!("{evaluated:?}");
     };
-    assert!(
-        matches!(&replies[..], [Reply::Error(text)] if text.contains("nothing was changed: send fewer")),
-        "{replies:?}"
-    );
+    std::assert_matches!(&replies[..], [Reply::Error(text)] if text.contains("nothing was changed: send fewer"),
+        "{replies:?}");
     assert!(!evaluated.is_news);
 }
 
@@ -584,11 +582,9 @@ fn a_transaction_with_a_script_that_meets_a_limit_changes_nothing() {
     let mut commands = vec![update(&["INCR", "k"])];
     commands.resize(6, update(&["EVAL", "while true do end", "1", "k"]));
     let evaluated = evaluation(vec![transaction(commands)]).run(&Limit::of_steps());
-    assert!(
-        matches!(&evaluated.outcomes[..], [Updated::Applied(replies)]
-            if matches!(&replies[..], [Reply::Error(text)] if text.contains("nothing that it did is applied"))),
-        "{evaluated:?}"
-    );
+    std::assert_matches!(&evaluated.outcomes[..], [Updated::Applied(replies)]
+            if matches!(&replies[..], [Reply::Error(text)] if text.contains("nothing that it did is applied")),
+        "{evaluated:?}");
     assert!(!evaluated.is_news);
 }
 

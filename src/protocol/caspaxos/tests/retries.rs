@@ -14,7 +14,7 @@ fn a_home_that_has_refused_is_asked_again_for_the_lineage() {
     assert_eq!(op.on_preempted(0, version(30), version(40)), None);
     assert_eq!(on_promise(&mut op, 1, version(30), copied()), None);
     let action = on_promise(&mut op, 2, version(30), holds(5, "5"));
-    assert!(matches!(action, Some(UpdateAction::Retry { past, .. }) if past == version(40)));
+    std::assert_matches!(action, Some(UpdateAction::Retry { past, .. }) if past == version(40));
     op.begin(version(50), Millis(5));
     let mut accepted = holds(20, "6");
     accepted

@@ -126,7 +126,7 @@ fn a_linearizable_read_returns_nothing_only_if_all_homes_hold_nothing() {
             None => op.on_failed(2, None, &mut Vec::new()),
         }
         assert!(op.is_ambiguous(), "{third:?}");
-        assert!(matches!(op.outcome(), Some(Err(_))));
+        std::assert_matches!(op.outcome(), Some(Err(_)));
     }
 }
 

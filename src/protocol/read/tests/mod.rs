@@ -539,7 +539,7 @@ fn a_value_that_a_promise_keeps_from_a_quorum_is_not_returned() {
     let mut actions = Vec::new();
     op.on_promised(2, &mut actions);
     assert_eq!(actions, [ReadAction::Finished]);
-    assert!(matches!(op.outcome(), Some(Err(_))));
+    std::assert_matches!(op.outcome(), Some(Err(_)));
 }
 
 /// Regression test: such a read waited for a dead home until its deadline.
@@ -553,7 +553,7 @@ fn a_read_that_an_update_prevents_does_not_wait_for_a_late_home() {
     assert_eq!((&actions, op.outcome()), (&vec![], None));
     op.on_late(2, &mut actions);
     assert_eq!(actions, [ReadAction::Finished]);
-    assert!(matches!(op.outcome(), Some(Err(_))));
+    std::assert_matches!(op.outcome(), Some(Err(_)));
 }
 
 /// Regression test: such a read copied the result of an update without its lineage, so that the update failed as uncertain.
@@ -583,7 +583,7 @@ fn a_linearizable_read_does_not_copy_the_result_of_an_update_in_progress() {
     reply(&mut op, 0, 5);
     assert_eq!(reply(&mut op, 1, 3), again);
     assert_eq!(reply(&mut op, 1, 5), [ReadAction::Finished]);
-    assert!(matches!(op.outcome(), Some(Ok(Some(_)))));
+    std::assert_matches!(op.outcome(), Some(Ok(Some(_))));
     // Nobody sends it any more.
     let mut op = ReadOp::new(3, plan);
     reply(&mut op, 0, 5);
@@ -720,7 +720,7 @@ fn a_former_home_needs_no_stand_in() {
     assert_eq!(actions, []);
     op.on_failed(2, Some(Refusal::OtherRing), &mut actions);
     assert_eq!(actions, [ReadAction::Finished]);
-    assert!(matches!(op.outcome(), Some(Err(_))));
+    std::assert_matches!(op.outcome(), Some(Err(_)));
 }
 
 #[test]

@@ -32,7 +32,10 @@ impl Executor<'_> {
     /// Whether `commands` must run through [`Self::run_tracked`], to learn which keys they read or write.
     pub(crate) fn needs_footprint(&self, commands: &Commands) -> bool {
         self.writes_tracked(commands)
-            || (self.tracks_reads() && commands.iter().any(|(_, joint)| joint.script().is_some()))
+            || (self.tracks_reads()
+                && commands
+                    .iter()
+                    .any(|(_, multi_key)| multi_key.script().is_some()))
     }
 
     pub(crate) async fn run_tracked(&mut self, together: Together) -> Result<Reply, RequestError> {
@@ -92,11 +95,13 @@ impl Executor<'_> {
     }
 
     fn writes_tracked(&self, commands: &Commands) -> bool {
-        let mut writes = commands.iter().filter(|(_, joint)| !joint.is_read());
+        let mut writes = commands
+            .iter()
+            .filter(|(_, multi_key)| !multi_key.is_read());
         self.skips_own()
-            && writes.any(|(database, joint)| {
-                joint.script().is_some()
-                    || joint
+            && writes.any(|(database, multi_key)| {
+                multi_key.script().is_some()
+                    || multi_key
                         .ring_keys(*database)
                         .iter()
                         .any(|key| self.is_tracked(key))

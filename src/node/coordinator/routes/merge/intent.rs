@@ -182,7 +182,7 @@ impl Intent {
                 let newest_first = state.entries().iter().rev();
                 let values = newest_first.map(|(_, value)| Reply::Bulk(value.clone()));
                 Outcome::Updated(Reply::Array(vec![
-                    Reply::Bulk(context.seal(state.seen())),
+                    Reply::Bulk(context.sign(state.seen())),
                     Reply::Array(values.collect()),
                 ]))
             }

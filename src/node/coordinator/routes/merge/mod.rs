@@ -23,9 +23,7 @@ use quorate_core::model::{DotRange, HlcTime, Kind, Level, Mergeable, NodeTag, Re
 use quorate_core::wire::{DotsWanted, Refusal, call};
 use quorate_net::{LARGE_BYTES, Lane};
 use quorate_protocol::times::late_after;
-use quorate_protocol::{
-    EditLimits, MergeError, MergeRead, MergeReply, QuorumNotMet, Source, replica_count,
-};
+use quorate_protocol::{EditLimits, MergeError, MergeRead, MergeReply, QuorumNotMet, Source};
 
 /// One request in progress.
 struct Merger<'a> {
@@ -247,7 +245,7 @@ impl Merger<'_> {
             .map(|home| home.from);
         let kind = self.kind;
         let read = self.work(move || merged(kind, need, replies)).await?;
-        let got = replica_count(read.replies());
+        let got = read.replies().min(need.into()) as u8;
         if got < need {
             return Err(RequestError::Read(QuorumNotMet {
                 need,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Joint, JointOperation, keys_from, pop};
+use super::{MultiKeyCommand, MultiKeyOperation, keys_from, pop};
 use crate::number::float;
 use crate::{Call, CommandError, DataCommand, End, ListUpdate, Reply, SortedSetUpdate, Update};
 use quorate_core::model::Kind;
@@ -39,13 +39,13 @@ impl BlockingPop {
 
     /// The command that tries the sources up to this one. If it finds something, the later ones do not matter.
     #[must_use]
-    pub fn attempt(&self, last: usize) -> Joint {
+    pub fn attempt(&self, last: usize) -> MultiKeyCommand {
         let (last, operation) = match self.take.clone() {
-            Take::One(pop) | Take::Many(pop) if last == 0 => (0, JointOperation::One(pop)),
-            Take::One(pop) | Take::Many(pop) => (last, JointOperation::Pop(pop)),
-            Take::Move(from, to) => (1, JointOperation::MoveElement(from, to)),
+            Take::One(pop) | Take::Many(pop) if last == 0 => (0, MultiKeyOperation::One(pop)),
+            Take::One(pop) | Take::Many(pop) => (last, MultiKeyOperation::Pop(pop)),
+            Take::Move(from, to) => (1, MultiKeyOperation::MoveElement(from, to)),
         };
-        Joint {
+        MultiKeyCommand {
             keys: self.keys[..=last].to_vec(),
             operation,
         }
@@ -53,10 +53,10 @@ impl BlockingPop {
 
     /// The command that tries only this source. Its reply is for [`Self::reply_from`].
     #[must_use]
-    pub fn attempt_only(&self, place: usize) -> Joint {
+    pub fn attempt_only(&self, place: usize) -> MultiKeyCommand {
         match &self.take {
             Take::One(pop) | Take::Many(pop) => {
-                Joint::of_update(self.keys[place].clone(), pop.clone())
+                MultiKeyCommand::of_update(self.keys[place].clone(), pop.clone())
             }
             Take::Move(..) => self.attempt(0),
         }
@@ -91,11 +91,11 @@ impl BlockingPop {
     }
 }
 
-impl Joint {
+impl MultiKeyCommand {
     /// The blocking pop that this command is, with what it waits for; `None` for any other command.
     #[must_use]
     pub fn blocking(&self) -> Option<&BlockingPop> {
-        if let JointOperation::Blocking(pop) = &self.operation {
+        if let MultiKeyOperation::Blocking(pop) = &self.operation {
             Some(pop)
         } else {
             None
@@ -163,7 +163,7 @@ fn command(keys: Vec<Bytes>, kind: Kind, take: Take, seconds: &[u8]) -> Parsed<'
         keys: keys.clone(),
         take,
     };
-    Ok(JointOperation::Blocking(Box::new(pop)).on(keys))
+    Ok(MultiKeyOperation::Blocking(Box::new(pop)).on(keys))
 }
 
 fn timeout(seconds: &[u8]) -> Result<Option<Duration>, CommandError> {

@@ -10,11 +10,11 @@ use quorate_cluster::status::ShutOut;
 use quorate_core::model::NodeTag;
 
 /// A node that clients can reach.
-pub(super) type Fellow = (NodeTag, ListedServer);
+pub(super) type OfferedNode = (NodeTag, ListedServer);
 
 /// The other nodes, and this node's own state.
 #[derive(Debug, Default)]
-pub(super) struct Fellows {
+pub(super) struct OtherNodes {
     /// The nodes that serve.
     serving: BTreeMap<NodeTag, ListedServer>,
     /// The nodes that served until they fell silent, and when that was. It may be this node that is cut off.
@@ -28,19 +28,19 @@ pub(super) struct Fellows {
     /// In how many checks in a row this node was shut out.
     failed_checks: u32,
     /// What the ports of some nodes have answered since this node was shut out.
-    knocks: Option<BTreeMap<NodeTag, Knock>>,
+    probes: Option<BTreeMap<NodeTag, PortProbe>>,
 }
 
 /// The result of connecting to a node's port for clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Knock {
+pub(super) enum PortProbe {
     Accepted,
     /// The machine runs, but the node does not.
     Refused,
     Unanswered,
 }
 
-impl Fellows {
+impl OtherNodes {
     /// This node has checked itself, and has listed the other nodes.
     pub(super) fn on_check(
         &mut self,
@@ -64,7 +64,7 @@ impl Fellows {
             !listed.contains_key(node) && (self.is_in_doubt || now < *since + REMEMBERED_FOR)
         });
         if !self.is_in_doubt {
-            self.knocks = None;
+            self.probes = None;
         }
         listed.retain(|_, server| server.addresses.serves);
         self.serving = listed;
@@ -76,7 +76,7 @@ impl Fellows {
     }
 
     /// The nodes whose ports should be tried, to tell whether they are dead or this node is cut off.
-    pub(super) fn to_knock_at(&self, own: NodeTag) -> Vec<Fellow> {
+    pub(super) fn to_probe(&self, own: NodeTag) -> Vec<OfferedNode> {
         let silent = self.silent.iter().map(|(node, (server, _))| (node, server));
         let all = self.serving.iter().chain(silent);
         let all = all.filter(|_| self.shut_out.is_some());
@@ -86,15 +86,15 @@ impl Fellows {
         )
     }
 
-    pub(super) fn on_knocks(&mut self, knocks: BTreeMap<NodeTag, Knock>) {
-        self.knocks = Some(knocks);
+    pub(super) fn on_probes(&mut self, probes: BTreeMap<NodeTag, PortProbe>) {
+        self.probes = Some(probes);
     }
 
     /// The nodes to which clients may be sent.
-    pub(super) fn others(&self) -> Vec<Fellow> {
+    pub(super) fn others(&self) -> Vec<OfferedNode> {
         let silent = self.silent.iter().map(|(node, (server, _))| (node, server));
         let doubted = silent
-            .filter(|(node, _)| self.is_in_doubt && self.knock(**node) != Some(Knock::Refused));
+            .filter(|(node, _)| self.is_in_doubt && self.probe(**node) != Some(PortProbe::Refused));
         let all = self.serving.iter().chain(doubted);
         all.map(|(node, server)| (*node, server.clone())).collect()
     }
@@ -107,24 +107,24 @@ impl Fellows {
         let others = self.others();
         if others
             .iter()
-            .any(|(node, _)| self.knock(*node) == Some(Knock::Accepted))
+            .any(|(node, _)| self.probe(*node) == Some(PortProbe::Accepted))
         {
             return true;
         }
-        if self.knocks.is_none() && !others.is_empty() {
+        if self.probes.is_none() && !others.is_empty() {
             return false;
         }
         let are_all_dead = self.has_known_any && others.is_empty();
         self.shut_out == Some(ShutOut::Wholly) || !(are_all_dead || has_level_one)
     }
 
-    fn knock(&self, node: NodeTag) -> Option<Knock> {
-        self.knocks.as_ref()?.get(&node).copied()
+    fn probe(&self, node: NodeTag) -> Option<PortProbe> {
+        self.probes.as_ref()?.get(&node).copied()
     }
 }
 
 /// The few nodes that follow this one by their tags, so that the clients of different nodes spread.
-pub(super) fn following(mut all: Vec<Fellow>, own: NodeTag) -> Vec<Fellow> {
+pub(super) fn following(mut all: Vec<OfferedNode>, own: NodeTag) -> Vec<OfferedNode> {
     all.sort_by_key(|(node, _)| node.0.wrapping_sub(own.0));
     all.truncate(LISTED_MAX);
     all
@@ -146,7 +146,7 @@ pub(super) mod tests {
     use quorate_core::wire::ClientAddresses;
     use quorate_env::{Clock, SystemClock};
 
-    pub(crate) fn server(node: u64, host: &str, serves: bool) -> Fellow {
+    pub(crate) fn server(node: u64, host: &str, serves: bool) -> OfferedNode {
         let addresses = ClientAddresses {
             resp: (host.to_owned(), 7379),
             sentinel: None,
@@ -163,7 +163,7 @@ pub(super) mod tests {
     }
 
     /// Checks five times a second.
-    struct Checks(Fellows, Instant);
+    struct Checks(OtherNodes, Instant);
 
     impl Checks {
         fn run(
@@ -183,7 +183,7 @@ pub(super) mod tests {
         }
 
         fn of_three() -> Self {
-            let mut checks = Self(Fellows::default(), SystemClock.monotonic());
+            let mut checks = Self(OtherNodes::default(), SystemClock.monotonic());
             assert_eq!(
                 checks.run(1, &[(1, true), (2, true), (3, true)], None),
                 [1, 2, 3]
@@ -213,9 +213,9 @@ pub(super) mod tests {
 
     #[test]
     fn a_node_keeps_its_clients_if_it_serves_some_and_knows_of_no_better_one() {
-        use Knock::{Accepted, Refused, Unanswered};
+        use PortProbe::{Accepted, Refused, Unanswered};
         use ShutOut::{FromQuorums, Wholly};
-        for (knock, shut_out, by_default, with_level_one) in [
+        for (probe, shut_out, by_default, with_level_one) in [
             (Accepted, FromQuorums, true, true),
             (Unanswered, FromQuorums, true, false),
             (Refused, FromQuorums, false, false),
@@ -224,14 +224,14 @@ pub(super) mod tests {
         ] {
             let mut checks = Checks::of_three();
             checks.run(1, &[], Some(shut_out));
-            let fellows = &mut checks.0;
-            assert!(!fellows.sends_away(false), "it has not knocked yet");
-            let nodes = fellows.to_knock_at(NodeTag(0));
-            fellows.on_knocks(nodes.iter().map(|(node, _)| (*node, knock)).collect());
+            let other_nodes = &mut checks.0;
+            assert!(!other_nodes.sends_away(false), "it has not probed yet");
+            let nodes = other_nodes.to_probe(NodeTag(0));
+            other_nodes.on_probes(nodes.iter().map(|(node, _)| (*node, probe)).collect());
             assert_eq!(
-                [false, true].map(|has_level_one| fellows.sends_away(has_level_one)),
+                [false, true].map(|has_level_one| other_nodes.sends_away(has_level_one)),
                 [by_default, with_level_one],
-                "{knock:?} {shut_out:?}"
+                "{probe:?} {shut_out:?}"
             );
         }
     }

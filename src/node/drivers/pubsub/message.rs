@@ -9,7 +9,7 @@ use quorate_net::LARGE_BYTES;
 
 /// A [`WireMessage`] that owns its text.
 #[derive(Debug)]
-pub struct Letter {
+pub struct PeerMessage {
     /// See [`WireMessage::id`].
     pub id: Option<MessageId>,
     /// What subscribers get.
@@ -20,7 +20,7 @@ pub struct Letter {
     pub is_probe: bool,
 }
 
-impl Letter {
+impl PeerMessage {
     /// The message in an operation of this frame, if it has one.
     #[must_use]
     pub fn received(frame: &Bytes, operation: &Operation<'_>) -> Option<Self> {

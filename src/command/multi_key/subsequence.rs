@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::super::{Call, CommandError, Context, DataCommand, Reply};
-use super::{JointOperation, States, keys_from};
+use super::{MultiKeyOperation, States, keys_from};
 
 /// What the command returns.
 #[derive(Debug, Clone, Copy, Default)]
@@ -125,25 +125,25 @@ fn common(a: &[u8], b: &[u8], lengths: &[u16]) -> (Vec<u8>, Vec<Common>) {
 
 /// `LCS key key [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]`
 pub(crate) fn longest(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
-    let mut joint = Subsequence::default();
+    let mut multi_key = Subsequence::default();
     let mut place = 3;
     while place < call.len() {
         match call.upper(place).as_slice() {
-            b"LEN" => joint.is_length = true,
-            b"IDX" => joint.are_places = true,
-            b"WITHMATCHLEN" => joint.with_lengths = true,
+            b"LEN" => multi_key.is_length = true,
+            b"IDX" => multi_key.are_places = true,
+            b"WITHMATCHLEN" => multi_key.with_lengths = true,
             b"MINMATCHLEN" if place + 1 < call.len() => {
-                joint.least = usize::try_from(call.integer(place + 1)?).unwrap_or(0);
+                multi_key.least = usize::try_from(call.integer(place + 1)?).unwrap_or(0);
                 place += 1;
             }
             _ => return Err(CommandError::Syntax),
         }
         place += 1;
     }
-    if joint.is_length && joint.are_places {
+    if multi_key.is_length && multi_key.are_places {
         return Err(CommandError::LengthAndPlaces);
     }
-    Ok(JointOperation::Subsequence(joint).on(keys_from(call, 1, 2)?))
+    Ok(MultiKeyOperation::Subsequence(multi_key).on(keys_from(call, 1, 2)?))
 }
 
 const NO_STRINGS: &str = "ERR The specified keys must contain string values";

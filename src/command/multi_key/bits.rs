@@ -5,19 +5,19 @@ use std::collections::HashSet;
 use bytes::Bytes;
 
 use super::super::{Call, CommandError, Context, DataCommand, Held, Reply};
-use super::{JointOperation, States, in_time, keys_from};
+use super::{MultiKeyOperation, States, in_time, keys_from};
 use quorate_core::model::Kind;
 
 /// How the bits of strings are combined. The first key gets the result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum BitsJoint {
+pub(crate) enum MultiKeyBits {
     And,
     Or,
     Xor,
     Not,
 }
 
-impl BitsJoint {
+impl MultiKeyBits {
     pub(super) fn apply(
         self,
         keys: &[Bytes],
@@ -80,14 +80,14 @@ impl BitsJoint {
 
 /// `BITOP AND | OR | XOR | NOT key key...`
 pub(crate) fn combine(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
-    let joint = match call.upper(1).as_slice() {
-        b"AND" => BitsJoint::And,
-        b"OR" => BitsJoint::Or,
-        b"XOR" => BitsJoint::Xor,
+    let multi_key = match call.upper(1).as_slice() {
+        b"AND" => MultiKeyBits::And,
+        b"OR" => MultiKeyBits::Or,
+        b"XOR" => MultiKeyBits::Xor,
         b"NOT" if call.len() != 4 => return Err(CommandError::BitsNot),
-        b"NOT" => BitsJoint::Not,
+        b"NOT" => MultiKeyBits::Not,
         _ => return Err(CommandError::Syntax),
     };
     let keys = keys_from(call, 2, call.len() - 2)?;
-    Ok(JointOperation::Bits(joint).on(keys))
+    Ok(MultiKeyOperation::Bits(multi_key).on(keys))
 }

@@ -9,7 +9,7 @@ use quorate_env::{Changes, Durability, JournalFailed};
 
 /// What a stand-in has vouched for.
 #[derive(Debug, Default)]
-pub(super) struct Seal {
+pub(super) struct HintFloor {
     /// Hints up to this time are refused.
     floor: AtomicU64,
     /// How often hints were erased. Until that is synced, a power failure brings them back.
@@ -19,7 +19,7 @@ pub(super) struct Seal {
     synced_up_to: AtomicU64,
 }
 
-impl Seal {
+impl HintFloor {
     pub(super) fn on_erased(&self) {
         self.erasures.fetch_add(1, Ordering::SeqCst);
     }
@@ -34,7 +34,7 @@ impl Seal {
 
 impl Handoff {
     /// Returns a time, at most `up_to`, up to which this node has no hints, in memory or on disk, and will store none.
-    pub(crate) fn seal(self: &Arc<Self>, up_to: HlcTime) -> HlcTime {
+    pub(crate) fn bar_up_to(self: &Arc<Self>, up_to: HlcTime) -> HlcTime {
         let _order = lock(&self.order);
         if !self.is_loaded() || self.count() > SEARCHED_MAX {
             return HlcTime(0);
@@ -43,22 +43,25 @@ impl Handoff {
         let up_to = oldest.map_or(up_to.0, |oldest| {
             up_to.0.min(oldest.hlc.0.saturating_sub(1))
         });
-        let seal = &self.seal;
-        let floor = seal.floor(self.replica.clock.read(self.clock.wall()));
+        let hint_floor = &self.hint_floor;
+        let floor = hint_floor.floor(self.replica.clock.read(self.clock.wall()));
         if floor.is_none() {
-            seal.synced_up_to.store(0, Ordering::SeqCst);
+            hint_floor.synced_up_to.store(0, Ordering::SeqCst);
         }
-        seal.floor
+        hint_floor
+            .floor
             .store(up_to.max(floor.unwrap_or_default().hlc.0), Ordering::SeqCst);
-        let erasures = seal.erasures.load(Ordering::SeqCst);
-        if erasures == seal.synced_erasures.load(Ordering::SeqCst) {
+        let erasures = hint_floor.erasures.load(Ordering::SeqCst);
+        if erasures == hint_floor.synced_erasures.load(Ordering::SeqCst) {
             return HlcTime(up_to);
         }
         let this = Arc::clone(self);
         let done = Box::new(move |result: Result<(), JournalFailed>| {
             if result.is_ok() {
-                this.seal.synced_up_to.fetch_max(up_to, Ordering::SeqCst);
-                this.seal
+                this.hint_floor
+                    .synced_up_to
+                    .fetch_max(up_to, Ordering::SeqCst);
+                this.hint_floor
                     .synced_erasures
                     .fetch_max(erasures, Ordering::SeqCst);
             }
@@ -67,7 +70,7 @@ impl Handoff {
         let _queued = self
             .journal
             .commit(Changes::default(), Durability::Synced, done);
-        HlcTime(up_to.min(seal.synced_up_to.load(Ordering::SeqCst)))
+        HlcTime(up_to.min(hint_floor.synced_up_to.load(Ordering::SeqCst)))
     }
 }
 

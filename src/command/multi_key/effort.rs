@@ -2,11 +2,11 @@
 
 use super::facts::JointWork;
 use super::hyperloglog::KEYS_AT_ONCE;
-use super::{Joint, States};
+use super::{MultiKeyCommand, States};
 use crate::effort::QUICK_BYTES;
 use crate::{State, Update};
 
-impl Joint {
+impl MultiKeyCommand {
     /// Whether the command may take longer than a millisecond even on short values.
     #[must_use]
     pub const fn is_slow(&self) -> bool {

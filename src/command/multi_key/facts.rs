@@ -3,10 +3,10 @@
 use bytes::Bytes;
 
 use super::operands::Combined;
-use super::sets::SetsJoint;
-use super::sort::SortJoint;
-use super::sorted_sets::RankedJoint;
-use super::{Joint, JointOperation};
+use super::sets::MultiKeySets;
+use super::sort::MultiKeySort;
+use super::sorted_sets::MultiKeyRanked;
+use super::{MultiKeyCommand, MultiKeyOperation};
 use crate::facts::{Access, Input};
 use crate::{End, GeoUpdate, KeyEvent, Update};
 use quorate_core::model::WriteRole;
@@ -29,7 +29,7 @@ pub(super) struct JointFacts<'a> {
 pub(super) enum Arguments<'a> {
     Bytes(usize),
     Values(&'a [Bytes]),
-    Patterns(&'a SortJoint),
+    Patterns(&'a MultiKeySort),
 }
 
 /// What the time of a command depends on.
@@ -52,7 +52,7 @@ pub(super) enum JointWork<'a> {
     /// Searches the last key for places.
     Searching(&'a GeoUpdate),
     /// Reads the last key. The lookups of other keys check their effort themselves.
-    Sorting(&'a SortJoint),
+    Sorting(&'a MultiKeySort),
 }
 
 /// The keyspace events of a command, unless it fails.
@@ -80,7 +80,7 @@ pub(super) enum JointEvents {
     MovedMember,
 }
 
-impl JointOperation {
+impl MultiKeyOperation {
     #[inline(always)]
     pub(super) const fn facts(&self) -> JointFacts<'_> {
         use {JointEvents as V, JointFacts as F, JointWork as W, KeyEvent as E};
@@ -110,25 +110,25 @@ impl JointOperation {
             Self::Streams(_) => F::consumer(W::Copying, V::Noted),
             Self::HllCount => F::read(W::Registers),
             Self::HllMerge => F::producer(W::Registers, V::Merged(E::PfAdd)),
-            Self::Sets(SetsJoint::Combine(_, false) | SetsJoint::Count(_))
+            Self::Sets(MultiKeySets::Combine(_, false) | MultiKeySets::Count(_))
             | Self::Ranked(
-                RankedJoint::Combine {
+                MultiKeyRanked::Combine {
                     is_stored: false, ..
                 }
-                | RankedJoint::Count(_),
+                | MultiKeyRanked::Count(_),
             ) => F::read(W::Combining),
-            Self::Sets(SetsJoint::Combine(how, true)) => F::stored(match how {
+            Self::Sets(MultiKeySets::Combine(how, true)) => F::stored(match how {
                 Combined::Union => E::SUnionStore,
                 Combined::Intersection => E::SInterStore,
                 Combined::Difference => E::SDiffStore,
             }),
-            Self::Sets(SetsJoint::Move(_)) => F::consumer(W::Combining, V::MovedMember),
-            Self::Ranked(RankedJoint::Combine { how, .. }) => F::stored(match how {
+            Self::Sets(MultiKeySets::Move(_)) => F::consumer(W::Combining, V::MovedMember),
+            Self::Ranked(MultiKeyRanked::Combine { how, .. }) => F::stored(match how {
                 Combined::Union => E::ZUnionStore,
                 Combined::Intersection => E::ZInterStore,
                 Combined::Difference => E::ZDiffStore,
             }),
-            Self::Ranked(RankedJoint::StoreRange(..)) => F::stored(E::ZRangeStore),
+            Self::Ranked(MultiKeyRanked::StoreRange(..)) => F::stored(E::ZRangeStore),
             Self::StorePlaces(search, event) => {
                 F::producer(W::Searching(search), V::Stored(*event))
                     .with(Arguments::Bytes(search.facts().bytes))
@@ -214,7 +214,7 @@ impl<'a> JointFacts<'a> {
     }
 }
 
-impl Joint {
+impl MultiKeyCommand {
     /// Whether the command never changes anything.
     #[must_use]
     pub const fn is_read(&self) -> bool {

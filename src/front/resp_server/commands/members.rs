@@ -71,8 +71,8 @@ impl Shared {
 /// On how many members an acknowledged write is at least.
 fn copies_written(shared: &Shared, view: &View) -> usize {
     let members = view.members().iter();
-    let holders = members.filter(|member| view.homes_held(member.tag) > 0);
-    usize::from(shared.coordinator.node().quorum.w()).min(holders.count())
+    let with_data = members.filter(|member| view.homes_held(member.tag) > 0);
+    usize::from(shared.coordinator.node().quorum.w()).min(with_data.count())
 }
 
 fn decoded(report: &[u8]) -> Option<Holding> {

@@ -9,7 +9,7 @@ use super::super::{
     Call, CommandError, Condition, Context, DataCommand, KeyUpdate, NewExpiry, Reply, SetIf,
     StringUpdate,
 };
-use super::{JointOperation, States, keys_from};
+use super::{MultiKeyOperation, States, keys_from};
 use crate::data::expiry::ExpiryOption;
 use crate::data::strings::set_absent as set_absent_alone;
 use quorate_core::model::{Database, Kind};
@@ -156,12 +156,12 @@ pub(crate) fn move_to(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     i32::try_from(number).map_err(|_| CommandError::NotAnInt)?;
     let into = Database::try_from(number).map_err(|_| CommandError::Database)?;
     call.key(1)?;
-    Ok(JointOperation::Move(into).on(vec![call.bytes(1); 2]))
+    Ok(MultiKeyOperation::Move(into).on(vec![call.bytes(1); 2]))
 }
 
 /// `RENAME key key`, `RENAMENX`
 pub(crate) fn rename<'a>(call: Call<'a>, if_absent: bool) -> Result<DataCommand<'a>, CommandError> {
-    Ok(JointOperation::Rename(if_absent).on(keys_from(call, 1, 2)?))
+    Ok(MultiKeyOperation::Rename(if_absent).on(keys_from(call, 1, 2)?))
 }
 
 /// `COPY key key [DB number] [REPLACE]`
@@ -185,7 +185,7 @@ pub(crate) fn copy(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
         }
     }
     let keys = keys_from(call, 1, 2)?;
-    Ok(JointOperation::Copy(database, replaces).on(keys))
+    Ok(MultiKeyOperation::Copy(database, replaces).on(keys))
 }
 
 /// `MSETNX key value [key value]...`
@@ -257,7 +257,7 @@ fn set_all<'a>(
         must_exist,
         is_plain: false,
     };
-    Ok(JointOperation::Set(set).on(keys))
+    Ok(MultiKeyOperation::Set(set).on(keys))
 }
 
 const SAME_KEY: &str = "ERR source and destination objects are the same";

@@ -4,13 +4,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::keys::SetAll;
-use super::{Joint, JointOperation};
+use super::{MultiKeyCommand, MultiKeyOperation};
 use crate::{End, Script, Update};
 use quorate_core::model::{Database, Published};
 
 /// A command with its database and its keys.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct SentJoint(usize, Vec<Bytes>, Sent);
+pub struct SentCommand(usize, Vec<Bytes>, Sent);
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 enum Sent {
@@ -35,11 +35,11 @@ enum Sent {
     Publish(Published),
 }
 
-impl Joint {
-    /// Whether the command can become a [`SentJoint`].
+impl MultiKeyCommand {
+    /// Whether the command can become a [`SentCommand`].
     #[must_use]
     pub const fn can_be_sent(&self) -> bool {
-        use JointOperation as Of;
+        use MultiKeyOperation as Of;
         matches!(
             self.operation,
             Of::One(_)
@@ -55,27 +55,27 @@ impl Joint {
     }
 }
 
-impl SentJoint {
-    /// `None`: see [`Joint::can_be_sent`].
+impl SentCommand {
+    /// `None`: see [`MultiKeyCommand::can_be_sent`].
     #[must_use]
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "other commands run where they arrive"
     )]
-    pub fn of(database: Database, joint: &Joint) -> Option<Self> {
-        let sent = match &joint.operation {
-            JointOperation::One(update) => Sent::One(update.clone()),
-            JointOperation::Get => Sent::Get,
-            JointOperation::Set(set) if set.is_plain => Sent::Set(set.values.clone()),
-            JointOperation::Delete => Sent::Delete,
-            JointOperation::Exists => Sent::Exists,
-            JointOperation::MoveElement(from, to) => Sent::MoveElement(*from, *to),
-            JointOperation::Pop(update) => Sent::Pop(update.clone()),
-            JointOperation::Script(script) => Sent::Script(script.clone()),
-            JointOperation::Publish(message) => Sent::Publish((**message).clone()),
+    pub fn of(database: Database, multi_key: &MultiKeyCommand) -> Option<Self> {
+        let sent = match &multi_key.operation {
+            MultiKeyOperation::One(update) => Sent::One(update.clone()),
+            MultiKeyOperation::Get => Sent::Get,
+            MultiKeyOperation::Set(set) if set.is_plain => Sent::Set(set.values.clone()),
+            MultiKeyOperation::Delete => Sent::Delete,
+            MultiKeyOperation::Exists => Sent::Exists,
+            MultiKeyOperation::MoveElement(from, to) => Sent::MoveElement(*from, *to),
+            MultiKeyOperation::Pop(update) => Sent::Pop(update.clone()),
+            MultiKeyOperation::Script(script) => Sent::Script(script.clone()),
+            MultiKeyOperation::Publish(message) => Sent::Publish((**message).clone()),
             _ => return None,
         };
-        Some(Self(database.number(), joint.keys.clone(), sent))
+        Some(Self(database.number(), multi_key.keys.clone(), sent))
     }
 
     /// The source of the script that the command runs, or what stands for it.
@@ -89,24 +89,24 @@ impl SentJoint {
 
     /// The command. `None`: its database does not exist, or it has the wrong number of keys.
     #[must_use]
-    pub fn received(self) -> Option<(Database, Joint)> {
+    pub fn received(self) -> Option<(Database, MultiKeyCommand)> {
         let Self(database, keys, sent) = self;
         let count = keys.len();
         let (fits, operation) = match sent {
-            Sent::One(update) => (count == 1, JointOperation::One(update)),
-            Sent::Get => (count > 0, JointOperation::Get),
+            Sent::One(update) => (count == 1, MultiKeyOperation::One(update)),
+            Sent::Get => (count > 0, MultiKeyOperation::Get),
             Sent::Set(values) => (
                 count == values.len(),
-                JointOperation::Set(SetAll::plain(values)),
+                MultiKeyOperation::Set(SetAll::plain(values)),
             ),
-            Sent::Delete => (count > 0, JointOperation::Delete),
-            Sent::Exists => (count > 0, JointOperation::Exists),
-            Sent::MoveElement(from, to) => (count == 2, JointOperation::MoveElement(from, to)),
-            Sent::Pop(update) => (count > 0, JointOperation::Pop(update)),
-            Sent::Script(script) => (true, JointOperation::Script(script)),
-            Sent::Publish(message) => (count == 0, JointOperation::Publish(message.into())),
+            Sent::Delete => (count > 0, MultiKeyOperation::Delete),
+            Sent::Exists => (count > 0, MultiKeyOperation::Exists),
+            Sent::MoveElement(from, to) => (count == 2, MultiKeyOperation::MoveElement(from, to)),
+            Sent::Pop(update) => (count > 0, MultiKeyOperation::Pop(update)),
+            Sent::Script(script) => (true, MultiKeyOperation::Script(script)),
+            Sent::Publish(message) => (count == 0, MultiKeyOperation::Publish(message.into())),
         };
         let database = Database::all().nth(database).filter(|_| fits)?;
-        Some((database, Joint { keys, operation }))
+        Some((database, MultiKeyCommand { keys, operation }))
     }
 }

@@ -34,7 +34,7 @@ impl LocalReads {
             }
         }
         if !wanted.is_empty() {
-            self.lease_aside(&wanted, KeyUse::JointRead);
+            self.lease_aside(&wanted, KeyUse::MultiKeyRead);
             unready.coming.extend(wanted.iter().map(|(_, hash)| *hash));
         }
         (is_possible || !unready.to_fetch.is_empty()).then_some(unready)

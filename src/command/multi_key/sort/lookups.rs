@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::pattern::KeyPattern;
 use crate::effort::QUICK_BYTES;
-use crate::joint::{States, in_time};
+use crate::multi_key::{States, in_time};
 use crate::{Context, HashUpdate, Host, KeyEvent, Pace, Reply, StringUpdate, Update};
 use quorate_core::model::{KEY_BYTES_MAX, Kind};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::facts::JointEvents;
-use super::{Joint, States};
+use super::{MultiKeyCommand, States};
 use crate::{Host, KeyEvent, Known, Reply};
 
 /// The keys of a command as they were before it.
@@ -23,8 +23,8 @@ struct Comparison<'a> {
 }
 
 impl Before {
-    pub(super) fn of(joint: &Joint, states: &States) -> Self {
-        let keys = joint.ring_keys(states.database());
+    pub(super) fn of(multi_key: &MultiKeyCommand, states: &States) -> Self {
+        let keys = multi_key.ring_keys(states.database());
         let values = keys
             .iter()
             .filter_map(|key| Some((key.clone(), states.of(key)?.known()?)));
@@ -35,7 +35,13 @@ impl Before {
     }
 
     /// Notes the events of the command, which has returned this reply.
-    pub(super) fn note(self, joint: &Joint, reply: &Reply, after: &States, host: &mut Host) {
+    pub(super) fn note(
+        self,
+        multi_key: &MultiKeyCommand,
+        reply: &Reply,
+        after: &States,
+        host: &mut Host,
+    ) {
         use {JointEvents as V, KeyEvent as E};
         let keys = &self.keys[..];
         let (Some(first), Some(last)) = (keys.first(), keys.last()) else {
@@ -47,7 +53,7 @@ impl Before {
             host,
         };
         let is_done = !matches!(reply, Reply::Nil | Reply::Integer(0));
-        match joint.operation.facts().events {
+        match multi_key.operation.facts().events {
             _ if matches!(reply, Reply::Error(_)) => {}
             V::Read => of.read(keys),
             V::Merged(event) => {

@@ -11,10 +11,10 @@ use quorate_core::model::NodeTag;
 use quorate_core::wire::{FrameError, FrameReader, Operation, ResponseHeader, WireRelay, call};
 use quorate_net::{CallError, LARGE_BYTES, Lane, Operations, ReplySink, Response, Transport};
 
-/// The transport of a client's coordinator. A relayed update has the same ID as a direct one, so the route can change at
+/// The transport of a client's coordinator. A relayed update has the same ID as a direct one, so the path can change at
 /// any time.
 #[derive(Debug)]
-pub(super) struct Routes {
+pub(super) struct RelayingTransport {
     pub(super) transport: Arc<dyn Transport>,
     pub(super) reach: watch::Receiver<Reach>,
 }
@@ -28,7 +28,7 @@ pub(super) struct Reach {
     pub(super) relays: BTreeMap<NodeTag, NodeTag>,
 }
 
-impl Transport for Routes {
+impl Transport for RelayingTransport {
     fn call(
         &self,
         to: NodeTag,

@@ -7,14 +7,14 @@ use bytes::Bytes;
 
 use self::lookups::Lookups;
 use self::pattern::KeyPattern;
-use super::{Joint, JointOperation, States};
+use super::{MultiKeyCommand, MultiKeyOperation, States};
 use crate::data::sort::{Comparison, SortUpdate};
 use crate::{Call, CommandError, Context, DataCommand, Host, Reply, Shown};
 use quorate_core::model::{Collected, Elements};
 
 /// A `SORT` with patterns or `STORE`. Its source is the last key of the command.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct SortJoint {
+pub(crate) struct MultiKeySort {
     order: SortUpdate,
     /// Names the weight of each element. `None`: the elements are their own weights, or are not sorted.
     by: Option<KeyPattern>,
@@ -30,7 +30,7 @@ pub(crate) struct SortJoint {
     keeps_to_slot: bool,
 }
 
-impl SortJoint {
+impl MultiKeySort {
     /// The read that gives the elements of the source.
     pub(super) fn source_read(&self) -> SortUpdate {
         if self.by.is_some() {
@@ -109,10 +109,10 @@ impl SortJoint {
     }
 }
 
-impl Joint {
+impl MultiKeyCommand {
     /// Makes a `SORT` fail, as in a Redis Cluster, if its patterns can name keys in other slots than that of its source.
     pub fn keep_to_slot(&mut self) {
-        if let JointOperation::Sort(sort) = &mut self.operation {
+        if let MultiKeyOperation::Sort(sort) = &mut self.operation {
             sort.keeps_to_slot = true;
         }
     }
@@ -125,7 +125,7 @@ fn names(elements: &Shown) -> impl Iterator<Item = &[u8]> {
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern]... [ASC | DESC] [ALPHA] [STORE key]`, `SORT_RO`
 pub(crate) fn sort(call: Call<'_>, may_store: bool) -> Result<DataCommand<'_>, CommandError> {
     let source = call.key(1)?;
-    let mut sort = SortJoint::default();
+    let mut sort = MultiKeySort::default();
     let mut comparison = Comparison::Numbers;
     let mut is_sorted = true;
     let mut target = None;
@@ -173,5 +173,5 @@ pub(crate) fn sort(call: Call<'_>, may_store: bool) -> Result<DataCommand<'_>, C
         return call.update(sort.order);
     }
     let keys = target.into_iter().chain([call.bytes(1)]).collect();
-    Ok(JointOperation::Sort(Box::new(sort)).on(keys))
+    Ok(MultiKeyOperation::Sort(Box::new(sort)).on(keys))
 }

@@ -20,14 +20,14 @@ use crate::trace::{self, Wait};
 use quorate_command::{Change, Reply, Step, StepReply, Write, committed_writes};
 use quorate_core::model::{KeyLock, Kind, Millis, NodeTag, TransactionId, lock};
 use quorate_protocol::runner::gap_for;
-use quorate_protocol::times::holder_patience;
+use quorate_protocol::times::owner_patience;
 
 /// How long a task has waited for locks.
 #[derive(Default)]
 pub(crate) struct LockWait {
     pub(crate) waiter: Waiter,
     since: Option<Instant>,
-    holder: Option<Holder>,
+    owner: Option<Owner>,
 }
 
 /// Who waits for a lock.
@@ -39,11 +39,11 @@ pub(crate) enum Waiter {
     /// A writer must find the key free.
     Writer,
     /// A writer with locks of its own, which must notice a deadlock soon.
-    Holder,
+    Owner,
 }
 
 /// The transaction that a task waits for.
-struct Holder {
+struct Owner {
     /// Resolves when the runner has ended its term.
     term_end: Option<TermEnd>,
     id: TransactionId,
@@ -58,8 +58,8 @@ struct Holder {
 pub(crate) enum Waited {
     /// The keys may be free now.
     Retry,
-    /// The holder itself waits for a younger transaction.
-    HolderBlocked,
+    /// The owner itself waits for a younger transaction.
+    OwnerBlocked,
     TimedOut,
 }
 
@@ -111,12 +111,12 @@ impl Updater {
         waited: &mut LockWait,
     ) -> bool {
         let keys = std::slice::from_ref(key);
-        self.wait_for_holder(keys, lock, waited).await != Waited::TimedOut
+        self.wait_for_owner(keys, lock, waited).await != Waited::TimedOut
     }
 
-    /// Waits a moment for keys that one transaction has locked. The timeout begins again with each holder and with each
+    /// Waits a moment for keys that one transaction has locked. The timeout begins again with each owner and with each
     /// sign of its progress, up to [`Self::lock_wait_max`].
-    pub(crate) async fn wait_for_holder(
+    pub(crate) async fn wait_for_owner(
         &self,
         keys: &[Bytes],
         lock: KeyLock,
@@ -127,14 +127,14 @@ impl Updater {
         let since = *waited.since.get_or_insert(now);
         let end = since + self.lock_wait_max();
         let waiter = waited.waiter;
-        waited.holder.take_if(|holder| holder.id != lock.id);
-        let holder = waited.holder.get_or_insert_with(|| {
+        waited.owner.take_if(|owner| owner.id != lock.id);
+        let owner = waited.owner.get_or_insert_with(|| {
             let gap = match keys.first().filter(|_| waiter != Waiter::Reader) {
                 Some(key) if lock.id.may_be_term() => gap_for(self.round_trip(key), now - since),
                 Some(_) | None => Duration::ZERO,
             };
             let runner = self.runner_of(lock.id);
-            Holder {
+            Owner {
                 term_end: runner.map(|runner| self.ask_to_end(runner, lock.id, gap)),
                 id: lock.id,
                 found_at: now,
@@ -142,8 +142,8 @@ impl Updater {
                 inquiry: None,
             }
         });
-        let held_for = now - holder.found_at;
-        let is_woken = self.pause(keys, lock, holder, waiter, held_for).await;
+        let held_for = now - owner.found_at;
+        let is_woken = self.pause(keys, lock, owner, waiter, held_for).await;
         trace::note_wait(Wait::Lock, node.env.clock.monotonic() - now);
         let patience = if is_woken {
             INSPECT_AFTER
@@ -152,27 +152,27 @@ impl Updater {
         };
         // A term is short, so an old one has probably lost its runner.
         if held_for >= patience || (lock.id.may_be_term() && self.is_overdue(lock)) {
-            let inquiry = holder
+            let inquiry = owner
                 .inquiry
                 .get_or_insert_with(|| self.0.inquiries.about(lock.id));
             let until = now + node.timeout;
             match self.inquire(lock, inquiry, held_for, until).await {
                 Status::Unknown => {}
                 Status::Alive { is_blocked } => {
-                    holder.alive_at = node.env.clock.monotonic();
+                    owner.alive_at = node.env.clock.monotonic();
                     if is_blocked && now < end {
-                        return Waited::HolderBlocked;
+                        return Waited::OwnerBlocked;
                     }
                 }
                 Status::Ended(writes, rest) => {
                     if self.unlock_for(keys, lock.id, &writes, &rest).await {
-                        holder.alive_at = node.env.clock.monotonic();
+                        owner.alive_at = node.env.clock.monotonic();
                     }
                 }
             }
         }
         // By the time at which the lock was seen: during a slow inquiry it may have been removed.
-        if now >= end.min(holder.alive_at + node.timeout) {
+        if now >= end.min(owner.alive_at + node.timeout) {
             return Waited::TimedOut;
         }
         Waited::Retry
@@ -183,15 +183,15 @@ impl Updater {
         &self,
         keys: &[Bytes],
         lock: KeyLock,
-        holder: &mut Holder,
+        owner: &mut Owner,
         waiter: Waiter,
         held_for: Duration,
     ) -> bool {
         let node = &self.0.node;
-        let is_asked = holder.term_end.is_some() && !self.is_overdue(lock);
+        let is_asked = owner.term_end.is_some() && !self.is_overdue(lock);
         // A node whose own copy is locked is woken by the unlock, and need not poll for it.
         let is_locked_here = keys.first().is_some_and(|key| self.is_locked_here(key));
-        let pause = if is_asked && waiter != Waiter::Holder {
+        let pause = if is_asked && waiter != Waiter::Owner {
             PAUSE_MAX / 2
         } else if is_asked || is_locked_here {
             held_for.max(INQUIRE_AFTER)
@@ -208,11 +208,11 @@ impl Updater {
             }
         };
         let term_ended = async {
-            match &mut holder.term_end {
+            match &mut owner.term_end {
                 Some(end) => end.await,
                 None => std::future::pending().await,
             }
-            holder.term_end = None;
+            owner.term_end = None;
         };
         tokio::select! {
             biased;
@@ -246,7 +246,7 @@ impl Updater {
 
     /// For how long others wait for a transaction that gives no sign of life.
     pub(crate) fn patience_for(&self, id: TransactionId) -> Duration {
-        holder_patience(self.round_trip(&heartbeat_key(id)), self.0.node.timeout)
+        owner_patience(self.round_trip(&heartbeat_key(id)), self.0.node.timeout)
     }
 
     /// How soon a majority of a key's homes nearly always answers this node.
@@ -425,9 +425,9 @@ fn heartbeat_value(id: TransactionId, is_blocked: bool) -> Bytes {
         .into()
 }
 
-/// Most transactions end within a few round trips. After this time, the holder's heartbeat is read.
+/// Most transactions end within a few round trips. After this time, the owner's heartbeat is read.
 pub(crate) const INQUIRE_AFTER: Duration = Duration::from_millis(3);
-/// After this time the holder's decision is read too, which may be large.
+/// After this time the owner's decision is read too, which may be large.
 const INSPECT_AFTER: Duration = Duration::from_millis(50);
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(50);

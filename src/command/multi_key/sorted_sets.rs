@@ -10,14 +10,14 @@ use super::super::{Call, CommandError, Context, DataCommand, Page, Reply, Select
 use super::operands::Candidates;
 use super::operands::Combined;
 use super::sets::counted;
-use super::{JointOperation, States, in_time, keys_from};
+use super::{MultiKeyOperation, States, in_time, keys_from};
 use crate::data::sets::SetUpdate;
 use crate::data::sorted_sets::{SortedSetUpdate, selected};
 use quorate_core::model::{Collected, Kind, Members, Ranking, Score};
 
 /// A command on several sorted sets. Sets count as sorted sets whose members have score 1.
 #[derive(Debug, Clone)]
-pub(crate) enum RankedJoint {
+pub(crate) enum MultiKeyRanked {
     /// `ZUNION`, `ZINTER`, `ZDIFF` and their like.
     Combine {
         how: Combined,
@@ -81,7 +81,7 @@ struct Sources<'a> {
     uses: Vec<(&'a Bytes, f64)>,
 }
 
-impl RankedJoint {
+impl MultiKeyRanked {
     pub(super) fn apply(
         &self,
         keys: &[Bytes],
@@ -294,14 +294,14 @@ pub(crate) fn combine<'a>(
         }
         place += 1;
     }
-    let joint = RankedJoint::Combine {
+    let multi_key = MultiKeyRanked::Combine {
         how,
         weights,
         aggregate,
         is_stored,
         with_scores,
     };
-    Ok(JointOperation::Ranked(joint).on(keys))
+    Ok(MultiKeyOperation::Ranked(multi_key).on(keys))
 }
 
 /// The number of source keys, which begin at this argument.
@@ -320,7 +320,7 @@ fn count_of(call: Call<'_>, first: usize) -> Result<usize, CommandError> {
 pub(crate) fn count(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     count_of(call, 2)?;
     let (keys, most) = counted(call)?;
-    Ok(JointOperation::Ranked(RankedJoint::Count(most)).on(keys))
+    Ok(MultiKeyOperation::Ranked(MultiKeyRanked::Count(most)).on(keys))
 }
 
 /// `ZRANGESTORE key key start end [BYSCORE | BYLEX] [REV] [LIMIT offset count]`
@@ -334,6 +334,6 @@ pub(crate) fn store_range(call: Call<'_>) -> Result<DataCommand<'_>, CommandErro
         return Err(CommandError::Syntax);
     }
     page.with_scores = true;
-    let joint = RankedJoint::StoreRange(selection, page);
-    Ok(JointOperation::Ranked(joint).on(keys_from(call, 1, 2)?))
+    let multi_key = MultiKeyRanked::StoreRange(selection, page);
+    Ok(MultiKeyOperation::Ranked(multi_key).on(keys_from(call, 1, 2)?))
 }

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use super::super::shown::{Show, Shown};
 use super::super::{Call, CommandError, Context, DataCommand, Reply, SetUpdate};
 use super::operands::{Candidates, Combined};
-use super::{JointOperation, States, keys_from};
+use super::{MultiKeyOperation, States, keys_from};
 use crate::data::sets::in_order;
 use quorate_core::model::{Collected, Kind, Members, Packed};
 
 /// A command on several sets.
 #[derive(Debug, Clone)]
-pub(crate) enum SetsJoint {
+pub(crate) enum MultiKeySets {
     /// `SUNION`, `SINTER`, `SDIFF`; with `true` the first key gets the result.
     Combine(Combined, bool),
     /// `SINTERCARD`, with the most to count; 0: all
@@ -22,7 +22,7 @@ pub(crate) enum SetsJoint {
     Move(Bytes),
 }
 
-impl SetsJoint {
+impl MultiKeySets {
     pub(super) fn apply(
         &self,
         keys: &[Bytes],
@@ -128,14 +128,14 @@ pub(crate) fn combine<'a>(
     is_stored: bool,
 ) -> Result<DataCommand<'a>, CommandError> {
     let keys = keys_from(call, 1, call.len() - 1)?;
-    let joint = SetsJoint::Combine(how, is_stored);
-    Ok(JointOperation::Sets(joint).on(keys))
+    let multi_key = MultiKeySets::Combine(how, is_stored);
+    Ok(MultiKeyOperation::Sets(multi_key).on(keys))
 }
 
 /// `SINTERCARD numkeys key... [LIMIT count]`
 pub(crate) fn count(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     let (keys, most) = counted(call)?;
-    Ok(JointOperation::Sets(SetsJoint::Count(most)).on(keys))
+    Ok(MultiKeyOperation::Sets(MultiKeySets::Count(most)).on(keys))
 }
 
 /// The keys and the limit of `SINTERCARD` and `ZINTERCARD`.
@@ -160,8 +160,8 @@ pub(super) fn counted(call: Call<'_>) -> Result<(Vec<Bytes>, usize), CommandErro
 
 /// `SMOVE key key member`
 pub(crate) fn move_member(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
-    let joint = SetsJoint::Move(call.bytes(3));
-    Ok(JointOperation::Sets(joint).on(keys_from(call, 1, 2)?))
+    let multi_key = MultiKeySets::Move(call.bytes(3));
+    Ok(MultiKeyOperation::Sets(multi_key).on(keys_from(call, 1, 2)?))
 }
 
 /// About so many members are hashed in the time that it takes to look one up.

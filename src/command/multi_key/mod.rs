@@ -25,16 +25,16 @@ mod term_writes;
 
 use bytes::Bytes;
 
-pub use self::sent::SentJoint;
+pub use self::sent::SentCommand;
 pub use self::states::{Guess, Listing, Listings, States};
 pub use self::term_writes::TermWrites;
 
-use self::bits::BitsJoint;
+use self::bits::MultiKeyBits;
 use self::events::Before;
 use self::keys::SetAll;
-use self::sets::SetsJoint;
-use self::sort::SortJoint;
-use self::sorted_sets::RankedJoint;
+use self::sets::MultiKeySets;
+use self::sort::MultiKeySort;
+use self::sorted_sets::MultiKeyRanked;
 use self::subsequence::Subsequence;
 use super::script;
 use super::update::REPLIES_BYTES_MAX;
@@ -47,15 +47,15 @@ use quorate_core::model::{Database, Kind, Packed, Published};
 
 /// A command with all its keys. It owns them, so that it can run in a task of its own, and more than once.
 #[derive(Debug, Clone)]
-pub struct Joint {
+pub struct MultiKeyCommand {
     /// The command's keys, in the order of its arguments.
     pub keys: Vec<Bytes>,
-    pub(super) operation: JointOperation,
+    pub(super) operation: MultiKeyOperation,
 }
 
 /// What a command does with its keys.
 #[derive(Debug, Clone)]
-pub(super) enum JointOperation {
+pub(super) enum MultiKeyOperation {
     /// An operation on one key.
     One(Update),
     /// `MGET`
@@ -85,15 +85,15 @@ pub(super) enum JointOperation {
     /// `PFMERGE`
     HllMerge,
     /// On sets.
-    Sets(SetsJoint),
+    Sets(MultiKeySets),
     /// On sorted sets.
-    Ranked(RankedJoint),
+    Ranked(MultiKeyRanked),
     /// A search for places in the second key, whose result the first key gets with this event.
     StorePlaces(GeoUpdate, KeyEvent),
     /// `SORT` with patterns or `STORE`
-    Sort(Box<SortJoint>),
+    Sort(Box<MultiKeySort>),
     /// `BITOP`
-    Bits(BitsJoint),
+    Bits(MultiKeyBits),
     /// `LCS`
     Subsequence(Subsequence),
     /// `EVAL`
@@ -102,7 +102,7 @@ pub(super) enum JointOperation {
     Publish(Box<Published>),
 }
 
-impl Joint {
+impl MultiKeyCommand {
     /// An operation on one key.
     #[must_use]
     pub fn of_update(key: Bytes, update: Update) -> Self {
@@ -111,7 +111,7 @@ impl Joint {
         }
         Self {
             keys: vec![key],
-            operation: JointOperation::One(update),
+            operation: MultiKeyOperation::One(update),
         }
     }
 
@@ -120,14 +120,14 @@ impl Joint {
     pub fn of_message(message: Published) -> Self {
         Self {
             keys: Vec::new(),
-            operation: JointOperation::Publish(Box::new(message)),
+            operation: MultiKeyOperation::Publish(Box::new(message)),
         }
     }
 
     /// The message to publish, if the command is a `PUBLISH`.
     #[must_use]
     pub fn message(&self) -> Option<&Published> {
-        if let JointOperation::Publish(message) = &self.operation {
+        if let MultiKeyOperation::Publish(message) = &self.operation {
             Some(message)
         } else {
             None
@@ -139,16 +139,16 @@ impl Joint {
     pub fn of_script(script: Script) -> Self {
         Self {
             keys: script.key.iter().cloned().collect(),
-            operation: JointOperation::Script(script),
+            operation: MultiKeyOperation::Script(script),
         }
     }
 
     /// The keys as the ring uses them, if the command is run in this database.
     #[must_use]
     pub fn ring_keys(&self, database: Database) -> Vec<Bytes> {
-        let into = if let JointOperation::Copy(Some(into), _) = self.operation {
+        let into = if let MultiKeyOperation::Copy(Some(into), _) = self.operation {
             Database::try_from(into).expect("the parser has checked it, and no node sends a `COPY`")
-        } else if let JointOperation::Move(into) = self.operation {
+        } else if let MultiKeyOperation::Move(into) = self.operation {
             into
         } else {
             database
@@ -161,13 +161,13 @@ impl Joint {
         keys.map(Bytes::from).collect()
     }
 
-    /// Whether [`Joint::into_update`] is possible.
+    /// Whether [`MultiKeyCommand::into_update`] is possible.
     #[must_use]
     pub const fn has_one_key(&self) -> bool {
         let is_one = matches!(
             self.operation,
-            JointOperation::One(_)
-                | JointOperation::Script(Script {
+            MultiKeyOperation::One(_)
+                | MultiKeyOperation::Script(Script {
                     is_named: false,
                     ..
                 })
@@ -178,9 +178,9 @@ impl Joint {
     /// Converts the command to an operation on its only key; `None`: it has several keys or none.
     #[must_use]
     pub fn into_update(self) -> Option<(Bytes, Update)> {
-        let update = if let JointOperation::One(update) = self.operation {
+        let update = if let MultiKeyOperation::One(update) = self.operation {
             update
-        } else if let JointOperation::Script(script) = self.operation
+        } else if let MultiKeyOperation::Script(script) = self.operation
             && !script.is_named
         {
             Update::Script(script)
@@ -196,7 +196,7 @@ impl Joint {
     /// The script that the command runs.
     #[must_use]
     pub const fn script(&self) -> Option<&Script> {
-        if let JointOperation::Script(script) = &self.operation {
+        if let MultiKeyOperation::Script(script) = &self.operation {
             Some(script)
         } else {
             None
@@ -207,13 +207,13 @@ impl Joint {
     #[must_use]
     pub fn finds_keys(&self) -> bool {
         self.script().is_some()
-            || matches!(&self.operation, JointOperation::Sort(sort) if sort.finds_keys())
+            || matches!(&self.operation, MultiKeyOperation::Sort(sort) if sort.finds_keys())
     }
 
     /// Returns the command with this source for its script, in place of the script's SHA-1 name.
     #[must_use]
     pub fn with_source(mut self, source: Bytes) -> Self {
-        if let JointOperation::Script(script) = &mut self.operation {
+        if let MultiKeyOperation::Script(script) = &mut self.operation {
             script.source = source;
             script.is_named = false;
         }
@@ -263,38 +263,42 @@ impl Joint {
     ) -> Result<Reply, Reply> {
         self.gather_operands(states, context)?;
         match &self.operation {
-            JointOperation::One(update) => apply_one(update, self.key(0), states, host, context),
-            JointOperation::Pop(update) => pop::apply(update, &self.keys, states, host, context),
-            JointOperation::Publish(message) => Ok(states.add_message(message)),
-            JointOperation::Blocking(pop) => Ok(pop.reply(
+            MultiKeyOperation::One(update) => apply_one(update, self.key(0), states, host, context),
+            MultiKeyOperation::Pop(update) => pop::apply(update, &self.keys, states, host, context),
+            MultiKeyOperation::Publish(message) => Ok(states.add_message(message)),
+            MultiKeyOperation::Blocking(pop) => Ok(pop.reply(
                 pop.attempt(pop.sources().len() - 1)
                     .apply_in(states, host, context),
             )),
-            JointOperation::Streams(read) => read.apply(states, host, context),
-            JointOperation::HllCount => hyperloglog::count_in(&self.keys, states, context),
-            JointOperation::HllMerge => hyperloglog::merge_in(&self.keys, states, context),
-            JointOperation::Get => keys::get(&self.keys, states),
+            MultiKeyOperation::Streams(read) => read.apply(states, host, context),
+            MultiKeyOperation::HllCount => hyperloglog::count_in(&self.keys, states, context),
+            MultiKeyOperation::HllMerge => hyperloglog::merge_in(&self.keys, states, context),
+            MultiKeyOperation::Get => keys::get(&self.keys, states),
 
-            JointOperation::Delete => keys::delete(&self.keys, states),
-            JointOperation::Exists => keys::exists(&self.keys, states),
-            JointOperation::Set(set) => set.apply(&self.keys, states, context),
-            JointOperation::Rename(if_absent) => {
+            MultiKeyOperation::Delete => keys::delete(&self.keys, states),
+            MultiKeyOperation::Exists => keys::exists(&self.keys, states),
+            MultiKeyOperation::Set(set) => set.apply(&self.keys, states, context),
+            MultiKeyOperation::Rename(if_absent) => {
                 keys::rename_in(self.key(0), self.key(1), *if_absent, states)
             }
-            JointOperation::Copy(database, replaces) => {
+            MultiKeyOperation::Copy(database, replaces) => {
                 keys::copy_in(self.key(0), self.key(1), *database, *replaces, states)
             }
-            JointOperation::Move(into) => keys::move_in(self.key(0), *into, states),
-            JointOperation::StorePlaces(search, _) => {
+            MultiKeyOperation::Move(into) => keys::move_in(self.key(0), *into, states),
+            MultiKeyOperation::StorePlaces(search, _) => {
                 sorted_sets::store_read(&self.keys, search.clone(), states, context)
             }
-            JointOperation::Sort(sort) => sort.apply(&self.keys, states, host, context),
-            JointOperation::MoveElement(from, to) => self.move_element(*from, *to, states, context),
-            JointOperation::Sets(joint) => joint.apply(&self.keys, states, context),
-            JointOperation::Ranked(joint) => joint.apply(&self.keys, states, context),
-            JointOperation::Bits(joint) => joint.apply(&self.keys, states, context),
-            JointOperation::Subsequence(joint) => joint.apply(&self.keys, states, context),
-            JointOperation::Script(script) => {
+            MultiKeyOperation::Sort(sort) => sort.apply(&self.keys, states, host, context),
+            MultiKeyOperation::MoveElement(from, to) => {
+                self.move_element(*from, *to, states, context)
+            }
+            MultiKeyOperation::Sets(multi_key) => multi_key.apply(&self.keys, states, context),
+            MultiKeyOperation::Ranked(multi_key) => multi_key.apply(&self.keys, states, context),
+            MultiKeyOperation::Bits(multi_key) => multi_key.apply(&self.keys, states, context),
+            MultiKeyOperation::Subsequence(multi_key) => {
+                multi_key.apply(&self.keys, states, context)
+            }
+            MultiKeyOperation::Script(script) => {
                 Ok(script::run(script, &self.keys, states, host, context))
             }
         }
@@ -335,10 +339,10 @@ impl Joint {
     }
 }
 
-impl JointOperation {
+impl MultiKeyOperation {
     /// The command that does this with these keys.
     pub(super) const fn on<'a>(self, keys: Vec<Bytes>) -> DataCommand<'a> {
-        DataCommand::Joint(Joint {
+        DataCommand::MultiKey(MultiKeyCommand {
             keys,
             operation: self,
         })
@@ -404,12 +408,12 @@ pub(super) fn rotate(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
 fn move_element<'a>(call: Call<'a>, from: End, to: End) -> Result<DataCommand<'a>, CommandError> {
     match call.word(1) == call.word(2) {
         true => call.update(ListUpdate::Move(from, to)),
-        false => Ok(JointOperation::MoveElement(from, to).on(keys_from(call, 1, 2)?)),
+        false => Ok(MultiKeyOperation::MoveElement(from, to).on(keys_from(call, 1, 2)?)),
     }
 }
 
 /// Commands of a transaction, each with its database.
-pub type Commands = Vec<(Database, Joint)>;
+pub type Commands = Vec<(Database, MultiKeyCommand)>;
 
 /// Executes commands one after the other.
 ///
@@ -427,10 +431,10 @@ pub fn apply_all_in(
         .max(context.bounds.read_bytes);
     let follows_writes = states.growth.has_writes();
     let mut replies = Vec::with_capacity(commands.len());
-    for (database, joint) in commands {
+    for (database, multi_key) in commands {
         states.select(*database);
         let is_late = !replies.is_empty() && context.limit.is_over();
-        let reply = (!is_late).then(|| joint.apply_in(states, host, context));
+        let reply = (!is_late).then(|| multi_key.apply_in(states, host, context));
         if states.must_stop() || host.must_stop() || context.limit.is_outgrown() {
             // They are executed again, with more keys or more time.
             return Err(Reply::Nil);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{JointOperation, States, in_time, keys_from};
+use super::{MultiKeyOperation, States, in_time, keys_from};
 use crate::data::hyperloglog::format::{Registers, Sketch};
 use crate::{Call, CommandError, Context, DataCommand, HllUpdate, Reply};
 
@@ -43,13 +43,13 @@ fn union(keys: &[Bytes], states: &mut States, context: Context<'_>) -> Result<Re
 pub(crate) fn count(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     match call.len() - 1 {
         1 => call.update(HllUpdate::Count),
-        keys => Ok(JointOperation::HllCount.on(keys_from(call, 1, keys)?)),
+        keys => Ok(MultiKeyOperation::HllCount.on(keys_from(call, 1, keys)?)),
     }
 }
 
 /// `PFMERGE key [key...]`
 pub(crate) fn merge(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
-    Ok(JointOperation::HllMerge.on(keys_from(call, 1, call.len() - 1)?))
+    Ok(MultiKeyOperation::HllMerge.on(keys_from(call, 1, call.len() - 1)?))
 }
 
 /// The number of keys whose sketches can be merged in less than a millisecond.

@@ -7,7 +7,7 @@ use super::super::{
     Call, CommandError, Context, DataCommand, End, Host, ListUpdate, Reply, Show, SortedSetUpdate,
     Update,
 };
-use super::{JointOperation, States, apply_one, keys_from};
+use super::{MultiKeyOperation, States, apply_one, keys_from};
 use quorate_core::model::{Kind, Score};
 
 /// Replies with the key and what `pop` has removed from it.
@@ -56,7 +56,7 @@ pub(super) fn with_key(key: &Bytes, reply: Reply) -> Reply {
 /// `LMPOP numkeys key... LEFT | RIGHT [COUNT count]`, and `ZMPOP` with `MIN | MAX`
 pub(crate) fn many(call: Call<'_>, kind: Kind) -> Result<DataCommand<'_>, CommandError> {
     let (keys, pop) = arguments(call, kind)?;
-    Ok(JointOperation::Pop(pop).on(keys))
+    Ok(MultiKeyOperation::Pop(pop).on(keys))
 }
 
 pub(super) fn arguments(call: Call<'_>, kind: Kind) -> Result<(Vec<Bytes>, Update), CommandError> {

@@ -9,34 +9,34 @@ use super::evaluation::Effect;
 use super::group::CommitGroup;
 use super::locks::LockSet;
 use super::queues::Ticket;
-use super::work::{Messenger, Notes, Venue, Work};
+use super::work::{Location, Messenger, Notes, Work};
 use super::{Transactions, lock};
 use crate::consensus::{UpdateError, reply_channel};
-use quorate_command::{Host, Pace, Reply, SentJoint, State, Write};
+use quorate_command::{Host, Pace, Reply, SentCommand, State, Write};
 use quorate_core::wire::Refusal;
-use quorate_protocol::runner::{Ledger, Order, Receipt, Served};
+use quorate_protocol::runner::{ForwardedTransaction, Ledger, Receipt, Served};
 
 impl Transactions {
-    /// Runs an order of this size.
+    /// Runs a forwarded transaction of this size.
     ///
     /// # Errors
-    /// If this node takes no orders now.
-    pub(crate) async fn run_order(
+    /// If this node takes no transactions now.
+    pub(crate) async fn run_forwarded(
         &self,
-        order: Order,
+        forwarded: ForwardedTransaction,
         bytes: usize,
         messenger: Arc<dyn Messenger>,
     ) -> Result<Served, Refusal> {
         if !self.may_run_terms() {
             return Err(Refusal::Busy);
         }
-        let Some(_room) = self.0.orders.try_acquire(bytes + ORDER_BYTES) else {
+        let Some(_room) = self.0.forwarded.try_acquire(bytes + OVERHEAD_BYTES) else {
             return Ok(Served::Back);
         };
-        for (member, millis) in &order.silent {
+        for (member, millis) in &forwarded.silent {
             self.on_silent(*member, *millis);
         }
-        let work = match self.work_of(order, messenger) {
+        let work = match self.work_of(forwarded, messenger) {
             Ok(work) => work,
             Err(served) => return Ok(served),
         };
@@ -53,9 +53,9 @@ impl Transactions {
         // Without a reply, the node is stopping.
         let reply = reply.await.unwrap_or(Err(UpdateError::Uncertain));
         let mut notes = lock(&notes);
-        Ok(match (reply, notes.detour) {
-            (_, Some(Venue::Runner(other))) => Served::Referred(other),
-            (_, Some(Venue::Any)) => Served::Sealed,
+        Ok(match (reply, notes.redirect) {
+            (_, Some(Location::Runner(other))) => Served::Referred(other),
+            (_, Some(Location::Any)) => Served::Frozen,
             (Ok(Reply::Array(replies)), None) => Served::Done {
                 receipt: Receipt {
                     replies,
@@ -71,24 +71,32 @@ impl Transactions {
         })
     }
 
-    fn work_of(&self, mut order: Order, messenger: Arc<dyn Messenger>) -> Result<Work, Served> {
+    fn work_of(
+        &self,
+        mut forwarded: ForwardedTransaction,
+        messenger: Arc<dyn Messenger>,
+    ) -> Result<Work, Served> {
         let node = &self.0.node;
         let names = self.0.updater.proposer().script_names();
-        for source in order.commands.iter_mut().filter_map(SentJoint::source_mut) {
-            if order.has_names {
+        for source in forwarded
+            .commands
+            .iter_mut()
+            .filter_map(SentCommand::source_mut)
+        {
+            if forwarded.has_names {
                 *source = names.source(source).ok_or(Served::NoScript)?;
             } else {
                 names.name(source);
             }
         }
-        let commands = order.commands.into_iter().map(SentJoint::received);
+        let commands = forwarded.commands.into_iter().map(SentCommand::received);
         let commands = commands.collect::<Option<_>>().ok_or(Served::Back)?;
         let mut work = Work::new(commands, Vec::new(), node.env.rng.next_u64(), messenger);
-        lock(&work.notes).host = Host::new(order.wants_events);
-        work.replies_max = order.replies_max;
+        lock(&work.notes).host = Host::new(forwarded.wants_events);
+        work.replies_max = forwarded.replies_max;
         work.keys_max = self.keys_max();
-        work.place = Venue::Runner(node.self_tag);
-        work.order = Some((order.ledger, order.number));
+        work.place = Location::Runner(node.self_tag);
+        work.forwarded = Some((forwarded.ledger, forwarded.number));
         if !work.may_move() || self.check(&work).is_err() {
             return Err(Served::Back);
         }
@@ -96,7 +104,7 @@ impl Transactions {
         Ok(work)
     }
 
-    /// An order that has waited for so long goes back to its sender.
+    /// A forwarded transaction that has waited for so long goes back to its sender.
     pub(super) fn order_wait_max(&self) -> Duration {
         self.0.updater.lock_wait_max() / 3
     }
@@ -106,14 +114,14 @@ impl Transactions {
         2 * self.0.updater.lock_wait_max()
     }
 
-    /// Adds the result of a run to the ledger, if the work is an order. Returns `false` if the order has to go back instead.
+    /// Adds the result of a run to the ledger, if the work is a forwarded transaction. Returns `false` if the transaction has to go back instead.
     pub(super) fn add_receipt(
         &self,
         work: &Work,
         effect: &Effect,
         locks: &mut LockSet<'_>,
     ) -> bool {
-        let Some((key, number)) = &work.order else {
+        let Some((key, number)) = &work.forwarded else {
             return true;
         };
         let replies = match effect {
@@ -150,7 +158,7 @@ impl CommitGroup<'_> {
         for (key, _) in self
             .tickets
             .iter()
-            .filter_map(|ticket| ticket.work.order.as_ref())
+            .filter_map(|ticket| ticket.work.forwarded.as_ref())
         {
             locks.ledgers.entry(key.clone()).or_insert_with(|| {
                 let held = locks.states.of(key).and_then(State::whole)?;
@@ -158,7 +166,7 @@ impl CommitGroup<'_> {
             });
         }
         let mut acknowledge = |work: &Work| {
-            if let Some((key, number)) = &work.order
+            if let Some((key, number)) = &work.forwarded
                 && let Some(Some(ledger)) = locks.ledgers.get_mut(key)
             {
                 ledger.acknowledge(*number);
@@ -176,15 +184,15 @@ impl CommitGroup<'_> {
 
 impl LockSet<'_> {
     /// Where a transaction has to go, if it cannot run in this term.
-    pub(super) fn refuses(&self, work: &Work) -> Option<Venue> {
+    pub(super) fn refuses(&self, work: &Work) -> Option<Location> {
         if work.is_of_term() && work.pace == Pace::Long {
             // All senders would wait for it, and only its client's node could kill it.
-            return Some(Venue::Here);
+            return Some(Location::Here);
         }
-        let (key, number) = work.order.as_ref()?;
+        let (key, number) = work.forwarded.as_ref()?;
         let ledger = self.ledgers.get(key).and_then(Option::as_ref);
         let is_admitted = ledger.is_some_and(|ledger| ledger.admits(*number));
-        (!is_admitted).then_some(Venue::Any)
+        (!is_admitted).then_some(Location::Any)
     }
 }
 
@@ -198,7 +206,7 @@ fn events_of(notes: &mut Notes) -> Vec<(u8, Bytes)> {
     numbered
 }
 
-/// About the memory of an order besides its commands.
-const ORDER_BYTES: usize = 2_048;
-/// The orders that wait on a member.
-pub(super) const ORDERS_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// About the memory of a forwarded transaction besides its commands.
+const OVERHEAD_BYTES: usize = 2_048;
+/// The transactions that wait on a member.
+pub(super) const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;

@@ -3,19 +3,19 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{OrderNumber, Receipt};
-use quorate_command::SentJoint;
+use super::{ForwardNumber, Receipt};
+use quorate_command::SentCommand;
 use quorate_core::model::NodeTag;
 
 /// A transaction on its way to a runner.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Order {
-    /// The key of the ledger. The order can be committed only with a receipt in it.
+pub struct ForwardedTransaction {
+    /// The key of the ledger. The transaction can be committed only with a receipt in it.
     pub ledger: Bytes,
-    /// The order's number in that ledger.
-    pub number: OrderNumber,
+    /// The transaction's number in that ledger.
+    pub number: ForwardNumber,
     /// The commands.
-    pub commands: Vec<SentJoint>,
+    pub commands: Vec<SentCommand>,
     /// Whether the scripts have their names in place of their sources.
     pub has_names: bool,
     /// Whether the sender wants keyspace events.
@@ -26,10 +26,10 @@ pub struct Order {
     pub silent: Vec<(NodeTag, u32)>,
 }
 
-/// What has become of an order. Unless it is `Done` or `InDoubt`, nothing was changed.
+/// What has become of a forwarded transaction. Unless it is `Done` or `InDoubt`, nothing was changed.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Served {
-    /// The order is committed, and its messages are published, so the receipt lacks them.
+    /// The transaction is committed, and its messages are published, so the receipt lacks them.
     #[serde(rename = "d")]
     Done {
         /// The result.
@@ -48,9 +48,9 @@ pub enum Served {
     /// The runner does not know a script by its name.
     #[serde(rename = "n")]
     NoScript,
-    /// The ledger is sealed or gone.
+    /// The ledger is frozen or gone.
     #[serde(rename = "s")]
-    Sealed,
+    Frozen,
     /// Only the ledger can tell.
     #[serde(rename = "u")]
     InDoubt,

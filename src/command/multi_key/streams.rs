@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Joint, JointOperation, States, apply_one, keys_from};
+use super::{MultiKeyCommand, MultiKeyOperation, States, apply_one, keys_from};
 use crate::data::streams::operation::{
     GroupName, GroupOperation, ReadFrom, Reader, StreamOperation, StreamUpdate,
 };
@@ -44,18 +44,18 @@ impl StreamsRead {
 
     /// The command that tries the read once. It replies [`Reply::NoArray`] if there is nothing to read.
     #[must_use]
-    pub fn attempt(&self) -> Joint {
+    pub fn attempt(&self) -> MultiKeyCommand {
         match &self.streams[..] {
-            [(key, from)] => Joint::of_update(key.clone(), self.update(key, *from)),
-            _ => self.clone().into_joint(),
+            [(key, from)] => MultiKeyCommand::of_update(key.clone(), self.update(key, *from)),
+            _ => self.clone().into_multi_key(),
         }
     }
 
     /// The commands that find the IDs for which `$` and `+` stand. They must run together with the first attempt.
-    pub fn questions(&self) -> impl Iterator<Item = Joint> {
+    pub fn questions(&self) -> impl Iterator<Item = MultiKeyCommand> {
         let open = self.streams.iter().filter(|(_, from)| self.is_open(*from));
         open.map(|(key, _)| {
-            Joint::of_update(
+            MultiKeyCommand::of_update(
                 key.clone(),
                 StreamUpdate::from(StreamOperation::LastId).into(),
             )
@@ -134,19 +134,19 @@ impl StreamsRead {
         )
     }
 
-    fn into_joint(self) -> Joint {
-        Joint {
+    fn into_multi_key(self) -> MultiKeyCommand {
+        MultiKeyCommand {
             keys: self.keys().cloned().collect(),
-            operation: JointOperation::Streams(Box::new(self)),
+            operation: MultiKeyOperation::Streams(Box::new(self)),
         }
     }
 }
 
-impl Joint {
+impl MultiKeyCommand {
     /// The read that this command is, if it waits for streams.
     #[must_use]
     pub fn waiting_read(&self) -> Option<&StreamsRead> {
-        if let JointOperation::Streams(read) = &self.operation {
+        if let MultiKeyOperation::Streams(read) = &self.operation {
             read.wait.map(|_| &**read)
         } else {
             None
@@ -193,7 +193,7 @@ pub(crate) fn read(call: Call<'_>, has_group: bool) -> Result<DataCommand<'_>, C
             key: call.word(first),
             update: read.update(key, *from),
         },
-        _ => DataCommand::Joint(read.into_joint()),
+        _ => DataCommand::MultiKey(read.into_multi_key()),
     })
 }
 

@@ -1,15 +1,15 @@
 //! Counts what the commands of a script or a transaction add, so that it stops at a limit before memory runs out.
 
-use super::sets::SetsJoint;
-use super::{Joint, JointOperation, States};
+use super::sets::MultiKeySets;
+use super::{MultiKeyCommand, MultiKeyOperation, States};
 use crate::{Context, Reply};
 use quorate_core::model::WriteRole;
 
-impl Joint {
+impl MultiKeyCommand {
     /// See [`Update::certain_growth`](crate::Update::certain_growth).
     #[must_use]
     pub fn certain_growth(&self) -> usize {
-        if let JointOperation::One(update) = &self.operation {
+        if let MultiKeyOperation::One(update) = &self.operation {
             update.certain_growth()
         } else {
             0
@@ -73,7 +73,7 @@ impl Joint {
         states: &mut States,
         context: Context<'_>,
     ) -> Result<(), Reply> {
-        use JointOperation as O;
+        use MultiKeyOperation as O;
         let combines = matches!(
             self.operation,
             O::Get
@@ -81,7 +81,7 @@ impl Joint {
                 | O::HllMerge
                 | O::Bits(_)
                 | O::Ranked(_)
-                | O::Sets(SetsJoint::Combine(..) | SetsJoint::Count(_))
+                | O::Sets(MultiKeySets::Combine(..) | MultiKeySets::Count(_))
         );
         if !combines {
             return Ok(());
