@@ -66,7 +66,7 @@ def plain(args: argparse.Namespace) -> None:
     with rings(args) as both:
         for ring in both:
             load(args, ring, "--populate --pipeline 16 --requests 1000")
-        for name, ratio in (("GET", "1:0"), ("SET", "0:1")):
+        for name, ratio in (("GET", "1:0"), ("SET", "0:1"), ("INCR", "0:1 --write incr --key-size 17")):
             for depth in (1, 16):
                 options = f"--ratio {ratio} --no-populate --pipeline {depth} --duration {args.turn_ms}ms"
                 new, old = in_turns(args, [partial(load, args, ring, options) for ring in both])
@@ -193,6 +193,43 @@ def transactions(args: argparse.Namespace) -> None:
             report(f"{title}, new : old", new, old, "/s", f"errors {dict(errors[0])} : {dict(errors[1])}")
 
 
+def transfer(client: int, address: str, until: float, accounts: int, watched: int) -> list[float]:
+    """Moves amounts between accounts under WATCH. Returns how long each transfer took, with its retries."""
+    rng, times = random.Random(client + int(until)), []
+    with redis.from_url(f"redis://{address}", retry=None, socket_timeout=60) as connection:
+        while (begun := time.monotonic()) < until:
+            keys = [f"account:{number}" for number in rng.sample(range(accounts), watched)]
+
+            def move(pipeline: Pipeline, keys: list[str] = keys) -> None:
+                pipeline.mget(keys)
+                pipeline.multi()
+                for key in keys:
+                    pipeline.incr(key)
+
+            connection.transaction(move, *keys)
+            times.append(time.monotonic() - begun)
+    return times
+
+
+def watches(args: argparse.Namespace) -> None:
+    with multiprocessing.Pool(CLIENTS) as pool, rings(args) as both:
+
+        def rate(ring: Cluster, accounts: int, watched: int, times: list[float]) -> float:
+            start = time.monotonic()
+            until = start + args.turn_ms / 1000
+            work = [(client, ring.addresses[client % 3], until, accounts, watched) for client in range(CLIENTS)]
+            done = [took for own in pool.starmap(transfer, work, chunksize=1) for took in own]
+            times.extend(done)
+            return len(done) / (time.monotonic() - start)
+
+        for accounts, watched in ((2, 2), (10, 2), (10, 5)):
+            times: list[list[float]] = [[], []]
+            measures = [partial(rate, ring, accounts, watched, own) for ring, own in zip(both, times, strict=True)]
+            new, old = in_turns(args, list(measures))
+            p99 = " : ".join(f"{1000 * sorted(own)[len(own) * 99 // 100]:.0f}" for own in times)
+            report(f"WATCH of {watched} among {accounts} keys, new : old", new, old, "/s", f"p99 {p99} ms")
+
+
 def element(number: int) -> str:
     return f"{number:050}"
 
@@ -243,7 +280,7 @@ def sizes(args: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    sections = {run.__name__: run for run in (plain, rights, deletes, records, transactions, sizes)}
+    sections = {run.__name__: run for run in (plain, rights, deletes, records, transactions, watches, sizes)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("new", help="the program to measure")
     parser.add_argument("old", help="the program to compare it with")

@@ -94,7 +94,7 @@ pub struct Granted {
     pub held: Option<Summary>,
     /// The value, if it was wanted and is not large.
     pub value: Option<Bytes>,
-    /// Not read, and sent only by 0.4.0. Goes in 0.6.0.
+    /// Not read. For 0.4.0; goes in 0.6.0.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_long: bool,
 }

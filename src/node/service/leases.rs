@@ -74,7 +74,7 @@ impl ReplicaService {
     pub(crate) fn renew(&self, from: NodeTag, request: LeaseRequest) -> Option<Renewed> {
         let (renewal, ticket, mut keys) = match request {
             LeaseRequest::RenewLasting(renewal, ticket, keys) => (renewal, Some(ticket), keys),
-            // For 0.4.0, there may be keys; they go in 0.6.0.
+            // The keys are for 0.4.0; this goes in 0.6.0.
             LeaseRequest::Renew(renewal, keys) => {
                 let wanted_lease = |wanted: WantedGrant| {
                     let bytes_max = u32::from(wanted.with_value) * GRANTED_BYTES_MAX;
