@@ -24,7 +24,7 @@ calls! {
 replies! {
     /// The vote on a [`RingPromise`].
     enum RingPromiseReply<'r> {
-        /// The ballot is promised, and `record` is the last proposal that the voter has accepted. The other fields are empty.
+        /// The ballot is promised, and `record` is the last proposal that the voter has accepted, with its `lineage`.
         Promised { record: Option<WireRecord<'r>>, lineage: Option<&'r Bytes>, floor: Version } = Promise,
         /// A ballot must exceed this one.
         Preempted { by: Version } = Preempted,

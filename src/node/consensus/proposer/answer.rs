@@ -81,7 +81,7 @@ pub fn home_reply(
     answer: Answer<'_>,
     keep: impl FnOnce(RecordRef<'_>) -> Record,
 ) -> HomeReply {
-    use call::{AcceptReply, CallReply as _, PrepareReply, ReadReply};
+    use call::{AcceptReply, CallReply as _, PrepareReply, ReadReply, RingPromiseReply};
     let promised = |promise| HomeReply::Promised {
         home,
         ballot,
@@ -122,11 +122,37 @@ pub fn home_reply(
             PrepareReply::Preempted { by } => preempted(by),
         };
     }
+    if let Some(RingPromiseReply::Promised {
+        record,
+        lineage,
+        floor,
+    }) = RingPromiseReply::of(answer)
+    {
+        return promised(ring_promise(
+            keep(record),
+            lineage.map(|bytes| &bytes[..]),
+            floor,
+        ));
+    }
     match answer.reply_to::<call::ReadLarge<'_>>() {
         Ok(ReadReply::Record { record }) => fetched(keep(record)),
         Ok(ReadReply::Evicted { .. }) => fetched(None),
         Ok(ReadReply::Summary { .. } | ReadReply::Replies { .. }) => failed(home, ballot, None),
         Err(failure) => failed(home, ballot, failure.refusal()),
+    }
+}
+
+/// A voter's promise for the next epoch of the ring. It has only the lineage of the record itself.
+fn ring_promise(record: Option<Record>, lineage: Option<&[u8]>, floor: Version) -> Promise {
+    let known_from = record.as_ref().map_or(floor, |record| record.version).hlc;
+    let lineage = match lineage.filter(|_| record.is_some()) {
+        Some(lineage) => Lineage::decode(lineage, known_from),
+        None => Lineage::unknown_until(known_from),
+    };
+    Promise {
+        record,
+        lineage,
+        floor: Version::default(),
     }
 }
 
