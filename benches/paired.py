@@ -193,9 +193,10 @@ def transactions(args: argparse.Namespace) -> None:
             report(f"{title}, new : old", new, old, "/s", f"errors {dict(errors[0])} : {dict(errors[1])}")
 
 
-def transfer(client: int, address: str, until: float, accounts: int, watched: int) -> list[float]:
-    """Moves amounts between accounts under WATCH. Returns how long each transfer took, with its retries."""
-    rng, times = random.Random(client + int(until)), []
+def transfer(client: int, address: str, until: float, accounts: int, watched: int) -> list[float | str]:
+    """Changes accounts under WATCH. Returns how long each change took with its retries, or its error."""
+    rng = random.Random(client + int(until))
+    times: list[float | str] = []
     with redis.from_url(f"redis://{address}", retry=None, socket_timeout=60) as connection:
         while (begun := time.monotonic()) < until:
             keys = [f"account:{number}" for number in rng.sample(range(accounts), watched)]
@@ -206,28 +207,33 @@ def transfer(client: int, address: str, until: float, accounts: int, watched: in
                 for key in keys:
                     pipeline.incr(key)
 
-            connection.transaction(move, *keys)
-            times.append(time.monotonic() - begun)
+            try:
+                connection.transaction(move, *keys)
+                times.append(time.monotonic() - begun)
+            except redis.ResponseError as error:
+                times.append(str(error))
     return times
 
 
 def watches(args: argparse.Namespace) -> None:
     with multiprocessing.Pool(CLIENTS) as pool, rings(args) as both:
 
-        def rate(ring: Cluster, accounts: int, watched: int, times: list[float]) -> float:
+        def rate(ring: Cluster, accounts: int, watched: int, times: list[float | str]) -> float:
             start = time.monotonic()
             until = start + args.turn_ms / 1000
             work = [(client, ring.addresses[client % 3], until, accounts, watched) for client in range(CLIENTS)]
             done = [took for own in pool.starmap(transfer, work, chunksize=1) for took in own]
             times.extend(done)
-            return len(done) / (time.monotonic() - start)
+            return sum(isinstance(took, float) for took in done) / (time.monotonic() - start)
 
         for accounts, watched in ((2, 2), (10, 2), (10, 5)):
-            times: list[list[float]] = [[], []]
+            times: list[list[float | str]] = [[], []]
             measures = [partial(rate, ring, accounts, watched, own) for ring, own in zip(both, times, strict=True)]
             new, old = in_turns(args, list(measures))
-            p99 = " : ".join(f"{1000 * sorted(own)[len(own) * 99 // 100]:.0f}" for own in times)
-            report(f"WATCH of {watched} among {accounts} keys, new : old", new, old, "/s", f"p99 {p99} ms")
+            passed = [sorted(took for took in own if isinstance(took, float)) for own in times]
+            p99 = " : ".join(f"{1000 * own[len(own) * 99 // 100]:.0f}" for own in passed if own)
+            errors = " : ".join(str(dict(Counter(took for took in own if isinstance(took, str)))) for own in times)
+            report(f"WATCH of {watched} among {accounts} keys, new : old", new, old, "/s", f"p99 {p99} ms, errors {errors}")
 
 
 def element(number: int) -> str:
