@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use thiserror::Error;
 
 use super::scope::Scope;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// What a node reports about the members that hold data.
 #[derive(Debug, Clone, Default)]
@@ -55,12 +56,19 @@ impl RingSample {
     /// `info`: the fields of `INFO` and `QUORATE INFO`.
     pub(super) fn of<'a>(info: impl Iterator<Item = (&'a str, &'a str)>, scope: &Scope) -> Self {
         let mut sample = Self::default();
+        let mut own = MemberReport {
+            start: 0,
+            evicted: 0,
+            is_complete: false,
+        };
         for (name, value) in info {
             let numbered = |prefix| name.strip_prefix(prefix)?.parse::<u64>().ok();
             let number = value.parse().unwrap_or(0);
             let database = numbered("flushed_").and_then(|number| number.try_into().ok());
             match name {
                 "copies_written" => sample.copies_written = value.parse().unwrap_or(0),
+                "run_id" => own.start = xxh3_64(value.as_bytes()),
+                "evicted_keys" => own.evicted = number,
                 _ if let Some(member) = numbered("holder_") => {
                     sample.reports.insert(member, MemberReport::parse(value));
                 }
@@ -69,6 +77,11 @@ impl RingSample {
                 }
                 _ => {}
             }
+        }
+        // A user who may not run `QUORATE INFO` sees only this node.
+        if sample.reports.is_empty() {
+            sample.copies_written = 1;
+            sample.reports.insert(0, Some(own));
         }
         sample
     }
@@ -196,5 +209,11 @@ mod tests {
             history("1,900,1 1,0,1;silent 1,0,1;1,900,1 1,0,1").evicted,
             0
         );
+    }
+
+    #[test]
+    fn without_the_reports_of_members_a_node_stands_for_its_ring() {
+        let history = history("run_id=a evicted_keys=3;run_id=b evicted_keys=0");
+        assert_eq!((history.loss, history.evicted), (Some(Loss::Members), 0));
     }
 }
