@@ -17,8 +17,8 @@ pub struct BusyKeys<T> {
     keys: LinkedHashMap<u64, BusyKey<T>>,
     /// The latest of all [`BusyKey::runner`] times.
     last_run: Option<T>,
-    /// The latest of all [`BusyKey::locked_until`] times.
-    locked_until: Option<T>,
+    /// When a transaction of this node last waited for a lock.
+    last_wait: Option<T>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -27,8 +27,6 @@ struct BusyKey<T> {
     rival_until: Option<T>,
     /// The member that runs the transactions on the key, and when they last met there.
     runner: Option<(NodeTag, T)>,
-    /// Until when other transactions are taken to lock the key often.
-    locked_until: Option<T>,
 }
 
 impl<T> Default for BusyKeys<T> {
@@ -36,7 +34,7 @@ impl<T> Default for BusyKeys<T> {
         Self {
             keys: LinkedHashMap::new(),
             last_run: None,
-            locked_until: None,
+            last_wait: None,
         }
     }
 }
@@ -82,10 +80,9 @@ impl<T: TimePoint> BusyKeys<T> {
         }
     }
 
-    /// A transaction of this node waits for the lock of a key.
-    pub fn on_locked(&mut self, key: u64, now: T) {
-        self.locked_until = Some(now + LOCKED_FOR);
-        self.entry(key, now).locked_until = self.locked_until;
+    /// A transaction of this node waits for a lock.
+    pub const fn on_lock_wait(&mut self, now: T) {
+        self.last_wait = Some(now);
     }
 
     /// The runner of a transaction on these keys. All nodes that know the same runners choose the same one.
@@ -105,14 +102,9 @@ impl<T: TimePoint> BusyKeys<T> {
         self.last_run.is_some_and(|at| now < at + TERM_MAX)
     }
 
-    /// Whether transactions of this node have lately waited for the lock of a key.
-    pub fn is_often_locked(&self, key: u64, now: T) -> bool {
-        self.keys.get(&key).and_then(|busy| busy.locked_until) > Some(now)
-    }
-
-    /// Whether [`Self::is_often_locked`] may be true of any key.
-    pub fn has_often_locked(&self, now: T) -> bool {
-        self.locked_until > Some(now)
+    /// Whether a transaction of this node has lately waited for a lock.
+    pub fn has_waited_for_locks(&self, now: T) -> bool {
+        self.last_wait.is_some_and(|at| now < at + WAITED_FOR)
     }
 
     /// The entry of a key that is busy now. Makes room for it, and drops the first ones if they have expired.
@@ -120,7 +112,6 @@ impl<T: TimePoint> BusyKeys<T> {
         let busy = self.keys.remove(&key).unwrap_or(BusyKey {
             rival_until: None,
             runner: None,
-            locked_until: None,
         });
         while let Some((_, first)) = self.keys.front()
             && (self.keys.len() >= KEYS_MAX || first.has_expired(now))
@@ -139,8 +130,7 @@ impl<T: TimePoint> BusyKey<T> {
     }
 
     fn has_expired(&self, now: T) -> bool {
-        self.rival_until.max(self.locked_until) <= Some(now)
-            && self.runner_within(RUNNER_FOR, now).is_none()
+        self.rival_until <= Some(now) && self.runner_within(RUNNER_FOR, now).is_none()
     }
 }
 
@@ -148,7 +138,7 @@ const RIVAL_FOR: Duration = Duration::from_secs(1);
 /// The longest pause between two updates that keeps a rival in mind.
 const RIVAL_PAUSE_MAX: Duration = Duration::from_millis(250);
 const RUNNER_FOR: Duration = Duration::from_secs(1);
-const LOCKED_FOR: Duration = Duration::from_secs(5);
+const WAITED_FOR: Duration = Duration::from_secs(5);
 /// About a megabyte. A key that is forgotten too early costs one collision.
 const KEYS_MAX: usize = 10_000;
 // An entry must outlast the term that it stands for.
@@ -187,15 +177,25 @@ mod tests {
     }
 
     #[test]
-    fn the_facts_of_one_key_expire_each_in_its_own_time() {
+    fn a_key_is_dropped_when_all_its_facts_have_expired() {
         let mut busy = BusyKeys::default();
-        busy.on_locked(1, START);
         busy.on_rival(1, START);
+        busy.on_transactions(&[1], NodeTag(8), RIVAL_FOR / 2);
         busy.on_rival(2, RIVAL_FOR);
-        assert!(!busy.on_update(1, RIVAL_FOR) && busy.is_often_locked(1, RIVAL_FOR));
-        assert!(!busy.has_often_locked(LOCKED_FOR));
-        busy.on_rival(3, LOCKED_FOR);
+        assert!(!busy.on_update(1, RIVAL_FOR));
+        assert_eq!(busy.runner(&[1], RIVAL_FOR), Some(NodeTag(8)));
+        busy.on_rival(3, 2 * RIVAL_FOR + RUNNER_FOR);
         assert_eq!(Vec::from_iter(busy.keys.keys().copied()), [3]);
+    }
+
+    #[test]
+    fn a_wait_for_a_lock_is_remembered_for_a_while() {
+        let mut busy = BusyKeys::default();
+        assert!(!busy.has_waited_for_locks(START));
+        busy.on_lock_wait(START);
+        assert!(
+            busy.has_waited_for_locks(WAITED_FOR / 2) && !busy.has_waited_for_locks(WAITED_FOR)
+        );
     }
 
     #[test]

@@ -1,8 +1,7 @@
 //! Takes the locks of one attempt.
 //!
-//! An attempt locks all keys that are free, and keeps them while it waits for the others. Of those that are often locked, it
-//! takes the least one first. If it has many keys, it goes through them in order, one window at a time. Both make deadlocks
-//! rare, and cheap to resolve.
+//! An attempt locks all keys that are free, and keeps them while it waits for the others. If it has many keys, it goes through
+//! them in order, one window at a time. That makes deadlocks rare, and cheap to resolve.
 //!
 //! # Deadlocks
 //!
@@ -69,7 +68,6 @@ pub(super) struct LockSet<'a> {
 
 struct WantedKey {
     need: Need,
-    is_hot: bool,
     /// No transaction needs it yet, so nothing waits for it.
     is_guess: bool,
     /// The lock that was last found on it.
@@ -107,8 +105,6 @@ impl<'a> LockSet<'a> {
     /// Adds the keys of a transaction to those that [`Self::advance`] locks. A key that was locked without its value is
     /// locked again to get it.
     pub(super) fn want(&mut self, keys: &mut dyn Iterator<Item = (&Bytes, Need)>) {
-        let inner = &self.transactions.0;
-        let now = inner.node.env.clock.monotonic();
         for (key, need) in keys {
             let is_written = self.states.of(key).is_some_and(State::is_changed);
             if is_written || self.held.get(key) >= Some(&need) {
@@ -116,9 +112,6 @@ impl<'a> LockSet<'a> {
             }
             let wanted = self.wanted.entry(key.clone()).or_insert_with(|| WantedKey {
                 need,
-                is_hot: self.on_lock == OnLock::Wait
-                    && lock(&inner.node.busy_keys)
-                        .is_often_locked(inner.node.hasher.hash(key), now),
                 is_guess: false,
                 owner: None,
             });
@@ -137,7 +130,6 @@ impl<'a> LockSet<'a> {
             if has_room && !self.held.contains_key(&key) && inner.updater.check_key(&key).is_ok() {
                 self.wanted.entry(key).or_insert(WantedKey {
                     need: Need::Value,
-                    is_hot: false,
                     is_guess: true,
                     owner: None,
                 });
@@ -147,22 +139,11 @@ impl<'a> LockSet<'a> {
 
     /// Locks the keys that it can, and waits a moment if others are left. Returns whether it has them all.
     pub(super) async fn advance(&mut self) -> Result<bool, RetryReason> {
-        let mut first = Vec::new();
-        let mut hot = Vec::new();
-        let mut gate = None;
         let count = self.window();
-        for (key, wanted) in self.wanted.iter().take(count) {
-            if wanted.is_hot && gate.get_or_insert_with(|| key.clone()) != key {
-                hot.push((key.clone(), wanted.need));
-            } else {
-                first.push((key.clone(), wanted.need));
-            }
-        }
-        self.try_lock(&first).await?;
+        let window = self.wanted.iter().take(count);
+        let keys = Vec::from_iter(window.map(|(key, wanted)| (key.clone(), wanted.need)));
+        self.try_lock(&keys).await?;
         self.wanted.retain(|_, wanted| !wanted.is_guess);
-        if gate.is_some_and(|gate| !self.wanted.contains_key(&gate)) {
-            self.try_lock(&hot).await?;
-        }
         let Some((key, wanted)) = self.wanted.first_key_value() else {
             self.heartbeat.set_blocked(false);
             return Ok(true);
@@ -228,7 +209,7 @@ impl<'a> LockSet<'a> {
             return left;
         }
         let is_calm =
-            !lock(&inner.node.busy_keys).has_often_locked(inner.node.env.clock.monotonic());
+            !lock(&inner.node.busy_keys).has_waited_for_locks(inner.node.env.clock.monotonic());
         let count = if is_calm {
             KEYS_AT_ONCE
         } else {
@@ -277,7 +258,6 @@ impl<'a> LockSet<'a> {
     ) -> Result<(), UpdateError> {
         if let Ok(Reply::Step(StepReply::Locked(owner))) = reply {
             if let Some(wanted) = self.wanted.get_mut(key) {
-                wanted.is_hot = true;
                 wanted.owner = Some(owner);
             }
             return Ok(());
@@ -344,14 +324,7 @@ impl<'a> LockSet<'a> {
         let node = &self.transactions.0.node;
         let now = node.env.clock.monotonic();
         self.window_keys = WINDOW_KEYS_MIN;
-        for (key, _) in self
-            .wanted
-            .iter()
-            .take(FEW_KEYS)
-            .filter(|(_, wanted)| wanted.is_hot)
-        {
-            lock(&node.busy_keys).on_locked(node.hasher.hash(key), now);
-        }
+        lock(&node.busy_keys).on_lock_wait(now);
         self.blocker.take_if(|(lock, _)| *lock != owner);
         let (_, since) = *self.blocker.get_or_insert((owner, now));
         let is_older = seniority(self.heartbeat.lock) < seniority(owner);
