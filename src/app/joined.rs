@@ -252,7 +252,7 @@ mod tests {
             let connecting = socket.connect_with(earlier, address, SERVER_NAME);
             let connection = connecting.unwrap().await.unwrap();
             let _first_lane = connection.accept_bi().await.unwrap();
-            assert_eq!(oldest(), 15);
+            assert_eq!(oldest(), WIRE_VERSION - 1);
             connection.close(0_u8.into(), b"");
             while oldest() != WIRE_VERSION {
                 tokio::time::sleep(Duration::from_millis(5)).await;

@@ -167,8 +167,8 @@ mod tests {
             write_estimates(plan, &mut out).unwrap();
             String::from_utf8(out).unwrap()
         };
-        let earlier = r#"{"members":4,"balance_before":1,"balance_after":1,"partitions":9,"bytes":0,"moves":[],"eta_s":5}"#;
-        let mut plan: RingPlan = serde_json::from_str(earlier).unwrap();
+        let json = r#"{"members":4,"balance_before":1,"balance_after":1,"partitions":9,"bytes":0,"moves":[],"joining":[],"eta_s":5}"#;
+        let mut plan: RingPlan = serde_json::from_str(json).unwrap();
         assert_eq!(text(&plan), "estimated time: 5s\n");
         let at = |plan: &RingPlan, observed| {
             text(&plan.clone().at_speed(CopySpeed { limit: 1, observed }))

@@ -144,10 +144,11 @@ mod tests {
 
     #[test]
     fn a_term_ends_at_each_of_its_limits() {
-        let term = proposing(COMMITS_MAX - 1);
+        let mut term = proposing(COMMITS_MAX - 1);
         assert!(term.may_go_on(KEYS_MAX, TERM_MAX / 2));
         assert!(!term.may_go_on(KEYS_MAX + 1, Duration::ZERO));
         assert!(!term.may_go_on(1, TERM_MAX));
-        assert!(!proposing(COMMITS_MAX).may_go_on(1, Duration::ZERO));
+        assert!(term.on_commits(COMMITS_MAX));
+        assert!(!term.may_go_on(1, Duration::ZERO));
     }
 }
