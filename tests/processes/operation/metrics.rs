@@ -63,6 +63,8 @@ fn labels(series: &str) -> String {
         return String::new();
     };
     let names = pairs.split(',').filter_map(|pair| pair.split('=').next());
+    // That label only tells the buckets of a histogram apart.
+    let names = names.filter(|name| *name != "le");
     format!("{{{}}}", Vec::from_iter(names).join(","))
 }
 
