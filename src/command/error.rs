@@ -443,8 +443,6 @@ const ARGS_SHOWN_BYTES_MAX: usize = 128;
 pub const CHANNEL_BYTES_MAX: usize = 1_024;
 /// The maximum length of a script's source text. Limited because the Lua compiler cannot be interrupted.
 pub(crate) const SCRIPT_SOURCE_BYTES_MAX: usize = 1024 * 1024;
-/// The longest source that is compiled in a moment whatever it contains.
-pub(crate) const SHORT_SOURCE_BYTES_MAX: usize = 64 * 1024;
 /// More than the number of settings.
 pub(super) const CONFIG_PATTERNS_MAX: usize = 128;
 /// The maximum number of options of a command. This many can be checked in a few microseconds.

@@ -8,7 +8,6 @@ use super::error::ScriptError;
 use super::fault::{first_line, root};
 use super::limit::{Ended, MEMORY_MAX};
 use crate::SCRIPT_SOURCE_BYTES_MAX;
-use crate::error::SHORT_SOURCE_BYTES_MAX;
 
 /// A script without its shebang line.
 #[derive(Debug, Clone, Copy)]
@@ -105,6 +104,8 @@ fn branches(source: &[u8]) -> usize {
 
 /// In one chain, so many take about a second. A MiB of ordinary Lua has a fifth of them.
 const BRANCHES_MAX: usize = 25_000;
+/// The longest source that is compiled in a moment whatever it contains.
+const SHORT_SOURCE_BYTES_MAX: usize = 64 * 1024;
 
 /// The flags of Redis. Only the first two have an effect here.
 const FLAGS: [&str; 5] = [
