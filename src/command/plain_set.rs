@@ -18,7 +18,7 @@ pub struct PlainSet<V = Bytes> {
 }
 
 impl<V> PlainSet<V> {
-    /// The same write, with its value held in another way.
+    /// Converts the value of this `SET` to another type, and keeps its expiry.
     #[inline]
     pub fn map<W>(self, hold: impl FnOnce(V) -> W) -> PlainSet<W> {
         PlainSet {

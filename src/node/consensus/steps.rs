@@ -182,8 +182,8 @@ impl Updater {
             .filter(|(_, step)| matches!(step, Step::Lock(_) | Step::LockUpTo(..)));
         let behind = locks
             .map(|(key, _)| (key, self.sloppy_stand_ins(key)))
-            .filter(|(_, holders)| !holders.is_empty());
-        join_all(behind.map(|(key, holders)| Box::pin(self.catch_up(key, holders)))).await;
+            .filter(|(_, nodes)| !nodes.is_empty());
+        join_all(behind.map(|(key, nodes)| Box::pin(self.catch_up(key, nodes)))).await;
     }
 
     /// Carries out a step in a task of its own.
