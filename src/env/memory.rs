@@ -91,7 +91,7 @@ fn least_limit(root: &Path, groups: &str) -> Option<u64> {
             Some(group) => ("", &["memory.max", "memory.high"], group),
             None => (
                 "memory",
-                &["memory.limit_in_bytes"],
+                &["memory.limit_in_bytes", "memory.stat"],
                 line.split_once(":memory:/")?.1,
             ),
         };
@@ -101,7 +101,7 @@ fn least_limit(root: &Path, groups: &str) -> Option<u64> {
                 .map(move |file| root.join(dir).join(group).join(file))
         });
         paths
-            .filter_map(|path| fs::read_to_string(path).ok()?.trim().parse().ok())
+            .filter_map(|path| limit_in(&fs::read_to_string(path).ok()?))
             .min()
     };
     groups
@@ -109,6 +109,14 @@ fn least_limit(root: &Path, groups: &str) -> Option<u64> {
         .filter_map(of_line)
         .min()
         .filter(|limit| *limit < UNLIMITED)
+}
+
+/// The limit in a file of a control group. Only `memory.stat` shows that of a group above the container.
+fn limit_in(text: &str) -> Option<u64> {
+    let inherited = text
+        .lines()
+        .find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
+    inherited.unwrap_or(text).trim().parse().ok()
 }
 
 /// The bytes in a line such as `VmRSS:   1024 kB`.
@@ -232,6 +240,22 @@ mod tests {
         assert_eq!(looks_until_trim(GROWTH_BYTES), Some(0));
         assert_eq!(looks_until_trim(GROWTH_BYTES - 1), Some(8));
         assert_eq!(looks_until_trim(NOISE_BYTES - 1), None);
+    }
+
+    #[test]
+    fn a_container_in_version_1_inherits_the_limit_of_a_group_that_it_cannot_see() {
+        let root = tempfile::tempdir().unwrap();
+        let own = root.path().join("memory");
+        let none = 9_223_372_036_854_771_712;
+        fs::create_dir(&own).unwrap();
+        fs::write(own.join("memory.limit_in_bytes"), format!("{none}\n")).unwrap();
+        for (inherited, expected) in [(300_u64, Some(300)), (none, None)] {
+            let stat = format!(
+                "cache 7\nhierarchical_memory_limit {inherited}\nhierarchical_memsw_limit 900\n"
+            );
+            fs::write(own.join("memory.stat"), stat).unwrap();
+            assert_eq!(least_limit(root.path(), "4:memory:/task/own\n"), expected);
+        }
     }
 
     #[test]
