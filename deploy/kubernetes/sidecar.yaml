@@ -210,11 +210,14 @@ data:
     http_listen = "[::]:7579"
     log_format = "json"
 ---
+# Kubernetes evicts no pod that two budgets select: if the application has one, keep only one of them.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: app
 spec:
   maxUnavailable: 1
+  # A pod that has crashed must not block a drain. One whose member still runs hands over its data before it stops.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: {app.kubernetes.io/name: app}

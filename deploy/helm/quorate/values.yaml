@@ -15,6 +15,10 @@ cluster: quorate
 #          members.onePerHost), otherwise `host`. Upgrades keep that choice. With plain `helm template`, choose yourself.
 zones: auto
 
+# Whether the chart makes a PodDisruptionBudget, by which drains take one member at a time: true, false or auto.
+# Kubernetes evicts no pod that two budgets select, so `auto` makes none if members run in your own Deployments.
+disruptionBudget: auto
+
 image:
   # The chart of a release names its image. In a clone, build deploy/Dockerfile and push it to your registry.
   repository: quorate
@@ -100,7 +104,7 @@ settings:
   auto_remove_after: 45s
   threads: 1
   log_format: json
-  # IPv4 and IPv6. Write 0.0.0.0:7579 if the kernel has no IPv6. The probe needs this port.
+  # All addresses, for the probe and for Prometheus. The ring page needs `kubectl port-forward`, or a login.
   http_listen: "[::]:7579"
 
 # A Secret whose key users.acl is the acl_file of all nodes: see docs/security.md#users. Empty: none.

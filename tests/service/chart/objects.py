@@ -178,6 +178,21 @@ def check_roles() -> None:
         assert of_kind(objects, other) == of_kind(defaults, other)
 
 
+def check_disruption_budget() -> None:
+    """Kubernetes evicts no pod that two budgets select, so by default none selects the pods of somebody else's Deployment."""
+    own = "applications[0].name=web"
+    for values, count in {
+        f"layout=proxy,{own}": 1,
+        "layout=proxy,disruptionBudget=false": 0,
+        "layout=member": 1,
+        f"layout=member,{own}": 0,
+        f"layout=member,{own},disruptionBudget=null": 0,
+        f"layout=member,{own},disruptionBudget=true": 1,
+    }.items():
+        budgets = of_kind(render(values), "PodDisruptionBudget")
+        assert [budget["spec"]["unhealthyPodEvictionPolicy"] for budget in budgets] == ["AlwaysAllow"] * count, values
+
+
 def check_acl_volume() -> None:
     for workload in of_kind(render("aclSecret=users"), "Deployment", "StatefulSet"):
         node = node_container(workload)
@@ -381,6 +396,7 @@ def main() -> None:
     check_values()
     check_default_waits()
     check_roles()
+    check_disruption_budget()
     check_acl_volume()
     check_prometheus_operator()
     for family, service_range in {"IPv4": "10.96.0.0/24", "IPv6": "fd00:96::/112"}.items():

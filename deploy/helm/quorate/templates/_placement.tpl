@@ -20,3 +20,13 @@ topologySpreadConstraints:
 {{- $terms := append (dig "podAntiAffinity" $kind list $affinity) $term }}
 affinity: {{ mergeOverwrite $affinity (dict "podAntiAffinity" (dict $kind $terms)) | toJson }}
 {{- end }}
+
+{{/* Not empty if the members get a disruption budget. Kubernetes evicts no pod that two budgets select. */}}
+{{- define "quorate.hasBudget" -}}
+{{- $wanted := toString .Values.disruptionBudget -}}
+{{- $mayHaveOne := false -}}
+{{- range .Values.applications -}}
+{{- if and (eq $.Values.layout "member") (not .containers) }}{{ $mayHaveOne = true }}{{ end -}}
+{{- end -}}
+{{- if or (eq $wanted "true") (and (ne $wanted "false") (not $mayHaveOne)) }}true{{ end -}}
+{{- end }}
