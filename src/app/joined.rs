@@ -133,7 +133,7 @@ pub(super) async fn stop_and_persist(status: &NodeStatus, endpoint: &Endpoint, w
     if status.env.tasks.panics().failure().is_some() {
         return;
     }
-    let records = status.saving();
+    let records = status.saving(wait_max);
     let _logged = status
         .env
         .tasks

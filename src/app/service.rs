@@ -415,7 +415,7 @@ impl Service {
             false => self.endpoint.close().await,
         }
         Stopped {
-            records: status.saving(),
+            records: status.saving(wait_max),
             // The request may have come while this node was stopping.
             connections: self.takeover.is_requested().then_some(connections),
         }

@@ -709,7 +709,7 @@ impl Cluster {
             running
                 .node
                 .status
-                .saving()
+                .saving(Duration::from_secs(10))
                 .persist(Duration::from_secs(10), drop);
             node.has_image = matches!(node.disk.open_long("image.sealed"), Ok(Some(_)));
             let store = running.node.status.store;

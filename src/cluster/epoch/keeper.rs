@@ -6,7 +6,8 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, TryLockError};
+use std::time::Duration;
 use tokio::time::Instant;
 
 use serde_bytes::{ByteBuf, Bytes as ByteSlice};
@@ -42,7 +43,7 @@ pub struct RingKeeper {
     forgotten: Mutex<Option<u64>>,
     /// Why the last epoch that this node has received is not on its disk.
     unstored: Mutex<Option<String>>,
-    /// See [`Self::close`]. Used only while `vote` is locked.
+    /// See [`Self::close`]. Read only while `vote` is locked.
     is_closed: AtomicBool,
 }
 
@@ -324,10 +325,19 @@ impl RingKeeper {
     }
 
     /// Takes over no more epochs, and returns the one that the next start will find. It waits for one that is being stored:
-    /// such work outlives the task that has begun it.
-    pub(crate) fn close(&self) -> Option<Arc<RingRecord>> {
-        let _vote = self.vote_lock();
+    /// such work outlives the task that has begun it. If the disk takes longer than `wait_max`, the next start may find
+    /// a later one.
+    pub(crate) fn close(&self, wait_max: Duration) -> Option<Arc<RingRecord>> {
         self.is_closed.store(true, Ordering::Relaxed);
+        let mut left = wait_max;
+        while matches!(self.vote.try_lock(), Err(TryLockError::WouldBlock)) {
+            let Some(rest) = left.checked_sub(CLOSE_POLL) else {
+                warn!("stopped while the disk was still storing the ring (shutdown_timeout)");
+                break;
+            };
+            left = rest;
+            std::thread::sleep(CLOSE_POLL);
+        }
         self.record()
     }
 
@@ -495,6 +505,8 @@ const NAMES_SHOWN: usize = 20;
 const LENGTH_MIN: usize = 64 * 1024;
 /// The file in the data directory.
 const FILE: &str = "ring";
+/// How often a stop looks whether the disk has finished.
+const CLOSE_POLL: Duration = Duration::from_millis(5);
 
 #[cfg(test)]
 mod tests {
@@ -569,9 +581,17 @@ mod tests {
         let keeper = open(&disk);
         let first = RingRecord::first(1, vec![member(keeper.disk_id())]);
         keeper.receive(first.clone());
-        assert_eq!(keeper.close().unwrap().epoch, 1);
+        assert_eq!(keeper.close(Duration::MAX).unwrap().epoch, 1);
         keeper.receive(first.with_disk(&"a".parse().unwrap(), 77));
         assert_eq!(open(&disk).record().unwrap().epoch, 1);
+    }
+
+    #[test]
+    fn a_disk_that_hangs_does_not_keep_the_keeper_from_closing() {
+        let keeper = open(&Arc::default());
+        keeper.receive(RingRecord::first(1, vec![member(keeper.disk_id())]));
+        let _is_storing = keeper.vote_lock();
+        assert_eq!(keeper.close(4 * CLOSE_POLL).unwrap().epoch, 1);
     }
 
     #[test]

@@ -27,8 +27,13 @@ pub struct Saving {
 impl Saving {
     /// The node must have stopped: a seal promises that the image has all that it has acknowledged.
     #[must_use]
-    pub(crate) fn new(restart: Arc<Restart>, store: Arc<Store>, directory: &dyn Directory) -> Self {
-        let view = directory.last_view();
+    pub(crate) fn new(
+        restart: Arc<Restart>,
+        store: Arc<Store>,
+        directory: &dyn Directory,
+        wait_max: Duration,
+    ) -> Self {
+        let view = directory.last_view(wait_max);
         let label = Label {
             owner: owner(restart.owner.node, &view, directory),
             epoch: view.version(),

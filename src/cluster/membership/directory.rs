@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::watch;
@@ -120,8 +121,8 @@ pub trait Directory: DigestGossip {
     fn stop(&self) {}
 
     /// The view in which a node that has stopped will start again. An epoch may have reached the disk too late for
-    /// [`Self::view`]; no later one does. It blocks for the disk.
-    fn last_view(&self) -> Arc<View> {
+    /// [`Self::view`]; no later one does. It blocks for the disk, but for `wait_max` at most.
+    fn last_view(&self, _wait_max: Duration) -> Arc<View> {
         Arc::clone(&self.view().borrow())
     }
 

@@ -417,8 +417,8 @@ impl Directory for Membership {
         drop(self.0.gossip().chitchat.initiate_shutdown());
     }
 
-    fn last_view(&self) -> Arc<View> {
-        let record = self.0.keeper.close();
+    fn last_view(&self, wait_max: Duration) -> Arc<View> {
+        let record = self.0.keeper.close(wait_max);
         let view = Arc::clone(&self.0.view.borrow());
         match record.filter(|record| view.epoch() != Some(record.epoch)) {
             Some(record) => {

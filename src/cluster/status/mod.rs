@@ -202,13 +202,14 @@ impl NodeStatus {
         }
     }
 
-    /// The records of this node, once it has stopped.
+    /// The records of this node, once it has stopped. It blocks while the disk stores the ring, for `wait_max` at most.
     #[must_use]
-    pub fn saving(&self) -> Saving {
+    pub fn saving(&self, wait_max: Duration) -> Saving {
         Saving::new(
             Arc::clone(&self.restart),
             Arc::clone(&self.store),
             &*self.membership,
+            wait_max,
         )
     }
 
