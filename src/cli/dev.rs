@@ -567,10 +567,11 @@ fn read_cluster_file(dir: &Path) -> anyhow::Result<ClusterFile> {
     Ok(serde_json::from_str(&text)?)
 }
 
-/// Waits until every node sees every other and is ready. Returns the ring as the first one sees it.
+/// Waits until every node sees every other and is ready, unless there are too few members for that. Returns the ring as the
+/// first one sees it.
 async fn wait_until_met(running: &mut [Running]) -> anyhow::Result<RingStatus> {
     let wait_max = MEET_MAX * u32::try_from(running.len().div_ceil(30))?;
-    let deadline = SystemClock.monotonic() + wait_max;
+    let begun = SystemClock.monotonic();
     let all = running.len();
     let mut met = None;
     loop {
@@ -596,12 +597,9 @@ async fn wait_until_met(running: &mut [Running]) -> anyhow::Result<RingStatus> {
             && seen.len() == all
             && alike
         {
-            let met = *met.get_or_insert_with(|| SystemClock.monotonic());
-            // With fewer nodes, none ever becomes ready.
-            let least = first.r.max(first.w).max(first.n.min(2));
-            let can_be_ready = all >= usize::from(least) && met.elapsed() < READY_MAX;
+            met.get_or_insert_with(|| SystemClock.monotonic());
             // A single node serves before it has its ring, but no other should be added until then.
-            if !can_be_ready
+            if missing_members(first, running) > 0
                 || seen
                     .iter()
                     .all(|ring| ring.ready && ring.ring_epoch > 0 && ring.change.is_none())
@@ -610,13 +608,20 @@ async fn wait_until_met(running: &mut [Running]) -> anyhow::Result<RingStatus> {
             }
         }
         ensure!(
-            SystemClock.monotonic() < deadline,
-            "the nodes have not formed a ring within {} s: see the logs in their directories",
+            SystemClock.monotonic() < met.unwrap_or(begun) + wait_max,
+            "the nodes have not formed a ring that is ready within {} s: see the logs in their directories",
             wait_max.as_secs()
         );
         // Each node reports on all others, which must not slow a large ring down.
         sleep(POLL * u32::try_from(1 + all / 4)?).await;
     }
+}
+
+/// How many more members the ring needs: enough for r and w, and a second one to sync with if n is more than 1.
+fn missing_members(ring: &RingStatus, running: &[Running]) -> usize {
+    let is_member = |node: &&Running| node.planned.settings.role == ring::Role::Member;
+    usize::from(ring.r.max(ring.w).max(ring.n.min(2)))
+        .saturating_sub(running.iter().filter(is_member).count())
 }
 
 /// The ring as a node sees it; `None` until it replies. Replies of any other process are ignored: with
@@ -673,7 +678,13 @@ fn announce(
         "files are in {}; Ctrl-C stops all nodes",
         dir.display()
     )?;
-    writeln!(out, "ready")?;
+    match missing_members(ring, running) {
+        0 => writeln!(out, "ready")?,
+        missing => writeln!(
+            out,
+            "not ready: n, r and w need more members; run `quorate dev add -n {missing}`"
+        )?,
+    }
     out.flush()?;
     Ok(())
 }
@@ -779,8 +790,7 @@ const FOUNDERS_MAX: usize = 3;
 const CERTIFICATE_DAYS: u32 = 365;
 const QUIC_OFFSET: u16 = 100;
 const HTTP_OFFSET: u16 = 200;
-/// How long nodes may take to become ready once they have formed a ring.
-const READY_MAX: Duration = Duration::from_secs(20);
+/// How long nodes may take to meet, and again to become ready.
 const MEET_MAX: Duration = Duration::from_secs(60);
 /// Keeps a node that hangs from blocking the requests to the others.
 const ANSWER_MAX: Duration = Duration::from_secs(5);

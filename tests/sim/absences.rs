@@ -195,3 +195,28 @@ async fn exchange(
 const WAIT_MAX: Duration = Duration::from_millis(250);
 
 const SECOND: Duration = Duration::from_secs(1);
+
+#[test]
+fn a_member_whose_copying_stalls_is_not_ready_although_all_others_are_up() {
+    run_seed(0, async {
+        let mut cluster = ring(3).await;
+        for key in 0..64 {
+            let written = run(
+                &cluster,
+                1,
+                &format!("long-{key}"),
+                set(&"x".repeat(64 << 10)),
+                false,
+            )
+            .await;
+            std::assert_matches!(written, Outcome::Written);
+        }
+        cluster.crash(0);
+        cluster.start_node(0, &Memory::Kept);
+        let status = cluster.status(0).unwrap();
+        status.transfers.set_pace(1);
+        sleep(150 * SECOND).await;
+        std::assert_matches!(status.readiness(), Err(NotReady::Syncing { .. }));
+        assert!(!status.has_joined(), "a rollout must wait");
+    });
+}

@@ -118,7 +118,10 @@ impl Cluster {
             .spawn()
             .unwrap();
         let lines = BufReader::new(dev.stdout.take().unwrap()).lines();
-        let is_ready = lines.map_while(Result::ok).any(|line| line == "ready");
+        let is_ready = lines.map_while(Result::ok).any(|line| {
+            // Some tests begin with too few members, and add the others.
+            line == "ready" || line.starts_with("not ready: n, r and w need more members")
+        });
         if !is_ready {
             let status = dev.wait().unwrap();
             let panics = panics_in(&dir.path().join("c"));

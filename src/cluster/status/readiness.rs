@@ -146,10 +146,29 @@ impl NodeStatus {
             .membership
             .keeper()
             .is_none_or(|keeper| keeper.new_disk().is_none());
-        // A member that restarts during an outage has nobody to copy from.
-        let has_data =
-            (self.syncing_partitions() == 0 && self.has_votes()) || self.stuck_for() >= STUCK_MAX;
+        // A member that restarts during an outage has nobody to copy from, and must not keep its application out of service.
+        let has_data = (self.syncing_partitions() == 0 && self.has_votes())
+            || self.has_nothing_to_copy(&view)
+            || (self.stuck_for() >= STUCK_MAX && self.lacks_a_source(&view));
         own.role == Role::Proxy || (is_admitted && has_data)
+    }
+
+    /// Whether this node is the only member of a ring that wants more copies. Its partitions stay incomplete until another joins.
+    fn has_nothing_to_copy(&self, view: &View) -> bool {
+        view.params().n > 1
+            && view.epoch().is_some()
+            && matches!(view.members(), [only] if only.id == self.self_id)
+            && self.replica.seals.count() == 0
+    }
+
+    /// Whether a partition that this node has yet to copy has a home that is down.
+    fn lacks_a_source(&self, view: &View) -> bool {
+        view.params().partitions.all().any(|partition| {
+            let homes = view.homes(partition);
+            homes.contains(&self.self_id.tag())
+                && !self.replica.is_complete(partition)
+                && homes.iter().any(|home| !view.is_reachable(*home))
+        })
     }
 
     /// How many partitions have fewer reachable homes than r or w need, on either side of a change.
@@ -365,14 +384,17 @@ impl NodeStatus {
             // In a rolling restart with leaves, the next node could not leave, and would be stopped all the same.
             return Err(NotReady::Joining);
         }
-        // Rolling restarts wait for this. There is a time limit, because the nodes to copy from may be down.
+        // Rolling restarts wait for this, however long the copying takes.
         match (self.syncing_partitions(), self.has_votes()) {
             (0, true) => self.check_voters(),
-            _ if self.stuck_for() >= STUCK_MAX && self.replica.seals.count() == 0 => {
-                self.check_voters()
-            }
             (0, false) => Err(NotReady::NoVoter),
-            (partitions, _) => Err(NotReady::Syncing { partitions }),
+            (partitions, _) => {
+                if self.stuck_for() >= STUCK_MAX {
+                    // That says more about the cause.
+                    self.check_voters()?;
+                }
+                Err(NotReady::Syncing { partitions })
+            }
         }
     }
 

@@ -1,6 +1,7 @@
 //! `quorate dev`, and how other commands find its nodes.
 
 use std::fs;
+use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
@@ -307,4 +308,16 @@ fn certificates_of_other_tools_are_taken() {
     let other = check("green");
     assert!(text(&other.stderr).contains("`blue`"));
     assert_eq!(other.status.code(), Some(78));
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn nodes_that_form_no_ring_are_not_called_ready() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = Dev::command(dir.path(), free_ports(2), &["--set=join_only=true"]);
+    let child = command.stdout(Stdio::piped()).spawn().unwrap();
+    let mut dev = Dev { child, dir };
+    let mut lines = BufReader::new(dev.child.stdout.take().unwrap()).lines();
+    assert!(lines.all(|line| line.unwrap() != "ready"));
+    assert_eq!(dev.child.wait().unwrap().code(), Some(1));
 }

@@ -1,10 +1,12 @@
 //! `quorate dev`, and how other commands find its nodes.
 
 use std::fs;
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
 
 use redis::Commands;
-use support::connect;
 use support::dev::Dev;
+use support::{connect, free_ports};
 
 #[test]
 fn nodes_are_added_to_a_running_cluster() {
@@ -24,4 +26,23 @@ fn nodes_are_added_to_a_running_cluster() {
     let elsewhere = dev.ask(&["dev", "add", "--dir", "elsewhere"]);
     let text = String::from_utf8_lossy(&elsewhere.stderr);
     assert!(text.contains("no `quorate dev` runs in"), "{text}");
+}
+
+#[test]
+fn a_ring_with_too_few_members_is_not_called_ready() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = Dev::command(dir.path(), free_ports(2), &["--set=n=3", "--set=w=3"]);
+    let child = command.stdout(Stdio::piped()).spawn().unwrap();
+    let mut dev = Dev { child, dir };
+    let mut lines = BufReader::new(dev.child.stdout.take().unwrap()).lines();
+    let verdict = lines.find(|line| {
+        line.as_ref()
+            .unwrap()
+            .trim_start_matches("not ")
+            .starts_with("ready")
+    });
+    assert_eq!(
+        verdict.unwrap().unwrap(),
+        "not ready: n, r and w need more members; run `quorate dev add -n 1`"
+    );
 }
