@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use redis::Commands;
 use support::{
-    Cluster, FEW_PARTITIONS, PATIENCE, connect, eventually, free_ports, http_get, skipped,
+    Cluster, FEW_PARTITIONS, PATIENCE, call, connect, eventually, expect, free_ports, http_get,
+    skipped,
 };
 
 use crate::commands::clients::python;
@@ -405,6 +406,20 @@ fn a_node_without_a_quorum_serves_what_its_levels_allow() {
                 error_of("other").is_some_and(|code| code == "MOVED")
             });
             serves_pages();
+            let has_role = |role: &str, in_hello: &str| {
+                let client = &mut cluster.connect(0);
+                expect(client, "ROLE", role);
+                expect(client, "INFO replication", &format!("role:{role}"));
+                let nodes = call(client, "CLUSTER NODES");
+                assert_eq!(nodes.contains("myself,master"), role == "master", "{nodes}");
+                expect(client, "HELLO", in_hello);
+            };
+            has_role("slave", "replica");
+            let hello = call(&mut connect(&hosts.sentinels[0]), "HELLO");
+            assert!(
+                hello.contains("sentinel") && !hello.contains("role"),
+                "{hello}"
+            );
             assert_ne!(hosts.primaries([127, 0, 0, 1])[0], own);
             (1..3).for_each(|node| cluster.kill(node));
             eventually("it names itself", PATIENCE, || {
@@ -412,9 +427,7 @@ fn a_node_without_a_quorum_serves_what_its_levels_allow() {
             });
             serves_pages();
             assert_eq!(error_of("other").unwrap(), "NOQUORUM");
-            let role: Vec<redis::Value> =
-                redis::cmd("ROLE").query(&mut cluster.connect(0)).unwrap();
-            assert_eq!(role[0], redis::Value::BulkString("master".into()));
+            has_role("master", "master");
         },
     );
 }

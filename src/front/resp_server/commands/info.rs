@@ -332,9 +332,16 @@ fn stats(shared: &Shared, text: &mut String) {
     }
 }
 
-fn replication(_: &Shared, text: &mut String) {
-    // Tools treat anything but a master as read-only, and every node accepts writes.
-    line!(text, "role:master");
+fn replication(shared: &Shared, text: &mut String) {
+    if let Some((host, port)) = shared.other_primary() {
+        line!(text, "role:slave");
+        line!(text, "master_host:{host}");
+        line!(text, "master_port:{port}");
+        line!(text, "master_link_status:down");
+    } else {
+        // Tools treat anything but a master as read-only, and every node accepts writes.
+        line!(text, "role:master");
+    }
     line!(text, "connected_slaves:0");
 }
 

@@ -100,6 +100,14 @@ impl Shared {
         }
     }
 
+    /// The host and port of the primary, if clients are told that it is not this node. Every command that shows a role goes by
+    /// this. Each client of the Sentinel has its own primary, which is shown as unknown.
+    pub(super) fn other_primary(&self) -> Option<(String, u16)> {
+        let of_cluster = self.refuge().map(|server| (server.host, server.port));
+        let is_left = self.discovery.sends_away() && self.config().topology.sentinel.is_some();
+        of_cluster.or_else(|| is_left.then(|| ("?".to_owned(), 0)))
+    }
+
     /// What other nodes tell their clients about this one. `None`: they cannot reach it, so it lists no others either.
     pub(super) fn public_addresses(&self) -> Option<ClientAddresses> {
         let config = self.config();
@@ -127,6 +135,12 @@ impl Executor<'_> {
         }
     }
 
+    /// The role in the reply to `HELLO`. A Sentinel has none.
+    pub(crate) fn role(&self) -> Option<&'static str> {
+        let role = self.shared.other_primary().map_or("master", |_| "replica");
+        (!self.reached.is_sentinel).then_some(role)
+    }
+
     pub(crate) async fn answer_topology(&self, query: TopologyQuery<'_>) -> Reply {
         match query {
             TopologyQuery::Role if self.reached.is_sentinel => Reply::Array(vec![
@@ -134,14 +148,11 @@ impl Executor<'_> {
                 Reply::Array(self.shared.primaries().iter().map(text).collect()),
             ]),
             // A Sentinel's client checks this before it uses a connection.
-            TopologyQuery::Role
-                if self.shared.discovery.sends_away()
-                    && self.config.topology.sentinel.is_some() =>
-            {
+            TopologyQuery::Role if let Some((host, port)) = self.shared.other_primary() => {
                 Reply::Array(vec![
                     text("slave"),
-                    text("?"),
-                    Reply::Integer(0),
+                    text(host),
+                    Reply::integer(port),
                     text("connect"),
                     Reply::Integer(-1),
                 ])

@@ -10,12 +10,19 @@ use crate::resp_server::state::session::{LoginError, Next, Session};
 use quorate_command::{ClientCommand, CommandError, KillFilter, REDIS_VERSION, Rights};
 use quorate_core::resp::Protocol;
 
+/// What `HELLO` says about this node.
+#[derive(Clone, Copy)]
+pub(super) struct Introduction {
+    pub(super) mode: &'static str,
+    pub(super) role: Option<&'static str>,
+}
+
 /// Answers `HELLO`. `login` is the result of its `AUTH` option. Returns whether it succeeded.
 pub(super) fn hello(
     version: Option<i64>,
     login: Option<Result<Rights, LoginError>>,
     name: Option<&[u8]>,
-    mode: &str,
+    node: Introduction,
     session: &mut Session,
     mut out: Replier<'_>,
 ) -> bool {
@@ -42,7 +49,7 @@ pub(super) fn hello(
     session.set_protocol(protocol);
     let client = session.client().id;
     let mut reply = out.output.encoder(protocol);
-    reply.map(7);
+    reply.map(6 + usize::from(node.role.is_some()));
     for (field, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
         reply.bulk(field.as_bytes());
         reply.bulk(value.as_bytes());
@@ -54,7 +61,9 @@ pub(super) fn hello(
     });
     reply.bulk(b"id");
     reply.integer(client.cast_signed());
-    for (field, value) in [("mode", mode), ("role", "master")] {
+    for (field, value) in
+        std::iter::once(("mode", node.mode)).chain(node.role.map(|role| ("role", role)))
+    {
         reply.bulk(field.as_bytes());
         reply.bulk(value.as_bytes());
     }

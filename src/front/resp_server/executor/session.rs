@@ -44,9 +44,12 @@ impl Executor<'_> {
                     Some((user, password)) => Some(self.log_in(Some(user), password).await),
                     None => None,
                 };
-                let mode = self.mode();
+                let node = client::Introduction {
+                    mode: self.mode(),
+                    role: self.role(),
+                };
                 let (session, out) = self.session_and_replier();
-                client::hello(version, login, name, mode, session, out)
+                client::hello(version, login, name, node, session, out)
             }
             C::Auth { user, password } => match self.log_in(user, password).await {
                 Ok(rights) => {
