@@ -1,5 +1,5 @@
 # Build: docker build -f deploy/Dockerfile -t quorate .
-# Run:   docker run -p 127.0.0.1:7379:7379 quorate
+# Run:   docker run -e QUORATE_RESP_PASSWORD=... -p 127.0.0.1:7379:7379 quorate
 ARG BUILD_IMAGE=docker.io/library/rust:1.100-trixie
 # Contains only the C library, CA certificates and an unprivileged user: no shell, no package manager.
 ARG BASE_IMAGE=gcr.io/distroless/cc-debian13:nonroot
@@ -36,5 +36,5 @@ HEALTHCHECK --interval=5s --timeout=3s --start-period=10s --retries=3 \
   CMD ["/usr/bin/quorate", "health"]
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["/usr/bin/quorate"]
-# A single node on all addresses, or the node whose bundle is mounted at /etc/quorate.
+# A single node on all addresses, which needs a password, or the node whose bundle is mounted at /etc/quorate.
 CMD ["run", "--container"]

@@ -1,8 +1,9 @@
-# Three members on one machine, for development. They serve any Redis client without a password: other containers at
+# Three members on one machine, for development. They serve Redis clients that have the password: other containers at
 # cache-1:7379 and so on, and this machine at 127.0.0.1:7379 to 7381. Needs Docker 26 or later.
 #
 #   docker build -f deploy/Dockerfile -t quorate .
 #   docker compose -f deploy/compose.ring.yaml run --rm init    # once: writes the bundles to a volume
+#   export QUORATE_RESP_PASSWORD=...                            # or QUORATE_PROTECTED_MODE=false, for no password
 #   docker compose -f deploy/compose.ring.yaml up
 #
 # To import, export or restore keys, see docs/getting-started.md#move-keys-with-compose.
@@ -13,12 +14,17 @@ x-container: &container
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  environment:
+  environment: &environment
+    QUORATE_RESP_PASSWORD: "${QUORATE_RESP_PASSWORD:-}"
     # For import, export and verify. The image's volume is on disk, and /tmp is read-only.
     TMPDIR: /var/lib/quorate
 
 x-member: &member
   <<: *container
+  environment:
+    <<: *environment
+    QUORATE_RESP_LISTEN: 0.0.0.0:7379
+    QUORATE_PROTECTED_MODE: "${QUORATE_PROTECTED_MODE:-true}"
   restart: unless-stopped
   stop_grace_period: 40s
   ulimits:
@@ -36,8 +42,6 @@ services:
       - cache-1=172.30.1.11
       - cache-2=172.30.1.12
       - cache-3=172.30.1.13
-      - --set=resp_listen=0.0.0.0:7379
-      - --set=protected_mode=false
   cache-1:
     <<: *member
     networks: {ring: {ipv4_address: 172.30.1.11}}

@@ -69,7 +69,7 @@ jobs:
           bin/quorate run &
           for _ in $(seq 100); do bin/quorate health --started && break; sleep 0.1; done
           exec 3<>/dev/tcp/127.0.0.1/7379
-          printf 'SET greeting hello\r\nGET greeting\r\nQUIT\r\n' >&3
+          printf 'AUTH secret\r\nSET greeting hello\r\nGET greeting\r\nQUIT\r\n' >&3
           grep -q hello <&3
           kill $!
       - uses: actions/upload-artifact@v7
@@ -93,14 +93,14 @@ jobs:
       - run: docker build -f deploy/Dockerfile -t "$IMAGE" --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" .
       - name: It serves a key on a published port
         run: |
-          docker run --detach --name quorate -p 127.0.0.1:7379:7379 "$IMAGE"
+          docker run --detach --name quorate -e QUORATE_RESP_PASSWORD=secret -p 127.0.0.1:7379:7379 "$IMAGE"
           for _ in $(seq 100); do docker exec quorate quorate health --started && break; sleep 0.1; done
           exec 3<>/dev/tcp/127.0.0.1/7379
           printf 'SET greeting hello\r\nGET greeting\r\nQUIT\r\n' >&3
           grep -q hello <&3
       - name: With arguments and as another user, it serves its page and keeps a key
         run: |
-          docker run --detach --name other --user 1000:0 -e QUORATE_PERSIST=shutdown \
+          docker run --detach --name other --user 1000:0 -e QUORATE_PERSIST=shutdown -e QUORATE_PROTECTED_MODE=false \
             -p 127.0.0.1:7380:7379 -p 127.0.0.1:7579:7579 "$IMAGE" run --set max_memory=256MiB
           request() {
             for _ in $(seq 100); do docker exec other quorate health --started && break; sleep 0.1; done

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use quorate_config::{Checked, ConfigErrors, Fault, Settings, Sources};
+use quorate_env::lacks_ipv6;
 use quorate_net::{Identity, load_chain};
 
 /// Reads and loads the configuration in a file or a bundle, with the environment and `--set`.
@@ -28,7 +29,7 @@ pub fn load_settings(mut sources: Sources) -> Result<Checked, ConfigErrors> {
     find_files(&mut sources);
     imply_files(&mut sources);
     let unnamed = imply_names(&mut sources).err();
-    Settings::load(&sources).map_err(|mut errors| {
+    load_for_this_machine(&sources).map_err(|mut errors| {
         for problem in &mut errors.0 {
             if let (
                 Fault::Missing {
@@ -46,6 +47,15 @@ pub fn load_settings(mut sources: Sources) -> Result<Checked, ConfigErrors> {
         }
         errors
     })
+}
+
+/// Loads the settings of a node that runs here. Where there is no IPv6, `::` means all addresses of IPv4.
+pub(super) fn load_for_this_machine(sources: &Sources) -> Result<Checked, ConfigErrors> {
+    let mut checked = Settings::load(sources)?;
+    if lacks_ipv6() {
+        checked.settings.do_without_ipv6();
+    }
+    Ok(checked)
 }
 
 /// The admin socket of the node that has this file or bundle. The file may lack settings that the node gets from `--set`, if

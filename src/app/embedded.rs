@@ -9,6 +9,7 @@ use std::time::Duration;
 use thiserror::Error;
 use tokio::time::{sleep, timeout};
 
+use super::bundle::load_for_this_machine;
 use super::joined::{Joined, stop_and_persist};
 use super::parts;
 use super::service::leave;
@@ -45,7 +46,7 @@ pub struct Node {
     client: Client,
     status: NodeStatus,
     endpoint: Endpoint,
-    settings: Settings,
+    settings: Box<Settings>,
 }
 
 /// The settings of a [`Node`].
@@ -104,7 +105,7 @@ impl NodeBuilder {
     /// # Ok(()) }
     /// ```
     pub async fn start(self) -> Result<Node, StartError> {
-        let checked = Settings::load(&self.sources);
+        let checked = load_for_this_machine(&self.sources);
         let Checked { settings, .. } =
             checked.map_err(|errors| StartError::Settings(errors.to_string()))?;
         let started = Box::pin(self.start_with(&settings)).await;
@@ -133,7 +134,7 @@ impl NodeBuilder {
             client: Client::of_node(status.gateway.clone(), status.env.clone(), for_clients),
             status,
             endpoint: joined.endpoint,
-            settings: settings.clone(),
+            settings: Box::new(settings.clone()),
         })
     }
 }

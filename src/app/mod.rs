@@ -24,6 +24,7 @@ pub use self::files::{
     Unusable, check_certificates, check_discovery_file, check_files, check_other_files,
     file_warnings, has_certificates,
 };
+pub(crate) use self::parts::password;
 pub use self::parts::{admin_socket, copy_patience, listen_addresses, tombstone_age};
 pub use self::service::{Preloaded, Service, Stopped};
 use quorate_cluster::anti_entropy::{self, AntiEntropy, DigestGossip, Responder};

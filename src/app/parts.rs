@@ -178,11 +178,7 @@ pub fn tombstone_age(settings: &Settings) -> Duration {
 }
 
 pub(super) fn resp_config(settings: &Settings) -> anyhow::Result<resp_server::Config> {
-    let password = settings
-        .resp_password_file
-        .as_deref()
-        .map(read_password)
-        .transpose()?;
+    let password = password(settings)?;
     let mut users = settings
         .acl_file
         .as_deref()
@@ -202,6 +198,7 @@ pub(super) fn resp_config(settings: &Settings) -> anyhow::Result<resp_server::Co
             .map(|files| resp_tls(files.cert, files.key))
             .transpose()?,
         password,
+        has_password_file: settings.resp_password_file.is_some(),
         connections_max: u64::from(settings.connections_max),
         idle_max: settings.client_timeout().unwrap_or_default(),
         unfinished_max: settings.unfinished_timeout,
@@ -346,9 +343,15 @@ fn read_users(path: &Path) -> anyhow::Result<Users> {
     read().with_context(|| format!("cannot use {} (acl_file)", path.display()))
 }
 
-fn read_password(path: &Path) -> anyhow::Result<Password> {
-    Password::read(path)
-        .with_context(|| format!("cannot read {} (resp_password_file)", path.display()))
+/// The password of Redis clients, if the settings have one.
+pub(crate) fn password(settings: &Settings) -> anyhow::Result<Option<Password>> {
+    let password = match (&settings.resp_password, &settings.resp_password_file) {
+        (Some(given), _) => Password::parse(given.expose()).context("cannot use resp_password"),
+        (None, Some(path)) => Password::read(path)
+            .with_context(|| format!("cannot read {} (resp_password_file)", path.display())),
+        (None, None) => return Ok(None),
+    };
+    password.map(Some)
 }
 
 fn resp_tls(cert: &Path, key: &Path) -> anyhow::Result<Arc<ServerConfig>> {

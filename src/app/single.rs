@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::bundle::{find_files, is_bundle};
+use super::bundle::{find_files, is_bundle, load_for_this_machine};
 use quorate_config::{Checked, ConfigErrors, Persist, Settings, Sources};
 
 /// What shows that a node of a cluster is meant: one that misses a part of its configuration must not serve alone.
@@ -42,7 +42,7 @@ pub fn load_single(
         sources.set_default(key, value);
     }
     find_files(&mut sources);
-    let mut checked = Settings::load(&sources)?;
+    let mut checked = load_for_this_machine(&sources)?;
     if checked.settings.persist == Persist::Shutdown && sources.given("data_dir").is_none() {
         checked.settings.data_dir = PathBuf::from(DATA_DIR);
     }

@@ -6,6 +6,7 @@
 
 use std::fmt;
 
+use crate::app::password;
 use quorate_command::script_bytes_max;
 use quorate_config::Settings;
 use quorate_core::model::{MemoryShare, changed_bytes_max};
@@ -16,7 +17,7 @@ use quorate_front::admin::messages_bytes_max;
 use quorate_front::peer_server::TAKING_BYTES_MAX;
 use quorate_front::resp_server::{
     BUFFERS_BYTES_MAX, KEYS_BYTES_MAX, OWN_BUFFER_BYTES, OWN_PLAN_BYTES, PAGES_BYTES_MAX,
-    PLANS_BYTES_MAX, Password, SCRIPTS_KEPT_BYTES_MAX, SLOW_LOG_BYTES_MAX, UNREAD_BYTES_MAX,
+    PLANS_BYTES_MAX, SCRIPTS_KEPT_BYTES_MAX, SLOW_LOG_BYTES_MAX, UNREAD_BYTES_MAX,
 };
 use quorate_net::{CLIENT_ANSWERS_MAX, QUEUES_BYTES_MAX, RECEIVED_BYTES_MAX};
 use quorate_node::LARGE_UNDER_WAY_BYTES_MAX;
@@ -201,8 +202,7 @@ fn bytes(bytes: usize) -> u64 {
 /// The most memory that password checks can use. The password's hash states its memory cost. A file that cannot be read is
 /// reported elsewhere.
 fn password_bytes(settings: &Settings) -> u64 {
-    let file = settings.resp_password_file.as_deref();
-    let password = file.and_then(|file| Password::read(file).ok());
+    let password = password(settings).ok().flatten();
     password.map_or_default(|password| password.checks_bytes_max())
 }
 
@@ -228,6 +228,7 @@ const CONNECTION_BYTES: usize = 16 * 1024;
 mod tests {
     use super::*;
     use quorate_config::Sources;
+    use quorate_front::resp_server::Password;
 
     fn of(more: &str) -> Bounds {
         let text =

@@ -1,6 +1,6 @@
 //! The options by which every subcommand names a node.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::ToSocketAddrs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
@@ -15,6 +15,7 @@ use crate::app::bundle::{read_settings, read_sources};
 use crate::app::listen_addresses;
 use crate::app::single::single_node_settings;
 use quorate_core::text::{HostPort, RESP_PORT};
+use quorate_env::on_this_machine;
 use quorate_front::listen::address::ListenAddress;
 
 /// Which node is meant.
@@ -153,13 +154,5 @@ fn serves(own: &ListenAddress, wanted: &ListenAddress) -> bool {
             own.port() == wanted.port() && std::net::UdpSocket::bind((wanted.ip(), 0)).is_ok()
         }
         _ => own == wanted,
-    }
-}
-
-fn on_this_machine(address: SocketAddr) -> SocketAddr {
-    match address {
-        _ if !address.ip().is_unspecified() => address,
-        SocketAddr::V4(_) => (Ipv4Addr::LOCALHOST, address.port()).into(),
-        SocketAddr::V6(_) => (Ipv6Addr::LOCALHOST, address.port()).into(),
     }
 }

@@ -60,7 +60,7 @@ use bytes::Bytes;
 
 pub use self::acl::{
     ACL_BYTES_MAX, ACL_CATEGORIES, AclError, AclFault, DEFAULT_USER, Denial, Denied, Rights, User,
-    Users, commands_in, key_flags,
+    Users, commands_in, is_foreign_command, key_flags,
 };
 pub use self::bounds::Bounds;
 pub use self::call_counts::{CallCounts, CallName, CallTally};

@@ -5,8 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::keyspaces::PrefixRule;
 use super::listen_list::ListenList;
-use super::problem::{Fault, Place, Problem, Warning};
+use super::problem::{Fault, Place, Problem, Warning, variable};
 use super::rules::COMMAND_VALUES;
+use super::secret::Secret;
 use super::settings::Draft;
 use super::source::Given;
 use super::value::OnLoss;
@@ -34,6 +35,7 @@ pub(super) fn across_keys(draft: &Draft, given: &Given, problems: &mut Vec<Probl
     let quorum = check.quorum();
     check.loss_policy(quorum);
     check.tls_pair();
+    check.password();
     check.protected_mode(
         "resp_listen",
         draft.resp_listen.as_ref().and_then(ListenList::public),
@@ -170,34 +172,59 @@ impl Checker<'_> {
         self.refuse(has, reason, |_| format!("{lacks} too, or neither"));
     }
 
+    fn password(&mut self) {
+        let Some(Some(password)) = &self.draft.resp_password else {
+            return;
+        };
+        let place = self.given.place(Secret::KEY);
+        if matches!(self.draft.resp_password_file, Some(Some(_))) {
+            let reason = "resp_password_file is set too".to_owned();
+            self.refuse(Secret::KEY, reason, |_| "only one of them".to_owned());
+        } else if place != Place::Environment && !password.expose().starts_with("$argon2id$") {
+            let text = "other users of this machine may be able to read resp_password here: write its hash from \
+                        `quorate passwd`";
+            self.warnings.push(Warning {
+                place,
+                text: text.to_owned(),
+            });
+        }
+    }
+
     /// Refuses a cache that anyone on the network could use without a password.
     fn protected_mode(&mut self, key: &'static str, address: Option<SocketAddr>) {
         let draft = self.draft;
-        let (Some(address), Some(password), Some(cert)) =
-            (address, &draft.resp_password_file, &draft.resp_tls_cert)
-        else {
+        let Some(address) = address.filter(|address| !address.ip().is_loopback()) else {
             return;
         };
         // Whether all users have a password is checked when their file is read.
-        let has_users = draft.acl_file != Some(None);
-        if address.ip().is_loopback() || ((password.is_some() || has_users) && cert.is_some()) {
-            return;
-        }
-        if draft.protected_mode == Some(false) {
-            self.warnings.push(Warning {
-                place: self.given.place(key),
-                text: format!(
-                    "protected_mode is off: {key} = {address} is open to other machines without a password or without TLS"
-                ),
-            });
-            return;
-        }
-        let reason = "other machines could reach it without password or encryption, which \
-                      protected mode refuses";
+        let has_login = draft.resp_password != Some(None)
+            || draft.resp_password_file != Some(None)
+            || draft.acl_file != Some(None);
+        let text = match (has_login, draft.protected_mode) {
+            (true, _) if draft.resp_tls_cert != Some(None) => return,
+            (true, _) => format!(
+                "{key} = {address} has no TLS, so whoever can read the network sees passwords and keys: set resp_tls_cert and resp_tls_key"
+            ),
+            (false, Some(false)) => format!(
+                "protected_mode is off: {key} = {address} is open to other machines without a password"
+            ),
+            (false, _) => return self.refuse_open(key, address.port()),
+        };
+        let place = self.given.place(key);
+        self.warnings.push(Warning { place, text });
+    }
+
+    fn refuse_open(&mut self, key: &'static str, port: u16) {
+        let reason =
+            "other machines could reach it without a password, which protected mode refuses";
         self.refuse(key, reason.to_owned(), |place| {
-            let loopback = SocketAddr::from(([127, 0, 0, 1], address.port()));
-            let local = place.advice(key, &format!("\"{loopback}\""));
-            format!("{local}, or set resp_password_file, resp_tls_cert and resp_tls_key as well; on a network that you trust, protected_mode = false allows it")
+            let password = variable(Secret::KEY);
+            let open = place.advice("protected_mode", "false");
+            let local = place.advice(key, &format!("\"127.0.0.1:{port}\""));
+            format!(
+                "{password}=PASSWORD in the environment (or set resp_password_file or acl_file); or {open}, if \
+                 everyone who can reach it may read and change all keys; or {local}, for this machine alone"
+            )
         });
     }
 

@@ -34,7 +34,7 @@ pub(super) fn is_reloadable(key: &str) -> bool {
     RELOADABLE.contains(&key)
 }
 
-pub(super) const RELOADABLE: [&str; 40] = [
+pub(super) const RELOADABLE: [&str; 41] = [
     "notify_keyspace_events",
     "zone",
     "fallback_zone",
@@ -56,6 +56,7 @@ pub(super) const RELOADABLE: [&str; 40] = [
     "leave_timeout",
     "persist",
     "transfer_bytes_per_s",
+    "resp_password",
     "resp_password_file",
     "acl_file",
     "resp_tls_cert",
@@ -96,12 +97,10 @@ pub(super) fn counterpart(name: &str) -> Option<&'static str> {
     COUNTERPARTS.into_iter().find(has_name).map(|(key, _)| key)
 }
 
-const COUNTERPARTS: [(&str, &str); 19] = [
+const COUNTERPARTS: [(&str, &str); 20] = [
     ("resp_listen", "port bind host listen address resp_port"),
-    (
-        "resp_password_file",
-        "requirepass password password_file resp_password",
-    ),
+    ("resp_password", "requirepass password"),
+    ("resp_password_file", "password_file"),
     (
         "resp_announce",
         "cluster_announce_ip cluster_announce_port cluster_announce_hostname",

@@ -15,6 +15,7 @@ mod log_filter;
 mod problem;
 mod render;
 mod rules;
+mod secret;
 mod settings;
 mod source;
 mod table;
@@ -27,6 +28,7 @@ pub use listen_list::ListenList;
 pub use load::Checked;
 pub use log_filter::LogFilter;
 pub use problem::{ConfigErrors, Fault, Place, Problem, Warning};
+pub use secret::Secret;
 pub use settings::{Settings, TlsFiles};
 pub use source::Sources;
 pub use value::{

@@ -21,6 +21,10 @@ impl ListenList {
         &self.0
     }
 
+    pub(super) fn all_mut(&mut self) -> &mut [SocketAddr] {
+        &mut self.0
+    }
+
     /// All addresses, the best for a client on this machine first: loopback, and then one that includes it.
     #[must_use]
     pub fn local_first(&self) -> Vec<SocketAddr> {

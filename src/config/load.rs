@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use super::check::{Finding, across_keys};
-use super::problem::{ConfigErrors, Problem, Warning};
+use super::problem::{ConfigErrors, Problem, Warning, variable};
 use super::render::{chosen, defaults};
 use super::settings::{Draft, SECTIONS, Settings};
 use super::source::{Given, Sources};
@@ -38,10 +38,21 @@ impl Sources {
 
     /// Sets a key unless it is given, even with an empty value.
     pub fn set_default(&mut self, key: &str, value: impl Display) {
-        let given = Given::gather(self, SECTIONS, &mut Vec::new());
-        if given.is_ok_and(|given| given.text(key).is_none()) {
+        if self.lacks(key) {
             self.set.push(format!("{key}={value}"));
         }
+    }
+
+    /// Like [`Self::set_default`], but messages about the key advise variables.
+    pub fn set_default_variable(&mut self, key: &str, value: impl Display) {
+        if self.lacks(key) {
+            self.env.push((variable(key), value.to_string()));
+        }
+    }
+
+    fn lacks(&self, key: &str) -> bool {
+        let given = Given::gather(self, SECTIONS, &mut Vec::new());
+        given.is_ok_and(|given| given.text(key).is_none())
     }
 
     /// Sets a key unless it has a value.

@@ -1,6 +1,6 @@
 //! The table of all configuration keys, and the `Settings` struct generated from it.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use super::listen_list::ListenList;
 use super::log_filter::LogFilter;
 use super::problem::Problem;
 use super::rules;
+use super::secret::Secret;
 use super::source::Given;
 use super::table::{Check, explain, is_default, read, settings};
 use super::value::{
@@ -188,11 +189,11 @@ settings! {
 
     "Redis clients (RESP)" {
         /// The TCP address for Redis clients, or a list of up to 16. Empty: no TCP. An address that other
-        /// machines can reach requires a password and TLS (protected mode), which then apply to all of them.
+        /// machines can reach requires a password (protected mode). That and TLS apply to all addresses.
         pub resp_listen: ListenList = "127.0.0.1:7379", like "127.0.0.1:6379";
 
-        /// false: `resp_listen` and `sentinel_listen` may be open to other machines without a password
-        /// or TLS, and the node only warns. Anyone who can reach it can then read and change all keys.
+        /// false: other machines need no password for `resp_listen`, `sentinel_listen` and the ring
+        /// page. Unless you set one, anyone who can reach the node can then read and change all keys.
         pub protected_mode: bool = true, like false;
 
         /// The address at which clients in cluster or Sentinel mode are told to reach this node, for
@@ -204,8 +205,11 @@ settings! {
         /// The Unix socket for Redis clients on this machine. Empty: no socket.
         pub resp_socket: Option<PathBuf> = "", like "/run/quorate/resp.sock";
 
-        /// A file with the hash of the password that clients must send (AUTH or HELLO), as printed
-        /// by `quorate passwd`. Empty: no password.
+        /// The password that clients must send (AUTH or HELLO), or its hash from `quorate passwd`. Give
+        /// the password itself only in the environment, as for a container. Empty: no password.
+        pub resp_password: Option<Secret> = "", like "PASSWORD";
+
+        /// In place of `resp_password`: a file with the hash that `quorate passwd` prints. Empty: none.
         pub resp_password_file: Option<PathBuf> = "", like "/etc/quorate/resp.password";
 
         /// A file of users with their passwords and rights, in the ACL format of Redis. Give all
@@ -275,7 +279,7 @@ settings! {
         quic_advertise: Option<SocketAddr> = "", like "10.0.0.5:7479";
 
         /// The HTTP address for /healthz, /joinedz, /readyz, /metrics and the ring page, all read-only.
-        /// Empty: no HTTP.
+        /// Other machines must log in to see the page (protected mode). Empty: no HTTP.
         pub http_listen: Option<SocketAddr> = "127.0.0.1:7579", like "0.0.0.0:7579";
 
         /// The Unix socket for `quorate ring` and the other administration commands. Empty: admin.sock
@@ -442,6 +446,17 @@ impl Settings {
         self.quic_advertise.unwrap_or(self.quic_listen)
     }
 
+    /// For a machine without IPv6: listeners on all addresses take those of IPv4.
+    pub fn do_without_ipv6(&mut self) {
+        let singles = [&mut self.sentinel_listen, &mut self.http_listen];
+        let all = (self.resp_listen.all_mut().iter_mut())
+            .chain(singles.into_iter().flatten())
+            .chain([&mut self.quic_listen]);
+        for address in all.filter(|address| address.ip() == Ipv6Addr::UNSPECIFIED) {
+            address.set_ip(Ipv4Addr::UNSPECIFIED.into());
+        }
+    }
+
     /// The Unix socket for administration commands. `runtime_dir` is the value of the environment
     /// variable `RUNTIME_DIRECTORY`.
     #[must_use]
@@ -471,6 +486,7 @@ impl Settings {
             "max_clock_drift",
             "sloppy",
             "keyspace_sloppy",
+            "resp_password",
             "resp_password_file",
             "acl_file",
         ];

@@ -11,6 +11,7 @@ use toml::de::{DeTable, DeValue};
 use super::addresses::host_port;
 use super::key::{Key, Section, counterpart};
 use super::problem::{ConfigErrors, Fault, Place, Problem, VARIABLE_PREFIX, Warning, variable};
+use super::secret::Secret;
 use quorate_core::text::{self, FileError, QUIC_PORT, excerpt, is_word};
 
 use super::value::Raw;
@@ -281,7 +282,9 @@ impl Given {
     fn syntax_context(&self, line: &str) -> String {
         let (name, rest) = line.split_at(line.find([' ', '\t', '=', ':']).unwrap_or(line.len()));
         let format = match rest.trim_start().chars().next() {
-            Some('=') if self.key(name).is_some() => return format!(", in `{}`", excerpt(line)),
+            Some('=') if self.key(name).is_some_and(|key| key.name != Secret::KEY) => {
+                return format!(", in `{}`", excerpt(line));
+            }
             _ if line.starts_with(['{', '"']) => "JSON",
             _ if line.contains(VARIABLE_PREFIX) => "a list of environment variables",
             Some(':') => "YAML",
@@ -292,7 +295,10 @@ impl Given {
     }
 
     fn put(&mut self, key: &Key, raw: Raw, as_written: &str, place: Place) {
-        let text = excerpt(as_written);
+        let text = match key.name {
+            Secret::KEY => "...".to_owned(),
+            _ => excerpt(as_written),
+        };
         self.entries.insert(key.name, Entry { raw, text, place });
     }
 }

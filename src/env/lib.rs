@@ -16,6 +16,7 @@ mod disk;
 mod failure;
 #[cfg(feature = "server")]
 mod handed_file;
+mod ip_versions;
 mod journal;
 #[cfg(feature = "server")]
 mod listeners;
@@ -49,6 +50,7 @@ pub use disk::{AwaitedFile, Disk, DiskError, LongFile};
 pub use failure::Panics;
 #[cfg(feature = "server")]
 pub use handed_file::HandedFile;
+pub use ip_versions::{lacks_ipv6, on_this_machine};
 #[doc(hidden)]
 #[cfg(feature = "server")]
 pub use journal::count_entries;

@@ -3,6 +3,8 @@
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 
+use rustix::io::Errno;
+
 /// What to do if binding a TCP or UDP socket to `addr` has failed with `cause`.
 #[must_use]
 pub fn listen_advice(addr: &SocketAddr, cause: &io::Error) -> String {
@@ -15,6 +17,9 @@ pub fn listen_advice(addr: &SocketAddr, cause: &io::Error) -> String {
         ErrorKind::PermissionDenied => "this process may not use the port: choose another one; \
                                         those below 1024 need CAP_NET_BIND_SERVICE"
             .to_owned(),
+        _ if Errno::from_io_error(cause) == Some(Errno::AFNOSUPPORT) => {
+            "this machine has no IPv6: choose an address of IPv4".to_owned()
+        }
         _ => "choose another address or port".to_owned(),
     }
 }

@@ -1,7 +1,9 @@
 """Machines on one network. Each is a network namespace with a home directory. They need the namespaces of `run.py`."""
 
+import base64
 import contextlib
 import itertools
+import json
 import os
 import re
 import signal
@@ -126,8 +128,10 @@ class Machine:
         kept = (line for line in file.read_text().splitlines(keepends=True) if not line.startswith(keys))
         file.write_text("".join(kept) + settings)
 
-    def fetch(self, url):
-        program = "import sys, urllib.request as web; print(web.build_opener(web.ProxyHandler({})).open(sys.argv[1]).read().decode())"
+    def fetch(self, url, login=""):
+        headers = {"Authorization": f"Basic {base64.b64encode(login.encode()).decode()}"} if login else {}
+        request = f"web.Request(sys.argv[1], headers={json.dumps(headers)})"
+        program = f"import sys, urllib.request as web; print(web.build_opener(web.ProxyHandler({{}})).open({request}).read().decode())"
         return self.run(f"{sys.executable} -c '{program}' {url}")
 
     def dev(self, options=""):

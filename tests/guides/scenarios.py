@@ -278,9 +278,11 @@ def monitoring(page, network, _args):
 def container(_pages, network, _args):
     """Both ports that the guide publishes answer, also if arguments replace the command of the image."""
     inside, outside = network.machine("10.0.0.5"), network.machine()
-    inside.start("env QUORATE_CONTAINER=true quorate run --set max_memory=256MiB").wait_for("\nready\n")
-    assert outside.run("redis-cli -h 10.0.0.5 -p 7379 incr visits") == "1"
-    assert "One node is up" in outside.fetch("http://10.0.0.5:7579/")
+    assert "QUORATE_RESP_PASSWORD=" in inside.attempt("env QUORATE_CONTAINER=true quorate run 2>&1")[1]
+    inside.start("env QUORATE_CONTAINER=true QUORATE_RESP_PASSWORD=secret quorate run --set max_memory=256MiB").wait_for("\nready\n")
+    assert "NOAUTH" in outside.run("redis-cli -h 10.0.0.5 -p 7379 incr visits")
+    assert outside.run("redis-cli -h 10.0.0.5 -p 7379 --no-auth-warning --pass secret incr visits") == "1"
+    assert "One node is up" in outside.fetch("http://10.0.0.5:7579/", login="default:secret")
 
 
 def benchmarks(page, network, _args):

@@ -73,8 +73,8 @@ pub struct RunArgs {
     #[arg(long)]
     take_over: bool,
     /// Run as the image does: with the configuration or bundle in /etc/quorate, if there is one. A single node listens on all
-    /// addresses, for Redis clients and for its ring page, with `protected_mode` off. The image sets `QUORATE_CONTAINER=true`,
-    /// which does the same.
+    /// addresses, so it needs `QUORATE_RESP_PASSWORD`, or else `QUORATE_PROTECTED_MODE=false`. The image sets
+    /// `QUORATE_CONTAINER=true`, which does the same.
     #[arg(long)]
     container: bool,
 }
@@ -120,11 +120,10 @@ impl RunArgs {
     ) -> Result<Sources, ConfigErrors> {
         let mut sources = read_sources(self.path(), self.set.clone())?;
         if self.container && self.sign_of_cluster(&sources).is_none() {
-            sources.set_default(
+            sources.set_default_variable(
                 "resp_listen",
                 SocketAddr::from((Ipv4Addr::UNSPECIFIED, RESP_PORT)),
             );
-            sources.set_default("protected_mode", false);
         }
         if let Some(port) = self.port {
             let listen = load(sources.clone())?.settings.resp_listen;

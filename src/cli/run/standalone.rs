@@ -14,7 +14,7 @@ use crate::cli::sockets::{SOCKET_FILE, STANDALONE_PREFIX, standalone_dirs, tempo
 use quorate_config::{Checked, Persist, Settings, Sources};
 use quorate_core::text::RESP_PORT;
 use quorate_env::{Clock, Listeners, SystemClock};
-use quorate_net::{CertificateAuthority, Identity, Role};
+use quorate_net::{CertificateAuthority, Identity, Role, listen_advice};
 
 /// The ports and files of the single node. The files are removed when this is dropped.
 #[derive(Debug)]
@@ -35,7 +35,11 @@ impl Standalone {
         let wanted = load_single(sources.clone(), &[])?.settings;
         let resp = wanted.resp_listen.all().iter().map(|address| {
             TcpListener::bind(address).map_err(|cause| {
-                anyhow!("cannot listen on {address}: {cause}; choose another port with --port")
+                let advice = match cause.kind() {
+                    io::ErrorKind::AddrInUse => "choose another port with --port".to_owned(),
+                    _ => listen_advice(address, &cause),
+                };
+                anyhow!("cannot listen on {address}: {cause}; {advice}")
             })
         });
         let resp = resp.collect::<anyhow::Result<Vec<_>>>()?;

@@ -10,6 +10,7 @@ use clap::Args;
 use super::key_copy::encoded;
 use crate::cli::node_name::{ClientAddress, NodeName};
 use crate::cli::redis::{ServerAddress, ServerConnection, ServerUrl};
+use quorate_config::Sources;
 use quorate_core::resp::Reply;
 use quorate_core::text::escaped;
 use quorate_core::text::{HostPort, read_text};
@@ -20,7 +21,7 @@ use quorate_front::resp_server::{Password, PasswordError};
 pub(super) struct NodeAccess {
     #[command(flatten)]
     name: NodeName,
-    /// A file with the node's password.
+    /// A file with the node's password. Default: the password in `QUORATE_RESP_PASSWORD`.
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
     /// The user of the node, if that is not `default`.
@@ -43,6 +44,7 @@ impl NodeAccess {
         };
         let mut login =
             ServerLogin::new(&url, self.password_file.as_deref(), self.ca_file.as_deref())?;
+        login.password = login.password.or_else(password_of_environment);
         if let Some(user) = &self.user {
             login.user = Some(user.clone());
         }
@@ -52,6 +54,14 @@ impl NodeAccess {
         );
         Ok(login)
     }
+}
+
+/// The password that a node in this environment has, unless only its hash is there.
+fn password_of_environment() -> Option<String> {
+    let given = Sources::read(None, Vec::new())
+        .ok()?
+        .given("resp_password")?;
+    Password::parse(&given).ok()?.into_plain()
 }
 
 /// The address of a server, with the credentials.

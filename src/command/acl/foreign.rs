@@ -10,6 +10,13 @@ pub(super) fn is_command(name: &str) -> bool {
     is_of_module || refused(name.as_bytes()).is_some() || is_among(COMMANDS, name)
 }
 
+/// Whether Redis, Valkey or a module that comes with them may have a command of this name, in lower case.
+#[must_use]
+pub fn is_foreign_command(name: &str) -> bool {
+    let module = name.split_once('.').map(|(module, _)| module);
+    is_command(name) && module.is_none_or(|module| is_among(MODULES, module))
+}
+
 /// `name` is written as in a rule: `script|show`.
 pub(super) fn is_subcommand(name: &str) -> bool {
     is_among(SUBCOMMANDS, name)
@@ -23,6 +30,7 @@ fn is_among(names: &str, name: &str) -> bool {
     names.split(' ').any(|known| known == name)
 }
 
+const MODULES: &str = "bf cf cms ft json tdigest topk ts";
 const COMMANDS: &str = "clusterscan commandlog digest hotkeys lolwut pfdebug pfselftest sflush trimslots vadd vcard \
     vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim xackdel xcfgset xdelex";
 const SUBCOMMANDS: &str = "client|import-source cluster|cancelslotmigrations cluster|flushslot cluster|getslotmigrations \

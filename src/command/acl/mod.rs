@@ -15,6 +15,7 @@ mod users;
 pub use self::commands::{ACL_CATEGORIES, commands_in};
 pub use self::denial::{Denial, Denied};
 pub use self::error::{AclError, AclFault};
+pub use self::foreign::is_foreign_command;
 pub use self::key_flags::key_flags;
 pub use self::rights::Rights;
 pub use self::users::{ACL_BYTES_MAX, DEFAULT_USER};

@@ -414,25 +414,46 @@ fn the_memory_limit_is_a_size_or_a_part_of_what_there_is() {
 }
 
 #[test]
-fn protected_mode_requires_a_password_and_tls() {
+fn protected_mode_requires_a_password_and_warns_without_tls() {
     let open = "resp_listen = \"0.0.0.0:7379\"\n";
     let found = problem(open);
     assert!(
         found.starts_with("quorate.toml:2: resp_listen = \"0.0.0.0:7379\": "),
         "{found}"
     );
-    assert!(
-        found.contains("write resp_listen = \"127.0.0.1:7379\", or set"),
-        "{found}"
-    );
-    let password = "resp_password_file = \"p\"\n";
+    for way in [
+        "QUORATE_RESP_PASSWORD=PASSWORD",
+        "protected_mode = false",
+        "resp_listen = \"127.0.0.1:7379\"",
+    ] {
+        assert!(found.contains(way), "{found}");
+    }
     let tls = "resp_tls_cert = \"c\"\nresp_tls_key = \"k\"\n";
-    assert!(problem(&format!("{open}{password}")).contains("protected mode"));
-    assert!(problem(&format!("{open}{tls}")).contains("protected mode"));
-    let guarded = settings(&format!("{open}{password}{tls}"));
-    assert!(guarded.resp_tls().is_some());
+    for no_login in [tls, "resp_password = ''"] {
+        assert!(problem(&format!("{open}{no_login}")).contains("protected mode"));
+    }
+    for login in ["resp_password_file", "acl_file", "resp_password"] {
+        let guarded = format!("{open}{login} = '$argon2id$'\n");
+        assert!(warnings(&guarded).concat().contains("has no TLS"));
+        assert_eq!(warnings(&format!("{guarded}{tls}")), [""; 0]);
+    }
     assert!(load("resp_listen = \"[::1]:1\"").is_ok());
     assert!(load("resp_listen = \"\"").is_ok());
+}
+
+#[test]
+fn no_message_shows_the_password() {
+    for text in [
+        "resp_password = hunter2",
+        "resp_password = \"hunter2",
+        "resp_password = ['hunter2']",
+        "resp_password = 'hunter2'\nresp_password_file = 'p'",
+    ] {
+        let found = problems(&file(text)).concat();
+        assert!(!found.contains("hunter2"), "{found}");
+    }
+    let shown = format!("{:?}", load("resp_password = 'hunter2'"));
+    assert!(shown.contains("write its hash") && !shown.contains("hunter2"));
 }
 
 #[test]

@@ -134,7 +134,7 @@ fn keys_and_formats_of_other_programs_are_named_without_their_secrets() {
     for (text, cause) in [
         ("port = 6379", "`resp_listen`"),
         ("log_level = \"info\"", "`log`"),
-        ("requirepass = \"hunter2\"", "`resp_password_file`"),
+        ("requirepass = \"hunter2\"", "`resp_password`"),
         ("requirepass hunter2", "redis.conf"),
         ("password: hunter2", "YAML"),
         ("{\"password\": \"hunter2\"}", "JSON"),

@@ -97,6 +97,7 @@ pub(crate) use self::stats::RespStats;
 use self::stats::recent::RecentTraffic;
 use self::stats::slowlog::SlowLog;
 pub use self::stats::slowlog::{SLOW_LOG_BYTES_MAX, SlowEntry, SlowRules};
+pub(crate) use self::users::viewers::Viewer;
 use super::listen::places::{Places, Source};
 use super::listen::unix::bind_unix;
 use quorate_cluster::membership::ServerList;
@@ -119,7 +120,7 @@ use quorate_store::{EvictionReport, HitEstimate};
 pub struct Config {
     /// The TCP addresses to listen on. The first is the one that clients are told.
     pub listen: Vec<SocketAddr>,
-    /// Whether an address that other machines can reach needs TLS and passwords.
+    /// Whether an address that other machines can reach needs passwords.
     pub is_protected_mode: bool,
     /// The path of the Unix socket; `None`: none.
     pub socket: Option<PathBuf>,
@@ -129,6 +130,8 @@ pub struct Config {
     pub users: Arc<Users>,
     /// One more password of the default user.
     pub password: Option<Password>,
+    /// Whether that password is from a file.
+    pub has_password_file: bool,
     /// How many connections may be open. Further ones receive an error and are closed.
     pub connections_max: u64,
     /// How long a connection may be idle; zero: no limit.
@@ -175,11 +178,10 @@ pub enum RespServerError {
     /// There are no random bytes for password checks.
     #[error("no randomness from the operating system")]
     NoRandomness,
-    /// Without TLS and a password, the server only listens on a loopback address.
+    /// Without passwords, the server only listens on a loopback address.
     #[error(
-        "{setting} = {addr} can be reached from other machines: set resp_tls_cert and \
-         resp_tls_key, and give every user a password, `default` too (resp_password_file or \
-         acl_file); or listen on 127.0.0.1; on a network that you trust, protected_mode = false allows it"
+        "{setting} = {addr} can be reached from other machines: give every user in acl_file a password, or turn it off, \
+         `default` too; or set protected_mode = false, if everyone who can reach it may use it; or listen on 127.0.0.1"
     )]
     Unprotected {
         /// The name of the setting that holds the address.
@@ -466,11 +468,11 @@ impl RespServer {
         self.0.config.borrow().password.as_ref() == password
     }
 
-    /// Whether the password is configured as plain text and not as a hash.
+    /// Whether the password file has plain text and not a hash.
     #[must_use]
     pub fn has_plain_password(&self) -> bool {
         let config = self.0.config.borrow();
-        config.password.as_ref().is_some_and(Password::is_plain)
+        config.has_password_file && config.password.as_ref().is_some_and(Password::is_plain)
     }
 
     /// The counters of the server.
@@ -481,10 +483,9 @@ impl RespServer {
 }
 
 impl Config {
-    /// In protected mode, refuses to serve other machines without TLS, or with a user that needs no password.
+    /// In protected mode, refuses to serve other machines with a user that needs no password.
     pub fn check(&self) -> Result<(), RespServerError> {
-        let is_allowed = !self.is_protected_mode
-            || (self.tls.is_some() && !self.users.iter().any(User::is_open));
+        let is_allowed = !self.is_protected_mode || !self.users.iter().any(User::is_open);
         match self
             .addresses()
             .find(|(_, addr, _)| !addr.ip().is_loopback() && !is_allowed)

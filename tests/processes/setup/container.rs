@@ -24,7 +24,8 @@ fn with_arguments_a_single_node_serves_other_hosts_and_its_page() {
     let dir = tempfile::tempdir().unwrap();
     let port = free_ports(1);
     let run = format!("run --set max_memory=256MiB --port {port}");
-    let mut node = Started::new(&mut in_image(dir.path(), &run));
+    let mut run = in_image(dir.path(), &run);
+    let mut node = Started::new(run.env("QUORATE_PROTECTED_MODE", "false"));
     let lines = BufReader::new(node.0.stdout.take().unwrap()).lines();
     let mut lines = lines.map(Result::unwrap);
     let page = lines.find_map(|line| Some(line.split_once("http://")?.1.replace('/', "")));

@@ -10,13 +10,15 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import yaml
-from common import DEPLOY, Object, run, running
+from common import DEPLOY, ENVIRONMENT, Object, run, running
 from container import IMAGE_VOLUME, Container, Mount, await_value, new_directory
 from pods import PROGRAM, isolate
 
 IMAGE_USER = "65532:65532"
 OWN_USER = 1000
 SOURCE_PASSWORD = "source-password"
+# What the user exports for each file.
+EXPORTED = {"compose.yaml": {}, "compose.ring.yaml": {"QUORATE_RESP_PASSWORD": "node-password"}}
 
 
 def node(*command: str) -> str:
@@ -80,7 +82,8 @@ def check_recipe(tool: Object) -> None:
 
 
 def check_file(file: Path) -> None:
-    services = yaml.safe_load(file.read_text())["services"]
+    text = re.sub(r"\$\{(\w+):-(\w*)\}", lambda found: EXPORTED[file.name].get(found[1], found[2]), file.read_text())
+    services = yaml.safe_load(text)["services"]
     node("set", "key", "kept")
     for name in ("cache-1", "cache-2", "cache-3"):
         check_exec(services[name])
@@ -97,11 +100,14 @@ def main() -> None:
     redis = ("redis-server", "--dir", str(work), "--requirepass", SOURCE_PASSWORD, "--repl-diskless-sync-delay", "0")
     with ExitStack() as cleanup:
         cleanup.enter_context(running(work / "redis.log", *redis))
-        cleanup.enter_context(running(work / "node.log", "env", f"TMPDIR={work}", PROGRAM, "run"))
         await_value(lambda: source("ping"), "PONG")
-        await_value(lambda: node("ping"), "PONG")
-        for name in ("compose.yaml", "compose.ring.yaml"):
-            check_file(DEPLOY / name)
+        for name, exported in EXPORTED.items():
+            variables = [f"{variable}={value}" for variable, value in exported.items()]
+            if exported:
+                ENVIRONMENT["REDISCLI_AUTH"] = exported["QUORATE_RESP_PASSWORD"]
+            with running(work / "node.log", "env", f"TMPDIR={work}", *variables, PROGRAM, "run"):
+                await_value(lambda: node("ping"), "PONG")
+                check_file(DEPLOY / name)
             print(f"{name}: its containers import, follow, verify, export and restore", flush=True)
 
 

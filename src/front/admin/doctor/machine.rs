@@ -1,6 +1,5 @@
 //! The checks of what this node gets from its machine: disk, limits, ports, memory and CPU time.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use tokio::time::timeout;
 
 use super::{Doctor, Finding, LATELY_MS, quantity, seconds};
 use quorate_core::text::format_size;
-use quorate_env::{LONG_DELAY, LongDelay, available_bytes, resident_bytes};
+use quorate_env::{LONG_DELAY, LongDelay, available_bytes, on_this_machine, resident_bytes};
 
 impl Doctor {
     /// Whether this node can write to its data directory, and which other members cannot.
@@ -136,11 +135,7 @@ impl Doctor {
     pub(super) async fn ports(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
         for (key, addr) in &self.config.listens {
-            let to = match addr.ip().is_unspecified() {
-                true if addr.is_ipv6() => SocketAddr::from(([0, 0, 0, 0, 0, 0, 0, 1], addr.port())),
-                true => SocketAddr::from(([127, 0, 0, 1], addr.port())),
-                false => *addr,
-            };
+            let to = on_this_machine(*addr);
             let failed = match timeout(CONNECT_MAX, TcpStream::connect(to)).await {
                 Ok(Ok(_)) => continue,
                 Ok(Err(error)) => error.to_string(),

@@ -1,5 +1,6 @@
 //! HTTP server for monitoring: health, metrics and the ring. Read-only.
 
+mod guard;
 mod page;
 
 use std::convert::Infallible;
@@ -14,7 +15,7 @@ use futures_util::future::BoxFuture;
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::header::{
-    ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue,
+    ACCEPT, AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue,
     X_CONTENT_TYPE_OPTIONS,
 };
 use hyper::server::conn::http1;
@@ -76,7 +77,7 @@ pub fn serve<'f>(
             turn: Semaphore::new(1),
             unsent: ByteSemaphore::fixed(UNSENT_BYTES_MAX),
         });
-        let answer: Answer = Arc::new(move |request| answer(request, &desk));
+        let answer: Answer = Arc::new(move |request, stranger| answer(request, stranger, &desk));
         let tasks = env.tasks.clone();
         env.tasks
             .spawn_named("the HTTP listener", accept(listener, answer, tasks));
@@ -84,8 +85,8 @@ pub fn serve<'f>(
     })
 }
 
-/// Answers a request.
-type Answer = Arc<dyn Fn(&Request<Incoming>) -> Answering + Send + Sync>;
+/// Answers a request. It gets the address of a client on another machine.
+type Answer = Arc<dyn Fn(&Request<Incoming>, Option<IpAddr>) -> Answering + Send + Sync>;
 type Answering = Pin<Box<dyn Future<Output = Response<Full<Bytes>>> + Send>>;
 
 struct Desk {
@@ -140,9 +141,10 @@ async fn serve_one(stream: TcpStream, from: IpAddr, places: &Arc<Places>, answer
     let lost = watch::Sender::new(false);
     let mut is_lost = lost.subscribe();
     let place = Mutex::new(places.take(Source::of(Some(from)), lost));
+    let stranger = guard::other_machine(&stream, from);
     let service = service_fn(|request| {
         touch(&place);
-        let response = answer(&request);
+        let response = answer(&request, stranger);
         async move { Ok::<_, Infallible>(response.await) }
     });
     let connection = http1::Builder::new()
@@ -169,7 +171,7 @@ fn touch(place: &Mutex<Place>) {
     lock(place).touch();
 }
 
-fn answer(request: &Request<Incoming>, desk: &Arc<Desk>) -> Answering {
+fn answer(request: &Request<Incoming>, stranger: Option<IpAddr>, desk: &Arc<Desk>) -> Answering {
     if !is_read(request) {
         return Box::pin(now(at_once(request, &desk.shown)));
     }
@@ -188,24 +190,32 @@ fn answer(request: &Request<Incoming>, desk: &Arc<Desk>) -> Answering {
                 proxies,
             ),
         },
-        "/status.json" => {
-            desk.checkup.refresh();
-            |desk, proxies| Page {
-                status: StatusCode::OK,
-                kind: JSON,
-                text: page::status_json(
-                    &desk.shown.status,
-                    &desk.shown.metrics.resp,
-                    &desk.checkup,
-                    proxies,
-                ),
-            }
-        }
+        "/status.json" => |desk, proxies| Page {
+            status: StatusCode::OK,
+            kind: JSON,
+            text: page::status_json(
+                &desk.shown.status,
+                &desk.shown.metrics.resp,
+                &desk.checkup,
+                proxies,
+            ),
+        },
         _ => return Box::pin(now(at_once(request, &desk.shown))),
     };
     let shows_ring = request.uri().path() != "/metrics";
+    let wants_checkup = request.uri().path() == "/status.json";
+    let authorization = request.headers().get(AUTHORIZATION).cloned();
     let desk = Arc::clone(desk);
     Box::pin(async move {
+        if let Some(from) = stranger.filter(|_| shows_ring)
+            && let Some(refusal) =
+                guard::refusal(&desk.shown.metrics.resp, authorization, from).await
+        {
+            return refusal;
+        }
+        if wants_checkup {
+            desk.checkup.refresh();
+        }
         // The semaphore is never closed. Writing the page takes milliseconds, so a background thread does it.
         let _turn = desk.turn.acquire().await;
         let proxies = if shows_ring {
@@ -363,7 +373,7 @@ mod tests {
     async fn a_probe_is_answered_under_a_flood_of_idle_connections() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
-        let answer: Answer = Arc::new(|_| {
+        let answer: Answer = Arc::new(|_, _| {
             let response = respond(StatusCode::OK, TEXT, "ok\n".to_owned());
             Box::pin(now(response))
         });

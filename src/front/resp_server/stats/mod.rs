@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 use super::buffers::metered::NetBytes;
 use super::clients::calls::CallStats;
 use super::state::login::Login;
-use quorate_command::CommandKind;
+use quorate_command::{CommandKind, is_foreign_command};
 use quorate_core::model::{HistogramFamily, HistogramSeries, Level, Metric, lock};
 
 /// Counters of the RESP server.
@@ -287,7 +287,7 @@ impl RespStats {
                 }
             }
         }
-        let help = "Commands that do not exist, by name";
+        let help = "Commands that do not exist. Those of Redis and its modules are named";
         let unknown = self.unknown().into_iter();
         rows.extend(
             unknown.map(|(name, counted)| commands("unknown_commands", help, counted, &name)),
@@ -309,7 +309,7 @@ impl RespStats {
     }
 
     /// Counts a command that does not exist. Clients can send any name, so the number of names, their length and their
-    /// characters are limited.
+    /// characters are limited. Metrics need no login, so a word that may be a key or a password is not kept.
     pub(crate) fn count_unknown(&self, name: &str) {
         let is_letter = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
         let is_name =
@@ -317,7 +317,7 @@ impl RespStats {
         let mut unknown = lock(&self.unknown);
         let name = name.to_ascii_lowercase();
         let has_room = unknown.len() < NAMES_MAX || unknown.contains_key(&name);
-        let name = if is_name && has_room {
+        let name = if is_name && has_room && is_foreign_command(&name) {
             name
         } else {
             OTHER.to_owned()
@@ -404,14 +404,17 @@ mod tests {
     #[test]
     fn unknown_names_are_counted_and_bounded() {
         let stats = RespStats::default();
-        stats.count_unknown("FooBar");
-        stats.count_unknown("foobar");
+        stats.count_unknown("JSON.get");
+        stats.count_unknown("json.get");
+        stats.count_unknown("hunter2");
+        stats.count_unknown("user.42");
         stats.count_unknown("pass word");
         stats.count_unknown(&"x".repeat(100));
-        (0..1_000).for_each(|number| stats.count_unknown(&format!("c{number}")));
+        (0..1_000).for_each(|number| stats.count_unknown(&format!("ft.c{number}")));
         let unknown = stats.unknown();
-        assert_eq!((unknown["foobar"], unknown.len()), (2, NAMES_MAX));
-        assert_eq!(unknown.values().sum::<u64>(), 1_004);
+        assert_eq!((unknown["json.get"], unknown.len()), (2, NAMES_MAX));
+        assert_eq!(unknown.values().sum::<u64>(), 1_006);
+        assert!(!unknown.contains_key("hunter2") && !unknown.contains_key("user.42"));
         assert!(unknown[OTHER] > 900);
     }
 

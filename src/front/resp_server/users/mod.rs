@@ -1,6 +1,7 @@
 //! Holds connections to the rights of their users.
 
 mod commands;
+pub(super) mod viewers;
 
 use tracing::{info, warn};
 
@@ -10,9 +11,9 @@ use super::executor::Executor;
 use super::state::acl_log::Offence;
 use super::state::login::{Attempt, Login};
 use super::state::session::{LoginError, Next};
-use super::{Password, Shared};
+use super::{Config, Password, Shared};
 use quorate_command::{
-    CallName, Command, CommandError, CommandKind, DEFAULT_USER, Denial, Rights, Users,
+    CallName, Command, CommandError, CommandKind, DEFAULT_USER, Denial, Rights, User, Users,
 };
 use quorate_core::model::ChannelKind;
 use quorate_core::resp::{Args, KeptRequest};
@@ -93,12 +94,8 @@ impl Executor<'_> {
         if let Some(user) = user.filter(|user| user.has_password(password)) {
             return Ok(user.rights.clone());
         }
-        // Only `resp_password_file` is left. A wrong name is delayed like a wrong password.
-        let user = user.filter(|user| user.rights.user() == DEFAULT_USER);
         let attempt = Attempt {
-            expected: user
-                .and(self.config.password.as_ref())
-                .unwrap_or(Password::NONE),
+            expected: self.config.other_password(user),
             given: password,
             from: self.peer_ip,
         };
@@ -116,6 +113,15 @@ impl Executor<'_> {
         }
         warn!(client = self.session.client().address(), "a login failed");
         Err(LoginError::Wrong)
+    }
+}
+
+impl Config {
+    /// The password that a user has besides those in `acl_file`. A wrong name is delayed like a wrong password.
+    fn other_password(&self, user: Option<&User>) -> &Password {
+        user.filter(|user| user.rights.user() == DEFAULT_USER)
+            .and(self.password.as_ref())
+            .unwrap_or(Password::NONE)
     }
 }
 

@@ -65,7 +65,7 @@ impl Checkup {
     }
 }
 
-/// The page needs no login, so it shows no key, and no error that may quote a file.
+/// Any user of this machine can see the page, so it shows no key, and no error that may quote a file.
 fn without_quotes(mut finding: Finding) -> Finding {
     if finding.check == "queues"
         && let Some((what, _key)) = finding.found.split_once(queues::EXAMPLE)
