@@ -287,17 +287,17 @@ settings! {
         admin_socket: Option<PathBuf> = "", like "/run/quorate/admin.sock";
 
         /// Nodes that this node contacts to join the cluster: names or addresses, with their QUIC port
-        /// if it is not 7479. One that replies is enough. Set them on every node, also on the first one:
-        /// without seeds, a node with an empty `data_dir` does not find its ring.
+        /// if it is not 7479. One that replies is enough to join, but a new ring waits for all of them, unless
+        /// `birth` or `discovery` is set. Set them on every node, also on the first one: without seeds, a
+        /// node with an empty `data_dir` cannot look for its ring.
         pub seeds: Vec<HostPort> = [], like ["10.0.0.6:7479", "10.0.0.7:7479"];
 
-        /// The names of the nodes that begin the ring of a new cluster: a majority of them must be up,
-        /// and other nodes wait for them. The same on every node; without effect once a node has a ring.
-        /// Empty: any nodes that see each other begin one, so groups that do not may begin two.
+        /// The names of the nodes that must all have met before a new ring begins. Without effect once a
+        /// node has a ring. Empty: those in `seeds`.
         pub birth: Vec<NodeId> = [], like ["cache-1", "cache-2", "cache-3"];
 
-        /// In place of `birth`, for nodes whose names are not known in advance: a new ring begins when so
-        /// many nodes with data have met. Choose more than half of all that may run at once. 0: not used.
+        /// For nodes whose names are not known in advance: a new ring also waits until so many nodes with
+        /// data have met. Choose more than half of all that may run at once. 0: not used.
         pub birth_count: u32 = 0, like 3, within 0 to 1000;
 
         /// Whether this node only joins a ring, and never begins one.

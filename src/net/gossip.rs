@@ -39,6 +39,11 @@ pub trait GossipNet: Debug + Send + Sync + 'static {
     /// its own backoff, so it can be called repeatedly for as long as the connection is wanted.
     fn meet(&self, id: &NodeId, addr: SocketAddr);
 
+    /// The node that answered when this address was last dialled. It may advertise another one.
+    fn answered_at(&self, _addr: SocketAddr) -> Option<NodeId> {
+        None
+    }
+
     /// The port of this node for large values and background work, to be published.
     fn background_port(&self) -> Option<u16> {
         None

@@ -54,7 +54,7 @@ fn thirty_nodes_that_start_in_one_second_are_in_the_first_epoch() {
 #[ignore = "slow without optimisation"]
 fn a_split_at_birth_gives_one_ring() {
     run_seed(0, async {
-        let mut cluster = unstarted(10, plan(), Contacts::new(&[0, 5], &[0, 8, 9]));
+        let mut cluster = unstarted(10, plan(), Contacts::new(&[0, 5], &[7, 8, 9]));
         split(&cluster, &[0, 1, 2, 3, 4], true);
         start(&mut cluster, 0..10);
         let has_ring = |cluster: &Cluster| (5..10).all(|node| epoch(cluster, node).is_some());
@@ -62,7 +62,7 @@ fn a_split_at_birth_gives_one_ring() {
         fill(&cluster, 5).await;
         stays_unborn(&cluster, 0..5).await;
         let why = why_not_ready(&cluster, 1);
-        assert!(why.contains("and has 1: start n8, n9"), "{why}");
+        assert!(why.contains("in `birth`: start n7, n8, n9"), "{why}");
         split(&cluster, &[0, 1, 2, 3, 4], false);
         agree(&mut cluster).await;
         assert_eq!(cluster.view().members().len(), 10);
@@ -71,27 +71,14 @@ fn a_split_at_birth_gives_one_ring() {
 }
 
 #[test]
-fn without_a_list_each_side_of_a_split_begins_a_ring() {
-    run_seed(0, async {
-        let mut cluster = unstarted(4, plan(), Contacts::new(&[0, 2], &[]));
-        split(&cluster, &[0, 1], true);
-        start(&mut cluster, 0..4);
-        let has_rings = |cluster: &Cluster| cluster.epochs.len() == 2;
-        until(&mut cluster, "both have a ring", has_rings).await;
-        assert_eq!(sizes(&cluster), [2, 2]);
-    });
-}
-
-#[test]
 fn a_ring_begins_when_the_expected_count_has_met() {
     run_seed(0, async {
-        let mut cluster = unstarted(5, plan(), Contacts::new(&[0, 2], &[]));
+        let mut cluster = unstarted(3, plan(), Contacts::new(&[0], &[]));
         cluster.contacts.birth_count = 3;
-        split(&cluster, &[0, 1], true);
-        start(&mut cluster, 0..5);
+        start(&mut cluster, 0..2);
         stays_unborn(&cluster, 0..2).await;
         assert!(why_not_ready(&cluster, 0).contains("needs 1 more"));
-        split(&cluster, &[0, 1], false);
+        start(&mut cluster, 2..3);
         agree(&mut cluster).await;
         assert_eq!(sizes(&cluster)[0], 3);
     });
@@ -151,25 +138,19 @@ fn the_advised_command_mends_a_ring_that_has_lost_all_its_members() {
 }
 
 #[test]
-fn nodes_with_different_lists_begin_no_ring() {
+fn nodes_with_different_lists_wait_for_all_of_them() {
     run_seed(0, async {
         let mut cluster = unstarted(4, plan(), Contacts::new(&[1], &[]));
         start(&mut cluster, 0..1);
-        cluster.contacts = Contacts::new(&[1], &[1, 2, 3]);
-        start(&mut cluster, 1..3);
-        cluster.contacts = Contacts::new(&[1], &[3]);
-        start(&mut cluster, 3..4);
-        stays_unborn(&cluster, 0..4).await;
-        for (node, expected) in [
-            (0, "the `birth` of n1"),
-            (1, "is different on n3:"),
-            (3, "is different on n1, n2:"),
-        ] {
+        cluster.contacts = Contacts::new(&[1], &[1, 2]);
+        start(&mut cluster, 1..2);
+        cluster.contacts = Contacts::new(&[1], &[2, 3]);
+        start(&mut cluster, 2..3);
+        stays_unborn(&cluster, 0..3).await;
+        for (node, expected) in [(0, "of n2: run"), (1, "of n2: run"), (2, "start n3,")] {
             let why = why_not_ready(&cluster, node);
             assert!(why.contains(expected), "{why}");
         }
-        cluster.kill(3);
-        cluster.contacts = Contacts::new(&[1], &[3, 2, 1]);
         start(&mut cluster, 3..4);
         agree(&mut cluster).await;
     });
@@ -375,7 +356,7 @@ pub(crate) async fn agree(cluster: &mut Cluster) {
 }
 
 /// These nodes have no ring after the longest time that nodes wait for others that are down.
-async fn stays_unborn(cluster: &Cluster, mut nodes: Range<usize>) {
+pub(crate) async fn stays_unborn(cluster: &Cluster, mut nodes: Range<usize>) {
     sleep(Duration::from_secs(40)).await;
     assert_eq!(nodes.find(|node| epoch(cluster, *node).is_some()), None);
 }
@@ -396,7 +377,7 @@ fn sizes(cluster: &Cluster) -> Vec<usize> {
 }
 
 /// The text of `/readyz`; empty if the node is ready.
-fn why_not_ready(cluster: &Cluster, node: usize) -> String {
+pub(crate) fn why_not_ready(cluster: &Cluster, node: usize) -> String {
     let why = cluster.status(node).unwrap().readiness().err();
     why.map_or_default(|why| why.to_string())
 }

@@ -7,6 +7,7 @@
 
 mod absences;
 mod backlogs;
+mod births;
 mod breakage;
 mod broken;
 mod bystanders;

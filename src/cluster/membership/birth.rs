@@ -1,83 +1,64 @@
 //! Who decides the first epoch of a new ring. Pure: what peers have published comes in as arguments.
 //!
-//! Without the setting `birth`, all nodes that see each other decide it together. Groups that do not see each other then
-//! begin a ring each. With it, the nodes that it names are the voters, and a majority of them decides. Any two majorities
-//! have a voter in common, so there is one first epoch however the nodes are split.
+//! A node with an empty data directory cannot tell a first start from the loss of its disk. Any node that it cannot reach may
+//! therefore have a ring, and a majority proves nothing. So a ring begins only when every node has met that any of them names,
+//! and none has a ring. They decide it unanimously. Two groups that begin a ring each have no node in common, so neither names a
+//! node of the other: they are configured as two clusters.
 //!
-//! That needs the same list on all nodes, so each publishes a hash of its own. A node begins no ring while it sees another
-//! list, or after it has seen that a ring exists. A node without a list waits for those that have one.
-//!
-//! A proxy never votes, so a node strikes those from its list that it knows to be proxies. A node that knows of fewer needs more
-//! votes, and all votes come from members: each decision still has a majority of the members in the list.
-//!
-//! A voter with an empty data directory cannot know that it has voted. If most nodes of the list lose theirs, and then reach
-//! no node of the ring, they begin a second one.
+//! Each node publishes whom it names, as a [`Claim`]. A proxy never votes, so it is struck from the names.
 
 use std::collections::BTreeSet;
+use std::fmt::{self, Display};
 use std::net::SocketAddr;
 
 use thiserror::Error;
 
-use quorate_core::model::{NodeId, NodeTag, majority};
-use quorate_core::ring::View;
+use quorate_core::model::{NodeId, NodeTag};
 
 /// Who may decide the first epoch now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Birth {
-    /// All nodes that see each other, because none has a list.
-    Unlisted(Seeds),
-    /// Nodes of the list.
-    Listed {
-        /// The listed nodes that can be reached and have the same list.
-        voters: Vec<NodeId>,
-        /// A majority of the whole list.
-        need: usize,
+    /// This node by itself: it names no other, holds the only copy of each key, and serves already.
+    Alone,
+    /// All who are named have met.
+    Met {
+        /// All of them must agree.
+        voters: Vec<NodeTag>,
+        /// The one that proposes.
+        leader: NodeId,
     },
     /// None of the nodes that this one sees.
     Waits(BirthWait),
 }
 
-/// Which nodes the seeds of this one are.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Seeds {
-    /// This node has no seeds.
-    #[default]
-    None,
-    /// This node is its own only seed.
-    Own,
-    /// Other nodes, or names that are not resolved yet.
-    Others,
-}
-
 /// Why the first epoch is not decided. Each text says what to do.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum BirthWait {
-    /// Too few voters can be reached.
+    /// Nodes in `birth` cannot be reached.
     #[error(
-        "a new ring needs {need} of the nodes in `birth`, and has {reached}: start {}, with the same `birth`. \
+        "a new ring needs all nodes in `birth`: start {}, or take those that are gone for good out of `birth` on all nodes. \
          If they run, check that UDP gets through{}",
         listed(.missing),
         silence(.silent_seeds)
     )]
-    NoMajority {
-        /// How many can be reached.
-        reached: usize,
-        /// How many are a majority.
-        need: usize,
-        /// The nodes in `birth` that are not among the reached voters.
+    Missing {
+        /// Their names.
         missing: Vec<NodeId>,
         /// The seeds that have not answered.
         silent_seeds: Vec<String>,
     },
-    /// The named nodes have a different `birth` list than this node.
+    /// These seeds cannot be reached.
     #[error(
-        "no ring is begun, because `birth` is different on {}: set the same names on all nodes, and restart them",
+        "a new ring needs all nodes in `seeds`: start {}, and check that UDP gets through. To begin without them, name the \
+         nodes that run in `birth`, on all nodes",
         listed(.0)
     )]
-    OtherList(Vec<NodeId>),
-    /// This node has no list, but the named one has.
-    #[error("the nodes in the `birth` of {0} begin the ring: run `quorate doctor` there")]
-    NoList(NodeId),
+    SilentSeeds(Vec<String>),
+    /// This other node waits, or names one that cannot be reached from here.
+    #[error(
+        "a new ring needs the nodes in the `birth` or `seeds` of {0}: run `quorate doctor` there"
+    )]
+    NamedBy(NodeId),
     /// The named node has published the ID of a ring.
     #[error(
         "{0} has a ring already, and this node waits to join it. If that ring is gone for good, restart this node"
@@ -120,154 +101,258 @@ pub enum BirthWait {
         "discovery lists {0}, which may have a ring and cannot be reached: start that node, or remove it from the list"
     )]
     Unreached(SocketAddr),
-    /// This node is its only seed, and sees no other one.
+    /// This node is one of several copies, and knows of no other member.
     #[error(
-        "`seeds` names only this node, and no other node has contacted it: start another one with this node as its \
-         seed, or add a node of the cluster to `seeds` and restart this node"
+        "`seeds` names no other member, and none has contacted this node: start another one with this node as its \
+         seed, or add a member of the cluster to `seeds` and restart this node"
     )]
     OwnSeeds,
 }
 
-impl Birth {
-    /// What a node with this view waits for; `None` if it has a ring, or will have one without help.
-    #[must_use]
-    pub(crate) fn wait(self, view: &View) -> Option<BirthWait> {
-        if view.epoch().is_some() {
-            return None;
-        }
-        let is_alone = view
-            .members()
-            .iter()
-            .filter(|member| member.reachable)
-            .count()
-            < 2;
+/// A node that the settings name, and which one it is, once that is known.
+#[derive(Debug, Clone)]
+pub(super) enum Name {
+    InBirth(NodeId),
+    Seed(String, Option<NodeTag>),
+    Discovered(SocketAddr, Option<NodeTag>),
+}
+
+impl Name {
+    fn tag(&self) -> Option<NodeTag> {
         match self {
-            Self::Waits(why) => Some(why),
-            Self::Unlisted(Seeds::Others) => is_alone.then_some(BirthWait::NoSeedReached),
-            // With one replica of each key it begins a ring alone.
-            Self::Unlisted(Seeds::Own) => {
-                (is_alone && view.params().n > 1).then_some(BirthWait::OwnSeeds)
-            }
-            Self::Unlisted(Seeds::None) | Self::Listed { .. } => None,
+            Self::InBirth(id) => Some(id.tag()),
+            Self::Seed(_, tag) | Self::Discovered(_, tag) => *tag,
         }
     }
 }
 
-/// What this node knows about the beginning of its ring.
-#[derive(Debug, Default)]
+/// What a node without a ring publishes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) enum Claim {
+    /// It never begins a ring, and holds up none.
+    JoinsOnly,
+    /// No ring may begin while it is in sight.
+    #[default]
+    Waits,
+    /// A ring may begin with the votes of `nodes`. It knows that those in `proxies`, which it also names, have none.
+    Needs {
+        nodes: Vec<NodeTag>,
+        proxies: Vec<NodeTag>,
+    },
+}
+
+impl Claim {
+    /// Reads what [`Display`] writes.
+    pub(super) fn parse(text: &str) -> Self {
+        let tags = |list: &str| {
+            let tags = list.split(',').take(VOTERS_MAX);
+            tags.filter_map(|tag| u64::from_str_radix(tag, 16).ok().map(NodeTag))
+                .collect()
+        };
+        match text.split_once(';') {
+            Some((nodes, proxies)) => Self::Needs {
+                nodes: tags(nodes),
+                proxies: tags(proxies),
+            },
+            None if text == NEVER => Self::JoinsOnly,
+            None => Self::Waits,
+        }
+    }
+}
+
+impl Display for Claim {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let list = |tags: &[NodeTag]| {
+            Vec::from_iter(tags.iter().map(|tag| format!("{:x}", tag.0))).join(",")
+        };
+        match self {
+            Self::JoinsOnly => f.write_str(NEVER),
+            Self::Waits => f.write_str("waits"),
+            Self::Needs { nodes, proxies } => write!(f, "{};{}", list(nodes), list(proxies)),
+        }
+    }
+}
+
+/// What a node that may begin a ring with others knows.
+#[derive(Debug)]
 pub(super) struct Founding {
-    /// The setting `birth`.
-    pub(super) list: BTreeSet<NodeId>,
-    pub(super) seeds: Seeds,
-    /// How many nodes with data begin the ring, unanimously, if there is no `birth` list. 0: any number.
+    pub(super) own: NodeId,
+    pub(super) names: Vec<Name>,
+    /// The setting `birth_count`.
     pub(super) count: usize,
-    /// The first node that has published the ID of a ring. It is remembered after that node has become unreachable.
-    pub(super) ring_seen_at: Option<NodeId>,
+    /// Whether nothing says that this node may begin a ring by itself.
+    pub(super) needs_company: bool,
+    /// The other nodes with data that can be reached, by name.
+    pub(super) met: Vec<(NodeId, Claim)>,
+    /// The proxies that are attached to this node.
+    pub(super) proxies: BTreeSet<NodeTag>,
 }
 
 impl Founding {
-    /// The hash of the list, in any order; `None` if there is no list.
-    pub(super) fn hash(&self) -> Option<u64> {
-        let tags = self.list.iter().map(|id| id.tag().0);
-        tags.reduce(u64::wrapping_add)
-            .or_else(|| (self.count > 0).then_some(0))
+    /// What this node publishes. Whether a node that it names is missing, only the leader can tell: it may be a proxy that is
+    /// attached elsewhere.
+    pub(super) fn claim(&self) -> Claim {
+        let tags: Option<Vec<NodeTag>> = self.names.iter().map(Name::tag).collect();
+        let Some(tags) = tags.filter(|_| self.lacking() == 0) else {
+            return Claim::Waits;
+        };
+        let (mut proxies, mut nodes): (Vec<_>, Vec<_>) =
+            tags.into_iter().partition(|tag| self.proxies.contains(tag));
+        for tags in [&mut nodes, &mut proxies] {
+            // Nodes that name the same many nodes pick the same ones.
+            tags.sort_unstable();
+            tags.dedup();
+            tags.truncate(VOTERS_MAX);
+        }
+        Claim::Needs { nodes, proxies }
     }
 
-    /// Who may decide by count, if these nodes with data have met.
-    pub(super) fn counted(&self, met: BTreeSet<NodeId>, with_ring: Option<&NodeId>) -> Birth {
-        if let Some(id) = with_ring {
-            return Birth::Waits(BirthWait::RingExists(id.clone()));
+    /// Who may decide.
+    pub(super) fn birth(&self) -> Birth {
+        let own = (self.own.clone(), self.claim());
+        let all = || [&own].into_iter().chain(&self.met);
+        let present = BTreeSet::from_iter(all().map(|(id, _)| id.tag()));
+        let mut struck = self.proxies.clone();
+        for (_, claim) in all() {
+            if let Claim::Needs { proxies, .. } = claim {
+                struck.extend(proxies);
+            }
         }
-        if met.len() < self.count {
-            return Birth::Waits(BirthWait::TooFew(self.count - met.len()));
+        let is_there = |tag: &NodeTag| present.contains(tag) || struck.contains(tag);
+        if let Some(why) = self.own_wait(is_there) {
+            return Birth::Waits(why);
         }
-        let voters = Vec::from_iter(met.into_iter().take(FOUNDERS_MAX));
-        Birth::Listed {
-            need: voters.len(),
-            voters,
+        // Those who are named come first: another group must not be left enough of them to decide.
+        let mut voters = Vec::new();
+        for (id, claim) in all() {
+            match claim {
+                Claim::JoinsOnly => {}
+                Claim::Needs { nodes, .. } if nodes.iter().all(is_there) => voters.extend(nodes),
+                Claim::Needs { .. } | Claim::Waits => {
+                    return Birth::Waits(BirthWait::NamedBy(id.clone()));
+                }
+            }
         }
+        voters.extend(&present);
+        let mut left = present.clone();
+        voters.retain(|tag| left.remove(tag));
+        voters.truncate(VOTERS_MAX);
+        let able = all().filter(|(_, claim)| *claim != Claim::JoinsOnly);
+        let leader = able.map(|(id, _)| id).min().unwrap_or(&self.own).clone();
+        Birth::Met { voters, leader }
     }
 
-    /// Who may decide. `reachable`: the nodes that can be reached, also this one, each with the hash of its list. `proxies`: those
-    /// that are attached to this node.
-    pub(super) fn birth(
-        &self,
-        reachable: &[(&NodeId, Option<u64>)],
-        proxies: &BTreeSet<NodeTag>,
-    ) -> Birth {
-        let with_list = reachable.iter().filter(|(_, hash)| hash.is_some());
-        let own = self.hash();
-        let other = with_list.filter(|(_, hash)| *hash != own);
-        let other: Vec<NodeId> = other.map(|&(id, _)| id.clone()).collect();
-        if self.list.is_empty() {
-            let wait = other.first().cloned().map(BirthWait::NoList);
-            return wait.map_or(Birth::Unlisted(self.seeds), Birth::Waits);
+    /// What the settings of this node still ask for.
+    fn own_wait(&self, is_there: impl Fn(&NodeTag) -> bool) -> Option<BirthWait> {
+        let (mut missing, mut seeds) = (Vec::new(), Vec::new());
+        for name in &self.names {
+            match name {
+                _ if name.tag().is_some_and(|tag| is_there(&tag)) => {}
+                Name::InBirth(id) => missing.push(id.clone()),
+                Name::Seed(seed, _) => seeds.push(seed.clone()),
+                Name::Discovered(addr, _) => return Some(BirthWait::Unreached(*addr)),
+            }
         }
-        if let Some(id) = &self.ring_seen_at {
-            return Birth::Waits(BirthWait::RingExists(id.clone()));
-        }
-        if !other.is_empty() {
-            return Birth::Waits(BirthWait::OtherList(other));
-        }
-        let is_there = |id: &NodeId| reachable.contains(&(id, own));
-        let members = self.list.iter().filter(|id| !proxies.contains(&id.tag()));
-        let (voters, missing): (Vec<_>, Vec<_>) = members.cloned().partition(is_there);
-        if voters.is_empty() && missing.is_empty() {
-            return Birth::Unlisted(self.seeds);
-        }
-        let reached = voters.len();
-        let need = majority(reached + missing.len());
-        match reached >= need {
-            true => Birth::Listed { voters, need },
-            false => Birth::Waits(BirthWait::NoMajority {
-                reached,
-                need,
+        let is_alone = self.met.is_empty();
+        Some(match self.lacking() {
+            _ if !missing.is_empty() => BirthWait::Missing {
                 missing,
                 silent_seeds: Vec::new(),
-            }),
-        }
+            },
+            _ if !seeds.is_empty() && is_alone => BirthWait::NoSeedReached,
+            _ if !seeds.is_empty() => BirthWait::SilentSeeds(seeds),
+            0 if is_alone && self.needs_company => BirthWait::OwnSeeds,
+            0 => return None,
+            lacking => BirthWait::TooFew(lacking),
+        })
+    }
+
+    const fn lacking(&self) -> usize {
+        self.count.saturating_sub(self.met.len() + 1)
     }
 }
 
-fn listed(ids: &[NodeId]) -> String {
-    Vec::from_iter(ids.iter().map(NodeId::as_str)).join(", ")
+fn listed(items: &[impl Display]) -> String {
+    Vec::from_iter(items.iter().map(ToString::to_string)).join(", ")
 }
 
 fn silence(seeds: &[String]) -> String {
     if seeds.is_empty() {
         String::new()
     } else {
-        format!(": these seeds have never answered: {}", seeds.join(", "))
+        format!(": these seeds have never answered: {}", listed(seeds))
     }
 }
 
-/// The most nodes that can begin a ring: as many voters as one decision can have.
-const FOUNDERS_MAX: usize = 30;
+/// How [`Claim::JoinsOnly`] is published.
+const NEVER: &str = "never";
+/// As many voters as one decision can have.
+const VOTERS_MAX: usize = 30;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_core::ring::{Member, Partitions, Phase, RingParams};
+
+    fn id(number: usize) -> NodeId {
+        format!("n{number}").parse().unwrap()
+    }
+
+    /// What `own` knows if each node names those in `names`, and it reaches `side`.
+    fn founding(own: usize, names: &[Vec<usize>], side: &[usize]) -> Founding {
+        let alone = |own: usize| Founding {
+            own: id(own),
+            names: Vec::from_iter(names[own].iter().map(|node| Name::InBirth(id(*node)))),
+            count: 0,
+            needs_company: false,
+            met: Vec::new(),
+            proxies: BTreeSet::new(),
+        };
+        let others = side.iter().filter(|node| **node != own);
+        let published = |node| Claim::parse(&alone(node).claim().to_string());
+        Founding {
+            met: others.map(|node| (id(*node), published(*node))).collect(),
+            ..alone(own)
+        }
+    }
+
+    fn numbers(mask: usize) -> Vec<usize> {
+        (0..3).filter(|node| mask >> node & 1 == 1).collect()
+    }
 
     #[test]
-    fn a_node_that_is_alone_waits_for_its_seeds() {
-        let view = |n, names: &[&str]| {
-            let params = RingParams {
-                cluster: "blue".to_owned(),
-                partitions: Partitions::new(16).unwrap(),
-                n,
-            };
-            let members = names.iter().map(|name| Member::new(name.parse().unwrap()));
-            View::new(params, members.collect())
+    fn a_group_begins_only_if_it_names_nobody_outside() {
+        for lists in 0..1 << 9 {
+            let names = [0, 3, 6].map(|shift| numbers(lists >> shift));
+            for side in (1..8).map(numbers) {
+                let mut named = side.iter().flat_map(|node| &names[*node]);
+                let is_closed = named.all(|node| side.contains(node));
+                let birth = founding(side[0], &names, &side).birth();
+                let begins =
+                    matches!(&birth, Birth::Met { voters, .. } if voters.len() == side.len());
+                assert_eq!(begins, is_closed, "{names:?} {side:?} {birth:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn those_who_are_named_vote_however_many_have_met() {
+        let names = vec![vec![77, 78]; 100];
+        let birth = founding(0, &names, &Vec::from_iter(0..100)).birth();
+        let Birth::Met { voters, leader } = birth else {
+            panic!("{birth:?}");
         };
-        let wait = |seeds, view: &View| Birth::Unlisted(seeds).wait(view);
-        let alone = view(3, &["a"]);
-        assert_eq!(wait(Seeds::Others, &alone), Some(BirthWait::NoSeedReached));
-        assert_eq!(wait(Seeds::Own, &alone), Some(BirthWait::OwnSeeds));
-        assert_eq!(wait(Seeds::None, &alone), None);
-        assert_eq!(wait(Seeds::Own, &view(1, &["a"])), None);
-        assert_eq!(wait(Seeds::Others, &view(3, &["a", "b"])), None);
-        let decided = alone.turn(1, Phase::Stable, alone.members().to_vec());
-        assert_eq!(wait(Seeds::Others, &decided), None);
+        assert_eq!((voters.len(), leader), (VOTERS_MAX, id(0)));
+        assert!(voters.contains(&id(77).tag()) && voters.contains(&id(78).tag()));
+    }
+
+    #[test]
+    fn a_named_proxy_is_struck_wherever_it_is_attached() {
+        let names = vec![vec![0, 1, 2]; 2];
+        let mut first = founding(0, &names, &[0, 1]);
+        std::assert_matches!(first.birth(), Birth::Waits(BirthWait::Missing { .. }));
+        let mut second = founding(1, &names, &[0, 1]);
+        second.proxies.insert(id(2).tag());
+        first.met[0].1 = Claim::parse(&second.claim().to_string());
+        std::assert_matches!(first.birth(), Birth::Met { voters, .. } if voters.len() == 2);
     }
 }

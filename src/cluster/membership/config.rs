@@ -29,9 +29,9 @@ pub struct Config {
     pub http: String,
     /// The nodes to contact first, as `host:port`. Names are resolved.
     pub seeds: Vec<String>,
-    /// The nodes that decide the first epoch of a new ring. If there are none, all nodes do that see each other.
+    /// The nodes that must have met to begin a ring. Without them and without discovery, the seeds must.
     pub birth: Vec<NodeId>,
-    /// How many nodes with data must have met to begin a ring, if `birth` is empty.
+    /// How many nodes with data must have met to begin a ring.
     pub birth_count: usize,
     /// This node never begins a ring.
     pub joins_only: bool,

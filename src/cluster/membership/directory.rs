@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::briefing::{AttachedProxy, Outline};
-use super::{Absence, Birth, Candidate, IncompatiblePeer, Load, Seeds, ServerList, Wanted};
+use super::{Absence, Birth, Candidate, IncompatiblePeer, Load, ServerList, Wanted};
 use crate::anti_entropy::DigestGossip;
 use crate::epoch::keeper::RingKeeper;
 use quorate_core::model::{Millis, NodeId, NodeTag};
@@ -60,17 +60,12 @@ pub trait Directory: DigestGossip {
 
     /// Who may decide the first epoch, while this node knows none.
     fn birth(&self) -> Birth {
-        Birth::Unlisted(Seeds::None)
+        Birth::Alone
     }
 
     /// The seeds at which this node has met no other node.
     fn silent_seeds(&self) -> Vec<String> {
         Vec::new()
-    }
-
-    /// Whether another node never begins a ring.
-    fn joins_only(&self, _id: &NodeId) -> bool {
-        false
     }
 
     /// The addresses of all nodes that exist. `None`: that is not known now; it is then looked up, if possible.

@@ -31,6 +31,7 @@ pub(crate) mod briefing;
 mod config;
 mod directory;
 mod discovery;
+mod founding;
 mod gossip;
 mod incarnation;
 mod introductions;
@@ -70,7 +71,8 @@ use tracing::{error, info, warn};
 
 pub use self::attachment::Attachment;
 pub(crate) use self::attachment::check_ins::until_check_in;
-pub use self::birth::{Birth, BirthWait, Seeds};
+use self::birth::Claim;
+pub use self::birth::{Birth, BirthWait};
 pub use self::briefing::{AttachedProxy, Outline, WholeLoad};
 pub use self::config::Config;
 use self::config::own_entry;
@@ -89,9 +91,9 @@ use self::incarnation::{incarnation_max, next_incarnation, plausible};
 pub use self::memory::{DigestSets, MemoryBoard, MemoryDirectory};
 pub(crate) use self::published::HINTS_FOR_MAX;
 use self::published::{
-    BACKGROUND_KEY, BIRTH_KEY, COMPARING_KEY, DETAILS_KEY, DIGESTS_KEY, LOAD_KEY, NEVER,
-    PARAMS_KEY, Params, RING_ID_KEY, RING_KEY, SUSPECTS_KEY, TABLE_KEY, URGENT_KEY, complete_in,
-    details_text, entry_text, load_text,
+    BACKGROUND_KEY, BIRTH_KEY, COMPARING_KEY, DETAILS_KEY, DIGESTS_KEY, LOAD_KEY, PARAMS_KEY,
+    Params, RING_ID_KEY, RING_KEY, SUSPECTS_KEY, TABLE_KEY, URGENT_KEY, complete_in, details_text,
+    entry_text, load_text,
 };
 pub use self::published::{Details, Load, Shared};
 pub use self::roster::{Absence, Candidate, IncompatiblePeer, Wanted};
@@ -159,6 +161,8 @@ struct Inner {
     keeper: Arc<RingKeeper>,
     table_file: TableFile,
     table_changed: Notify,
+    /// The addresses of the seeds that are names.
+    found_seeds: watch::Sender<seeds::Found>,
     /// The last list of discovery, and when it was requested.
     discovered: Mutex<Option<(Instant, BTreeSet<SocketAddr>)>>,
     discovery_wanted: Notify,
@@ -204,10 +208,7 @@ impl Membership {
             table.merge_entry(own.clone());
             let mut roster = Roster::new(config.id.clone(), params, table);
             roster.first_rounds = roster.first_rounds.max(config.gossip_interval * 7);
-            roster.waits_for_ring = seeds::waits_for_ring(&config);
-            roster.founding.list.extend(config.birth.iter().cloned());
-            roster.founding.count = config.birth_count.max(config.discovery.is_some().into());
-            roster.founding.seeds = seeds::classify(&config, &BTreeSet::new());
+            roster.is_meant_alone = founding::is_meant_alone(&config);
             let keeper = RingKeeper::open(config.id.clone(), Arc::clone(&env.disk), &env.rng)?;
             check_copies(&*env.disk, params.n, keeper.record().as_deref())?;
             let view = match keeper.record() {
@@ -247,6 +248,7 @@ impl Membership {
                 keeper,
                 table_file,
                 table_changed: Notify::new(),
+                found_seeds: watch::Sender::default(),
                 discovered: Mutex::default(),
                 discovery_wanted: Notify::new(),
                 unknown_since: Mutex::default(),
@@ -359,10 +361,6 @@ impl Directory for Membership {
 
     fn silent_seeds(&self) -> Vec<String> {
         self.0.silent_seeds()
-    }
-
-    fn joins_only(&self, id: &NodeId) -> bool {
-        self.0.roster().joins_only(id)
     }
 
     fn discovered(&self) -> Option<BTreeSet<SocketAddr>> {
@@ -494,14 +492,9 @@ impl First {
         ];
         // These come first, so that no node receives the entry without them.
         let ring_id = roster.ring_id().map(|id| (RING_ID_KEY, id.to_string()));
-        let birth = roster
-            .founding
-            .hash()
-            .map(|hash| (BIRTH_KEY, hash.to_string()));
         let birth = config
             .joins_only
-            .then(|| (BIRTH_KEY, NEVER.to_owned()))
-            .or(birth);
+            .then(|| (BIRTH_KEY, Claim::JoinsOnly.to_string()));
         let suspects = [(SUSPECTS_KEY, String::new())];
         let keys = suspects.into_iter().chain(ring_id).chain(birth).chain(keys);
         Self {
@@ -645,30 +638,6 @@ impl Inner {
         *lock(&self.gossip) = Arc::new(gossip);
         self.signals.on_news(Urgency::Normal);
         Ok(())
-    }
-
-    fn birth(&self) -> Birth {
-        if self.config.joins_only {
-            return Birth::Waits(BirthWait::JoinsOnly);
-        }
-        let roster = self.roster();
-        if self.config.discovery.is_some() {
-            let Some(mut listed) = self.discovered() else {
-                return Birth::Waits(BirthWait::NotDiscovered);
-            };
-            for node in roster.candidates().iter().filter(|node| node.is_reachable) {
-                listed.remove(&node.entry.quic);
-            }
-            if let Some(addr) = listed.first() {
-                return Birth::Waits(BirthWait::Unreached(*addr));
-            }
-        }
-        let mut birth = roster.birth(&self.proxies.borrow());
-        drop(roster);
-        if let Birth::Waits(BirthWait::NoMajority { silent_seeds, .. }) = &mut birth {
-            *silent_seeds = self.silent_seeds();
-        }
-        birth
     }
 
     fn gossip(&self) -> Arc<Gossip> {
@@ -886,10 +855,14 @@ impl Inner {
         if let Some(own) = own {
             state.set(RING_KEY, own);
         }
-        if let Some(ring_id) = self.roster().ring_id() {
+        let ring_id = self.roster().ring_id();
+        if let Some(ring_id) = ring_id {
             state.set(RING_ID_KEY, ring_id);
-        } else if state.get(RING_ID_KEY).is_some() {
-            state.set(RING_ID_KEY, "");
+        } else {
+            state.set(BIRTH_KEY, self.claim());
+            if state.get(RING_ID_KEY).is_some() {
+                state.set(RING_ID_KEY, "");
+            }
         }
         state.set(TABLE_KEY, table_digest);
         state.set(DETAILS_KEY, details_text(&load.details));

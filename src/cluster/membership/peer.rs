@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::birth::Claim;
 use super::published::{DIGESTS_KEY, Load, page_key};
 use quorate_core::digest::DigestSet;
 use quorate_core::ring::MemberEntry;
 
 /// Another node.
 #[derive(Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Peer {
     /// The peer's incarnation and the version of its gossip keys, as they were read last.
     pub(super) seen: (u64, u64),
@@ -27,9 +27,7 @@ pub(super) struct Peer {
     pub(super) reported_ring_id: Option<u64>,
     /// Whether the peer's ring is being renamed together with this node's, so that the IDs may differ for a moment.
     pub(super) is_renaming: bool,
-    /// The hash of the peer's setting `birth`, if it has one.
-    pub(super) birth: Option<u64>,
-    pub(super) joins_only: bool,
+    pub(super) claim: Claim,
     pub(super) live: bool,
     pub(super) connection: ConnectionState,
     pub(super) reachable: bool,

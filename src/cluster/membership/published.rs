@@ -16,10 +16,8 @@ use quorate_protocol::Overrides;
 pub(super) const RING_KEY: &str = "ring";
 /// The ID of the node's ring, once it has one. Nodes that were released without this key ignore it, and do not publish it.
 pub(super) const RING_ID_KEY: &str = "ring-id";
-/// The hash of the node's setting `birth`, if it has one. Nodes that were released without this key ignore it.
+/// Whom the node needs in order to begin a ring: see [`Claim`](super::birth::Claim).
 pub(super) const BIRTH_KEY: &str = "birth";
-/// The value under `BIRTH_KEY` on a node that never begins a ring.
-pub(super) const NEVER: &str = "never";
 /// The parameters that all members must share.
 pub(super) const PARAMS_KEY: &str = "params";
 /// The digest of the node's member table: peers whose own differs fetch the table.

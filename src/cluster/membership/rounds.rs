@@ -243,7 +243,9 @@ impl Rounds {
             let known = &mut self.introductions.known;
             known.retain(|id| roster.table().get(id).is_some());
             known.extend(self.connected.keys().cloned());
-            let is_settled = todo.meet.is_empty() && roster.is_settled(now);
+            // Without a ring, the claim follows lookups and dials, which are no news.
+            let is_settled =
+                todo.meet.is_empty() && roster.is_settled(now) && roster.ring_id().is_some();
             (todo, is_settled)
         };
         let has_queue = self

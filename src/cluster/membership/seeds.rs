@@ -10,14 +10,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::net::lookup_host;
-use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use super::{Config, Inner, Seeds};
+use super::{Birth, Inner};
 
 /// The addresses of each name that was looked up.
-type Found = BTreeMap<String, BTreeSet<SocketAddr>>;
+pub(super) type Found = BTreeMap<String, BTreeSet<SocketAddr>>;
 
 impl Inner {
     /// Gossips with the current addresses of the seeds that are names, for as long as the environment's tasks run.
@@ -28,22 +27,18 @@ impl Inner {
             .iter()
             .filter(|seed| !is_address(seed))
             .collect();
-        let found = watch::Sender::new(Found::new());
-        let lookups = names.iter().map(|name| self.follow_name(name, &found));
+        let lookups = names.iter().map(|name| self.follow_name(name));
         if !names.is_empty() {
-            tokio::join!(
-                join_all(lookups),
-                self.greet_seeds(found.subscribe(), names.len())
-            );
+            tokio::join!(join_all(lookups), self.greet_seeds());
         }
     }
 
     /// Looks up one name again and again. A lookup cannot be cancelled, so the next one begins only when it has ended.
-    async fn follow_name(&self, name: &str, found: &watch::Sender<Found>) {
+    async fn follow_name(&self, name: &str) {
         let mut has_warned = false;
         loop {
             let addresses = lookup_host(name).await.map(BTreeSet::from_iter);
-            found.send_modify(|found| {
+            self.found_seeds.send_modify(|found| {
                 let known = found.entry(name.to_owned()).or_default();
                 match addresses {
                     Ok(addresses) => {
@@ -66,13 +61,11 @@ impl Inner {
     }
 
     /// Gossips with the addresses at which no member is known. The rounds keep in touch with the others.
-    async fn greet_seeds(&self, mut found: watch::Receiver<Found>, names: usize) {
+    async fn greet_seeds(&self) {
+        let mut found = self.found_seeds.subscribe();
         loop {
             let of_names = found.borrow_and_update().clone();
             let mut addresses: BTreeSet<_> = of_names.values().flatten().copied().collect();
-            if of_names.len() == names {
-                self.roster().founding.seeds = classify(&self.config, &addresses);
-            }
             let view = Arc::clone(&self.view.borrow());
             for member in view.members().iter().filter(|member| member.reachable) {
                 addresses.remove(&member.quic);
@@ -89,6 +82,26 @@ impl Inner {
             };
             drop(timeout(pause, found.changed()).await);
         }
+    }
+
+    /// Each address that the seeds stand for, as it is shown. A name that is not resolved has none.
+    pub(super) fn seed_addresses(&self) -> Vec<(String, Option<SocketAddr>)> {
+        let found = self.found_seeds.borrow();
+        let of_seed = |seed: &String| {
+            if let Ok(addr) = seed.parse() {
+                return vec![(seed.clone(), Some(addr))];
+            }
+            // A node with two address families is listed twice.
+            let addresses = found.get(seed).into_iter().flatten();
+            let usable = addresses.filter(|addr| addr.is_ipv4() == self.config.quic.is_ipv4());
+            let shown =
+                Vec::from_iter(usable.map(|addr| (format!("{seed} ({addr})"), Some(*addr))));
+            match shown.is_empty() {
+                true => vec![(seed.clone(), None)],
+                false => shown,
+            }
+        };
+        self.config.seeds.iter().flat_map(of_seed).collect()
     }
 
     /// The seeds at which no node is known. Those that are names count only while this node knows no other at all.
@@ -112,46 +125,22 @@ impl Inner {
     /// because they are normal while a cluster starts.
     pub(super) async fn warn_without_ring(self: Arc<Self>) {
         sleep(WARN_AFTER).await;
-        let view = Arc::clone(&self.view.borrow());
-        let birth = self.birth();
-        if let Some(why) = birth.wait(&view) {
+        let has_ring = self.view.borrow().epoch().is_some();
+        if !has_ring && let Birth::Waits(why) = self.birth() {
             warn!("no ring yet: {why}");
         }
     }
 }
 
-/// Whether a node must not place keys before it knows a ring. It would miss existing keys, and lose its writes when it
-/// joins: whatever r and w are, it is a quorum by itself at level `one`. Only a node that is meant to be alone need not wait,
-/// which has one replica of each key and names no nodes at all.
-pub(super) const fn waits_for_ring(config: &Config) -> bool {
-    config.params.n > 1
-        || !config.seeds.is_empty()
-        || !config.birth.is_empty()
-        || config.birth_count > 0
-        || config.joins_only
-        || config.discovery.is_some()
-}
-
-/// Which nodes the seeds are. `resolved`: the addresses of the seeds that are names, as far as they are known.
-pub(super) fn classify(config: &Config, resolved: &BTreeSet<SocketAddr>) -> Seeds {
-    let is_other = |addr: &SocketAddr| !is_own(*addr, config.quic);
-    let may_be_other = |seed: &String| match seed.parse() {
-        Ok(addr) => is_other(&addr),
-        Err(_name) => resolved.is_empty() || resolved.iter().any(is_other),
-    };
-    match config.seeds.iter().any(may_be_other) {
-        true => Seeds::Others,
-        false if config.seeds.is_empty() => Seeds::None,
-        false => Seeds::Own,
-    }
-}
-
-/// Whether an address is that of this node, or its port on `localhost`.
+/// Whether an address is that of this node, or its port on this machine.
 pub(super) fn is_own(addr: SocketAddr, own: SocketAddr) -> bool {
     let is_localhost = |ip: IpAddr| ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST;
-    // Nodes on one machine may differ only in their loopback address.
-    let has_localhost = is_localhost(own.ip()) || !own.ip().is_loopback();
-    addr == own || (addr.port() == own.port() && is_localhost(addr.ip()) && has_localhost)
+    // Nodes on one machine may differ only in their loopback address. Debian gives a machine's own name the address 127.0.1.1.
+    let is_here = match own.ip().is_loopback() {
+        true => is_localhost(own.ip()) && is_localhost(addr.ip()),
+        false => addr.ip().is_loopback(),
+    };
+    addr == own || (addr.port() == own.port() && is_here)
 }
 
 fn is_address(seed: &str) -> bool {

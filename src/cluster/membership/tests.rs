@@ -166,27 +166,22 @@ fn config(number: u16) -> Config {
 
 #[test]
 fn a_node_awaits_the_ring_unless_it_is_meant_to_be_alone() {
-    let of = |n, seeds: &[&str], resolved: &[&str]| {
+    let is_alone = |n, seeds: &[&str]| {
         let mut config = config(0);
         config.params.n = n;
         config.seeds = seeds.iter().map(ToString::to_string).collect();
-        let resolved = resolved.iter().map(|addr| addr.parse().unwrap());
-        let kind = seeds::classify(&config, &resolved.collect());
-        (seeds::waits_for_ring(&config), kind)
+        founding::is_meant_alone(&config)
     };
-    let own = "127.0.0.1:7000";
-    let other = "127.0.0.2:7000";
-    assert_eq!(of(1, &[own, other], &[]), (true, Seeds::Others));
-    assert_eq!(of(1, &["name:7000"], &[]), (true, Seeds::Others));
-    assert_eq!(of(1, &["name:7000"], &[own, other]), (true, Seeds::Others));
-    assert_eq!(
-        of(1, &["name:7000"], &[own, "[::1]:7000"]),
-        (true, Seeds::Own)
-    );
-    assert_eq!(of(1, &[own], &[]), (true, Seeds::Own));
-    assert_eq!(of(1, &[], &[]), (false, Seeds::None));
-    assert_eq!(of(3, &[other], &[]), (true, Seeds::Others));
-    assert_eq!(of(3, &[], &[]), (true, Seeds::None));
+    assert!(is_alone(1, &[]));
+    assert!(!is_alone(1, &["127.0.0.1:7000"]) && !is_alone(3, &[]));
+}
+
+#[test]
+fn a_seed_on_loopback_is_this_node_unless_nodes_share_the_machine() {
+    let is_own = |seed: &str, own: &str| seeds::is_own(seed.parse().unwrap(), own.parse().unwrap());
+    assert!(is_own("[::1]:7000", "127.0.0.1:7000") && is_own("127.0.1.1:7000", "10.0.0.5:7000"));
+    assert!(!is_own("127.0.0.1:7000", "127.0.0.2:7000"));
+    assert!(!is_own("127.0.0.1:7001", "10.0.0.5:7000"));
 }
 
 async fn three(network: &MemoryGossip) -> [Node; 3] {

@@ -38,7 +38,7 @@ pub use self::settings::Mismatch;
 use super::anti_entropy::{AntiEntropy, RepairReport};
 use super::change::outcome::{ChangeWatch, EndedChange};
 use super::change::progress::{ChangeTimer, Stored, SyncProgress};
-use super::membership::{BirthWait, Details, Directory, HINTS_FOR_MAX, Load, Shared};
+use super::membership::{Birth, BirthWait, Details, Directory, HINTS_FOR_MAX, Load, Shared};
 use super::sync::transfers::Transfers;
 use super::workers::clock_probe::ClockProbe;
 use crate::image::{Restart, Saving};
@@ -282,8 +282,10 @@ impl NodeStatus {
     #[must_use]
     pub fn birth_wait(&self) -> Option<BirthWait> {
         let view = self.coordinator.view();
-        let birth = view.epoch().is_none().then(|| self.membership.birth())?;
-        birth.wait(&view)
+        match view.epoch().is_none().then(|| self.membership.birth())? {
+            Birth::Waits(why) => Some(why),
+            Birth::Alone | Birth::Met { .. } => None,
+        }
     }
 
     /// Notes how far the present change of the ring is, for the estimate of its end and for its outcome.

@@ -108,6 +108,9 @@ impl Hub {
             agreed.is_some_and(|agreed| agreed.wire_version >= WIRE_VERSION_OLDEST),
         );
         if let Some((connection, generation)) = connected {
+            if let Ok(identity) = peer_identity(&connection) {
+                lock(&self.dials).on_answer(addr, identity.name().clone());
+            }
             self.admit(connection, generation, Some(expected)).await;
         }
     }

@@ -19,6 +19,7 @@ pub(crate) struct DialBook {
 #[derive(Debug)]
 struct Entry {
     expected: Option<NodeId>,
+    answered: Option<NodeId>,
     /// A connection was requested since the last attempt.
     wanted: bool,
     under_way: bool,
@@ -56,6 +57,7 @@ impl DialBook {
         if has_room {
             let entry = Entry {
                 expected,
+                answered: None,
                 wanted: true,
                 under_way: false,
                 not_before: now,
@@ -115,6 +117,16 @@ impl DialBook {
             entry.wanted = false;
             entry.not_before = entry.not_before.max(now + BACKOFF_MIN);
         }
+    }
+
+    pub(super) fn on_answer(&mut self, addr: SocketAddr, id: NodeId) {
+        if let Some(entry) = self.entries.get_mut(&addr) {
+            entry.answered = Some(id);
+        }
+    }
+
+    pub(super) fn answered_at(&self, addr: SocketAddr) -> Option<NodeId> {
+        self.entries.get(&addr)?.answered.clone()
     }
 
     /// Records the result of an attempt.

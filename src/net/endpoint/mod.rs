@@ -417,6 +417,10 @@ impl GossipNet for Endpoint {
         }
     }
 
+    fn answered_at(&self, addr: SocketAddr) -> Option<NodeId> {
+        lock(&self.0.dials).answered_at(addr)
+    }
+
     fn background_port(&self) -> Option<u16> {
         self.0.background_port
     }

@@ -31,7 +31,7 @@ use self::seen::{ABANDON_AFTER, Seen, Step, UNKNOWN};
 use super::requests::{RingDesk, RingRequest};
 use crate::epoch::decide::Proposing;
 use crate::epoch::keeper::RingKeeper;
-use crate::membership::{Birth, BirthWait, Candidate, Directory, Seeds, Wanted};
+use crate::membership::{Birth, BirthWait, Candidate, Directory, Wanted};
 use quorate_core::model::{NodeId, NodeTag, Quorum, majority};
 use quorate_core::ring::{
     FORCED_AHEAD, Losses, MemberState, Phase, RingMember, RingRecord, Role, View,
@@ -219,22 +219,7 @@ impl RingChanges {
             && let Birth::Waits(why) = self.directory.birth()
             && logged.as_ref() != Some(&why)
         {
-            match why {
-                BirthWait::OtherList(_) | BirthWait::NoSeedReached | BirthWait::OwnSeeds => {
-                    warn!("{why}");
-                }
-                BirthWait::NoMajority { .. }
-                | BirthWait::TooFew(_)
-                | BirthWait::JoinsOnly
-                | BirthWait::NameTaken
-                | BirthWait::MembersUnborn
-                | BirthWait::NotDiscovered
-                | BirthWait::Unreached(_)
-                | BirthWait::NoList(_)
-                | BirthWait::RingExists(_) => {
-                    info!("{why}");
-                }
-            }
+            info!("{why}");
             *logged = Some(why);
         }
     }
@@ -347,16 +332,17 @@ impl RingChanges {
                 .min_by_key(|id| (is_new(id), *id))
                 == Some(&self.self_id);
         }
-        let birth = record.is_none().then(|| self.directory.birth());
-        let is_member = |id: &NodeId| match record {
-            None => match &birth {
-                Some(Birth::Listed { voters, .. }) => voters.contains(id),
-                Some(Birth::Waits(_)) => false,
-                Some(Birth::Unlisted(_)) | None => !self.directory.joins_only(id),
-            },
-            Some(record) => record
+        let Some(record) = record else {
+            return match self.directory.birth() {
+                Birth::Alone => true,
+                Birth::Met { leader, .. } => leader == self.self_id,
+                Birth::Waits(_) => false,
+            };
+        };
+        let is_member = |id: &NodeId| {
+            record
                 .member(id)
-                .is_some_and(|member| member.state != MemberState::Joining),
+                .is_some_and(|member| member.state != MemberState::Joining)
         };
         let reachable = nodes.iter().filter(|node| node.is_reachable);
         let mut members = reachable
@@ -419,64 +405,40 @@ impl RingChanges {
 
     /// The first epoch of a new ring and its voters, once all nodes have known each other for a while.
     fn first(&self, nodes: &[Candidate], seen: &Seen) -> Option<(RingRecord, Electorate)> {
-        let is_up = |node: &&Candidate| node.entry.state != MemberState::Left;
-        let members = nodes.iter().filter(is_up).map(|node| seen.member(node));
-        let mut members: Vec<RingMember> = members.collect();
+        let (voters, is_alone) = match self.directory.birth() {
+            Birth::Waits(_) => return None,
+            Birth::Met { voters, .. } => (voters, false),
+            // It has keys already, so the others must copy their part.
+            Birth::Alone => (vec![self.self_id.tag()], true),
+        };
+        let is_founder = |node: &&Candidate| {
+            node.entry.state != MemberState::Left && (!is_alone || node.entry.id == self.self_id)
+        };
+        let members = nodes.iter().filter(is_founder);
+        let mut members = Vec::from_iter(members.map(|node| seen.member(node)));
         let is_known = |member: &RingMember| member.disk != UNKNOWN;
-        let known = members.iter().filter(|member| is_known(member)).count();
-        // Such a node will send its ring.
-        let has_ring = seen.progress.values().any(|progress| progress.epoch > 0);
-        let birth = self.directory.birth();
-        let is_meant_alone = self.quorum.n() == 1 && birth == Birth::Unlisted(Seeds::None);
-        let calm = match known == members.len() {
-            true if known == 1 && !is_meant_alone => CALM_ALONE,
+        let calm = match members.iter().all(is_known) {
+            true if members.len() == 1 && !is_alone => CALM_ALONE,
             true => CALM_AT_FIRST,
             // The others are down.
             false => ABANDON_AFTER,
         };
-        if has_ring || !seen.is_calm(self.now(), calm) {
+        // Such a node will send its ring.
+        let has_ring = seen.progress.values().any(|progress| progress.epoch > 0);
+        let have_replied = voters.iter().all(|tag| seen.progress.contains_key(tag));
+        if has_ring || !have_replied || !seen.is_calm(self.now(), calm) {
             return None;
         }
-        let electorate = match birth {
-            Birth::Waits(_) => return None,
-            Birth::Listed { voters, need } => {
-                // Members that are down would have to vote on the next epoch. They join when they are back.
-                members.retain(is_known);
-                // Many nodes without data must not take all places.
-                members.sort_by_key(|member| member.role != Role::Member);
-                members.truncate(FIRST_MAX);
-                let has_data = members.iter().any(|member| member.role == Role::Member);
-                let voters = voters.iter().map(NodeId::tag).collect();
-                has_data.then_some(Electorate {
-                    epoch: 1,
-                    voters,
-                    need,
-                })?
-            }
-            Birth::Unlisted(seeds) => {
-                let expects_others = match seeds {
-                    Seeds::None => false,
-                    Seeds::Own => self.quorum.n() > 1,
-                    // The other seeds of a single member may all be proxies.
-                    Seeds::Others => {
-                        self.quorum.n() > 1 || !self.proposing.node.neighbours.has_proxies()
-                    }
-                };
-                // Unless a majority is up, the others could begin a ring themselves.
-                if (members.len() < 2 && expects_others) || 2 * known <= members.len() {
-                    return None;
-                }
-                members.truncate(FIRST_MAX);
-                // All of them, so that no two groups of nodes can begin a ring with one member in common.
-                let up = members.iter().filter(|member| is_known(member));
-                let voters: Vec<NodeTag> = up.map(|member| member.id.tag()).collect();
-                let need = voters.len();
-                Electorate {
-                    epoch: 1,
-                    voters,
-                    need,
-                }
-            }
+        // Members that are down would have to vote on the next epoch. They join when they are back.
+        members.retain(is_known);
+        // Many nodes without data must not take all places.
+        members.sort_by_key(|member| member.role != Role::Member);
+        members.truncate(FIRST_MAX);
+        members.first().filter(|first| first.role == Role::Member)?;
+        let electorate = Electorate {
+            epoch: 1,
+            need: voters.len(),
+            voters,
         };
         let ring = self.proposing.node.env.rng.next_u64();
         let losses = (self.wanted_policy(&members) == Some(true)).then(Losses::default);

@@ -20,13 +20,13 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::birth::{Birth, Founding};
+use super::birth::Claim;
 use super::gossip::gossip_id::GossipId;
 use super::gossip::known_ids::{Members, members_max};
 use super::peer::{ConnectionState, Peer};
 use super::published::{
-    BIRTH_KEY, DETAILS_KEY, LOAD_KEY, Load, NEVER, PARAMS_KEY, Params, RING_ID_KEY, RING_KEY,
-    TABLE_KEY, parse_details, parse_entry, parse_load,
+    BIRTH_KEY, DETAILS_KEY, LOAD_KEY, Load, PARAMS_KEY, Params, RING_ID_KEY, RING_KEY, TABLE_KEY,
+    parse_details, parse_entry, parse_load,
 };
 use super::views::as_decided;
 use quorate_core::digest::DigestSet;
@@ -68,9 +68,10 @@ pub(super) struct Roster {
     greeted_at: Option<Instant>,
     /// How long gossip needs from then on to know which nodes are alive.
     pub(super) first_rounds: Duration,
-    /// Whether keys have no homes while no ring is known.
-    pub(super) waits_for_ring: bool,
-    pub(super) founding: Founding,
+    /// Whether this node is the home of all keys while no ring is known. Otherwise they have none.
+    pub(super) is_meant_alone: bool,
+    /// The first node that has published the ID of a ring. It is remembered after that node has become unreachable.
+    ring_seen_at: Option<NodeId>,
 }
 
 /// A member of the ring that is not reachable.
@@ -204,8 +205,8 @@ impl Roster {
             began: None,
             greeted_at: None,
             first_rounds: FIRST_ROUNDS,
-            waits_for_ring: false,
-            founding: Founding::default(),
+            is_meant_alone: false,
+            ring_seen_at: None,
         }
     }
 
@@ -311,10 +312,9 @@ impl Roster {
         peer.table_digest = value(TABLE_KEY);
         peer.ring_id = value(RING_ID_KEY).and_then(|text| text.parse().ok());
         if peer.ring_id.is_some() {
-            self.founding.ring_seen_at.get_or_insert_with(|| id.clone());
+            self.ring_seen_at.get_or_insert_with(|| id.clone());
         }
-        peer.joins_only = value(BIRTH_KEY).as_deref() == Some(NEVER);
-        peer.birth = value(BIRTH_KEY).and_then(|text| text.parse().ok());
+        peer.claim = value(BIRTH_KEY).map_or_default(|text| Claim::parse(&text));
         if let Some(theirs) = value(PARAMS_KEY) {
             let works = |theirs: Params| self.params.works_with(&theirs);
             let differs = !theirs.parse().is_ok_and(works);
@@ -579,32 +579,27 @@ impl Roster {
         peers.any(|peer| peer.differs.is_none() && peer.load.as_ref().is_some_and(has_epoch))
     }
 
-    /// Who may decide the first epoch.
-    pub(super) fn birth(&self, proxies: &BTreeSet<NodeTag>) -> Birth {
-        let peers = self.peers.iter();
-        let peers = peers.filter(|(_, peer)| peer.reachable);
-        let mut reachable: Vec<_> = peers.map(|(id, peer)| (id, peer.birth)).collect();
-        reachable.push((&self.self_id, self.founding.hash()));
-        if self.founding.list.is_empty() && self.founding.count > 0 {
-            reachable.retain(|(id, hash)| {
-                hash.is_some()
-                    && self
-                        .table
-                        .get(id)
-                        .is_some_and(|member| member.role == Role::Member)
-            });
-            // What a node has published is kept for a minute after its death.
-            let with_ring = self
-                .peers
-                .iter()
-                .find(|(_, peer)| peer.ring_id.is_some())
-                .map(|(id, _)| id);
-            return self.founding.counted(
-                reachable.into_iter().map(|(id, _)| id.clone()).collect(),
-                with_ring,
-            );
+    /// A node that has published the ID of a ring: at any time, or `lately`, which is up to a minute after its death.
+    pub(super) fn ring_holder(&self, lately: bool) -> Option<NodeId> {
+        if !lately {
+            return self.ring_seen_at.clone();
         }
-        self.founding.birth(&reachable, proxies)
+        let mut peers = self.peers.iter();
+        peers.find_map(|(id, peer)| peer.ring_id.map(|_| id.clone()))
+    }
+
+    /// What the other nodes with data that can be reached need in order to begin a ring.
+    pub(super) fn claims(&self) -> Vec<(NodeId, Claim)> {
+        let has_data = |id| {
+            self.table
+                .get(id)
+                .is_some_and(|entry| entry.role == Role::Member)
+        };
+        let peers = self.peers.iter();
+        let peers = peers.filter(|(id, peer)| peer.reachable && has_data(*id));
+        peers
+            .map(|(id, peer)| (id.clone(), peer.claim.clone()))
+            .collect()
     }
 
     /// [`Self::members`], also after a ring was forgotten.
@@ -613,10 +608,6 @@ impl Roster {
         self.record = None;
         self.ring.clear();
         self.members()
-    }
-
-    pub(super) fn joins_only(&self, id: &NodeId) -> bool {
-        self.peers.get(id).is_some_and(|peer| peer.joins_only)
     }
 
     /// The nodes that could be in the ring, by name.
@@ -737,13 +728,15 @@ impl Roster {
     pub(super) fn members(&self) -> Vec<Member> {
         let losers = self.table.conflicts();
         let is_in = |entry: &&MemberEntry| {
-            entry.state != MemberState::Left && !losers.iter().any(|(loser, _)| *loser == entry.id)
+            entry.state != MemberState::Left
+                && !losers.iter().any(|(loser, _)| *loser == entry.id)
+                && (!self.is_meant_alone || entry.id == self.self_id)
         };
         let member = |entry: &MemberEntry| {
             let is_self = entry.id == self.self_id;
             let is_reachable = self.peers.get(&entry.id).is_some_and(|peer| peer.reachable);
             let mut member = entry.to_member(is_self || is_reachable);
-            if self.waits_for_ring {
+            if !self.is_meant_alone {
                 member.state = MemberState::Joining;
             }
             member
