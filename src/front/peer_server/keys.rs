@@ -7,7 +7,7 @@ use serde_bytes::Bytes as ByteSlice;
 use super::PeerServer;
 use super::deferred::DeferredReply;
 use quorate_core::model::Database;
-use quorate_core::wire::{FrameReader, KeysRequest, ResponseHeader, call, encode};
+use quorate_core::wire::{FrameReader, KeysRequest, Refusal, ResponseHeader, call, encode};
 use quorate_net::LateResponse;
 
 impl PeerServer {
@@ -41,7 +41,11 @@ impl PeerServer {
             let mut reply = DeferredReply::new(&header);
             let mut counts = Vec::new();
             if let Ok(database) = Database::try_from(i64::from(database)) {
-                for (partition, count) in replica.count_live(database, wall).await {
+                let Some(live) = replica.count_live(database, wall).await else {
+                    reply.push_to::<call::Count>(Err(Refusal::Busy));
+                    return reply.finish(&replica, true);
+                };
+                for (partition, count) in live {
                     if replica.is_complete(partition) {
                         encode(&(partition, count), &mut counts);
                     }

@@ -398,21 +398,21 @@ impl Replica {
         written(applied)
     }
 
-    /// How many live values it holds of a database, by partition.
+    /// How many live values it holds of a database, by partition. `None`: a term hides some.
     pub fn count_live(
         &self,
         database: Database,
         wall: Millis,
-    ) -> BoxFuture<'_, Vec<(PartitionId, u32)>> {
+    ) -> BoxFuture<'_, Option<Vec<(PartitionId, u32)>>> {
         Box::pin(async move {
+            self.await_terms(database).await.is_empty().then_some(())?;
             let inventory = self
                 .go_through_groups(wall, Store::take_exact_inventory)
                 .await;
-            inventory
-                .partitions
-                .iter()
-                .map(|keys| (keys.partition, keys.count(database)))
-                .collect()
+            let partitions = inventory.partitions.iter();
+            Some(Vec::from_iter(
+                partitions.map(|keys| (keys.partition, keys.count(database))),
+            ))
         })
     }
 

@@ -76,7 +76,10 @@ struct Scan {
 impl Replica {
     /// How many keys the store holds.
     pub fn inventory(&self, wall: Millis) -> BoxFuture<'_, Inventory> {
-        Box::pin(async move { self.go_through_groups(wall, Store::take_inventory).await })
+        Box::pin(async move {
+            self.await_new_terms().await;
+            self.go_through_groups(wall, Store::take_inventory).await
+        })
     }
 
     pub(super) async fn go_through_groups(
@@ -84,7 +87,6 @@ impl Replica {
         wall: Millis,
         visit: fn(&Store, u16, Millis, &mut Inventory),
     ) -> Inventory {
-        self.await_terms().await;
         let mut inventory = Inventory::default();
         let mut yielded_at = 0;
         for group in 0..self.store.groups() {
@@ -193,6 +195,7 @@ impl Replica {
         let scan = async {
             let begun = clock.wall();
             let basis = self.scan_basis();
+            self.await_new_terms().await;
             let inventory = Arc::new(self.go_through_groups(begun, Store::find_largest).await);
             Scan {
                 inventory,

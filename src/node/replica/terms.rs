@@ -1,15 +1,16 @@
 //! The terms that have locked keys of this home.
 //!
-//! Listings and counts look behind locks, and a term replies long before it unlocks. So they first wait for the terms to end.
+//! Listings and counts look behind locks, and a term replies long before it unlocks. So they first wait for the terms to end. A home
+//! does not list or count a partition in which one cannot be ended.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
 use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
 
 use super::Replica;
-use quorate_core::model::{HashedKey, KeyLock, NodeTag, PartitionId, lock};
+use quorate_core::model::{Database, HashedKey, KeyLock, NodeTag, PartitionId, lock};
 
 #[derive(Debug, Default)]
 pub(super) struct LockingTerms {
@@ -31,6 +32,8 @@ struct Known {
 pub(crate) struct LockingTerm {
     pub(crate) lock: KeyLock,
     keys: Vec<(Bytes, u64, PartitionId)>,
+    /// An attempt to end it has failed.
+    is_stuck: bool,
 }
 
 impl Replica {
@@ -47,20 +50,43 @@ impl Replica {
         let term = term.or_insert_with(|| LockingTerm {
             lock: held,
             keys: Vec::new(),
+            is_stuck: false,
         });
         let bytes = Bytes::copy_from_slice(key.bytes);
         term.keys.push((bytes, key.hash, key.partition));
     }
 
-    /// Waits until the terms that now have locks here have ended, or cannot be ended.
-    pub(crate) async fn await_terms(&self) {
-        let is_any_open = self.drop_ended(&mut lock(&self.terms.known));
-        if is_any_open {
-            let (sender, ended) = oneshot::channel();
-            lock(&self.terms.waiting).push(sender);
-            self.terms.is_wanted.notify_one();
-            let _dropped = ended.await;
+    /// Waits until the terms that now have locks here have ended, or cannot be ended. Returns the partitions in which those still
+    /// hide keys of a database.
+    pub(crate) async fn await_terms(&self, database: Database) -> BTreeSet<PartitionId> {
+        if self.drop_ended(&mut lock(&self.terms.known)) {
+            self.await_attempt().await;
         }
+        let known = lock(&self.terms.known);
+        let stuck = known.terms.values().filter(|term| term.is_stuck);
+        let hidden = stuck.flat_map(|term| {
+            let keys = term.keys.iter();
+            keys.filter(|key| Database::split(&key.0).0 == database && self.has(term.lock, key))
+        });
+        hidden.map(|(.., partition)| *partition).collect()
+    }
+
+    /// Like [`Self::await_terms`], for statistics, which wait for each term only once.
+    pub(super) async fn await_new_terms(&self) {
+        let has_new = {
+            let mut known = lock(&self.terms.known);
+            self.drop_ended(&mut known) && known.terms.values().any(|term| !term.is_stuck)
+        };
+        if has_new {
+            self.await_attempt().await;
+        }
+    }
+
+    async fn await_attempt(&self) {
+        let (sender, ended) = oneshot::channel();
+        lock(&self.terms.waiting).push(sender);
+        self.terms.is_wanted.notify_one();
+        let _dropped = ended.await;
     }
 
     /// Waits for listings. Returns the terms that the caller has to end, and what lets the listings go on when it is dropped.
@@ -71,6 +97,7 @@ impl Replica {
         let copy = |term: &LockingTerm| LockingTerm {
             lock: term.lock,
             keys: term.keys.clone(),
+            is_stuck: term.is_stuck,
         };
         (known.terms.values().map(copy).collect(), waiting)
     }
@@ -81,12 +108,13 @@ impl Replica {
         locked.map(|(key, ..)| key.clone()).collect()
     }
 
-    /// Later listings do not wait for this term.
-    pub(crate) fn give_up_on(&self, term: &LockingTerm) {
+    /// A term has not ended in time.
+    pub(crate) fn on_stuck(&self, term: &LockingTerm) {
         let id = term.lock.id;
-        lock(&self.terms.known)
-            .terms
-            .remove(&(id.coordinator, id.number));
+        let mut known = lock(&self.terms.known);
+        if let Some(term) = known.terms.get_mut(&(id.coordinator, id.number)) {
+            term.is_stuck = true;
+        }
     }
 
     /// Returns whether any terms are left.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use crate::consensus::UpdateError;
 use crate::context::NodeContext;
 use crate::coordinator::RequestError;
 use crate::coordinator::retries::Retries;
@@ -330,8 +331,10 @@ impl Databases {
             database: database.number() as u8,
         });
         let mut replies = self.node.call_all(&view, &operations, |response| {
-            let Ok(counts) = response.reply_to::<call::Count>()? else {
-                return Ok(None);
+            let counts = match response.reply_to::<call::Count>()? {
+                Ok(counts) => counts,
+                Err(call::NoReply::Refused(Refusal::Busy)) => return Ok(Err(HIDDEN)),
+                Err(_) => return Ok(Ok(None)),
             };
             let mut reader = FrameReader::new(counts.pairs);
             let mut of: BTreeMap<PartitionId, u32> = BTreeMap::new();
@@ -339,13 +342,14 @@ impl Databases {
             while let Ok((partition, count)) = reader.read_own() {
                 of.insert(partition, count);
             }
-            Ok(Some(of))
+            Ok(Ok(Some(of)))
         });
         let mut of_nodes = BTreeMap::<_, BTreeMap<_, _>>::new();
         if let Some(replica) = self.node.replica()
             && !self.node.is_barred()
         {
-            let own = replica.count_live(database, wall).await.into_iter();
+            let own = replica.count_live(database, wall).await;
+            let own = own.ok_or(HIDDEN)?.into_iter();
             of_nodes.insert(
                 self.node.self_tag,
                 own.filter(|(partition, _)| replica.is_complete(*partition))
@@ -356,12 +360,15 @@ impl Databases {
         while let Some(patience) = patience_for_counts(&view, &of_nodes, self.node.timeout)
             && let Ok(Some((node, counts))) = timeout_at(begun + patience, replies.recv()).await
         {
-            of_nodes.extend(counts.map(|counts| (node, counts)));
+            of_nodes.extend(counts?.map(|counts| (node, counts)));
         }
         let mut all = 0;
         for partition in view.params().partitions.all() {
             let of_home = |home: &NodeTag| of_nodes.get(home)?.get(&partition).copied();
-            let count = view.homes(partition).iter().find_map(of_home);
+            let counts = || view.homes(partition).iter().filter_map(of_home);
+            // A home that has missed writes is outvoted. Of equally frequent counts, that of the first home wins.
+            let votes = |count: &u32| counts().filter(|other| other == count).count();
+            let count = counts().rev().max_by_key(votes);
             all += u64::from(count.ok_or(RequestError::Read(QuorumNotMet {
                 need: 1,
                 got: 0,
@@ -434,6 +441,8 @@ impl NotFlushed {
     }
 }
 
+/// A home cannot count, because a term that does not end hides its writes. Another home may have missed them.
+const HIDDEN: RequestError = RequestError::Update(UpdateError::Locked);
 /// The most times that a count is repeated because a flush became known meanwhile. Once is rare, twice very rare.
 const RECOUNTS_MAX: usize = 2;
 /// Between attempts to flush.

@@ -29,7 +29,8 @@ struct Spent {
 }
 
 impl ReplicaService {
-    /// The first keys that a request wants, and whether their partitions are complete. It ends before a sealed partition.
+    /// The first keys that a request wants, and whether their partitions are complete. It ends before a partition that is
+    /// sealed, or in which a term hides keys.
     pub fn list_keys<'f>(&'f self, request: &'f KeysRequest) -> BoxFuture<'f, (ListedKeys, bool)> {
         Box::pin(async move {
             let database = Database::all().nth(request.query.database);
@@ -44,7 +45,7 @@ impl ReplicaService {
             ) else {
                 return (ListedKeys::default(), false);
             };
-            self.replica.await_terms().await;
+            let hidden = self.replica.await_terms(database).await;
             let mut search = Search {
                 request,
                 database,
@@ -57,6 +58,7 @@ impl ReplicaService {
             let is_open = |partition: &&PartitionId| {
                 u32::from(partition.0) < self.partitions.count()
                     && !self.replica.seals.holds_back(**partition)
+                    && !hidden.contains(*partition)
             };
             let open = &request.partitions[..request.partitions.iter().take_while(is_open).count()];
             for of_group in open.chunk_by(|a, b| Store::group(*a) == Store::group(*b)) {

@@ -56,7 +56,7 @@ impl Transactions {
             .await
             .is_err()
         {
-            replica.give_up_on(term);
+            replica.on_stuck(term);
         }
     }
 }

@@ -82,6 +82,57 @@ fn the_groups_of_a_queue_share_their_locks() {
 }
 
 #[test]
+fn a_listing_fails_rather_than_miss_the_writes_of_a_term_that_cannot_end() {
+    run_seed_with(0, async move || {
+        let ring = &Box::pin(World::start(0, 5, &[])).await.ring;
+        let [writer, reader] = ring.proxies;
+        let work = async |worker: usize| loop {
+            ring.send(ring.proxies[worker % 2], "MULTI;INCR a;INCR b;EXEC")
+                .await;
+        };
+        let create = async {
+            sleep(SECOND / 5).await;
+            ring.must(writer, "MULTI;INCR a;INCR b;SET new 1;EXEC")
+                .await;
+        };
+        tokio::select! {
+            biased;
+            () = create => {}
+            _ = join_all((0..4).map(work)) => {}
+        }
+        let cut_members = |is_cut| {
+            for from in ring.members.clone() {
+                for to in ring.members.clone().filter(|to| *to != from) {
+                    let cluster = ring.cluster();
+                    cluster
+                        .network
+                        .cut(cluster.tag(from), cluster.tag(to), is_cut);
+                }
+            }
+        };
+        cut_members(true);
+        for listing in [
+            "KEYS new",
+            "DBSIZE",
+            "SCAN 0 MATCH new COUNT 1000",
+            "KEYS new",
+        ] {
+            let reply = ring.send(reader, listing).await;
+            // A page may end before the partition that it cannot list.
+            let is_unfinished = listing.starts_with("SCAN") && !reply.starts_with("0 ");
+            assert!(
+                reply.starts_with('-') || is_unfinished,
+                "{listing}: {reply}"
+            );
+        }
+        assert_eq!(ring.must(reader, "SELECT 1;DBSIZE").await, "0");
+        cut_members(false);
+        sleep(3 * SECOND).await;
+        assert_eq!(ring.must(reader, "KEYS new").await, "new");
+    });
+}
+
+#[test]
 fn listings_show_what_a_term_has_acknowledged() {
     beside_workers(0, 2, async |world| {
         let [writer, reader] = world.ring.proxies;
