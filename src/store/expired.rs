@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::packed::Packed;
 use super::{Store, group_of};
-use quorate_core::model::{HashedKey, Kind, Millis, PartitionId, RecordRef};
+use quorate_core::model::{FieldExpiries, HashedKey, Kind, Millis, PartitionId, RecordRef};
 
 /// Learns of expired values that are overwritten before a scan has found them.
 pub trait ExpiryObserver: Debug + Send + Sync {
@@ -69,6 +69,36 @@ impl Store {
             bytes <= EXPIRED_BYTES_MAX
         });
         expired.collect()
+    }
+
+    /// Visits the keys of a group in whose hashes a field has expired after one time, up to another.
+    pub fn visit_expired_fields(
+        &self,
+        number: u16,
+        after: Millis,
+        until: Millis,
+        visit: impl Fn(&[u8]),
+    ) {
+        let Some(group) = self.groups.get(&number) else {
+            return;
+        };
+        for packed in group
+            .slab
+            .iter()
+            .filter(|packed| packed.kind() == Kind::TimedHash)
+        {
+            let next = match packed.entries() {
+                Some(large) => large.expiries.as_ref().and_then(|all| all.next(after)),
+                None => packed
+                    .record()
+                    .value
+                    .and_then(|value| FieldExpiries::next_in(value, after)),
+            };
+            // With the last one, the key itself expires.
+            if next.is_some_and(|at| at <= until) && !packed.is_expired(until) {
+                visit(packed.key());
+            }
+        }
     }
 
     /// Call it before a record without a live value is replaced.

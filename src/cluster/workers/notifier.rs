@@ -86,6 +86,8 @@ impl Notifier {
                             expired
                                 .iter()
                                 .for_each(|found| watches.log(&found.key, None));
+                            let log = |key: &[u8]| watches.log(key, None);
+                            self.store.visit_expired_fields(group, after, now, log);
                         }
                         expired.retain(|found| {
                             events.wants(KeyEvent::Expired)

@@ -121,7 +121,7 @@ impl ReplicaService {
             .map(|record| record.body)
         {
             Some(Body::Large(large)) => large.entries().expiries.as_ref()?.next(clock),
-            Some(Body::Value(value)) => FieldExpiries::split(&value)?.0.next(clock),
+            Some(Body::Value(value)) => FieldExpiries::next_in(&value, clock),
             Some(Body::Tombstone) | None => Some(clock),
         }
     }

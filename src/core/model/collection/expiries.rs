@@ -39,6 +39,14 @@ impl FieldExpiries {
         is_valid.then(|| (Self::of(by_name), value.slice(end..)))
     }
 
+    /// The first expiry after `now` in the value of a hash, without decoding it.
+    #[must_use]
+    pub fn next_in(value: &[u8], now: Millis) -> Option<Millis> {
+        let count = count_in(value)?;
+        let entries = Entries::of(Form::Times, &value[HEAD_BYTES..]).take(count);
+        entries.map(time_of).filter(|at| *at > now).min()
+    }
+
     fn of(by_name: Runs) -> Self {
         let mut sorted: Vec<_> = by_name.iter().collect();
         // Stable: names with the same time stay in order.
