@@ -73,9 +73,6 @@ pub enum Change {
     /// A `TryScript` on its way to a home, with the script's name in place of its source.
     #[serde(rename = "N")]
     NamedScript(Update),
-    /// Like `Together`, but its sender does not wait if a transaction has locked the key. Other nodes see no difference.
-    #[serde(rename = "m", skip_deserializing)]
-    UnlessLocked(Vec<Update>),
 }
 
 /// A value that is copied from another key.
@@ -139,7 +136,7 @@ impl Change {
             Self::Read | Self::Set(..) | Self::Delete | Self::Put(_) | Self::Expire(_) => true,
             Self::Plain(_) | Self::Update(_) | Self::Together(_) | Self::TryScript(_) => true,
             Self::Combined(..) | Self::Transaction(..) | Self::LiveTransaction(..) => true,
-            Self::NamedScript(_) | Self::UnlessLocked(_) => true,
+            Self::NamedScript(_) => true,
         };
         if let Some(lock) = state.lock().filter(must_wait) {
             return Reply::Step(StepReply::Locked(lock));
@@ -184,9 +181,7 @@ impl Change {
             Self::NamedScript(_) => {
                 Reply::error("NOSCRIPT the script has arrived without its source")
             }
-            Self::Together(updates) | Self::UnlessLocked(updates) => {
-                transaction(updates, state, context)
-            }
+            Self::Together(updates) => transaction(updates, state, context),
             Self::Combined(bytes, updates) => {
                 transaction_within((*bytes).min(REPLIES_BYTES_MAX), updates, state, context)
             }
@@ -331,9 +326,7 @@ impl Change {
             Self::Update(update) | Self::TryScript(update) | Self::NamedScript(update) => {
                 std::slice::from_ref(update)
             }
-            Self::Combined(_, updates) | Self::Together(updates) | Self::UnlessLocked(updates) => {
-                updates.as_slice()
-            }
+            Self::Combined(_, updates) | Self::Together(updates) => updates.as_slice(),
             Self::Transaction(_, updates) | Self::LiveTransaction(_, updates) => updates.as_slice(),
         }
     }
@@ -354,7 +347,6 @@ impl Change {
             Self::Transaction(_, updates)
             | Self::LiveTransaction(_, updates)
             | Self::Combined(_, updates)
-            | Self::UnlessLocked(updates)
             | Self::Together(updates) => {
                 let bytes = updates.iter().map(|update| update.bytes() + OVERHEAD_BYTES);
                 bytes.sum()

@@ -134,7 +134,6 @@ impl Change {
         if let Self::Update(update) = self {
             std::slice::from_mut(update)
         } else if let Self::Together(updates)
-        | Self::UnlessLocked(updates)
         | Self::Transaction(_, updates)
         | Self::LiveTransaction(_, updates) = self
         {

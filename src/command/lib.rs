@@ -356,7 +356,12 @@ pub enum ServerCommand<'a> {
     /// `TIME`
     Time,
     /// `WAIT`
-    Wait,
+    Wait {
+        /// How many copies besides one are to have the client's writes.
+        replicas: usize,
+        /// How long the client waits; `None`: without end.
+        timeout: Option<Duration>,
+    },
     /// `WAITAOF`. No node has an append-only file, so a wait for one can only time out.
     WaitAof {
         /// How long the client waits; `None`: without end.

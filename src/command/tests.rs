@@ -125,7 +125,7 @@ fn commands_are_parsed() {
         ),
         ("client no-evict on", "client Client(NoEffect)"),
         ("command count", "command Command(Count)"),
-        ("wait 1 100", "wait Wait"),
+        ("wait 1 0", "wait Wait { replicas: 1, timeout: None }"),
         ("quit now", "quit Quit"),
         ("quorate level", "quorate Level { read: None, write: None }"),
         (

@@ -13,6 +13,7 @@ mod description;
 mod eviction;
 mod exchange;
 mod hints;
+mod holders;
 mod keys;
 mod last_copies;
 mod lease;
@@ -49,6 +50,7 @@ pub use description::{ClientSettings, Description};
 pub use eviction::{Fate, HomeState, fate_of};
 pub use exchange::{Differences, Exchange, STATE_BYTES};
 pub use hints::{Ended, Hint, HintLimits, HintQueues, HintSummary, Kept, Missed, MissedExpiry};
+pub use holders::Holders;
 pub use keys::{FoundKey, HomeKeys, KeysPage, KeysReplies, MergedKeys};
 pub use last_copies::{OtherCopies, StopRisk};
 pub use lease::{
@@ -78,7 +80,7 @@ pub use staleness::{Samples, WriteSample};
 pub use time_point::TimePoint;
 pub use waiting::{WaitPlace, WaitingLines};
 pub use watch::{
-    PrefixLog, PrefixTally, WatchCall, WatchEnd, WatchHost, WatchRing, WatchTable, poll_hold,
+    PrefixLog, PrefixTally, Pulse, WatchCall, WatchEnd, WatchHost, WatchRing, WatchTable, poll_hold,
 };
 pub use write::{WriteAction, WriteOp, WritePlan};
 

@@ -159,9 +159,13 @@ pub(crate) const fn time(_: Call<'_>) -> Parsed<'_> {
 
 /// `WAIT replicas timeout`
 pub(crate) fn wait(call: Call<'_>) -> Parsed<'_> {
-    call.integer(1)?;
-    timeout_ms(call.word(2))?;
-    Ok(ServerCommand::Wait)
+    let replicas = usize::try_from(call.integer(1)?).unwrap_or_default();
+    let timeout = match timeout_ms(call.word(2))? {
+        WAIT_MS_MAX.. => return Err(CommandError::BlockingTimeout("out of range")),
+        0 => None,
+        ms => Some(Duration::from_millis(ms)),
+    };
+    Ok(ServerCommand::Wait { replicas, timeout })
 }
 
 /// `WAITAOF local replicas timeout`
@@ -172,7 +176,7 @@ pub(crate) fn wait_for_fsync(call: Call<'_>) -> Parsed<'_> {
     }
     let replicas = call.count(2)?;
     let timeout = match timeout_ms(call.word(3))? {
-        FSYNC_TIMEOUT_MS_MAX.. => return Err(CommandError::BlockingTimeout("out of range")),
+        WAIT_MS_MAX.. => return Err(CommandError::BlockingTimeout("out of range")),
         _ if local == 1 => return Err(CommandError::WaitAof(NO_APPEND_ONLY)),
         _ if replicas == Some(0) => Some(Duration::ZERO),
         0 => None,
@@ -208,7 +212,7 @@ const NOT_ZERO_OR_ONE: &str = "value is out of range, value must between 0 and 1
 const NO_APPEND_ONLY: &str =
     "WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
 /// Redis refuses a timeout that overflows when the time since 1970 is added, which is below 2^41 ms.
-const FSYNC_TIMEOUT_MS_MAX: u64 = (1 << 63) - (1 << 41);
+const WAIT_MS_MAX: u64 = (1 << 63) - (1 << 41);
 const NO_REWRITE: &str = "the configuration is a file of yours";
 /// How many entries `SLOWLOG GET` returns by default, as in Redis.
 const SLOW_ENTRIES: usize = 10;

@@ -51,23 +51,6 @@ impl BlockingPop {
         }
     }
 
-    /// The command that tries only this source. Its reply is for [`Self::reply_from`].
-    #[must_use]
-    pub fn attempt_only(&self, place: usize) -> MultiKeyCommand {
-        match &self.take {
-            Take::One(pop) | Take::Many(pop) => {
-                MultiKeyCommand::of_update(self.keys[place].clone(), pop.clone())
-            }
-            Take::Move(..) => self.attempt(0),
-        }
-    }
-
-    /// Converts the reply to [`Self::attempt_only`] into that of an [attempt](Self::attempt) up to the same source.
-    #[must_use]
-    pub fn reply_from(&self, place: usize, attempted: Reply) -> Reply {
-        pop::with_key(&self.keys[place], attempted)
-    }
-
     /// Converts the reply to an [attempt](Self::attempt) into the reply of the blocking pop. It is null if there was nothing
     /// to take.
     #[must_use]

@@ -188,7 +188,7 @@ impl Calls<'_> {
             C::Command(_) | C::Info { .. } | C::SlowLog(_) | C::MemoryStats => limit
                 .answer(command)
                 .unwrap_or_else(|| Reply::error(NO_SERVER)),
-            C::Wait => limit.answer(command).unwrap_or(Reply::Integer(0)),
+            C::Wait { .. } => limit.answer(command).unwrap_or(Reply::Integer(0)),
             C::WaitAof { .. } => Reply::no_fsyncs(),
             C::ConfigGet { .. }
             | C::ConfigSet { .. }

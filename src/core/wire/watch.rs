@@ -85,7 +85,7 @@ pub struct WatchNotice {
     pub ticket: u64,
     /// `None`: the key or the watch was evicted.
     pub state: Option<WatchedState>,
-    /// The home has ended the watch. Otherwise the key was only locked or unlocked.
+    /// The home has ended the watch. Otherwise the key was only locked or unlocked, or is still missing.
     pub is_last: bool,
 }
 

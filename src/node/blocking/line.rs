@@ -170,7 +170,7 @@ impl Line {
     async fn pop(&mut self, claimed: Claimed) {
         let database = Database::split(&self.key).0;
         let pops = Vec::from_iter(claimed.iter().map(|(_, (pop, last))| (&**pop, *last)));
-        let (mut replies, failure) = match self.pops.empty.attempt(database, &pops).await {
+        let (mut replies, failure) = match self.pops.attempt(database, &pops).await {
             Ok(Reply::Array(replies)) => (replies.into_iter(), None),
             failure => (Vec::new().into_iter(), Some(failure)),
         };

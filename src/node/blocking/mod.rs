@@ -1,7 +1,7 @@
 //! Blocking commands. A pop that finds nothing joins the lines of its keys, and the task of a line pops for it later.
 
-mod empty;
 mod line;
+mod replicas;
 mod streams;
 
 use std::fmt;
@@ -12,8 +12,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
-use self::empty::EmptyQueues;
 use self::line::{Bell, Line};
+pub use self::replicas::{ReplicaWait, Writes};
 pub use self::streams::ReadWait;
 use self::streams::StreamWaiters;
 use crate::coordinator::{Coordinator, Outcome, RequestError};
@@ -46,6 +46,8 @@ pub enum BlockedWait<'a> {
     Pop(PopWait<'a>),
     /// A read of streams.
     Read(ReadWait),
+    /// `WAIT`.
+    Replicas(ReplicaWait),
     /// A wait for something that never happens here, such as the sync of an append-only file.
     Unserved,
 }
@@ -68,7 +70,6 @@ pub struct Pops {
     coordinator: Coordinator,
     followers: Followers,
     waiters: Arc<Mutex<Waiters>>,
-    empty: EmptyQueues,
     streams: Arc<StreamWaiters>,
 }
 
@@ -81,7 +82,6 @@ impl fmt::Debug for Pops {
 impl Pops {
     pub(crate) fn new(coordinator: Coordinator, followers: Followers) -> Self {
         Self {
-            empty: EmptyQueues::new(coordinator.clone(), followers.clone()),
             streams: Arc::default(),
             coordinator,
             followers,
@@ -109,18 +109,14 @@ impl Pops {
                     .map(|key| Bytes::copy_from_slice(&database.key(key))),
             );
             let is_first = |key: &Bytes| lock(&self.waiters).waits_since(key).is_none();
-            let earlier = keys[..keys.len() - 1].iter();
-            let passed = earlier.take_while(|key| self.empty.contains(key)).count();
-            let mut filled = Some(passed);
+            let mut filled = Some(0);
             let mut is_other_type = false;
-            if keys.len() > passed + 1 || !is_first(&keys[passed]) {
-                let outcomes =
-                    Box::pin(self.coordinator.summaries(&keys[passed..], |_| false)).await;
-                let found = outcomes
+            if keys.len() > 1 || !is_first(&keys[0]) {
+                let outcomes = Box::pin(self.coordinator.summaries(&keys, |_| false)).await;
+                filled = outcomes
                     .iter()
                     .position(|outcome| *outcome != Outcome::Summary(None));
-                filled = found.map(|place| passed + place);
-                match found.map(|place| &outcomes[place]) {
+                match filled.map(|place| &outcomes[place]) {
                     Some(Outcome::Failed(error)) => return Err(*error),
                     Some(Outcome::Summary(Some(held))) => is_other_type = held.kind != pop.kind,
                     _ => {}
@@ -195,13 +191,24 @@ impl Pops {
         room.bytes().saturating_sub(self.streams.bytes())
     }
 
+    /// Runs [attempts](BlockingPop::attempt) together. One that passes over a key locks it: nothing else keeps it empty
+    /// for as long as a fault may hold up the pop.
+    fn attempt(
+        &self,
+        database: Database,
+        pops: &[(&BlockingPop, usize)],
+    ) -> BoxFuture<'_, Result<Reply, RequestError>> {
+        let attempts = pops
+            .iter()
+            .map(|(pop, last)| (database, pop.attempt(*last)));
+        self.coordinator.execute(attempts.collect())
+    }
+
     async fn attempt_pop(&self, database: Database, pop: &BlockingPop, last: usize) -> Popped {
-        Ok(
-            match Box::pin(self.empty.attempt(database, &[(pop, last)])).await? {
-                Reply::Array(mut replies) => replies.pop().and_then(|reply| taken(pop, reply)),
-                error => Some(error),
-            },
-        )
+        Ok(match self.attempt(database, &[(pop, last)]).await? {
+            Reply::Array(mut replies) => replies.pop().and_then(|reply| taken(pop, reply)),
+            error => Some(error),
+        })
     }
 }
 
@@ -214,6 +221,10 @@ impl BlockedWait<'_> {
         match self {
             Self::Pop(wait) => Box::pin(wait.served()),
             Self::Read(wait) => Box::pin(wait.served()),
+            Self::Replicas(wait) => Box::pin(async {
+                wait.reached().await;
+                Ok(Some(Reply::integer(wait.replicas())))
+            }),
             Self::Unserved => Box::pin(pending()),
         }
     }
@@ -229,6 +240,9 @@ impl BlockedWait<'_> {
         match self {
             Self::Pop(wait) => Box::pin(wait.leave(is_timeout)),
             Self::Read(wait) => Box::pin(wait.leave()),
+            Self::Replicas(wait) => Box::pin(ready(Ok(
+                is_timeout.then(|| Reply::integer(wait.replicas()))
+            ))),
             Self::Unserved => Box::pin(ready(Ok(None))),
         }
     }

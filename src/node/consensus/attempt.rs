@@ -153,6 +153,12 @@ impl Attempt {
         Judged::Next
     }
 
+    /// Whether the late replies of a try are those with which the updates were applied. The first home does not record updates
+    /// that change nothing, so another try may have applied them since.
+    pub(super) const fn has_recorded(&self, was_open: bool) -> bool {
+        was_open || self.doubts == 1
+    }
+
     /// The result when no other home is tried. `late`: the replies that have come after their homes were given up.
     pub(super) fn last_result(&self, late: Vec<CallOutcome>) -> Result<Results, UpdateError> {
         let mut doubts = self.doubts;
@@ -250,8 +256,8 @@ mod tests {
     use quorate_env::{Clock, SystemClock};
     use quorate_protocol::UpdateId;
 
-    /// The result after `silent` tries without a reply in time, of which the first ones have replied `late`.
-    fn result_after(silent: usize, late: Vec<Updated>) -> Result<Results, UpdateError> {
+    /// An attempt after so many tries without a reply in time.
+    fn after(silent: usize) -> Attempt {
         let mut attempt = Attempt {
             started: SystemClock.monotonic(),
             has_rival: true,
@@ -281,7 +287,18 @@ mod tests {
         for _ in 0..silent {
             attempt.judge(CallOutcome::Silent, 0, || HlcTime(2));
         }
-        attempt.last_result(late.into_iter().map(CallOutcome::HomeReply).collect())
+        attempt
+    }
+
+    /// The result after `silent` tries without a reply in time, of which the first ones have replied `late`.
+    fn result_after(silent: usize, late: Vec<Updated>) -> Result<Results, UpdateError> {
+        after(silent).last_result(late.into_iter().map(CallOutcome::HomeReply).collect())
+    }
+
+    #[test]
+    fn the_first_try_does_not_speak_for_a_second_one_whose_reply_is_lost() {
+        assert!(after(1).has_recorded(false) && after(2).has_recorded(true));
+        assert!(!after(2).has_recorded(false));
     }
 
     #[test]

@@ -18,7 +18,13 @@ use quorate_protocol::times::{SILENCE_MIN, late_after, probe_patience, transfer_
 use quorate_protocol::{Updated, Updates};
 
 /// Requests that were given up, but may still get a reply. There is one for each try within the timeout.
-pub(crate) type Unanswered = Vec<BoxFuture<'static, Result<Replied, CallError>>>;
+pub(crate) type Unanswered = Vec<LateTry>;
+
+pub(crate) struct LateTry {
+    /// Whether another try may have come before it.
+    is_open: bool,
+    reply: BoxFuture<'static, Result<Replied, CallError>>,
+}
 
 impl Updater {
     /// Sends updates to a home, and waits for its reply until `end`.
@@ -41,6 +47,13 @@ impl Updater {
                     if why.refusal == Some(Refusal::NoScript) && std::mem::take(&mut has_names) =>
                 {
                     changes = attempt.updates.changes.clone();
+                }
+                CallOutcome::HomeReply(Updated::Applied(replies))
+                    if !attempt.updates.changes.iter().all(Change::only_reads) =>
+                {
+                    let kept = self.0.proposer.kept_replies();
+                    kept.release(key, attempt.updates.id, &replies);
+                    return CallOutcome::HomeReply(Updated::Applied(replies));
                 }
                 outcome => return outcome,
             }
@@ -119,7 +132,8 @@ impl Updater {
         let mut reply = Box::pin(replied);
         let replied = self.reply_while_alive(home, attempt, end, &mut reply).await;
         let Some(replied) = replied else {
-            unanswered.push(reply);
+            let is_open = attempt.updates.is_open;
+            unanswered.push(LateTry { is_open, reply });
             return CallOutcome::Silent;
         };
         match replied {
@@ -143,7 +157,14 @@ impl Updater {
     }
 
     /// The replies to updates that were applied, from a home that was only slow. It is the only one that knows long ones.
-    pub(super) async fn late_replies(&self, mut unanswered: Unanswered) -> Option<CallOutcome> {
+    pub(super) async fn late_replies(
+        &self,
+        tries: Unanswered,
+        attempt: &Attempt,
+    ) -> Option<CallOutcome> {
+        let counts = |late: &LateTry| attempt.has_recorded(late.is_open);
+        let mut unanswered =
+            Vec::from_iter(tries.into_iter().filter(counts).map(|late| late.reply));
         while !unanswered.is_empty() {
             let (replied, _, rest) = select_all(unanswered).await;
             let outcome = self.outcome_of(replied).await;
@@ -165,7 +186,7 @@ impl Updater {
         let node = &self.0.node;
         let is_overdue = node.env.clock.monotonic() >= attempt.started + attempt.time(node.timeout);
         let mut outcomes = Vec::new();
-        for reply in unanswered {
+        for LateTry { reply, .. } in unanswered {
             let replied = match is_overdue {
                 true => Some(reply.await),
                 false => reply.now_or_never(),

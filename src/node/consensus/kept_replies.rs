@@ -1,7 +1,8 @@
 //! Makes replies that are too long for a lineage survive their proposer.
 //!
 //! The proposer sends them to the other homes ahead of its result. If it fails after the result is decided, the next proposer
-//! learns from the lineage that the updates were applied, and fetches their replies from a home.
+//! learns from the lineage that the updates were applied, and fetches their replies from a home. The coordinator says when it has
+//! a large reply, so that those take memory only while they are on their way.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -16,19 +17,20 @@ use super::budget::of_coordinator;
 use super::reply_store::ReplyStore;
 use crate::context::NodeContext;
 use quorate_command::Reply;
-use quorate_core::model::{MemoryPart, MemoryShare, NodeTag, lock};
+use quorate_core::model::{HlcTime, MemoryPart, MemoryShare, NodeTag, lock};
 use quorate_core::wire::{
     FrameReader, Operation, RESPONSE_VALUES_BYTES_MAX, RepliesId, call, encode,
 };
 use quorate_net::{LARGE_BYTES, Lane, Response, time_budget};
-use quorate_protocol::{UnrecordedReplies, Updated};
+use quorate_protocol::{UnrecordedReplies, UpdateId, Updated};
 
 /// The long replies that this node keeps for others, and its way to those that others keep.
 #[derive(Debug)]
 pub struct KeptReplies {
     node: Arc<NodeContext>,
     memory: MemoryPart,
-    store: Mutex<ReplyStore>,
+    /// For short replies and for large ones, so that neither kind pushes out the other.
+    stores: Mutex<[ReplyStore; 2]>,
 }
 
 /// The homes of a key besides this node.
@@ -42,42 +44,85 @@ impl KeptReplies {
         Arc::new(Self {
             memory: MemoryPart::new(&node.memory, MemoryShare::KeptReplies, KEPT_BYTES_MAX),
             node: Arc::clone(node),
-            store: Mutex::default(),
+            stores: Mutex::default(),
         })
     }
 
-    /// Keeps the encoded outcome of updates for as long as their coordinator may retry them.
+    /// Keeps the encoded outcome of updates for as long as their coordinator may retry them. An empty one only says that the
+    /// coordinator has the earlier ones.
     pub fn keep(self: &Arc<Self>, key: &[u8], id: RepliesId, outcome: &[u8]) {
         let node = &self.node;
         let time = of_coordinator(2 * node.timeout, outcome.len());
         let until = node.env.clock.monotonic() + time;
-        let bytes_max = self
-            .memory
-            .bytes()
-            .max(RESULT_BYTES_MAX + RESULT_BYTES_MAX / 4);
+        let hash = node.hasher.hash(key);
+        let is_large = outcome.len() >= LARGE_BYTES;
+        let bytes_max = match is_large {
+            true => self.large_bytes_max(),
+            false => self.memory.bytes().max(RESPONSE_VALUES_BYTES_MAX),
+        };
         let outcome = Bytes::copy_from_slice(outcome);
-        let mut store = lock(&self.store);
-        if store.is_empty() {
-            node.env.tasks.spawn(Arc::clone(self).expire());
+        let mut stores = lock(&self.stores);
+        let was_empty = stores.iter().all(ReplyStore::is_empty);
+        for store in &mut *stores {
+            store.drop_before(hash, id);
         }
-        store.keep(node.hasher.hash(key), id, outcome, until, bytes_max);
+        if !outcome.is_empty() {
+            stores[usize::from(is_large)].keep(hash, id, outcome, until, bytes_max);
+            if was_empty {
+                node.env.tasks.spawn(Arc::clone(self).expire());
+            }
+        }
+    }
+
+    /// The replies of one result fit: it takes no further update once they exceed a response, and no pop returns more than a
+    /// record holds. A pop frees as much as its reply takes.
+    fn large_bytes_max(&self) -> usize {
+        self.node.collections.record_bytes + 2 * RESPONSE_VALUES_BYTES_MAX
     }
 
     /// An encoded outcome that this node keeps.
     #[must_use]
     pub fn get(&self, key: &[u8], id: RepliesId) -> Option<Bytes> {
-        lock(&self.store).get(self.node.hasher.hash(key), id)
+        let hash = self.node.hasher.hash(key);
+        let stores = lock(&self.stores);
+        stores.iter().find_map(|store| store.get(hash, id))
     }
 
     async fn expire(self: Arc<Self>) {
         loop {
             sleep(EXPIRY_INTERVAL).await;
-            let mut store = lock(&self.store);
-            store.expire(self.node.env.clock.monotonic());
-            if store.is_empty() {
+            let now = self.node.env.clock.monotonic();
+            let mut stores = lock(&self.stores);
+            for store in &mut *stores {
+                store.expire(now);
+            }
+            if stores.iter().all(ReplyStore::is_empty) {
                 return;
             }
         }
+    }
+
+    /// This node has got these replies to its updates. If they are large, the homes need not keep them any longer.
+    pub(super) fn release(self: &Arc<Self>, key: &Bytes, id: UpdateId, replies: &[Reply]) {
+        let node = &self.node;
+        if node.service.is_none() || replies.iter().map(Reply::bytes).sum::<usize>() < LARGE_BYTES {
+            return;
+        }
+        let next = RepliesId {
+            coordinator: id.coordinator,
+            sequence: id.sequence + 1,
+            at: HlcTime::default(),
+        };
+        self.keep(key, next, &[]);
+        let view = Arc::clone(&node.view.borrow());
+        let mut homes = view.homes(node.hashed(&view, key).partition).to_vec();
+        homes.retain(|home| *home != node.self_tag);
+        let to = OtherHomes {
+            key: key.clone(),
+            homes,
+        };
+        let deadline = node.env.clock.monotonic() + node.timeout;
+        drop(self.send(&to, &[(next, Bytes::new())], deadline));
     }
 
     /// Whether other homes keep the replies for this coordinator. This node's own clients end with it.
@@ -91,7 +136,8 @@ impl KeptReplies {
         let mut bytes = 0;
         unrecorded.retain(|replies| {
             let with_these = bytes + replies.replies.iter().map(Reply::bytes).sum::<usize>();
-            let is_kept = self.covers(replies.id.coordinator) && with_these <= RESULT_BYTES_MAX;
+            let is_kept =
+                self.covers(replies.id.coordinator) && with_these <= self.large_bytes_max();
             if is_kept {
                 bytes = with_these;
             }
@@ -155,7 +201,8 @@ impl KeptReplies {
 
     async fn fetch_remote(&self, from: OtherHomes, id: RepliesId) -> Option<Bytes> {
         let node = &self.node;
-        let deadline = node.env.clock.monotonic() + time_budget(node.timeout / 2, RESULT_BYTES_MAX);
+        let deadline =
+            node.env.clock.monotonic() + time_budget(node.timeout / 2, self.large_bytes_max());
         let key = ByteSlice::new(&from.key);
         let call = |home: &NodeTag| {
             let call = node.call(*home, Lane::Large, deadline);
@@ -189,9 +236,6 @@ pub(super) fn encode_outcomes(unrecorded: Vec<UnrecordedReplies>) -> Vec<(Replie
     unrecorded.into_iter().map(encode_one).collect()
 }
 
-/// The replies of one result that are kept. A result takes no further update once its replies have half of this, so each
-/// reply of up to that half is covered.
-const RESULT_BYTES_MAX: usize = 2 * RESPONSE_VALUES_BYTES_MAX;
-/// What a home keeps in all.
+/// The short replies that a home keeps in all.
 const KEPT_BYTES_MAX: usize = 64 * 1024 * 1024;
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -402,11 +402,11 @@ impl Updater {
         keys: &'f [Bytes],
     ) -> futures_util::future::BoxFuture<'f, ()> {
         Box::pin(async move {
-            let Ok(pending) = self.submit(&keys[0], Change::UnlessLocked(Vec::new())) else {
-                return;
-            };
+            // Past the queue of the key, which would wait for the lock.
+            let read = self.attempt(&keys[0], vec![Change::ReadUpTo(0, None)]);
+            let replies = self.carry_out(&keys[0], read).await.unwrap_or_default();
             let until = self.0.node.env.clock.monotonic() + self.0.node.timeout;
-            if let Ok(Ok(Reply::Step(StepReply::Locked(lock)))) = pending.await
+            if let Some(&Ok(Reply::Step(StepReply::Locked(lock)))) = replies.first()
                 && let Status::Ended(writes, rest) = self.read_decision(lock, true, until).await
             {
                 self.unlock_for(keys, lock.id, &writes, &rest).await;

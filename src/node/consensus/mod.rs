@@ -364,14 +364,6 @@ impl Updater {
         let clock = &self.0.node.env.clock;
         let begun = clock.monotonic();
         if let Some(queue) = self.keys().get_mut(key) {
-            for pending in std::mem::take(queue) {
-                match pending.change {
-                    Change::UnlessLocked(_) => pending
-                        .reply_to
-                        .send(Ok(Reply::Step(StepReply::Locked(lock)))),
-                    _ => queue.push_back(pending),
-                }
-            }
             let only_reads = queue.iter().all(|pending| pending.change.is_read());
             waited.waiter = if only_reads {
                 Waiter::Reader
@@ -428,9 +420,7 @@ impl Updater {
                     refusal: Some(Refusal::OutOfMemory),
                 }));
             }
-            if let Ok(Reply::Step(StepReply::Locked(lock))) = result
-                && !matches!(change, Change::UnlessLocked(_))
-            {
+            if let Ok(Reply::Step(StepReply::Locked(lock))) = result {
                 locked_by = Some(lock);
                 // A client may have sent a write before its read.
                 let is_read = |before: &Pending| before.change.is_read();
@@ -590,7 +580,7 @@ impl Updater {
             let late_from = now + attempt.time(absent_after(node.timeout));
             self.avoid(home, &outcome, late_from);
             if matches!(outcome, CallOutcome::HomeReply(Updated::Lost(_))) {
-                let late = self.late_replies(std::mem::take(&mut unanswered));
+                let late = self.late_replies(std::mem::take(&mut unanswered), &attempt);
                 outcome = late.await.unwrap_or(outcome);
             }
             let value_bytes_max = node.collections.record_bytes;

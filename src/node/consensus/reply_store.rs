@@ -36,11 +36,6 @@ impl ReplyStore {
         until: Instant,
         bytes_max: usize,
     ) {
-        let first = (key_hash, id.coordinator, 0, HlcTime(0));
-        let answered = first..(key_hash, id.coordinator, id.sequence, HlcTime(0));
-        while let Some((&earlier, _)) = self.kept.range(answered.clone()).next() {
-            self.remove(earlier);
-        }
         let place = place(key_hash, id);
         self.remove(place);
         self.bytes += outcome.len() + OVERHEAD_BYTES;
@@ -50,6 +45,15 @@ impl ReplyStore {
             && let Some(&(_, oldest)) = self.by_end.first()
         {
             self.remove(oldest);
+        }
+    }
+
+    /// The coordinator has sent these updates, so it has the replies to its earlier ones.
+    pub(super) fn drop_before(&mut self, key_hash: u64, id: RepliesId) {
+        let first = (key_hash, id.coordinator, 0, HlcTime(0));
+        let answered = first..(key_hash, id.coordinator, id.sequence, HlcTime(0));
+        while let Some((&earlier, _)) = self.kept.range(answered.clone()).next() {
+            self.remove(earlier);
         }
     }
 
@@ -110,6 +114,7 @@ mod tests {
         store.keep(8, id(2, 12), "other key".into(), until, usize::MAX);
         assert_eq!(store.get(7, id(1, 10)), Some("first".into()));
         assert_eq!(store.get(7, id(1, 11)), Some("second".into()));
+        store.drop_before(7, id(3, 13));
         store.keep(7, id(3, 13), "later".into(), until, usize::MAX);
         assert_eq!(store.get(7, id(1, 11)), None);
         assert_eq!(store.kept.len(), 2);

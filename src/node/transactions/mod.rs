@@ -96,7 +96,7 @@ use self::unlocking::Unlocking;
 use self::work::Location;
 pub(crate) use self::work::SLICE_COMMANDS;
 pub use self::work::WatchedKey;
-pub(crate) use self::work::{Messenger, Notes, Work};
+pub(crate) use self::work::{Messenger, Notes, Witness, Work};
 use super::consensus::{UpdateError, Updater, reply_channel};
 use crate::context::NodeContext;
 use quorate_command::Reply;

@@ -11,7 +11,7 @@ use super::remote::Needed;
 use super::work::{Need, WatchedKey, Work};
 use super::{KEYS_AT_ONCE, PAUSE, RetryReason, Transactions, not_applied};
 use crate::consensus::{PendingUpdate, UpdateError};
-use quorate_command::{Change, Reply, Sighting, State, States};
+use quorate_command::{Change, Reply, State, States};
 use quorate_core::model::{Database, KeyLock, Kind, LARGE_COLLECTION_BYTES, Millis};
 
 impl Transactions {
@@ -19,12 +19,19 @@ impl Transactions {
     ///
     /// # Errors
     /// If one of them cannot be read.
-    pub(crate) async fn sightings(&self, keys: &[Bytes]) -> Result<Vec<Sighting>, UpdateError> {
+    pub(crate) async fn sightings(&self, keys: &[Bytes]) -> Result<Vec<WatchedKey>, UpdateError> {
         let wanted = Vec::from_iter(keys.iter().map(|key| (key.clone(), Need::Version)));
         let mut sightings = Vec::with_capacity(keys.len());
         for round in wanted.chunks(KEYS_AT_ONCE) {
-            for reply in self.read_round(round, true).await? {
-                sightings.push(reply.sighting().ok_or(UpdateError::Unanswered)?);
+            for ((key, _), reply) in round.iter().zip(self.read_round(round, true).await?) {
+                let seen = reply.sighting().ok_or(UpdateError::Unanswered)?;
+                let kind = reply.omitted().map(|summary| summary.kind);
+                sightings.push(WatchedKey {
+                    key: key.clone(),
+                    seen,
+                    is_elusive: !seen.is_live || kind == Some(Kind::TimedHash),
+                    witness: None,
+                });
             }
         }
         Ok(sightings)
@@ -34,7 +41,7 @@ impl Transactions {
     pub(super) async fn is_outdated(&self, watched: &[WatchedKey]) -> Result<bool, UpdateError> {
         let keys = Vec::from_iter(watched.iter().map(|watched| watched.key.clone()));
         let mut both = watched.iter().zip(self.sightings(&keys).await?);
-        Ok(!both.all(|(watched, now)| watched.is_unchanged(now)))
+        Ok(!both.all(|(watched, now)| watched.is_unchanged(now.seen)))
     }
 
     /// Runs a transaction that only reads. `None`: its keys change too often, and must be locked.
@@ -91,6 +98,8 @@ impl Transactions {
                     seen.push(WatchedKey {
                         key: key.clone(),
                         seen: state.sighting(),
+                        is_elusive: false,
+                        witness: None,
                     });
                     states.insert(key.clone(), state, Millis(0));
                 }

@@ -123,6 +123,15 @@ pub struct WatchedKey {
     pub key: Bytes,
     /// What `WATCH` has found.
     pub seen: Sighting,
+    /// Whether the key can change in a way that its version does not show later: it is missing, or has fields that expire.
+    pub(crate) is_elusive: bool,
+    pub(crate) witness: Option<Arc<dyn Witness>>,
+}
+
+/// Follows a key from the time of its `WATCH`.
+pub(crate) trait Witness: fmt::Debug + Send + Sync {
+    /// Whether the key is certain not to have changed so far. Must not be called under the lock of a key in the store.
+    fn has_seen_nothing(&self) -> bool;
 }
 
 impl Work {
@@ -266,7 +275,8 @@ impl Work {
 
 impl WatchedKey {
     pub(super) fn is_unchanged(&self, now: Sighting) -> bool {
-        is_unchanged(self.seen, now)
+        let witness = self.witness.as_ref();
+        is_unchanged(self.seen, now) && witness.is_none_or(|witness| witness.has_seen_nothing())
     }
 }
 

@@ -62,7 +62,7 @@ pub(super) struct Reports {
     pub(super) base: Option<WatchedState>,
     pub(super) homes: SmallVec<HomeWatch, 3>,
     /// The newest stamp, and since when that state has been known if it is a lock.
-    newest: Stamp,
+    pub(super) newest: Stamp,
     pub(super) locked_since: Option<Uptime>,
     /// How many homes have changed before there was a base.
     restarts: usize,
@@ -178,7 +178,7 @@ impl Reports {
         }
     }
 
-    pub(super) fn is_covered(&self, need: usize) -> bool {
+    fn is_covered(&self, need: usize) -> bool {
         self.homes
             .iter()
             .filter(|watch| watch.progress == HomeProgress::Covers)
@@ -186,14 +186,12 @@ impl Reports {
             >= need
     }
 
-    pub(super) fn is_held_missing(&self, ring: &WatchRing<'_>) -> bool {
-        // The notices of this node's own copy need no acknowledgement.
-        let covers =
-            |watch: &&HomeWatch| watch.progress == HomeProgress::Covers && watch.home != ring.own;
-        self.base
-            .is_some_and(|base| base.kind.is_none() && !base.is_locked)
-            && self.locked_since.is_none()
-            && self.homes.iter().filter(covers).count() >= ring.need()
+    /// Whether the watch has relied on a home that has fallen silent.
+    pub(super) fn depends_on(&self, is_silent: impl Fn(NodeTag) -> bool, need: usize) -> bool {
+        let (silent, heard): (Vec<_>, Vec<_>) =
+            self.homes.iter().partition(|watch| is_silent(watch.home));
+        let covers = |watch: &&&HomeWatch| watch.progress == HomeProgress::Covers;
+        self.base.is_some() && !silent.is_empty() && heard.iter().filter(covers).count() < need
     }
 
     pub(super) fn expires_at(&self) -> Option<Millis> {

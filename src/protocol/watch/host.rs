@@ -151,7 +151,7 @@ impl<W> WatchHost<W> {
             .any(|is_queue| self.watchers(WatchId { is_queue, hash }).next().is_some())
     }
 
-    /// A key has a new state, or none after an eviction. Without `is_change`, it was locked or unlocked.
+    /// A key has a new state, or none after an eviction. Without `is_change`, it was locked or unlocked, or is still missing.
     pub fn on_record(
         &mut self,
         hash: u64,

@@ -1,4 +1,4 @@
-//! Watches: a node learns when a key changes. Client-side caches and blocking pops rest on them.
+//! Watches: a node learns when a key changes. Client-side caches, `WATCH` and blocking pops rest on them.
 //!
 //! A *watcher* registers a key with all its homes, which reply with their states. When a majority agrees, that state is the
 //! *base*: every later read returns at least this, and every later write reaches one of those homes. They *cover* the watch.
@@ -11,7 +11,8 @@
 //! # Caches
 //!
 //! Until a notice is acknowledged, it counts as an open recall of `protocol::lease`, so it arrives before the writer gets its
-//! reply. A watcher that is slow or gone is not waited for again. A transaction may reply before it unlocks its keys, so locks
+//! reply. A watcher that is slow or gone is not waited for again, and one that cannot hear its homes ends its watches before
+//! they stop waiting: see [`Pulse`]. A transaction may reply before it unlocks its keys, so locks
 //! are reported too, and the watcher holds back its own replies until the unlock. Like a read, a registration waits for open
 //! recalls: otherwise a client could still read a cached value that is older than the base.
 //!
@@ -27,6 +28,7 @@
 mod entry;
 mod host;
 mod prefixes;
+mod pulse;
 mod table;
 
 use std::time::Duration;
@@ -34,9 +36,10 @@ use std::time::Duration;
 pub use entry::{WatchEnd, WatchRing};
 pub use host::WatchHost;
 pub use prefixes::{PrefixLog, PrefixTally};
+pub use pulse::Pulse;
 pub use table::{WatchCall, WatchTable};
 
-/// How long a home keeps a poll without news. A cache must learn sooner than a queue that its homes are gone.
+/// How long a home keeps a poll without news. Writers wait for a cache whose poll is not overdue, so its polls are shorter.
 #[must_use]
 pub const fn poll_hold(has_caches: bool) -> Duration {
     Duration::from_secs(if has_caches { 1 } else { 8 })

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::entry::{HomeProgress, HomeWatch, Reports, WatchEnd, WatchRing};
 use super::{KEY_BYTES_AT_ONCE, KEYS_AT_ONCE};
 use crate::lease::Uptime;
-use quorate_core::model::{Millis, NodeTag};
+use quorate_core::model::{Millis, NodeTag, Version};
 use quorate_core::wire::{WantedWatch, WatchEdits, WatchId, WatchNotice, WatchedState};
 
 /// The watches of one node. A *follower* `F` wants to know when one ends.
@@ -140,13 +140,49 @@ impl<F: PartialEq> WatchTable<F> {
         self.entries.get(&id)?.reports.base
     }
 
-    /// Whether a followed key does not exist, and cannot come to exist before this node has acknowledged the notice of
-    /// another node.
+    /// The content version in the newest state of a followed key that any home has reported.
+    ///
+    /// # Errors
+    /// If the watch has ended, or is about to because something has expired at `clock`.
+    pub fn content(
+        &self,
+        id: WatchId,
+        follower: &F,
+        clock: Millis,
+    ) -> Result<Option<Version>, WatchEnd> {
+        let entry = self.entries.get(&id).filter(|entry| {
+            entry.followers.contains(follower)
+                && entry.reports.expires_at().is_none_or(|at| at > clock)
+        });
+        Ok(entry.ok_or(WatchEnd::Other)?.reports.newest.content())
+    }
+
+    /// Removes a follower, and the watch if it was the last one.
+    pub fn unfollow(&mut self, id: WatchId, follower: &F, ring: &WatchRing<'_>) {
+        if let Some(mut entry) = self.take(id) {
+            entry.followers.retain(|other| other != follower);
+            match entry.followers.is_empty() {
+                true => self.finish(id, *entry, WatchEnd::Other),
+                false => self.put(id, entry, ring),
+            }
+        }
+    }
+
+    /// The homes that serve caches. `None`: no cache follows a key.
     #[must_use]
-    pub fn is_held_missing(&self, id: WatchId, follower: &F, ring: &WatchRing<'_>) -> bool {
-        self.entries.get(&id).is_some_and(|entry| {
-            entry.followers.contains(follower) && entry.reports.is_held_missing(ring)
-        })
+    pub fn homes_of_caches(&self) -> Option<BTreeSet<NodeTag>> {
+        let links = self.links.iter().filter(|(_, link)| link.has_caches);
+        (self.counts.0 > 0).then(|| links.map(|(home, _)| *home).collect())
+    }
+
+    /// Ends the watches of caches that the other homes do not cover.
+    pub fn on_silence(&mut self, is_silent: impl Fn(NodeTag) -> bool, ring: &WatchRing<'_>) {
+        let uncovered = self.entries.iter().filter(|(id, entry)| {
+            !id.is_queue && entry.reports.depends_on(&is_silent, ring.need())
+        });
+        for id in Vec::from_iter(uncovered.map(|(id, _)| *id)) {
+            self.end(id, WatchEnd::Other);
+        }
     }
 
     /// The requests that are due. New watches come first, because clients wait for them.
@@ -304,8 +340,9 @@ impl<F: PartialEq> WatchTable<F> {
         self.review_at.get_or_insert(now + REVIEW_AFTER);
     }
 
-    /// A database was flushed. As in Redis, that concerns all. Watches without a base get one from afterwards.
-    pub fn on_flush(&mut self, cause: u64) {
+    /// A database was flushed. As in Redis, that concerns all, except the followers of a missing key that `stay`. Watches without
+    /// a base get one from afterwards.
+    pub fn on_flush(&mut self, cause: u64, stays: impl Fn(&F) -> bool, ring: &WatchRing<'_>) {
         let begun = self.entries.iter().filter(|(_, entry)| {
             entry.reports.base.is_some()
                 || entry
@@ -315,7 +352,18 @@ impl<F: PartialEq> WatchTable<F> {
                     .any(|watch| watch.progress != HomeProgress::Asked)
         });
         for id in Vec::from_iter(begun.map(|(id, _)| *id)) {
-            self.end(id, WatchEnd::Everything(cause));
+            let Some(mut entry) = self.take(id) else {
+                continue;
+            };
+            let why = WatchEnd::Everything(cause);
+            let is_missing = entry.reports.base.is_some_and(|base| base.kind.is_none());
+            if is_missing && entry.followers.iter().any(&stays) {
+                let others = entry.followers.extract_if(.., |follower| !stays(follower));
+                self.ended.push((entry.key.clone(), others.collect(), why));
+                self.put(id, entry, ring);
+            } else {
+                self.finish(id, *entry, why);
+            }
         }
     }
 

@@ -114,6 +114,32 @@ fn jobs_of_any_size_survive_the_loss_of_a_member_at_any_moment() {
 
 #[test]
 #[ignore = "slow without optimisation"]
+fn an_element_of_the_greatest_size_survives_the_loss_of_its_home() {
+    with_ring(0, 3, SETTINGS, async move |ring| {
+        let job = "x".repeat(12 << 20);
+        let first = ring.places("jobs")[0];
+        let worker = ring.proxies[0];
+        ring.must(0, &format!("RPUSH jobs {job};RPUSH jobs last"))
+            .await;
+        ring.settle().await.unwrap();
+        assert_eq!(ring.must(worker, "RPUSH jobs more").await, "3");
+        // The home gets the pop and decides it, but its reply goes nowhere.
+        let lose_home = async {
+            let other = ring.places("jobs")[1];
+            let bytes = || ring.cluster().status(other).unwrap().store.bytes();
+            while bytes() > 1 << 20 {
+                sleep(Duration::from_micros(100)).await;
+            }
+            ring.cluster_mut().crash(first);
+        };
+        let (popped, ()) = tokio::join!(biased; ring.send(worker, "LPOP jobs"), lose_home);
+        assert!(popped == job, "{popped:.80}");
+        assert_eq!(ring.must(worker, "LRANGE jobs 0 -1").await, "last more");
+    });
+}
+
+#[test]
+#[ignore = "slow without optimisation"]
 fn getdel_set_get_and_scripts_return_a_long_value_although_a_member_is_lost() {
     let mut takes = vec!["GETDEL token", "SET token nil GET"];
     takes.extend(

@@ -135,6 +135,38 @@ fn a_pop_of_two_lists_finds_an_element_that_moves_between_them() {
 }
 
 #[test]
+fn a_pop_that_is_held_up_does_not_pass_over_an_element() {
+    with_ring(0, 3, &["request_timeout=1s"], async |ring| {
+        let popper = ring.proxies[0];
+        let delay = |delay| {
+            let cluster = ring.cluster();
+            for member in ring.members.clone() {
+                let network = &cluster.network;
+                network.set_delay(cluster.tag(popper), cluster.tag(member), delay);
+            }
+        };
+        for _ in 0..6 {
+            assert_eq!(
+                ring.must(popper, "RPUSH bulk y;BRPOP urgent bulk 1").await,
+                "bulk y"
+            );
+        }
+        ring.must(popper, "RPUSH bulk y").await;
+        sleep(SECOND).await;
+        delay(SECOND / 2);
+        let pushing = async {
+            sleep(SECOND / 100).await;
+            ring.must(0, "RPUSH urgent x").await;
+            let left = ring.must(0, "LLEN bulk").await;
+            delay(SECOND / 1_000);
+            left
+        };
+        let (popped, left) = join(ring.send(popper, "BRPOP urgent bulk 5"), pushing).await;
+        assert_eq!([popped, left], ["urgent x", "1"]);
+    });
+}
+
+#[test]
 fn readers_of_streams_share_the_memory_of_waiting_pops() {
     with_ring(0, 3, &[], async |ring| {
         let node = ring.proxies[0];

@@ -1,9 +1,10 @@
 //! An invalidation means a change.
 
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, sleep_until, timeout};
 
 use crate::bystanders::with_ring;
 use crate::cluster::now;
+use crate::decisions::split;
 use crate::deployed::SECOND;
 
 #[test]
@@ -61,22 +62,54 @@ fn values_of_all_kinds_stay_cached_until_they_change() {
 }
 
 #[test]
-fn a_node_that_is_cut_off_delays_writers_once_and_then_invalidates() {
+fn a_node_that_is_cut_off_has_invalidated_when_a_writer_gets_its_reply() {
     with_ring(0, 3, &[], async |ring| {
-        let mut client = ring
-            .listen(ring.proxies[0], "HELLO 3;CLIENT TRACKING ON;MGET a b c d")
+        let node = ring.proxies[0];
+        for (turn, (mode, expected)) in [("", 4), (" BCAST", 1)]
+            .into_iter()
+            .cycle()
+            .take(8)
+            .enumerate()
+        {
+            let commands = format!("HELLO 3;CLIENT TRACKING ON{mode};MGET a b c d");
+            let mut client = ring.listen(node, &commands).await;
+            sleep(5 * SECOND + SECOND / 100 * u32::try_from(turn).unwrap()).await;
+            split(&ring.cluster(), &[node], true);
+            let begun = now();
+            for key in ["a", "b", "c"] {
+                ring.must(0, &format!("SET {key} 1")).await;
+            }
+            assert!(begun.elapsed() < SECOND * 2 / 5, "{:?}", begun.elapsed());
+            if !mode.is_empty() {
+                // No writer waits for a client that follows prefixes.
+                sleep_until(begun + SECOND / 4).await;
+            }
+            assert_eq!(client.received().await.len(), expected, "{mode}");
+            split(&ring.cluster(), &[node], false);
+            drop(client);
+            sleep(10 * SECOND).await;
+        }
+    });
+}
+
+#[test]
+fn a_field_that_expires_invalidates_a_hash_with_a_followed_prefix() {
+    with_ring(0, 3, &[], async |ring| {
+        for padding in [1, 100_000] {
+            let value = "x".repeat(padding);
+            ring.must(
+                0,
+                &format!("DEL h;HSET h a 1 b {value};HEXPIRE h 3 FIELDS 1 a"),
+            )
             .await;
-        sleep(5 * SECOND).await;
-        for member in ring.members.clone() {
-            ring.cluster_mut().cut(member, ring.proxies[0], true);
+            sleep(2 * SECOND).await;
+            let commands = "HELLO 3;CLIENT TRACKING ON BCAST PREFIX h;HGET h a";
+            let mut client = ring.listen(ring.proxies[0], commands).await;
+            sleep(SECOND / 2).await;
+            assert_eq!(client.received().await, [""; 0]);
+            sleep(3 * SECOND).await;
+            assert_eq!(client.received().await, ["h"], "{padding}");
         }
-        let begun = now();
-        for key in ["a", "b", "c"] {
-            ring.must(0, &format!("SET {key} 1")).await;
-        }
-        assert!(begun.elapsed() < SECOND * 2 / 5, "{:?}", begun.elapsed());
-        sleep(3 * SECOND).await;
-        assert_eq!(client.received().await.len(), 4);
     });
 }
 

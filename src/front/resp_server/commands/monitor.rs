@@ -36,7 +36,7 @@ impl CallObserver for ScriptCalls {
             }
             ServerCommand::SlowLog(query) => shared.slow.answer(query),
             ServerCommand::MemoryStats => shared.memory_stats(),
-            ServerCommand::Wait => super::server::acknowledgements(shared),
+            ServerCommand::Wait { .. } => super::server::acknowledgements(shared),
             _ => return None,
         })
     }

@@ -58,7 +58,7 @@ pub(crate) async fn run(command: ServerCommand<'_>, shared: &Shared, mut out: Re
             &Reply::time(shared.env.clock.civil_micros()),
             &mut out.encoder(),
         ),
-        C::Wait => return out.send(&acknowledgements(shared)).await,
+        C::Wait { .. } => return out.send(&acknowledgements(shared)).await,
         C::WaitAof { .. } => return out.send(&Reply::no_fsyncs()).await,
         C::Help(lines) => {
             let mut reply = out.encoder();
@@ -69,7 +69,7 @@ pub(crate) async fn run(command: ServerCommand<'_>, shared: &Shared, mut out: Re
     true
 }
 
-/// The reply to `WAIT`. Every write is acknowledged by w replicas before its reply is sent.
+/// The reply to a `WAIT` that cannot wait, in a `MULTI` or a script: w copies have each write before its reply is sent.
 pub(super) fn acknowledgements(shared: &Shared) -> Reply {
     Reply::Integer(i64::from(shared.coordinator.node().quorum.w()) - 1)
 }

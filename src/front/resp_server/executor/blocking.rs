@@ -9,8 +9,11 @@ use tokio::time::{Instant, sleep_until};
 
 use super::Executor;
 use crate::resp_server::state::session::Next;
-use quorate_command::{BlockingPop, CommandKind, Reply, StreamsRead};
-use quorate_node::blocking::{BlockedWait, PopProgress};
+use quorate_command::{
+    BlockingPop, Command, CommandKind, DataCommand, Reply, ServerCommand, StreamsRead,
+};
+use quorate_core::model::{Database, Level};
+use quorate_node::blocking::{BlockedWait, PopProgress, ReplicaWait, Writes};
 use quorate_node::coordinator::RequestError;
 
 /// A command that may wait.
@@ -20,13 +23,23 @@ pub(super) enum Blocking<'a> {
     Read(&'a StreamsRead),
     /// `WAITAOF`, with its timeout.
     Fsync(Option<Duration>),
+    /// `WAIT`, with its number and its timeout.
+    Replicas(usize, Option<Duration>),
 }
 
-impl Blocking<'_> {
-    fn timeout_reply(self) -> Reply {
-        match self {
-            Self::Pop(_) | Self::Read(_) => Reply::NoArray,
-            Self::Fsync(_) => Reply::no_fsyncs(),
+impl<'a> Blocking<'a> {
+    /// `None`: the command never waits.
+    #[inline]
+    pub(super) fn of(command: &'a Command<'_>) -> Option<Self> {
+        if let Command::Data(_, DataCommand::MultiKey(multi_key)) = command {
+            let pop = multi_key.blocking().map(Self::Pop);
+            pop.or_else(|| multi_key.waiting_read().map(Self::Read))
+        } else if let Command::Server(_, ServerCommand::WaitAof { timeout }) = *command {
+            (timeout != Some(Duration::ZERO)).then_some(Self::Fsync(timeout))
+        } else if let Command::Server(_, ServerCommand::Wait { replicas, timeout }) = *command {
+            Some(Self::Replicas(replicas, timeout))
+        } else {
+            None
         }
     }
 }
@@ -67,6 +80,9 @@ impl Executor<'_> {
                 let waiting = PopProgress::Waiting(BlockedWait::Unserved);
                 (timeout, ready(Ok(waiting)).boxed())
             }
+            Blocking::Replicas(wanted, timeout) => {
+                (timeout, ready(Ok(self.await_replicas(wanted))).boxed())
+            }
         };
         let end = timeout.and_then(|timeout| begun.checked_add(timeout.saturating_sub(waited)));
         let result = match beginning.await {
@@ -80,7 +96,7 @@ impl Executor<'_> {
                         "UNBLOCKED client unblocked via CLIENT UNBLOCK",
                     )),
                     Err(Interruption::Timeout | Interruption::Unblocked { .. }) => {
-                        Ok(command.timeout_reply())
+                        Ok(self.timeout_reply(command))
                     }
                     Err(Interruption::Gone) => return Next::Close,
                     Err(Interruption::Again) => {
@@ -91,11 +107,51 @@ impl Executor<'_> {
             }
             Err(error) => Err(error),
         };
+        let all = shared.coordinator.node().quorum.n();
+        if matches!(command, Blocking::Replicas(..)) && result == Ok(Reply::integer(all - 1)) {
+            self.written.clear();
+        }
         self.output.is_shed |= result == Err(RequestError::Overloaded);
         let reply = result.unwrap_or_else(|error| Reply::Error(self.retry().error(error)));
         let is_ok = self.replier().send(&reply).await;
         self.count(kind, is_ok);
         Next::Go
+    }
+
+    fn timeout_reply(&self, command: Blocking<'_>) -> Reply {
+        match command {
+            Blocking::Pop(_) | Blocking::Read(_) => Reply::NoArray,
+            Blocking::Fsync(_) => Reply::no_fsyncs(),
+            Blocking::Replicas(..) => Reply::integer(self.acknowledged_copies() - 1),
+        }
+    }
+
+    fn await_replicas(&mut self, wanted: usize) -> PopProgress<'static> {
+        let copies = self.acknowledged_copies();
+        if wanted < copies {
+            return PopProgress::Done(Reply::integer(copies - 1));
+        }
+        let writes = Writes {
+            keys: self.written.awaited(),
+            has_more: self.written.has_more,
+            copies,
+        };
+        let wait = ReplicaWait::begin(&self.shared.coordinator, writes, wanted);
+        PopProgress::Waiting(BlockedWait::Replicas(wait))
+    }
+
+    /// How many copies each write of this connection had before its reply.
+    fn acknowledged_copies(&self) -> usize {
+        let levels = self.session.levels();
+        let of_key = |key| levels.of(Database::split(key).1, &self.config.levels);
+        let mut used = self.written.keys().map(of_key).chain([levels.shown()]);
+        if used.any(|levels| matches!(levels.write, Level::One | Level::LocalQuorum)) {
+            return 1;
+        }
+        let node = self.shared.coordinator.node();
+        // An update has a majority, whatever w is.
+        let copies = node.quorum.w().min(node.quorum.majority_of_n());
+        node.view.borrow().needed(copies).max(1).into()
     }
 
     /// Waits until a blocking command is served or interrupted. Earlier replies, messages and invalidations are sent

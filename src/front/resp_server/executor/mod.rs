@@ -18,7 +18,6 @@ use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use tokio::sync::watch;
 use tracing::warn;
@@ -41,6 +40,7 @@ use super::state::listening::{self, Listening};
 use super::state::scripts::NotRun;
 use super::state::session::{Dispatch, Next, Session};
 use super::state::topology::Reached;
+use super::state::written::Written;
 use super::stats::Tally;
 use super::stats::counters::Counters;
 use super::tracking::state::{Tracking, read_level};
@@ -92,6 +92,7 @@ pub(super) struct Executor<'a> {
     /// What `$` stood for when the present `XREAD` first ran.
     pub(super) last_ids: Option<Vec<EntryId>>,
     pub(super) reached: Reached,
+    written: Written,
 }
 
 impl<'a> Executor<'a> {
@@ -127,6 +128,7 @@ impl<'a> Executor<'a> {
             peer_ip,
             session,
             tally: Tally::default(),
+            written: Written::default(),
             metering,
             plan: Plan::new(Arc::clone(&shared.memory.plans)),
             output,
@@ -259,6 +261,9 @@ impl Executor<'_> {
         self.meter_plain(*kind, &command, bytes);
         let hash = self.prefetched.hash();
         if !self.run_here(*kind, &command, RequestFacts { bytes, hash }) {
+            if let DataCommand::Set { key, .. } = command {
+                self.written.add(self.session.database(), key);
+            }
             self.plan.push(
                 *kind,
                 command,
@@ -341,8 +346,7 @@ impl Executor<'_> {
                 self.refuse(text).await;
                 Next::Go
             }
-            // Boxed because the future is large and rarely needed.
-            Dispatch::Transaction(queue) => Box::pin(self.run_transaction(&queue)).await,
+            Dispatch::Transaction(queue) => self.run_transaction(&queue).await,
         };
         self.session.publish_transaction();
         next
@@ -350,25 +354,15 @@ impl Executor<'_> {
 
     /// Runs a command of so many bytes, or adds it to the plan.
     pub(super) async fn run(&mut self, command: Command<'_>, bytes: usize) -> Next {
+        if !self.is_ordered
+            && let Some(blocking) = Blocking::of(&command)
+        {
+            if let Command::Data(kind, command) = &command {
+                self.track(self.session.database(), *kind, command);
+            }
+            return Box::pin(self.run_blocking(command.kind(), blocking)).await;
+        }
         match command {
-            Command::Data(kind, DataCommand::MultiKey(ref multi_key))
-                if !self.is_ordered
-                    && let Some(pop) = multi_key.blocking() =>
-            {
-                return Box::pin(self.run_blocking(kind, Blocking::Pop(pop))).await;
-            }
-            Command::Data(kind, ref command @ DataCommand::MultiKey(ref multi_key))
-                if !self.is_ordered
-                    && let Some(read) = multi_key.waiting_read() =>
-            {
-                self.track(self.session.database(), kind, command);
-                return Box::pin(self.run_blocking(kind, Blocking::Read(read))).await;
-            }
-            Command::Server(kind, ServerCommand::WaitAof { timeout })
-                if !self.is_ordered && timeout != Some(Duration::ZERO) =>
-            {
-                return Box::pin(self.run_blocking(kind, Blocking::Fsync(timeout))).await;
-            }
             Command::Data(kind, command) => self.run_on_keys(kind, command, bytes).await,
             Command::Session(kind, SessionCommand::Client(ClientCommand::Reply(replies))) => {
                 self.set_replies(kind, replies).await;
@@ -382,6 +376,7 @@ impl Executor<'_> {
                 self.count(kind, is_ok);
             }
             Command::Ring(kind, command) => {
+                self.written.has_more |= matches!(command, RingCommand::Flush { .. });
                 if !self.begin_alone(WORK_OF_OTHERS).await {
                     return Next::Close;
                 }

@@ -4,6 +4,7 @@ use std::collections::{HashSet, VecDeque};
 use std::hash::BuildHasher;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tracing::warn;
 
 use crate::resp_server::Shared;
@@ -88,23 +89,25 @@ pub(super) async fn watch(
     mut out: Replier<'_>,
 ) -> bool {
     if keys.len() > KEYS_MAX {
+        session.fail_watch();
         return out.error(TOO_MANY_WATCHED);
     }
-    let coordinator = &shared.coordinator;
     let database = session.database();
     let keys = Vec::from_iter(
         keys.iter()
             .map(|key| Bytes::copy_from_slice(&database.key(key))),
     );
-    match coordinator.watch(keys).await {
+    let error = match shared.gateway.followers.watch(keys).await {
         Ok(watched) => {
             if watched.into_iter().all(|key| session.watch(key)) {
                 return out.simple("OK");
             }
-            out.error(TOO_MANY_WATCHED)
+            TOO_MANY_WATCHED.to_owned()
         }
-        Err(error) => out.error(&out.retry.error(error)),
-    }
+        Err(error) => out.retry.error(error),
+    };
+    session.fail_watch();
+    out.error(&error)
 }
 
 impl Executor<'_> {
@@ -238,9 +241,19 @@ impl Executor<'_> {
     /// Those on keys are executed together. A command that is about the whole ring, such as `FLUSHDB`, runs between those
     /// before it and those behind it. The queue holds arguments and not commands, which take far more memory:
     /// millions may be queued.
-    pub(crate) async fn run_transaction(&mut self, queued: &Queue) -> Next {
+    pub(crate) fn run_transaction<'f>(&'f mut self, queued: &'f Queue) -> BoxFuture<'f, Next> {
+        match self.session.take_watched() {
+            Some(watched) => Box::pin(self.run_watched(queued, watched)),
+            None => Box::pin(async {
+                self.flush().await;
+                self.replier().send(&Reply::NoArray).await;
+                Next::Go
+            }),
+        }
+    }
+
+    async fn run_watched(&mut self, queued: &Queue, mut watched: Vec<WatchedKey>) -> Next {
         let queue = &queued.requests;
-        let mut watched = self.session.take_watched();
         if watched.is_empty() && Box::pin(self.plan_transaction(queued)).await {
             return Next::Go;
         }

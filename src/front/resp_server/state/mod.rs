@@ -10,3 +10,4 @@ pub(crate) mod scripts;
 pub(crate) mod session;
 pub(crate) mod topology;
 pub(crate) mod watch_list;
+pub(crate) mod written;

@@ -307,8 +307,13 @@ impl Session {
         self.watched.add(key)
     }
 
-    /// Ends the watch and returns the keys.
-    pub(crate) fn take_watched(&mut self) -> Vec<WatchedKey> {
+    /// Makes the next `EXEC` reply nil, unless the watch is ended first.
+    pub(crate) const fn fail_watch(&mut self) {
+        self.watched.fail();
+    }
+
+    /// Ends the watch and returns the keys. `None`: a `WATCH` has failed.
+    pub(crate) fn take_watched(&mut self) -> Option<Vec<WatchedKey>> {
         self.watched.take()
     }
 

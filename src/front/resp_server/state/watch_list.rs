@@ -11,6 +11,8 @@ use quorate_node::transactions::{KEYS_MAX, WatchedKey};
 pub(crate) struct WatchList {
     keys: BTreeMap<Bytes, WatchedKey>,
     bytes: usize,
+    /// A `WATCH` has failed, so nothing is known of its keys. A client that pipelines does not see that error in time.
+    has_failed: bool,
 }
 
 impl WatchList {
@@ -31,12 +33,18 @@ impl WatchList {
         *self = Self::default();
     }
 
-    pub(crate) fn take(&mut self) -> Vec<WatchedKey> {
-        std::mem::take(self).keys.into_values().collect()
+    pub(crate) const fn fail(&mut self) {
+        self.has_failed = true;
+    }
+
+    /// Ends the watch. `None`: a transaction must not run.
+    pub(crate) fn take(&mut self) -> Option<Vec<WatchedKey>> {
+        let list = std::mem::take(self);
+        (!list.has_failed).then(|| list.keys.into_values().collect())
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.keys.is_empty()
+        self.keys.is_empty() && !self.has_failed
     }
 
     /// About how many bytes of memory the list takes.

@@ -17,7 +17,7 @@ use crate::state::pubsub::StreamId;
 use crate::transactions::{Messenger, Notes, SLICE_COMMANDS, Transactions, WatchedKey, Work};
 use quorate_command::{
     Change, Commands, Host, MultiKeyCommand, Pattern, Reply, RingQuery, Script, ScriptReads,
-    Sighting, Update,
+    Sighting,
 };
 use quorate_core::model::{Database, Level, Published, lock};
 use quorate_core::wire::{MessageId, Refusal};
@@ -130,6 +130,8 @@ impl Together {
 pub(super) fn only_key(commands: &Commands, watched: &[WatchedKey]) -> Option<Bytes> {
     let multi_keys = || commands.iter().map(|(_, multi_key)| multi_key);
     let fits = commands.len() <= SLICE_COMMANDS
+        // What a witness says holds only while the key is locked.
+        && watched.iter().all(|watched| watched.witness.is_none())
         // A script may use other keys than the one that it names.
         && multi_keys().all(|multi_key| multi_key.has_one_key() && multi_key.script().is_none())
         && multi_keys().map(MultiKeyCommand::bytes).sum::<usize>() <= UPDATE_BYTES_MAX;
@@ -217,7 +219,7 @@ impl Coordinator {
         Ok((replied, notes))
     }
 
-    /// Reads the versions of keys for `WATCH`.
+    /// Reads the versions of keys. `WATCH` needs more: see `Followers::watch`.
     ///
     /// # Errors
     /// If one of them cannot be read.
@@ -231,12 +233,7 @@ impl Coordinator {
             let Ok(_admitted) = admitted.await else {
                 return Err(RequestError::Overloaded);
             };
-            let sightings = self.0.transactions.sightings(&keys).await?;
-            let watched = keys
-                .into_iter()
-                .zip(sightings)
-                .map(|(key, seen)| WatchedKey { key, seen });
-            Ok(watched.collect())
+            Ok(self.0.transactions.sightings(&keys).await?)
         })
     }
 
@@ -256,20 +253,6 @@ impl Coordinator {
             Ok(request) => self.run_update(request),
             Err(together) => self.run_commands(together),
         }
-    }
-
-    /// Executes commands on one key together. If a transaction has locked that, the reply says so at once.
-    pub(crate) fn execute_unless_locked(
-        &self,
-        key: Bytes,
-        updates: Vec<Update>,
-    ) -> BoxFuture<'_, Result<Reply, RequestError>> {
-        self.run_update(Request {
-            key,
-            action: Action::Update(Change::UnlessLocked(updates)),
-            level: Level::Quorum,
-            is_sloppy: false,
-        })
     }
 
     /// Runs the update that a transaction on one key has become.

@@ -7,8 +7,9 @@ use futures_util::future::{BoxFuture, join};
 
 use super::Watching;
 use crate::context::NodeContext;
-use crate::coordinator::Coordinator;
+use crate::coordinator::{Coordinator, RequestError};
 use crate::state::watches::{Follower, WatchEnd};
+use crate::transactions::WatchedKey;
 use quorate_protocol::WatchTable;
 
 /// Notifies the followers of keys when these change. Clones share their watches.
@@ -58,6 +59,20 @@ impl Followers {
                     }
                 }
             }
+        })
+    }
+
+    /// Finds out what `WATCH` needs in order to notice any change of these keys.
+    ///
+    /// # Errors
+    /// If one of them cannot be read.
+    pub fn watch(&self, keys: Vec<Bytes>) -> BoxFuture<'_, Result<Vec<WatchedKey>, RequestError>> {
+        Box::pin(async move {
+            let mut watched = self.coordinator.watch(keys).await?;
+            if let Some(watching) = &self.watching {
+                watching.witness(&mut watched).await;
+            }
+            Ok(watched)
         })
     }
 

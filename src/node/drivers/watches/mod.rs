@@ -2,6 +2,8 @@
 
 mod followers;
 mod prefixes;
+mod pulse;
+mod witnesses;
 
 use std::future::pending;
 use std::sync::atomic::Ordering;
@@ -11,8 +13,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde_bytes::Bytes as ByteSlice;
-use tokio::sync::{RwLock, RwLockReadGuard};
-use tokio::time::{sleep, timeout, timeout_at};
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout_at};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use self::followers::Followers;
@@ -25,7 +27,9 @@ use quorate_core::wire::{
     FrameReader, WatchEdits, WatchId, WatchReply, WatchRequest, WatchedState, Watcher, call, encode,
 };
 use quorate_net::Lane;
-use quorate_protocol::{SESSION_AT_HOME, WatchCall, WatchEnd, WatchRing, WatchTable, poll_hold};
+use quorate_protocol::{
+    Pulse, SESSION_AT_HOME, WatchCall, WatchEnd, WatchRing, WatchTable, poll_hold,
+};
 
 /// Watches keys for the clients of a node.
 #[derive(Debug)]
@@ -35,8 +39,10 @@ pub struct Watching {
     /// The flushes that followers know of.
     flushes: Mutex<Option<Bytes>>,
     feeds: PrefixFeeds,
-    /// Shared by the holds on missing keys. Each request to another node takes it for a moment first.
-    holds: RwLock<()>,
+    /// Locked after the table.
+    pulse: Mutex<Pulse>,
+    /// Signals that a cache has begun to follow something.
+    has_caches: Notify,
 }
 
 impl Watching {
@@ -47,7 +53,8 @@ impl Watching {
             node: Arc::clone(node),
             flushes: Mutex::default(),
             feeds: PrefixFeeds::default(),
-            holds: RwLock::default(),
+            pulse: Mutex::default(),
+            has_caches: Notify::new(),
         });
         this.watches()
             .set_ring(node.self_tag, Arc::clone(&node.view.borrow()));
@@ -57,6 +64,9 @@ impl Watching {
         node.env
             .tasks
             .spawn_named("the keeper of feeds", Arc::clone(&this).keep_feeds());
+        node.env
+            .tasks
+            .spawn_named("the pulse of watches", Arc::clone(&this).keep_pulse());
         Some(this)
     }
 
@@ -86,6 +96,9 @@ impl Watching {
                 table.follow(*id, key, waits_since, WeakFollower::of(follower), ring);
             }
         });
+        if waits_since.is_none() {
+            self.has_caches.notify_one();
+        }
         let end = self.node.env.clock.monotonic() + self.node.timeout + SESSION_AT_HOME;
         let mut states = Vec::new();
         while let Some(&id) = ids.get(states.len()) {
@@ -105,24 +118,6 @@ impl Watching {
     pub(crate) fn is_followed(&self, key: &[u8], follower: &Arc<dyn Follower>) -> bool {
         self.watches()
             .table(|table| table.has(self.id(key, false), &WeakFollower::of(follower)))
-    }
-
-    /// Whether a followed key is known not to exist, in such a way that it can be [held](Self::hold).
-    pub(crate) fn is_missing(&self, key: &[u8], follower: &Arc<dyn Follower>) -> bool {
-        let id = self.id(key, false);
-        let follower = WeakFollower::of(follower);
-        let watches = self.watches();
-        watches.table(|table| {
-            watches.with_ring(self.clock(), |ring| {
-                table.is_held_missing(id, &follower, ring)
-            })
-        })
-    }
-
-    /// While the guard exists, this node acknowledges no notice. So a key that is found [missing](Self::is_missing) afterwards
-    /// stays so for all clients, unless its homes stop waiting for this node.
-    pub(crate) async fn hold(&self) -> RwLockReadGuard<'_, ()> {
-        self.holds.read().await
     }
 
     /// Ends the watch of a queue.
@@ -146,8 +141,9 @@ impl Watching {
         let cause = flushes.as_deref().map_or_default(xxh3_64);
         if *known != flushes {
             *known = flushes;
-            self.watches()
-                .with_table(self.clock(), |table, _| table.on_flush(cause));
+            self.watches().with_table(self.clock(), |table, ring| {
+                table.on_flush(cause, WeakFollower::outlasts_flushes, ring);
+            });
             self.watches().prefixes.deliver_everything(cause);
             self.watches().wake.notify_one();
         }
@@ -262,8 +258,6 @@ impl Watching {
         if member == node.self_tag {
             return self.service.serve_watch(request).await;
         }
-        // Any request may acknowledge a notice, or end a watch.
-        drop(timeout(SESSION_AT_HOME, self.holds.write()).await);
         let mut encoded = Vec::new();
         encode(&request, &mut encoded);
         let deadline = node.env.clock.monotonic() + hold + node.timeout;

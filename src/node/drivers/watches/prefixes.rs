@@ -1,6 +1,6 @@
 //! Polls all members for the changes of keys with a prefix.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -46,6 +46,7 @@ impl Watching {
             if !followers.set(WeakFollower::of(follower), prefixes) {
                 return false;
             }
+            self.has_caches.notify_one();
             let number = followers.wanted.borrow().0;
             let mut members = self.feeds.members.subscribe();
             let has_begun = members.wait_for(|feeds| {
@@ -99,13 +100,22 @@ impl Watching {
             }
             followers.sweep();
             self.on_changes(self.node.self_tag, Vec::new());
-            if self
-                .watches()
-                .with_ring(self.clock(), |ring| self.may_miss(ring))
-            {
-                followers.deliver_everything(self.node.env.rng.next_u64());
-            }
+            self.check_feeds();
         }
+    }
+
+    /// Tells the followers if they may miss changes.
+    pub(super) fn check_feeds(&self) {
+        let watches = self.watches();
+        if watches.with_ring(self.clock(), |ring| self.may_miss(ring)) {
+            let cause = self.node.env.rng.next_u64();
+            watches.prefixes.deliver_everything(cause);
+        }
+    }
+
+    /// The members that are polled.
+    pub(super) fn fed_by(&self) -> BTreeSet<NodeTag> {
+        self.feeds.members.borrow().keys().copied().collect()
     }
 
     /// Whether a write may have reached no home whose changes are all known.
@@ -113,6 +123,7 @@ impl Watching {
         let feeds = self.feeds.members.borrow();
         let is_sound = |home: &&NodeTag| {
             ring.reaches(**home)
+                && !self.is_silent(**home)
                 && feeds
                     .get(home)
                     .is_none_or(|feed| !feed.is_down && feed.doubted_until <= ring.now)

@@ -38,7 +38,10 @@ impl Watches {
         if is_change {
             self.log(key.bytes, after);
         }
-        if (is_change || before.is_locked || now.is_locked) && lock(&self.host).is_watched(key.hash)
+        // `WATCH` also wants to know of a value that has come and gone within one record.
+        let is_written = after.is_some() && before.stamp.content() != now.stamp.content();
+        if (is_change || is_written || before.is_locked || now.is_locked)
+            && lock(&self.host).is_watched(key.hash)
         {
             self.with_host(|host, now| host.on_record(key.hash, after, is_change, now));
         }

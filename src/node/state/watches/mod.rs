@@ -25,6 +25,11 @@ use quorate_protocol::{PrefixLog, SESSION_AT_HOME, Uptime, WatchHost, WatchRing,
 pub trait Follower: Send + Sync {
     /// Called on any thread, and perhaps under the lock of the key. It must not wait, or use the store, leases or watches.
     fn ended(&self, key: &Bytes, why: WatchEnd);
+
+    /// Whether it goes on following a missing key after a flush.
+    fn outlasts_flushes(&self) -> bool {
+        false
+    }
 }
 
 #[derive(Debug)]
@@ -37,6 +42,12 @@ impl WeakFollower {
 
     pub(crate) fn is_there(&self) -> bool {
         self.0.strong_count() > 0
+    }
+
+    pub(crate) fn outlasts_flushes(&self) -> bool {
+        self.0
+            .upgrade()
+            .is_some_and(|follower| follower.outlasts_flushes())
     }
 
     pub(crate) fn ended(&self, key: &Bytes, why: WatchEnd) {

@@ -75,13 +75,20 @@ impl Executor<'_> {
         next
     }
 
-    /// Notes the keys of a command that is about to be planned, if it is tracked.
+    /// Notes the keys of a command that is about to be planned: if it is tracked, and for `WAIT` if it writes.
     pub(super) fn track(
         &mut self,
         database: Database,
         kind: CommandKind,
         command: &DataCommand<'_>,
     ) {
+        if self.local.is_none() && !command.is_read() {
+            use CommandKind::{Copy, Eval, EvalSha, Move};
+            command
+                .keys()
+                .for_each(|key| self.written.add(database, key));
+            self.written.has_more |= matches!(kind, Eval | EvalSha | Move | Copy);
+        }
         if self.tracks_reads() && kind.is_tracked(command) {
             self.track_keys(
                 command
