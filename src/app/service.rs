@@ -692,7 +692,8 @@ fn memory_limit(settings: &Settings) -> Option<u64> {
 }
 
 /// Measures the memory of the process, so that its limit holds for everything that it uses. Close to the limit, it
-/// returns freed memory to the system: otherwise more records would be evicted than necessary.
+/// returns freed memory to the system: otherwise more records would be evicted than necessary. It does so after a large request
+/// too, because the next one may be unable to use what that has freed.
 async fn measure_memory(status: NodeStatus) {
     let store = &status.store;
     let limit = status.replica.memory();
@@ -700,6 +701,8 @@ async fn measure_memory(status: NodeStatus) {
     let mut is_close = false;
     let mut last = 0;
     let mut is_steady = false;
+    // The memory besides records before it last grew, and how often it was trimmed since.
+    let (mut calm, mut trims) = (u64::MAX, 0);
     loop {
         let idle_max = until_tick(&*status.env.clock, IDLE_INTERVAL);
         let input = if is_close {
@@ -735,7 +738,12 @@ async fn measure_memory(status: NodeStatus) {
         let bytes = limit.bytes().unwrap_or(u64::MAX);
         let freed_min = (bytes / 64).min(FREED_BYTES_MIN);
         is_close = resident > bytes / 8 * 7;
-        if resident > bytes / 10 * 9 && others - after_trim >= freed_min {
+        if others < calm || trims == TRIMS_MAX {
+            (calm, trims) = (others, 0);
+        }
+        let is_swollen = is_steady && resident > bytes / 2 && others - calm >= bytes / 16;
+        trims += u32::from(is_swollen);
+        if is_swollen || (resident > bytes / 10 * 9 && others - after_trim >= freed_min) {
             // If there is no thread for it, the next round tries again.
             let _ended = status.env.tasks.offload(trim_memory).await;
             let resident = resident_bytes().unwrap_or(resident);
@@ -755,6 +763,8 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const INPUT_BYTES: usize = 256 * 1024;
 /// Close to the limit, any command counts, but not the probes of idle peers.
 const CLOSE_INPUT_BYTES: usize = 1_024;
+/// Memory that is still there after so many trims is in use.
+const TRIMS_MAX: u32 = 32;
 const STEADY_BYTES_MAX: u64 = 64 * 1024;
 /// Returning less is not worth the time that it takes. Twice as much can take 4 ms, during which allocations may wait.
 const FREED_BYTES_MIN: u64 = 2 * 1024 * 1024;

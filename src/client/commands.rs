@@ -244,6 +244,7 @@ impl Client {
                 self.ring_time(),
                 Lead::NONE,
                 env.rng.next_u64(),
+                quorate_core::model::COLLECTION_BYTES_MAX,
             ),
             (_, None) => return Err(Error::unexpected()),
         })

@@ -7,7 +7,7 @@ use super::effort::SLOW_BYTES;
 use super::state::locks::LOCAL_BYTES;
 use super::update::{REPLIES_BYTES_MAX, Update};
 use super::{Context, ExpiryArg, Held, PlainSet, Reply, State, Step, StepReply};
-use crate::refusals::{OUT_OF_MEMORY, TOO_LONG};
+use crate::refusals::OUT_OF_MEMORY;
 use quorate_core::model::{
     Database, Flushes, HlcTime, KeyLock, Kind, Lead, Millis, StoredCollection, TransactionId,
     Version, WriteRole,
@@ -394,13 +394,14 @@ fn transaction(updates: &[Update], state: &mut State, context: Context<'_>) -> R
 }
 
 fn transaction_within(
-    mut room: usize,
+    bytes_max: usize,
     updates: &[Update],
     state: &mut State,
     context: Context<'_>,
 ) -> Reply {
     let before = state.clone();
     let mut replies = Vec::new();
+    let (mut bytes, mut memory) = (0, 0);
     // An earlier change of the batch may have set them.
     context.limit.take_exceeded();
     context.limit.take_lack_of_memory();
@@ -419,17 +420,18 @@ fn transaction_within(
         }
         if context.limit.take_exceeded() {
             *state = before;
-            return reply;
+            return reply.for_transaction(update.is_read(), context);
         }
         if context.limit.take_lack_of_memory() && updates.len() > 1 {
             *state = before;
             return Reply::error(OUT_OF_MEMORY);
         }
-        let Some(left) = room.checked_sub(reply.bytes()) else {
+        bytes += reply.bytes();
+        memory += reply.decoded_memory();
+        if bytes > bytes_max || memory > context.reply_bytes_max() {
             *state = before;
-            return Reply::error(TOO_LONG);
-        };
-        room = left;
+            return Reply::reads_too_much(bytes_max.min(context.reply_bytes_max()));
+        }
         replies.push(reply);
     }
     Reply::Array(replies)

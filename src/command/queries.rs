@@ -29,7 +29,8 @@ pub enum Effort {
 }
 
 impl Queries {
-    /// The replies. `None`: they need more effort, or are so long that the value itself serves as well.
+    /// The replies. `None`: they need more effort, or are so long that the value itself serves as well. `reply_bytes`: the
+    /// memory that they may take on this node.
     #[must_use]
     pub fn answer(
         &self,
@@ -37,6 +38,7 @@ impl Queries {
         now: Millis,
         lead: Lead,
         effort: Effort,
+        reply_bytes: usize,
     ) -> Option<Vec<Reply>> {
         let stored = value.entries();
         if stored.kind == Kind::Locked {
@@ -51,22 +53,30 @@ impl Queries {
             Effort::Quick => (2 * QUICK_BYTES, QUICK_BYTES.min(stored.bytes()) * 3 / 4),
             Effort::Any => (
                 usize::MAX,
-                caller_room.unwrap_or_else(|| stored.bytes() / 2),
+                caller_room.map_or_else(|| stored.bytes() / 2, |room| room.min(reply_bytes)),
             ),
         };
+        let mut memory = self.room.map_or(usize::MAX, |room| room / 2);
         let replies = self.reads.iter().zip(0..).map(|(read, number)| {
             work = work
                 .checked_sub(read.effort_on(stored))?
                 .checked_sub(SEARCH_BYTES + NAME_EFFORT * read.bytes())?;
-            let reply = read
-                .is_read()
-                .then(|| read.answer(value.clone().into(), now, lead, self.seed.wrapping_add(number)))?;
-            if let Some(most) = caller_room.filter(|_| reply.bytes() > room) {
-                return Some(Reply::Error(format!(
-                    "TOOBIG the reply has more than {most} bytes (limited by max_memory): ask for less at a time"
-                )));
+            let reply = read.is_read().then(|| {
+                read.answer(
+                    value.clone().into(),
+                    now,
+                    lead,
+                    self.seed.wrapping_add(number),
+                    reply_bytes,
+                )
+            })?;
+            let rest = room
+                .checked_sub(reply.bytes())
+                .zip(memory.checked_sub(reply.decoded_memory()));
+            if let Some(most) = caller_room.filter(|_| rest.is_none()) {
+                return Some(Reply::too_large(most.min(reply_bytes)));
             }
-            room = room.checked_sub(reply.bytes())?;
+            (room, memory) = rest?;
             Some(reply)
         });
         replies.collect()

@@ -12,24 +12,11 @@ impl Context<'_> {
         self.bounds.read_bytes.max(two_strings)
     }
 
-    /// Checks the size of a reply that can be several times as long as its value.
-    pub(crate) fn check_reply(self, bytes: usize) -> Result<(), Reply> {
-        let bytes_max = self.read_bytes_max();
-        if bytes > bytes_max {
-            return Err(Reply::Error(format!(
-                "TOOBIG the reply has more than {bytes_max} bytes (limited by max_memory): ask for less at a time"
-            )));
-        }
-        Ok(())
-    }
-
     /// Checks that a command may put together so many bytes of values.
     pub(crate) fn check_read(self, bytes: usize) -> Result<(), Reply> {
         let bytes_max = self.read_bytes_max();
         if bytes > bytes_max {
-            return Err(Reply::Error(format!(
-                "{TOO_MUCH} reads more than {bytes_max} bytes (limited by max_memory): ask for less at a time; nothing was changed"
-            )));
+            return Err(Reply::reads_too_much(bytes_max));
         }
         Ok(())
     }
@@ -60,6 +47,13 @@ impl Reply {
         ))
     }
 
+    /// The error of a transaction whose values or replies have no room.
+    pub(crate) fn reads_too_much(bytes_max: usize) -> Self {
+        Self::Error(format!(
+            "{TOO_MUCH} reads more than {bytes_max} bytes (limited by max_memory): ask for less at a time; nothing was changed"
+        ))
+    }
+
     /// The error of a transaction that writes at least `bytes`.
     #[must_use]
     pub fn writes_too_much(bytes: usize, bytes_max: usize) -> Self {
@@ -87,6 +81,6 @@ impl Reply {
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 /// How the error of a transaction begins that has run out of time.
 pub const TOOK_LONG: &str = "ERR the transaction took longer than";
-pub(crate) const TOO_LONG: &str =
-    "ERR the replies of the transaction are too large; nothing was changed";
+/// For 0.4.0; goes in 0.6.0.
+const TOO_LONG: &str = "ERR the replies of the transaction are too large; nothing was changed";
 const TOO_MUCH: &str = "TOOBIG the transaction";

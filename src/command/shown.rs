@@ -97,9 +97,10 @@ impl Shown {
 
     /// A reply with these entries in reverse order.
     pub(super) fn reversed(&self) -> Self {
-        let mut entries: Vec<Parts<'_>> = Entries::of(self.form, &self.entries).collect();
-        entries.reverse();
-        Self::of(self.form, entries.into_iter(), self.show)
+        Self {
+            entries: self.form.reversed(&self.entries),
+            ..*self
+        }
     }
 
     /// The entries themselves.

@@ -28,8 +28,7 @@ impl ShownEntries {
     }
 
     pub(super) fn reversed(&self) -> Self {
-        let entries = Vec::from_iter(self.iter());
-        Self(Form::Pairs.encode(entries.iter().rev().map(|entry| entry.0)))
+        Self(Form::Pairs.reversed(&self.0))
     }
 
     /// The entries, in the order of the reply.

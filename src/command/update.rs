@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::data::siblings::{NO_SIBLINGS, SiblingsUpdate};
-use super::facts::{Events, Input, Returns, UpdateFacts};
+use super::facts::{Cost, Events, Input, Returns, UpdateFacts};
 use super::{
     BitsUpdate, Context, ExpiryArg, ExpiryUpdate, FieldsUpdate, FillUpdate, GeoUpdate, HashUpdate,
     HllUpdate, Host, KeyUpdate, Limit, ListUpdate, MetadataQuery, PayloadUpdate, PlainSet, Reply,
@@ -125,11 +125,34 @@ impl From<PlainSet> for Update {
 }
 
 impl Update {
-    /// Executes the update on the state of its key, and returns the reply.
+    /// Executes the update on the state of its key, and returns the reply. If that is too large to be sent to another node,
+    /// nothing is changed.
     pub fn apply(&self, state: &mut State, context: Context<'_>) -> Reply {
         if let Some(reply) = state.call_remote(self, context) {
             return reply;
         }
+        let facts = self.facts();
+        let bytes_max = context.reply_bytes_max();
+        // At worst, each argument repeats the whole value.
+        let product = (state.footprint() + 1).saturating_mul(facts.bytes + 1);
+        let may_not_fit = product > bytes_max / size_of::<Reply>() || facts.work == Cost::Unbounded;
+        let is_read = facts.access.is_read();
+        if facts.returns == Returns::Short || !(is_read || may_not_fit) {
+            return self.evaluate(state, context);
+        }
+        let before = (!is_read).then(|| state.clone());
+        let reply = self.evaluate(state, context);
+        if reply.decoded_memory() <= bytes_max {
+            return reply;
+        }
+        if let Some(before) = before {
+            *state = before;
+        }
+        context.limit.note_exceeded();
+        Reply::too_large(bytes_max)
+    }
+
+    fn evaluate(&self, state: &mut State, context: Context<'_>) -> Reply {
         self.void_placeholder(state);
         #[cfg(any(debug_assertions, feature = "testing"))]
         self.panic_if_provoked(state);
@@ -147,7 +170,7 @@ impl Update {
             Self::Stream(update) => update.apply(state, context),
             Self::Hll(update) => update.apply(state, context),
             Self::Geo(update) => update.apply(state, context),
-            Self::Sort(update) => update.apply(state),
+            Self::Sort(update) => update.apply(state, context),
             Self::Payload(update) => update.apply(state, context),
             Self::Siblings(_) => Err(Reply::error(NO_SIBLINGS)),
             Self::Fill(update) => update.apply(state, context),
@@ -169,20 +192,31 @@ impl Update {
         }
     }
 
-    /// Executes a read on a value. `seed`: for random entries.
+    /// Executes a read on a value. `seed`: for random entries. `reply_bytes`: the memory that the reply may take besides
+    /// what it shares with the value.
     #[must_use]
-    pub fn answer(&self, mut found: State, now: Millis, lead: Lead, seed: u64) -> Reply {
+    pub fn answer(
+        &self,
+        mut found: State,
+        now: Millis,
+        lead: Lead,
+        seed: u64,
+        reply_bytes: usize,
+    ) -> Reply {
         found.decode(now);
         let context = Context {
             now,
             lead,
             database: Database::default(),
             value_bytes_max: ANSWER_BYTES_MAX,
-            bounds: &crate::Bounds::PLAIN,
+            bounds: &crate::Bounds {
+                reply_bytes,
+                ..crate::Bounds::PLAIN
+            },
             seed,
             limit: &Limit::at_once(),
         };
-        self.apply(&mut found, context)
+        self.evaluate(&mut found, context)
     }
 
     /// Runs a script that has no key.

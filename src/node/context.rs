@@ -28,7 +28,7 @@ use quorate_core::model::{
 };
 use quorate_core::ring::View;
 use quorate_env::Env;
-use quorate_net::{Operations, Transport};
+use quorate_net::{LARGE_BYTES, Operations, Transport};
 use quorate_protocol::{BusyKeys, Contacts, Liveness, Presence};
 
 /// A node or a native client: who it is, what it knows of the cluster, and how it reaches the others.
@@ -299,6 +299,8 @@ impl NodeContext {
         Bounds {
             collection_bytes: Some(sizes.grown),
             record_bytes: Some(sizes.taken),
+            numbers_names: self.versions.all_know(17) && !self.versions.has_older_callers(),
+            reply_bytes: self.memory.reply_bytes(),
             headroom,
             ..Bounds::PLAIN
         }
@@ -306,12 +308,17 @@ impl NodeContext {
 
     /// How much of the values on other nodes a transaction may have in memory. A source and a target string always fit.
     pub(crate) fn read_bytes_max(&self) -> usize {
-        2 * self.memory.work_bytes().max(self.value_bytes_max)
+        2 * self.memory.work_bytes().max(self.result_bytes_max())
     }
 
     /// The longest value that a read brings from another node.
     pub(crate) fn fetched_bytes_max(&self) -> usize {
         self.read_bytes_max().max(self.memory.unused() / 4 * 3)
+    }
+
+    /// The memory that a reply from another node may take once it is decoded. Its frame takes as much again.
+    pub(crate) fn received_bytes_max(&self) -> usize {
+        self.fetched_bytes_max() / 2 + LARGE_BYTES
     }
 
     /// About how long the reply to an update may be, if this node holds a large value of its key.

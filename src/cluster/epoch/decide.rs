@@ -93,6 +93,7 @@ impl Proposing {
             begun,
             is_open: false,
             proposed: Vec::new(),
+            reply_bytes: None,
             changes: vec![Change::Put(copied), Change::Read],
         }
     }

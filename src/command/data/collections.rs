@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::positions::at_most;
 use crate::draw::distinct;
 use crate::facts::{Returns, Touched, UpdateFacts};
 use crate::{Context, Cursor, Pattern, Reply, ScanPage, Show, Shown, State};
@@ -137,10 +138,18 @@ pub(super) fn pick<C: Collected>(
     context: Context<'_>,
 ) -> Result<Reply, Reply> {
     let mut draw = state.draws(context);
-    let room = context.value_bytes_max;
-    let mut is_too_long = false;
-    let reply = read::<C>(state, |collection| {
+    let room = context.value_bytes_max.min(context.reply_bytes_max());
+    read::<C>(state, |collection| {
         let total = collection.len();
+        let count = match picked {
+            Picked::Any(count) if total > 0 => count as usize,
+            Picked::Any(_) | Picked::One | Picked::Distinct(_) => {
+                total.min(at_most(picked.count()))
+            }
+        };
+        if let Err(refusal) = context.check_work(count, DRAWN_BYTES) {
+            return refusal;
+        }
         let numbers: Vec<usize> = match picked {
             _ if total == 0 => Vec::new(),
             Picked::One => vec![draw.below(total)],
@@ -169,15 +178,8 @@ pub(super) fn pick<C: Collected>(
                 shown_in::<C, _>(found.into_iter(), show, room)
             }
         };
-        is_too_long = shown.is_none();
-        shown.map_or(Reply::Nil, Reply::Entries)
-    })?;
-    match is_too_long {
-        true => Err(context.limit.exceed(format!(
-            "ERR the reply would have more than {room} bytes (max_value_bytes): ask for fewer"
-        ))),
-        false => Ok(reply),
-    }
+        shown.map_or_else(|| Reply::too_large(room), Reply::Entries)
+    })
 }
 
 /// Entries as a reply; `None`: they have more bytes than this.
@@ -193,6 +195,8 @@ fn shown_in<'a, C: Collected, P: Iterator<Item = Parts<'a>> + Clone>(
 
 /// The number of entries that can be iterated over in the time it takes to look one up by its index.
 const PASSED_FOR_ONE: usize = 64;
+/// The memory of an entry that was drawn, besides its bytes.
+const DRAWN_BYTES: usize = size_of::<(usize, Parts<'_>)>();
 /// About what each requested entry costs.
 const PICKED_BYTES: usize = 16;
 /// How many entries can be requested of which some may be the same.

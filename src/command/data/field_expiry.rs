@@ -84,6 +84,9 @@ impl FieldsUpdate {
             Self::Set(_, pairs) => (pairs, 2),
         };
         let names = names.iter().step_by(width);
+        if !matches!(self, Self::Set(..)) {
+            context.check_array(names.clone().count())?;
+        }
         let facts = self.facts();
         let written = (!facts.access.is_read()).then_some(facts.bytes);
         with_live_fields(names, written, state, context, |state| {
@@ -251,15 +254,17 @@ fn each(
     state: &mut State,
     mut number: impl FnMut(&[u8], &mut State, Option<Millis>) -> i64,
 ) -> Result<Reply, Reply> {
-    let found = values(names, state)?;
-    let numbers = names.iter().zip(found).map(|(name, found)| {
-        if matches!(found, Reply::Nil) {
-            return Reply::Integer(-2);
-        }
+    let mut replies = values(names, state)?;
+    for (name, reply) in names.iter().zip(&mut replies) {
         let before = state.field_expiry(name);
-        Reply::Integer(number(name, state, before))
-    });
-    Ok(Reply::Array(numbers.collect()))
+        let exists = *reply != Reply::Nil;
+        *reply = Reply::Integer(if exists {
+            number(name, state, before)
+        } else {
+            -2
+        });
+    }
+    Ok(Reply::Array(replies))
 }
 
 /// The fields behind `FIELDS` and their number, each with so many arguments.

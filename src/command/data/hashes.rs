@@ -131,7 +131,7 @@ impl HashUpdate {
         match self {
             Self::Get(field) => read(state, |fields: &mut Fields| fields.get(field).into()),
             Self::GetMany(names) => read(state, |fields: &mut Fields| {
-                Reply::Array(names.iter().map(|name| fields.get(name).into()).collect())
+                context.array_for(names.iter(), |name| fields.get(name).into())
             }),
             Self::All => show_all(Show::Map, state),
             Self::Fields => show_all(Show::Names, state),

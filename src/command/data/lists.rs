@@ -253,7 +253,7 @@ impl Wanted {
             None => found
                 .first()
                 .map_or(Reply::Nil, |number| Reply::integer(*number)),
-            Some(_) => Reply::Array(found.into_iter().map(Reply::integer).collect()),
+            Some(_) => context.array_for(found.iter().copied(), Reply::integer),
         }
     }
 }

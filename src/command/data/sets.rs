@@ -76,8 +76,7 @@ impl SetUpdate {
             }),
             Self::Contains(member) => read(state, |set: &mut Members| set.contains(member).into()),
             Self::ContainsMany(members) => read(state, |set: &mut Members| {
-                let found = members.iter().map(|member| set.contains(member).into());
-                Reply::Array(found.collect())
+                context.array_for(members.iter(), |member| set.contains(member).into())
             }),
             Self::Length => read(state, |set: &mut Members| Reply::integer(set.len())),
             Self::Take(count) => take(*count, state, context).map(in_order),

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::collections::read;
 use super::positions::window;
 use crate::facts::{Cost, Touched, UpdateFacts};
-use crate::{Reply, Show, Shown, State};
+use crate::{Context, Reply, Show, Shown, State};
 use quorate_core::model::{Collected, Elements, Form, Kind, Members, Ranking};
 
 /// A read of elements in some order.
@@ -45,14 +45,14 @@ impl SortUpdate {
         UpdateFacts::read(0).touching(touched).doing(Cost::Sorting)
     }
 
-    pub(crate) fn apply(&self, state: &mut State) -> Result<Reply, Reply> {
+    pub(crate) fn apply(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
         let kind = state.known().map(|known| known.kind);
         if kind == Some(Kind::Set) {
-            read(state, |set: &mut Members| self.reply(set))
+            read(state, |set: &mut Members| self.reply(set, context))
         } else if kind == Some(Kind::SortedSet) {
-            read(state, |set: &mut Ranking| self.reply(set))
+            read(state, |set: &mut Ranking| self.reply(set, context))
         } else {
-            read(state, |list: &mut Elements| self.reply(list))
+            read(state, |list: &mut Elements| self.reply(list, context))
         }
     }
 
@@ -74,11 +74,12 @@ impl SortUpdate {
         }))
     }
 
-    fn reply<C: Collected>(&self, collection: &C) -> Reply {
+    fn reply<C: Collected>(&self, collection: &C, context: Context<'_>) -> Reply {
         if self.comparison.is_some() {
             let weighted = collection.entries().map(|(name, _)| (name, Some(name)));
-            return self
-                .sorted(weighted)
+            return context
+                .check_work(collection.len(), SORTED_BYTES)
+                .and_then(|()| self.sorted(weighted))
                 .map_or_else(|error| error, Reply::Entries);
         }
         let page = window(self.skipped, self.count, collection.len());
@@ -120,4 +121,6 @@ fn number(weight: &[u8]) -> Option<f64> {
     (!number.is_nan() && !is_lost).then_some(number + 0.0)
 }
 
+/// An element with its weight, and half as much again to sort it.
+pub(crate) const SORTED_BYTES: usize = size_of::<Weighted<'_>>() * 3 / 2;
 const NO_NUMBER: &str = "ERR One or more scores can't be converted into double";

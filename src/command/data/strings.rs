@@ -195,7 +195,7 @@ impl StringUpdate {
             Self::GetTimes(times) => {
                 // `MGET` returns nil for values of other types, as in Redis.
                 let value = state.string().unwrap_or_default();
-                Ok(Reply::Array(vec![value.into(); (*times).min(TIMES_MAX)]))
+                Ok(context.array_for(0..*times, |_| value.clone().into()))
             }
             Self::Range(start, end) => {
                 let value = state.paged()?.unwrap_or_default();
@@ -495,9 +495,6 @@ pub(crate) fn add_decimal(call: Call<'_>) -> Result<DataCommand<'_>, CommandErro
 
 /// No string of this length is a number, whatever follows.
 const NUMBER_BYTES_MAX: usize = 5 * 1024 + 1;
-/// The maximum number of arguments of a request. Checked here because the number comes from another
-/// node.
-const TIMES_MAX: usize = 1024 * 1024;
 pub(super) const NO_INTEGER: &str = "ERR value is not an integer or out of range";
 pub(crate) const OVERFLOW: &str = "ERR increment or decrement would overflow";
 pub(super) const INFINITE: &str = "ERR increment would produce NaN or Infinity";

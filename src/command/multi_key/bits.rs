@@ -27,10 +27,8 @@ impl MultiKeyBits {
         let Some((target, sources)) = keys.split_first() else {
             return Ok(Reply::Nil);
         };
-        let sources = sources.iter().map(|key| {
-            let value = states.with_value(key)?.string()?;
-            Ok(value.unwrap_or_default())
-        });
+        let sources = states.strings(sources, |states, key| states.with_value(key)?.string());
+        let sources = sources.map(|value| value.map(Option::unwrap_or_default));
         let sources: Vec<Bytes> = sources.collect::<Result<_, Reply>>()?;
         let is_repeated = keys.iter().collect::<HashSet<_>>().len() < keys.len();
         let combined = self.of(&sources, is_repeated.then_some(context))?;

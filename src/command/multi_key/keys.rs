@@ -67,15 +67,16 @@ impl SetAll {
     }
 }
 
-pub(super) fn get(keys: &[Bytes], states: &mut States) -> Replied {
-    let values = keys.iter().map(|key| {
+pub(super) fn get(keys: &[Bytes], states: &mut States, context: Context<'_>) -> Replied {
+    context.check_array(keys.len())?;
+    let values = states.strings(keys, |states, key| {
         // A value of another type counts as none, as in Redis.
         if states.bytes_of(key, Kind::String).is_err() {
-            return Ok(Reply::Nil);
+            return Ok(None);
         }
-        let value = states.with_value(key)?.string();
-        Ok(Reply::from(value.unwrap_or_default()))
+        Ok(states.with_value(key)?.string().unwrap_or_default())
     });
+    let values = values.map(|value| value.map(Reply::from));
     Ok(Reply::Array(values.collect::<Result<_, Reply>>()?))
 }
 

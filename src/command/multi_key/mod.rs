@@ -42,7 +42,7 @@ use super::{
     Call, CommandError, Context, DataCommand, End, GeoUpdate, Host, KeyEvent, ListUpdate, Pace,
     Reply, Script, Update,
 };
-use crate::refusals::{OUT_OF_MEMORY, TOO_LONG};
+use crate::refusals::OUT_OF_MEMORY;
 use quorate_core::model::{Database, Kind, Packed, Published};
 
 /// A command with all its keys. It owns them, so that it can run in a task of its own, and more than once.
@@ -273,7 +273,7 @@ impl MultiKeyCommand {
             MultiKeyOperation::Streams(read) => read.apply(states, host, context),
             MultiKeyOperation::HllCount => hyperloglog::count_in(&self.keys, states, context),
             MultiKeyOperation::HllMerge => hyperloglog::merge_in(&self.keys, states, context),
-            MultiKeyOperation::Get => keys::get(&self.keys, states),
+            MultiKeyOperation::Get => keys::get(&self.keys, states, context),
 
             MultiKeyOperation::Delete => keys::delete(&self.keys, states),
             MultiKeyOperation::Exists => keys::exists(&self.keys, states),
@@ -425,10 +425,11 @@ pub fn apply_all_in(
     host: &mut Host,
     context: Context<'_>,
 ) -> Result<Vec<Reply>, Reply> {
-    let mut room = context
+    let bytes_max = context
         .value_bytes_max
         .saturating_add(REPLIES_BYTES_MAX)
         .max(context.bounds.read_bytes);
+    let mut room = bytes_max;
     let follows_writes = states.growth.has_writes();
     let mut replies = Vec::with_capacity(commands.len());
     for (database, multi_key) in commands {
@@ -444,13 +445,13 @@ pub fn apply_all_in(
             return Err(Reply::took_long(context.limit));
         };
         if context.limit.take_exceeded() {
-            return Err(reply);
+            return Err(reply.for_transaction(multi_key.is_read(), context));
         }
         if context.limit.take_lack_of_memory() && (commands.len() > 1 || follows_writes) {
             return Err(Reply::error(OUT_OF_MEMORY));
         }
-        let left = room.checked_sub(reply.bytes());
-        room = left.ok_or_else(|| Reply::error(TOO_LONG))?;
+        let left = room.checked_sub(reply.memory());
+        room = left.ok_or_else(|| Reply::reads_too_much(bytes_max))?;
         replies.push(reply);
     }
     Ok(replies)

@@ -118,8 +118,18 @@ fn sets(
     let keys = keys.iter().enumerate();
     let distinct = keys.filter(|(place, key)| *place == 0 || others.insert(*key));
     let sets = distinct.map(|(_, key)| candidates.set(key, states, context));
-    sets.collect()
+    let sets: Vec<Members> = sets.collect::<Result<_, _>>()?;
+    let counts = sets.iter().map(Members::len);
+    let at_once = match how {
+        Combined::Union => counts.sum(),
+        Combined::Intersection | Combined::Difference => counts.max().unwrap_or(0),
+    };
+    context.check_work(at_once, MEMBER_BYTES)?;
+    Ok(sets)
 }
+
+/// The memory for a member in a list and in a table.
+const MEMBER_BYTES: usize = 3 * size_of::<&[u8]>();
 
 /// `SUNION key...`, `SINTER`, `SDIFF`, and with a first key for the result `SUNIONSTORE`, `SINTERSTORE`, `SDIFFSTORE`
 pub(crate) fn combine<'a>(

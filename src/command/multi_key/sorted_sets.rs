@@ -61,7 +61,17 @@ enum Source {
     Ranked(Ranking),
 }
 
+/// About the memory for a member of a result while that is computed and sorted.
+const MEMBER_BYTES: usize = 128;
+
 impl Source {
+    fn len(&self) -> usize {
+        match self {
+            Self::Set(set) => set.len(),
+            Self::Ranked(set) => set.len(),
+        }
+    }
+
     /// The members of the source with their scores. Members of a plain set have score 1.
     fn members(&self) -> impl Iterator<Item = (&[u8], f64)> {
         let (set, ranked) = match self {
@@ -149,6 +159,7 @@ pub(super) fn store_read(
     let Reply::Entries(shown) = states.apply(source, read, context)? else {
         return Ok(Reply::Integer(0));
     };
+    context.check_work(shown.len(), MEMBER_BYTES)?;
     let found = shown.entries();
     let found = found.filter_map(|(name, score)| Some((name, Score::decode(score)?)));
     store(keys, Ranking::of_members(found), states, context)
@@ -226,6 +237,14 @@ fn combined(
         // Redis adds in this order, which matters for the last digits.
         uses.sort_by_key(|(key, _)| of[*key].1);
     }
+    let members = |(source, _): &(Source, i64)| source.len();
+    let most = match how {
+        Combined::Union => of.values().map(members).sum(),
+        Combined::Intersection | Combined::Difference => {
+            uses.first().map_or(0, |(key, _)| members(&of[*key]))
+        }
+    };
+    context.check_work(most, MEMBER_BYTES)?;
     for (place, (key, weight)) in uses.into_iter().enumerate() {
         if !used.insert(key) {
             in_time(context)?;

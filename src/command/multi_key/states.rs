@@ -7,7 +7,9 @@ use bytes::Bytes;
 
 use super::super::{Context, Held, Reply, State, Write};
 use crate::growth::Growth;
-use quorate_core::model::{Collected, Database, Kind, Millis, Published, Version};
+use quorate_core::model::{
+    Collected, Database, Kind, LARGE_COLLECTION_BYTES, Millis, Published, Version,
+};
 
 /// A database, and a pattern for keys in it.
 pub type Listing = (Database, Bytes);
@@ -271,6 +273,24 @@ impl States {
             return Err(Reply::Nil);
         }
         self.get(key)
+    }
+
+    /// The strings of keys, each in one piece; `None`: the key is missing. A long one is put together once, however often it is named.
+    pub(super) fn strings<'k>(
+        &mut self,
+        keys: &'k [Bytes],
+        mut string_of: impl FnMut(&mut Self, &'k [u8]) -> Result<Option<Bytes>, Reply>,
+    ) -> impl Iterator<Item = Result<Option<Bytes>, Reply>> {
+        let mut long = BTreeMap::<_, Bytes>::new();
+        keys.iter().map(move |key| {
+            if let Some(string) = long.get(key) {
+                return Ok(Some(string.clone()));
+            }
+            let string = string_of(self, key)?;
+            let is_long = |string: &Bytes| string.len() >= LARGE_COLLECTION_BYTES;
+            long.extend(string.clone().filter(is_long).map(|string| (key, string)));
+            Ok(string)
+        })
     }
 
     /// The length of a value, which must be of this kind; 0 if there is none.

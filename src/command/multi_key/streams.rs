@@ -91,6 +91,12 @@ impl StreamsRead {
         host: &mut Host,
         context: Context<'_>,
     ) -> Result<Reply, Reply> {
+        // Each stream may store the names.
+        let names = self
+            .group
+            .iter()
+            .map(|(group, reader)| group.len() + reader.consumer.len());
+        context.check_read(names.sum::<usize>().saturating_mul(self.streams.len()))?;
         for key in self.keys().filter(|_| self.streams.len() > 1) {
             if let Some(group) = self.group() {
                 states.apply(key, in_group(key, group, GroupOperation::Check), context)?;
@@ -103,8 +109,9 @@ impl StreamsRead {
         let mut found = Vec::new();
         let mut bytes = 0;
         for (key, from) in &self.streams {
+            let before = states.get(key)?.held_bytes();
             let reply = apply_one(&self.update(key, *from), key, states, host, context)?;
-            bytes += reply.bytes();
+            bytes += reply.bytes() + states.get(key)?.held_bytes().saturating_sub(before);
             context.check_read(bytes)?;
             if let Reply::Streams(streams) = reply {
                 found.extend(streams);

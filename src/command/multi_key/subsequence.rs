@@ -42,6 +42,7 @@ impl Subsequence {
                 "ERR the strings are too long for LCS: the product of their lengths is above {CELLS_MAX}"
             )));
         }
+        context.check_work((a.len() + 1) * (b.len() + 1), size_of::<u16>())?;
         let Some(lengths) = lengths(a, b, context) else {
             return Err(context.limit.exceed("ERR LCS took too long"));
         };

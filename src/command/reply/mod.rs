@@ -1,10 +1,12 @@
 //! The replies to commands.
 
+mod room;
 mod rows;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::room::ReplyRoom;
 pub use self::rows::Rows;
 use super::shown::Shown;
 use super::shown_entries::ShownEntries;
@@ -163,6 +165,26 @@ impl Reply {
             Self::StreamEntries(_) | Self::Rows(_) | Self::Streams(_) => self.bytes(),
         };
         varied + size_of::<Self>()
+    }
+
+    /// About how much memory the reply takes on a node that has received it.
+    #[must_use]
+    pub(crate) fn decoded_memory(&self) -> usize {
+        let named = |(name, reply): &(String, Self)| {
+            size_of::<String>() + name.len() + reply.decoded_memory()
+        };
+        size_of::<Self>()
+            + if let Self::Array(replies) = self {
+                replies.iter().map(Self::decoded_memory).sum()
+            } else if let Self::Named(replies) = self {
+                replies.iter().map(named).sum()
+            } else if let Self::Rows(rows) = self {
+                rows.decoded_memory
+            } else if let Self::Reported(reply, _) = self {
+                reply.decoded_memory()
+            } else {
+                self.bytes()
+            }
     }
 
     /// Rows, and the entries of streams, as the nested arrays of RESP2. Any other reply stays as it is.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::ser::{Serialize, SerializeSeq, Serializer};
 
-use super::Reply;
+use super::{Reply, ReplyRoom};
 use quorate_core::wire::{FrameReader, encode};
 
 /// The elements of an array. They stay encoded, because decoded they would take ten times as much memory.
@@ -11,25 +11,35 @@ use quorate_core::wire::{FrameReader, encode};
 pub struct Rows {
     encoded: Bytes,
     count: usize,
+    /// The memory of all elements if they were decoded.
+    pub(super) decoded_memory: usize,
 }
 
 impl Rows {
     /// An array of these replies, which stay encoded if they are many.
-    pub(crate) fn reply(mut rows: impl Iterator<Item = Reply>) -> Reply {
-        let first = Vec::from_iter(rows.by_ref().take(DECODED_MAX));
+    pub(super) fn reply(
+        rows: impl Iterator<Item = Reply>,
+        room: &ReplyRoom,
+    ) -> Result<Reply, Reply> {
+        let mut rows = rows.map(|row| room.take(row.bytes()).map(|()| row));
+        let first: Vec<_> = rows.by_ref().take(DECODED_MAX).collect::<Result<_, _>>()?;
         if first.len() < DECODED_MAX {
-            return Reply::Array(first);
+            return Ok(Reply::Array(first));
         }
         let mut encoded = Vec::new();
         let mut count = 0;
-        for row in first.into_iter().chain(rows) {
+        let mut decoded_memory = 0;
+        for row in first.into_iter().map(Ok).chain(rows) {
+            let row = row?;
             encode(&row, &mut encoded);
             count += 1;
+            decoded_memory += row.decoded_memory();
         }
-        Reply::Rows(Self {
+        Ok(Reply::Rows(Self {
             encoded: encoded.into(),
             count,
-        })
+            decoded_memory,
+        }))
     }
 
     /// Decodes one element after the other.

@@ -116,6 +116,8 @@ pub struct Limit {
     long_bytes_max: usize,
     /// The remaining bytes for replies of the batch.
     reply_bytes: AtomicUsize,
+    /// The size of the commands on values that are on other nodes.
+    logged_bytes: AtomicUsize,
 }
 
 /// Why a script was stopped or not run.
@@ -177,6 +179,7 @@ impl Limit {
             long_bytes_max: 0,
             bytes_max: POOLED_MEMORY_MAX,
             reply_bytes: AtomicUsize::new(POOLED_MEMORY_MAX),
+            logged_bytes: AtomicUsize::new(0),
         }
     }
 
@@ -362,6 +365,11 @@ impl Limit {
         self.reply_bytes
             .store(left.ok_or(Ended::Reply(self.bytes_max))?, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Counts a command on a value that is on other nodes. Returns the size of all so far.
+    pub(crate) fn add_logged(&self, bytes: usize) -> usize {
+        self.logged_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes
     }
 
     /// Whether the batch has used up its time. Always `false` for short work, which has no clock.

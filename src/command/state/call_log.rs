@@ -66,7 +66,7 @@ impl CallLog {
                     + self
                         .answers
                         .iter()
-                        .map(|answer| answer.reply.bytes())
+                        .map(|answer| answer.reply.memory())
                         .sum::<usize>();
                 self.write = Some((self.calls.len(), write));
             }

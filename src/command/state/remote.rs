@@ -17,10 +17,10 @@ use super::call_log::{CallAnswer, EXCHANGE_BYTES, LogAsker, RemoteValue};
 use super::content::Content;
 use super::held::{Held, Write};
 use super::{Context, State};
-use crate::Pace;
 use crate::facts::Input;
 use crate::reply::Reply;
 use crate::update::Update;
+use crate::{Bounds, Pace};
 use quorate_core::model::{Kind, Millis, Summary, Version, lock};
 use quorate_core::wire::{FrameReader, encode};
 
@@ -229,9 +229,14 @@ impl State {
     /// Rebuilds this state with its value, by replaying the logged calls on `first`, the state that the transaction found.
     #[must_use]
     pub fn with_value(&self, mut first: Self, context: Context<'_>) -> Self {
+        // Their replies have fitted on a home, so no call may be refused here.
+        let bounds = &Bounds {
+            reply_bytes: usize::MAX,
+            ..*context.bounds
+        };
         if let Some(remote) = &self.content.remote {
             for call in RemoteCall::decode_all(&lock(&remote.log).calls[..remote.calls]) {
-                call.apply(&mut first, context);
+                call.apply(&mut first, Context { bounds, ..context });
             }
         }
         first
@@ -261,6 +266,10 @@ impl State {
             .remote
             .as_mut()
             .filter(|_| update.facts().input == Input::Content)?;
+        // The log has a copy of an argument for each call with it.
+        if context.limit.add_logged(update.bytes()) > context.bounds.reply_bytes {
+            return Some(Reply::reads_too_much(context.bounds.reply_bytes));
+        }
         let call = RemoteCall {
             update: update.clone(),
             now: context.now,
@@ -385,11 +394,16 @@ impl RemoteCalls {
         let room = self.room.unwrap_or(context.value_bytes_max);
         let worth = first.held_bytes() + CALL_BYTES * self.calls.len();
         context.limit.take_exceeded();
-        let mut bytes = 0;
+        let (mut bytes, mut memory) = (0, 0);
         for (number, call) in self.calls.iter().enumerate() {
             let answer = call.apply(&mut copy, context);
             bytes += answer.reply.bytes();
-            if bytes > worth.min(room) || context.limit.is_over() || context.limit.take_exceeded() {
+            memory += answer.reply.decoded_memory();
+            if bytes > worth
+                || memory > room
+                || context.limit.is_over()
+                || context.limit.take_exceeded()
+            {
                 return Reply::Bulk(Bytes::new());
             }
             answers.extend((number >= self.answered).then_some(answer));

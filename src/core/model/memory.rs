@@ -180,6 +180,13 @@ impl MemoryLimit {
             .min(COLLECTION_BYTES_MAX)
     }
 
+    /// The memory that one reply may take: the working memory, but at least the largest value and some short ones.
+    #[must_use]
+    pub fn reply_bytes(&self) -> usize {
+        self.work_bytes()
+            .max(self.longest_value(COLLECTION_BYTES_MAX) + SHORT_REPLIES_BYTES)
+    }
+
     /// Whether more than three quarters of the limit are used, with these bytes of records. The rest absorbs the deletes of
     /// the time that a purge takes.
     #[must_use]
@@ -452,6 +459,7 @@ const SPARE_PART: u64 = 16;
 const EMPTY_NODE_BYTES: u64 = MEMORY_MIN / 2;
 /// A value may have this part of the rest. It is in memory up to four times while it is written.
 const VALUE_PART: u64 = 8;
+const SHORT_REPLIES_BYTES: usize = 4 * 1024 * 1024;
 /// With less than this part of the limit free, eviction does not keep up with writes, or finds nothing.
 const NEARLY_FULL_PART: u64 = 64;
 /// Besides the request itself: the frame for the peers, their queues, and the record.

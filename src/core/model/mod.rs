@@ -40,7 +40,7 @@ pub use collection::{
     Collected, Collection, ConsumerTimes, Damaged, Elements, Entries, EntryId, FieldExpiries,
     Fields, Form, GroupProgress, LARGE_COLLECTION_BYTES, LargeCollection, Members, PagedString,
     Parts, PendingEntry, Ranking, SCANNED_AT_ONCE, Score, StoredCollection, StreamEntry,
-    StreamHead, StreamLog, changed_bytes_max, own_expiry,
+    StreamHead, StreamLog, StreamName, changed_bytes_max, own_expiry,
 };
 pub use database::{Database, NoDatabase};
 pub use fill::{CacheEntry, FillId, FillToken, Filled, Tag, TagList};

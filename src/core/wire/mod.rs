@@ -235,7 +235,7 @@ pub struct WireUpdates<'a> {
     pub is_open: bool,
     /// The length of the value, as far as the coordinator knows: its timeout depends on it.
     pub value_bytes: u64,
-    /// The encoded changes.
+    /// The encoded changes. If a reply may be long, the memory that the coordinator has for it follows, which 0.4.0 does not read.
     #[serde(borrow)]
     pub changes: &'a Bytes,
     /// The home was chosen because it is near. It declines if the key's first home should propose.

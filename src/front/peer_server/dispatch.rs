@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use serde_bytes::Bytes as ByteSlice;
 
-use super::PeerServer;
 use super::finals::FinalAnswers;
+use super::{PeerServer, Requester};
 use quorate_cluster::epoch::permits::{own_census, own_stop_census};
 use quorate_core::model::NodeTag;
 use quorate_core::on_replica;
@@ -21,6 +21,7 @@ use quorate_node::service::Context;
 pub(super) struct Incoming<'a> {
     /// The node, or zero for a native client.
     pub(super) from: NodeTag,
+    pub(super) requester: Requester,
     pub(super) frame: &'a Bytes,
     /// The header of the response.
     pub(super) header: &'a ResponseHeader<'static>,
@@ -98,6 +99,10 @@ impl PeerServer {
                 .ok_or(Refusal::Busy)
         };
         Ok(match *operation {
+            // For 0.4.0; goes in 0.6.0.
+            _ if self.would_misread(incoming.requester, operation) => {
+                Served::Refused(Refusal::EarlierVersion)
+            }
             on_replica!() => self.on_replica(operation, incoming, finals, out),
             _ if context.room == 0 && operation.class().has(OperationClass::NEEDS_ROOM) => {
                 Served::Refused(Refusal::Busy)
@@ -108,7 +113,7 @@ impl PeerServer {
                 incoming.if_first(|frame, header| self.keep(frame, context.ring, header))?
             }
             Operation::Update(_) => {
-                incoming.if_first(|frame, header| self.update(frame, header))?
+                incoming.if_first(|frame, header| self.update(incoming.requester, frame, header))?
             }
             Operation::KeepReplies(call) => {
                 let kept = kept().map(|kept| kept.keep(call.key, call.id, call.outcome));

@@ -14,6 +14,7 @@ mod keys;
 mod large;
 mod leases;
 mod load;
+mod older;
 mod pages;
 mod proxies;
 mod ring;
@@ -230,6 +231,7 @@ impl PeerServer {
             };
             let incoming = Incoming {
                 from,
+                requester,
                 frame,
                 header: &header,
                 number: number as usize,

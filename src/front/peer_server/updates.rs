@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::sync::oneshot;
 
-use quorate_command::Reply;
+use quorate_command::{Change, Reply};
 use quorate_core::wire::{
     FrameError, FrameReader, Operation, RESPONSE_VALUES_BYTES_MAX, Refusal, ResponseHeader,
     WireUpdates, call, encode, frame_bytes_max,
@@ -15,8 +15,8 @@ use quorate_env::Tasks;
 use quorate_net::{LARGE_BYTES, LateResponse};
 use quorate_protocol::{UpdateId, Updated, Updates};
 
-use super::PeerServer;
 use super::deferred::{self, DeferredReply};
+use super::{PeerServer, Requester};
 
 /// The reply to updates that were not started.
 type Declined = Result<call::UpdateReply<'static>, Refusal>;
@@ -25,6 +25,7 @@ impl PeerServer {
     /// Applies the updates of a frame that contains only updates. The response waits for the other home nodes.
     pub(super) fn update(
         &self,
+        requester: Requester,
         frame: &Bytes,
         mut header: ResponseHeader<'static>,
     ) -> Result<LateResponse, FrameError> {
@@ -35,7 +36,7 @@ impl PeerServer {
             let Operation::Update(call::Update { key, updates }) = operation? else {
                 return Err(FrameError::Mixed);
             };
-            all_pending.push(self.submit(key, updates)?);
+            all_pending.push(self.submit(requester, key, updates)?);
             hashes.push(self.service.hasher.hash(key));
         }
         header.is_complete = false;
@@ -78,6 +79,7 @@ impl PeerServer {
 
     fn submit(
         &self,
+        requester: Requester,
         key: &[u8],
         updates: WireUpdates<'_>,
     ) -> Result<Result<oneshot::Receiver<Updated>, Declined>, FrameError> {
@@ -106,7 +108,13 @@ impl PeerServer {
         {
             return Ok(Err(Ok(call::UpdateReply::Larger { bytes })));
         }
-        let mut changes: Vec<_> = FrameReader::new(updates.changes).read()?;
+        let mut reader = FrameReader::new(updates.changes);
+        let mut changes: Vec<Change> = reader.read()?;
+        // For 0.4.0; goes in 0.6.0.
+        let gets_value = |change: &Change| change.is_read() || change.is_step();
+        if self.is_unreadable(requester, key) && changes.iter().any(gets_value) {
+            return Ok(Err(Err(Refusal::EarlierVersion)));
+        }
         if let Err(refusal) = proposer.script_names().restore(&mut changes) {
             return Ok(Err(Err(refusal)));
         }
@@ -120,6 +128,7 @@ impl PeerServer {
             begun: updates.begun,
             is_open: updates.is_open,
             proposed: Vec::new(),
+            reply_bytes: reader.read_own().ok(),
             changes,
         };
         let submitted = proposer.submit(Bytes::copy_from_slice(key), updates, until);

@@ -271,6 +271,7 @@ mod tests {
                 begun: HlcTime(1),
                 is_open: false,
                 proposed: Vec::new(),
+                reply_bytes: None,
                 changes: vec![Change::of("LPOP queue")],
             },
             sent_bytes: 0,

@@ -71,7 +71,7 @@ impl Updater {
         let mut operations = node.frame(now.wall);
         for (key, attempt) in steps {
             self.probe_passed_over(key, home, now.monotonic);
-            let changes = encoded(&attempt.updates.changes);
+            let changes = encoded(&attempt.updates.changes, node.received_bytes_max());
             self.push_update(&mut operations, key, attempt, &changes);
         }
         let read_all = |response: &mut Response<'_>| {
@@ -252,7 +252,8 @@ impl Updater {
         all: Vec<Change>,
     ) -> Option<Operations> {
         let node = &self.0.node;
-        let encode_all = move || encoded(&all);
+        let reply_bytes = node.received_bytes_max();
+        let encode_all = move || encoded(&all, reply_bytes);
         let changes = match attempt.sent_bytes {
             // This takes milliseconds. Large updates are subject to admission control, so there are few.
             LARGE_BYTES.. => node.env.tasks.offload(encode_all).await.ok()?,
@@ -284,9 +285,13 @@ impl Updater {
     }
 }
 
-fn encoded(changes: &[Change]) -> Bytes {
+/// See [`WireUpdates::changes`].
+fn encoded(changes: &[Change], reply_bytes: usize) -> Bytes {
     let mut encoded = Vec::new();
     encode(&changes, &mut encoded);
+    if !changes.iter().all(Change::has_short_reply) {
+        encode(&reply_bytes, &mut encoded);
+    }
     encoded.into()
 }
 

@@ -496,6 +496,7 @@ impl Updater {
             begun,
             is_open: false,
             proposed: Vec::new(),
+            reply_bytes: None,
             changes,
         };
         self.attempt_of(key, updates, self.0.node.env.clock.monotonic())

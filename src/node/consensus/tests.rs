@@ -124,6 +124,7 @@ impl World {
             begun: HlcTime(self.tick()),
             is_open: false,
             proposed: Vec::new(),
+            reply_bytes: None,
             changes: vec![Change::of(&command)],
         }
     }
@@ -375,6 +376,7 @@ impl World {
             begun: HlcTime(self.tick()),
             is_open: false,
             proposed: Vec::new(),
+            reply_bytes: None,
             changes: vec![Change::Read],
         };
         for proposer in &mut self.proposers {

@@ -354,6 +354,13 @@ impl<'a> Local<'a> {
         self.inner.node.lead()
     }
 
+    /// Executes a read on a value.
+    #[must_use]
+    pub fn answer(&self, read: &Update, found: State, now: Millis) -> Reply {
+        let room = self.inner.node.memory.reply_bytes();
+        read.answer(found, now, self.lead(), self.random(), room)
+    }
+
     fn pass(&self, version: Version) -> Result<(), Refusal> {
         let clock = &self.inner.node.clock;
         clock

@@ -2,7 +2,7 @@
 //!
 //! Proxies do not count. They hold no data, and get only replies to their own requests, which say what they can take.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::watch;
@@ -19,6 +19,8 @@ pub struct WireVersions {
     /// The peers whose open connections have an older version.
     older_peers: Mutex<Vec<(NodeTag, u32)>>,
     older_clients: Mutex<Vec<OlderClient>>,
+    /// Whether either list has an entry.
+    has_older: [AtomicBool; 2],
     own: AtomicU32,
 }
 
@@ -29,6 +31,7 @@ impl Default for WireVersions {
             oldest_connection: WIRE_VERSION.into(),
             older_peers: Mutex::default(),
             older_clients: Mutex::default(),
+            has_older: Default::default(),
             own: WIRE_VERSION.into(),
         }
     }
@@ -50,6 +53,7 @@ impl WireVersions {
 
     /// Sets the peers whose open connections have an older version.
     pub fn set_older_peers(&self, peers: Vec<(NodeTag, u32)>, view: &watch::Receiver<Arc<View>>) {
+        self.has_older[0].store(!peers.is_empty(), Ordering::Relaxed);
         *lock(&self.older_peers) = peers;
         self.follow_ring(view);
     }
@@ -75,6 +79,7 @@ impl WireVersions {
 
     /// Sets the connected native clients that have an older version, the oldest first.
     pub fn set_older_clients(&self, clients: Vec<OlderClient>) {
+        self.has_older[1].store(!clients.is_empty(), Ordering::Relaxed);
         *lock(&self.older_clients) = clients;
     }
 
@@ -82,6 +87,22 @@ impl WireVersions {
     #[must_use]
     pub fn older_clients(&self) -> Vec<OlderClient> {
         lock(&self.older_clients).clone()
+    }
+
+    /// Whether a member, a proxy or a native client with an older version is connected.
+    #[must_use]
+    pub fn has_older_callers(&self) -> bool {
+        self.has_older.iter().any(|has| has.load(Ordering::Relaxed))
+    }
+
+    /// Whether a peer is connected with an older version. `None`: any native client.
+    #[must_use]
+    pub fn is_older(&self, caller: Option<NodeTag>) -> bool {
+        self.has_older_callers()
+            && match caller {
+                Some(tag) => lock(&self.older_peers).iter().any(|(peer, _)| *peer == tag),
+                None => !lock(&self.older_clients).is_empty(),
+            }
     }
 
     /// The version that this node publishes.

@@ -31,7 +31,8 @@ impl ReplicaService {
             Some(record) if let Body::Large(value) = &record.body => {
                 let queries = FrameReader::new(queries).read::<Queries>().ok();
                 let now = self.replica.clock.read(wall).millis();
-                let answer = || queries?.answer(value, now, self.clock.lead(), effort);
+                let reply_bytes = self.replica.memory().reply_bytes();
+                let answer = || queries?.answer(value, now, self.clock.lead(), effort, reply_bytes);
                 // After a panic the caller gets the record, so that only its client's request fails.
                 (record.summary(), Panic::contain(answer).flatten())
             }

@@ -153,7 +153,7 @@ impl Transactions {
                 Pace::Brief
             });
         let mut replies = Vec::new();
-        let mut bytes = 0;
+        let (mut bytes, mut memory) = (0, 0);
         for slice in 0..work.slices.len() {
             if env.clock.monotonic() >= until {
                 return Ok((
@@ -192,7 +192,8 @@ impl Transactions {
             match replied {
                 Ok(more) => {
                     bytes += more.iter().map(Reply::bytes).sum::<usize>();
-                    self.check_read(bytes)?;
+                    memory += more.iter().map(Reply::memory).sum::<usize>();
+                    self.check_read(memory)?;
                     if work.replies_max.is_some_and(|most| bytes > most) {
                         return Ok((states, Err(Reply::NoArray)));
                     }

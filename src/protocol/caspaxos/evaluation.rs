@@ -263,7 +263,7 @@ impl Evaluation {
             let made = if progress.panicked.contains(&number) {
                 Some(Reply::error(PANICKED))
             } else {
-                Panic::contain(|| self.make(change, progress, context))
+                Panic::contain(|| self.make(change, updates.reply_bytes, progress, context))
             };
             let Some(reply) = made else {
                 progress.panicked.push(number);
@@ -295,7 +295,13 @@ impl Evaluation {
         Updated::Applied(replies)
     }
 
-    fn make(&self, change: &Change, progress: &mut Progress, context: Context<'_>) -> Reply {
+    fn make(
+        &self,
+        change: &Change,
+        reply_bytes: Option<usize>,
+        progress: &mut Progress,
+        context: Context<'_>,
+    ) -> Reply {
         if let Change::Plain(write) = change
             && progress.state.lock().is_none()
         {
@@ -316,6 +322,10 @@ impl Evaluation {
             .saturating_sub(progress.footprint);
         let bounds = &Bounds {
             headroom: self.bounds.headroom.less(grown),
+            reply_bytes: self
+                .bounds
+                .reply_bytes
+                .min(reply_bytes.unwrap_or(usize::MAX)),
             ..self.bounds
         };
         let reply = change.make_after(

@@ -19,6 +19,8 @@ pub struct Updates {
     pub is_open: bool,
     /// The changes, in order.
     pub changes: Vec<Change>,
+    /// The memory that their coordinator has for a reply. `None`: as much as the proposer.
+    pub reply_bytes: Option<usize>,
     /// The replies to the updates in the results that this node has proposed without success, by the time of the ballot. A
     /// lineage has no room for long replies.
     pub proposed: Vec<(HlcTime, Vec<Reply>)>,

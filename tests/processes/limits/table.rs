@@ -26,7 +26,7 @@ enum Crossing {
     Other(fn(&Cluster) -> String),
 }
 
-const CROSSINGS: [(&str, Crossing); 40] = [
+const CROSSINGS: [(&str, Crossing); 41] = [
     (
         "key",
         Script("redis.pcall('set', string.rep('k', 65537), 1)"),
@@ -40,7 +40,8 @@ const CROSSINGS: [(&str, Crossing); 40] = [
     ("mergeable value", Repeat(&["SADD tags:a %#500000"])),
     ("siblings", Repeat(&["QUORATE SSET cart:a  %"])),
     ("reply from another node", Repeat(&["LRANGE list 0 -1"])),
-    ("places in a reply", Other(many_places)),
+    ("reply", Other(repeated_field)),
+    ("work of a command", Other(many_draws)),
     ("`KEYS`", Repeat(&["SET long%#60000 v", "KEYS long*"])),
     (
         "random entries",
@@ -210,17 +211,16 @@ fn wide(beginning: &str, argument: &str, count: usize) -> String {
     format!("{beginning} {}", Vec::from_iter(arguments).join(" "))
 }
 
-fn many_places(cluster: &Cluster) -> String {
-    // The proxy has no room for such long names.
-    let client = &mut cluster.connect(MEMBER);
-    repeat(client, 0..3, "GEOADD places 1 1 %#11200000");
-    repeat(client, 0..1, "MULTI");
-    repeat(client, 0..1, "GEOADD places 1 1 short");
-    repeat(client, 0..1, "GEORADIUS places 1 1 1 km WITHDIST");
-    let error = error_of(client, "EXEC");
-    assert_eq!(must::<usize>(client, "ZCARD places"), 3);
-    repeat(client, 0..1, "DEL places");
-    error.unwrap_or_default()
+fn repeated_field(cluster: &Cluster) -> String {
+    let client = &mut cluster.connect(PROXY);
+    repeat(client, 0..1, "HSET repeated f #1000000");
+    error_of(client, &wide("HGETEX repeated FIELDS 100", "f", 100)).unwrap_or_default()
+}
+
+fn many_draws(cluster: &Cluster) -> String {
+    let client = &mut cluster.connect(PROXY);
+    repeat(client, 0..1, "SADD drawn a");
+    error_of(client, "SRANDMEMBER drawn -1000000").unwrap_or_default()
 }
 
 fn many_weights(cluster: &Cluster) -> String {

@@ -9,6 +9,7 @@ mod limits;
 mod merging;
 mod moves;
 mod nodes;
+mod products;
 #[cfg(feature = "scripts")]
 mod scripts;
 #[cfg(feature = "scripts")]

@@ -205,6 +205,16 @@ impl Network {
         state.report_oldest();
     }
 
+    /// Lets a running node count as one of the previous release, or of this one.
+    pub(crate) fn set_previous(&self, tag: NodeTag, is_previous: bool) {
+        let mut state = self.lock();
+        state.peers.get_mut(&tag).unwrap().wire_version = match is_previous {
+            true => previous::WIRE_VERSION,
+            false => quorate::wire::WIRE_VERSION,
+        };
+        state.report_oldest();
+    }
+
     /// The transport for a node with this epoch.
     pub(crate) fn transport(&self, from: NodeTag, epoch: u64) -> SimTransport {
         SimTransport {

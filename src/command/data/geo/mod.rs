@@ -19,7 +19,7 @@ pub(crate) use self::search::GeoSearch;
 use super::collections::read;
 use super::sorted_sets::AddOptions;
 use crate::facts::{Cost, Touched, UpdateFacts};
-use crate::{Context, KeyEvent, Reply, Rows, State};
+use crate::{Context, KeyEvent, Reply, State};
 use quorate_core::model::{Packed, Ranking};
 
 /// An operation on places.
@@ -126,15 +126,15 @@ fn describe(
     context: Context<'_>,
     row: impl Fn(Option<Point>) -> Reply,
 ) -> Result<Reply, Reply> {
-    context.check_reply(names.iter().count().saturating_mul(POSITION_BYTES))?;
     read(state, |set: &mut Ranking| {
-        Rows::reply(names.iter().map(|name| row(position(set, name))))
+        let rows = names.iter().map(|name| row(position(set, name)));
+        context
+            .reply_room()
+            .rows(rows)
+            .unwrap_or_else(|error| error)
     })
 }
 
 fn position(set: &mut Ranking, name: &[u8]) -> Option<Point> {
     set.score(name).map(point_of)
 }
-
-/// About the length of a longitude and a latitude in a reply.
-const POSITION_BYTES: usize = 56;

@@ -6,10 +6,11 @@ use serde::{Deserialize, Serialize};
 use super::area::{Area, Outline};
 use super::encoding::{number_of, point_of};
 use super::point::{LengthUnit, Point};
+use super::position;
 use super::walk::{Hit, Walk};
-use super::{POSITION_BYTES, position};
+use crate::data::positions::at_most;
 use crate::error::lossy;
-use crate::{Context, Reply, Rows, Show, Shown};
+use crate::{Context, Reply, Show, Shown};
 use quorate_core::model::{Collected, Form, Ranking, Score};
 
 /// A search for the places in an area.
@@ -115,17 +116,16 @@ impl GeoSearch {
 
     pub(super) fn reply(&self, set: &mut Ranking, context: Context<'_>) -> Result<Reply, Reply> {
         if set.is_empty() {
-            return Ok(self.show(&[]));
+            return self.show(&[], context);
         }
         let area = self.area(set)?;
-        let found = self.find(&mut Walk::new(set, area));
-        if matches!(self.output, Output::Rows(columns) if columns != Columns::default()) {
-            let bytes = found
-                .iter()
-                .map(|place| place.name.len() + 2 * POSITION_BYTES);
-            context.check_reply(bytes.sum())?;
-        }
-        Ok(self.show(&found))
+        let mut walk = Walk::new(set, area);
+        let count = self
+            .count
+            .filter(|_| self.takes_any || self.order != Some(Order::FarthestFirst));
+        let most = count.map_or(usize::MAX, at_most).min(walk.candidates());
+        context.check_work(most, HIT_BYTES)?;
+        self.show(&self.find(&mut walk), context)
     }
 
     fn area(&self, set: &mut Ranking) -> Result<Area, Reply> {
@@ -169,24 +169,25 @@ impl GeoSearch {
         found
     }
 
-    fn show(&self, found: &[Hit<'_>]) -> Reply {
+    fn show(&self, found: &[Hit<'_>], context: Context<'_>) -> Result<Reply, Reply> {
         let scored = |score: &dyn Fn(&Hit<'_>) -> Option<Score>| {
             let members = found
                 .iter()
                 .filter_map(|place| Some((place.name, score(place)?)));
             Reply::Entries(Shown::all(&Ranking::of_members(members), Show::Pairs))
         };
-        match self.output {
+        Ok(match self.output {
             Output::Rows(columns) if columns == Columns::default() => {
                 let names = found.iter().map(|place| (place.name, &[][..]));
                 Reply::Entries(Shown::of(Form::Names, names, Show::Names))
             }
             Output::Rows(columns) => {
-                Rows::reply(found.iter().map(|place| self.row(columns, place)))
+                let rows = found.iter().map(|place| self.row(columns, place));
+                context.reply_room().rows(rows)?
             }
             Output::Scores => scored(&|of| Some(of.score)),
             Output::Distances => scored(&|of| Score::new(of.meters / self.unit.meters())),
-        }
+        })
     }
 
     fn row(&self, columns: Columns, found: &Hit<'_>) -> Reply {
@@ -206,5 +207,7 @@ impl GeoSearch {
 
 /// A search with a count often ends early. It is tried out on this many places, to learn whether it does.
 const TRIED_MAX: usize = 1_024;
+/// A place that was found, and as much again to sort it.
+const HIT_BYTES: usize = 2 * size_of::<Hit<'_>>();
 /// How much of a name an error shows.
 const SHOWN_BYTES_MAX: usize = 1_024;

@@ -134,8 +134,7 @@ impl SortedSetUpdate {
             Self::Scan(page) => scan_entries::<Ranking>(page, state, context.now),
             Self::Score(member) => read(state, |set: &mut Ranking| scored(set.score(member))),
             Self::Scores(members) => read(state, |set: &mut Ranking| {
-                let scores = members.iter().map(|member| scored(set.score(member)));
-                Reply::Array(scores.collect())
+                context.array_for(members.iter(), |member| scored(set.score(member)))
             }),
             Self::Length => read(state, |set: &mut Ranking| Reply::integer(set.len())),
             Self::Count(selection) => read(state, |set: &mut Ranking| {

@@ -4,7 +4,7 @@ use super::edit::{StreamEdit, show_id};
 use super::operation::{Claim, Delivered, GroupName};
 use crate::data::positions::at_most;
 use crate::{Reply, ShownEntries};
-use quorate_core::model::{Collected, EntryId, Lead, Millis, PendingEntry, StreamLog};
+use quorate_core::model::{Collected, EntryId, Lead, Millis, PendingEntry, StreamLog, StreamName};
 
 /// What came of claiming one entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -14,6 +14,9 @@ enum Claimed {
     Gone,
     Passed,
 }
+
+/// A group, and the consumer in it that claims.
+type Claimant<'a> = (StreamName<'a>, StreamName<'a>);
 
 impl StreamEdit {
     /// Runs claims, and undoes all of them if one finds no room.
@@ -35,9 +38,8 @@ impl StreamEdit {
         claim: &Claim,
         ids: &[EntryId],
     ) -> Result<Reply, Reply> {
-        let group = &name.group;
-        let mut progress = self.stream.group(group).ok_or_else(|| name.missing(""))?;
-        self.begin_claims(group, claim)?;
+        let (group, mut progress) = self.existing_group(name)?;
+        let claimant = self.begin_claims(group, claim)?;
         if claim.last > progress.last {
             progress.last = claim.last;
             self.stream.set_group(group, progress);
@@ -50,12 +52,12 @@ impl StreamEdit {
             let Some(left) = room.checked_sub(entry.map_or_default(|entry| entry.0.1.len())) else {
                 return Err(Reply::too_long(self.value_bytes_max));
             };
-            if self.claim_one(group, claim, *id)? == Claimed::Taken {
+            if self.claim_one(claimant, claim, *id)? == Claimed::Taken {
                 room = left;
                 taken.push(*id);
             }
         }
-        Ok(self.end_claims(group, claim, taken))
+        Ok(self.end_claims(claimant, claim, taken))
     }
 
     pub(super) fn claim_idle(
@@ -65,9 +67,8 @@ impl StreamEdit {
         first: EntryId,
         count: u64,
     ) -> Result<Reply, Reply> {
-        let group = &name.group;
-        self.stream.group(group).ok_or_else(|| name.missing(""))?;
-        self.begin_claims(group, claim)?;
+        let (group, _) = self.existing_group(name)?;
+        let claimant = self.begin_claims(group, claim)?;
         let tries = at_most(count.saturating_mul(TRIES_FOR_ONE));
         let places = self
             .stream
@@ -78,7 +79,7 @@ impl StreamEdit {
         let mut gone = Vec::new();
         let mut stopped_at = None;
         for id in pending.by_ref().take(tries) {
-            match self.claim_one(group, claim, id) {
+            match self.claim_one(claimant, claim, id) {
                 Ok(Claimed::Taken) => taken.push(id),
                 Ok(Claimed::Gone) => gone.push(show_id(id)),
                 Ok(Claimed::Passed) => {}
@@ -98,20 +99,29 @@ impl StreamEdit {
                     .or_else(|| pending.next())
                     .unwrap_or(EntryId::MIN),
             ),
-            self.end_claims(group, claim, taken),
+            self.end_claims(claimant, claim, taken),
             Reply::Array(gone),
         ]))
     }
 
-    fn begin_claims(&mut self, group: &[u8], claim: &Claim) -> Result<(), Reply> {
-        self.room_for_pending(group, &claim.consumer, false)?;
-        self.on_seen(group, &claim.consumer, false);
-        Ok(())
+    fn begin_claims<'n>(
+        &mut self,
+        group: StreamName<'n>,
+        claim: &'n Claim,
+    ) -> Result<Claimant<'n>, Reply> {
+        let (consumer, _) = self.admit(group, &claim.consumer, false)?;
+        self.on_seen(group, consumer, false);
+        Ok((group, consumer))
     }
 
-    fn end_claims(&mut self, group: &[u8], claim: &Claim, taken: Vec<EntryId>) -> Reply {
+    fn end_claims(
+        &mut self,
+        (group, consumer): Claimant<'_>,
+        claim: &Claim,
+        taken: Vec<EntryId>,
+    ) -> Reply {
         if !taken.is_empty() {
-            self.on_seen(group, &claim.consumer, true);
+            self.on_seen(group, consumer, true);
         }
         if claim.shows_only_ids {
             Reply::Array(taken.into_iter().map(show_id).collect())
@@ -120,16 +130,21 @@ impl StreamEdit {
         }
     }
 
-    fn claim_one(&mut self, group: &[u8], claim: &Claim, id: EntryId) -> Result<Claimed, Reply> {
+    fn claim_one(
+        &mut self,
+        (group, consumer): Claimant<'_>,
+        claim: &Claim,
+        id: EntryId,
+    ) -> Result<Claimed, Reply> {
         let may_be_deleted = claim.takes_deleted && id <= self.stream.head().last;
         if !may_be_deleted && self.stream.find(id).is_none() {
             self.stream.remove_pending(group, id);
             return Ok(Claimed::Gone);
         }
-        let growth = StreamLog::growth_max(group, &claim.consumer);
+        let growth = StreamLog::pending_bytes_max(group, consumer);
         let (deliveries, growth) = match self.stream.pending(group, id) {
             Some(held) if self.now.0.saturating_sub(held.delivered_at.0) >= claim.idle_min => {
-                let freed = StreamLog::growth_max(group, held.consumer);
+                let freed = StreamLog::pending_bytes_max(group, held.consumer);
                 // The lengths of two records may take another byte each.
                 (
                     held.deliveries,
@@ -142,7 +157,7 @@ impl StreamEdit {
         self.check_room(growth)?;
         let entry = PendingEntry {
             id,
-            consumer: &claim.consumer,
+            consumer,
             delivered_at: claim
                 .delivered
                 .map_or(self.now, |at| at.moment(self.now, self.lead)),

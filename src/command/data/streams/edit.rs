@@ -1,17 +1,21 @@
 //! A stream while one command works on it.
 
+use crate::reply::ReplyRoom;
 use crate::{KeyEvent, Reply};
-use quorate_core::model::{Collected, EntryId, Lead, Millis, StreamLog};
+use quorate_core::model::{Collected, EntryId, Lead, Millis, StreamLog, StreamName};
 
 /// A stream, and what a command has done to it. A command that fails must not have changed it.
 pub(super) struct StreamEdit {
     pub(super) stream: StreamLog,
     pub(super) now: Millis,
     pub(super) lead: Lead,
-    /// The size to which entries may make the stream grow.
+    /// The size to which entries may make the stream grow. Its groups may take as much again.
     pub(super) value_bytes_max: usize,
-    /// The size to which consumer groups may make it grow.
+    /// The longest record that all homes take.
     pub(super) record_bytes_max: usize,
+    /// See [`Bounds::numbers_names`](crate::Bounds::numbers_names).
+    pub(super) numbers_names: bool,
+    pub(super) reply: ReplyRoom,
     pub(super) is_changed: bool,
     pub(super) events: Vec<KeyEvent>,
 }
@@ -31,14 +35,23 @@ impl StreamEdit {
         self.events.push(event);
     }
 
-    /// How many more bytes fit.
+    /// The name of a group or a consumer that is about to be created.
+    pub(super) fn new_name<'n>(&self, text: &'n [u8]) -> StreamName<'n> {
+        let number = self.numbers_names.then(|| self.stream.unused_number());
+        StreamName::new(text, number)
+    }
+
+    /// How many more bytes the groups may take.
     pub(super) fn room(&self) -> usize {
-        self.record_bytes_max.saturating_sub(self.stream.bytes())
+        let of_groups = self
+            .value_bytes_max
+            .saturating_sub(self.stream.groups_bytes());
+        of_groups.min(self.record_bytes_max.saturating_sub(self.stream.bytes()))
     }
 
     pub(super) fn check_room(&self, bytes: usize) -> Result<(), Reply> {
-        let fits = bytes <= self.room();
-        fits.ok_or_else(|| Reply::too_long(self.record_bytes_max))
+        let fits = bytes == 0 || bytes <= self.room();
+        fits.ok_or_else(|| Reply::too_long(self.value_bytes_max))
     }
 }
 

@@ -8,7 +8,9 @@ use super::operation::{GroupName, GroupStart, INVALID_ID, Ids, ReadFrom, Reader}
 use super::progress::StreamExtent;
 use crate::error::lossy;
 use crate::{KeyEvent, Reply, ShownEntries};
-use quorate_core::model::{ConsumerTimes, EntryId, GroupProgress, PendingEntry, StreamLog};
+use quorate_core::model::{
+    ConsumerTimes, EntryId, GroupProgress, PendingEntry, StreamLog, StreamName,
+};
 
 impl GroupName {
     /// The error of a command on pending entries whose stream or group does not exist.
@@ -45,9 +47,9 @@ impl StreamEdit {
         if self.stream.group(group).is_some() {
             return Err(Reply::error("BUSYGROUP Consumer Group name already exists"));
         }
-        self.check_room(2 * StreamLog::growth_max(group, &[]))?;
+        self.check_room(2 * StreamLog::named_bytes_max(None, &[]) + 2 * group.len())?;
         self.stream.set_head(&self.stream.head());
-        self.start_group(group, start);
+        self.start_group(self.new_name(group), start);
         self.note(KeyEvent::XGroupCreate);
         Ok(Reply::Ok)
     }
@@ -57,19 +59,20 @@ impl StreamEdit {
         name: &GroupName,
         start: GroupStart,
     ) -> Result<Reply, Reply> {
-        self.must_have_group(name)?;
-        self.start_group(&name.group, start);
+        let group = self.must_have_group(name)?;
+        self.start_group(group, start);
         self.note(KeyEvent::XGroupSetId);
         Ok(Reply::Ok)
     }
 
     pub(super) fn destroy_group(&mut self, group: &[u8]) -> Result<Reply, Reply> {
         self.must_exist(NO_STREAM)?;
-        let existed = self.stream.remove_group(group);
-        if existed {
+        let found = self.stream.group(group);
+        if let Some((group, _)) = found {
+            self.stream.remove_group(group);
             self.note(KeyEvent::XGroupDestroy);
         }
-        Ok(existed.into())
+        Ok(found.is_some().into())
     }
 
     pub(super) fn add_consumer(
@@ -77,11 +80,11 @@ impl StreamEdit {
         name: &GroupName,
         consumer: &[u8],
     ) -> Result<Reply, Reply> {
-        self.must_have_group(name)?;
-        let is_new = self.stream.consumer(&name.group, consumer).is_none();
+        let group = self.must_have_group(name)?;
+        let is_new = self.stream.consumer(group, consumer).is_none();
         if is_new {
-            self.check_room(StreamLog::growth_max(&name.group, consumer))?;
-            self.on_seen(&name.group, consumer, false);
+            let (consumer, _) = self.admit(group, consumer, false)?;
+            self.on_seen(group, consumer, false);
         }
         Ok(is_new.into())
     }
@@ -91,15 +94,27 @@ impl StreamEdit {
         name: &GroupName,
         consumer: &[u8],
     ) -> Result<Reply, Reply> {
-        self.must_have_group(name)?;
-        let pending = self.stream.remove_consumer(&name.group, consumer);
-        if pending.is_some() {
-            self.note(KeyEvent::XGroupDelConsumer);
-        }
-        Ok(Reply::integer(pending.unwrap_or(0)))
+        let group = self.must_have_group(name)?;
+        let Some((consumer, _)) = self.stream.consumer(group, consumer) else {
+            return Ok(Reply::Integer(0));
+        };
+        self.note(KeyEvent::XGroupDelConsumer);
+        Ok(Reply::integer(self.stream.remove_consumer(group, consumer)))
     }
 
-    pub(super) fn group_to_read(&self, name: &GroupName) -> Result<GroupProgress, Reply> {
+    pub(super) fn existing_group<'n>(
+        &self,
+        name: &'n GroupName,
+    ) -> Result<(StreamName<'n>, GroupProgress), Reply> {
+        self.stream
+            .group(&name.group)
+            .ok_or_else(|| name.missing(""))
+    }
+
+    pub(super) fn group_to_read<'n>(
+        &self,
+        name: &'n GroupName,
+    ) -> Result<(StreamName<'n>, GroupProgress), Reply> {
         let group = self.stream.group(&name.group);
         group.ok_or_else(|| name.missing(" in XREADGROUP with GROUP option"))
     }
@@ -111,31 +126,30 @@ impl StreamEdit {
         reader: &Reader,
         count: u64,
     ) -> Result<Reply, Reply> {
-        let GroupName { key, group } = name;
-        let mut progress = self.group_to_read(name)?;
+        let (group, mut progress) = self.group_to_read(name)?;
         let mut places = ReadFrom::After(progress.last).places(&self.stream, count);
         if places.is_empty() && reader.is_waiting {
             return Ok(Reply::NoArray);
         }
         let is_pending = reader.acknowledges && !places.is_empty();
-        let fitting = self.room_for_pending(group, &reader.consumer, is_pending)?;
+        let (consumer, fitting) = self.admit(group, &reader.consumer, is_pending)?;
         if is_pending {
             places = first_places(places, fitting);
         }
         let shown = ShownEntries::at(&self.stream, places);
         let extent = StreamExtent::of(&self.stream);
-        self.on_seen(group, &reader.consumer, is_pending);
+        self.on_seen(group, consumer, is_pending);
         if shown.is_empty() {
             return Ok(Reply::NoArray);
         }
         for entry in shown.iter() {
             progress = extent.advance(progress, entry.id());
             if is_pending {
-                self.deliver(group, &reader.consumer, entry.id(), 1);
+                self.deliver(group, consumer, entry.id(), 1);
             }
         }
         self.stream.set_group(group, progress);
-        Ok(Reply::Streams(vec![(key.clone(), shown)]))
+        Ok(Reply::Streams(vec![(name.key.clone(), shown)]))
     }
 
     /// Delivers the consumer's own pending entries again.
@@ -146,9 +160,8 @@ impl StreamEdit {
         after: EntryId,
         count: u64,
     ) -> Result<Reply, Reply> {
-        let GroupName { key, group } = name;
-        self.group_to_read(name)?;
-        self.room_for_pending(group, consumer, false)?;
+        let (group, _) = self.group_to_read(name)?;
+        let (consumer, _) = self.admit(group, consumer, false)?;
         self.on_seen(group, consumer, false);
         let ids = after.next().unwrap_or(EntryId::MAX)..=EntryId::MAX;
         let places = first_places(
@@ -163,13 +176,13 @@ impl StreamEdit {
             }
         }
         let shown = ShownEntries::with_ids(&self.stream, pending.iter().map(|(id, _)| *id));
-        Ok(Reply::Streams(vec![(key.clone(), shown)]))
+        Ok(Reply::Streams(vec![(name.key.clone(), shown)]))
     }
 
     pub(super) fn acknowledge(&mut self, group: &[u8], ids: &Ids) -> Result<Reply, Reply> {
-        if self.stream.group(group).is_none() {
+        let Some((group, _)) = self.stream.group(group) else {
             return Ok(Reply::Integer(0));
-        }
+        };
         let ids = ids.as_ref().ok_or_else(|| Reply::error(INVALID_ID))?.iter();
         let count = ids
             .filter(|id| self.stream.remove_pending(group, **id))
@@ -178,37 +191,57 @@ impl StreamEdit {
         Ok(Reply::integer(count))
     }
 
-    /// How many more pending entries of a consumer fit, besides the consumer itself. Fails if that does not, or if one is
-    /// `needed` and none does.
-    pub(super) fn room_for_pending(
+    /// The name of a consumer, and how many more of its pending entries fit besides itself. Fails if that does not, or if one
+    /// `is_needed` and none does.
+    pub(super) fn admit<'n>(
         &self,
-        group: &[u8],
-        consumer: &[u8],
+        group: StreamName<'_>,
+        consumer: &'n [u8],
         is_needed: bool,
-    ) -> Result<u64, Reply> {
-        let each = StreamLog::growth_max(group, consumer);
-        let is_new = usize::from(self.stream.consumer(group, consumer).is_none());
+    ) -> Result<(StreamName<'n>, u64), Reply> {
+        let (name, own) = match self.stream.consumer(group, consumer) {
+            Some((name, _)) => (name, 0),
+            None => (
+                self.new_name(consumer),
+                StreamLog::named_bytes_max(Some(group), consumer),
+            ),
+        };
+        if !is_needed {
+            return self.check_room(own).map(|()| (name, 0));
+        }
+        let each = StreamLog::pending_bytes_max(group, name);
         // Deliveries leave some room, so that another consumer can claim the entries of one that has died.
-        let kept = usize::from(is_needed) * (self.record_bytes_max / CLAIMS_ONE_IN);
-        self.check_room(kept + each * (is_new + usize::from(is_needed)))?;
-        Ok(((self.room() - kept) / each - is_new) as u64)
+        let kept = own + self.value_bytes_max / CLAIMS_ONE_IN;
+        self.check_room(kept + each)?;
+        Ok((name, ((self.room() - kept) / each) as u64))
     }
 
     /// Creates a consumer, or notes that it is still there. `is_active`: it has got an entry.
-    pub(super) fn on_seen(&mut self, group: &[u8], consumer: &[u8], is_active: bool) {
-        let before = self.stream.consumer(group, consumer);
+    pub(super) fn on_seen(
+        &mut self,
+        group: StreamName<'_>,
+        consumer: StreamName<'_>,
+        is_active: bool,
+    ) {
+        let before = self.stream.consumer(group, consumer.text);
         if before.is_none() {
             self.note(KeyEvent::XGroupCreateConsumer);
         }
         let times = ConsumerTimes {
             seen: self.now,
-            active: is_active.then_some(self.now).or_else(|| before?.active),
+            active: is_active.then_some(self.now).or_else(|| before?.1.active),
         };
         self.stream.set_consumer(group, consumer, times);
         self.is_changed = true;
     }
 
-    fn deliver(&mut self, group: &[u8], consumer: &[u8], id: EntryId, deliveries: u64) {
+    fn deliver(
+        &mut self,
+        group: StreamName<'_>,
+        consumer: StreamName<'_>,
+        id: EntryId,
+        deliveries: u64,
+    ) {
         let entry = PendingEntry {
             id,
             consumer,
@@ -218,7 +251,7 @@ impl StreamEdit {
         self.stream.set_pending(group, entry);
     }
 
-    fn start_group(&mut self, group: &[u8], start: GroupStart) {
+    fn start_group(&mut self, group: StreamName<'_>, start: GroupStart) {
         let progress = GroupProgress {
             last: start.after.unwrap_or_else(|| self.stream.head().last),
             read: start.read,
@@ -226,10 +259,10 @@ impl StreamEdit {
         self.stream.set_group(group, progress);
     }
 
-    fn must_have_group(&self, name: &GroupName) -> Result<(), Reply> {
+    fn must_have_group<'n>(&self, name: &'n GroupName) -> Result<StreamName<'n>, Reply> {
         self.must_exist(NO_STREAM)?;
         let group = self.stream.group(&name.group);
-        group.map(drop).ok_or_else(|| name.missing_in_stream())
+        Ok(group.ok_or_else(|| name.missing_in_stream())?.0)
     }
 }
 

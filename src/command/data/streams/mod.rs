@@ -32,6 +32,8 @@ impl StreamUpdate {
                 .bounds
                 .record_bytes
                 .unwrap_or(context.value_bytes_max),
+            numbers_names: context.bounds.numbers_names,
+            reply: context.reply_room(),
             is_changed: false,
             events: Vec::new(),
         };

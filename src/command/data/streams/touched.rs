@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use super::info::ALL_IDS;
+use super::info::{ALL_IDS, name_in};
 use super::operation::{Interval, ReadFrom, Trim};
 use crate::data::positions::at_most;
-use quorate_core::model::{EntryId, StreamLog};
+use quorate_core::model::StreamLog;
 
 /// The records of a stream that an operation touches besides those that it names.
 #[derive(Debug, Clone, Copy)]
@@ -61,16 +61,19 @@ impl TouchedRecords<'_> {
 
 impl TouchedInGroup<'_> {
     fn count_in(self, group: &[u8], stream: &StreamLog) -> (usize, usize) {
+        let Some((group, progress)) = stream.group(group) else {
+            return (0, 0);
+        };
         let pending = |consumer: Option<&Bytes>, count| {
-            let places = stream.pending_places(group, consumer.map(|name| &name[..]), ALL_IDS);
+            let consumer = consumer.map(|name| name_in(stream, group, name));
+            let places = stream.pending_places(group, consumer, ALL_IDS);
             places.len().min(at_most(count))
         };
         // Each delivery also changes two records.
         let delivered = |count: usize| (count, count.saturating_mul(2));
         match self {
             Self::New(count) => {
-                let last = stream.group(group).map_or(EntryId::MAX, |group| group.last);
-                delivered(ReadFrom::After(last).places(stream, count).len())
+                delivered(ReadFrom::After(progress.last).places(stream, count).len())
             }
             Self::Redelivered(consumer, count) => delivered(pending(consumer, count)),
             Self::Claimed(count) => delivered(count),

@@ -73,7 +73,7 @@ impl<'a> Lookups<'a> {
         let Some(key) = parts.filter(fits).map(|parts| parts.concat()) else {
             return Ok(None);
         };
-        self.spend(key.len())?;
+        self.spend(key.len() + pattern.field().map_or_default(|field| field.len()))?;
         let Ok(state) = self.states.get(&key) else {
             self.unknown += 1;
             return (self.unknown < UNKNOWN_MAX)

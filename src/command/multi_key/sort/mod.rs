@@ -8,7 +8,7 @@ use bytes::Bytes;
 use self::lookups::Lookups;
 use self::pattern::KeyPattern;
 use super::{MultiKeyCommand, MultiKeyOperation, States};
-use crate::data::sort::{Comparison, SortUpdate};
+use crate::data::sort::{Comparison, SORTED_BYTES, SortUpdate};
 use crate::{Call, CommandError, Context, DataCommand, Host, Reply, Shown};
 use quorate_core::model::{Collected, Elements};
 
@@ -68,6 +68,7 @@ impl MultiKeySort {
         };
         let mut lookups = Lookups::new(states, host, context);
         if self.by.is_some() {
+            context.check_work(elements.len(), SORTED_BYTES + size_of::<Bytes>())?;
             let weights = lookups.values(names(&elements), self.by.as_slice())?;
             let weights = weights.iter().map(Option::as_deref);
             elements = self.order.sorted(names(&elements).zip(weights))?;

@@ -9,7 +9,7 @@ use super::footer::{REDIS_5, REDIS_7_0, VALKEY_9};
 use super::listpack::ListpackWriter;
 use super::output::RdbOutput;
 use crate::rdb::codes::{entry_flag, types};
-use quorate_core::model::{EntryId, GroupProgress, Lead, StreamEntry, StreamLog};
+use quorate_core::model::{EntryId, GroupProgress, Lead, StreamEntry, StreamLog, StreamName};
 
 pub(super) fn write(stream: &StreamLog, lead: Lead) -> RdbOutput {
     let (code, version) = oldest_format(stream);
@@ -104,8 +104,13 @@ fn write_block(stream: &StreamLog, places: Range<usize>, out: &mut RdbOutput) {
     out.string(&block.finish());
 }
 
-fn write_group(stream: &StreamLog, group: &[u8], progress: GroupProgress, out: &mut RdbOutput) {
-    out.string(group);
+fn write_group(
+    stream: &StreamLog,
+    group: StreamName<'_>,
+    progress: GroupProgress,
+    out: &mut RdbOutput,
+) {
+    out.string(group.text);
     write_id(progress.last, out);
     out.length(progress.read.unwrap_or(u64::MAX));
     let places = stream.pending_places(group, None, ALL_IDS);
@@ -117,7 +122,7 @@ fn write_group(stream: &StreamLog, group: &[u8], progress: GroupProgress, out: &
     }
     out.count(stream.consumer_places(group).len());
     for (name, times) in stream.consumers(group) {
-        out.string(name);
+        out.string(name.text);
         out.time(Some(times.seen));
         let places = stream.pending_places(group, Some(name), ALL_IDS);
         out.count(places.len());

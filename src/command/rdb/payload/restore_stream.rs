@@ -12,7 +12,7 @@ use super::terms::RestoreTerms;
 use crate::rdb::{EntryFields, StreamCounters, StreamPiece};
 use quorate_core::model::{
     Collected, Collection, ConsumerTimes, Entries, EntryId, Form, GroupProgress, Millis, Packed,
-    PendingEntry, StreamLog,
+    PendingEntry, StreamLog, StreamName,
 };
 
 /// A stream that is being read.
@@ -30,12 +30,24 @@ pub(super) struct RestoredStream {
 /// The group that is being read.
 #[derive(Default)]
 struct OpenGroup {
-    name: Vec<u8>,
+    name: OwnName,
     /// The pending entries that have no consumer yet.
     unowned: BTreeMap<EntryId, LastDelivery>,
     /// The name of the consumer that is being read.
-    consumer: Vec<u8>,
+    consumer: OwnName,
     has_nameless_consumer: bool,
+}
+
+#[derive(Default)]
+struct OwnName {
+    text: Vec<u8>,
+    number: Option<u64>,
+}
+
+impl OwnName {
+    fn get(&self) -> StreamName<'_> {
+        StreamName::new(&self.text, self.number)
+    }
 }
 
 struct LastDelivery {
@@ -61,8 +73,8 @@ impl RestoredStream {
             StreamPiece::Counters(counters) => self.set_counters(counters),
             StreamPiece::Group { name, last, read } => {
                 self.end_group()?;
-                self.group.name = name.to_vec();
-                self.add(|log, _| log.set_group(name, GroupProgress { last, read }))
+                self.group.name = self.new_name(name);
+                self.add(|log, group| log.set_group(group.name.get(), GroupProgress { last, read }))
             }
             StreamPiece::Pending {
                 id,
@@ -140,7 +152,7 @@ impl RestoredStream {
             };
             self.add_consumer(b"", times)?;
         }
-        self.group.consumer.clear();
+        self.group.consumer = OwnName::default();
         for (id, delivery) in &rejected {
             self.add_pending(*id, delivery)?;
         }
@@ -148,21 +160,32 @@ impl RestoredStream {
         Ok(())
     }
 
+    /// Each name adds a record, so the count of records is an unused number.
+    fn new_name(&self, text: &[u8]) -> OwnName {
+        OwnName {
+            text: text.to_vec(),
+            number: self
+                .terms
+                .numbers_names
+                .then_some(self.records.count() as u64),
+        }
+    }
+
     fn add_consumer(&mut self, name: &[u8], times: ConsumerTimes) -> Result<(), PayloadError> {
-        self.group.consumer = name.to_vec();
+        self.group.consumer = self.new_name(name);
         self.group.has_nameless_consumer |= name.is_empty();
-        self.add(|log, group| log.set_consumer(&group.name, name, times))
+        self.add(|log, group| log.set_consumer(group.name.get(), group.consumer.get(), times))
     }
 
     fn add_pending(&mut self, id: EntryId, delivery: &LastDelivery) -> Result<(), PayloadError> {
         self.add(|log, group| {
             let entry = PendingEntry {
                 id,
-                consumer: &group.consumer,
+                consumer: group.consumer.get(),
                 delivered_at: delivery.at,
                 deliveries: delivery.count,
             };
-            log.set_pending(&group.name, entry);
+            log.set_pending(group.name.get(), entry);
         })
     }
 
@@ -172,6 +195,7 @@ impl RestoredStream {
         change(&mut log, &self.group);
         log.entries()
             .try_for_each(|record| self.records.push(record))?;
+        check_size(self.records.bytes(), self.terms.collection_bytes_max)?;
         check_size(
             self.records.bytes() + self.log.bytes(),
             self.terms.stream_bytes_max,

@@ -12,10 +12,12 @@ pub struct RestoreTerms {
     pub lead: Lead,
     /// The maximum size of a string.
     pub string_bytes_max: usize,
-    /// The maximum size of a collection, and of the entries of a stream.
+    /// The maximum size of a collection, of the entries of a stream, and of its consumer groups.
     pub collection_bytes_max: usize,
     /// The maximum size of a stream with its consumer groups.
     pub stream_bytes_max: usize,
+    /// See [`Bounds::numbers_names`](crate::Bounds::numbers_names).
+    pub numbers_names: bool,
 }
 
 impl From<Context<'_>> for RestoreTerms {
@@ -29,6 +31,7 @@ impl From<Context<'_>> for RestoreTerms {
             string_bytes_max: context.value_bytes_max,
             collection_bytes_max,
             stream_bytes_max: record_bytes.max(collection_bytes_max),
+            numbers_names: context.bounds.numbers_names,
         }
     }
 }

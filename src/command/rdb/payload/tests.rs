@@ -106,7 +106,7 @@ fn streams_of_real_servers_keep_their_groups_and_a_deleted_pending_entry() {
             assert_eq!(ours, theirs, "{server}: {read}");
         }
         let head = stream.head();
-        let group = stream.group(b"g").unwrap();
+        let (name, group) = stream.group(b"g").unwrap();
         let counters = format!(
             "{} {} {} {:?}",
             head.last, head.last_deleted, head.added, group.read
@@ -118,7 +118,7 @@ fn streams_of_real_servers_keep_their_groups_and_a_deleted_pending_entry() {
         };
         assert_eq!(counters, known, "{server}");
         assert_eq!(group.last.to_string(), "2-1");
-        let idle = stream.consumer(b"g", b"idle").unwrap();
+        let (_, idle) = stream.consumer(name, b"idle").unwrap();
         assert_eq!(idle.active, (server < 2).then_some(idle.seen), "{server}");
     }
 }
@@ -127,13 +127,21 @@ fn streams_of_real_servers_keep_their_groups_and_a_deleted_pending_entry() {
 fn an_entry_that_redis_8_has_rejected_gets_a_consumer_without_a_name() {
     let payload = payloads(&recorded::REJECTED).next().unwrap();
     let stream = StreamLog::decode(&restored(&payload).value).unwrap();
-    let consumer = |ms| Some(stream.pending(b"g", EntryId { ms, sequence: 1 })?.consumer);
+    let (group, _) = stream.group(b"g").unwrap();
+    let consumer = |ms| {
+        Some(
+            stream
+                .pending(group, EntryId { ms, sequence: 1 })?
+                .consumer
+                .text,
+        )
+    };
     assert_eq!([consumer(1), consumer(2)], [Some(&b""[..]), Some(b"c")]);
     let times = ConsumerTimes {
         seen: TERMS.now,
         active: None,
     };
-    assert_eq!(stream.consumer(b"g", b""), Some(times));
+    assert_eq!(stream.consumer(group, b"").unwrap().1, times);
     assert_eq!(stream.all_places().len(), 3);
 }
 
@@ -507,4 +515,5 @@ const TERMS: RestoreTerms = RestoreTerms {
     string_bytes_max: 1 << 20,
     collection_bytes_max: 1 << 20,
     stream_bytes_max: 1 << 20,
+    numbers_names: true,
 };

@@ -38,6 +38,7 @@ pub use scan::SCANNED_AT_ONCE;
 pub use stored::StoredCollection;
 pub use stream::{
     ConsumerTimes, EntryId, GroupProgress, PendingEntry, StreamEntry, StreamHead, StreamLog,
+    StreamName,
 };
 
 /// The value does not have the form of its type.

@@ -92,6 +92,17 @@ impl Form {
         entries.for_each(|entry| self.put(entry, &mut out));
         out.freeze()
     }
+
+    /// Encoded entries in reverse order. It takes no more memory than they do.
+    #[must_use]
+    pub fn reversed(self, mut entries: &[u8]) -> Bytes {
+        let mut out = vec![0; entries.len()];
+        while let Some((_, rest)) = self.split(entries) {
+            out[rest.len()..entries.len()].copy_from_slice(&entries[..entries.len() - rest.len()]);
+            entries = rest;
+        }
+        Bytes::from(out).slice(entries.len()..)
+    }
 }
 
 /// Splits off a part whose length has seven bits in each byte, the lowest first, and the top bit set in all but the last
@@ -305,6 +316,14 @@ impl Runs {
         match self.tree.seek(place.run, |extent| extent.runs) {
             Some((_, before)) if before.runs == place.run => before.entries + place.entry,
             Some(_) | None => self.len(),
+        }
+    }
+
+    /// The encoded size of the entries before this place.
+    pub(super) fn offset(&self, place: EntryPlace) -> usize {
+        match self.tree.seek(place.run, |extent| extent.runs) {
+            Some((_, before)) if before.runs == place.run => before.bytes + place.at,
+            Some(_) | None => self.bytes(),
         }
     }
 

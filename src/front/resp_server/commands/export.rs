@@ -142,7 +142,8 @@ fn elements(kind: Kind, state: State, now: Millis) -> Option<Reply> {
         return None;
     };
     let (_, read) = command.update()?;
-    Some(read.answer(state, now, Lead::NONE, 0)).filter(|reply| !matches!(reply, Reply::Error(_)))
+    Some(read.answer(state, now, Lead::NONE, 0, PAGE_BYTES as usize))
+        .filter(|reply| !matches!(reply, Reply::Error(_)))
 }
 
 /// Whether an ordinary command shows all of a value, and the user may run that.

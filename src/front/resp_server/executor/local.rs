@@ -130,7 +130,7 @@ fn answer(
         return None;
     }
     if let Some(large) = large.filter(is_quick) {
-        let answer = update.answer(State::from(large), now, local.lead(), local.random());
+        let answer = local.answer(update, State::from(large), now);
         if answer.bytes() > LARGE_BYTES {
             return None;
         }
@@ -156,7 +156,7 @@ fn answer(
         })
     })?;
     let is_hit = read.is_some();
-    let answer = update.answer(read.into(), now, local.lead(), local.random());
+    let answer = local.answer(update, read.into(), now);
     // The same field may be requested many times. Such a reply must be sent in parts.
     if answer.bytes() > LARGE_BYTES {
         return None;

@@ -171,6 +171,7 @@ impl Run<'_, '_> {
             true => self.coordinator.random(),
             false => 0,
         };
+        let room = self.coordinator.node().memory.reply_bytes();
         // The state is large, so it must not be held across an await.
         let answered = {
             let found = self.last_read.clone().and_then(Outcome::found);
@@ -183,11 +184,11 @@ impl Run<'_, '_> {
                 Some(found) if !is_short && query.is_slow(found.work_bytes()) => {
                     let query = query.clone();
                     let tasks = self.coordinator.tasks();
-                    Err(Box::pin(
-                        tasks.compute(move || query.answer(found, now, lead, seed)),
-                    ))
+                    Err(Box::pin(tasks.compute(move || {
+                        query.answer(found, now, lead, seed, room)
+                    })))
                 }
-                found => Ok(query.answer(found.unwrap_or_default(), now, lead, seed)),
+                found => Ok(query.answer(found.unwrap_or_default(), now, lead, seed, room)),
             }
         };
         let reply = match answered {

@@ -45,7 +45,7 @@ use crate::context::NodeContext;
 use quorate_command::Limit;
 use quorate_core::model::{HashedKey, HlcTime, Record, Version, counters, lock};
 use quorate_core::ring::View;
-use quorate_core::wire::Refusal;
+use quorate_core::wire::{RESPONSE_VALUES_BYTES_MAX, Refusal};
 use quorate_env::{ComputeError, Now};
 use quorate_protocol::{
     Evaluated, Evaluation, Promise, UpdateAction, UpdateOp, UpdatePlan, Updated, Updates, Voters,
@@ -533,6 +533,9 @@ impl Proposer {
         // The flushes are read after the homes have promised, so that they include all that were acknowledged before the ballot.
         let mut evaluation = op.evaluation(self.now(), node.flushes.all())?;
         evaluation.bounds = node.bounds(node.headroom_of([round.key]));
+        // A reply must fit into a frame.
+        let framed = node.collections.record_bytes + RESPONSE_VALUES_BYTES_MAX;
+        evaluation.bounds.reply_bytes = evaluation.bounds.reply_bytes.min(framed);
         Some(evaluation)
     }
 

@@ -38,6 +38,7 @@ fn updates(sequence: u64, commands: &[&'static str]) -> Updates {
         begun: HlcTime(10),
         is_open: false,
         proposed: Vec::new(),
+        reply_bytes: None,
         changes: commands.iter().map(|command| Change::of(command)).collect(),
     }
 }

@@ -2,13 +2,14 @@
 //!
 //! A stream is one sequence of records in [`Form::Pairs`], sorted by name, so that each is found in O(log n) time. The first
 //! byte of a name says what the record is. Numbers are big endian, and `group` and `consumer` follow their lengths if more
-//! comes after them.
+//! comes after them. There, a long name is replaced by `u32::MAX` and its number: see [`StreamName`].
 //!
 //! | name | value |
 //! | --- | --- |
-//! | 1, group | the last delivered ID, and the number of entries read |
-//! | 2, group, consumer | when the consumer was last seen, and when it last got an entry |
-//! | 3, group, ID | a pending entry: the time and the number of its deliveries, and its consumer |
+//! | 0, number | the long name that has this number |
+//! | 1, group | the last delivered ID, the number of entries read, and any number of the name |
+//! | 2, group, consumer | when the consumer was last seen, when it last got an entry, and any number of the name |
+//! | 3, group, ID | a pending entry: the time and the number of its deliveries, and then its consumer; or first `u64::MAX` and the consumer's number |
 //! | 4, group, consumer, ID | nothing: it finds the pending entries of a consumer |
 //! | 5, ID | an entry: the number of its block, and its fields in [`Form::Names`] |
 //! | 6 | the head |
@@ -18,6 +19,7 @@
 mod block;
 mod groups;
 mod id;
+mod name;
 
 use std::ops::{Range, RangeInclusive};
 
@@ -26,6 +28,7 @@ use bytes::{Buf, BufMut, Bytes};
 use self::block::OpenBlock;
 pub use self::groups::{ConsumerTimes, GroupProgress, PendingEntry};
 pub use self::id::EntryId;
+pub use self::name::StreamName;
 use super::runs::{Entries, Form, Parts, Runs};
 use crate::model::Packed;
 
@@ -297,6 +300,7 @@ fn entry_name(id: EntryId) -> [u8; 17] {
     name
 }
 
+const NUMBERED: u8 = 0;
 const GROUP: u8 = 1;
 const CONSUMER: u8 = 2;
 const PENDING: u8 = 3;

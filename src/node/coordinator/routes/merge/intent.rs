@@ -175,7 +175,14 @@ impl Intent {
                 kind: held.kind,
             })),
             Goal::Question(question) => {
-                Outcome::Updated(question.answer(plain(state).into(), now.millis(), lead, now.0))
+                let room = self.inner.node.memory.reply_bytes();
+                Outcome::Updated(question.answer(
+                    plain(state).into(),
+                    now.millis(),
+                    lead,
+                    now.0,
+                    room,
+                ))
             }
             Goal::Siblings => {
                 let context = self.inner.node.merging.context_key(&self.key);
