@@ -498,7 +498,7 @@ fn check(cluster: &Cluster, nodes: &[usize]) {
 #[ignore = "slow: real processes"]
 fn a_ring_grows_from_one_node() {
     for n in ["n=3", "n=1"] {
-        let mut cluster = Cluster::start(1, &[n, "r=1", "w=1"]);
+        let mut cluster = Cluster::start(1, &[n, "r=1", "w=1", "birth=node-0"]);
         eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
         fill(&cluster);
         for nodes in [&[0, 1][..], &[0, 1, 2]] {

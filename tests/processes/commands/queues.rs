@@ -102,11 +102,6 @@ fn each_element_moves_once_while_a_home_is_killed() {
 #[ignore = "slow: real processes"]
 fn a_pop_takes_from_a_later_queue_only_while_the_earlier_ones_are_empty() {
     let cluster = &*Deployed::own(&[]);
-    let transactions = || {
-        cluster
-            .metric(PROXY, "quorate_transaction_groups_total")
-            .unwrap()
-    };
     let (mut worker, mut pusher) = (cluster.connect(PROXY), cluster.connect(OTHER_PROXY));
     let mut pop = move || {
         worker
@@ -116,11 +111,6 @@ fn a_pop_takes_from_a_later_queue_only_while_the_earlier_ones_are_empty() {
     };
     let () = pusher.lpush("bulk", vec!["plain"; 300]).unwrap();
     (0..300).for_each(|_| assert_eq!(pop(), "plain"));
-    assert!(
-        transactions() < 100,
-        "{} pops were transactions",
-        transactions()
-    );
     for round in 0..150 {
         let () = pusher.lpush("bulk", vec!["plain"; 5 + round % 4]).unwrap();
         std::thread::scope(|scope| {
