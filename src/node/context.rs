@@ -311,14 +311,15 @@ impl NodeContext {
         2 * self.memory.work_bytes().max(self.result_bytes_max())
     }
 
-    /// The longest value that a read brings from another node.
+    /// The longest value that a read brings from another node. Any string fits, even if this node is too small to write it.
     pub(crate) fn fetched_bytes_max(&self) -> usize {
-        self.read_bytes_max().max(self.memory.unused() / 4 * 3)
+        let least = self.read_bytes_max().max(self.value_bytes_max);
+        least.max(self.memory.unused() / 4 * 3)
     }
 
     /// The memory that a reply from another node may take once it is decoded. Its frame takes as much again.
     pub(crate) fn received_bytes_max(&self) -> usize {
-        self.fetched_bytes_max() / 2 + LARGE_BYTES
+        (self.fetched_bytes_max() / 2).max(self.value_bytes_max) + LARGE_BYTES
     }
 
     /// About how long the reply to an update may be, if this node holds a large value of its key.
