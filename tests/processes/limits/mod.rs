@@ -4,6 +4,7 @@ mod full;
 mod libraries;
 mod long_queue;
 mod reserved;
+mod shapes;
 mod sizes;
 mod table;
 
@@ -11,6 +12,9 @@ use std::ops::Range;
 
 use redis::{Connection, FromRedisValue, RedisResult};
 use support::Cluster;
+
+/// For tests of memory whose commands take many seconds on a busy machine.
+const PATIENT: &str = "request_timeout=15s";
 
 /// A command of words. `#5` at the end of one stands for five bytes, and `~` for a space.
 fn command(words: &str) -> redis::Cmd {
