@@ -89,6 +89,11 @@ pub(super) fn score_text(score: Score) -> String {
 
 /// Parses a 64-bit float. As in C, a number that is too large or too small for one is refused.
 pub(super) fn float(text: &[u8]) -> Option<f64> {
+    // Nearly all are short and have no exponent, so they cannot be out of range.
+    let is_plain = |byte: &u8| matches!(byte, b'0'..=b'9' | b'.' | b'-');
+    if text.len() <= PLAIN_BYTES_MAX && text.iter().all(is_plain) {
+        return str::from_utf8(text).ok()?.parse().ok();
+    }
     let number = Decimal::read(text)?.near;
     let mantissa = text.split(|byte| matches!(byte, b'e' | b'E' | b'p' | b'P'));
     let has = |digits: std::ops::RangeInclusive<u8>| {
@@ -99,6 +104,8 @@ pub(super) fn float(text: &[u8]) -> Option<f64> {
         (number.is_infinite() && has(b'0'..=b'9')) || (number == 0.0 && has(b'1'..=b'9'));
     (!is_out_of_range).then_some(number)
 }
+
+const PLAIN_BYTES_MAX: usize = 32;
 
 /// Parses the end of a range of scores. As in Redis, a missing number is 0.
 pub(super) fn bound(text: &[u8]) -> Option<f64> {

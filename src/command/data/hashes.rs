@@ -154,8 +154,7 @@ impl HashUpdate {
             }
             Self::Set(pairs, reply) => {
                 let replied = change(state, pairs.bytes(), context, |fields: &mut Fields| {
-                    let added = pairs_of(pairs).filter(|(field, value)| fields.set(field, value));
-                    let added = Reply::integer(added.count());
+                    let added = Reply::integer(fields.set_all(pairs_of(pairs)));
                     Ok(match reply {
                         HashSetReply::Added => added,
                         HashSetReply::Ok => Reply::Ok,
@@ -178,7 +177,7 @@ impl HashUpdate {
             }
             Self::Delete(names) => {
                 let replied = change(state, 0, context, |fields: &mut Fields| {
-                    match names.iter().filter(|name| fields.remove(name)).count() {
+                    match fields.remove_all(names.iter()) {
                         0 => Err(Reply::Integer(0)),
                         deleted => Ok(Reply::integer(deleted)),
                     }
@@ -248,7 +247,7 @@ fn add_decimals(
 }
 
 /// Iterates over fields with their values.
-fn pairs_of(packed: &Packed) -> impl Iterator<Item = (&[u8], &[u8])> {
+fn pairs_of(packed: &Packed) -> impl Iterator<Item = (&[u8], &[u8])> + Clone {
     let mut parts = packed.iter();
     std::iter::from_fn(move || Some((parts.next()?, parts.next()?)))
 }

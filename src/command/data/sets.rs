@@ -66,10 +66,10 @@ impl SetUpdate {
     pub(crate) fn apply(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
         match self {
             Self::Add(members) => change(state, members.bytes(), context, |set: &mut Members| {
-                counted(members.iter().filter(|member| set.add(member)).count())
+                counted(set.add_all(members.iter()))
             }),
             Self::Remove(members) => change(state, 0, context, |set: &mut Members| {
-                counted(members.iter().filter(|member| set.remove(member)).count())
+                counted(set.remove_all(members.iter()))
             }),
             Self::Members => read(state, |set: &mut Members| {
                 in_order(Reply::Entries(Shown::all(set, Show::Set)))

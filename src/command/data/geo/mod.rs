@@ -116,7 +116,7 @@ fn add(
         let point = point.map_err(|error| Reply::Error(error.to_string()))?;
         scored.push((score_of(point), name));
     }
-    options.add_scored(scored, words.bytes(), state, context)
+    options.add_scored(&scored, words.bytes(), state, context)
 }
 
 /// Replies with a row for each of the named places.

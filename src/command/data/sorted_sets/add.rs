@@ -75,13 +75,13 @@ impl AddOptions {
         while let (Some(score), Some(member)) = (parts.next(), parts.next()) {
             scored.push((parsed(score)?, member));
         }
-        self.add_scored(scored, pairs.bytes(), state, context)
+        self.add_scored(&scored, pairs.bytes(), state, context)
     }
 
     /// Adds members whose names have at most `bytes` together.
     pub(crate) fn add_scored(
         self,
-        scored: Vec<(Score, &[u8])>,
+        scored: &[(Score, &[u8])],
         bytes: usize,
         state: &mut State,
         context: Context<'_>,
@@ -93,18 +93,16 @@ impl AddOptions {
             |set: &mut Ranking| {
                 let mut added = 0;
                 let mut changed = 0;
-                for (score, member) in scored {
-                    let before = set.score(member);
-                    if !self.allows(before, score) {
-                        continue;
+                set.change_all(scored.iter().copied(), |&score, before| {
+                    if !self.allows(before, score) || before == Some(score) {
+                        return before;
                     }
                     match before {
                         None => added += 1,
-                        Some(before) if before != score => changed += 1,
-                        Some(_) => continue,
+                        Some(_) => changed += 1,
                     }
-                    set.set(member, score);
-                }
+                    Some(score)
+                });
                 let counted = if self.counts_changed {
                     added + changed
                 } else {

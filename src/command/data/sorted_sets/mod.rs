@@ -108,7 +108,9 @@ impl SortedSetUpdate {
             Self::Add(options, pairs) => options.add(pairs, state, context),
             Self::Increment(options, by, member) => options.increment(by, member, state, context),
             Self::Remove(members) => change(state, 0, context, |set: &mut Ranking| {
-                match members.iter().filter(|member| set.remove(member)).count() {
+                let before = set.len();
+                set.change_all(members.iter().map(|member| ((), member)), |(), _| None);
+                match before - set.len() {
                     0 => Err(Reply::Integer(0)),
                     removed => Ok(Reply::integer(removed)),
                 }

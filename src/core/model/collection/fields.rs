@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 
+use super::bulk::{batch_len, put_by_name};
 use super::index::NameIndex;
-use super::runs::{EntryPlace, Form, Runs};
+use super::runs::{EntryPlace, Form, Parts, Runs};
 use super::sorted_by_name;
 
 /// The fields of a hash, which can be changed.
@@ -97,6 +98,34 @@ impl Fields {
             }
         }
         place.is_ok()
+    }
+
+    /// Sets fields. Returns how many are new.
+    pub fn set_all<'a, P: Iterator<Item = Parts<'a>> + Clone>(&mut self, mut pairs: P) -> usize {
+        let mut added = 0;
+        while !self.is_sorted
+            && let Some((field, value)) = pairs.next()
+        {
+            added += usize::from(self.set(field, value));
+        }
+        let Some(len) = batch_len(pairs.clone().count(), self.runs.len()) else {
+            return added
+                + pairs
+                    .filter(|(field, value)| self.set(field, value))
+                    .count();
+        };
+        let changes = pairs.map(|(field, value)| (field, Some(value)));
+        added + put_by_name(&mut self.runs, &mut self.index, changes, len)
+    }
+
+    /// Removes fields. Returns how many existed.
+    pub fn remove_all<'a, F: Iterator<Item = &'a [u8]> + Clone>(&mut self, fields: F) -> usize {
+        let len = batch_len(fields.clone().count(), self.runs.len());
+        let Some(len) = len.filter(|_| self.is_sorted) else {
+            return fields.filter(|field| self.remove(field)).count();
+        };
+        let changes = fields.map(|field| (field, None));
+        put_by_name(&mut self.runs, &mut self.index, changes, len)
     }
 
     /// Only the fields for whose names this is true.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use siphasher::sip::SipHasher13;
 use smallvec::SmallVec;
 
-use super::runs::{EntryPlace, Form, Parts, Replaced, Runs};
+use super::runs::{EntryPlace, Form, Parts, Replaced, RunWriter, Runs};
 
 /// Each name follows its position. Only a sorted set has its values here too: it has no other way to find a member.
 #[derive(Debug, Clone)]
@@ -17,12 +17,13 @@ pub(super) struct NameIndex {
 }
 
 impl NameIndex {
+    /// The most changes of one [`Self::edit_all`].
+    pub(super) const EDITS_MAX: usize = 1 << NUMBER_BITS;
+
     /// Takes O(n log n) time.
     pub(super) fn of(entries: &Runs) -> Self {
-        let mut index = Self {
-            runs: Arc::new(Runs::new(Form::Pairs)),
-            of: entries.form(),
-        };
+        let of = entries.form();
+        let mut out = RunWriter::new(Form::Pairs);
         let mut sorted = Vec::new();
         // In several passes, because the list takes much more memory than short entries do.
         let passes = entries.len().div_ceil(SORTED_AT_ONCE).min(PASSES_MAX) as u64;
@@ -33,21 +34,50 @@ impl NameIndex {
                 placed.filter(|(position, _)| (position * passes) >> POSITION_BITS == pass),
             );
             sorted.sort_unstable();
-            for some in sorted.chunks(ENCODED_AT_ONCE) {
-                let keys = Vec::from_iter(
-                    some.iter()
-                        .map(|(position, entry)| key_at(*position, entry.0)),
-                );
-                let added = Vec::from_iter(
-                    keys.iter()
-                        .zip(some)
-                        .map(|(key, (_, entry))| (&key[..], index.kept(entry.1))),
-                );
-                let end = index.runs.place(index.runs.len());
-                Arc::make_mut(&mut index.runs).splice(end, 0, &added);
+            for &(position, (name, value)) in &sorted {
+                out.push((&key_at(position, name), kept(of, value)));
             }
         }
-        index
+        Self {
+            runs: Arc::new(out.finish()),
+            of,
+        }
+    }
+
+    /// Makes many changes in one pass. For each name, `decide` gets its changes in their order and its value, and returns the
+    /// new value; `None` removes it.
+    pub(super) fn edit_all<'c, C, V: AsRef<[u8]>>(
+        &mut self,
+        changes: &'c [C],
+        name: impl Fn(&C) -> &[u8],
+        mut decide: impl FnMut(&mut dyn Iterator<Item = &'c C>, Option<&[u8]>) -> Option<V>,
+    ) {
+        assert!(changes.len() <= Self::EDITS_MAX);
+        // Each is a position, followed by the number of its change.
+        let placed = changes.iter().zip(0..);
+        let placed =
+            placed.map(|(change, number)| scan_position(name(change)) << NUMBER_BITS | number);
+        let mut placed = Vec::from_iter(placed);
+        let change = |placed: &u64| &changes[*placed as usize % Self::EDITS_MAX];
+        let order = |a: &u64, b: &u64| {
+            let by_name = || name(change(a)).cmp(name(change(b)));
+            (a >> NUMBER_BITS)
+                .cmp(&(b >> NUMBER_BITS))
+                .then_with(by_name)
+        };
+        placed.sort_unstable_by(|a, b| order(a, b).then(a.cmp(b)));
+        let edits = placed.chunk_by(|a, b| order(a, b).is_eq());
+        let edits =
+            edits.map(|same| (key_at(same[0] >> NUMBER_BITS, name(change(&same[0]))), same));
+        Arc::make_mut(&mut self.runs).edit_all(
+            edits,
+            |entry, (key, _)| entry.0.cmp(key),
+            |(key, same), held, out| {
+                if let Some(value) = decide(&mut same.iter().map(change), held.map(|held| held.1)) {
+                    out.push((&key, value.as_ref()));
+                }
+            },
+        );
     }
 
     /// The index after some runs of a collection were replaced. `None`: it takes less time to make a new one.
@@ -61,7 +91,7 @@ impl NameIndex {
             }
             for (entries, change) in [(removed, -1), (added, 1)] {
                 for (name, value) in entries {
-                    *changes.entry((name, self.kept(value))).or_default() += change;
+                    *changes.entry((name, kept(self.of, value))).or_default() += change;
                 }
             }
         }
@@ -87,7 +117,7 @@ impl NameIndex {
     /// Adds or replaces a name; `None` removes it.
     pub(super) fn put(&mut self, name: &[u8], value: Option<&[u8]>) {
         let key = key_at(scan_position(name), name);
-        let value = value.map(|value| self.kept(value));
+        let value = value.map(|value| kept(self.of, value));
         let (place, held) = self.find(&key);
         if held != value {
             let removed = usize::from(held.is_some());
@@ -122,10 +152,11 @@ impl NameIndex {
         let found = self.runs.get(place).filter(|entry| entry.0 == key);
         (place, found.map(|entry| entry.1))
     }
+}
 
-    fn kept<'a>(&self, value: &'a [u8]) -> &'a [u8] {
-        if self.of == Form::Pairs { value } else { &[] }
-    }
+/// What the index of entries in this form keeps of a value.
+fn kept(of: Form, value: &[u8]) -> &[u8] {
+    if of == Form::Pairs { value } else { &[] }
 }
 
 /// The position of a name in a scan. Cursors are such positions, so it is the same in all releases.
@@ -141,7 +172,7 @@ fn key_at(position: u64, name: &[u8]) -> SmallVec<u8, 64> {
 
 const POSITION_BYTES: usize = 5;
 pub(super) const POSITION_BITS: usize = 8 * POSITION_BYTES;
+const NUMBER_BITS: usize = 64 - POSITION_BITS;
 const SORTED_AT_ONCE: usize = 65_536;
 const PASSES_MAX: usize = 4;
-const ENCODED_AT_ONCE: usize = 1_024;
 const FEW_CHANGES: usize = 8;

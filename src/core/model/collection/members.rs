@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::bulk::{batch_len, put_by_name};
 use super::index::NameIndex;
 use super::runs::{EntryPlace, Form, Runs};
 
@@ -72,6 +73,24 @@ impl Members {
             self.remove_at(place);
         }
         place.is_ok()
+    }
+
+    /// Adds members. Returns how many are new.
+    pub fn add_all<'a, M: Iterator<Item = &'a [u8]> + Clone>(&mut self, members: M) -> usize {
+        let Some(len) = batch_len(members.clone().count(), self.runs.len()) else {
+            return members.filter(|member| self.add(member)).count();
+        };
+        let changes = members.map(|member| (member, Some(&[][..])));
+        put_by_name(&mut self.runs, &mut self.index, changes, len)
+    }
+
+    /// Removes members. Returns how many there were.
+    pub fn remove_all<'a, M: Iterator<Item = &'a [u8]> + Clone>(&mut self, members: M) -> usize {
+        let Some(len) = batch_len(members.clone().count(), self.runs.len()) else {
+            return members.filter(|member| self.remove(member)).count();
+        };
+        let changes = members.map(|member| (member, None));
+        put_by_name(&mut self.runs, &mut self.index, changes, len)
     }
 
     /// Removes the member with this number, and returns it.

@@ -4,6 +4,7 @@
 //! [`Elements`] find the entries in it without copying it. Finding one and changing it takes O(log n) time then, and O(n)
 //! in hashes and sorted sets that are so short that a search from the beginning is as fast.
 
+mod bulk;
 mod elements;
 mod expiries;
 mod fields;

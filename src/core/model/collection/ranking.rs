@@ -3,9 +3,11 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
+use super::bulk::batch_len;
 use super::index::NameIndex;
-use super::runs::{EntryPlace, Form, Parts, Runs, is_less};
+use super::runs::{EntryPlace, Form, Parts, RunWriter, Runs, is_less};
 
 /// A score: any number except NaN.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -113,18 +115,11 @@ impl Ranking {
     pub fn of_members<'a, M: Iterator<Item = (&'a [u8], Score)>>(members: M) -> Self {
         let mut members: Vec<_> = members.map(|(member, score)| (score, member)).collect();
         members.sort_unstable();
-        let mut ranking = Self::default();
-        // A part at a time, because the list takes much more memory than the encoded members.
-        for some in members.chunks(ENCODED_AT_ONCE) {
-            let encoded: Vec<_> = some.iter().map(|(score, _)| score.encode()).collect();
-            let entries = some.iter().zip(&encoded);
-            let entries =
-                entries.map(|((_, member), (bytes, length))| (*member, &bytes[..*length]));
-            let entries: Vec<Parts<'_>> = entries.collect();
-            let end = ranking.runs.place(ranking.runs.len());
-            ranking.runs.splice(end, 0, &entries);
+        let mut out = RunWriter::new(Form::Pairs);
+        for (score, member) in members {
+            push(member, score, &mut out);
         }
-        ranking
+        Self::default().with(out.finish())
     }
 
     /// The score of a member.
@@ -144,30 +139,96 @@ impl Ranking {
     /// Sets the score of a member.
     pub fn set(&mut self, member: &[u8], score: Score) {
         let before = self.score(member);
-        if before.is_some_and(|before| before.0.to_bits() == score.0.to_bits()) {
+        self.replace(member, before, Some(score));
+    }
+
+    /// Removes a member. Returns whether it was one.
+    pub fn remove(&mut self, member: &[u8]) -> bool {
+        let before = self.score(member);
+        self.replace(member, before, None);
+        before.is_some()
+    }
+
+    /// Changes members. `change` gets the argument and the present score of each, and returns the new score; `None` stands for
+    /// no member. Only the changes of one member keep their order.
+    pub fn change_all<'a, A, I>(
+        &mut self,
+        mut changes: I,
+        mut change: impl FnMut(&A, Option<Score>) -> Option<Score>,
+    ) where
+        I: Iterator<Item = (A, &'a [u8])> + Clone,
+    {
+        let count = changes.clone().count();
+        if batch_len(count, self.runs.len()).is_none() {
+            for (argument, member) in changes {
+                let before = self.score(member);
+                self.replace(member, before, change(&argument, before));
+            }
+            return;
+        }
+        while let Some(len) = batch_len(usize::MAX, self.runs.len())
+            && let batch @ [_, ..] = &Vec::from_iter(changes.by_ref().take(len))[..]
+        {
+            self.change_batch(batch, &mut change);
+        }
+    }
+
+    /// One pass over the index finds the present scores, and one over the entries moves the members.
+    fn change_batch<A>(
+        &mut self,
+        batch: &[(A, &[u8])],
+        mut change: impl FnMut(&A, Option<Score>) -> Option<Score>,
+    ) {
+        let index = self.index.get_or_insert_with(|| NameIndex::of(&self.runs));
+        // The entries that are added (`true`) or removed.
+        let mut edits = Vec::new();
+        index.edit_all(
+            batch,
+            |(_, member)| member,
+            |same, held| {
+                let before = held.and_then(Score::decode);
+                let (member, after) = same.fold((&[][..], before), |(_, score), next| {
+                    (next.1, change(&next.0, score))
+                });
+                if !is_same(before, after) {
+                    // -0 takes the place of 0.
+                    let moved = before.filter(|_| before != after);
+                    edits.extend(moved.map(|score| (score, member, false)));
+                    edits.extend(after.map(|score| (score, member, true)));
+                }
+                let (bytes, length) = after?.encode();
+                Some(SmallVec::<u8, 8>::from(&bytes[..length]))
+            },
+        );
+        edits.sort_unstable();
+        self.runs.edit_all(
+            edits.into_iter(),
+            |entry, &(score, member, _)| (score_of(entry), entry.0).cmp(&(score, member)),
+            |(score, member, is_added), _, out| {
+                if is_added {
+                    push(member, score, out);
+                }
+            },
+        );
+    }
+
+    /// Gives a member that has the score `before` another one.
+    fn replace(&mut self, member: &[u8], before: Option<Score>, after: Option<Score>) {
+        if is_same(before, after) {
             return;
         }
         if let Some(before) = before {
             self.runs.splice(self.place(before, member), 1, &[]);
         }
-        let (bytes, length) = score.encode();
-        let entry = (member, &bytes[..length]);
-        self.runs.splice(self.place(score, member), 0, &[entry]);
+        let encoded = after.map(Score::encode);
+        let encoded = encoded.as_ref().map(|(bytes, length)| &bytes[..*length]);
+        if let Some((score, encoded)) = after.zip(encoded) {
+            self.runs
+                .splice(self.place(score, member), 0, &[(member, encoded)]);
+        }
         if let Some(index) = &mut self.index {
-            index.put(member, Some(entry.1));
+            index.put(member, encoded);
         }
-    }
-
-    /// Removes a member. Returns whether it was one.
-    pub fn remove(&mut self, member: &[u8]) -> bool {
-        let score = self.score(member);
-        if let Some(score) = score {
-            self.runs.splice(self.place(score, member), 1, &[]);
-            if let Some(index) = &mut self.index {
-                index.put(member, None);
-            }
-        }
-        score.is_some()
     }
 
     /// Removes so many members from this rank on.
@@ -216,13 +277,22 @@ impl Ranking {
     }
 }
 
+/// Unlike `==`, it tells 0 from -0.
+fn is_same(a: Option<Score>, b: Option<Score>) -> bool {
+    a.map(|score| score.0.to_bits()) == b.map(|score| score.0.to_bits())
+}
+
+fn push(member: &[u8], score: Score, out: &mut RunWriter) {
+    let (bytes, length) = score.encode();
+    out.push((member, &bytes[..length]));
+}
+
 /// The scores were checked when the value was decoded.
 fn score_of(entry: Parts<'_>) -> Score {
     let (_member, score) = entry;
     Score::decode(score).unwrap_or(Score(0.0))
 }
 
-const ENCODED_AT_ONCE: usize = 4_096;
 /// Up to this length, a search from the beginning is as fast as one by name.
 const SEARCHED_MAX: usize = 128;
 /// Most commands look up few members. For those, a search is cheaper than sorting all members.

@@ -3,6 +3,7 @@
 //! A change copies only the run in which it takes place. All others are shared with the states before, so a copy of a
 //! collection takes next to no time and memory.
 
+use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -476,6 +477,42 @@ impl Runs {
         debug_assert!(replaced.is_some(), "they were encoded here");
     }
 
+    /// Makes many edits in one pass, and keeps sharing the runs that have none. The edits are different, and sorted like the
+    /// entries: `order` compares an entry with one. `apply` gets each with the entry that equals it, and adds what takes the
+    /// place of that.
+    pub(super) fn edit_all<E>(
+        &mut self,
+        edits: impl Iterator<Item = E>,
+        order: impl Fn(Parts<'_>, &E) -> Ordering,
+        mut apply: impl FnMut(E, Option<Parts<'_>>, &mut RunWriter),
+    ) {
+        let mut out = RunWriter::new(self.form);
+        let mut edits = edits.peekable();
+        let mut runs = self.tree.iter_from(0).peekable();
+        while let Some(run) = runs.next() {
+            let next = runs
+                .peek()
+                .and_then(|next| Entries::of(self.form, &next.entries).next());
+            let is_inside = |edit: &E| next.is_none_or(|next| order(next, edit).is_gt());
+            if !edits.peek().is_some_and(is_inside) {
+                out.share(run);
+                continue;
+            }
+            let mut entries = Entries::of(self.form, &run.entries).peekable();
+            while let Some(edit) = edits.next_if(is_inside) {
+                while let Some(entry) = entries.next_if(|entry| order(*entry, &edit).is_lt()) {
+                    out.push(entry);
+                }
+                let equal = entries.next_if(|entry| order(*entry, &edit).is_eq());
+                apply(edit, equal, &mut out);
+            }
+            entries.for_each(|entry| out.push(entry));
+        }
+        drop(runs);
+        edits.for_each(|edit| apply(edit, None, &mut out));
+        self.tree = out.finish().tree;
+    }
+
     /// The usual case of [`Self::splice`]. `None`: runs have to be split or joined.
     fn splice_within_run(
         &mut self,
@@ -584,6 +621,61 @@ impl Runs {
             }),
         );
         Some(())
+    }
+}
+
+/// Makes runs of entries that come in their order.
+pub(super) struct RunWriter {
+    form: Form,
+    runs: Vec<Run>,
+    /// The entries of the next run, and their number.
+    open: BytesMut,
+    len: usize,
+}
+
+impl RunWriter {
+    pub(super) fn new(form: Form) -> Self {
+        Self {
+            form,
+            runs: Vec::new(),
+            open: BytesMut::new(),
+            len: 0,
+        }
+    }
+
+    pub(super) fn push(&mut self, entry: Parts<'_>) {
+        if self.open.len() >= RUN_BYTES {
+            self.close();
+        }
+        self.form.put(entry, &mut self.open);
+        self.len += 1;
+    }
+
+    /// Adds a whole run. It is copied only to join a short one.
+    fn share(&mut self, run: &Run) {
+        let is_short = (1..RUN_BYTES / 2).contains(&self.open.len());
+        if is_short && self.open.len() + run.entries.len() < RUN_BYTES_MAX {
+            self.open.put_slice(&run.entries);
+            self.len += run.len;
+        } else {
+            self.close();
+            self.runs.push(run.clone());
+        }
+    }
+
+    fn close(&mut self) {
+        if self.len > 0 {
+            self.runs.push(Run {
+                entries: Bytes::copy_from_slice(&self.open),
+                len: std::mem::take(&mut self.len),
+            });
+            self.open.clear();
+        }
+    }
+
+    pub(super) fn finish(mut self) -> Runs {
+        self.close();
+        Runs::of(self.form, self.runs)
     }
 }
 
