@@ -57,6 +57,7 @@ fn a_full_node_refuses_the_commands_that_add_and_answers_the_others() {
         let client = &mut nodes.connect(0);
         let place = "p".repeat(5_000);
         let () = client.call(&["GEOADD", "g", "1", "1", &place]);
+        let payload: Vec<u8> = client.run("DUMP g").unwrap();
         for number in 0..600 {
             let () = client.call(&["SET", &format!("page{number}"), &"x".repeat(2_000)]);
         }
@@ -82,7 +83,7 @@ fn a_full_node_refuses_the_commands_that_add_and_answers_the_others() {
         let refused = restore(client, "d", &compressed(40_000));
         assert_eq!(refused.as_deref(), Some("OOM"));
         assert_eq!(client.run("EXISTS d"), Ok(0));
-        assert!(client.run::<Vec<u8>>("DUMP g").unwrap().len() > place.len());
+        assert_eq!(client.run("DUMP g"), Ok(payload.clone()));
         for command in ["SORT g ALPHA", "GEORADIUS g 1 1 1 km"] {
             assert_eq!(client.run(command), Ok(vec![place.clone()]), "{command}");
         }

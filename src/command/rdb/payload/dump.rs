@@ -1,8 +1,8 @@
 //! From a value to a payload.
 
-use super::dump_stream;
 use super::footer::{REDIS_2_6, REDIS_4, VALKEY_9};
 use super::output::RdbOutput;
+use super::{dump_stream, ziplist};
 use crate::Held;
 use crate::rdb::codes::types;
 use quorate_core::model::{
@@ -30,6 +30,9 @@ pub fn dump(held: &Held, now: Millis, lead: Lead) -> Option<Vec<u8>> {
         return None;
     }
     let out = match &stored.collection {
+        Collection::List(elements) if elements.bytes() > ziplist::BLOCK_BYTES => {
+            ziplist::write(elements, lead)
+        }
         Collection::List(elements) => names(types::LIST, elements, lead),
         Collection::Set(members) => names(types::SET, members, lead),
         Collection::SortedSet(ranking) => sorted_set(ranking, lead)?,

@@ -36,6 +36,7 @@ static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
 /// The RDB version of the first Redis with `DUMP`. The following are those of later servers.
 pub(super) const REDIS_2_6: u16 = 6;
+pub(super) const REDIS_3_2: u16 = 7;
 pub(super) const REDIS_4: u16 = 8;
 pub(super) const REDIS_5: u16 = 9;
 pub(super) const REDIS_7_0: u16 = 10;

@@ -4,6 +4,7 @@
 //! Restoring what was dumped gives the same value, but for hash fields that have expired in between. A stream gets new
 //! blocks, without its deleted entries, and each of its consumers counts as active when it was last seen.
 
+mod compressor;
 mod dump;
 mod dump_stream;
 mod entry_buffer;
@@ -15,6 +16,7 @@ mod restore;
 mod restore_stream;
 mod source;
 mod terms;
+mod ziplist;
 
 #[cfg(test)]
 mod recorded;

@@ -2,6 +2,7 @@
 
 use bytes::BufMut;
 
+use super::compressor::Compressor;
 use super::footer::with_footer;
 use quorate_core::model::{Lead, Millis};
 
@@ -11,6 +12,7 @@ pub(super) struct RdbOutput {
     /// The lowest version whose servers read all of it correctly.
     version: u16,
     lead: Lead,
+    compressor: Compressor,
 }
 
 impl RdbOutput {
@@ -20,6 +22,7 @@ impl RdbOutput {
             bytes: vec![code],
             version,
             lead,
+            compressor: Compressor::default(),
         }
     }
 
@@ -52,8 +55,15 @@ impl RdbOutput {
     }
 
     pub(super) fn string(&mut self, string: &[u8]) {
+        let mut compressor = std::mem::take(&mut self.compressor);
+        let packed = compressor.compress(string);
+        if let Some(packed) = packed {
+            self.raw(&[COMPRESSED]);
+            self.count(packed.len());
+        }
         self.count(string.len());
-        self.raw(string);
+        self.raw(packed.unwrap_or(string));
+        self.compressor = compressor;
     }
 
     /// A time of the ring, as Unix time; -1 for none.
@@ -66,3 +76,6 @@ impl RdbOutput {
         with_footer(self.bytes, self.version)
     }
 }
+
+/// Begins a string in LZF.
+const COMPRESSED: u8 = 0xc3;
