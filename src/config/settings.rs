@@ -255,8 +255,9 @@ settings! {
 
         /// How much memory incomplete commands and queued transactions (MULTI) of all Redis clients
         /// together may use. It counts as at least 4 times `max_value_bytes`, and then as at most an
-        /// eighth of `max_memory`; the longest value always fits. Each argument takes 96 bytes more.
-        /// Clients with long values wait for room. Beyond it, those that use most are disconnected.
+        /// eighth of `max_memory`; the longest value always fits. Clients with long values wait for
+        /// room. Beyond it, those that use most are disconnected. One command at a time may use free
+        /// memory instead: with its copies up to this setting, or more if it is a RESTORE.
         client_input_bytes_max: ByteSize = "256MiB", like "1GiB", within "1MiB" to "1TiB";
 
         /// A client that does not read its replies or messages for this long is disconnected. Until
@@ -340,7 +341,7 @@ settings! {
 
     "Limits" {
         /// The maximum size of a value. With "auto", that is 16MiB for a string and 512MiB for a
-        /// collection. In any case, a value has at most an eighth of what `max_memory` has beyond 32MiB.
+        /// collection or a string that grows in parts. In any case, a value has at most an eighth of what `max_memory` has beyond 32MiB.
         pub max_value_bytes: ValueLimit = "auto", like "1MiB";
 
         /// How much memory this node may use in total: in bytes, or as a part of what the machine or

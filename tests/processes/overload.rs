@@ -27,23 +27,19 @@ fn hundreds_of_clients_with_long_values_get_no_error() {
 #[test]
 #[ignore = "slow: real processes"]
 fn a_command_with_too_many_arguments_gets_an_error_that_names_the_setting() {
-    let push = |cluster: &Cluster, count: usize| -> RedisResult<usize> {
-        cluster.connect(0).rpush("list", vec![1; count])
-    };
     for (limits, setting) in [
+        (["max_memory=64MiB", "max_value_bytes=auto"], "max_memory"),
         (
-            ["max_memory=256MiB", "client_input_bytes_max=1GiB"],
-            "max_memory",
-        ),
-        (
-            ["max_memory=4GiB", "client_input_bytes_max=64MiB"],
+            ["client_input_bytes_max=8MiB", "max_value_bytes=2MiB"],
             "client_input_bytes_max",
         ),
     ] {
         let cluster = Cluster::start(1, &limits);
-        let error = push(&cluster, 1_000_000).unwrap_err().to_string();
-        assert!(error.contains(&format!("{setting})")), "{error}");
+        let client = &mut cluster.connect(0);
+        let pushed: RedisResult<usize> = client.rpush("list", vec![1; 1_000_000]);
+        let error = pushed.unwrap_err();
+        assert_eq!(error.code(), Some("TOOBIG"), "{error}");
+        assert!(error.to_string().contains(setting), "{error}");
+        assert_eq!(client.rpush("list", vec![1; 300_000]), Ok(300_000));
     }
-    let cluster = Cluster::start(1, &["max_memory=1GiB"]);
-    assert_eq!(push(&cluster, 300_000).unwrap(), 300_000);
 }

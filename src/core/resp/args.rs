@@ -6,11 +6,29 @@ use bytes::Bytes;
 
 use crate::model::Packed;
 
+/// Where an argument is in its request. There may be millions, and the limits keep a request below 4 GiB.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Word(u32, u32);
+
+impl Word {
+    #[inline]
+    pub(super) const fn range(self) -> Range<usize> {
+        self.0 as usize..self.1 as usize
+    }
+}
+
+impl From<Range<usize>> for Word {
+    #[inline]
+    fn from(range: Range<usize>) -> Self {
+        Self(range.start as u32, range.end as u32)
+    }
+}
+
 /// The arguments of one request, borrowed from the input.
 #[derive(Debug, Clone, Copy)]
 pub struct Args<'a> {
     input: &'a [u8],
-    ranges: &'a [Range<usize>],
+    ranges: &'a [Word],
     /// The request, if it stays in memory for as long as a part of it is needed.
     kept: Option<&'a KeptRequest>,
 }
@@ -19,14 +37,14 @@ pub struct Args<'a> {
 #[derive(Debug, Default)]
 pub struct KeptRequest {
     input: Bytes,
-    ranges: Vec<Range<usize>>,
+    ranges: Vec<Word>,
     /// The arguments from [`PACKED_FROM`] on, if they were packed.
     packed: Option<Packed>,
 }
 
 impl KeptRequest {
     /// A request with its arguments in these ranges.
-    pub(super) const fn new(input: Bytes, ranges: Vec<Range<usize>>) -> Self {
+    pub(super) const fn new(input: Bytes, ranges: Vec<Word>) -> Self {
         Self {
             input,
             ranges,
@@ -41,7 +59,7 @@ impl KeptRequest {
         let ranges = words.iter().map(|word| {
             let start = input.len();
             input.extend_from_slice(word.as_ref());
-            start..input.len()
+            Word::from(start..input.len())
         });
         let ranges = ranges.collect();
         Self::new(input.into(), ranges)
@@ -70,7 +88,7 @@ impl KeptRequest {
 
 impl<'a> Args<'a> {
     /// Arguments in these ranges of the input.
-    pub(super) const fn new(input: &'a [u8], ranges: &'a [Range<usize>]) -> Self {
+    pub(super) const fn new(input: &'a [u8], ranges: &'a [Word]) -> Self {
         Self {
             input,
             ranges,
@@ -95,7 +113,7 @@ impl<'a> Args<'a> {
     pub fn get(&self, number: usize) -> Option<&'a [u8]> {
         self.ranges
             .get(number)
-            .map(|range| &self.input[range.clone()])
+            .map(|range| &self.input[range.range()])
     }
 
     /// The argument with this number, or an empty slice if there is none.
@@ -142,7 +160,7 @@ impl<'a> Args<'a> {
     pub fn iter(self) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
         self.ranges
             .iter()
-            .map(move |range| &self.input[range.clone()])
+            .map(move |range| &self.input[range.range()])
     }
 }
 

@@ -1,8 +1,7 @@
 //! Requests that wait to be run, stored as their arguments.
 
-use std::ops::Range;
-
 use super::Args;
+use super::args::Word;
 
 /// A request as it was received.
 #[derive(Debug, Clone, Copy)]
@@ -40,7 +39,7 @@ pub struct QueueReader<'a> {
     lengths: &'a [u32],
     requests: &'a [Entry],
     /// The arguments of the request that was read last.
-    ranges: Vec<Range<usize>>,
+    ranges: Vec<Word>,
 }
 
 impl RequestQueue {
@@ -112,7 +111,7 @@ impl QueueReader<'_> {
         self.ranges.extend(lengths.iter().map(|&length| {
             let start = end;
             end += length as usize;
-            start..end
+            Word::from(start..end)
         }));
         Some(Received {
             args: Args::new(self.words.split_off(..end)?, &self.ranges),

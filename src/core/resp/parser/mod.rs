@@ -3,11 +3,10 @@
 //! It finds the positions of a request and its arguments, and copies nothing. It remembers its
 //! position, so that a large request that arrives in many pieces is scanned only once.
 
-use std::ops::Range;
-
 use bytes::Bytes;
 use thiserror::Error;
 
+use super::args::Word;
 use super::short::split_short;
 use super::{Args, KeptRequest};
 
@@ -40,7 +39,7 @@ pub enum Parsed {
     TooBig {
         /// How many bytes of it are in the input.
         consumed: usize,
-        /// The size of the argument, or of all arguments, that exceeded the limit.
+        /// The size of the argument, or of all arguments, that exceeded the limit; 0 after [`Parser::give_up`].
         bytes: u64,
     },
 }
@@ -84,12 +83,14 @@ pub enum ProtocolError {
 #[derive(Debug)]
 pub struct Parser {
     limits: Limits,
+    /// The longest payload of a `RESTORE`, if that is more than any other argument may have.
+    payload_bytes_max: usize,
     /// A client that has not logged in may send only as much as a login needs.
     is_authenticated: bool,
     state: State,
     /// The position in the current request, from its start.
     at: usize,
-    ranges: Vec<Range<usize>>,
+    ranges: Vec<Word>,
     /// The arguments of an inline command, which can differ from the input if it has quotes or escapes.
     unquoted: Vec<u8>,
     is_inline: bool,
@@ -121,6 +122,7 @@ impl Parser {
     pub const fn new(limits: Limits) -> Self {
         Self {
             limits,
+            payload_bytes_max: 0,
             is_authenticated: true,
             state: State::Start,
             at: 0,
@@ -133,6 +135,11 @@ impl Parser {
     /// Changes the limits for the arguments that have not begun yet.
     pub const fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
+    }
+
+    /// Lets the payload of a `RESTORE` have this length, besides the other limits: it holds a whole collection.
+    pub const fn set_payload_bytes_max(&mut self, bytes: usize) {
+        self.payload_bytes_max = bytes;
     }
 
     /// Sets whether the client has logged in. Until then, requests have the same limits as in Redis.
@@ -166,11 +173,11 @@ impl Parser {
     /// The length of the next request, if it is complete, and so short that it cannot exceed a limit.
     fn short_request(&mut self, input: &[u8]) -> Option<usize> {
         // After a long or an inline request, `start` has memory to free.
-        if !self.is_between_requests() || self.is_inline || self.many_args() > 0 {
+        if !self.is_between_requests() || self.is_inline || self.ranges.capacity() > RANGES_KEPT {
             return None;
         }
         self.ranges.clear();
-        let consumed = split_short(input, |word| self.ranges.push(word))?;
+        let consumed = split_short(input, |word| self.ranges.push(word.into()))?;
         let limits = &self.limits;
         let bytes_max = limits.value_bytes_max.min(limits.request_bytes_max);
         let is_allowed = self.is_authenticated && self.ranges.len() <= limits.args_max;
@@ -198,14 +205,37 @@ impl Parser {
         }
     }
 
-    /// The number of arguments for which memory is allocated, if there are many; for short arguments
-    /// that is more memory than the arguments need themselves.
+    /// The number of arguments that have arrived, if there are many; for short arguments their bookkeeping
+    /// takes more memory than they do themselves.
     #[must_use]
     pub const fn many_args(&self) -> usize {
-        match self.ranges.capacity() {
+        match self.ranges.len() {
             0..=RANGES_KEPT => 0,
             many => many,
         }
+    }
+
+    /// The name of the command that has begun to arrive in this input; empty if there is none yet.
+    #[must_use]
+    pub fn name<'a>(&self, input: &'a [u8]) -> &'a [u8] {
+        let name = self.ranges.first().filter(|_| !self.is_between_requests());
+        name.and_then(|name| input.get(name.range()))
+            .unwrap_or_default()
+    }
+
+    /// Drops the request that has begun, like one that has exceeded a limit.
+    pub fn give_up(&mut self) {
+        let (left, skip) = match self.state {
+            State::Arg { left, .. } => (left, 0),
+            State::Body { left, length, .. } => (left, length + 2),
+            State::Start | State::Skipping { .. } => return,
+        };
+        self.ranges = Vec::new();
+        self.state = State::Skipping {
+            left,
+            skip,
+            bytes: 0,
+        };
     }
 
     /// How many bytes of the current argument are still to come, if `bytes` of the current request have
@@ -308,7 +338,15 @@ impl Parser {
         if !self.is_authenticated && bytes + length > UNAUTHENTICATED_BYTES_MAX {
             return Err(ProtocolError::UnauthenticatedBulkLength);
         }
-        if length > self.limits.value_bytes_max || bytes + length > self.limits.request_bytes_max {
+        if length > self.limits.value_bytes_max && self.takes_payload(input, length) {
+            self.state = State::Body {
+                left: left - 1,
+                bytes,
+                length,
+            };
+        } else if length > self.limits.value_bytes_max
+            || bytes + length > self.limits.request_bytes_max
+        {
             let over = if length > self.limits.value_bytes_max {
                 length
             } else {
@@ -329,6 +367,13 @@ impl Parser {
             };
         }
         Ok(None)
+    }
+
+    /// Whether the next argument is the payload of a `RESTORE`, and may have this length.
+    fn takes_payload(&self, input: &[u8], length: usize) -> bool {
+        length <= self.payload_bytes_max
+            && self.ranges.len() == 3
+            && self.name(input).eq_ignore_ascii_case(b"restore")
     }
 
     fn bulk_length(&mut self, input: &[u8]) -> Result<Option<usize>, ProtocolError> {
@@ -360,7 +405,7 @@ impl Parser {
         if input.len() < self.at + length + 2 {
             return Ok(Some(Parsed::Incomplete { discard: 0 }));
         }
-        self.ranges.push(self.at..self.at + length);
+        self.ranges.push((self.at..self.at + length).into());
         self.at += length + 2;
         self.state = State::Arg { left, bytes };
         Ok(None)
@@ -489,7 +534,7 @@ pub fn integer(text: &[u8]) -> Option<i64> {
 fn split_words(
     line: &[u8],
     words: &mut Vec<u8>,
-    ranges: &mut Vec<Range<usize>>,
+    ranges: &mut Vec<Word>,
 ) -> Result<(), ProtocolError> {
     let mut rest = line;
     loop {
@@ -499,7 +544,7 @@ fn split_words(
             None => return Ok(()),
             Some(_) => rest = take_word(rest, words)?,
         }
-        ranges.push(start..words.len());
+        ranges.push((start..words.len()).into());
     }
 }
 
@@ -568,7 +613,7 @@ const fn hex(digit: u8) -> u8 {
     }
 }
 
-/// Four KiB.
+/// Two KiB.
 const RANGES_KEPT: usize = 256;
 const UNQUOTED_KEPT: usize = 1_024;
 /// As in Redis: `AUTH`, or `HELLO` with all its options.

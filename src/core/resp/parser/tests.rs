@@ -19,11 +19,30 @@ fn the_memory_of_a_large_request_is_reported_and_freed() {
     let request = [&b"*100000\r\n"[..], &b"$0\r\n\r\n".repeat(100_000)].concat();
     let half = &request[..request.len() / 2];
     assert_eq!(parser.parse(half), Ok(Parsed::Incomplete { discard: 0 }));
-    assert!(parser.many_args() >= 50_000);
+    assert_eq!(parser.many_args(), 49_999);
     let consumed = request.len();
     assert_eq!(parser.parse(&request), Ok(Parsed::Request { consumed }));
     assert_eq!(parser.parse(b""), Ok(Parsed::Incomplete { discard: 0 }));
     assert_eq!(parser.many_args(), 0);
+    assert!(parser.ranges.capacity() <= RANGES_KEPT);
+}
+
+#[test]
+fn the_next_request_follows_one_that_was_given_up_at_any_byte() {
+    let request = b"*3\r\n$4\r\nSADD\r\n$1\r\nk\r\n$6\r\nmember\r\n";
+    for arrived in "*3\r\n".len()..request.len() {
+        let mut parser = Parser::new(LIMITS);
+        parser.parse(&request[..arrived]).unwrap();
+        parser.give_up();
+        let Ok(Parsed::Incomplete { discard }) = parser.parse(&request[..arrived]) else {
+            panic!("{arrived}");
+        };
+        let consumed = request.len() - discard;
+        let dropped = Parsed::TooBig { consumed, bytes: 0 };
+        assert_eq!(parser.parse(&request[discard..]), Ok(dropped));
+        let consumed = request.len();
+        assert_eq!(parser.parse(request), Ok(Parsed::Request { consumed }));
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

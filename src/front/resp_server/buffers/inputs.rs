@@ -1,14 +1,15 @@
 //! Memory of incomplete commands, for all clients together.
 //!
 //! Each client may have one request of maximum size, and there may be many clients. Beyond a limit, the clients with
-//! the largest incomplete commands are closed, so that the others can continue.
+//! the largest incomplete commands are closed, so that the others can continue. But one client at a time may have a command
+//! that is too large for that limit, if the free memory of the node holds it and its copies.
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{sleep, timeout};
 
 use crate::resp_server::clients::{Client, Clients};
@@ -27,6 +28,17 @@ pub(crate) struct Inputs {
     served: AtomicUsize,
     /// Turns to receive long arguments, each a part of the limit.
     turns: ByteSemaphore,
+    /// One permit, for the client whose command is not counted in `held`.
+    outsize: Semaphore,
+}
+
+/// What the command that a client is sending takes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Unfinished {
+    /// Its memory now, besides the buffer.
+    pub(crate) bookkeeping_bytes: usize,
+    /// Whether the free memory holds it with all its copies, if it runs alone.
+    pub(crate) fits_alone: bool,
 }
 
 /// The input memory of one client, until this is dropped.
@@ -40,6 +52,7 @@ pub(crate) struct HeldInput<'a> {
     pub(crate) announced: Reservation,
     /// The client's turn to receive a long argument, and how many bytes of input it had when last checked.
     turn: Option<(Option<BytePermit>, usize)>,
+    outsize: Option<SemaphorePermit<'a>>,
 }
 
 impl Default for Inputs {
@@ -49,6 +62,7 @@ impl Default for Inputs {
             next: Semaphore::new(1),
             served: AtomicUsize::new(0),
             turns: ByteSemaphore::fixed(TURN_PARTS),
+            outsize: Semaphore::new(1),
         }
     }
 }
@@ -85,6 +99,7 @@ impl<'a> HeldInput<'a> {
             bytes: 0,
             announced: Reservation::default(),
             turn: None,
+            outsize: None,
         }
     }
 
@@ -103,6 +118,27 @@ impl<'a> HeldInput<'a> {
             self.clients.close_largest(all_max);
         }
         !self.client.is_over_input()
+    }
+
+    /// How much of a command with a buffer of this size counts towards the limit: nothing, once it has waited for its turn to
+    /// use the free memory. `None`: it fits into neither.
+    pub(crate) async fn counted(
+        &mut self,
+        buffer_bytes: usize,
+        command: Unfinished,
+        all_max: usize,
+    ) -> Option<usize> {
+        let bytes = buffer_bytes + command.bookkeeping_bytes;
+        if bytes <= all_max / 2 || !command.fits_alone {
+            self.outsize = None;
+            return (bytes <= all_max).then_some(bytes);
+        }
+        let inputs = self.inputs;
+        if self.outsize.is_none() && inputs.held().saturating_sub(self.bytes) + bytes > all_max {
+            let turn = Box::pin(inputs.while_moving(inputs.outsize.acquire())).await;
+            self.outsize = turn.and_then(Result::ok);
+        }
+        Some(if self.outsize.is_some() { 0 } else { bytes })
     }
 
     /// Waits until there is room for `more` bytes, in order of arrival. But only while the queue moves, and not for ever:
@@ -204,6 +240,31 @@ mod tests {
         assert!(!large.set(90, 100) && small.set(20, 100));
         drop((small, large));
         assert_eq!(inputs.held(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_command_at_a_time_may_use_the_free_memory() {
+        let inputs = Inputs::default();
+        let clients = Clients::default();
+        let [mut first, mut second] = ["a", "b"].map(|name| {
+            let client = clients.register(name.to_owned(), String::new(), Millis(0));
+            HeldInput::new(&inputs, &clients, client)
+        });
+        let command = |fits_alone| Unfinished {
+            bookkeeping_bytes: 10,
+            fits_alone,
+        };
+        assert_eq!(first.counted(90, command(true), 100).await, Some(100));
+        assert_eq!(first.counted(91, command(false), 100).await, None);
+        assert_eq!(first.counted(300, command(true), 100).await, Some(0));
+        // The first one is never completed.
+        assert_eq!(second.counted(300, command(true), 100).await, Some(310));
+        let finish = async {
+            sleep(Duration::from_secs(1)).await;
+            first.counted(0, command(true), 100).await
+        };
+        let both = tokio::join!(second.counted(300, command(true), 100), finish);
+        assert_eq!(both, (Some(0), Some(10)));
     }
 
     /// Finding S4: twenty clients with values of 16 MiB each were closed because of their total.

@@ -80,8 +80,7 @@ impl crate::resp_server::Shared {
             false => "client_input_bytes_max",
         };
         format!(
-            "-ERR the clients of this node have sent too much that is not finished ({setting}): at most {limit} bytes fit, \
-             where each argument counts 96 more\r\n"
+            "-ERR the clients of this node have sent too much that is not finished ({setting}): at most {limit} bytes fit\r\n"
         )
     }
 

@@ -4,6 +4,7 @@ pub(crate) mod closing;
 pub(crate) mod ending;
 pub(crate) mod moved;
 pub(crate) mod reading;
+mod unfinished;
 
 use std::future::poll_fn;
 use std::net::IpAddr;
@@ -297,7 +298,7 @@ impl<'a> Connection<'a> {
                 // Commands that have arrived run before a shutdown, and messages do not delay it.
                 biased;
                 has_read = read(input, held, back_off, reading, memory, &mut output.stream) => match has_read {
-                    Ok(HasRead::Some) => Event::Input,
+                    Ok(has_read @ (HasRead::Some | HasRead::NoRoom)) => Event::Input(has_read),
                     Ok(HasRead::TooLate) => return End::Here,
                     Ok(HasRead::TooMuch) => Event::Killed,
                     Ok(HasRead::End) | Err(_) => return End::ByClient,
@@ -322,7 +323,7 @@ impl<'a> Connection<'a> {
                     Box::pin(executor.send_invalidations()).await;
                     false
                 }
-                Event::Input => self.on_input(&mut ending).await == Next::Close,
+                Event::Input(has_read) => self.on_read(has_read, &mut ending).await == Next::Close,
             };
             if is_over || self.executor.output.closed().is_some() {
                 return End::Here;
@@ -334,10 +335,26 @@ impl<'a> Connection<'a> {
         }
     }
 
+    /// Processes the input. A command without room is dropped, also as the rest of it arrives. Then the client gets an error.
+    async fn on_read(&mut self, has_read: HasRead, ending: &mut Ending<'_>) -> Next {
+        let is_dropped = has_read == HasRead::NoRoom;
+        if is_dropped {
+            self.parser.give_up();
+        }
+        let next = self.on_input(ending).await;
+        if is_dropped {
+            self.input.shrink_to_fit();
+        }
+        next
+    }
+
     /// Runs the commands that have arrived, and sends the replies.
     async fn on_input(&mut self, ending: &mut Ending<'_>) -> Next {
         self.executor.follow_settings();
         self.parser.set_limits(self.executor.limits());
+        let node = self.shared.coordinator.node();
+        self.parser
+            .set_payload_bytes_max(unfinished::payload_bytes_max(node));
         let ends = ending.on_request();
         if ends {
             self.executor.output.stream.hold_back(true);
@@ -522,7 +539,13 @@ impl<'a> Connection<'a> {
         };
         Reading {
             wait_max,
-            queued_bytes: session.queued_bytes() + self.parser.many_args() * ARGUMENT_BYTES,
+            queued_bytes: session.queued_bytes(),
+            unfinished: unfinished::measure(
+                &self.parser,
+                &self.input,
+                self.shared.facts.memory_limit(),
+                config.input_bytes_max,
+            ),
             all_bytes_max: self.shared.input_bytes_max(config),
             missing_bytes: self.parser.missing(self.input.len()),
         }
@@ -588,7 +611,7 @@ const fn is_setup(command: Option<&Command<'_>>) -> bool {
 
 /// What happens next on a connection.
 enum Event {
-    Input,
+    Input(HasRead),
     /// `is_over`: the connection has to end.
     Shutdown {
         is_over: bool,
@@ -606,6 +629,4 @@ enum End {
     Moves,
 }
 
-/// Memory for each argument besides its bytes: its position, and its step in the plan.
-const ARGUMENT_BYTES: usize = 96;
 const SHUTDOWN_MAX: Duration = Duration::from_secs(1);

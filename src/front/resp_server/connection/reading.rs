@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::timeout;
 use tracing::debug;
 
-use crate::resp_server::buffers::inputs::HeldInput;
+use crate::resp_server::buffers::inputs::{HeldInput, Unfinished};
 use crate::resp_server::buffers::output::BUFFER_BYTES_KEPT;
 use quorate_core::model::MemoryLimit;
 use quorate_env::give_way;
@@ -23,8 +23,9 @@ use quorate_net::LARGE_BYTES;
 pub(crate) struct Reading {
     /// How long to wait for input; zero: no limit.
     pub(crate) wait_max: Duration,
-    /// Memory of the connection besides its input.
+    /// Memory of the commands that the connection has queued.
     pub(crate) queued_bytes: usize,
+    pub(super) unfinished: Unfinished,
     /// Limit for the memory of all connections.
     pub(super) all_bytes_max: usize,
     /// How many bytes of the current argument have not arrived.
@@ -39,6 +40,8 @@ pub(crate) enum HasRead {
     TooLate,
     /// All clients together hold too much, and this one is among the largest.
     TooMuch,
+    /// The node has no room for this command, even if it is the only one.
+    NoRoom,
 }
 
 /// Reads what has arrived, after a `pause` if there is one. It reads a large value in parts, so that other connections can
@@ -79,8 +82,11 @@ pub(crate) async fn read(
         held.announced.end();
     }
     let part = make_room(input, reading.missing_bytes);
-    let bytes = input.capacity() + reading.queued_bytes;
-    if !held.set(bytes, reading.all_bytes_max) {
+    let counted = held.counted(input.capacity(), reading.unfinished, reading.all_bytes_max);
+    let Some(bytes) = counted.await else {
+        return Ok(HasRead::NoRoom);
+    };
+    if !held.set(bytes + reading.queued_bytes, reading.all_bytes_max) {
         return Ok(HasRead::TooMuch);
     }
     let has_read = |bytes: usize| match bytes {

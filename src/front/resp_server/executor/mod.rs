@@ -713,8 +713,13 @@ impl Executor<'_> {
         self.config.limits(self.shared.facts.memory_limit())
     }
 
-    /// Refuses a command that is too long, if the client wants replies.
+    /// Refuses a command that is too long, if the client wants replies. Without `bytes`, it was dropped for lack of memory.
     pub(super) async fn too_big(&mut self, bytes: u64) {
+        if bytes == 0 {
+            let text = "TOOBIG the command has no room on this node (max_memory, client_input_bytes_max): \
+                        send several; nothing was written";
+            return self.refuse_request(text.to_owned()).await;
+        }
         let limit = self.limits().value_bytes_max;
         let reason = match limit < self.config.value_bytes_max {
             true => "limited by max_memory",
