@@ -17,6 +17,8 @@ pub struct Bounds {
     pub read_bytes: usize,
     /// How much new data a transaction may have in memory; `None`: the commands are on one key, whose limit is enough.
     pub written_bytes: Option<usize>,
+    /// How much a transaction may give to other keys through stages; 0: it copies such values like any that it writes.
+    pub given_bytes: usize,
     /// What the fullest home of the keys still takes.
     pub headroom: Headroom,
 }
@@ -30,6 +32,7 @@ impl Bounds {
         reply_bytes: COLLECTION_BYTES_MAX,
         read_bytes: 0,
         written_bytes: None,
+        given_bytes: 0,
         headroom: Headroom::UNLIMITED,
     };
 }

@@ -331,6 +331,27 @@ impl Change {
         }
     }
 
+    /// See [`Update::made_bytes`]. A step that brings a value from another key has the size of that.
+    #[must_use]
+    pub fn made_bytes(&self) -> usize {
+        if let Self::Step(step) = self {
+            return step.source().map_or_default(|(_, bytes)| bytes);
+        }
+        let made = self.updates().iter().map(Update::made_bytes);
+        made.max().unwrap_or(0)
+    }
+
+    /// The long value or payload that the change brings in place of the present value.
+    #[must_use]
+    pub fn replacement(&self) -> Option<&Bytes> {
+        let value = if let Self::Step(step) = self {
+            step.replacement()
+        } else {
+            self.updates().iter().find_map(Update::payload)
+        };
+        value.filter(|value| value.len() > SLOW_BYTES)
+    }
+
     /// The approximate size of the change in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {

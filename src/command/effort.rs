@@ -36,6 +36,22 @@ impl Update {
         !self.is_slow(0) && self.effort_on(stored) <= QUICK_BYTES
     }
 
+    /// About how large the update may make a value, if its size or work is out of proportion to a short request: by a gap, by
+    /// unpacking, or by many entries. Otherwise 0.
+    #[must_use]
+    pub fn made_bytes(&self) -> usize {
+        let facts = self.facts();
+        if facts.access.is_read() {
+            0
+        } else if facts.work == Cost::Restoring && self.is_slow(0) {
+            facts.bytes.saturating_mul(UNPACKED_RATIO_MAX)
+        } else if facts.work == Cost::Editing && facts.bytes >= QUICK_BYTES {
+            facts.bytes
+        } else {
+            facts.touched.gap_after(0)
+        }
+    }
+
     /// About how long the reply on this large value may be.
     #[must_use]
     pub fn reply_bytes_on(&self, stored: &StoredCollection) -> usize {
@@ -156,6 +172,8 @@ const CHANGED_BYTES: usize = 32;
 const MEASURED_BYTES: usize = 8;
 /// Restoring one byte of a payload, which may be compressed, takes as long as finding this many bytes of entries.
 const RESTORED_BYTES: usize = 256;
+/// A payload unpacks to at most this many times its length.
+const UNPACKED_RATIO_MAX: usize = 88;
 pub(super) const QUICK_BYTES: usize = 128 * 1024;
 /// The effort of finding one entry.
 pub(super) const SEARCH_BYTES: usize = 256;

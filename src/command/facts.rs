@@ -61,6 +61,8 @@ pub(crate) enum Returns {
     Random,
     /// All entries of a collection, however many there are.
     Everything,
+    /// The whole value in another form. A node that made that itself would need the memory for both.
+    Payload,
 }
 
 /// How the time of an operation grows with its arguments and with a value that is decoded as a whole.
@@ -74,7 +76,7 @@ pub(crate) enum Cost {
     Scanning,
     /// Looks at all entries, and each change of one copies some of its neighbours.
     Editing,
-    /// Measures the distance to all places.
+    /// Measures the distance to all places, or compresses all entries.
     Measuring,
     /// Sorts all entries.
     Sorting,

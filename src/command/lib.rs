@@ -127,7 +127,8 @@ pub use self::shown_entries::ShownEntries;
 pub use self::state::LOCKED_MS_MAX;
 pub use self::state::content_version::{Sighting, is_unchanged};
 pub use self::state::decision::committed_writes;
-pub use self::state::held::{Held, StepReply, Write, WrittenValue};
+pub use self::state::given::Original;
+pub use self::state::held::{Held, Staged, StepReply, Write, WrittenValue};
 pub use self::state::known::Known;
 pub use self::state::locks::Step;
 pub use self::state::origin::SloppyWrite;
@@ -137,6 +138,7 @@ pub use self::state::{Context, State};
 pub use self::table::kind::{commands, keys_in};
 pub use self::table::{CommandFacts, CommandKind};
 pub use self::update::{Needs, Update};
+pub use self::wire_version::STAGES_SINCE;
 use quorate_core::model::{ChannelKind, Level, check_key_name};
 use quorate_core::resp::{Args, integer};
 

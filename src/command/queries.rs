@@ -45,10 +45,12 @@ impl Queries {
             // The reader has to wait for the transaction.
             return Some(Vec::new());
         }
-        let caller_room = self
-            .room
-            .filter(|room| effort == Effort::Any && stored.bytes() > *room)
-            .map(|room| room / 2);
+        let is_dump = self.reads.iter().all(Update::returns_payload);
+        let caller_room = match self.room.filter(|_| effort == Effort::Any) {
+            Some(room) if is_dump => Some(room),
+            Some(room) if stored.bytes() > room => Some(room / 2),
+            Some(_) | None => None,
+        };
         let (mut work, mut room) = match effort {
             Effort::Quick => (2 * QUICK_BYTES, QUICK_BYTES.min(stored.bytes()) * 3 / 4),
             Effort::Any => (
@@ -56,7 +58,9 @@ impl Queries {
                 caller_room.map_or_else(|| stored.bytes() / 2, |room| room.min(reply_bytes)),
             ),
         };
-        let mut memory = self.room.map_or(usize::MAX, |room| room / 2);
+        let mut memory = self
+            .room
+            .map_or(usize::MAX, |room| if is_dump { room } else { room / 2 });
         let replies = self.reads.iter().zip(0..).map(|(read, number)| {
             work = work
                 .checked_sub(read.effort_on(stored))?

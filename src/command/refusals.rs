@@ -7,6 +7,11 @@ impl Context<'_> {
         self.bounds.collection_bytes.unwrap_or(self.value_bytes_max)
     }
 
+    /// The size to which a string may grow by changes of its parts. Homes keep it in pages, like a collection.
+    pub(crate) fn grown_string_bytes_max(self) -> usize {
+        self.collection_bytes_max().max(self.value_bytes_max)
+    }
+
     fn read_bytes_max(self) -> usize {
         let two_strings = self.value_bytes_max.saturating_mul(2);
         self.bounds.read_bytes.max(two_strings)

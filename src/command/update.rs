@@ -352,6 +352,23 @@ impl Update {
         matches!(self.facts().returns, Returns::Everything)
     }
 
+    /// Whether the update returns a payload, which its reader needs no second copy of.
+    #[must_use]
+    pub const fn returns_payload(&self) -> bool {
+        matches!(self.facts().returns, Returns::Payload)
+    }
+
+    /// The payload, if the update is a `RESTORE`.
+    pub(crate) fn payload(&self) -> Option<&bytes::Bytes> {
+        if let Self::Reporting(update) = self {
+            update.payload()
+        } else if let Self::Payload(PayloadUpdate::Restore(restore)) = self {
+            Some(&restore.payload)
+        } else {
+            None
+        }
+    }
+
     /// Whether the update asks how a key is stored. Redis reports no key miss for such commands.
     #[must_use]
     pub const fn is_introspection(&self) -> bool {

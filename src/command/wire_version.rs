@@ -6,12 +6,18 @@
 use crate::{Change, Step, Update};
 use quorate_core::wire::WIRE_VERSION_OLDEST;
 
+/// The wire version since which transactions have stages. For 0.4.0; goes in 0.6.0.
+pub const STAGES_SINCE: u32 = 17;
+
 impl Change {
     /// The oldest supported wire version that has this change and all its operations.
     #[must_use]
     pub fn wire_version(&self) -> u32 {
         if let Self::Step(Step::Evaluate(calls)) = self {
             newest(calls.updates())
+        } else if matches!(self, Self::Step(step) if step.source().is_some() || matches!(step, Step::Stage(_)))
+        {
+            STAGES_SINCE
         } else {
             newest(self.updates())
         }

@@ -6,8 +6,11 @@
 //! `rmp-serde` generates much code for each type, and again in each crate that decodes it. So a type that travels between crates
 //! implements [`Decode`] in its own. That code is what makes pipelined requests fast to decode.
 
+use std::cell::RefCell;
+
+use bytes::Bytes;
 use rmp_serde::decode::ReadRefReader;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// Why bytes are not the encoding of the expected type.
 pub type DecodeError = rmp_serde::decode::Error;
@@ -39,6 +42,36 @@ pub fn encode_named(value: &impl Serialize) -> Vec<u8> {
 pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, DecodeError> {
     Decoder::new(bytes).read()
 }
+
+/// Runs a decoder on a part of this frame. Long fields that are marked as [`shared`] then are slices of it.
+pub fn sharing<T>(frame: &Bytes, decode: impl FnOnce() -> T) -> T {
+    if frame.len() < SHARED_BYTES_MIN {
+        return decode();
+    }
+    FRAME.set(frame.clone());
+    let decoded = decode();
+    FRAME.take();
+    decoded
+}
+
+/// Decodes a field that may be so long that there is no memory for a copy: see [`sharing`].
+pub fn shared<'de, D: Deserializer<'de>>(decoder: D) -> Result<Bytes, D::Error> {
+    let bytes: std::borrow::Cow<'de, [u8]> = serde_bytes::deserialize(decoder)?;
+    let slice = |frame: &Bytes| {
+        let is_inside = frame.as_ptr_range().contains(&bytes.as_ptr());
+        is_inside.then(|| frame.slice_ref(&bytes))
+    };
+    let slice = (bytes.len() >= SHARED_BYTES_MIN).then(|| FRAME.with_borrow(slice));
+    Ok(slice.flatten().unwrap_or_else(|| bytes.into_owned().into()))
+}
+
+thread_local! {
+    /// The frame that is being decoded. Serde has no other way to pass it to a field.
+    static FRAME: RefCell<Bytes> = const { RefCell::new(Bytes::new()) };
+}
+
+/// A shorter field is copied, so that it does not keep its frame in memory.
+const SHARED_BYTES_MIN: usize = 1024 * 1024;
 
 /// A type whose decoder is compiled once, in its own crate. [`decodable!`](crate::decodable) implements this.
 pub trait Decode<'a>: Sized {

@@ -145,6 +145,29 @@ impl Operations {
         self.count += 1;
     }
 
+    /// Adds the `operation` whose value is the encoding of `inner`. The large `value` in that is shared, not copied.
+    pub fn push_nested<'a>(
+        &mut self,
+        operation: impl FnOnce(&'a [u8]) -> Operation<'a>,
+        inner: &impl serde::Serialize,
+        value: &Bytes,
+    ) {
+        /// It stands for the encoding. Its length is written in four bytes, right before it.
+        static STAND_IN: [u8; LARGE_BYTES] = [0; LARGE_BYTES];
+        let mut nested = Self::default();
+        let into = &mut nested;
+        wire::encode_to(inner, &mut Sharing { into, value });
+        let pieces = nested.pieces(Vec::new());
+        let bytes: usize = pieces.iter().map(Bytes::len).sum();
+        self.push_sharing(operation(&STAND_IN), &Bytes::from_static(&STAND_IN));
+        let (place, _) = self.shared.pop().expect("the operation has its value");
+        let length = u32::try_from(bytes).expect("values are far below 4 GiB");
+        self.encoded[place - size_of::<u32>()..place].copy_from_slice(&length.to_be_bytes());
+        self.shared_bytes = self.shared_bytes - LARGE_BYTES + bytes;
+        self.shared
+            .extend(pieces.into_iter().map(|piece| (place, piece)));
+    }
+
     /// Adds one operation that may contain `record`. A large value of the record is shared, not copied.
     pub fn push_with_record<'a>(
         &mut self,

@@ -322,6 +322,11 @@ impl NodeContext {
         (self.fetched_bytes_max() / 2).max(self.value_bytes_max) + LARGE_BYTES
     }
 
+    /// The longest payload that `DUMP` brings from another node. `RESTORE` may use all the free memory, so it takes that back.
+    pub(crate) fn dumped_bytes_max(&self) -> usize {
+        self.read_bytes_max().max(self.memory.unused() / 8 * 7)
+    }
+
     /// About how long the reply to an update may be, if this node holds a large value of its key.
     #[must_use]
     pub fn reply_bytes(&self, key: &[u8], update: &Update) -> Option<usize> {

@@ -23,7 +23,8 @@ impl SizeLimits {
     /// The limit of a value that this command writes.
     pub(super) const fn of(self, verb: Verb) -> usize {
         match verb {
-            Verb::Set => self.string,
+            // A longer string than one argument holds is written in parts.
+            Verb::Set if self.string > self.collection => self.string,
             // Its groups may make a stream grow further. The node refuses what does not fit.
             Verb::AddEntry => self.collection.saturating_mul(2),
             _ => self.collection,
@@ -131,6 +132,26 @@ impl KeyCopy {
         frame(&words, &mut command);
         command.extend_from_slice(&arguments.encoded);
         command
+    }
+
+    /// Encodes a `SET` whose value has more than `bytes_max` as one of its beginning, and a `SETRANGE` for each further part.
+    /// `None`: it is another command.
+    pub(super) fn encode_in_parts<'a>(
+        &'a self,
+        verb: Verb,
+        arguments: &'a Arguments<'_>,
+        bytes_max: usize,
+    ) -> Option<impl Iterator<Item = Vec<u8>>> {
+        let mut words = (verb == Verb::Set).then(|| arguments.words())?;
+        let value = words
+            .next()
+            .filter(|value| value.len() > bytes_max.max(BATCH_BYTES))?;
+        let options = Vec::from_iter(words);
+        let parts = value.chunks(BATCH_BYTES).zip((0..).step_by(BATCH_BYTES));
+        Some(parts.map(move |(part, offset)| match offset {
+            0_usize => encoded(&[&[b"SET", &self.key[..], part], &options[..]].concat()),
+            _ => encoded(&[b"SETRANGE", &self.key, offset.to_string().as_bytes(), part]),
+        }))
     }
 
     /// Adds a string, or one of its siblings. The expiry must be known by now.

@@ -77,8 +77,10 @@ impl<'a> ImportTarget<'a> {
             self.flush()?;
             self.database = copy.database;
         }
-        // `SET` replaces no sibling, so each run would add one.
-        if self.has_siblings && !copy.has(Verb::Delete) {
+        // `SET` replaces no sibling, so each run would add one. And a string that is written in parts must
+        // not stay if one of them fails.
+        let is_long = copy.bytes() > BATCH_BYTES && copy.bytes() > self.node.size_limits().string;
+        if (self.has_siblings || is_long) && !copy.has(Verb::Delete) {
             copy.push(Verb::Delete, &[]);
         }
         self.batch_bytes += copy.bytes();
@@ -150,6 +152,7 @@ impl<'a> ImportTarget<'a> {
     pub(super) fn send(&mut self, copies: &[KeyCopy]) -> anyhow::Result<Refusals> {
         let mut refusals = Refusals::new();
         let mut pipeline = Pipeline::default();
+        let string_bytes_max = self.node.size_limits().string;
         // A node runs commands of one kind at the same time, and different kinds one after the other.
         for verb in Verb::ALL {
             for (place, copy) in copies.iter().enumerate() {
@@ -158,9 +161,13 @@ impl<'a> ImportTarget<'a> {
                         break;
                     }
                     let arguments = arguments?;
-                    pipeline.push(place, copy.encode(verb, &arguments));
-                    if pipeline.bytes >= 2 * BATCH_BYTES {
-                        std::mem::take(&mut pipeline).send(&mut self.node, &mut refusals)?;
+                    let parts = copy.encode_in_parts(verb, &arguments, string_bytes_max);
+                    let whole = parts.is_none().then(|| copy.encode(verb, &arguments));
+                    for command in parts.into_iter().flatten().chain(whole) {
+                        pipeline.push(place, command);
+                        if pipeline.bytes >= 2 * BATCH_BYTES {
+                            std::mem::take(&mut pipeline).send(&mut self.node, &mut refusals)?;
+                        }
                     }
                 }
             }

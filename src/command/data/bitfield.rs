@@ -73,8 +73,8 @@ pub(crate) fn apply(
     // The string grows before the first operation, also if a number then does not fit.
     let needed = writes.map(|operation| (operation.offset + u64::from(operation.bits)).div_ceil(8));
     let needed = usize::try_from(needed.max().unwrap_or(0)).unwrap_or(usize::MAX);
-    if needed > context.value_bytes_max {
-        return Err(Reply::too_long(context.value_bytes_max));
+    if needed > context.grown_string_bytes_max() {
+        return Err(Reply::too_long(context.grown_string_bytes_max()));
     }
     // The bytes that change, by position: the string may be long.
     let mut changed = BTreeMap::new();

@@ -134,8 +134,8 @@ fn set_bit(
     context: Context<'_>,
 ) -> Result<Reply, Reply> {
     let at = usize::try_from(offset / 8).ok();
-    let Some(at) = at.filter(|at| *at < context.value_bytes_max) else {
-        return Err(Reply::too_long(context.value_bytes_max));
+    let Some(at) = at.filter(|at| *at < context.grown_string_bytes_max()) else {
+        return Err(Reply::too_long(context.grown_string_bytes_max()));
     };
     let before = bit(&held, offset);
     if before != is_set || at >= held.len() {

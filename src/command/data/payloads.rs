@@ -23,7 +23,8 @@ pub enum PayloadUpdate {
 /// The arguments of `RESTORE`. Redis reports an existing key before a wrong TTL or payload, so the home checks these.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restore {
-    payload: Bytes,
+    #[serde(deserialize_with = "quorate_core::msgpack::shared")]
+    pub(crate) payload: Bytes,
     /// `Ok(None)`: the key does not expire.
     expiry: Result<Option<ExpiryArg>, WrongTtl>,
     replaces: bool,
@@ -46,8 +47,8 @@ impl PayloadUpdate {
         match self {
             Self::Dump => F::read(0)
                 .touching(Touched::All)
-                .returning(Returns::Everything)
-                .doing(Cost::Scanning),
+                .returning(Returns::Payload)
+                .doing(Cost::Measuring),
             Self::Restore(restore) => F::producer(restore.payload.len(), &[])
                 .causing(Events::Restore)
                 .depending_on(Input::Metadata)

@@ -34,8 +34,8 @@ impl MultiKeyBits {
         let combined = self.of(&sources, is_repeated.then_some(context))?;
         let length = combined.len();
         let target = states.get(target)?;
-        if length > context.value_bytes_max {
-            return Err(Reply::too_long(context.value_bytes_max));
+        if length > context.grown_string_bytes_max() {
+            return Err(Reply::too_long(context.grown_string_bytes_max()));
         }
         if length > 0 {
             target.set(Some(Held {

@@ -34,7 +34,7 @@ impl MultiKeyCommand {
         let before = Vec::from_iter(keys.iter().map(|key| {
             states
                 .get_stored(key)
-                .map_or_default(|state| state.footprint())
+                .map_or_default(|state| (state.footprint(), state.fresh_bytes))
         }));
         let reply = apply(states);
         let arguments = if role == WriteRole::Producer && keys.len() == 1 {
@@ -42,20 +42,26 @@ impl MultiKeyCommand {
         } else {
             0
         };
+        let gives = matches!(
+            self.operation,
+            MultiKeyOperation::Rename(_) | MultiKeyOperation::Copy(..) | MultiKeyOperation::Move(_)
+        );
         let mut growth = states.growth;
         if growth.is_working {
             role = role.min(WriteRole::Worker);
         }
         growth.role = growth.role.max(Some(role));
-        for (key, before) in keys.iter().zip(before) {
+        for (key, (before, fresh_before)) in keys.iter().zip(before) {
             let Some(state) = states.of_mut(key) else {
                 continue;
             };
             let added = state.footprint().saturating_sub(before);
             growth.added += added;
             growth.freed += before.saturating_sub(state.footprint());
-            growth.fresh = growth.fresh.saturating_sub(state.fresh_bytes);
-            state.add_fresh(added.max(arguments));
+            growth.fresh = growth.fresh.saturating_sub(fresh_before);
+            if !(gives && state.is_given()) {
+                state.add_fresh(added.max(arguments));
+            }
             growth.fresh += state.fresh_bytes;
         }
         states.growth = growth;

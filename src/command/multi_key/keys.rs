@@ -97,15 +97,19 @@ pub(super) fn exists(keys: &[Bytes], states: &mut States) -> Replied {
     Ok(Reply::Integer(found))
 }
 
-pub(super) fn rename_in(from: &[u8], to: &[u8], if_absent: bool, states: &mut States) -> Replied {
+pub(super) fn rename_in(
+    from: &[u8],
+    to: &[u8],
+    if_absent: bool,
+    states: &mut States,
+    context: Context<'_>,
+) -> Replied {
     if states.get(from)?.is_missing() {
         return Err(Reply::error("ERR no such key"));
     }
     let is_free = from != to && states.get(to)?.known().is_none();
     if from != to && (is_free || !if_absent) {
-        let held = states.with_value(from)?.whole();
-        states.get(to)?.set(held);
-        states.get(from)?.set(None);
+        states.give(from, (states.database(), to), false, context)?;
     }
     Ok(match if_absent {
         true => is_free.into(),
@@ -119,6 +123,7 @@ pub(super) fn copy_in(
     database: Option<i64>,
     replaces: bool,
     states: &mut States,
+    context: Context<'_>,
 ) -> Replied {
     let own = states.database();
     let into = database.map_or(Ok(own), Database::try_from);
@@ -126,18 +131,22 @@ pub(super) fn copy_in(
     if from == to && into == own {
         return Err(Reply::error(SAME_KEY));
     }
-    let Some(held) = states.with_value(from)?.whole() else {
+    if states.get(from)?.is_missing() {
         return Ok(Reply::Integer(0));
-    };
-    let target = states.get_in(into, to)?;
-    let is_copied = replaces || target.known().is_none();
+    }
+    let is_copied = states.get_in(into, to)?.is_missing() || replaces;
     if is_copied {
-        target.set(Some(held));
+        states.give(from, (into, to), true, context)?;
     }
     Ok(is_copied.into())
 }
 
-pub(super) fn move_in(key: &[u8], into: Database, states: &mut States) -> Replied {
+pub(super) fn move_in(
+    key: &[u8],
+    into: Database,
+    states: &mut States,
+    context: Context<'_>,
+) -> Replied {
     if into == states.database() {
         return Err(Reply::error(SAME_KEY));
     }
@@ -145,9 +154,7 @@ pub(super) fn move_in(key: &[u8], into: Database, states: &mut States) -> Replie
     if states.get(key)?.is_missing() || !is_free {
         return Ok(Reply::Integer(0));
     }
-    let held = states.with_value(key)?.whole();
-    states.get_in(into, key)?.set(held);
-    states.get(key)?.set(None);
+    states.give(key, (into, key), false, context)?;
     Ok(Reply::Integer(1))
 }
 

@@ -279,12 +279,17 @@ impl MultiKeyCommand {
             MultiKeyOperation::Exists => keys::exists(&self.keys, states),
             MultiKeyOperation::Set(set) => set.apply(&self.keys, states, context),
             MultiKeyOperation::Rename(if_absent) => {
-                keys::rename_in(self.key(0), self.key(1), *if_absent, states)
+                keys::rename_in(self.key(0), self.key(1), *if_absent, states, context)
             }
-            MultiKeyOperation::Copy(database, replaces) => {
-                keys::copy_in(self.key(0), self.key(1), *database, *replaces, states)
-            }
-            MultiKeyOperation::Move(into) => keys::move_in(self.key(0), *into, states),
+            MultiKeyOperation::Copy(database, replaces) => keys::copy_in(
+                self.key(0),
+                self.key(1),
+                *database,
+                *replaces,
+                states,
+                context,
+            ),
+            MultiKeyOperation::Move(into) => keys::move_in(self.key(0), *into, states, context),
             MultiKeyOperation::StorePlaces(search, _) => {
                 sorted_sets::store_read(&self.keys, search.clone(), states, context)
             }

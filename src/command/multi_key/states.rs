@@ -57,6 +57,8 @@ pub struct States {
     messages: Option<Vec<Published>>,
     /// Scripts wanted to publish something, but could not.
     must_publish: bool,
+    /// How often a key has got a value that needs a stage.
+    gifts: usize,
     /// What the commands have added.
     pub growth: Growth,
     #[cfg(feature = "scripts")]
@@ -125,6 +127,7 @@ impl States {
 
     /// Takes the states of a [`Self::part`] back.
     pub fn merge(&mut self, part: Self) {
+        self.gifts += part.gifts;
         self.of.extend(part.of);
     }
 
@@ -204,6 +207,52 @@ impl States {
     /// Takes the keys that commands have used although their states were not known, as the ring uses them.
     pub fn missing(&mut self) -> BTreeSet<Bytes> {
         std::mem::take(&mut self.missing)
+    }
+
+    /// Whether a key may have got a long value of another one. Then no further transaction may run on these states.
+    #[must_use]
+    pub const fn has_given(&self) -> bool {
+        self.gifts > 0
+    }
+
+    /// Takes out the keys whose values need a stage, which [`Self::writes`] must not find.
+    pub fn take_given(&mut self) -> Vec<(Bytes, State)> {
+        self.of
+            .extract_if(.., |_, state| state.is_given())
+            .collect()
+    }
+
+    /// Gives the value of a key to another one. `stays`: the first one keeps it too.
+    pub(super) fn give(
+        &mut self,
+        from: &[u8],
+        (into, to): (Database, &[u8]),
+        stays: bool,
+        context: Context<'_>,
+    ) -> Result<(), Reply> {
+        let bytes_max = context.bounds.given_bytes;
+        let key = self.database.key(from);
+        let source = self.get(from)?;
+        let given = (bytes_max > 0).then(|| source.give(&key, stays)).flatten();
+        let is_given = given.is_some();
+        if let Some(given) = given {
+            self.get_in(into, to)?.receive(given);
+        } else {
+            let held = self.with_value(from)?.whole();
+            self.get_in(into, to)?.set(held);
+        }
+        if !stays {
+            self.get(from)?.set(None);
+        }
+        if is_given {
+            self.gifts += 1;
+            let all = self.of.values().filter(|state| state.is_given());
+            let bytes = all.map(State::held_bytes).sum();
+            if bytes > bytes_max {
+                return Err(Reply::writes_too_much(bytes, bytes_max));
+            }
+        }
+        Ok(())
     }
 
     /// What commands have changed. Long values are written as their difference from those at the beginning.

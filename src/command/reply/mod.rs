@@ -27,7 +27,7 @@ pub enum Reply {
     Integer(i64),
     /// Any bytes.
     #[serde(rename = "b")]
-    Bulk(Bytes),
+    Bulk(#[serde(deserialize_with = "quorate_core::msgpack::shared")] Bytes),
     /// A short text.
     #[serde(rename = "s")]
     Status(String),

@@ -1,5 +1,6 @@
 //! What a transaction has asked of a value that stays on its homes, and what they have answered.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -7,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::held::Write;
 use crate::reply::Reply;
-use quorate_core::model::{Kind, Millis, Version};
+use quorate_core::model::{Kind, Millis, Version, lock};
 use quorate_core::wire::FrameReader;
 
 /// Stands for the value after some calls of a log.
@@ -16,6 +17,35 @@ pub(crate) struct RemoteValue {
     pub(super) log: Arc<Mutex<CallLog>>,
     pub(super) calls: usize,
     pub(super) bytes: usize,
+    /// The content version on which the calls build.
+    pub(super) version: Option<Version>,
+    /// The key whose homes have the value, if it was [given](super::given) to another.
+    pub(super) source: Option<Bytes>,
+    /// How many copies were made of it. `None`: it is a copy itself.
+    pub(super) copies: Option<usize>,
+}
+
+impl RemoteValue {
+    /// A copy, whose further calls have a log of their own. `None`: there may be no more.
+    pub(super) fn fork(&mut self) -> Option<Self> {
+        let copies = self.copies.as_mut().filter(|copies| **copies < FORKS_MAX)?;
+        *copies += 1;
+        let log = &mut *lock(&self.log);
+        let fork = log.forks.entry((self.calls, *copies)).or_insert_with(|| {
+            Arc::new(Mutex::new(CallLog {
+                calls: log.calls[..self.calls].to_vec(),
+                answers: log.answers.iter().take(self.calls).cloned().collect(),
+                ..CallLog::default()
+            }))
+        });
+        lock(fork).asker.clone_from(&log.asker);
+        Some(Self {
+            log: Arc::clone(fork),
+            source: self.source.clone(),
+            copies: None,
+            ..*self
+        })
+    }
 }
 
 /// The commands of a transaction on one remote value. All runs share it.
@@ -33,6 +63,8 @@ pub(super) struct CallLog {
     /// The memory of the answers and of the write.
     pub(super) received: usize,
     pub(super) asker: Option<LogAsker>,
+    /// The logs of the value's copies, by the number of calls before each and its own number.
+    pub(super) forks: BTreeMap<(usize, usize), Arc<Mutex<Self>>>,
 }
 
 /// Asks a home about encoded calls on a version, of which so many were answered before, and waits for the reply.
@@ -87,6 +119,14 @@ impl CallLog {
         self.calls.truncate(count);
         self.answers.truncate(count);
         self.write.take_if(|(calls, _)| *calls > count);
+        self.forks.retain(|(calls, _), _| *calls <= count);
+    }
+
+    /// Whether a run has lacked something, of the value or of a copy.
+    pub(super) fn is_lacking(&self) -> bool {
+        self.needs_value
+            || self.answers.len() < self.calls.len()
+            || self.forks.values().any(|fork| lock(fork).is_lacking())
     }
 }
 
@@ -100,3 +140,5 @@ impl Eq for RemoteValue {}
 
 /// An exchange takes about as long as the transfer of so many bytes.
 pub(super) const EXCHANGE_BYTES: usize = 32 * 1024;
+/// After so many copies of one value, a transaction fetches it.
+const FORKS_MAX: usize = 64;

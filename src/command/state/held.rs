@@ -35,6 +35,22 @@ pub enum Write {
     /// A term has created, overwritten or removed the key at this time, which may be well after its lock.
     #[serde(rename = "r")]
     Replace(HlcTime, Option<WrittenValue>),
+    /// A long value that waits in a stage.
+    #[serde(rename = "g")]
+    Staged(Box<Staged>),
+}
+
+/// Where a long value waits for its key: see [`Step::Stage`](crate::Step::Stage).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Staged {
+    /// The key of the stage.
+    pub stage: Bytes,
+    /// The length of the value.
+    pub bytes: usize,
+    /// The type of the value.
+    pub kind: Kind,
+    /// When the value expires.
+    pub expires_at: Option<Millis>,
 }
 
 /// A value or a difference that a transaction writes.
@@ -137,6 +153,7 @@ impl Write {
             Self::Set(written) | Self::Change(written) | Self::Replace(_, Some(written)) => {
                 written.value.len()
             }
+            Self::Staged(staged) => size_of::<Staged>() + staged.stage.len(),
         }
     }
 
@@ -155,7 +172,7 @@ impl Write {
     pub(super) const fn replaces(&self) -> bool {
         match self {
             Self::Nothing => false,
-            Self::Delete | Self::Replace(..) => true,
+            Self::Delete | Self::Replace(..) | Self::Staged(_) => true,
             Self::Set(written) | Self::Change(written) => !written.is_edit,
         }
     }

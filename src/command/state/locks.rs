@@ -7,8 +7,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::decision;
+use super::given::Original;
 use super::remote::RemoteCalls;
-use crate::{Context, Reply, SloppyWrite, State, StepReply, Write};
+use crate::{Context, Held, Reply, SloppyWrite, State, StepReply, Write};
 use quorate_core::model::{KeyLock, StoredCollection, TransactionId, changes};
 
 /// A step of a transaction.
@@ -56,6 +57,12 @@ pub enum Step {
     /// On a ledger: admit no further forwarded transactions, and return its value. Unlike other steps, it waits for a lock.
     #[serde(rename = "s")]
     Freeze,
+    /// On a [stage](super::given): keep this value. Replies with [`Reply::Seen`] without the bytes, and with nil if there is none.
+    #[serde(rename = "g")]
+    Stage(Option<Held>),
+    /// `Stage` with the value of a locked key; with none if that has other content by now.
+    #[serde(rename = "G")]
+    StageFrom(Box<Original>),
 }
 
 impl Step {
@@ -97,6 +104,9 @@ impl Step {
                 };
             }
             Self::Freeze => return freeze(state),
+            Self::Stage(held) => return state.stage(held.as_ref(), context.now),
+            // Its proposer turns it into a `Stage`.
+            Self::StageFrom(_) => return Reply::Nil,
             Self::Commit(number, writes) => decision::commit(state, *number, writes, context.now),
             Self::Abort(number, key) => decision::abort(state, *number, key, context.now),
             Self::Finish(number) => decision::finish(state, *number, context.now),
@@ -124,6 +134,27 @@ impl Step {
             Self::Lock(_) | Self::Commit(..) | Self::Abort(..) => false,
             Self::Finish(_) | Self::Inspect(..) | Self::Replay(_) => false,
             Self::Extend(..) | Self::Close(_) | Self::Freeze => false,
+            Self::Stage(_) | Self::StageFrom(_) => false,
+        }
+    }
+
+    /// What the step writes, if it is an unlock.
+    pub(crate) const fn write(&self) -> Option<&Write> {
+        if let Self::Unlock(_, write) | Self::UnlockAndShow(_, write) = self {
+            Some(write)
+        } else {
+            None
+        }
+    }
+
+    /// The whole value that the step writes.
+    pub(crate) const fn replacement(&self) -> Option<&Bytes> {
+        if let Self::Stage(Some(held)) = self {
+            Some(&held.value)
+        } else if let Some(Write::Set(written)) = self.write() {
+            Some(&written.value)
+        } else {
+            None
         }
     }
 
@@ -133,6 +164,8 @@ impl Step {
             Self::Close(_) | Self::Freeze => 0,
             Self::Unlock(_, write) | Self::UnlockAndShow(_, write) => write.bytes(),
             Self::Evaluate(calls) => calls.bytes(),
+            Self::Stage(held) => held.as_ref().map_or_default(|held| held.value.len()),
+            Self::StageFrom(original) => original.key.len() + original.calls.bytes(),
             Self::Replay(write) => write.value.as_ref().map_or_default(Bytes::len),
             Self::Commit(_, writes) | Self::Extend(_, _, writes) => {
                 let bytes = writes.iter().map(|(key, write)| key.len() + write.bytes());

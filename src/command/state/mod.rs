@@ -4,6 +4,7 @@ mod call_log;
 pub(crate) mod content;
 pub(crate) mod content_version;
 pub(crate) mod decision;
+pub(crate) mod given;
 pub(crate) mod held;
 pub(crate) mod known;
 pub(crate) mod locks;
@@ -47,6 +48,8 @@ pub struct State {
     placeholder: Option<Box<Held>>,
     /// About how much of the value the present transaction has written. The rest is shared with the stored value.
     pub(crate) fresh_bytes: usize,
+    /// The value has come from another key without a copy: see [`given`].
+    is_given: bool,
 }
 
 /// The conditions under which a command is executed.
@@ -244,6 +247,8 @@ impl State {
     pub(super) fn unlock(&mut self, write: &Write, now: Millis) -> Result<(), Damaged> {
         let content = match write {
             Write::Nothing => None,
+            // Its proposer puts the value in its place.
+            Write::Staged(_) => return Err(Damaged),
             Write::Change(change) | Write::Replace(_, Some(change))
                 if *change == WrittenValue::NO_VALUE && self.is_missing() =>
             {
@@ -363,7 +368,7 @@ impl State {
 
     /// Notes that a command may have written so many bytes into the value.
     pub(crate) fn add_fresh(&mut self, bytes: usize) {
-        if self.origin == ContentOrigin::New {
+        if self.origin == ContentOrigin::New && !self.is_given {
             self.fresh_bytes = self.held_bytes();
         } else if self.is_changed {
             self.fresh_bytes = self.held_bytes().min(self.fresh_bytes + bytes);
@@ -605,6 +610,7 @@ impl State {
     /// Replaces the value; `None` deletes it.
     pub(super) fn set(&mut self, held: Option<Held>) {
         self.origin = ContentOrigin::New;
+        self.is_given = false;
         self.edit(held);
     }
 
@@ -612,6 +618,7 @@ impl State {
     pub(super) fn edit(&mut self, held: Option<Held>) {
         if self.is_missing() || held.is_none() {
             self.origin = ContentOrigin::New;
+            self.is_given = false;
         }
         self.content = held.into();
         self.on_write();

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::call_log::{CallAnswer, EXCHANGE_BYTES, LogAsker, RemoteValue};
 use super::content::Content;
+use super::given::Original;
 use super::held::{Held, Write};
 use super::{Context, State};
 use crate::facts::Input;
@@ -83,6 +84,9 @@ impl State {
             log: Arc::default(),
             calls: 0,
             bytes,
+            version: state.version.first,
+            source: None,
+            copies: Some(0),
         }));
         state
     }
@@ -106,10 +110,13 @@ impl State {
     /// `room` for so many more bytes.
     #[must_use]
     pub fn lack(&self, room: usize) -> Option<Lack> {
-        let remote = self.content.remote.as_ref().filter(|_| self.is_lacking())?;
+        let remote = self.content.remote.as_ref()?;
         let log = lock(&remote.log);
+        if !log.needs_value && log.answers.len() == log.calls.len() {
+            return None;
+        }
         let is_dear = log.spent > (remote.bytes + FREE_EXCHANGES * EXCHANGE_BYTES).min(SPENT_MAX);
-        let calls = self.calls(&log.calls, log.answers.len());
+        let calls = remote.to_calls(&log.calls, log.answers.len());
         Some(
             if log.needs_value
                 || (remote.bytes <= room / 2
@@ -122,12 +129,37 @@ impl State {
         )
     }
 
-    /// Whether [`Self::lack`] finds something.
+    /// Whether [`Self::lack`] finds something, in this state or a copy.
     #[must_use]
     pub fn is_lacking(&self) -> bool {
-        self.content.remote.as_ref().is_some_and(|remote| {
-            let log = lock(&remote.log);
-            log.needs_value || log.answers.len() < log.calls.len()
+        let remote = self.content.remote.as_ref();
+        remote.is_some_and(|remote| lock(&remote.log).is_lacking())
+    }
+
+    /// This state, and one for each copy of its remote value. Each has its own [`Self::lack`], which the same homes answer.
+    #[must_use]
+    pub fn with_copies(&self) -> Vec<Self> {
+        let mut all = vec![self.clone()];
+        if let Some(remote) = &self.content.remote {
+            for fork in lock(&remote.log).forks.values() {
+                let mut copy = self.clone();
+                copy.content.remote = Some(Box::new(RemoteValue {
+                    log: Arc::clone(fork),
+                    ..(**remote).clone()
+                }));
+                all.push(copy);
+            }
+        }
+        all
+    }
+
+    /// Where the value is, if another key has given it and it is remote.
+    pub(super) fn original(&self) -> Option<Original> {
+        let remote = self.content.remote.as_ref()?;
+        Some(Original {
+            key: remote.source.clone()?,
+            bytes: remote.bytes,
+            calls: remote.to_calls(&lock(&remote.log).calls[..remote.calls], remote.calls),
         })
     }
 
@@ -138,13 +170,13 @@ impl State {
             .content
             .remote
             .as_ref()
-            .filter(|_| self.is_changed && self.remote_write().is_none())?;
+            .filter(|_| self.is_changed && !self.is_given && self.remote_write().is_none())?;
         let mut log = lock(&remote.log);
         log.truncate(remote.calls);
         Some(if log.needs_value {
             Lack::Value
         } else {
-            Lack::Answers(self.calls(&log.calls, remote.calls))
+            Lack::Answers(remote.to_calls(&log.calls, remote.calls))
         })
     }
 
@@ -161,10 +193,15 @@ impl State {
     /// The memory of what homes have answered about the remote value.
     #[must_use]
     pub fn received_bytes(&self) -> usize {
-        self.content
-            .remote
-            .as_ref()
-            .map_or_default(|remote| lock(&remote.log).received)
+        self.content.remote.as_ref().map_or_default(|remote| {
+            let log = lock(&remote.log);
+            log.received
+                + log
+                    .forks
+                    .values()
+                    .map(|fork| lock(fork).received)
+                    .sum::<usize>()
+        })
     }
 
     /// Lets scripts wait for the replies to their first calls on the remote value.
@@ -187,7 +224,9 @@ impl State {
     /// Drops the calls of earlier runs, because the next one has another time.
     pub fn forget_calls(&self) {
         if let Some(remote) = &self.content.remote {
-            lock(&remote.log).truncate(remote.calls);
+            let mut log = lock(&remote.log);
+            log.truncate(remote.calls);
+            log.forks.clear();
         }
     }
 
@@ -277,7 +316,7 @@ impl State {
         };
         let answer = lock(&remote.log).answer(remote.calls, call.encode());
         let may_wait = context.limit.pace() != Pace::Brief;
-        let answer = answer.or_else(|| may_wait.then(|| remote.ask(self.version.first))?);
+        let answer = answer.or_else(|| may_wait.then(|| remote.ask())?);
         remote.calls += 1;
         let Some(answer) = answer else {
             return Some(if update.replies_value() {
@@ -310,26 +349,26 @@ impl State {
         let (calls, write) = lock(&remote.log).write.clone()?;
         (calls == remote.calls).then_some(write)
     }
+}
 
-    fn calls(&self, calls: &[Bytes], answered: usize) -> RemoteCalls {
+impl RemoteValue {
+    fn to_calls(&self, calls: &[Bytes], answered: usize) -> RemoteCalls {
         RemoteCalls {
-            version: self.version.first,
+            version: self.version,
             calls: RemoteCall::decode_all(calls),
             answered,
             room: None,
         }
     }
-}
 
-impl RemoteValue {
     /// Waits for the answer to the latest call, unless an earlier one was made up.
-    fn ask(&self, version: Option<Version>) -> Option<CallAnswer> {
+    fn ask(&self) -> Option<CallAnswer> {
         let log = lock(&self.log);
         let is_next = log.answers.len() == self.calls && self.calls < ASKED_MAX && !log.needs_value;
         let asker = log.asker.clone().filter(|_| is_next)?;
         let calls = log.calls.clone();
         drop(log);
-        let Reply::Bulk(encoded) = asker.0(version, &calls, self.calls)? else {
+        let Reply::Bulk(encoded) = asker.0(self.version, &calls, self.calls)? else {
             return None;
         };
         let mut log = lock(&self.log);
@@ -418,6 +457,17 @@ impl RemoteCalls {
             encode(&(answers, write), &mut encoded);
         }
         Reply::Bulk(encoded.into())
+    }
+
+    /// The value after the calls. `None`: there is none, or the content is another one.
+    pub(super) fn result_on(&self, mut state: State, context: Context<'_>) -> Option<Held> {
+        if state.version.first != self.version || state.is_missing() {
+            return None;
+        }
+        for call in &self.calls {
+            call.apply(&mut state, context);
+        }
+        state.whole()
     }
 
     /// Whether the answers may be as long as the value.

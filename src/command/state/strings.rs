@@ -88,8 +88,8 @@ impl State {
                 "ERR string exceeds maximum allowed size (proto-max-bulk-len)",
             ));
         }
-        if length > context.value_bytes_max {
-            return Err(Reply::too_long(context.value_bytes_max));
+        if length > context.grown_string_bytes_max() {
+            return Err(Reply::too_long(context.grown_string_bytes_max()));
         }
         let mut held = Held {
             value: Bytes::new(),

@@ -7,6 +7,7 @@ use serde_bytes::Bytes as ByteSlice;
 use tokio::sync::oneshot;
 
 use quorate_command::{Change, Reply};
+use quorate_core::msgpack::sharing;
 use quorate_core::wire::{
     FrameError, FrameReader, Operation, RESPONSE_VALUES_BYTES_MAX, Refusal, ResponseHeader,
     WireUpdates, call, encode, frame_bytes_max,
@@ -36,7 +37,7 @@ impl PeerServer {
             let Operation::Update(call::Update { key, updates }) = operation? else {
                 return Err(FrameError::Mixed);
             };
-            all_pending.push(self.submit(requester, key, updates)?);
+            all_pending.push(sharing(frame, || self.submit(requester, key, updates))?);
             hashes.push(self.service.hasher.hash(key));
         }
         header.is_complete = false;

@@ -91,11 +91,22 @@ impl Attempt {
         budget::of_coordinator(small, self.value_bytes.saturating_add(self.sent_bytes))
     }
 
+    /// How much longer a home may take, because it works on a large value.
+    pub(super) fn work_time(&self) -> Duration {
+        let bytes = self.value_bytes.saturating_add(self.sent_bytes);
+        let changes = &self.updates.changes;
+        let is_long = |change: &Change| change.is_slow(bytes) || change.made_bytes() > 0;
+        match budget::work_time(bytes) {
+            time if !time.is_zero() && changes.iter().any(is_long) => time,
+            _ => Duration::ZERO,
+        }
+    }
+
     /// Until when a home that is asked `now` is waited for. The rest is for another one, in case it answers but cannot finish.
     pub(super) fn end_of_try(&self, now: Instant, small: Duration) -> Instant {
         let time = self.time(small);
         let share = if self.is_slow() { time } else { time * 2 / 3 };
-        (now + share).min(self.started + time)
+        (now + share).min(self.started + time) + self.work_time()
     }
 
     /// Decides what to do after a home's answer.

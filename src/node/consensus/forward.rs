@@ -12,6 +12,7 @@ use super::Updater;
 use super::attempt::{Attempt, CallOutcome, Replied, read_updated};
 use quorate_command::{Change, Reply};
 use quorate_core::model::NodeTag;
+use quorate_core::msgpack::sharing;
 use quorate_core::wire::{FrameReader, Operation, Refusal, WireUpdates, call, encode};
 use quorate_net::{CallError, LARGE_BYTES, Lane, Operations, Response, time_budget};
 use quorate_protocol::times::{SILENCE_MIN, late_after, probe_patience, transfer_patience};
@@ -117,7 +118,7 @@ impl Updater {
         );
         let is_on_large = attempt.value_bytes >= LARGE_BYTES;
         let sent = node.env.clock.monotonic();
-        let deadline = attempt.started + attempt.time(node.timeout);
+        let deadline = attempt.started + attempt.time(node.timeout) + attempt.work_time();
         let is_quick = !is_on_large && !attempt.has_script();
         let called = node
             .call_on_keys(home, lane, deadline)
@@ -184,7 +185,8 @@ impl Updater {
         attempt: &Attempt,
     ) -> Vec<CallOutcome> {
         let node = &self.0.node;
-        let is_overdue = node.env.clock.monotonic() >= attempt.started + attempt.time(node.timeout);
+        let deadline = attempt.started + attempt.time(node.timeout) + attempt.work_time();
+        let is_overdue = node.env.clock.monotonic() >= deadline;
         let mut outcomes = Vec::new();
         for LateTry { reply, .. } in unanswered {
             let replied = match is_overdue {
@@ -236,7 +238,7 @@ impl Updater {
 
     /// Decodes long replies on a background thread: all fields of a large hash take milliseconds.
     async fn read(&self, updated: Bytes) -> CallOutcome {
-        let read = move || FrameReader::new(&updated).read::<Updated>();
+        let read = move || sharing(&updated, || FrameReader::new(&updated).read::<Updated>());
         match self.0.node.env.tasks.offload(read).await {
             Ok(Ok(updated)) => CallOutcome::HomeReply(updated),
             // The home runs another version, or this node is stopping: the same as no answer.
@@ -252,6 +254,13 @@ impl Updater {
         all: Vec<Change>,
     ) -> Option<Operations> {
         let node = &self.0.node;
+        if let Some(value) = all.iter().find_map(Change::replacement)
+            && all.iter().all(Change::has_short_reply)
+        {
+            let mut operations = node.frame(node.env.clock.wall());
+            operations.push_nested(|changes| self.update(key, attempt, changes), &all, value);
+            return Some(operations);
+        }
         let reply_bytes = node.received_bytes_max();
         let encode_all = move || encoded(&all, reply_bytes);
         let changes = match attempt.sent_bytes {
@@ -265,10 +274,14 @@ impl Updater {
     }
 
     fn push_update(&self, to: &mut Operations, key: &Bytes, attempt: &Attempt, changes: &Bytes) {
+        to.push_sharing(self.update(key, attempt, changes), changes);
+    }
+
+    fn update<'a>(&self, key: &'a [u8], attempt: &Attempt, changes: &'a [u8]) -> Operation<'a> {
         let Updates {
             id, begun, is_open, ..
         } = attempt.updates;
-        let update = Operation::Update(call::Update {
+        Operation::Update(call::Update {
             key: ByteSlice::new(key),
             updates: WireUpdates {
                 coordinator: id.coordinator,
@@ -280,8 +293,7 @@ impl Updater {
                 changes: ByteSlice::new(changes),
                 is_near: attempt.is_near,
             },
-        });
-        to.push_sharing(update, changes);
+        })
     }
 }
 

@@ -20,6 +20,7 @@ pub mod proposer;
 mod references;
 mod reply_store;
 mod script_names;
+mod sources;
 mod steps;
 mod terms;
 
@@ -35,6 +36,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::attempt::{Attempt, CallOutcome, Judged, Results, applied, lost};
+pub(crate) use self::budget::work_time;
 pub use self::kept_replies::KeptReplies;
 pub(crate) use self::lock_owners::{INQUIRE_AFTER, LockWait, Waited, Waiter};
 pub(crate) use self::pending::{PendingUpdate, ReplyTo, reply_channel};
@@ -42,6 +44,7 @@ use self::proposer::batch::{KEYS_TOGETHER_MAX, Tried};
 pub use self::proposer::large::UPDATED_BYTES_MAX;
 pub use self::proposer::{Proposer, ProposerStats};
 pub use self::script_names::ScriptNames;
+use self::sources::Sources;
 pub(crate) use self::steps::{Recalls, Unlocked};
 pub(crate) use self::terms::OpenTerm;
 use super::peers::ring_wait::wait_for_ring;
@@ -135,8 +138,8 @@ impl Updater {
     pub(crate) fn new(node: Arc<NodeContext>, owed: watch::Receiver<Arc<Owed>>) -> Self {
         node.follow_view();
 
-        Self(Arc::new(Inner {
-            proposer: Proposer::new(Arc::clone(&node)),
+        Self(Arc::new_cyclic(|inner| Inner {
+            proposer: Proposer::new(Arc::clone(&node), Sources::new(inner, &node)),
             node,
             owed,
             keys: Mutex::default(),
@@ -504,13 +507,18 @@ impl Updater {
 
     /// An attempt that began at this time to apply these updates.
     fn attempt_of(&self, key: &Bytes, updates: Updates, started: Instant) -> Attempt {
+        let node = &self.0.node;
+        let made = match updates.changes.iter().map(Change::made_bytes).max() {
+            Some(made @ 1..) => made.min(node.collections.of_ring(&node.memory).grown),
+            _ => 0,
+        };
         Attempt {
             started,
             has_rival: true,
             is_first_try: true,
             is_near: false,
             // This node's own copy may be a different one, but usually has about that length.
-            value_bytes: self.0.proposer.known_bytes(key, started),
+            value_bytes: self.0.proposer.known_bytes(key, started).max(made),
             sent_bytes: updates.changes.iter().map(Change::bytes).sum(),
             doubts: updates.is_open.into(),
             updates,

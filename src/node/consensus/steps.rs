@@ -11,9 +11,10 @@ use tokio::time::{Instant, sleep_until};
 
 use super::attempt::Attempt;
 use super::proposer::batch::{KEYS_TOGETHER_MAX, Tried};
+use super::sources::NOBODY;
 use super::{UpdateError, Updater};
 use quorate_command::{Change, Reply, Sighting, Step, StepReply, Write};
-use quorate_core::model::{Backoff, KeyLock, NodeTag, TransactionId, lock};
+use quorate_core::model::{Backoff, NodeTag, TransactionId, lock};
 use quorate_core::wire::Refusal;
 use quorate_protocol::{ProposerChoice, Updated};
 
@@ -73,7 +74,10 @@ impl Updater {
                 // This node is probably cut off, and each further round would take a timeout.
                 return Unlocked::Unknown;
             }
-            for ((key, _), reply) in round.iter().zip(replies) {
+            for ((key, write), reply) in round.iter().zip(replies) {
+                if let (Write::Staged(staged), Ok(_)) = (write, &reply) {
+                    Box::pin(self.drop_stage(staged.stage.clone())).await;
+                }
                 if let (Some(written), Ok(Some(seen))) =
                     (&mut written, reply.as_ref().map(Reply::sighting))
                 {
@@ -203,16 +207,11 @@ impl Updater {
 
     /// Reads a key that this node's transaction has locked. To lock it again would be wrong for a term: others may have ended
     /// that, and then its writes would be applied twice.
-    pub(crate) async fn read_locked(&self, key: Bytes, own: KeyLock, until: Instant) -> Stepped {
-        // Such a read waits only for the transaction that it names.
-        let nobody = TransactionId {
-            number: 0,
-            ..own.id
-        };
-        self.repeat(key, Change::ReadAfter(nobody), until).await
+    pub(crate) async fn read_locked(&self, key: Bytes, until: Instant) -> Stepped {
+        self.repeat(key, Change::ReadAfter(NOBODY), until).await
     }
 
-    async fn repeat(&self, key: Bytes, change: Change, until: Instant) -> Stepped {
+    pub(super) async fn repeat(&self, key: Bytes, change: Change, until: Instant) -> Stepped {
         let env = &self.0.node.env;
         let mut backoff = BACKOFF;
         loop {

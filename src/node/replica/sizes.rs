@@ -73,9 +73,14 @@ impl Replica {
         let strings = self.memory.longest_value(self.value_bytes_max).max(1) as u64;
         let collections = self.collections.of_ring(&self.memory).grown.max(1) as u64;
         let negligible = self.memory.bytes().unwrap_or(u64::MAX) / NEGLIGIBLE_PART;
-        let largest = self
+        let mut largest = self
             .store
             .largest(negligible.min(strings.min(collections) / 2));
+        if largest.string_bytes > strings {
+            // It has grown in parts, and so has the limit of a collection.
+            let grown = std::mem::take(&mut largest.string_bytes);
+            largest.collection_bytes = largest.collection_bytes.max(grown);
+        }
         self.memory.on_largest(largest.collection_bytes);
         (100 * largest.string_bytes / strings).max(100 * largest.collection_bytes / collections)
     }

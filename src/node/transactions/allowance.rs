@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{KEYS_MAX, RetryReason, Transactions, Work};
 use crate::consensus::UpdateError;
 use crate::replica::DECISION_BYTES_MIN;
-use quorate_command::Bounds;
+use quorate_command::{Bounds, STAGES_SINCE};
 
 /// The turn of a group or a snapshot to use much memory, once it has that.
 pub(super) type LargeTurn = OnceLock<Allowance>;
@@ -41,6 +41,12 @@ impl Transactions {
         Bounds {
             read_bytes: node.read_bytes_max(),
             written_bytes: Some(self.written_bytes_max().max(SMALL_BYTES)),
+            // Enough to swap two collections. A member keeps so much free for its largest one.
+            given_bytes: match node.versions.all_know(STAGES_SINCE) {
+                true => 2 * node.collections.of_ring(&node.memory).grown,
+                // For 0.4.0; goes in 0.6.0.
+                false => 0,
+            },
             ..node.bounds(node.headroom_of(work.keys.keys()).less(work.grown_before))
         }
     }

@@ -39,16 +39,27 @@ impl Transactions {
             && after.writer.is_none()
             && locks.keeps_listings();
         let keys = Vec::from_iter(locks.held.into_keys());
-        let states = locks.states;
+        let mut states = locks.states;
+        let mut staged = Vec::new();
+        if states.has_given() {
+            match Box::pin(self.stage(id, states.take_given())).await {
+                Ok(writes) => staged = writes,
+                Err(reason) => {
+                    self.release(keys, id).await;
+                    return Err(reason);
+                }
+            }
+        }
         let changed = keys.iter().filter_map(|key| states.of(key));
         let bytes: usize = changed.map(|state| state.held_bytes() + WRITE_BYTES).sum();
-        let writes = if bytes.max(locks.bytes) > SHORT_BYTES {
+        let mut writes = if bytes.max(locks.bytes) > SHORT_BYTES {
             let writes = env.tasks.offload(move || states.writes()).await;
             // The node is stopping, and others abort the attempt.
             writes.map_err(|_| RetryReason::Failed(UpdateError::Overloaded))?
         } else {
             states.writes()
         };
+        writes.append(&mut staged);
         if writes.is_empty() && !after.has_messages() {
             // If all keys were locked until now, the replies are right.
             return match self.release(keys, id).await {
@@ -63,6 +74,7 @@ impl Transactions {
                 self.abandon(slot);
             } else {
                 self.release(keys, id).await;
+                Box::pin(self.0.updater.drop_stages(&writes)).await;
             }
             return Err(reason);
         }

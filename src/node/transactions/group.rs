@@ -331,7 +331,7 @@ impl<'a> CommitGroup<'a> {
             };
             bytes += reply.as_ref().map_or_default(Reply::bytes);
             replies.extend(reply);
-            if bytes > SHORT_BYTES || clock.monotonic() >= end {
+            if bytes > SHORT_BYTES || locks.states.has_given() || clock.monotonic() >= end {
                 inner
                     .queues
                     .put_back(self.queue, self.tickets.split_off(replies.len()));
@@ -379,7 +379,11 @@ impl<'a> CommitGroup<'a> {
                     return Ok(None);
                 }
             };
-            if !transactions.add_receipt(&ticket.work, &trial.effect, locks) {
+            // A term has no stages.
+            let gives = matches!(&trial.effect, Effect::Applied(_, states) if states.has_given());
+            if (gives && ticket.work.is_of_term())
+                || !transactions.add_receipt(&ticket.work, &trial.effect, locks)
+            {
                 self.tickets.remove(place).redirect(Location::Here);
                 return Ok(None);
             }

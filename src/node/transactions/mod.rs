@@ -72,6 +72,7 @@ mod sender;
 mod sequences;
 mod slots;
 mod snapshot;
+mod stages;
 mod term;
 mod unlocking;
 mod work;

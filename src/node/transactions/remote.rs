@@ -9,8 +9,8 @@ use futures_util::future::join_all;
 use super::allowance::LargeTurn;
 use super::{KEYS_AT_ONCE, RetryReason, Transactions, Work, not_applied};
 use crate::consensus::{Recalls, UpdateError};
-use quorate_command::{Asker, Change, Context, Lack, Limit, RemoteCalls, State, States, Step};
-use quorate_core::model::{Database, Headroom, KeyLock, Millis};
+use quorate_command::{Asker, Change, Lack, RemoteCalls, State, States, Step};
+use quorate_core::model::KeyLock;
 
 /// What a transaction needs of its remote values.
 #[derive(Clone, Copy)]
@@ -36,17 +36,27 @@ impl Lacks {
         }
         let mut lacks = Self::default();
         for (key, state) in states.remote() {
-            let lack = match wanted {
-                Needed::Replies(_) => state.lack(room),
-                Needed::Writes => state.lack_of_write(),
+            let all = match wanted {
+                Needed::Replies(_) if !state.is_lacking() => continue,
+                Needed::Replies(_) => state.with_copies(),
+                Needed::Writes => vec![state.clone()],
             };
-            match lack {
-                Some(Lack::Answers(calls)) => lacks.asked.push((key.clone(), state.clone(), calls)),
-                Some(Lack::Value) => {
-                    room = room.saturating_sub(state.held_bytes());
-                    lacks.fetched.push((key.clone(), state.clone()));
+            let asked_before = lacks.asked.len();
+            for copy in all {
+                let lack = match wanted {
+                    Needed::Replies(_) => copy.lack(room),
+                    Needed::Writes => copy.lack_of_write(),
+                };
+                match lack {
+                    Some(Lack::Answers(calls)) => lacks.asked.push((key.clone(), copy, calls)),
+                    Some(Lack::Value) => {
+                        room = room.saturating_sub(state.held_bytes());
+                        lacks.asked.truncate(asked_before);
+                        lacks.fetched.push((key.clone(), state.clone()));
+                        break;
+                    }
+                    None => {}
                 }
-                None => {}
             }
         }
         // A script that needs one whole value after the other would run once for each.
@@ -140,11 +150,14 @@ impl Transactions {
         while asked.peek().is_some() {
             let room = self.read_bytes_max(turn).saturating_sub(moved);
             let mut steps = Vec::new();
-            let mut round = Vec::new();
+            let mut round = Vec::<(Bytes, State)>::new();
             let mut longest = 0;
-            while let Some((key, state, mut calls)) =
-                asked.next_if(|_| round.len() < KEYS_AT_ONCE && longest <= room / 4)
-            {
+            // The copies of a value follow each other, and a round has one step for each key.
+            while let Some((key, state, mut calls)) = asked.next_if(|(key, ..)| {
+                round.len() < KEYS_AT_ONCE
+                    && longest <= room / 4
+                    && round.last().is_none_or(|(last, _)| last != key)
+            }) {
                 longest += usize::from(calls.may_return_value()) * state.held_bytes();
                 calls.room = (state.held_bytes() > room.min(node.value_bytes_max)).then_some(room);
                 moved = moved.saturating_sub(state.received_bytes());
@@ -206,14 +219,9 @@ impl Transactions {
         remote: &State,
         lock: Option<KeyLock>,
     ) -> Result<[State; 2], RetryReason> {
-        let node = &self.0.node;
         let updater = &self.0.updater;
         let reply = match lock {
-            Some(lock) => {
-                updater
-                    .read_locked(key.clone(), lock, self.step_deadline())
-                    .await
-            }
+            Some(_) => updater.read_locked(key.clone(), self.step_deadline()).await,
             None => {
                 self.finish_read(
                     key,
@@ -233,24 +241,8 @@ impl Transactions {
             return Ok([first.clone(), first]);
         }
         let remote = remote.clone();
-        let value_bytes_max = node.result_bytes_max();
-        let bounds = node.bounds(Headroom::UNLIMITED);
-        let lead = node.lead();
-        let replay = move |limit: &Limit| {
-            // Each call has its own time and seed.
-            let context = Context {
-                now: Millis(0),
-                lead,
-                database: Database::default(),
-                value_bytes_max,
-                bounds: &bounds,
-                seed: 0,
-                limit,
-            };
-            [first.clone(), remote.with_value(first, context)]
-        };
-        node.env
-            .compute_update(replay)
+        updater
+            .replay(move |context| [first.clone(), remote.with_value(first, context)])
             .await
             .map_err(|_| RetryReason::Failed(UpdateError::Overloaded))
     }

@@ -65,6 +65,12 @@ impl Evaluated {
     pub const fn proposed(&self) -> &Proposed {
         &self.proposed
     }
+
+    /// Whether it is certain that they will be asked to.
+    #[must_use]
+    pub const fn is_news(&self) -> bool {
+        self.is_news
+    }
 }
 
 impl Evaluation {
@@ -91,10 +97,27 @@ impl Evaluation {
             return true;
         }
         // What one of them writes, the others read.
-        let found = changes().fold(held, |found, change| found.saturating_add(change.bytes()));
+        let length = self.on.record.as_ref().map_or_default(Record::value_bytes);
+        let written = |change: &Change| {
+            change
+                .made_bytes()
+                .saturating_sub(length)
+                .max(change.bytes())
+        };
+        let found = changes().map(written).fold(held, usize::saturating_add);
         // Each command of a transaction may parse or copy the whole value.
         let count = changes().map(Change::count).sum();
         changes().any(|change| change.is_slow(found.saturating_mul(count)))
+    }
+
+    /// The size of the value and of what the changes bring. Their work is at most in proportion to it.
+    #[must_use]
+    pub fn work_bytes(&self) -> usize {
+        let changes = self.of.iter().flat_map(|updates| &updates.changes);
+        let held = self.on.record.as_ref().map_or_default(Record::value_bytes);
+        changes
+            .map(|change| change.bytes().max(change.made_bytes()))
+            .fold(held, usize::saturating_add)
     }
 
     /// A copy, if the updates are scripts that are worth trying under the limits for brief work.
@@ -155,7 +178,8 @@ impl Evaluation {
             ..
         } = progress;
         let result = state.record(self.ballot);
-        let base = record.filter(|_| !self.has_plain_write_of(result.value_bytes()));
+        let base = record
+            .filter(|_| !self.has_plain_write_of(result.value_bytes()) && !self.has_replacement());
         let proposed = Proposed {
             record: result,
             lineage,
@@ -218,6 +242,12 @@ impl Evaluation {
     fn has_plain_write_of(&self, bytes: usize) -> bool {
         let mut changes = self.of.iter().flat_map(|updates| &updates.changes);
         changes.any(|change| matches!(change, Change::Plain(_)) && change.bytes() >= bytes)
+    }
+
+    /// Whether a change brings another long value. To compare the two would take three more copies.
+    fn has_replacement(&self) -> bool {
+        let mut changes = self.of.iter().flat_map(|updates| &updates.changes);
+        changes.any(|change| change.replacement().is_some())
     }
 
     fn outcome(&self, updates: &Updates, progress: &mut Progress, context: Context<'_>) -> Updated {

@@ -1,5 +1,6 @@
 //! What happens at the limits that Redis lacks, at their real sizes: see `docs/reference/limits.md`.
 
+mod chart;
 mod full;
 mod libraries;
 mod long_queue;

@@ -5,6 +5,8 @@
 mod dumps;
 mod keyspace;
 #[cfg(feature = "scripts")]
+mod large;
+#[cfg(feature = "scripts")]
 mod limits;
 mod merging;
 mod moves;

@@ -28,7 +28,7 @@ impl From<Context<'_>> for RestoreTerms {
         Self {
             now: context.now,
             lead: context.lead,
-            string_bytes_max: context.value_bytes_max,
+            string_bytes_max: context.grown_string_bytes_max(),
             collection_bytes_max,
             stream_bytes_max: record_bytes.max(collection_bytes_max),
             numbers_names: context.bounds.numbers_names,

@@ -41,12 +41,15 @@ use self::sender::RequestSender;
 use super::KeptReplies;
 use super::budget::Budget;
 use super::script_names::ScriptNames;
+use super::sources::{Sources, have_source};
 use crate::context::NodeContext;
-use quorate_command::Limit;
-use quorate_core::model::{HashedKey, HlcTime, Record, Version, counters, lock};
+use crate::service::is_short_change;
+use quorate_command::{Change, Limit};
+use quorate_core::model::{HashedKey, HlcTime, Kind, Record, Version, counters, lock};
 use quorate_core::ring::View;
 use quorate_core::wire::{RESPONSE_VALUES_BYTES_MAX, Refusal};
 use quorate_env::{ComputeError, Now};
+use quorate_net::LARGE_BYTES;
 use quorate_protocol::{
     Evaluated, Evaluation, Promise, UpdateAction, UpdateOp, UpdatePlan, Updated, Updates, Voters,
 };
@@ -64,6 +67,7 @@ struct Inner {
     large: LargeTurns,
     kept_replies: Arc<KeptReplies>,
     script_names: ScriptNames,
+    sources: Sources,
     stats: ProposerStats,
 }
 
@@ -83,7 +87,7 @@ struct Waiting {
 }
 
 impl Proposer {
-    pub(crate) fn new(node: Arc<NodeContext>) -> Self {
+    pub(super) fn new(node: Arc<NodeContext>, sources: Sources) -> Self {
         let requests = Arc::new(RequestSender::default());
         let sending = Arc::clone(&requests).run(Arc::clone(&node));
         node.env.tasks.spawn_named("the sender of votes", sending);
@@ -95,6 +99,7 @@ impl Proposer {
             },
             kept_replies: KeptReplies::new(&node),
             script_names: ScriptNames::default(),
+            sources,
             node,
             keys: Mutex::default(),
             large_keys: Mutex::default(),
@@ -108,6 +113,10 @@ impl Proposer {
     #[must_use]
     pub fn script_names(&self) -> &ScriptNames {
         &self.0.script_names
+    }
+
+    pub(super) fn sources(&self) -> &Sources {
+        &self.0.sources
     }
 
     /// What was counted so far.
@@ -155,6 +164,9 @@ impl Proposer {
         updates: Updates,
         until: HlcTime,
     ) -> Result<oneshot::Receiver<Updated>, Refusal> {
+        if have_source(&updates) {
+            return self.0.sources.submit(key, updates, until);
+        }
         let (reply_to, reply) = oneshot::channel();
         let waiting = Waiting {
             updates,
@@ -251,7 +263,7 @@ impl Proposer {
         let mut bytes = 0;
         while let Some(waiting) = queue.waiting.front() {
             let changes = waiting.updates.changes.iter();
-            bytes += changes.map(quorate_command::Change::bytes).sum::<usize>();
+            bytes += changes.map(Change::bytes).sum::<usize>();
             if !taken.is_empty() && (bytes > TOGETHER_BYTES_MAX || taken.len() >= TOGETHER_MAX) {
                 break;
             }
@@ -290,7 +302,7 @@ impl Proposer {
         let updates = batch
             .iter()
             .flat_map(|waiting| &waiting.updates.changes)
-            .flat_map(quorate_command::Change::updates);
+            .flat_map(Change::updates);
         let bytes = updates.map(|update| node.reply_bytes(key, update).unwrap_or(held));
         bytes.max().unwrap_or(0).min(node.value_bytes_max)
     }
@@ -298,7 +310,13 @@ impl Proposer {
     /// Applies updates together and replies to their callers.
     async fn apply(&self, key: &Bytes, batch: Vec<Waiting>) {
         let node = &self.0.node;
-        let _turn = self.0.large.take(self.copied_bytes(key, &batch)).await;
+        let changes = batch.iter().flat_map(|waiting| &waiting.updates.changes);
+        let added = match changes.map(Change::made_bytes).max() {
+            Some(made @ LARGE_BYTES..) => made.saturating_sub(self.held_bytes(key)),
+            _ => 0,
+        };
+        let bytes = self.copied_bytes(key, &batch).max(added);
+        let _turn = self.0.large.take(bytes).await;
 
         let timely = self.timely(batch);
         if timely.is_empty() {
@@ -416,6 +434,13 @@ impl Proposer {
         let whole = proposed.record.value_bytes();
         let bytes = change.map_or(whole, |(_, change)| change.len());
         let has_change = change.is_some();
+        // A home makes the index of a collection anew, unless little has changed.
+        if whole >= LARGE_BYTES
+            && proposed.record.kind != Kind::String
+            && change.is_none_or(|(_, change)| !is_short_change([change]))
+        {
+            round.budget.on_work(round.homes.now.monotonic, whole);
+        }
         round.begin_request(bytes);
         let lineage = proposed.lineage.encode();
         if let Some(own) = op.offered() {
@@ -475,7 +500,18 @@ impl Proposer {
             evaluated
         } else if is_slow {
             let env = &self.0.node.env;
-            let work = Box::pin(env.compute_update(move |limit| evaluation.run(limit)));
+            round
+                .budget
+                .on_work(round.homes.now.monotonic, evaluation.work_bytes());
+            let work = Box::pin(env.compute_update(move |limit| {
+                let evaluated = evaluation.run(limit);
+                let proposed = evaluated.proposed();
+                if evaluated.is_news() && proposed.change.is_none() {
+                    // Here, because it takes milliseconds. The record keeps it.
+                    let _whole = proposed.record.whole();
+                }
+                evaluated
+            }));
             match timeout_at(round.budget.deadline(), work).await {
                 Ok(Ok(evaluated)) => evaluated,
                 // Nothing was proposed.

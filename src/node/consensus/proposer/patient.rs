@@ -99,6 +99,7 @@ impl Proposal for PatientProposal<'_> {
             ..
         } = self;
         let node = proposer.node();
+        round.budget.on_idle(round.homes.now.monotonic);
         if round.is_own && op.is_preempted() {
             proposer.on_preempted(round.key);
         }
@@ -134,6 +135,7 @@ impl Proposal for PatientProposal<'_> {
         self.round.budget.on_evaluation(self.op.changes_bytes());
         let action = self.proposer.evaluate(&mut self.op, &mut self.round).await;
         self.read_clock();
+        self.round.budget.on_idle(self.round.homes.now.monotonic);
         Some(action)
     }
 
@@ -150,7 +152,7 @@ impl Proposal for PatientProposal<'_> {
         // Boxed because they are rarely needed.
         let reply = if self.op.is_preparing() && self.round.unasked != Voters::NOBODY {
             Box::pin(self.reply_after_laggards()).await
-        } else if self.round.budget.has_moved() {
+        } else if self.round.budget.is_long() {
             Box::pin(self.reply_or_silence()).await
         } else {
             self.round.replies.next(until).await

@@ -40,13 +40,13 @@ impl PartialRead {
         } else {
             0
         };
+        let room = start.takes_large.then(|| match &reads[..] {
+            [read] if read.returns_payload() => node.dumped_bytes_max(),
+            _ => node.fetched_bytes_max(),
+        });
         (start.mode == Mode::Ordered).then(|| {
             Box::new(Self {
-                queries: Queries {
-                    reads,
-                    seed,
-                    room: start.takes_large.then(|| node.fetched_bytes_max()),
-                },
+                queries: Queries { reads, seed, room },
                 ..Self::default()
             })
         })

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use crate::replica::Written;
 use quorate_command::Reply;
 use quorate_core::model::{Record, RecordRef, Summary, Version};
+use quorate_core::msgpack::sharing;
 use quorate_core::wire::call::{self, CallReply as _, ExpiryReply, StateReply, WriteReply};
 use quorate_core::wire::{Answer, FrameError, FrameReader, Refusal};
 use quorate_net::{LARGE_BYTES, Response};
@@ -48,10 +49,8 @@ impl ReplicaReply {
             bytes => has_room(bytes).then(|| record.to_record()),
         };
         let is_final = answer.is_final();
-        Ok((
-            Self::of(answer.plain(), response.is_complete, keep),
-            is_final,
-        ))
+        let reply = || Self::of(answer.plain(), response.is_complete, keep);
+        Ok((sharing(response.frame, reply), is_final))
     }
 
     fn state(state: Bytes, held: Summary, is_complete: bool) -> Self {

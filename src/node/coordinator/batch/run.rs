@@ -9,10 +9,12 @@ use super::gather::join_gathered;
 use super::item::Mode;
 use super::{Batch, Gathered, Turn};
 use crate::admission::{Admitted, of_plain};
+use crate::consensus::work_time;
 use crate::coordinator::Inner;
 use crate::coordinator::request::{Action, Outcome, RequestError};
 use crate::coordinator::retries::Retries;
 use crate::coordinator::slot::{Next, Slot, Slots, reborrow, refuse_all};
+use quorate_command::Update;
 use quorate_core::wire::RESPONSE_VALUES_BYTES_MAX;
 use quorate_env::pin_in_place;
 use quorate_net::{LARGE_BYTES, Lane, time_budget};
@@ -134,9 +136,16 @@ async fn attempt(
     room: usize,
     deadline: Option<Instant>,
 ) -> Arc<Batch> {
+    let timeout = time_budget(shared.node.timeout, turn.bytes);
+    // A home may have to sort or compress the value. Other homes are still asked as soon as for any read.
+    let is_work = |read: &Update| !read.reads_all() && read.is_slow(turn.bytes);
+    let deadline = match slots.first().map(|slot| &slot.request.action) {
+        Some(Action::Query(reads)) if turn.takes_large && reads.iter().any(is_work) => deadline
+            .or_else(|| Some(shared.node.env.clock.monotonic() + timeout + work_time(turn.bytes))),
+        _ => deadline,
+    };
     let mut alone = Gathered::default();
     alone.add(slots, room, None);
-    let timeout = time_budget(shared.node.timeout, turn.bytes);
     let batch = Batch::start(shared, alone, turn, timeout, deadline);
     batch.wait().await;
     batch

@@ -1,0 +1,128 @@
+//! Long values that `RENAME`, `COPY` and `MOVE` give to another key.
+//!
+//! While the transaction runs, the new key shares the value, or refers to it if that stays on its homes. Before the commit, a
+//! home of the new key puts it into a *stage*: a hidden key, which the decision record names in place of the value. The unlock takes
+//! it from there. So no node but those homes needs the memory for it, and any node can finish the transaction.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::content::Content;
+use super::held::WrittenValue;
+use super::remote::RemoteCalls;
+use super::{Context, LOCKED_MS_MAX, State};
+use crate::effort::QUICK_BYTES;
+use crate::{Held, Reply, Step, Write};
+use quorate_core::model::{Kind, Millis};
+
+/// A value on its way to another key.
+pub(crate) struct Given {
+    content: Content,
+    fresh_bytes: usize,
+}
+
+/// The value that a locked key has after some commands.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Original {
+    pub(super) key: Bytes,
+    /// The length of the value.
+    pub(super) bytes: usize,
+    pub(super) calls: RemoteCalls,
+}
+
+impl State {
+    /// The value of this `key` for another one. `stays`: this key keeps it too. `None`: it has to be copied.
+    pub(crate) fn give(&mut self, key: &[u8], stays: bool) -> Option<Given> {
+        let is_made_here = self.is_replaced() && !self.is_given;
+        if self.held_bytes() <= QUICK_BYTES || is_made_here {
+            return None;
+        }
+        let mut content = self.content.clone();
+        if let Some(remote) = &mut self.content.remote {
+            let mut given = if stays {
+                remote.fork()?
+            } else {
+                (**remote).clone()
+            };
+            given
+                .source
+                .get_or_insert_with(|| Bytes::copy_from_slice(key));
+            content.remote = Some(Box::new(given));
+        }
+        Some(Given {
+            content,
+            fresh_bytes: self.fresh_bytes,
+        })
+    }
+
+    /// Replaces the value by that of another key.
+    pub(crate) fn receive(&mut self, given: Given) {
+        self.set(None);
+        self.content = given.content;
+        self.fresh_bytes = given.fresh_bytes;
+        self.is_given = true;
+    }
+
+    /// Whether the value needs a stage.
+    pub(crate) const fn is_given(&self) -> bool {
+        self.is_given && !self.is_missing()
+    }
+
+    /// The step that puts the value into a stage. A value that is on this node is copied.
+    #[must_use]
+    pub fn to_stage(&self) -> Step {
+        match self.original() {
+            Some(original) => Step::StageFrom(Box::new(original)),
+            None => Step::Stage(self.whole()),
+        }
+    }
+
+    /// Keeps a value as a string, for as long as a decision record lasts. Replies with its type and expiry.
+    pub(super) fn stage(&mut self, held: Option<&Held>, now: Millis) -> Reply {
+        let Some(held) = held else {
+            return Reply::Nil;
+        };
+        self.set(Some(Held {
+            value: held.value.clone(),
+            kind: Kind::String,
+            expires_at: Some(Millis(now.0.saturating_add(LOCKED_MS_MAX))),
+        }));
+        Reply::Seen(Some((Bytes::new(), held.kind, held.expires_at)), None)
+    }
+}
+
+impl Step {
+    /// The other key whose value the step needs, and the length of that. Its proposer must call [`Self::with_source`] first.
+    #[must_use]
+    pub fn source(&self) -> Option<(&Bytes, usize)> {
+        if let Self::StageFrom(original) = self {
+            Some((&original.key, original.bytes))
+        } else if let Some(Write::Staged(staged)) = self.write() {
+            Some((&staged.stage, staged.bytes))
+        } else {
+            None
+        }
+    }
+
+    /// The step with the value of its [source](Self::source), which has this state.
+    #[must_use]
+    pub fn with_source(mut self, found: State, context: Context<'_>) -> Self {
+        if let Self::StageFrom(original) = &self {
+            return Self::Stage(original.calls.result_on(found, context));
+        }
+        if let Self::Unlock(_, write) | Self::UnlockAndShow(_, write) = &mut self
+            && let Write::Staged(staged) = write
+        {
+            let held = found.whole().map(|stage| Held {
+                value: stage.value,
+                kind: staged.kind,
+                expires_at: staged.expires_at,
+            });
+            // A stage is deleted only after its unlock. So if the key is still locked, the value was evicted.
+            *write = held.map_or(Write::Delete, |held| {
+                Write::Set(WrittenValue::new(held, false))
+            });
+        }
+        self
+    }
+}
