@@ -118,8 +118,10 @@ impl MemoryLimit {
     /// What is used or kept free besides records, if so many more bytes are about to be in use.
     #[inline]
     fn set_aside(&self, coming: u64) -> u64 {
-        let planned = self.steady.load(Ordering::Relaxed) + self.copies.load(Ordering::Relaxed);
-        self.used(coming).max(planned)
+        let copies = self.copies.load(Ordering::Relaxed);
+        // What comes uses the room for copies first.
+        self.used(coming.saturating_sub(copies))
+            .max(self.steady.load(Ordering::Relaxed) + copies)
     }
 
     /// Notes the memory that the largest collection takes. A repair or a read of all of it must find room for copies.
@@ -228,7 +230,9 @@ impl MemoryLimit {
         let steady = if is_first {
             others
         } else {
-            others.min(self.steady.load(Ordering::Relaxed) + grown)
+            // A large value comes with copies that soon go, and that have their own room.
+            let most = (self.bytes.load(Ordering::Relaxed) / STEADY_STEP_PART).max(grown / 4);
+            others.min(self.steady.load(Ordering::Relaxed) + grown.min(most))
         };
         self.others.store(others, Ordering::Relaxed);
         self.steady.store(steady, Ordering::Relaxed);
@@ -457,6 +461,8 @@ impl MemoryPart {
 const SPARE_PART: u64 = 16;
 /// About what a node uses without records.
 const EMPTY_NODE_BYTES: u64 = MEMORY_MIN / 2;
+/// What comes with the records of one measurement has at most this part of the limit, or a quarter of their size.
+const STEADY_STEP_PART: u64 = 32;
 /// A value may have this part of the rest. It is in memory up to four times while it is written.
 const VALUE_PART: u64 = 8;
 const SHORT_REPLIES_BYTES: usize = 4 * 1024 * 1024;
@@ -549,6 +555,19 @@ mod tests {
             limit.on_measured(resident, 4_000);
             assert!(!limit.is_to_evict(4_000) && limit.is_to_evict(4_001));
         }
+    }
+
+    #[test]
+    fn the_copies_with_which_large_values_arrive_count_only_once() {
+        let memory = Arc::new(MemoryLimit::new(Some(819)));
+        memory.set_policy(EvictionPolicy::All);
+        memory.on_measured(32, 0);
+        memory.on_largest(100);
+        for records in [100, 200, 300] {
+            memory.on_measured(32 + records + 300, records);
+        }
+        let announced = [100, 100].map(|bytes| memory.announce(bytes));
+        assert!(announced.iter().all(Option::is_some) && !memory.is_to_evict(300));
     }
 
     #[test]

@@ -29,6 +29,8 @@ pub(crate) struct Attempt {
     pub(super) sent_bytes: usize,
     /// The length of the value, as far as is known.
     pub(super) value_bytes: usize,
+    /// The length of the value that a step takes from another key.
+    pub(super) source_bytes: usize,
     /// True if the updates were given a new start time.
     pub(super) is_renewed: bool,
     /// How many homes would refuse again if they were retried.
@@ -287,6 +289,7 @@ mod tests {
             },
             sent_bytes: 0,
             value_bytes: 0,
+            source_bytes: 0,
             is_renewed: false,
             refused_for_good: 0,
             doubts: 0,

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use quorate_net::{LARGE_BYTES, time_budget};
+use quorate_protocol::times::transfer_patience;
 
 /// The time limit of updates that one proposer applies together.
 #[derive(Debug, Clone, Copy)]
@@ -52,6 +53,12 @@ impl Budget {
     /// Whether a large value was transferred or worked on.
     pub(super) const fn is_long(&self) -> bool {
         self.moved > 0 || self.work.is_some()
+    }
+
+    /// How long a home may leave a probe unanswered.
+    pub(super) fn patience(&self) -> Duration {
+        let is_work = self.work.is_some() || !self.worked.is_zero();
+        work_patience(self.timeout, if is_work { self.largest } else { 0 })
     }
 
     /// Work on a value of this length begins, and any earlier work has ended. A retry gets only the time that is left.
@@ -107,6 +114,14 @@ pub(crate) fn work_time(bytes: usize) -> Duration {
     Duration::from_millis((bytes / WORKED_PER_MS) as u64).min(WORK_MAX)
 }
 
+/// How long a node may leave a probe unanswered while it receives or stores so many bytes. On a busy machine that stalls it,
+/// and to start again elsewhere would take further copies.
+pub(super) fn work_patience(timeout: Duration, bytes: usize) -> Duration {
+    time_budget(transfer_patience(timeout), bytes / STALLED_PART).min(2 * timeout)
+}
+
+/// A node may stall for this part of the time that a transfer has.
+const STALLED_PART: usize = 8;
 /// About a hundredth of what a processor does with the shortest entries.
 const WORKED_PER_MS: usize = 128;
 const WORK_MAX: Duration = Duration::from_secs(120);

@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Updater;
 use super::attempt::{Attempt, CallOutcome, Replied, read_updated};
+use super::budget::work_patience;
 use quorate_command::{Change, Reply};
 use quorate_core::model::NodeTag;
 use quorate_core::msgpack::sharing;
@@ -221,7 +222,10 @@ impl Updater {
         // A long request may fill the link, and so delay a probe.
         let excess = attempt.sent_bytes.saturating_sub(PASSED_BYTES);
         let p95 = node.contacts.slow_after([home].into_iter());
-        let patience = if excess > 0 || attempt.has_script() {
+        let brought = attempt.sent_bytes.max(attempt.source_bytes);
+        let patience = if brought > PASSED_BYTES && !attempt.work_time().is_zero() {
+            work_patience(node.timeout, brought)
+        } else if excess > 0 || attempt.has_script() {
             transfer_patience(node.timeout)
         } else if attempt.is_alone() {
             probe_patience(p95, node.timeout)

@@ -512,13 +512,16 @@ impl Updater {
             Some(made @ 1..) => made.min(node.collections.of_ring(&node.memory).grown),
             _ => 0,
         };
+        // This node's own copy may be a different one, but usually has about that length.
+        let known = self.0.proposer.known_bytes(key, started);
+        let is_step = updates.changes.iter().all(Change::is_step);
         Attempt {
             started,
             has_rival: true,
             is_first_try: true,
             is_near: false,
-            // This node's own copy may be a different one, but usually has about that length.
-            value_bytes: self.0.proposer.known_bytes(key, started).max(made),
+            value_bytes: known.max(made),
+            source_bytes: if is_step { made } else { 0 },
             sent_bytes: updates.changes.iter().map(Change::bytes).sum(),
             doubts: updates.is_open.into(),
             updates,

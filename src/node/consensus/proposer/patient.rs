@@ -18,7 +18,7 @@ use super::rivals::Rival;
 use super::round::Round;
 use quorate_core::model::Version;
 use quorate_env::Now;
-use quorate_protocol::times::{PROBE_CHECK, SILENCE_MIN, transfer_patience};
+use quorate_protocol::times::{PROBE_CHECK, SILENCE_MIN};
 use quorate_protocol::{UpdateAction, UpdateOp, Voters};
 
 /// The updates of one key in progress. It is driven alone, so it may pause, and evaluate on another thread.
@@ -65,7 +65,7 @@ impl<'a> PatientProposal<'a> {
     /// The next reply. A home that falls silent counts as failed.
     async fn reply_or_silence(&self) -> Option<HomeReply> {
         let node = self.proposer.node();
-        let patience = transfer_patience(node.timeout);
+        let patience = self.round.budget.patience();
         let mut silent = FuturesUnordered::new();
         for (home, tag) in self.round.homes.peers(self.op.unreplied()) {
             let failure = failed(home, self.op.ballot(), None);
