@@ -120,7 +120,7 @@ impl Updater {
                 limit,
             })
         };
-        node.env.compute_update(replay).await
+        Box::pin(node.env.compute_update(replay)).await
     }
 
     /// Deletes the stages of writes that are done, or will never be.

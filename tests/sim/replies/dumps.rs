@@ -83,7 +83,7 @@ fn a_full_node_refuses_the_commands_that_add_and_answers_the_others() {
         let refused = restore(client, "d", &compressed(40_000));
         assert_eq!(refused.as_deref(), Some("OOM"));
         assert_eq!(client.run("EXISTS d"), Ok(0));
-        assert_eq!(client.run("DUMP g"), Ok(payload.clone()));
+        assert_eq!(client.run("DUMP g"), Ok(payload));
         for command in ["SORT g ALPHA", "GEORADIUS g 1 1 1 km"] {
             assert_eq!(client.run(command), Ok(vec![place.clone()]), "{command}");
         }

@@ -134,16 +134,23 @@ async fn attempt(
     slots: &mut [&mut Slot],
     turn: Turn,
     room: usize,
-    deadline: Option<Instant>,
+    mut deadline: Option<Instant>,
 ) -> Arc<Batch> {
-    let timeout = time_budget(shared.node.timeout, turn.bytes);
-    // A home may have to sort or compress the value. Other homes are still asked as soon as for any read.
+    let node = &shared.node;
+    let mut timeout = time_budget(node.timeout, turn.bytes);
     let is_work = |read: &Update| !read.reads_all() && read.is_slow(turn.bytes);
-    let deadline = match slots.first().map(|slot| &slot.request.action) {
-        Some(Action::Query(reads)) if turn.takes_large && reads.iter().any(is_work) => deadline
-            .or_else(|| Some(shared.node.env.clock.monotonic() + timeout + work_time(turn.bytes))),
-        _ => deadline,
-    };
+    if turn.takes_large
+        && let Some(Action::Query(reads)) = slots.first().map(|slot| &slot.request.action)
+        && reads.iter().any(is_work)
+    {
+        // A home has to sort or compress the value.
+        let longer = timeout + work_time(turn.bytes);
+        deadline.get_or_insert_with(|| node.env.clock.monotonic() + longer);
+        if reads.iter().any(Update::returns_payload) && 2 * turn.bytes > node.dumped_bytes_max() {
+            // A second home is asked only after half of this time, or if the first fails: two replies would not fit.
+            timeout = longer;
+        }
+    }
     let mut alone = Gathered::default();
     alone.add(slots, room, None);
     let batch = Batch::start(shared, alone, turn, timeout, deadline);
