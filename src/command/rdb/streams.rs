@@ -7,7 +7,7 @@ use super::packed::Packing;
 use super::piece::{Piece, StreamCounters, StreamPiece, ValueEnd};
 use super::primitives::{RdbInput, RdbSource};
 use super::reader::ValueReader;
-use quorate_core::model::EntryId;
+use quorate_core::model::{EntryId, StreamName};
 
 /// Reads a stream of the type `code`. Each item takes bytes of the input, so a wrong count ends with it.
 pub(super) fn read<S: RdbSource>(
@@ -69,9 +69,9 @@ fn group<S: RdbSource>(reader: &mut ValueReader<'_, S>, code: u8) -> Result<(), 
     if code >= types::STREAM_LIST_PACKS_2 {
         read = Some(reader.input.length()?).filter(|read| i64::try_from(*read).is_ok());
     }
-    let record_bytes = ENTRY_BYTES_MIN + name.len();
+    let record_bytes = ENTRY_BYTES_MIN + reference_bytes(name);
     let piece = StreamPiece::Group { name, last, read };
-    reader.emit(record_bytes, Piece::Stream(piece))?;
+    reader.emit(ENTRY_BYTES_MIN + name.len(), Piece::Stream(piece))?;
     for _ in 0..reader.input.length()? {
         let piece = StreamPiece::Pending {
             id: raw_id(reader.input)?,
@@ -95,7 +95,7 @@ fn group<S: RdbSource>(reader: &mut ValueReader<'_, S>, code: u8) -> Result<(), 
         reader.emit(record_bytes + name.len(), Piece::Stream(piece))?;
         for _ in 0..reader.input.length()? {
             let piece = StreamPiece::Owned(raw_id(reader.input)?);
-            reader.emit(2 * name.len(), Piece::Stream(piece))?;
+            reader.emit(2 * reference_bytes(name), Piece::Stream(piece))?;
         }
     }
     if code >= types::STREAM_LIST_PACKS_5 {
@@ -103,6 +103,11 @@ fn group<S: RdbSource>(reader: &mut ValueReader<'_, S>, code: u8) -> Result<(), 
         (0..reader.input.length()?).try_for_each(|_| raw_id(reader.input).map(drop))?;
     }
     Ok(())
+}
+
+/// What a record takes to refer to a group or a consumer.
+fn reference_bytes(name: &[u8]) -> usize {
+    StreamName::new(name, Some(0)).reference_bytes()
 }
 
 fn id<S: RdbSource>(input: &mut RdbInput<S>) -> Result<EntryId, S::Error> {

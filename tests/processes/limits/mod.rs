@@ -4,6 +4,7 @@ mod chart;
 mod full;
 mod libraries;
 mod long_queue;
+mod products;
 mod reserved;
 mod shapes;
 mod sizes;

@@ -35,7 +35,8 @@ impl<'a> StreamName<'a> {
     }
 
     /// The size of a reference to the name, besides a length.
-    pub(super) const fn reference_bytes(self) -> usize {
+    #[must_use]
+    pub const fn reference_bytes(self) -> usize {
         match self.number {
             Some(_) => NUMBER_BYTES,
             None => self.text.len(),
