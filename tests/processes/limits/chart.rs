@@ -61,6 +61,12 @@ fn commands_have_150_000_entries() {
     takes_entries(150_000);
 }
 
+#[test]
+#[ignore = "slow: real processes"]
+fn commands_have_a_million_entries() {
+    takes_entries(1_000_000);
+}
+
 /// Pushes elements of 1 kB that cannot be compressed.
 fn push(client: &mut Connection, key: &str, count: usize) {
     let mut state = 1_u64;
@@ -102,6 +108,12 @@ fn travels(count: usize) {
 #[ignore = "slow: real processes"]
 fn a_list_of_30_mb_is_renamed_dumped_and_restored() {
     travels(30_000);
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn a_list_at_its_limit_is_renamed_dumped_and_restored() {
+    travels(102_000);
 }
 
 #[test]
