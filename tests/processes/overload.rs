@@ -36,7 +36,7 @@ fn a_command_with_too_many_arguments_gets_an_error_that_names_the_setting() {
     ] {
         let cluster = Cluster::start(1, &limits);
         let client = &mut cluster.connect(0);
-        let pushed: RedisResult<usize> = client.rpush("list", vec![1; 1_000_000]);
+        let pushed: RedisResult<usize> = client.rpush("list", vec![1; 2_000_000]);
         let error = pushed.unwrap_err();
         assert_eq!(error.code(), Some("TOOBIG"), "{error}");
         assert!(error.to_string().contains(setting), "{error}");

@@ -271,12 +271,7 @@ fn push_elements(
         }
         match end {
             End::Right => list.insert(list.len(), elements.iter()),
-            End::Left => {
-                // The last one becomes the first.
-                let mut elements: Vec<&[u8]> = elements.iter().collect();
-                elements.reverse();
-                list.insert(0, elements.into_iter());
-            }
+            End::Left => list.push_front(elements.iter()),
         }
         Ok(Reply::integer(list.len()))
     })

@@ -391,7 +391,8 @@ fn a_truncated_or_damaged_rdb_file_is_refused_before_anything_is_written() {
 #[ignore = "slow: real processes"]
 fn an_oversized_value_is_skipped_by_its_declared_length() {
     const BYTES: u32 = 400 << 20;
-    let cluster = Cluster::start(1, &[FEW_PARTITIONS]);
+    // A string may be as large as a collection, which has an eighth of this.
+    let cluster = Cluster::start(1, &[FEW_PARTITIONS, "max_memory=2GiB"]);
     let head = format!(
         "*2\r\n$4\r\nECHO\r\n$16\r\nquorate-export 1\r\n*3\r\n$3\r\nSET\r\n$4\r\nhuge\r\n${BYTES}\r\n"
     );
