@@ -220,10 +220,7 @@ impl Trial {
         );
 
         let () = must(&mut self.client, &format!("WATCH {KEY} d"));
-        for node in &self.cluster.nodes {
-            // Resets the peak.
-            std::fs::write(format!("/proc/{}/clear_refs", node.pid), "5").unwrap();
-        }
+        self.reset_peaks();
         let begun = SystemClock.monotonic();
         let replies = self.send(node, wrapper, &request, &case);
         let is_unchanged = redis::pipe()
@@ -261,6 +258,12 @@ impl Trial {
             .find(|error| error.starts_with("UNCERTAIN"))
         {
             self.faults.push(format!("{case}: {error}"));
+        }
+    }
+
+    fn reset_peaks(&self) {
+        for node in &self.cluster.nodes {
+            std::fs::write(format!("/proc/{}/clear_refs", node.pid), "5").unwrap();
         }
     }
 
