@@ -48,7 +48,14 @@ fn takes_entries(count: usize) {
                 }
                 assert_eq!(command.query(client), Ok(expected), "{name}");
             }
-            assert_eq!(must::<usize>(client, "ZUNIONSTORE u 1 g"), count);
+            // A combination is computed on the client's node, with 128 bytes for each member.
+            if node == PROXY && count * 128 > 40 << 20 {
+                let refused = super::command("ZUNIONSTORE u 1 g").exec(client);
+                assert_eq!(refused.unwrap_err().code(), Some("TOOBIG"));
+                assert_eq!(must::<u8>(client, "COPY g u"), 1);
+            } else {
+                assert_eq!(must::<usize>(client, "ZUNIONSTORE u 1 g"), count);
+            }
             assert_eq!(must::<usize>(client, "ZREMRANGEBYRANK u 1 -1"), count - 1);
             assert_eq!(must::<usize>(client, "DEL z s h g l p u"), 4);
         }

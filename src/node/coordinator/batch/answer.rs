@@ -26,7 +26,10 @@ impl Batch {
         let is_other_ring = matches!(reply, ReplicaReply::Failed(Some(Refusal::OtherRing)));
         state.items[expected.item].is_to_retry |= is_other_ring;
         match &state.items[expected.item].operation {
-            Op::Read(_) => self.on_read_reply(state, expected, reply),
+            Op::Read(_) => {
+                self.on_read_reply(state, expected, reply);
+                state.items[expected.item].drop_outdated_replies();
+            }
             Op::Write { .. } => self.on_write_reply(state, expected, reply),
             Op::Expire(_) => self.on_expire_reply(state, expected, reply),
         }

@@ -67,6 +67,35 @@ impl Item {
             .map(|(_, replies)| &replies[..])
     }
 
+    /// Frees the reply of a home that has turned out to be behind, if that of the newer value would not fit beside it. Should
+    /// the read still end with the older value, it fails.
+    #[inline]
+    pub(super) fn drop_outdated_replies(&mut self) {
+        let Some(room) = self
+            .partial
+            .as_ref()
+            .and_then(|partial| partial.queries.room)
+        else {
+            return;
+        };
+        let open = self.read().filter(|op| op.outcome().is_none());
+        let (Some(newest), Some(partial)) = (open.and_then(ReadOp::newest), &mut self.partial)
+        else {
+            return;
+        };
+        let outdated = partial
+            .replies
+            .iter_mut()
+            .filter(|(stamp, _)| *stamp < newest.stamp);
+        for reply in outdated.flat_map(|(_, replies)| replies) {
+            if reply.bytes() > room / 2 {
+                *reply = Reply::error(
+                    "BUSY the value has changed while it was read; nothing was changed",
+                );
+            }
+        }
+    }
+
     /// Whether this replica will send a short answer, however large its value is.
     pub(super) fn is_evaluated_by(&self, replica: usize) -> bool {
         self.partial
