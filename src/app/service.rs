@@ -702,7 +702,8 @@ async fn measure_memory(status: NodeStatus) {
     let mut last = 0;
     let mut is_steady = false;
     // The memory besides records before it last grew, and how often it was trimmed since.
-    let (mut calm, mut trims) = (u64::MAX, 0);
+    let mut calm = u64::MAX;
+    let mut trims = 0;
     loop {
         let idle_max = until_tick(&*status.env.clock, IDLE_INTERVAL);
         let input = if is_close {

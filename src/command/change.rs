@@ -422,7 +422,8 @@ fn transaction_within(
 ) -> Reply {
     let before = state.clone();
     let mut replies = Vec::new();
-    let (mut bytes, mut memory) = (0, 0);
+    let mut bytes = 0;
+    let mut memory = 0;
     // An earlier change of the batch may have set them.
     context.limit.take_exceeded();
     context.limit.take_lack_of_memory();

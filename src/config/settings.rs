@@ -288,9 +288,9 @@ settings! {
         admin_socket: Option<PathBuf> = "", like "/run/quorate/admin.sock";
 
         /// Nodes that this node contacts to join the cluster: names or addresses, with their QUIC port
-        /// if it is not 7479. One that replies is enough to join, but a new ring waits for all of them, unless
-        /// `birth` or `discovery` is set. Set them on every node, also on the first one: without seeds, a
-        /// node with an empty `data_dir` cannot look for its ring.
+        /// if it is not 7479. One that replies is enough to join, but a new ring waits for all of them,
+        /// unless `birth` or `discovery` is set. Set them on every node, also on the first one: without
+        /// seeds, a node with an empty `data_dir` cannot look for its ring.
         pub seeds: Vec<HostPort> = [], like ["10.0.0.6:7479", "10.0.0.7:7479"];
 
         /// The names of the nodes that must all have met before a new ring begins. Without effect once a
@@ -341,7 +341,8 @@ settings! {
 
     "Limits" {
         /// The maximum size of a value. With "auto", that is 16MiB for a string and 512MiB for a
-        /// collection or a string that grows in parts. In any case, a value has at most an eighth of what `max_memory` has beyond 32MiB.
+        /// collection or a string that grows in parts. In any case, a value has at most an eighth of
+        /// what `max_memory` has beyond 32MiB.
         pub max_value_bytes: ValueLimit = "auto", like "1MiB";
 
         /// How much memory this node may use in total: in bytes, or as a part of what the machine or

@@ -152,7 +152,7 @@ impl Operations {
         inner: &impl serde::Serialize,
         value: &Bytes,
     ) {
-        /// It stands for the encoding. Its length is written in four bytes, right before it.
+        /// A placeholder for the encoding. Its length is written in four bytes, right before it.
         static STAND_IN: [u8; LARGE_BYTES] = [0; LARGE_BYTES];
         let mut nested = Self::default();
         let into = &mut nested;

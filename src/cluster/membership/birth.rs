@@ -42,12 +42,12 @@ pub enum BirthWait {
         silence(.silent_seeds)
     )]
     Missing {
-        /// Their names.
+        /// The names of the nodes.
         missing: Vec<NodeId>,
         /// The seeds that have not answered.
         silent_seeds: Vec<String>,
     },
-    /// These seeds cannot be reached.
+    /// Seeds cannot be reached.
     #[error(
         "a new ring needs all nodes in `seeds`: start {}, and check that UDP gets through. To begin without them, name the \
          nodes that run in `birth`, on all nodes",
@@ -129,7 +129,7 @@ impl Name {
 /// What a node without a ring publishes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) enum Claim {
-    /// It never begins a ring, and holds up none.
+    /// The node never begins a ring, and holds up none.
     JoinsOnly,
     /// No ring may begin while it is in sight.
     #[default]
@@ -244,7 +244,8 @@ impl Founding {
 
     /// What the settings of this node still ask for.
     fn own_wait(&self, is_there: impl Fn(&NodeTag) -> bool) -> Option<BirthWait> {
-        let (mut missing, mut seeds) = (Vec::new(), Vec::new());
+        let mut missing = Vec::new();
+        let mut seeds = Vec::new();
         for name in &self.names {
             match name {
                 _ if name.tag().is_some_and(|tag| is_there(&tag)) => {}

@@ -162,7 +162,7 @@ struct Inner {
     table_file: TableFile,
     table_changed: Notify,
     /// The addresses of the seeds that are names.
-    found_seeds: watch::Sender<seeds::Found>,
+    found_seeds: watch::Sender<seeds::Resolved>,
     /// The last list of discovery, and when it was requested.
     discovered: Mutex<Option<(Instant, BTreeSet<SocketAddr>)>>,
     discovery_wanted: Notify,

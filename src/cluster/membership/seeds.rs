@@ -16,7 +16,7 @@ use tracing::{info, warn};
 use super::{Birth, Inner};
 
 /// The addresses of each name that was looked up.
-pub(super) type Found = BTreeMap<String, BTreeSet<SocketAddr>>;
+pub(super) type Resolved = BTreeMap<String, BTreeSet<SocketAddr>>;
 
 impl Inner {
     /// Gossips with the current addresses of the seeds that are names, for as long as the environment's tasks run.

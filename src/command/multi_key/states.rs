@@ -226,10 +226,11 @@ impl States {
     pub(super) fn give(
         &mut self,
         from: &[u8],
-        (into, to): (Database, &[u8]),
+        target: (Database, &[u8]),
         stays: bool,
         context: Context<'_>,
     ) -> Result<(), Reply> {
+        let (into, to) = target;
         let bytes_max = context.bounds.given_bytes;
         let key = self.database.key(from);
         let source = self.get(from)?;

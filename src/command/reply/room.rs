@@ -24,7 +24,7 @@ impl ReplyRoom {
 
     /// An array of replies that share nothing with the value. It ends at the first one that has no room.
     pub(crate) fn rows(&self, rows: impl Iterator<Item = Reply>) -> Result<Reply, Reply> {
-        Rows::reply(rows, self)
+        Rows::reply(rows.map(|row| self.take(row.bytes()).map(|()| row)))
     }
 }
 

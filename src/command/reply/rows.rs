@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::ser::{Serialize, SerializeSeq, Serializer};
 
-use super::{Reply, ReplyRoom};
+use super::Reply;
 use quorate_core::wire::{FrameReader, encode};
 
 /// The elements of an array. They stay encoded, because decoded they would take ten times as much memory.
@@ -16,12 +16,10 @@ pub struct Rows {
 }
 
 impl Rows {
-    /// An array of these replies, which stay encoded if they are many.
+    /// An array of these replies, which stay encoded if they are many. The first error takes its place.
     pub(super) fn reply(
-        rows: impl Iterator<Item = Reply>,
-        room: &ReplyRoom,
+        mut rows: impl Iterator<Item = Result<Reply, Reply>>,
     ) -> Result<Reply, Reply> {
-        let mut rows = rows.map(|row| room.take(row.bytes()).map(|()| row));
         let first: Vec<_> = rows.by_ref().take(DECODED_MAX).collect::<Result<_, _>>()?;
         if first.len() < DECODED_MAX {
             return Ok(Reply::Array(first));

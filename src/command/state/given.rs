@@ -5,11 +5,9 @@
 //! it from there. So no node but those homes needs the memory for it, and any node can finish the transaction.
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::content::Content;
 use super::held::WrittenValue;
-use super::remote::RemoteCalls;
 use super::{Context, LOCKED_MS_MAX, State};
 use crate::effort::QUICK_BYTES;
 use crate::{Held, Reply, Step, Write};
@@ -19,15 +17,6 @@ use quorate_core::model::{Kind, Millis};
 pub(crate) struct Given {
     content: Content,
     fresh_bytes: usize,
-}
-
-/// The value that a locked key has after some commands.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Original {
-    pub(super) key: Bytes,
-    /// The length of the value.
-    pub(super) bytes: usize,
-    pub(super) calls: RemoteCalls,
 }
 
 impl State {

@@ -7,8 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::decision;
-use super::given::Original;
-use super::remote::RemoteCalls;
+use super::remote::{Original, RemoteCalls};
 use crate::{Context, Held, Reply, SloppyWrite, State, StepReply, Write};
 use quorate_core::model::{KeyLock, StoredCollection, TransactionId, changes};
 

@@ -15,7 +15,6 @@ use serde::{Deserialize, Serialize};
 
 use super::call_log::{CallAnswer, EXCHANGE_BYTES, LogAsker, RemoteValue};
 use super::content::Content;
-use super::given::Original;
 use super::held::{Held, Write};
 use super::{Context, State};
 use crate::facts::Input;
@@ -49,6 +48,15 @@ pub struct RemoteCalls {
 /// Sends calls to a home, and blocks the thread of the script until the reply is there. `None`: there is none.
 #[derive(Clone)]
 pub struct Asker(pub Arc<dyn Fn(RemoteCalls) -> Option<Reply> + Send + Sync>);
+
+/// The value that a locked key has after some commands.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Original {
+    pub(super) key: Bytes,
+    /// The length of the value.
+    pub(super) bytes: usize,
+    pub(super) calls: RemoteCalls,
+}
 
 impl std::fmt::Debug for Asker {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -433,7 +441,8 @@ impl RemoteCalls {
         let room = self.room.unwrap_or(context.value_bytes_max);
         let worth = first.held_bytes() + CALL_BYTES * self.calls.len();
         context.limit.take_exceeded();
-        let (mut bytes, mut memory) = (0, 0);
+        let mut bytes = 0;
+        let mut memory = 0;
         for (number, call) in self.calls.iter().enumerate() {
             let answer = call.apply(&mut copy, context);
             bytes += answer.reply.bytes();

@@ -24,7 +24,7 @@ use quorate_protocol::Holders;
 pub struct Writes {
     /// Keys, as the ring uses them.
     pub keys: Vec<Bytes>,
-    /// Whether it has written others too, which are no longer known.
+    /// Whether the client has written others too, which are no longer known.
     pub has_more: bool,
     /// How many copies each write had when it was acknowledged.
     pub copies: usize,

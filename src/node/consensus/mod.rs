@@ -20,7 +20,6 @@ pub mod proposer;
 mod references;
 mod reply_store;
 mod script_names;
-mod sources;
 mod steps;
 mod terms;
 
@@ -42,9 +41,9 @@ pub(crate) use self::lock_owners::{INQUIRE_AFTER, LockWait, Waited, Waiter};
 pub(crate) use self::pending::{PendingUpdate, ReplyTo, reply_channel};
 use self::proposer::batch::{KEYS_TOGETHER_MAX, Tried};
 pub use self::proposer::large::UPDATED_BYTES_MAX;
+use self::proposer::sources::Sources;
 pub use self::proposer::{Proposer, ProposerStats};
 pub use self::script_names::ScriptNames;
-use self::sources::Sources;
 pub(crate) use self::steps::{Recalls, Unlocked};
 pub(crate) use self::terms::OpenTerm;
 use super::peers::ring_wait::wait_for_ring;

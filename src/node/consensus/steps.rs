@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::attempt::Attempt;
 use super::proposer::batch::{KEYS_TOGETHER_MAX, Tried};
-use super::sources::NOBODY;
+use super::proposer::sources::NOBODY;
 use super::{UpdateError, Updater};
 use quorate_command::{Change, Reply, Sighting, Step, StepReply, Write};
 use quorate_core::model::{Backoff, NodeTag, TransactionId, lock};

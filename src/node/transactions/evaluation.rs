@@ -153,7 +153,8 @@ impl Transactions {
                 Pace::Brief
             });
         let mut replies = Vec::new();
-        let (mut bytes, mut memory) = (0, 0);
+        let mut bytes = 0;
+        let mut memory = 0;
         for slice in 0..work.slices.len() {
             if env.clock.monotonic() >= until {
                 return Ok((

@@ -66,7 +66,7 @@ impl Evaluated {
         &self.proposed
     }
 
-    /// Whether it is certain that they will be asked to.
+    /// Whether the homes are certain to be asked to accept the result.
     #[must_use]
     pub const fn is_news(&self) -> bool {
         self.is_news

@@ -114,12 +114,8 @@ impl StreamEdit {
         Ok((group, consumer))
     }
 
-    fn end_claims(
-        &mut self,
-        (group, consumer): Claimant<'_>,
-        claim: &Claim,
-        taken: Vec<EntryId>,
-    ) -> Reply {
+    fn end_claims(&mut self, claimant: Claimant<'_>, claim: &Claim, taken: Vec<EntryId>) -> Reply {
+        let (group, consumer) = claimant;
         if !taken.is_empty() {
             self.on_seen(group, consumer, true);
         }
@@ -132,10 +128,11 @@ impl StreamEdit {
 
     fn claim_one(
         &mut self,
-        (group, consumer): Claimant<'_>,
+        claimant: Claimant<'_>,
         claim: &Claim,
         id: EntryId,
     ) -> Result<Claimed, Reply> {
+        let (group, consumer) = claimant;
         let may_be_deleted = claim.takes_deleted && id <= self.stream.head().last;
         if !may_be_deleted && self.stream.find(id).is_none() {
             self.stream.remove_pending(group, id);

@@ -118,7 +118,8 @@ type Pieces<'a> = &'a [&'a [u8]];
 fn frozen(has_numbers: bool) -> Vec<(Vec<u8>, Vec<u8>)> {
     let [group, consumer] = [[b'g'; 129], [b'c'; 129]];
     let [zero, one, two, seven, none] = [0, 1, 2, 7, u64::MAX].map(u64::to_be_bytes);
-    let (length, number) = ([0, 0, 0, 129], [255; 4]);
+    let length = [0, 0, 0, 129];
+    let number = [255; 4];
     let records: &[(Pieces<'_>, Pieces<'_>)] = if has_numbers {
         &[
             (&[&[0], &zero], &[&group]),
@@ -224,7 +225,8 @@ proptest! {
             numbers_names,
             ..Bounds::PLAIN
         };
-        let (plain, mixed) = (&mut State::default(), &mut State::default());
+        let plain = &mut State::default();
+let mixed = &mut State::default();
         for (now, (template, group, consumer, number, numbers_names)) in (1..).zip(steps) {
             let words = template.split(' ').map(|word| match word {
                 "G" => &names[group],

@@ -19,7 +19,8 @@ impl Compressor {
         }
         self.seen.resize(1 << HASH_BITS, 0);
         self.packed.clear();
-        let (mut at, mut literal) = (0, 0);
+        let mut at = 0;
+        let mut literal = 0;
         while let Some(&[a, b, c]) = string[at..].first_chunk() {
             let hash =
                 u32::from_le_bytes([a, b, c, 0]).wrapping_mul(0x9e37_79b1) >> (32 - HASH_BITS);

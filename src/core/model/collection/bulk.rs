@@ -83,7 +83,8 @@ mod tests {
 
         #[test]
         fn many_members_are_changed_as_one_by_one(rounds in rounds()) {
-            let (mut singly, mut together) = (Members::default(), Members::default());
+            let mut singly = Members::default();
+            let mut together = Members::default();
             for (removes, changes) in &rounds {
                 let names = changes.iter().map(|(name, _)| name.as_bytes());
                 let count = names.clone().filter(|name| if *removes { singly.remove(name) } else { singly.add(name) }).count();
@@ -95,7 +96,8 @@ mod tests {
 
         #[test]
         fn many_fields_are_changed_as_one_by_one(rounds in rounds()) {
-            let (mut singly, mut together) = (Fields::default(), Fields::default());
+            let mut singly = Fields::default();
+            let mut together = Fields::default();
             for (removes, changes) in &rounds {
                 let pairs = changes.iter().map(|(name, value)| (name.as_bytes(), &b"values"[..(value + 3).unsigned_abs().into()]));
                 let count = pairs.clone().filter(|(name, value)| if *removes { singly.remove(name) } else { singly.set(name, value) }).count();
@@ -108,7 +110,8 @@ mod tests {
         /// Each change depends on the one before, and may turn 0 into -0.
         #[test]
         fn many_scores_are_changed_as_one_by_one(rounds in rounds()) {
-            let (mut singly, mut together) = (Ranking::default(), Ranking::default());
+            let mut singly = Ranking::default();
+            let mut together = Ranking::default();
             for (removes, changes) in &rounds {
                 let change = |factor: &i8, before: Option<Score>| {
                     Score::new(f64::from(*factor) * before.map_or(1.0, Score::get)).filter(|_| !removes || *factor == 0)

@@ -35,7 +35,7 @@ pub(crate) struct Inputs {
 /// What the command that a client is sending takes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Unfinished {
-    /// Its memory now, besides the buffer.
+    /// The memory of the command now, besides the buffer.
     pub(crate) bookkeeping_bytes: usize,
     /// Whether the free memory holds it with all its copies, if it runs alone.
     pub(crate) fits_alone: bool,

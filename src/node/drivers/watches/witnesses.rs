@@ -56,7 +56,8 @@ impl Watching {
 
     fn content(&self, key: &[u8], lookout: &Arc<Lookout>) -> Result<Option<Version>, WatchEnd> {
         let follower = WeakFollower::of(&(Arc::<Lookout>::clone(lookout) as _));
-        let (id, clock) = (self.id(key, false), self.clock());
+        let id = self.id(key, false);
+        let clock = self.clock();
         self.watches()
             .table(|table| table.content(id, &follower, clock))
     }

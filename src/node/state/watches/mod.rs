@@ -26,7 +26,7 @@ pub trait Follower: Send + Sync {
     /// Called on any thread, and perhaps under the lock of the key. It must not wait, or use the store, leases or watches.
     fn ended(&self, key: &Bytes, why: WatchEnd);
 
-    /// Whether it goes on following a missing key after a flush.
+    /// Whether the follower goes on following a missing key after a flush.
     fn outlasts_flushes(&self) -> bool {
         false
     }

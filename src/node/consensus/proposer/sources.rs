@@ -7,8 +7,8 @@ use std::sync::Weak;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::proposer::large::LargeTurns;
-use super::{Inner, UpdateError, Updater};
+use super::large::LargeTurns;
+use crate::consensus::{Inner, UpdateError, Updater};
 use crate::context::NodeContext;
 use quorate_command::{Change, Context, Limit, State, Step, Write};
 use quorate_core::model::{Database, Headroom, HlcTime, Millis, NodeTag, TransactionId};
@@ -17,13 +17,13 @@ use quorate_env::ComputeError;
 use quorate_protocol::{Updated, Updates};
 
 /// How a proposer reads other keys.
-pub(super) struct Sources {
+pub(in crate::consensus) struct Sources {
     updater: Weak<Inner>,
     turns: LargeTurns,
 }
 
 impl Sources {
-    pub(super) fn new(updater: &Weak<Inner>, node: &NodeContext) -> Self {
+    pub(in crate::consensus) fn new(updater: &Weak<Inner>, node: &NodeContext) -> Self {
         Self {
             updater: Weak::clone(updater),
             turns: LargeTurns::new(&node.memory),
@@ -31,7 +31,7 @@ impl Sources {
     }
 
     /// Submits a step that has a source, as soon as it has the value of that.
-    pub(super) fn submit(
+    pub(in crate::consensus) fn submit(
         &self,
         key: Bytes,
         updates: Updates,
@@ -139,13 +139,13 @@ impl Updater {
     }
 }
 
-/// Whether these updates are for [`Sources::submit`].
-pub(super) fn have_source(updates: &Updates) -> bool {
+/// Whether updates are for [`Sources::submit`].
+pub(in crate::consensus) fn have_source(updates: &Updates) -> bool {
     matches!(&updates.changes[..], [Change::Step(step)] if Step::source(step).is_some())
 }
 
 /// A read that waits only for this transaction waits for none.
-pub(super) const NOBODY: TransactionId = TransactionId {
+pub(in crate::consensus) const NOBODY: TransactionId = TransactionId {
     coordinator: NodeTag(0),
     slot: 0,
     number: 0,
