@@ -454,6 +454,7 @@ fn transaction_within(
             *state = before;
             return Reply::reads_too_much(bytes_max.min(context.reply_bytes_max()));
         }
+        context.limit.make_room(memory);
         replies.push(reply);
     }
     Reply::Array(replies)

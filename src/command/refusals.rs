@@ -23,6 +23,7 @@ impl Context<'_> {
         if bytes > bytes_max {
             return Err(Reply::reads_too_much(bytes_max));
         }
+        self.limit.make_room(bytes);
         Ok(())
     }
 }

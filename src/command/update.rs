@@ -132,6 +132,7 @@ impl Update {
             return reply;
         }
         let facts = self.facts();
+        context.limit.make_room(facts.bytes);
         let bytes_max = context.reply_bytes_max();
         // At worst, each argument repeats the whole value.
         let product = (state.footprint() + 1).saturating_mul(facts.bytes + 1);
@@ -142,7 +143,9 @@ impl Update {
         }
         let before = (!is_read).then(|| state.clone());
         let reply = self.evaluate(state, context);
-        if reply.decoded_memory() <= bytes_max {
+        let bytes = reply.decoded_memory();
+        if bytes <= bytes_max {
+            context.limit.make_room(bytes);
             return reply;
         }
         if let Some(before) = before {

@@ -30,6 +30,7 @@ mod rationed;
 #[cfg(feature = "server")]
 mod real_disk;
 mod rng;
+mod room;
 mod scheduler_watch;
 mod script_clock;
 mod supervisor;

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::Clock;
+use super::room::make_room;
 use super::script_clock::ScriptClock;
 use quorate_command::{CallTally, Denial, Limit, Pace, Reply, ServerCommand, Watch};
 use quorate_core::model::{Database, MemoryLimit, lock};
@@ -237,6 +238,11 @@ impl Watch for Running {
         if let Some(observer) = self.watchdog.observer.get() {
             observer.on_denial(denial);
         }
+    }
+
+    fn make_room(&self, bytes: usize) -> bool {
+        let memory = self.watchdog.memory.get();
+        memory.is_none_or(|memory| make_room(memory, bytes, self.pace != Pace::Brief))
     }
 
     fn on_begin(&self) {

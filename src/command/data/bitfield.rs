@@ -76,6 +76,7 @@ pub(crate) fn apply(
     if needed > context.grown_string_bytes_max() {
         return Err(Reply::too_long(context.grown_string_bytes_max()));
     }
+    context.limit.make_room(needed.saturating_sub(held.len()));
     // The bytes that change, by position: the string may be long.
     let mut changed = BTreeMap::new();
     let mut replies = Vec::with_capacity(operations.len());

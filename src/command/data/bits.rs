@@ -137,6 +137,7 @@ fn set_bit(
     let Some(at) = at.filter(|at| *at < context.grown_string_bytes_max()) else {
         return Err(Reply::too_long(context.grown_string_bytes_max()));
     };
+    context.limit.make_room(at.saturating_sub(held.len()));
     let before = bit(&held, offset);
     if before != is_set || at >= held.len() {
         let byte = held.byte(at) ^ u8::from(before != is_set) << (7 - offset % 8);

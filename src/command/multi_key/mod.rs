@@ -457,6 +457,7 @@ pub fn apply_all_in(
         }
         let left = room.checked_sub(reply.memory());
         room = left.ok_or_else(|| Reply::reads_too_much(bytes_max))?;
+        context.limit.make_room(bytes_max - room);
         replies.push(reply);
     }
     Ok(replies)

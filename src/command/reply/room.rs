@@ -43,8 +43,10 @@ impl Context<'_> {
 
     /// Checks that an array of so many replies fits, if they are short or share their bytes with the value.
     pub(crate) fn check_array(self, count: usize) -> Result<(), Reply> {
-        self.reply_room()
-            .take(count.saturating_mul(size_of::<Reply>()))
+        let bytes = count.saturating_mul(size_of::<Reply>());
+        self.reply_room().take(bytes)?;
+        self.limit.make_room(bytes);
+        Ok(())
     }
 
     /// An array with such a reply for each item.
@@ -65,11 +67,14 @@ impl Context<'_> {
     /// Checks that a command may use so much memory for each of `count` items while it computes its result.
     pub(crate) fn check_work(self, count: usize, each_bytes: usize) -> Result<(), Reply> {
         let bytes_max = self.bounds.reply_bytes;
-        (count.saturating_mul(each_bytes) <= bytes_max).ok_or_else(|| {
-            Reply::Error(format!(
+        let bytes = count.saturating_mul(each_bytes);
+        if bytes > bytes_max {
+            return Err(Reply::Error(format!(
                 "TOOBIG the command needs more than {bytes_max} bytes of memory (limited by max_memory); nothing was changed"
-            ))
-        })
+            )));
+        }
+        self.limit.make_room(bytes);
+        Ok(())
     }
 }
 

@@ -39,6 +39,11 @@ pub trait Watch: Debug + Send + Sync {
         None
     }
 
+    /// Waits until the node has so much memory free, if it can evict for that. `false`: the work is on a thread that may not wait.
+    fn make_room(&self, _bytes: usize) -> bool {
+        true
+    }
+
     /// Called when a script begins.
     fn on_begin(&self) {}
 
@@ -118,6 +123,8 @@ pub struct Limit {
     reply_bytes: AtomicUsize,
     /// The size of the commands on values that are on other nodes.
     logged_bytes: AtomicUsize,
+    /// The most memory that the work has made room for.
+    room_bytes: AtomicUsize,
 }
 
 /// Why a script was stopped or not run.
@@ -180,6 +187,7 @@ impl Limit {
             bytes_max: POOLED_MEMORY_MAX,
             reply_bytes: AtomicUsize::new(POOLED_MEMORY_MAX),
             logged_bytes: AtomicUsize::new(0),
+            room_bytes: AtomicUsize::new(0),
         }
     }
 
@@ -262,6 +270,19 @@ impl Limit {
     pub(crate) fn note_slow(&self) {
         self.is_outgrown
             .fetch_or(self.has_more_time, Ordering::Relaxed);
+    }
+
+    /// Lets a full node evict before the work takes so much more memory, or before so many bytes of its replies are encoded.
+    #[inline]
+    pub(crate) fn make_room(&self, bytes: usize) {
+        if bytes >= self.room_bytes.load(Ordering::Relaxed) + MIB
+            && let Some(watch) = &self.watch
+        {
+            self.room_bytes.store(bytes, Ordering::Relaxed);
+            if !watch.make_room(bytes) {
+                self.note_slow();
+            }
+        }
     }
 
     /// Notes why a script was stopped.

@@ -296,7 +296,7 @@ impl MemoryLimit {
         let limit = self.bytes()?;
         let copies = (bytes as u64).saturating_mul(COPIES);
         let may_evict = self.policy() != EvictionPolicy::None && !self.is_too_big(bytes);
-        (may_evict && copies > limit / SPARE_PART).then_some(copies.min(limit / COPIES_PART))
+        (may_evict && copies > limit / SPARE_PART).then_some(copies.min(self.room_max()))
     }
 
     /// Announces that a value of `bytes` bytes is about to arrive, so that eviction makes room for it. `None`: nothing is
@@ -310,10 +310,25 @@ impl MemoryLimit {
         Some(Announced { memory, bytes })
     }
 
+    /// Like [`Self::announce`], for memory that a command is about to take. `None` also if far more was free when it was last
+    /// measured, or if the node has too few records to evict any.
+    #[must_use]
+    pub fn announce_work(self: &Arc<Self>, bytes: usize) -> Option<Announced> {
+        let limit = self.bytes()?;
+        let is_near = self.resident.load(Ordering::Relaxed) > limit / 2
+            && self.may_evict(self.records.load(Ordering::Relaxed));
+        let most = usize::try_from(self.room_max()).unwrap_or(usize::MAX);
+        self.announce(is_near.then_some(bytes.min(most))?)
+    }
+
     /// The bytes of announced values that eviction keeps room for. Capped, because senders may announce more than they send.
     fn announced_bytes(&self) -> u64 {
-        let most = self.bytes.load(Ordering::Relaxed) / COPIES_PART;
-        self.announced.load(Ordering::Relaxed).min(most)
+        self.announced.load(Ordering::Relaxed).min(self.room_max())
+    }
+
+    /// The most memory that is freed for requests. The longest command has an eighth of the limit, and is copied three times.
+    fn room_max(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed) / 8 * COPIES
     }
 
     /// Whether records may have this many bytes for the sake of a repair or a lock. Whatever a node has held before passes.
@@ -353,7 +368,12 @@ impl Announced {
     /// Whether all announced values fit into the memory that was free when it was last measured.
     #[must_use]
     pub fn has_room(&self) -> bool {
-        let resident = self.memory.resident.load(Ordering::Relaxed);
+        self.fits_beside(self.memory.resident.load(Ordering::Relaxed))
+    }
+
+    /// Whether all announced values fit while the process has so many resident bytes.
+    #[must_use]
+    pub fn fits_beside(&self, resident: u64) -> bool {
         let wanted = resident.saturating_add(self.memory.announced_bytes());
         wanted <= self.memory.bytes.load(Ordering::Relaxed)
     }
@@ -470,7 +490,7 @@ const SHORT_REPLIES_BYTES: usize = 4 * 1024 * 1024;
 const NEARLY_FULL_PART: u64 = 64;
 /// Besides the request itself: the frame for the peers, their queues, and the record.
 const COPIES: u64 = 3;
-/// At most this part of the limit is freed for them.
+/// At most this part of the limit is kept free for copies of collections.
 const COPIES_PART: u64 = 4;
 /// A collection that is transferred is in memory once as a frame, and once more beside the one that it replaces.
 const TRANSFER_COPIES: u64 = 2;

@@ -446,7 +446,8 @@ impl Receiving {
         };
         let room = received.acquire(bytes).await;
         let memory = self.frames.queued_max.whole();
-        let (_, announced) = self.room.insert((room, memory.announce(bytes)));
+        // A value is copied out of its frame.
+        let (_, announced) = self.room.insert((room, memory.announce_work(2 * bytes)));
         self.overdue = self.frames.transfer_max.map(|time| Box::pin(sleep(time)));
         wait_for_eviction(announced.as_ref()).await;
     }

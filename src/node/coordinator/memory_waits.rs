@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
 use crate::peers::pace::Pace;
 use crate::replica::Replica;
 use quorate_core::model::MemoryLimit;
-use quorate_env::{Clock, Tasks, trim_memory};
+use quorate_env::{Clock, Env};
 use quorate_net::LARGE_BYTES;
 
 /// Lets writes wait for memory.
@@ -18,8 +17,6 @@ pub(super) struct MemoryWaits {
     memory: Arc<MemoryLimit>,
     /// The rate limit for writes while the memory is nearly used up.
     slowed: Pace,
-    /// One permit.
-    making_room: Semaphore,
     clock: Arc<dyn Clock>,
 }
 
@@ -28,21 +25,17 @@ impl MemoryWaits {
         Self {
             memory: Arc::clone(limit),
             slowed: Pace::new(0),
-            making_room: Semaphore::new(1),
             clock: Arc::clone(clock),
         }
     }
 
     /// Waits until the memory of this node allows writes of the given size to begin: see [`Self::slowed_until`] and
-    /// [`Self::make_room_ahead`]. It never fails, and takes about a second at most.
-    pub(super) async fn wait_for_memory(&self, bytes: usize, replica: &Replica, tasks: &Tasks) {
+    /// [`Replica::make_room_ahead`]. It never fails, and takes about a second at most.
+    pub(super) async fn wait_for_memory(&self, bytes: usize, replica: &Replica, env: &Env) {
         if Self::is_slowed(bytes, replica) {
             sleep_until(self.slowed_until(bytes)).await;
         }
-        if bytes >= LARGE_BYTES {
-            let room = self.make_room_ahead(bytes, replica, tasks);
-            let _timed_out = timeout(ROOM_WAIT_MAX, room).await;
-        }
+        replica.make_room_ahead(bytes, env).await;
     }
 
     /// Whether [`Self::wait_for_memory`] may have to wait for writes of the given size.
@@ -63,21 +56,6 @@ impl MemoryWaits {
         let now = self.clock.monotonic();
         self.slowed.take_within(bytes as u64, now, SLOWED_MAX)
     }
-
-    /// Evicts records for the buffers that a large write needs, if the spare memory of a full node is too little
-    /// for them. The other homes follow the evictions, so they get room too.
-    async fn make_room_ahead(&self, bytes: usize, replica: &Replica, tasks: &Tasks) {
-        let Some(buffers) = self.memory.room_for_buffers(bytes) else {
-            return;
-        };
-        // One at a time: each would evict for the same lack.
-        let _alone = self.making_room.acquire().await;
-        if replica.evict_ahead(buffers, &*self.clock).await > 0 {
-            // An error means that the node is stopping.
-            let _ended = tasks.offload(trim_memory).await;
-            sleep(MEASURED_WITHIN).await;
-        }
-    }
 }
 
 /// While writes are slowed, this part of the memory limit may be written in a second.
@@ -85,10 +63,6 @@ const SLOWED_PART: u64 = 16;
 /// Less is not worth a timer.
 const SLOWED_BYTES_MIN: usize = 1024;
 const SLOWED_MAX: Duration = Duration::from_millis(100);
-/// Enough to evict a million records.
-const ROOM_WAIT_MAX: Duration = Duration::from_secs(1);
-/// Close to its limit, a node measures its memory every 20 ms.
-const MEASURED_WITHIN: Duration = Duration::from_millis(25);
 
 #[cfg(test)]
 mod tests {

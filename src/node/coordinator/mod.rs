@@ -381,11 +381,7 @@ impl Inner {
             let env = &self.node.env;
             let begun = env.clock.monotonic();
             // Boxed because it is rarely needed.
-            Box::pin(
-                self.memory_waits
-                    .wait_for_memory(bytes, replica, &env.tasks),
-            )
-            .await;
+            Box::pin(self.memory_waits.wait_for_memory(bytes, replica, env)).await;
             trace::note_wait(Wait::Admission, env.clock.monotonic() - begun);
         }
     }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use thiserror::Error;
 use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
 
 use super::{Replica, Written};
 use quorate_core::model::{
@@ -18,7 +19,7 @@ use quorate_core::model::{
     PartitionId, RecordRef, Version, lock,
 };
 use quorate_core::wire::Refusal;
-use quorate_env::Clock;
+use quorate_env::{Clock, Env, trim_memory};
 use quorate_store::{CopySource, EvictedRecords, Eviction, Origin, ReadyRecord};
 
 /// The evictions of this node.
@@ -36,6 +37,8 @@ pub(super) struct Room {
     awaits_scarcity: AtomicBool,
     /// True if the task that evicts was woken and is still at work.
     is_evicting: AtomicBool,
+    /// Held while room is made for a large request: each would evict for the same lack.
+    making_room: tokio::sync::Mutex<()>,
     /// A search of all groups has found nothing to evict.
     has_no_victims: AtomicBool,
     /// The bytes that were evicted since that search.
@@ -248,8 +251,26 @@ impl Replica {
         }
     }
 
+    /// Evicts records for the copies that a request makes of so many bytes, if the spare memory of a full node is too little
+    /// for them. The other homes follow the evictions, so they get room too. It takes a second at most.
+    pub(crate) async fn make_room_ahead(&self, bytes: usize, env: &Env) {
+        let Some(buffers) = self.memory.room_for_buffers(bytes) else {
+            return;
+        };
+        let room = async {
+            let _alone = self.room.making_room.lock().await;
+            if self.evict_ahead(buffers, &*env.clock).await > 0 {
+                // An error means that the node is stopping.
+                let _ended = env.tasks.offload(trim_memory).await;
+                sleep(MEASURED_WITHIN).await;
+            }
+        };
+        // Boxed because it is rarely needed.
+        let _timed_out = Box::pin(timeout(ROOM_WAIT_MAX, room)).await;
+    }
+
     /// Evicts until `free` bytes are free, and lets other tasks run in between. Returns the bytes that were evicted.
-    pub(crate) async fn evict_ahead(&self, free: u64, clock: &dyn Clock) -> u64 {
+    async fn evict_ahead(&self, free: u64, clock: &dyn Clock) -> u64 {
         // Computed once: until freed memory is returned to the system, measurements count it as used.
         let wanted = self.memory.used(self.store.bytes()).saturating_add(free);
         let lack = wanted.saturating_sub(self.memory.bytes().unwrap_or(u64::MAX));
@@ -641,6 +662,10 @@ const SEARCH_COST_MAX: usize = 32 * 1024;
 const SHORT_LIST: u64 = 16;
 /// A turn in an empty group takes about as long as examining this many records.
 const TURN_COST: usize = 4;
+/// Enough to evict a million records.
+const ROOM_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Close to its limit, a node measures its memory every 20 ms.
+const MEASURED_WITHIN: Duration = Duration::from_millis(25);
 /// A record has at least 16 bytes, a turn evicts at least a quarter of what it examines, and half of that is credit.
 const BYTES_PER_EXAMINED: usize = 2;
 /// A turn may only promote records, so a store with few groups needs more than one turn in each.

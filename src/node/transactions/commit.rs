@@ -155,6 +155,7 @@ impl Transactions {
                 bytes, bytes_max,
             ))));
         }
+        self.make_room_ahead(bytes).await;
         let step = |step| updater.step(id.decision_key(), step, self.step_deadline());
         let mut decided = step(Step::Commit(id.number, writes)).await;
         let error = decided.as_ref().err().copied();

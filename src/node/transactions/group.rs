@@ -288,6 +288,9 @@ impl<'a> CommitGroup<'a> {
         locks: &mut LockSet<'_>,
     ) -> Result<Vec<Reply>, RetryReason> {
         let inner = &self.transactions.0;
+        // Keys are in the locks, in the decision and in the unlocks.
+        let sizes = self.tickets.iter().map(|ticket| 2 * ticket.work.bytes);
+        self.transactions.make_room_ahead(sizes.sum()).await;
         let mut wanted = 0;
         self.asked_at = None;
         loop {

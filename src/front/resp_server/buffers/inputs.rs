@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::resp_server::clients::{Client, Clients};
 use quorate_env::{ByteBudget, BytePermit, ByteSemaphore};
-use quorate_net::Reservation;
+use quorate_net::{LARGE_BYTES, Reservation};
 
 /// Counts the input memory of all clients.
 #[derive(Debug)]
@@ -53,6 +53,8 @@ pub(crate) struct HeldInput<'a> {
     /// The client's turn to receive a long argument, and how many bytes of input it had when last checked.
     turn: Option<(Option<BytePermit>, usize)>,
     outsize: Option<SemaphorePermit<'a>>,
+    /// See [`Self::on_queue`].
+    queue_magnitude: Option<u32>,
 }
 
 impl Default for Inputs {
@@ -100,6 +102,7 @@ impl<'a> HeldInput<'a> {
             announced: Reservation::default(),
             turn: None,
             outsize: None,
+            queue_magnitude: None,
         }
     }
 
@@ -139,6 +142,12 @@ impl<'a> HeldInput<'a> {
             self.outsize = turn.and_then(Result::ok);
         }
         Some(if self.outsize.is_some() { 0 } else { bytes })
+    }
+
+    /// Notes the size of the queued commands. Returns whether it is large, and has reached another power of two.
+    pub(crate) fn on_queue(&mut self, bytes: usize) -> bool {
+        let magnitude = (bytes / LARGE_BYTES).checked_ilog2();
+        std::mem::replace(&mut self.queue_magnitude, magnitude) < magnitude
     }
 
     /// Waits until there is room for `more` bytes, in order of arrival. But only while the queue moves, and not for ever:

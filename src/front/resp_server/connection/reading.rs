@@ -72,12 +72,18 @@ pub(crate) async fn read(
         held.wait_for_turn(input.len(), more, reading.all_bytes_max)
             .await;
     }
+    let has_queue_doubled = held.on_queue(reading.queued_bytes);
     if is_to_fit(input, reading.missing_bytes) {
         held.wait_for_room(reading.missing_bytes, reading.all_bytes_max)
             .await;
         held.announced
             .begin(memory.announce(reading.missing_bytes))
             .await;
+    } else if (input.len() >= LARGE_BYTES && spare < READ_BYTES_MIN) || has_queue_doubled {
+        // The commands may grow as much again, and are then copied.
+        let coming =
+            4 * (input.len() + reading.queued_bytes) + reading.unfinished.bookkeeping_bytes;
+        held.announced.begin(memory.announce_work(coming)).await;
     } else if reading.missing_bytes < LARGE_BYTES {
         held.announced.end();
     }

@@ -64,6 +64,9 @@ fn run_seeds(seeds: std::ops::Range<u64>, forms: &[bool]) {
 
 struct Trial {
     seed: u64,
+    is_full: bool,
+    /// How many keys were written to fill the members.
+    filled: usize,
     cluster: Cluster,
     client: Connection,
     sent: usize,
@@ -81,14 +84,20 @@ struct Replies {
 }
 
 impl Trial {
-    /// Four members and a proxy, so that one member is no home; for every fourth seed, a node that is alone.
+    /// Four members and a proxy, so that one member is no home; for every fourth seed, a node that is alone. Half of the seeds
+    /// have members that are kept full.
     fn start(seed: u64) -> Self {
         let memory = format!("max_memory={MEMORY_MIB}MiB");
         let events = format!("notify_keyspace_events={}", ["", "KEAm"][seed as usize % 2]);
+        let is_full = seed % 8 >= 4;
+        let eviction = match is_full {
+            true => format!("keyspace_evict={KEY}=never,d=never"),
+            false => "eviction=none".to_owned(),
+        };
         let settings = [
             &memory,
             &events,
-            "eviction=none",
+            &eviction,
             "background_nice=1",
             FEW_PARTITIONS,
             super::PATIENT,
@@ -103,6 +112,8 @@ impl Trial {
         std::thread::spawn(move || io::copy(&mut subscriber, &mut io::sink()));
         Self {
             seed,
+            is_full,
+            filled: 0,
             client: cluster.connect(0),
             cluster,
             sent: 0,
@@ -133,13 +144,14 @@ impl Trial {
                     self.build(family, has_many, names);
                     built_bytes = self.value_bytes();
                 }
+                self.fill();
                 self.try_shape(shape, has_many, names);
                 let () = must(
                     &mut self.client,
                     if family.rounds > 0 {
                         "DEL d"
                     } else {
-                        "FLUSHALL"
+                        "FLUSHDB"
                     },
                 );
             }
@@ -159,7 +171,7 @@ impl Trial {
     }
 
     fn build(&mut self, family: &Family, has_many: bool, names: [usize; 3]) {
-        let () = must(&mut self.client, "FLUSHALL");
+        let () = must(&mut self.client, "FLUSHDB");
         let (commands, rounds) = if has_many {
             (family.many, family.rounds)
         } else {
@@ -258,6 +270,32 @@ impl Trial {
             .find(|error| error.starts_with("UNCERTAIN"))
         {
             self.faults.push(format!("{case}: {error}"));
+        }
+    }
+
+    /// Writes to another database until the first member has to evict.
+    fn fill(&mut self) {
+        if !self.is_full {
+            return;
+        }
+        let evicted = || {
+            self.cluster
+                .metric(0, "quorate_evicted_bytes_total")
+                .unwrap()
+        };
+        let before = evicted();
+        let client = &mut self.cluster.connect(0);
+        let () = must(client, "SELECT 9");
+        while evicted() == before {
+            let mut writes = redis::pipe();
+            for number in self.filled..self.filled + 100 {
+                writes.set(format!("filler{number}"), &[b'x'; 8_000]);
+            }
+            self.filled += 100;
+            if let Err(error) = writes.exec(client) {
+                // Keys that are never evicted have filled a member.
+                return assert!(error.to_string().contains("OOM"), "{error}");
+            }
         }
     }
 
