@@ -7,19 +7,24 @@
 use std::cell::Cell;
 
 use super::{Reply, Rows};
-use crate::Context;
+use crate::{Context, Limit};
 
 /// What is left of the memory for the reply to one command.
-pub(crate) struct ReplyRoom {
+pub(crate) struct ReplyRoom<'a> {
+    limit: &'a Limit,
     bytes_max: usize,
     taken: Cell<usize>,
 }
 
-impl ReplyRoom {
+impl ReplyRoom<'_> {
     /// Takes memory that the reply is about to use.
     pub(crate) fn take(&self, bytes: usize) -> Result<(), Reply> {
         self.taken.update(|taken| taken.saturating_add(bytes));
-        (self.taken.get() <= self.bytes_max).ok_or_else(|| Reply::too_large(self.bytes_max))
+        if self.taken.get() > self.bytes_max {
+            return Err(Reply::too_large(self.bytes_max));
+        }
+        self.limit.make_room(self.taken.get());
+        Ok(())
     }
 
     /// An array of replies that share nothing with the value. It ends at the first one that has no room.
@@ -28,14 +33,15 @@ impl ReplyRoom {
     }
 }
 
-impl Context<'_> {
+impl<'a> Context<'a> {
     /// The memory that a reply may take. In a transaction, that is all that it may read.
     pub(crate) fn reply_bytes_max(self) -> usize {
         self.bounds.reply_bytes.max(self.bounds.read_bytes)
     }
 
-    pub(crate) fn reply_room(self) -> ReplyRoom {
+    pub(crate) fn reply_room(self) -> ReplyRoom<'a> {
         ReplyRoom {
+            limit: self.limit,
             bytes_max: self.reply_bytes_max(),
             taken: Cell::new(0),
         }
@@ -43,10 +49,8 @@ impl Context<'_> {
 
     /// Checks that an array of so many replies fits, if they are short or share their bytes with the value.
     pub(crate) fn check_array(self, count: usize) -> Result<(), Reply> {
-        let bytes = count.saturating_mul(size_of::<Reply>());
-        self.reply_room().take(bytes)?;
-        self.limit.make_room(bytes);
-        Ok(())
+        self.reply_room()
+            .take(count.saturating_mul(size_of::<Reply>()))
     }
 
     /// An array with such a reply for each item.

@@ -18,7 +18,7 @@ enum Claimed {
 /// A group, and the consumer in it that claims.
 type Claimant<'a> = (StreamName<'a>, StreamName<'a>);
 
-impl StreamEdit {
+impl StreamEdit<'_> {
     /// Runs claims, and undoes all of them if one finds no room.
     pub(super) fn all_or_none(
         &mut self,

@@ -5,7 +5,7 @@ use crate::{KeyEvent, Reply};
 use quorate_core::model::{Collected, EntryId, Lead, Millis, StreamLog, StreamName};
 
 /// A stream, and what a command has done to it. A command that fails must not have changed it.
-pub(super) struct StreamEdit {
+pub(super) struct StreamEdit<'a> {
     pub(super) stream: StreamLog,
     pub(super) now: Millis,
     pub(super) lead: Lead,
@@ -15,12 +15,12 @@ pub(super) struct StreamEdit {
     pub(super) record_bytes_max: usize,
     /// See [`Bounds::numbers_names`](crate::Bounds::numbers_names).
     pub(super) numbers_names: bool,
-    pub(super) reply: ReplyRoom,
+    pub(super) reply: ReplyRoom<'a>,
     pub(super) is_changed: bool,
     pub(super) events: Vec<KeyEvent>,
 }
 
-impl StreamEdit {
+impl StreamEdit<'_> {
     pub(super) fn exists(&self) -> bool {
         !self.stream.is_empty()
     }

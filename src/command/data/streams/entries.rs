@@ -10,7 +10,7 @@ use crate::data::positions::at_most;
 use crate::{KeyEvent, Reply, ShownEntries};
 use quorate_core::model::{Collected, EntryId, Millis, Packed, StreamLog};
 
-impl StreamEdit {
+impl StreamEdit<'_> {
     pub(super) fn add(
         &mut self,
         id: NewId,

@@ -34,7 +34,7 @@ impl GroupName {
     }
 }
 
-impl StreamEdit {
+impl StreamEdit<'_> {
     pub(super) fn create_group(
         &mut self,
         group: &[u8],

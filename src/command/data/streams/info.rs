@@ -8,7 +8,7 @@ use crate::data::positions::at_most;
 use crate::{Reply, ShownEntries};
 use quorate_core::model::{EntryId, GroupProgress, Millis, StreamLog, StreamName};
 
-impl StreamEdit {
+impl StreamEdit<'_> {
     /// `full`: how many entries of each list are shown, with `FULL`.
     pub(super) fn describe(&self, full: Option<u64>) -> Result<Reply, Reply> {
         self.must_exist(NO_KEY)?;

@@ -51,7 +51,7 @@ impl StreamUpdate {
     }
 }
 
-impl StreamEdit {
+impl StreamEdit<'_> {
     fn run(&mut self, operation: &StreamOperation) -> Result<Reply, Reply> {
         use StreamOperation as S;
         match operation {
