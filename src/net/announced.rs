@@ -14,7 +14,7 @@ use quorate_core::model::Announced;
 pub(crate) async fn wait_for_eviction(announced: Option<&Announced>) {
     let Some(announced) = announced else { return };
     let room = async {
-        while !announced.has_room() {
+        while announced.is_worth_waiting() {
             sleep(CHECK_INTERVAL).await;
         }
     };
@@ -87,14 +87,14 @@ mod tests {
         let both = [(); 2].map(|()| limit.announce(16 << 20).unwrap());
         assert!(limit.is_to_evict(169 << 20) && !limit.is_to_evict(168 << 20));
         wait_for_eviction(both.first()).await;
-        assert!(!both[0].has_room());
+        assert!(both[0].is_worth_waiting());
         let evict = async {
             sleep(Duration::from_millis(50)).await;
             limit.on_measured(224 << 20, 184 << 20);
         };
         let wait = async {
             wait_for_eviction(both.first()).await;
-            assert!(both[0].has_room());
+            assert!(!both[0].is_worth_waiting());
         };
         tokio::join!(wait, evict);
         drop(both);

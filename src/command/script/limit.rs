@@ -275,7 +275,8 @@ impl Limit {
     /// Lets a full node evict before the work takes so much more memory, or before so many bytes of its replies are encoded.
     #[inline]
     pub(crate) fn make_room(&self, bytes: usize) {
-        if bytes >= self.room_bytes.load(Ordering::Relaxed) + MIB
+        // The room is twice as large, so work that grows waits only a few times.
+        if bytes >= MIB.max(self.room_bytes.load(Ordering::Relaxed) / 2 * 3)
             && let Some(watch) = &self.watch
         {
             self.room_bytes.store(bytes, Ordering::Relaxed);

@@ -11,7 +11,7 @@
 //! a lowered limit take it away.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use super::Headroom;
 
@@ -73,6 +73,7 @@ pub struct MemoryLimit {
     announced: AtomicU64,
     /// The position of the policy in `EvictionPolicy::EVERY`.
     policy: AtomicU8,
+    has_no_victims: AtomicBool,
 }
 
 impl MemoryLimit {
@@ -89,6 +90,7 @@ impl MemoryLimit {
             resident: AtomicU64::new(0),
             announced: AtomicU64::new(0),
             policy: AtomicU8::new(0),
+            has_no_victims: AtomicBool::new(false),
         }
     }
 
@@ -105,6 +107,18 @@ impl MemoryLimit {
             .get(policy)
             .copied()
             .unwrap_or_default()
+    }
+
+    /// Whether a search of all records has found nothing to evict.
+    #[must_use]
+    #[inline]
+    pub fn has_no_victims(&self) -> bool {
+        self.has_no_victims.load(Ordering::Relaxed)
+    }
+
+    /// See [`Self::has_no_victims`].
+    pub fn set_no_victims(&self, has_none: bool) {
+        self.has_no_victims.store(has_none, Ordering::Relaxed);
     }
 
     /// Whether some of these bytes of records must be evicted, so that there is room for what comes.
@@ -310,13 +324,11 @@ impl MemoryLimit {
         Some(Announced { memory, bytes })
     }
 
-    /// Like [`Self::announce`], for memory that a command is about to take. `None` also if far more was free when it was last
-    /// measured, or if the node has too few records to evict any.
+    /// Like [`Self::announce`], for memory that a command is about to take. `None` also if half of the limit was free
+    /// when it was last measured.
     #[must_use]
     pub fn announce_work(self: &Arc<Self>, bytes: usize) -> Option<Announced> {
-        let limit = self.bytes()?;
-        let is_near = self.resident.load(Ordering::Relaxed) > limit / 2
-            && self.may_evict(self.records.load(Ordering::Relaxed));
+        let is_near = self.resident.load(Ordering::Relaxed) > self.bytes()? / 2;
         let most = usize::try_from(self.room_max()).unwrap_or(usize::MAX);
         self.announce(is_near.then_some(bytes.min(most))?)
     }
@@ -365,17 +377,19 @@ impl Announced {
         self.bytes
     }
 
-    /// Whether all announced values fit into the memory that was free when it was last measured.
+    /// Like [`Self::is_worth_waiting_at`], at the last measurement.
     #[must_use]
-    pub fn has_room(&self) -> bool {
-        self.fits_beside(self.memory.resident.load(Ordering::Relaxed))
+    pub fn is_worth_waiting(&self) -> bool {
+        self.is_worth_waiting_at(self.memory.resident.load(Ordering::Relaxed))
     }
 
-    /// Whether all announced values fit while the process has so many resident bytes.
+    /// Whether the announced values do not fit beside so many resident bytes, and eviction can still change that.
     #[must_use]
-    pub fn fits_beside(&self, resident: u64) -> bool {
-        let wanted = resident.saturating_add(self.memory.announced_bytes());
-        wanted <= self.memory.bytes.load(Ordering::Relaxed)
+    pub fn is_worth_waiting_at(&self, resident: u64) -> bool {
+        let memory = &self.memory;
+        resident.saturating_add(memory.announced_bytes()) > memory.bytes.load(Ordering::Relaxed)
+            && memory.may_evict(memory.records.load(Ordering::Relaxed))
+            && !memory.has_no_victims()
     }
 }
 
@@ -530,6 +544,23 @@ mod tests {
     fn a_small_node_takes_only_values_whose_copies_fit() {
         let longest = |mib: u64| MemoryLimit::new(Some(mib << 20)).longest_value(16 << 20) >> 20;
         assert_eq!([1, 64, 128, 160, 4_096].map(longest), [4, 4, 12, 16, 16]);
+    }
+
+    #[test]
+    fn work_waits_for_its_room_only_while_something_can_be_evicted() {
+        let memory = Arc::new(MemoryLimit::new(Some(6_400)));
+        memory.set_policy(EvictionPolicy::All);
+        memory.on_measured(3_200, 3_000);
+        assert!(memory.announce_work(1_000).is_none());
+        memory.on_measured(6_000, 5_000);
+        let announced = memory.announce_work(1_000_000).unwrap();
+        let waits = [4_000, 4_001].map(|resident| announced.is_worth_waiting_at(resident));
+        assert_eq!(waits, [false, true]);
+        memory.set_no_victims(true);
+        assert!(!announced.is_worth_waiting());
+        memory.set_no_victims(false);
+        memory.on_measured(6_000, 400);
+        assert!(!announced.is_worth_waiting());
     }
 
     #[test]

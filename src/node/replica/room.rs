@@ -39,9 +39,7 @@ pub(super) struct Room {
     is_evicting: AtomicBool,
     /// Held while room is made for a large request: each would evict for the same lack.
     making_room: tokio::sync::Mutex<()>,
-    /// A search of all groups has found nothing to evict.
-    has_no_victims: AtomicBool,
-    /// The bytes that were evicted since that search.
+    /// The bytes that were evicted since the last search of all groups.
     evicted_since: AtomicU64,
     /// Bytes that writes may add although the limit is exceeded, because more than that was evicted for them.
     credit: AtomicU64,
@@ -209,7 +207,7 @@ impl Replica {
     #[must_use]
     #[inline]
     pub fn can_evict(&self) -> bool {
-        let has_no_victims = self.room.has_no_victims.load(Ordering::Relaxed) && self.is_full();
+        let has_no_victims = self.memory.has_no_victims() && self.is_full();
         self.memory.policy() != EvictionPolicy::None && !has_no_victims
     }
 
@@ -224,16 +222,12 @@ impl Replica {
     pub fn set_no_victims(&self, has_no_victims: bool) {
         let has_no_victims = has_no_victims && !self.is_copying();
         self.room.evicted_since.store(0, Ordering::Relaxed);
-        self.room
-            .has_no_victims
-            .store(has_no_victims, Ordering::Relaxed);
+        self.memory.set_no_victims(has_no_victims);
     }
 
     /// Wakes the task that evicts, if necessary.
     pub fn check_fullness(&self) {
-        if self.room.has_no_victims.load(Ordering::Relaxed)
-            && !self.memory.headroom(self.store.bytes()).is_limited()
-        {
+        if self.memory.has_no_victims() && !self.memory.headroom(self.store.bytes()).is_limited() {
             self.set_no_victims(false);
         }
         if !self.room.is_evicting.load(Ordering::Relaxed) && self.is_full() {
@@ -279,7 +273,7 @@ impl Replica {
         while evicted < lack
             && fruitless < self.store.groups()
             && self.memory.may_evict(self.store.bytes())
-            && !self.room.has_no_victims.load(Ordering::Relaxed)
+            && !self.memory.has_no_victims()
         {
             let bytes = self.evict(clock.wall());
             fruitless = if bytes == 0 { fruitless + 1 } else { 0 };
@@ -314,7 +308,7 @@ impl Replica {
         if self.room.evicted_since.fetch_add(bytes, Ordering::Relaxed) + bytes
             > self.memory.bytes().unwrap_or(0) / 64
         {
-            self.room.has_no_victims.store(false, Ordering::Relaxed);
+            self.memory.set_no_victims(false);
         }
         if bytes > 0 && self.is_copying() {
             self.set_evicts_alone(wall);
@@ -440,8 +434,7 @@ impl Replica {
             Err(NoRoom::NoEviction)
         } else if self.memory.is_too_big(growth) {
             Err(NoRoom::TooBig)
-        } else if self.room.has_no_victims.load(Ordering::Relaxed) && !self.store.is_churning(wall)
-        {
+        } else if self.memory.has_no_victims() && !self.store.is_churning(wall) {
             Err(NoRoom::NoVictims)
         } else {
             // The credit is this write's own meanwhile: many small writes would use it up before a large one has enough.
