@@ -1,6 +1,5 @@
 //! The limits of transactions, which follow the memory that this node has to spare. Large ones run one at a time.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use tokio::sync::OwnedSemaphorePermit;
@@ -17,8 +16,6 @@ pub(super) type LargeTurn = OnceLock<Allowance>;
 /// What the transaction that has the turn may read. It is fixed, or each key that is evicted for the transaction would raise it.
 pub(super) struct Allowance {
     read_bytes: usize,
-    /// For how many bytes of values and keys room has been made.
-    room_bytes: AtomicUsize,
     _turn: OwnedSemaphorePermit,
 }
 
@@ -63,8 +60,8 @@ impl Transactions {
         Ok(())
     }
 
-    /// Reserves memory for so many bytes of values, and so many keys. A full node evicts for them first.
-    pub(super) async fn reserve(
+    /// Reserves memory for so many bytes of values, and so many keys.
+    pub(super) fn reserve(
         &self,
         bytes: usize,
         keys: usize,
@@ -77,19 +74,11 @@ impl Transactions {
             ))));
         }
         let small = SMALL_BYTES.max(self.0.node.memory.work_bytes() / 4);
-        let needed = bytes + keys * KEY_BYTES;
-        if needed > small && turn.get().is_none() {
+        if bytes + keys * KEY_BYTES > small && turn.get().is_none() {
             let permit = Arc::clone(&self.0.large)
                 .try_acquire_owned()
                 .map_err(|_| RetryReason::NoTurn)?;
             turn.get_or_init(|| self.allowance(permit));
-        }
-        if let Some(allowance) = turn.get()
-            && needed > allowance.room_bytes.load(Ordering::Relaxed)
-        {
-            // Twice as much: the reply may repeat the values, and a transaction that grows waits only a few times.
-            allowance.room_bytes.store(2 * needed, Ordering::Relaxed);
-            self.make_room_ahead(2 * needed).await;
         }
         Ok(())
     }
@@ -112,7 +101,6 @@ impl Transactions {
     fn allowance(&self, permit: OwnedSemaphorePermit) -> Allowance {
         Allowance {
             read_bytes: self.0.node.read_bytes_max(),
-            room_bytes: 0.into(),
             _turn: permit,
         }
     }

@@ -245,9 +245,7 @@ impl<'a> LockSet<'a> {
             if let Some(error) = error {
                 return Err(RetryReason::Unavailable(failed, error));
             }
-            transactions
-                .reserve(self.moved, self.held.len() + self.wanted.len(), self.turn)
-                .await?;
+            transactions.reserve(self.moved, self.held.len() + self.wanted.len(), self.turn)?;
         }
         Ok(())
     }

@@ -124,7 +124,7 @@ impl Transactions {
             .iter()
             .map(|(_, state)| state.held_bytes())
             .sum::<usize>();
-        self.reserve(moved, 0, turn).await?;
+        self.reserve(moved, 0, turn)?;
         Box::pin(self.ask_all(asked, moved, turn)).await?;
         for round in fetched.chunks(KEYS_AT_ONCE) {
             let values = round
@@ -177,7 +177,7 @@ impl Transactions {
                 }
                 moved += state.received_bytes();
             }
-            self.reserve(moved, 0, turn).await?;
+            self.reserve(moved, 0, turn)?;
         }
         Ok(())
     }

@@ -94,7 +94,7 @@ impl Transactions {
                     let room = self.room_for_copies(bytes, turn);
                     let state = self.state_of(key, *need, reply, None, room).await?;
                     bytes += key.len() + state.copied_bytes();
-                    self.reserve(bytes, work.keys.len(), turn).await?;
+                    self.reserve(bytes, work.keys.len(), turn)?;
                     seen.push(WatchedKey {
                         key: key.clone(),
                         seen: state.sighting(),
