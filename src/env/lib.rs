@@ -35,6 +35,7 @@ mod scheduler_watch;
 mod script_clock;
 mod supervisor;
 mod tasks;
+mod trims;
 mod watchdog;
 mod when_woken;
 
@@ -66,7 +67,7 @@ pub use listeners::{Listeners, MovedConnection, bind_when_free, overlap};
 pub use long_turns::LongTurns;
 pub use memory::{
     available_bytes, control_group_bytes, limit_arenas, peak_resident_bytes, resident_bytes,
-    trim_after_growth, trim_memory,
+    trim_memory,
 };
 #[cfg(any(debug_assertions, feature = "testing"))]
 pub use memory_disk::MemoryDisk;
@@ -79,6 +80,7 @@ pub use rng::SeededRng;
 pub use scheduler_watch::{LONG_DELAY, LongDelay, SchedulerWatch};
 pub use supervisor::Supervisor;
 pub use tasks::{ComputeError, Tasks, WAITING_MAX, long_threads, pool_threads};
+pub use trims::trim_after_growth;
 pub use watchdog::{CallObserver, Paced, Watchdog};
 pub use when_woken::WhenWoken;
 
