@@ -1,6 +1,6 @@
 //! The routes `Transaction` and `Publish`: commands on several keys, scripts that turn out to use several, and messages.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
@@ -127,6 +127,15 @@ impl Together {
     }
 }
 
+/// Whether the commands name more than so many keys. Unlike a [`Work`], this takes memory for no more than those.
+fn has_more_keys(commands: &Commands, keys_max: usize) -> bool {
+    let mut named = commands
+        .iter()
+        .flat_map(|(database, multi_key)| multi_key.ring_keys(*database));
+    let mut keys = BTreeSet::new();
+    named.any(|key| keys.insert(key) && keys.len() > keys_max)
+}
+
 pub(super) fn only_key(commands: &Commands, watched: &[WatchedKey]) -> Option<Bytes> {
     let multi_keys = || commands.iter().map(|(_, multi_key)| multi_key);
     let fits = commands.len() <= SLICE_COMMANDS
@@ -201,8 +210,16 @@ impl Coordinator {
             .sum();
         let (mut work, held) = if uses + together.watched.len() > FEW_KEYS {
             let this = self.clone();
-            let planned = self.tasks().compute(move || this.work(together)).await;
-            planned.map_err(|_| RequestError::Overloaded)?
+            let keys_max = self.0.transactions.keys_max();
+            let plan = move || {
+                let is_too_large = uses > keys_max && has_more_keys(&together.commands, keys_max);
+                (!is_too_large).then(|| this.work(together))
+            };
+            let planned = self.tasks().compute(plan).await;
+            let Some(planned) = planned.map_err(|_| RequestError::Overloaded)? else {
+                return Ok((Err(UpdateError::TooManyKeys(keys_max)), Arc::default()));
+            };
+            planned
         } else {
             self.work(together)
         };
