@@ -435,7 +435,7 @@ impl Proposer {
         let whole = proposed.record.value_bytes();
         let bytes = change.map_or(whole, |(_, change)| change.len());
         let has_change = change.is_some();
-        // A home makes the index of a collection anew, unless little has changed.
+        // A home rebuilds the index of a collection, unless little has changed.
         if whole >= LARGE_BYTES
             && proposed.record.kind != Kind::String
             && change.is_none_or(|(_, change)| !is_short_change([change]))
