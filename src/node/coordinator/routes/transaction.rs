@@ -127,7 +127,7 @@ impl Together {
     }
 }
 
-/// Whether the commands name more than so many keys. Unlike a [`Work`], this takes memory for no more than those.
+/// Whether the commands name more than so many keys. Unlike a [`Work`], this sorts no more than those.
 fn has_more_keys(commands: &Commands, keys_max: usize) -> bool {
     let mut named = commands
         .iter()
