@@ -107,7 +107,7 @@ impl Step {
                 kind: staged.kind,
                 expires_at: staged.expires_at,
             });
-            // A stage is deleted only after its unlock. So if the key is still locked, the value was evicted.
+            // A stage is deleted only after its unlock. So if the key is still locked, the stage has expired or was lost.
             *write = held.map_or(Write::Delete, |held| {
                 Write::Set(WrittenValue::new(held, false))
             });
