@@ -47,25 +47,36 @@ async fn occupy(tasks: &Tasks) -> Vec<mpsc::Sender<()>> {
 }
 
 /// The pool stands for an overloaded processor. While its threads are busy, time passes only by hand.
-#[tokio::test(start_paused = true)]
-async fn the_work_of_a_long_command_does_not_count_against_its_timeout() {
-    let quorum = Quorum::new(3, 2, 2).unwrap();
-    for is_home in [true, false] {
-        let ring = Ring::in_zones(&[""; 4], quorum, Duration::from_millis(1));
-        let homes = ring.view.homes(ring.key().partition);
-        let fits = |node: &Node| homes.contains(&node.tag) == is_home;
-        let node = ring.nodes.iter().position(fits).unwrap();
-        let add = Change::of(&values::many("ZADD key", 30_000, "# member-#"));
-        let gates = occupy(&ring.tasks).await;
-        let overloaded = async {
-            for _ in 0..4_000 {
-                tokio::time::advance(Duration::from_millis(1)).await;
-            }
-            drop(gates);
-        };
-        let (outcome, ()) = tokio::join!(ring.run(node, Action::Update(add)), overloaded);
-        assert_eq!(outcome, Outcome::Updated(Reply::Integer(30_000)));
+#[test]
+fn the_work_of_a_long_command_does_not_count_against_its_timeout() {
+    // Without a spare thread the encoding of the command waits, and with one its evaluation does.
+    for (spare_threads, is_home) in [(0, true), (0, false), (1, true), (1, false)] {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .start_paused(true)
+            .max_blocking_threads(quorate::env::pool_threads() + spare_threads)
+            .build()
+            .unwrap();
+        runtime.block_on(Box::pin(add_while_overloaded(is_home)));
     }
+}
+
+async fn add_while_overloaded(is_home: bool) {
+    let quorum = Quorum::new(3, 2, 2).unwrap();
+    let ring = Ring::in_zones(&[""; 4], quorum, Duration::from_millis(1));
+    let homes = ring.view.homes(ring.key().partition);
+    let fits = |node: &Node| homes.contains(&node.tag) == is_home;
+    let node = ring.nodes.iter().position(fits).unwrap();
+    let add = Change::of(&values::many("ZADD key", 30_000, "# member-#"));
+    let gates = occupy(&ring.tasks).await;
+    let overloaded = async {
+        for _ in 0..4_000 {
+            tokio::time::advance(Duration::from_millis(1)).await;
+        }
+        drop(gates);
+    };
+    let (outcome, ()) = tokio::join!(ring.run(node, Action::Update(add)), overloaded);
+    assert_eq!(outcome, Outcome::Updated(Reply::Integer(30_000)));
 }
 
 /// One thread runs all nodes. If it ran the script as well, the script would finish before the updates that

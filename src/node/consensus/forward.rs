@@ -29,21 +29,22 @@ pub(crate) struct LateTry {
 }
 
 impl Updater {
-    /// Sends updates to a home, and waits for its reply until `end`.
+    /// Sends updates to a home, and waits for its reply until the end of this try.
     pub(super) async fn forward(
         &self,
         home: NodeTag,
         key: &Bytes,
-        attempt: &Attempt,
-        end: Instant,
+        attempt: &mut Attempt,
         unanswered: &mut Unanswered,
     ) -> CallOutcome {
+        let node = &self.0.node;
         let mut changes = attempt.updates.changes.clone();
         let mut has_names = self.0.proposer.script_names().shorten(&mut changes);
         loop {
             let Some(operations) = self.update_request(key, attempt, changes).await else {
                 return CallOutcome::Unreached;
             };
+            let end = attempt.end_of_try(node.env.clock.monotonic(), node.timeout);
             match self.send(home, &operations, attempt, end, unanswered).await {
                 CallOutcome::HomeReply(Updated::NotApplied(why))
                     if why.refusal == Some(Refusal::NoScript) && std::mem::take(&mut has_names) =>
@@ -250,11 +251,11 @@ impl Updater {
         }
     }
 
-    /// The request to a home. `None`: this node is stopping.
+    /// The request to a home. The time that it takes to encode a long one does not count. `None`: this node is stopping.
     async fn update_request(
         &self,
         key: &Bytes,
-        attempt: &Attempt,
+        attempt: &mut Attempt,
         all: Vec<Change>,
     ) -> Option<Operations> {
         let node = &self.0.node;
@@ -269,7 +270,12 @@ impl Updater {
         let encode_all = move || encoded(&all, reply_bytes);
         let changes = match attempt.sent_bytes {
             // This takes milliseconds. Large updates are subject to admission control, so there are few.
-            LARGE_BYTES.. => node.env.tasks.offload(encode_all).await.ok()?,
+            LARGE_BYTES.. => {
+                let begun = node.env.clock.monotonic();
+                let changes = node.env.tasks.offload(encode_all).await.ok()?;
+                attempt.started += node.env.clock.monotonic() - begun;
+                changes
+            }
             _ => encode_all(),
         };
         let mut operations = node.frame(node.env.clock.wall());

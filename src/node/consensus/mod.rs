@@ -577,11 +577,7 @@ impl Updater {
             self.probe_passed_over(key, home, now);
             let mut outcome = match home == node.self_tag {
                 true => self.submit_here(key, &attempt).await,
-                false => {
-                    let end = attempt.end_of_try(now, node.timeout);
-                    self.forward(home, key, &attempt, end, &mut unanswered)
-                        .await
-                }
+                false => self.forward(home, key, &mut attempt, &mut unanswered).await,
             };
             if attempt.is_near && outcome.is_declined() {
                 self.0.proposer.hand_over(key);
