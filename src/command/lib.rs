@@ -124,9 +124,9 @@ pub use self::script::{
 };
 pub use self::shown::{Part, Show, Shown};
 pub use self::shown_entries::ShownEntries;
-pub use self::state::LOCKED_MS_MAX;
+
 pub use self::state::content_version::{Sighting, is_unchanged};
-pub use self::state::decision::committed_writes;
+pub use self::state::decision::{committed_writes, decided_number};
 pub use self::state::held::{Held, Staged, StepReply, Write, WrittenValue};
 pub use self::state::known::Known;
 pub use self::state::locks::Step;

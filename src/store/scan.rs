@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::packed::Packed;
 use super::{Store, group_of, place_in_group, table_hash};
 use quorate_core::model::{
-    Digest, KeyLock, Kind, Millis, PartitionId, RecordRef, StoredCollection,
+    Database, Digest, KeyLock, Kind, Millis, PartitionId, RecordRef, StoredCollection,
 };
 
 /// The part of a partition to scan.
@@ -237,6 +237,22 @@ impl Store {
             .filter(|packed| packed.stamp().value.hlc.millis() < before)
             .filter_map(|packed| Some((Bytes::copy_from_slice(packed.key()), packed.lock()?)));
         old.take(LOCKED_MAX).collect()
+    }
+
+    /// The keys of the hidden database in a group whose values do not expire, and were written before this time.
+    #[must_use]
+    pub fn lasting_hidden(&self, number: u16, before: Millis) -> Vec<Bytes> {
+        let Some(group) = self.groups.get(&number) else {
+            return Vec::new();
+        };
+        let lasting = group.slab.iter().filter(|packed| {
+            Database::split(packed.key()).0 == Database::SYSTEM
+                && packed.is_value()
+                && packed.record().expiry.at.is_none()
+                && packed.stamp().value.hlc.millis() < before
+        });
+        let keys = lasting.map(|packed| Bytes::copy_from_slice(packed.key()));
+        keys.take(LOCKED_MAX).collect()
     }
 
     fn show_in_order(

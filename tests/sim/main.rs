@@ -24,6 +24,7 @@ mod fills;
 mod finals;
 mod fleet;
 mod leases;
+mod leftovers;
 mod lifetimes;
 mod losses;
 mod machines;

@@ -2,11 +2,14 @@
 //!
 //! A transaction is decided once. A *term* is committed group by group, until somebody closes it. Only then may another node
 //! use its writes.
+//!
+//! A record with writes does not expire: a key may wait for them however long its homes are down.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::LOCKED_MS_MAX;
 use crate::{Held, State, StepReply, Write};
 use quorate_core::model::{Kind, Millis};
 use quorate_core::wire::{FrameReader, encode};
@@ -49,10 +52,11 @@ impl Decision {
         );
         let mut value = Vec::new();
         encode(&self, &mut value);
+        let is_needed = self.is_open() || self.writes.as_ref().is_some_and(|all| !all.is_empty());
         state.set(Some(Held {
             value: value.into(),
             kind: Kind::String,
-            expires_at: Some(Millis(now.0.saturating_add(LOCKED_MS_MAX))),
+            expires_at: (!is_needed).then(|| now.saturating_add(ENDED_LASTS)),
         }));
         self
     }
@@ -148,14 +152,26 @@ pub(super) fn extend(
 }
 
 pub(super) fn finish(state: &mut State, number: u64, now: Millis) -> StepReply {
-    if Decision::of(state).is_some_and(|last| last.number == number && last.writes.is_some()) {
-        Decision::single(number, Some(Vec::new())).store(state, now);
+    if let Some(mut last) =
+        Decision::of(state).filter(|last| last.number == number && last.writes.is_some())
+    {
+        last.writes = Some(Vec::new());
+        // The number of its commits stays, for a runner that is still in doubt about the last one.
+        last.term.iter_mut().for_each(|term| term.is_open = false);
+        last.store(state, now);
     }
     StepReply::Finished
 }
 
 pub(super) fn inspect(state: &mut State, number: u64, key: &Bytes) -> StepReply {
     Decision::since(state, number).map_or(StepReply::Open, |last| last.about(number, Some(key)))
+}
+
+/// The number of the transaction that the value of a decision record is about.
+#[must_use]
+pub fn decided_number(decision: &[u8]) -> Option<u64> {
+    let decision: Decision = FrameReader::new(decision).read_own().ok()?;
+    Some(decision.number)
 }
 
 /// What the transaction with this number has written, if the value of its decision record says that it is committed.
@@ -165,6 +181,9 @@ pub fn committed_writes(decision: &[u8], number: u64) -> Option<Writes> {
     let is_decided = decision.number == number && !decision.is_open();
     decision.writes.filter(|_| is_decided)
 }
+
+/// How long a record stays that no key needs: far longer than a coordinator tries to commit.
+const ENDED_LASTS: Duration = Duration::from_hours(1);
 
 #[cfg(test)]
 mod tests {

@@ -8,10 +8,10 @@ use bytes::Bytes;
 
 use super::content::Content;
 use super::held::WrittenValue;
-use super::{Context, LOCKED_MS_MAX, State};
+use super::{Context, State};
 use crate::effort::QUICK_BYTES;
 use crate::{Held, Reply, Step, Write};
-use quorate_core::model::{Kind, Millis};
+use quorate_core::model::Kind;
 
 /// A value on its way to another key.
 pub(crate) struct Given {
@@ -66,15 +66,15 @@ impl State {
         }
     }
 
-    /// Keeps a value as a string, for as long as a decision record lasts. Replies with its type and expiry.
-    pub(super) fn stage(&mut self, held: Option<&Held>, now: Millis) -> Reply {
+    /// Keeps a value as a string, until its transaction has ended. Replies with its type and expiry.
+    pub(super) fn stage(&mut self, held: Option<&Held>) -> Reply {
         let Some(held) = held else {
             return Reply::Nil;
         };
         self.set(Some(Held {
             value: held.value.clone(),
             kind: Kind::String,
-            expires_at: Some(Millis(now.0.saturating_add(LOCKED_MS_MAX))),
+            expires_at: None,
         }));
         Reply::Seen(Some((Bytes::new(), held.kind, held.expires_at)), None)
     }
@@ -107,7 +107,7 @@ impl Step {
                 kind: staged.kind,
                 expires_at: staged.expires_at,
             });
-            // A stage is deleted only after its unlock. So if the key is still locked, the stage has expired or was lost.
+            // A stage is deleted only after its unlock. So if the key is still locked, the stage was lost with its partition.
             *write = held.map_or(Write::Delete, |held| {
                 Write::Set(WrittenValue::new(held, false))
             });

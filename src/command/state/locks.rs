@@ -103,7 +103,7 @@ impl Step {
                 };
             }
             Self::Freeze => return freeze(state),
-            Self::Stage(held) => return state.stage(held.as_ref(), context.now),
+            Self::Stage(held) => return state.stage(held.as_ref()),
             // Its proposer turns it into a `Stage`.
             Self::StageFrom(_) => return Reply::Nil,
             Self::Commit(number, writes) => decision::commit(state, *number, writes, context.now),

@@ -441,12 +441,8 @@ impl State {
             return record;
         }
         (record.kind, record.expiry.at) = match (self.lock, content.stored()) {
-            (Some(_), value) => {
-                // If nobody ever unlocks it, it does not exist for much longer than without the lock.
-                let least = Millis(version.hlc.millis().0.saturating_add(LOCKED_MS_MAX));
-                let expires_at = value.map_or(Some(least), |(_, at)| at);
-                (Kind::Locked, expires_at.map(|at| at.max(least)))
-            }
+            // Its transaction may have given it another expiry.
+            (Some(_), _) => (Kind::Locked, None),
             (None, Some((kind, _))) if !self.is_missing() => (kind, content.ends_at()),
             (None, _) => return record,
         };
@@ -711,8 +707,6 @@ impl State {
     }
 }
 
-/// How long a locked key stays at least if it would expire: longer than transactions are decided.
-pub const LOCKED_MS_MAX: u64 = 3_600_000;
 /// To remove one field takes about as long as to copy this many.
 const REMOVAL_COST: usize = 16;
 /// About what a record takes besides its value.

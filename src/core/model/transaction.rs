@@ -57,6 +57,30 @@ impl TransactionId {
         Database::SYSTEM.key(&key).into_owned().into()
     }
 
+    /// The first part of the keys of this transaction's stages.
+    #[must_use]
+    pub fn stage_prefix(self) -> Vec<u8> {
+        [&self.decision_key()[..], b"s", &self.number.to_be_bytes()].concat()
+    }
+
+    /// The transaction that a stage belongs to, or transaction 0 of a decision record. `None`: the key is neither.
+    #[must_use]
+    pub fn of_key(key: &[u8]) -> Option<Self> {
+        let (database, key) = Database::split(key);
+        let (coordinator, rest) = key.split_first_chunk()?;
+        let (slot, rest) = rest.split_first_chunk()?;
+        let number = match rest {
+            [] => 0,
+            [b's', rest @ ..] => u64::from_be_bytes(*rest.first_chunk()?),
+            _ => return None,
+        };
+        (database == Database::SYSTEM).then_some(Self {
+            coordinator: NodeTag(u64::from_be_bytes(*coordinator)),
+            slot: u16::from_be_bytes(*slot),
+            number,
+        })
+    }
+
     /// Turns a decision key into that of another slot of its coordinator.
     pub const fn set_slot(decision_key: &mut [u8], slot: u16) {
         if let Some(end) = decision_key.last_chunk_mut() {

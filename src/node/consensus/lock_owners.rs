@@ -17,7 +17,7 @@ use super::Updater;
 use super::steps::Unlocked;
 use super::terms::TermEnd;
 use crate::trace::{self, Wait};
-use quorate_command::{Change, Reply, Step, StepReply, Write, committed_writes};
+use quorate_command::{Change, Reply, Step, StepReply, Write};
 use quorate_core::model::{KeyLock, Kind, Millis, NodeTag, TransactionId, lock};
 use quorate_protocol::runner::gap_for;
 use quorate_protocol::times::owner_patience;
@@ -361,13 +361,8 @@ impl Updater {
     /// Reads what a committed transaction has written. If its coordinator seems to be gone, all these keys are unlocked in the
     /// background, so that the decision is not read again for each of them.
     async fn recover(&self, lock: KeyLock) -> Option<Status> {
-        let read = self.submit(&lock.id.decision_key(), Change::Read).ok()?;
-        let Ok(Ok(Reply::Seen(Some((decision, ..)), _))) = read.await else {
-            return None;
-        };
+        let writes = self.committed_writes(lock.id).await?;
         let tasks = &self.0.node.env.tasks;
-        let decode = move || committed_writes(&decision, lock.id.number);
-        let writes = tasks.offload(decode).await.ok()??;
         let status = Status::Ended(Arc::new(writes.iter().cloned().collect()), Write::Nothing);
         if self.is_overdue(lock) {
             let this = self.clone();

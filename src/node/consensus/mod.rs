@@ -13,6 +13,7 @@ mod catch_up;
 mod choice;
 mod forward;
 mod kept_replies;
+mod leftovers;
 mod lock_owners;
 mod lost_decisions;
 mod pending;

@@ -12,7 +12,7 @@ use super::placement::FEW_SLOTS;
 use super::slots::DecisionSlot;
 use super::{RetryReason, SHORT_BYTES, Transactions, not_applied};
 use crate::consensus::{Unlocked, UpdateError};
-use quorate_command::{LOCKED_MS_MAX, Reply, Step, StepReply, Write};
+use quorate_command::{Reply, Step, StepReply, Write};
 use quorate_core::model::{TransactionId, lock};
 
 impl Transactions {
@@ -71,7 +71,7 @@ impl Transactions {
         if let Err(reason) = self.decide(id, writes.clone(), bytes).await {
             if matches!(reason, RetryReason::Failed(UpdateError::Uncertain)) {
                 // A node that finds a lock asks the decision record, so nobody may use it again.
-                self.abandon(slot);
+                slot.abandon(id);
             } else {
                 self.release(keys, id).await;
                 Box::pin(self.0.updater.drop_stages(&writes)).await;
@@ -131,10 +131,6 @@ impl Transactions {
         unlocked
     }
 
-    pub(super) fn abandon(&self, slot: DecisionSlot) {
-        slot.abandon(self.0.node.env.clock.monotonic() + Duration::from_millis(2 * LOCKED_MS_MAX));
-    }
-
     /// Unlocks keys without changing them.
     pub(super) async fn release(&self, keys: Vec<Bytes>, id: TransactionId) -> Unlocked {
         let writes = Vec::from_iter(keys.into_iter().map(|key| (key, Write::Nothing)));
@@ -186,7 +182,7 @@ impl Transactions {
         while unlocked == Unlocked::Unknown {
             if env.clock.monotonic() >= end {
                 // Others unlock them when they are used next.
-                return self.abandon(slot);
+                return slot.abandon(id);
             }
             sleep(*timeout).await;
             unlocked = updater.unlock(id, &writes).await;

@@ -1,4 +1,4 @@
-//! Ends locks that no request on their keys waits for: those of a node that is gone, and those that listings look behind.
+//! Ends transactions that no request waits for: those of a node that is gone, and those that listings look behind.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,13 +16,24 @@ impl Transactions {
     /// Looks for old locks in this node's records, for as long as the tasks of the node run.
     pub(super) async fn unlock_forgotten(self) {
         let node = &self.0.node;
-        loop {
+        for round in 1_u64.. {
             // Not all nodes at the same time.
             sleep(EVERY.mul_f64(0.5 + node.env.rng.fraction())).await;
             self.0.kept_values.sweep(node.env.clock.monotonic());
+            for slots in [&self.0.slots, &self.0.term_slots] {
+                for id in slots.abandoned() {
+                    if !Box::pin(self.0.updater.conclude(id)).await {
+                        break;
+                    }
+                    slots.on_concluded(id);
+                }
+            }
             let Some(replica) = node.replica() else {
                 continue;
             };
+            if round.is_multiple_of(LEFTOVER_AGE_MS / EVERY.as_millis() as u64) {
+                Box::pin(self.clear_leftovers(replica)).await;
+            }
             for group in 0..replica.groups_with_locks() {
                 let now = node.clock.read(node.env.clock.wall()).millis();
                 let before = Millis(now.0.saturating_sub(AGE_MS));
@@ -32,6 +43,19 @@ impl Transactions {
                 }
                 sleep(PAUSE).await;
             }
+        }
+    }
+
+    /// Frees the old decision records and stages in this node's records.
+    async fn clear_leftovers(&self, replica: &Replica) {
+        let node = &self.0.node;
+        let now = node.clock.read(node.env.clock.wall()).millis();
+        let before = Millis(now.0.saturating_sub(LEFTOVER_AGE_MS));
+        for group in 0..replica.store.groups() {
+            for key in replica.store.lasting_hidden(group, before) {
+                self.0.updater.clear_leftover(key).await;
+            }
+            tokio::task::yield_now().await;
         }
     }
 
@@ -64,5 +88,7 @@ impl Transactions {
 const EVERY: Duration = Duration::from_secs(20);
 /// Far longer than a transaction takes.
 const AGE_MS: u64 = 10_000;
+/// Far longer than it takes to fill a stage. To clear a decision record sooner would only cost messages.
+const LEFTOVER_AGE_MS: u64 = 600_000;
 /// To look at a group takes about a millisecond if there are ten million records.
 const PAUSE: Duration = Duration::from_millis(20);

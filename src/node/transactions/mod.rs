@@ -25,7 +25,8 @@
 //! transaction was committed, because only a node that knows the decision removes one. That a record is copied by a repair,
 //! a hint or a transfer changes nothing: it takes its lock along.
 //!
-//! Keys that nobody uses are unlocked, too: each node looks for old locks from time to time.
+//! Keys that nobody uses are unlocked, too: each node looks for old locks from time to time (`forgotten.rs`). Neither a lock
+//! nor what it waits for expires, so no downtime and no jump of the clocks undoes a commit.
 //!
 //! A coordinator uses a decision record again only when all keys of the transaction before are unlocked. So a lock whose
 //! transaction is older than the one in the decision record comes from an attempt that was given up, and the value behind it
@@ -37,8 +38,7 @@
 //!   counts as later than the transaction.
 //! - A flush removes locks. A transaction that began before a flush that it learns of starts again.
 //! - A locked key does not expire. Its expiry is stored with the lock, and applies again when it is unlocked.
-//! - If a locked key is evicted, or its decision record expires (after an hour without any access to the key), the
-//!   transaction's write of that key is evicted, too.
+//! - If a locked key is evicted, the transaction's write of that key is evicted, too.
 //!
 //! # Waiting for each other
 //!

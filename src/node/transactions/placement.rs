@@ -50,7 +50,7 @@ impl Transactions {
                 is_term,
                 partition_of,
             );
-            let taken = Arc::clone(slots).take(numbers.map(|slot| slot | mark), now);
+            let taken = Arc::clone(slots).take(numbers.map(|slot| slot | mark));
             match timeout(self.0.updater.lock_wait_max(), taken).await {
                 Ok(Some(slot)) => return Ok(slot),
                 Ok(None) if now < until && node.contacts.is_settling(now) => {

@@ -3,17 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use quorate_core::model::{TransactionId, lock};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::Instant;
-
-use quorate_core::model::lock;
 
 /// The numbers of decision records that are not free.
 #[derive(Debug)]
 pub(super) struct Slots {
     turns: Arc<Semaphore>,
-    /// The slots that are taken. An abandoned slot has the time at which it is free again.
-    taken: Mutex<BTreeMap<u16, Option<Instant>>>,
+    /// The slots that are taken. An abandoned slot has the transaction that may still need it.
+    taken: Mutex<BTreeMap<u16, Option<TransactionId>>>,
 }
 
 /// A decision record that a transaction uses.
@@ -21,7 +19,7 @@ pub(super) struct Slots {
 pub(super) struct DecisionSlot {
     number: u16,
     slots: Arc<Slots>,
-    abandoned_until: Option<Instant>,
+    abandoned_by: Option<TransactionId>,
     _turn: Option<OwnedSemaphorePermit>,
 }
 
@@ -39,22 +37,30 @@ impl Slots {
     pub(super) async fn take(
         self: Arc<Self>,
         mut numbers: impl Iterator<Item = u16>,
-        now: Instant,
     ) -> Option<DecisionSlot> {
         // The semaphore is never closed.
         let turn = Arc::clone(&self.turns).acquire_owned().await.ok();
         let number = numbers.find(|number| {
             // std Mutex: never held across an await.
             let mut taken = lock(&self.taken);
-            let free_at = taken.entry(*number).or_insert(Some(now));
-            free_at.take_if(|at| *at <= now).is_some()
+            !taken.contains_key(number) && taken.insert(*number, None).is_none()
         })?;
         Some(DecisionSlot {
             number,
             slots: self,
-            abandoned_until: None,
+            abandoned_by: None,
             _turn: turn,
         })
+    }
+
+    /// The transactions that have abandoned their slots.
+    pub(super) fn abandoned(&self) -> Vec<TransactionId> {
+        lock(&self.taken).values().flatten().copied().collect()
+    }
+
+    /// No key waits for one of these any more.
+    pub(super) fn on_concluded(&self, id: TransactionId) {
+        lock(&self.taken).remove(&id.slot);
     }
 }
 
@@ -63,18 +69,18 @@ impl DecisionSlot {
         self.number
     }
 
-    /// Keys may still be locked by the transaction that has used it: it is not used again before its record has expired.
-    pub(super) fn abandon(mut self, until: Instant) {
-        self.abandoned_until = Some(until);
+    /// Keys may still be locked by the transaction that has used it: it is not used again before they are unlocked.
+    pub(super) fn abandon(mut self, id: TransactionId) {
+        self.abandoned_by = Some(id);
     }
 }
 
 impl Drop for DecisionSlot {
     fn drop(&mut self) {
         let mut taken = lock(&self.slots.taken);
-        match self.abandoned_until {
+        match self.abandoned_by {
             None => taken.remove(&self.number),
-            until => taken.insert(self.number, until),
+            id => taken.insert(self.number, id),
         };
     }
 }
@@ -84,24 +90,27 @@ const SLOTS: usize = 64;
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
-    use quorate_env::{Clock, SystemClock};
+    use quorate_core::model::NodeTag;
 
     #[tokio::test]
-    async fn an_abandoned_slot_is_not_used_while_its_record_lasts() {
+    async fn an_abandoned_slot_is_not_used_until_its_transaction_is_concluded() {
         let slots = Arc::<Slots>::default();
-        let now = SystemClock.monotonic();
-        let later = now + Duration::from_secs(1);
-        let take = |now| Arc::clone(&slots).take([4, 7].into_iter(), now);
-        let first = take(now).await.unwrap();
-        let second = take(now).await.unwrap();
+        let take = || Arc::clone(&slots).take([4, 7].into_iter());
+        let first = take().await.unwrap();
+        let second = take().await.unwrap();
         assert_eq!([first.number(), second.number()], [4, 7]);
-        assert!(take(later).await.is_none());
-        first.abandon(later);
+        assert!(take().await.is_none());
+        let id = TransactionId {
+            coordinator: NodeTag(1),
+            slot: 4,
+            number: 9,
+        };
+        first.abandon(id);
         drop(second);
-        assert_eq!(take(now).await.unwrap().number(), 7);
-        assert_eq!(take(later).await.unwrap().number(), 4);
+        assert_eq!(take().await.unwrap().number(), 7);
+        assert_eq!(slots.abandoned(), [id]);
+        slots.on_concluded(id);
+        assert_eq!(take().await.unwrap().number(), 4);
     }
 }

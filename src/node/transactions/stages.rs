@@ -56,8 +56,8 @@ impl Transactions {
         let partitions = node.view.borrow().params().partitions;
         let partition_of = |key: &[u8]| partitions.of(node.hasher.hash(key));
         let wanted = partition_of(target);
-        let numbers = [id.number, number as u64].map(u64::to_be_bytes);
-        let mut key = [&id.decision_key()[..], b"s", numbers.as_flattened()].concat();
+        let mut key = id.stage_prefix();
+        key.extend((number as u64).to_be_bytes());
         let fixed = key.len();
         for salt in 0..=u16::MAX {
             key.truncate(fixed);

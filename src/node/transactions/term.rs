@@ -208,7 +208,7 @@ impl Transactions {
         let keys = Vec::from_iter(locks.held.into_keys());
         let Some(writes) = term.unlocks(keys.iter().cloned()) else {
             // A node that finds a lock asks the decision record, so nobody may use it again.
-            return self.abandon(slot);
+            return slot.abandon(id);
         };
         let unlock = Box::pin(self.unlock_and_keep(id, &writes, &locks.states));
         let unlocked = self.0.unlocking.during(&keys, unlock).await;

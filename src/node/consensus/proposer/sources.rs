@@ -132,10 +132,10 @@ impl Updater {
         }
     }
 
-    /// Deletes a stage. If that fails, it expires.
+    /// Deletes a stage. If that fails, its homes do it later.
     pub(crate) async fn drop_stage(&self, stage: Bytes) {
         let until = self.0.node.env.clock.monotonic() + self.0.node.timeout;
-        let _expires = Box::pin(self.repeat(stage, Change::Delete, until)).await;
+        let _left = Box::pin(self.repeat(stage, Change::Delete, until)).await;
     }
 }
 
