@@ -22,7 +22,7 @@ use quorate_core::model::{MemoryLimit, MemoryUse, Millis};
 use quorate_core::ring::Share;
 use quorate_env::{
     Disk, Env, Listeners, MovedConnection, SchedulerWatch, available_bytes, hurry_background,
-    resident_bytes, trim_after_growth, trim_memory, until_tick,
+    limit_freed_memory, resident_bytes, trim_after_growth, trim_memory, until_tick,
 };
 use quorate_front::admin::certificates::CertificateWatch;
 use quorate_front::admin::doctor::{Doctor, ReloadWatch};
@@ -113,6 +113,7 @@ impl Service {
             ring,
         } = preloaded;
         let memory = Arc::new(MemoryLimit::new(configured_memory));
+        limit_freed_memory(configured_memory.unwrap_or(u64::MAX));
         let Joined {
             node,
             endpoint,

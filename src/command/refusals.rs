@@ -13,7 +13,8 @@ impl Context<'_> {
     }
 
     fn read_bytes_max(self) -> usize {
-        let two_strings = self.value_bytes_max.saturating_mul(2);
+        let string_bytes = self.value_bytes_max.min(self.bounds.reply_bytes);
+        let two_strings = string_bytes.saturating_mul(2);
         self.bounds.read_bytes.max(two_strings)
     }
 

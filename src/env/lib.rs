@@ -66,8 +66,8 @@ pub use journal::{JOURNAL_BYTES_MAX, JOURNAL_QUEUE_BYTES_MAX};
 pub use listeners::{Listeners, MovedConnection, bind_when_free, overlap};
 pub use long_turns::LongTurns;
 pub use memory::{
-    available_bytes, control_group_bytes, limit_arenas, peak_resident_bytes, resident_bytes,
-    trim_memory,
+    available_bytes, control_group_bytes, limit_arenas, limit_freed_memory, peak_resident_bytes,
+    resident_bytes, trim_memory,
 };
 #[cfg(any(debug_assertions, feature = "testing"))]
 pub use memory_disk::MemoryDisk;

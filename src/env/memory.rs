@@ -165,6 +165,25 @@ pub fn limit_arenas() {
     }
 }
 
+/// Keeps glibc from holding more freed memory in an arena than a small part of this memory limit. By itself it raises that
+/// amount with each large block, up to 64 MiB, and [`trim_memory`] does not reach the end of any arena but the first.
+#[cfg_attr(
+    all(target_os = "linux", target_env = "gnu"),
+    expect(unsafe_code, reason = "there is no safe wrapper of mallopt(3)")
+)]
+pub fn limit_freed_memory(limit: u64) {
+    let kept_bytes = limit / 64;
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    if kept_bytes < MAPPED_BYTES_MAX {
+        for setting in [libc::M_TRIM_THRESHOLD, libc::M_MMAP_THRESHOLD] {
+            // SAFETY: mallopt takes two numbers. It sets a threshold that glibc itself changes at any time, from any thread.
+            unsafe { libc::mallopt(setting, kept_bytes as libc::c_int) };
+        }
+    }
+}
+
+/// glibc maps larger blocks one by one in any case.
+const MAPPED_BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// Version 1 of control groups shows more than this if there is no limit.
 const UNLIMITED: u64 = 1 << 62;
 

@@ -135,15 +135,11 @@ impl Watchdog {
             long,
         });
         let script_max = Duration::from_micros(self.0.script_max_us.load(Ordering::Relaxed));
-        let max_memory = self.0.memory.get().and_then(|memory| memory.bytes());
-        let limit = Limit::watched(Arc::<Running>::clone(&running), script_max)
-            .within(max_memory)
-            .with_spare(
-                self.0
-                    .memory
-                    .get()
-                    .map_or_default(|memory| memory.work_bytes()),
-            );
+        let limit = Limit::watched(Arc::<Running>::clone(&running), script_max);
+        let limit = match self.0.memory.get() {
+            Some(memory) => limit.within(memory.bytes()).with_spare(memory),
+            None => limit.within(None),
+        };
         Paced {
             limit: limit.at_pace(pace, counts_steps),
             running,

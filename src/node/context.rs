@@ -306,9 +306,11 @@ impl NodeContext {
         }
     }
 
-    /// How much of the values on other nodes a transaction may have in memory. A source and a target string always fit.
+    /// How much of the values on other nodes a transaction may have in memory. A source and a target string fit,
+    /// unless the node is full of records that must stay.
     pub(crate) fn read_bytes_max(&self) -> usize {
-        2 * self.memory.work_bytes().max(self.result_bytes_max())
+        let bytes = 2 * self.memory.work_bytes().max(self.result_bytes_max());
+        bytes.min(self.memory.request_bytes() / 2)
     }
 
     /// The longest value that a read brings from another node. Any string fits, even if this node is too small to write it.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::{CallTally, Denial, Reply, ServerCommand};
-use quorate_core::model::Database;
+use quorate_core::model::{Database, MemoryLimit};
 use quorate_core::resp::Args;
 
 /// Watches running work.
@@ -212,11 +212,13 @@ impl Limit {
         }
     }
 
-    /// Lets a long script use this much memory. Only a few of those run at a time.
+    /// Follows the memory that a node has free. A long script may use more than others, because only a few run at a time.
     #[must_use]
-    pub fn with_spare(self, bytes: usize) -> Self {
+    pub fn with_spare(self, memory: &MemoryLimit) -> Self {
+        let most = memory.request_bytes() / 2 / MIB * MIB;
         Self {
-            long_bytes_max: bytes.min(MEMORY_MAX) / MIB * MIB,
+            bytes_max: self.bytes_max.min(most),
+            long_bytes_max: memory.work_bytes().min(MEMORY_MAX) / MIB * MIB,
             ..self
         }
     }

@@ -7,7 +7,8 @@
 //! | 64, 65 | workers are refused, then consumers that add something |
 //! | 66, 67 | the replica refuses what coordinators should not have admitted, and then even repairs |
 //!
-//! Room for copies of the largest collection counts as used. The reserve is measured in records alone, so neither buffers nor
+//! Room for copies of the largest collection counts as used, and so does a margin of a few megabytes on a node without a cache.
+//! The reserve is measured in records alone, so neither buffers nor
 //! a lowered limit take it away.
 
 use std::sync::Arc;
@@ -61,6 +62,8 @@ pub struct MemoryLimit {
     others: AtomicU64,
     /// The part of `others` that has come with the records. The rest is work in progress, which uses the room for copies.
     steady: AtomicU64,
+    /// `others` without short peaks: it falls at once, and rises slowly.
+    resting: AtomicU64,
     /// The room that is kept free for copies of the largest collection.
     copies: AtomicU64,
     /// The bytes of records at the last measurement.
@@ -84,6 +87,7 @@ impl MemoryLimit {
             bytes: AtomicU64::new(bytes.unwrap_or(u64::MAX)),
             others: AtomicU64::new(0),
             steady: AtomicU64::new(0),
+            resting: AtomicU64::new(0),
             copies: AtomicU64::new(0),
             records: AtomicU64::new(0),
             reserve_from: AtomicU64::new(0),
@@ -149,7 +153,16 @@ impl MemoryLimit {
 
     /// The bytes of records with which the node is full.
     fn full_at(&self) -> u64 {
-        (self.bytes.load(Ordering::Relaxed) / 64 * FULL_64THS).saturating_sub(self.set_aside(0))
+        (self.bytes.load(Ordering::Relaxed) / 64 * FULL_64THS)
+            .saturating_sub(self.set_aside(0) + self.margin())
+    }
+
+    /// What a node without a cache keeps free besides its reserve, because what a request will need is only an estimate.
+    #[inline]
+    fn margin(&self) -> u64 {
+        let limit = self.bytes.load(Ordering::Relaxed);
+        let margin = (limit.saturating_sub(EMPTY_NODE_BYTES) / MARGIN_PART).min(MARGIN_BYTES_MAX);
+        margin * u64::from(self.policy() == EvictionPolicy::None)
     }
 
     /// The bytes of records that use so many 64ths of the limit as their reserve.
@@ -186,7 +199,30 @@ impl MemoryLimit {
         usize::try_from((limit - limit / SPARE_PART).saturating_sub(taken)).unwrap_or(usize::MAX)
     }
 
-    /// The unit in which the limits of one large request are set: a quarter of the unused memory, but at least what a full node
+    /// Whether eviction can free memory.
+    #[must_use]
+    #[inline]
+    pub fn has_victims(&self) -> bool {
+        self.policy() != EvictionPolicy::None && !self.has_no_victims()
+    }
+
+    /// The memory that one request may take with all its copies. It has no limit if eviction can make room. Otherwise it is
+    /// what is left of the limit, but always enough to read and to move the largest value.
+    #[must_use]
+    #[inline]
+    pub fn request_bytes(&self) -> usize {
+        if self.has_victims() {
+            return usize::MAX;
+        }
+        let limit = self.bytes.load(Ordering::Relaxed);
+        let taken = self.records.load(Ordering::Relaxed) + self.resting.load(Ordering::Relaxed);
+        let left = limit.saturating_sub(taken + self.margin());
+        let least = self.copies.load(Ordering::Relaxed) / TRANSFER_COPIES * COPIES;
+        let least = (least + REQUEST_BYTES_MIN).max(limit / 32);
+        usize::try_from(left.max(least)).unwrap_or(usize::MAX)
+    }
+
+    /// The unit in which the limits of one large request are set: a quarter of the unused memory, but at least what a full cache
     /// keeps spare.
     #[must_use]
     pub fn work_bytes(&self) -> usize {
@@ -194,6 +230,7 @@ impl MemoryLimit {
         (self.unused() / 4)
             .max(usize::try_from(spare).unwrap_or(usize::MAX))
             .min(COLLECTION_BYTES_MAX)
+            .min(self.request_bytes() / 4)
     }
 
     /// The memory that one reply may take: the working memory, but at least the largest value and some short ones.
@@ -201,6 +238,7 @@ impl MemoryLimit {
     pub fn reply_bytes(&self) -> usize {
         self.work_bytes()
             .max(self.longest_value(COLLECTION_BYTES_MAX) + SHORT_REPLIES_BYTES)
+            .min(self.request_bytes() / COPIES as usize)
     }
 
     /// Whether more than three quarters of the limit are used, with these bytes of records. The rest absorbs the deletes of
@@ -250,6 +288,9 @@ impl MemoryLimit {
         };
         self.others.store(others, Ordering::Relaxed);
         self.steady.store(steady, Ordering::Relaxed);
+        let step = self.bytes.load(Ordering::Relaxed) / RESTING_STEP_PART;
+        let resting = others.min(self.resting.load(Ordering::Relaxed) + step);
+        self.resting.store(resting.max(steady), Ordering::Relaxed);
         let kept = self.reserve_from.load(Ordering::Relaxed).min(records);
         self.reserve_from
             .store(kept.max(self.full_at()), Ordering::Relaxed);
@@ -497,6 +538,12 @@ const SPARE_PART: u64 = 16;
 const EMPTY_NODE_BYTES: u64 = MEMORY_MIN / 2;
 /// What comes with the records of one measurement has at most this part of the limit, or a quarter of their size.
 const STEADY_STEP_PART: u64 = 32;
+/// Close to the limit, what stays in use for a second counts with up to a twentieth of the limit.
+const RESTING_STEP_PART: u64 = 1_024;
+const MARGIN_PART: u64 = 12;
+const MARGIN_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// What a request may take on any node.
+const REQUEST_BYTES_MIN: u64 = 6 * 1024 * 1024;
 /// A value may have this part of the rest. It is in memory up to four times while it is written.
 const VALUE_PART: u64 = 8;
 const SHORT_REPLIES_BYTES: usize = 4 * 1024 * 1024;

@@ -111,6 +111,12 @@ impl PeerServer {
         }
         let mut reader = FrameReader::new(updates.changes);
         let mut changes: Vec<Change> = reader.read()?;
+        // The sender has only checked its own memory. A step ends what was admitted before.
+        if 2 * updates.changes.len() > replica.memory().request_bytes()
+            && !changes.iter().all(Change::is_step)
+        {
+            return Ok(Err(Err(Refusal::OutOfMemory)));
+        }
         // For 0.4.0; goes in 0.6.0.
         let gets_value = |change: &Change| change.is_read() || change.is_step();
         if self.is_unreadable(requester, key) && changes.iter().any(gets_value) {

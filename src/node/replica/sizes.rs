@@ -81,7 +81,10 @@ impl Replica {
             let grown = std::mem::take(&mut largest.string_bytes);
             largest.collection_bytes = largest.collection_bytes.max(grown);
         }
-        self.memory.on_largest(largest.collection_bytes);
+        // Eviction makes room for the copies of a string when they are needed.
+        let string_bytes = largest.string_bytes * u64::from(!self.memory.has_victims());
+        self.memory
+            .on_largest(largest.collection_bytes.max(string_bytes));
         (100 * largest.string_bytes / strings).max(100 * largest.collection_bytes / collections)
     }
 

@@ -23,7 +23,10 @@ impl Transactions {
     /// The most keys of one transaction at present.
     #[must_use]
     pub fn keys_max(&self) -> usize {
-        (self.0.node.memory.unused() / KEY_BYTES).clamp(KEYS_MAX, SCRIPT_KEYS_MAX)
+        let memory = &self.0.node.memory;
+        (memory.unused() / KEY_BYTES)
+            .clamp(KEYS_MAX, SCRIPT_KEYS_MAX)
+            .min(memory.request_bytes() / KEY_BYTES)
     }
 
     /// How much one transaction may write. It all goes into one decision record.

@@ -39,6 +39,8 @@ pub(crate) struct Unfinished {
     pub(crate) bookkeeping_bytes: usize,
     /// Whether the free memory holds it with all its copies, if it runs alone.
     pub(crate) fits_alone: bool,
+    /// Whether it would take a node that cannot evict past its limit.
+    pub(crate) is_beyond_memory: bool,
 }
 
 /// The input memory of one client, until this is dropped.
@@ -132,9 +134,9 @@ impl<'a> HeldInput<'a> {
         all_max: usize,
     ) -> Option<usize> {
         let bytes = buffer_bytes + command.bookkeeping_bytes;
-        if bytes <= all_max / 2 || !command.fits_alone {
+        if bytes <= all_max / 2 || !command.fits_alone || command.is_beyond_memory {
             self.outsize = None;
-            return (bytes <= all_max).then_some(bytes);
+            return (bytes <= all_max && !command.is_beyond_memory).then_some(bytes);
         }
         let inputs = self.inputs;
         if self.outsize.is_none() && inputs.held().saturating_sub(self.bytes) + bytes > all_max {
@@ -261,6 +263,7 @@ mod tests {
         });
         let command = |fits_alone| Unfinished {
             bookkeeping_bytes: 10,
+            is_beyond_memory: false,
             fits_alone,
         };
         assert_eq!(first.counted(90, command(true), 100).await, Some(100));

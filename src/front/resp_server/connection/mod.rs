@@ -4,7 +4,7 @@ pub(crate) mod closing;
 pub(crate) mod ending;
 pub(crate) mod moved;
 pub(crate) mod reading;
-mod unfinished;
+pub(super) mod unfinished;
 
 use std::future::poll_fn;
 use std::net::IpAddr;
@@ -543,6 +543,7 @@ impl<'a> Connection<'a> {
             unfinished: unfinished::measure(
                 &self.parser,
                 &self.input,
+                session.queued_bytes(),
                 self.shared.facts.memory_limit(),
                 config.input_bytes_max,
             ),

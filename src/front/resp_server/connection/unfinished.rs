@@ -8,10 +8,11 @@ use quorate_core::wire::RESPONSE_VALUES_BYTES_MAX;
 use quorate_net::LARGE_BYTES;
 use quorate_node::context::NodeContext;
 
-/// Measures the command that has begun in this input. `setting` is `client_input_bytes_max`.
+/// Measures the command that has begun in this input, after so many bytes of a `MULTI`. `setting` is `client_input_bytes_max`.
 pub(super) fn measure(
     parser: &Parser,
     input: &[u8],
+    queued_bytes: usize,
     memory: &MemoryLimit,
     setting: usize,
 ) -> Unfinished {
@@ -20,6 +21,7 @@ pub(super) fn measure(
         return Unfinished {
             bookkeeping_bytes: 0,
             fits_alone: true,
+            is_beyond_memory: false,
         };
     }
     let kind = CommandKind::of(parser.name(input));
@@ -29,18 +31,23 @@ pub(super) fn measure(
     };
     let bookkeeping_bytes = parser.many_args() * each;
     let room = memory.unused();
-    let fits_alone = match kind {
+    let (needed, room) = match kind {
         // Its payload goes to a home as it has arrived, so it is in memory only once.
-        Some(CommandKind::Restore) => bytes + bookkeeping_bytes <= room,
+        Some(CommandKind::Restore) => (bytes + bookkeeping_bytes, room),
         Some(_) | None => {
             let packed = bytes.saturating_sub(parser.many_args() * SAVED_BYTES);
             // The packed arguments are copied once more, into a frame.
-            bytes + 2 * packed + bookkeeping_bytes <= (room / 8 * 7).min(setting)
+            (
+                bytes + 2 * packed + bookkeeping_bytes,
+                (room / 8 * 7).min(setting),
+            )
         }
     };
     Unfinished {
         bookkeeping_bytes,
-        fits_alone,
+        fits_alone: needed <= room,
+        is_beyond_memory: needed + parser.many_args() * ENTRY_BYTES + QUEUED_COPIES * queued_bytes
+            > memory.request_bytes(),
     }
 }
 
@@ -50,10 +57,14 @@ pub(super) fn payload_bytes_max(node: &NodeContext) -> usize {
     (PAYLOAD_RATIO_MAX * sizes.grown + LARGE_BYTES).min(sizes.taken + RESPONSE_VALUES_BYTES_MAX)
 }
 
+/// The commands of a `MULTI` are in its queue, in the values that they write, in the decision and in the unlocks.
+pub(in crate::resp_server) const QUEUED_COPIES: usize = 4;
 /// An argument of a command that is sent to its home in one piece has only its position.
 const POSITION_BYTES: usize = 8;
 /// Any other may also become a step of the plan, or a reply.
 const STEP_BYTES: usize = 72;
+/// What an argument may take on its home while it is sorted into a collection.
+const ENTRY_BYTES: usize = 48;
 /// A packed argument is at least this much shorter than in its request.
 const SAVED_BYTES: usize = 2;
 /// A short member with its score takes so many times as much in a payload as in its value.

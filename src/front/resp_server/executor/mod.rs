@@ -30,6 +30,7 @@ use super::buffers::output::{BYTES_PER_COMMAND, Closed, Output, Signals};
 use super::buffers::socket::Socket;
 use super::clients::Client;
 use super::commands::{monitor, ring_wide, script, server};
+use super::connection::unfinished::QUEUED_COPIES;
 use super::plan::shapes::{WORK_OF_OTHERS, Wide, is_never_paused, work_of};
 use super::plan::{Plan, RunContext};
 use super::replies;
@@ -47,8 +48,8 @@ use super::tracking::state::{Tracking, read_level};
 use super::{Config, Shared};
 use quorate_command::{
     ClientCommand, Command, CommandError, CommandKind, DataCommand, FillCommand, KeyUpdate,
-    MultiKeyCommand, Needs, ObjectQuery, Replies, Reply, RingCommand, Script, ServerCommand,
-    SessionCommand, SetUpdate, Update,
+    MultiKeyCommand, Needs, OUT_OF_MEMORY, ObjectQuery, Replies, Reply, RingCommand, Script,
+    ServerCommand, SessionCommand, SetUpdate, Update,
 };
 use quorate_core::model::{EntryId, Millis};
 use quorate_core::resp::{Args, Encoder, KeptRequest, Limits, ProtocolError, Received};
@@ -622,7 +623,8 @@ impl Executor<'_> {
         command: Result<Command<'c>, CommandError>,
         request: Received<'_>,
     ) -> Dispatch<'c> {
-        let limit = self.limits().request_bytes_max;
+        let room = self.shared.facts.memory_limit().request_bytes() / QUEUED_COPIES;
+        let limit = self.limits().request_bytes_max.min(room);
         if self.session.is_queueing()
             && let Ok(Command::Data(_, DataCommand::NamedScript { script, .. })) = &command
             && let Some(source) = self.shared.scripts.get(&script.source)
@@ -715,6 +717,11 @@ impl Executor<'_> {
 
     /// Refuses a command that is too long, if the client wants replies. Without `bytes`, it was dropped for lack of memory.
     pub(super) async fn too_big(&mut self, bytes: u64) {
+        let memory = self.shared.facts.memory_limit();
+        // It would fit, if the records left more room.
+        if bytes == 0 && memory.request_bytes() < self.limits().request_bytes_max {
+            return self.refuse_request(OUT_OF_MEMORY.to_owned()).await;
+        }
         if bytes == 0 {
             let text = "TOOBIG the command has no room on this node (max_memory, client_input_bytes_max): \
                         send several; nothing was written";

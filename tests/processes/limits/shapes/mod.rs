@@ -23,9 +23,6 @@ use super::{must, peak_mib};
 /// An unoptimised program needs some 70 MiB of this by itself.
 const MEMORY_MIB: u64 = 160;
 const PEAK_PERCENT: u64 = 105;
-/// By default, `max_memory` is 80 % of what the process may have.
-const CONTAINER_PERCENT: u64 = 125;
-
 #[test]
 fn each_command_has_a_shape() {
     let names = FAMILIES.iter().flat_map(|family| lines(family.shapes));
@@ -38,7 +35,7 @@ fn each_command_has_a_shape() {
 #[test]
 #[ignore = "slow: real processes"]
 fn no_shape_takes_a_node_past_its_memory() {
-    run_seeds([0], &[false], None, PEAK_PERCENT);
+    run_seeds([0], &[false], None);
 }
 
 /// Regression test: eviction began only after these had taken the node to 1.15 times its limit.
@@ -46,44 +43,57 @@ fn no_shape_takes_a_node_past_its_memory() {
 #[ignore = "slow: real processes"]
 fn a_full_node_evicts_before_it_builds_long_replies() {
     let names = "SORT SMEMBERS ZREVRANGEBYSCORE";
-    run_seeds([6], &[false], Some(names), PEAK_PERCENT);
+    run_seeds([6], &[false], Some(names));
+}
+
+/// Regression test: these took a node that was full of kept keys to 1.4 times its limit.
+#[test]
+#[ignore = "slow: real processes"]
+fn a_node_that_cannot_evict_refuses_what_has_no_room() {
+    let names = "SORT ZADD MSETEX SUBSCRIBE";
+    run_seeds([10], &[false], Some(names));
 }
 
 #[test]
 #[ignore = "slow: real processes"]
 fn no_shape_of_many_seeds_takes_a_node_past_its_memory() {
-    let seeds = (1..).filter(|seed| !is_full(*seed));
-    let seeds = seeds.take(scaled(1) as usize);
-    run_seeds(seeds, &[false, true], None, PEAK_PERCENT);
+    let seeds = (1..).filter(|seed| Filling::of(*seed) == Filling::Nothing);
+    run_seeds(seeds.take(scaled(1) as usize), &[false, true], None);
 }
 
-/// What a request will need is an estimate, and a full node has little to spare for an error in that.
 #[test]
 #[ignore = "slow: real processes"]
-fn no_shape_takes_a_full_node_past_the_memory_of_its_container() {
-    let seeds = (0..).filter(|seed| is_full(*seed));
-    let seeds = seeds.take(scaled(1) as usize);
-    run_seeds(seeds, &[false], None, CONTAINER_PERCENT);
+fn no_shape_takes_a_full_node_past_its_memory() {
+    for filling in [Filling::Cache, Filling::Kept] {
+        let seeds = (0..).filter(|seed| Filling::of(*seed) == filling);
+        run_seeds(seeds.take(scaled(1).div_ceil(2) as usize), &[false], None);
+    }
 }
 
-/// Whether the members of this seed are kept full of keys that they may evict.
-const fn is_full(seed: u64) -> bool {
-    seed % 8 >= 4
+/// What the members are kept full of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Filling {
+    Nothing,
+    /// Keys that they may evict.
+    Cache,
+    /// Keys that must stay.
+    Kept,
+}
+
+impl Filling {
+    const fn of(seed: u64) -> Self {
+        [Self::Nothing, Self::Cache, Self::Kept][(seed / 4 % 3) as usize]
+    }
 }
 
 /// `forms`: for each pass, whether the values have many short elements in place of a few long ones. `names`: only these commands.
-fn run_seeds(
-    seeds: impl IntoIterator<Item = u64>,
-    forms: &[bool],
-    names: Option<&str>,
-    peak_percent: u64,
-) {
+fn run_seeds(seeds: impl IntoIterator<Item = u64>, forms: &[bool], names: Option<&str>) {
     let chosen = std::env::var("QUORATE_SHAPES_SEED").ok();
     let chosen = chosen.map(|seed| vec![seed.parse::<u64>().unwrap()]);
     let wanted = std::env::var("QUORATE_SHAPES").ok();
     let mut faults = Vec::new();
     for seed in chosen.unwrap_or_else(|| Vec::from_iter(seeds)) {
-        let mut trial = Trial::start(seed, peak_percent);
+        let mut trial = Trial::start(seed);
         for family in &FAMILIES {
             trial.run(family, forms, wanted.as_deref().or(names));
         }
@@ -99,7 +109,6 @@ fn run_seeds(
 
 struct Trial {
     seed: u64,
-    peak_percent: u64,
     /// How many keys were written to fill the members.
     filled: usize,
     cluster: Cluster,
@@ -120,12 +129,12 @@ struct Replies {
 
 impl Trial {
     /// Four members and a proxy, so that one member is no home; for every fourth seed, a node that is alone.
-    fn start(seed: u64, peak_percent: u64) -> Self {
+    fn start(seed: u64) -> Self {
         let memory = format!("max_memory={MEMORY_MIB}MiB");
         let events = format!("notify_keyspace_events={}", ["", "KEAm"][seed as usize % 2]);
-        let eviction = match is_full(seed) {
-            true => format!("keyspace_evict={KEY}=never,d=never"),
-            false => "eviction=none".to_owned(),
+        let eviction = match Filling::of(seed) {
+            Filling::Cache => format!("keyspace_evict={KEY}=never,d=never"),
+            Filling::Nothing | Filling::Kept => "eviction=none".to_owned(),
         };
         let settings = [
             &memory,
@@ -145,7 +154,6 @@ impl Trial {
         std::thread::spawn(move || io::copy(&mut subscriber, &mut io::sink()));
         Self {
             seed,
-            peak_percent,
             filled: 0,
             client: cluster.connect(0),
             cluster,
@@ -200,7 +208,15 @@ impl Trial {
     }
 
     fn build(&mut self, family: &Family, has_many: bool, names: [usize; 3]) {
-        let () = must(&mut self.client, "FLUSHDB");
+        let is_kept = Filling::of(self.seed) == Filling::Kept;
+        let () = must(
+            &mut self.client,
+            if is_kept { "FLUSHALL" } else { "FLUSHDB" },
+        );
+        if is_kept {
+            // The memory is freed in the background.
+            std::thread::sleep(Duration::from_millis(500));
+        }
         let (commands, rounds) = if has_many {
             (family.many, family.rounds)
         } else {
@@ -262,6 +278,7 @@ impl Trial {
 
         let () = must(&mut self.client, &format!("WATCH {KEY} d"));
         self.reset_peaks();
+        let before = self.peaks();
         let begun = SystemClock.monotonic();
         let replies = self.send(node, wrapper, &request, &case);
         let is_unchanged = redis::pipe()
@@ -270,11 +287,10 @@ impl Trial {
             .query::<Option<(String,)>>(&mut self.client)
             .unwrap()
             .is_some();
-        let peaks =
-            Vec::from_iter((0..self.cluster.nodes.len()).map(|node| peak_mib(&self.cluster, node)));
+        let peaks = self.peaks();
         let error = replies.errors.last().map_or("", String::as_str);
         println!(
-            "{case}: {:.1?}, {peaks:?} MiB {error:.90}",
+            "{case}: {:.1?}, from {before:?} to {peaks:?} MiB {error:.90}",
             SystemClock.monotonic() - begun
         );
 
@@ -286,7 +302,7 @@ impl Trial {
         self.sent += 1;
         self.refused += usize::from(is_refused);
         self.peak_mib = self.peak_mib.max(peak);
-        if peak * 100 > MEMORY_MIB * self.peak_percent {
+        if peak * 100 > MEMORY_MIB * PEAK_PERCENT {
             self.faults.push(format!("{case}: {peaks:?} MiB"));
         }
         if is_refused && !is_unchanged {
@@ -302,9 +318,9 @@ impl Trial {
         }
     }
 
-    /// Writes to another database until the first member has to evict.
+    /// Writes to another database until the first member has to evict, or a member is full.
     fn fill(&mut self) {
-        if !is_full(self.seed) {
+        if Filling::of(self.seed) == Filling::Nothing {
             return;
         }
         let evicted = || {
@@ -326,6 +342,10 @@ impl Trial {
                 return assert!(error.to_string().contains("OOM"), "{error}");
             }
         }
+    }
+
+    fn peaks(&self) -> Vec<u64> {
+        Vec::from_iter((0..self.cluster.nodes.len()).map(|node| peak_mib(&self.cluster, node)))
     }
 
     fn reset_peaks(&self) {
