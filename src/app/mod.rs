@@ -213,7 +213,9 @@ pub fn assemble(settings: &Settings, doors: Doors) -> Result<Node, AssembleError
         epoch: watch::Sender::default(),
         transfers: Arc::new(Transfers::new(settings.transfer_bytes_per_s.0)),
     };
-    let status = plan.status(agreed, doors.certificate_until, plan.restart()?);
+    // First, because it says which keys are kept.
+    let policy = plan.policy();
+    let status = plan.status(agreed, doors.certificate_until, policy, plan.restart()?);
     let channels = Arc::clone(&plan.channels);
     let host = ProxyHost::new(status.clone());
     let peer_server = peer_server(&status, Arc::clone(&plan.service), Arc::clone(&host));
@@ -262,6 +264,7 @@ impl Plan<'_> {
         &self,
         agreed: Arc<AgreedClock>,
         certificate_until: watch::Receiver<Option<CertificateEnd>>,
+        policy: Arc<RingPolicy>,
         restart: Arc<Restart>,
     ) -> NodeStatus {
         let settings = self.settings;
@@ -297,17 +300,21 @@ impl Plan<'_> {
             census: Arc::default(),
             proxies: Arc::default(),
             former_proxies: Arc::new(Mutex::new(FormerProxies::new(settings.auto_remove_after()))),
-            policy: RingPolicy::open(
-                &self.node.env,
-                parts::configured_policy(settings),
-                self.directory.attachment().is_none(),
-                Arc::clone(self.held.replica.memory()),
-                Arc::clone(&self.channels),
-            ),
+            policy,
             transfers: Arc::clone(&self.transfers),
         };
         status.set_compared(settings.compared());
         status
+    }
+
+    fn policy(&self) -> Arc<RingPolicy> {
+        RingPolicy::open(
+            &self.node.env,
+            parts::configured_policy(self.settings),
+            self.directory.attachment().is_none(),
+            Arc::clone(&self.held.replica),
+            Arc::clone(&self.channels),
+        )
     }
 
     fn anti_entropy(&self) -> Arc<AntiEntropy> {
@@ -624,7 +631,7 @@ impl Held {
         };
         let store = Arc::new(Store::new(KeyHasher::new(&settings.cluster), limits));
         let clock = Arc::new(Hlc::new(settings.max_clock_drift));
-        limit.set_policy(settings.eviction);
+
         let sync_state = match memory {
             Memory::Lost => {
                 let votes_from = env.clock.monotonic() + voting_delay(settings.request_timeout);
@@ -644,7 +651,7 @@ impl Held {
             settings.max_value_bytes.of_collections(),
         )?));
         let replica = Arc::new(replica);
-        replica.set_eviction_turns(parts::eviction_turns(settings), env.clock.wall());
+
         let handoff = Handoff::open(
             parts::handoff_config(settings),
             &*env.disk,

@@ -24,7 +24,7 @@ use quorate_net::{
     self as net, CertificateEnd, CredentialFiles, Credentials, TlsError, load_chain, load_key,
 };
 use quorate_node::policy::ConfiguredPolicy;
-use quorate_node::replica::EvictionTurns;
+
 use quorate_node::state::handoff;
 use quorate_protocol::{ClientSettings, HintLimits};
 
@@ -319,18 +319,13 @@ fn short_zone(zone: &str) -> String {
     }
 }
 
-pub(super) const fn configured_policy(settings: &Settings) -> ConfiguredPolicy {
+pub(super) fn configured_policy(settings: &Settings) -> ConfiguredPolicy {
     ConfiguredPolicy {
+        cache: settings.cache.set(),
         eviction: settings.eviction,
+        turns: settings.eviction_turns(),
         events: settings.notify_keyspace_events,
     }
-}
-
-/// When records are evicted, by the prefix of their keys.
-pub(super) fn eviction_turns(settings: &Settings) -> EvictionTurns {
-    let turns = settings.keyspace_evict.iter();
-    let turns = turns.map(|keyspace| (keyspace.prefix.clone().into_bytes(), keyspace.setting));
-    EvictionTurns(turns.collect())
 }
 
 fn read_users(path: &Path) -> anyhow::Result<Users> {

@@ -101,6 +101,13 @@ fn follow_policy(status: &NodeStatus, loads: &BTreeMap<NodeId, Load>) {
         }
     }
     policy.follow_events(of_peers);
+    // Also of those that are down: their keys must not be evicted meanwhile.
+    let members = view
+        .members()
+        .iter()
+        .filter(|member| member.role == Role::Member && member.id != status.self_id);
+    let rules = members.filter_map(|member| loads.get(&member.id)?.details.cache_rules.clone());
+    policy.follow_rules(rules.collect());
     let events = status.coordinator.broadcast().channels.key_events();
     status
         .store

@@ -259,9 +259,7 @@ impl Service {
         self.status
             .restart
             .set_persists(next.persist == Persist::Shutdown);
-        let turns = parts::eviction_turns(&next);
-        let wall = self.status.env.clock.wall();
-        self.status.replica.set_eviction_turns(turns, wall);
+
         if let Some(leases) = self.status.coordinator.node().leases() {
             leases.set_keyspaces(parts::local_keyspaces(&next));
         }

@@ -14,6 +14,12 @@ pub(super) fn seconds(text: &str) -> anyhow::Result<Duration> {
     }
 }
 
+/// The values of `--set`, and that of `--cache` as one more.
+pub(super) fn with_cache(set: &[String], cache: Option<&str>) -> Vec<String> {
+    let cache = cache.map(|databases| format!("cache={databases}"));
+    set.iter().cloned().chain(cache).collect()
+}
+
 /// How long a certificate or a revocation list is valid.
 pub(super) fn days(text: &str) -> anyhow::Result<u32> {
     let time = parse_duration_in(text, "d")?;

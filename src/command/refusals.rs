@@ -80,12 +80,12 @@ impl Reply {
     /// Whether a full home has refused the request.
     #[must_use]
     pub fn is_out_of_memory(&self) -> bool {
-        matches!(self, Self::Error(text) if text == OUT_OF_MEMORY)
+        matches!(self, Self::Error(text) if text.starts_with("OOM command not allowed"))
     }
 }
 
-/// The text of Redis, by which clients know this error.
-pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+/// It begins with the text of Redis, by which clients know this error.
+pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'. Keys are evicted only if the setting `cache` names their database.";
 /// How the error of a transaction begins that has run out of time.
 pub const TOOK_LONG: &str = "ERR the transaction took longer than";
 /// For 0.4.0; goes in 0.6.0.

@@ -49,6 +49,7 @@ pub(super) fn across_keys(draft: &Draft, given: &Given, problems: &mut Vec<Probl
     check.prefixes("keyspace_sloppy", draft.keyspace_sloppy.as_deref());
     check.prefixes("keyspace_local", draft.keyspace_local.as_deref());
     check.prefixes("keyspace_evict", draft.keyspace_evict.as_deref());
+    check.needless_rules();
     Finding {
         quorum,
         warnings: check.warnings,
@@ -117,6 +118,19 @@ impl Checker<'_> {
     }
 
     /// Warns of rules that probably do not match the keys that they are meant for.
+    fn needless_rules(&mut self) {
+        let draft = self.draft;
+        if let (Some(cache), Some(eviction), Some(rules)) =
+            (draft.cache, draft.eviction, &draft.keyspace_evict)
+            && super::cache::has_needless_rules(cache, eviction, rules)
+        {
+            self.warnings.push(Warning {
+                place: self.given.place("keyspace_evict"),
+                text: "keyspace_evict has no effect, because all keys are kept; if other keys should be evicted, set `cache`".to_owned(),
+            });
+        }
+    }
+
     fn prefixes<T>(&mut self, key: &str, rules: Option<&[PrefixRule<T>]>) {
         let mut seen = BTreeSet::new();
         for PrefixRule { prefix, .. } in rules.unwrap_or_default() {

@@ -34,7 +34,7 @@ pub(super) fn is_reloadable(key: &str) -> bool {
     RELOADABLE.contains(&key)
 }
 
-pub(super) const RELOADABLE: [&str; 41] = [
+pub(super) const RELOADABLE: [&str; 42] = [
     "notify_keyspace_events",
     "zone",
     "fallback_zone",
@@ -74,14 +74,16 @@ pub(super) const RELOADABLE: [&str; 41] = [
     "slowlog_keys",
     "script_timeout",
     "max_memory",
+    "cache",
     "eviction",
     "keyspace_evict",
 ];
 
 /// Keys that must be the same on all nodes, besides the numbers that are published with the load of a node.
-pub(super) const COMPARED: [&str; 9] = [
+pub(super) const COMPARED: [&str; 10] = [
     "notify_keyspace_events",
     "persist",
+    "cache",
     "eviction",
     "on_loss",
     "keyspace_conflict",

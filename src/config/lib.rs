@@ -6,6 +6,7 @@
 //! the environment, and only a host name as a listener is looked up. This module does not know what the settings are used for.
 
 mod addresses;
+mod cache;
 mod check;
 mod key;
 mod keyspaces;
@@ -23,6 +24,7 @@ mod table;
 mod tests;
 mod value;
 
+pub use cache::CacheDatabases;
 pub use keyspaces::PrefixRule;
 pub use listen_list::ListenList;
 pub use load::Checked;

@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::cache::CacheDatabases;
 use super::key::{COMPARED, Key, Section, is_reloadable};
 use super::keyspaces::PrefixRule;
 use super::listen_list::ListenList;
@@ -346,16 +347,21 @@ settings! {
         pub max_value_bytes: ValueLimit = "auto", like "1MiB";
 
         /// How much memory this node may use in total: in bytes, or as a part of what the machine or
-        /// the control group has. Close to the limit, records are evicted. At least 64MiB; 0: no limit.
+        /// the control group has. Close to the limit, cache keys are evicted, and then writes are refused.
+        /// At least 64MiB; 0: no limit.
         pub max_memory: MemorySize = "80%", like "4GiB";
 
-        /// Which records are evicted when the memory is used up. "s3-fifo": those that were not requested
-        /// for the longest time, first those that were never requested again. "volatile": the same, but only
-        /// records with an expiry. "none": none; writes that need more memory are refused instead.
-        pub eviction: EvictionPolicy = "s3-fifo", like "volatile";
+        /// The databases that hold only a cache. Their keys are evicted when the memory is used up. All other
+        /// keys are kept: they are never evicted, and writes that do not fit get an error.
+        pub cache: CacheDatabases = [], like [1, 2];
 
-        /// Keys with a prefix that are never evicted, or before all others. The longest matching prefix
-        /// applies. Use the same on every node: any home node of a key may evict it.
+        /// Which cache keys are evicted. "s3-fifo": those that were not requested for the longest time, first
+        /// those that were never requested again. "volatile": the same, but only keys with an expiry. "none":
+        /// none. Without `cache`, these apply to all databases. "auto": "s3-fifo", in a declared cache only.
+        pub eviction: Option<EvictionPolicy> = "auto", like "volatile";
+
+        /// Overrides `cache` by prefix: "never" keeps keys, "usual" makes them a cache, and "first" also evicts
+        /// them before all others. The longest matching prefix applies. Members that differ keep a key.
         pub keyspace_evict: Vec<PrefixRule<EvictionTurn>> = [], like ["lock:=never", "page:=first"];
 
         /// How much processor time one script (EVAL) may take. A script that takes longer is stopped

@@ -8,9 +8,7 @@ use std::time::Duration;
 use toml::de::{DeInteger, DeValue};
 
 use quorate_command::EventClasses;
-use quorate_core::model::{
-    COLLECTION_BYTES_MAX, EvictionPolicy, Levels, MEMORY_MIN, NodeId, majority_u8,
-};
+use quorate_core::model::{COLLECTION_BYTES_MAX, Levels, MEMORY_MIN, NodeId, majority_u8};
 use quorate_core::ring::{Role, VOTERS_MAX};
 use quorate_core::text::{self, ByteSize, SizeUnits, UnitError, is_word, unquoted};
 
@@ -284,22 +282,6 @@ one_of_words! {
     Persist = "\"off\" or \"shutdown\"" { "off" => Off, "shutdown" => Shutdown }
     PipelineOrder = "\"barriers\" or \"strict\"" { "barriers" => Barriers, "strict" => Strict }
     Role = "\"member\" or \"proxy\"" { "member" => Member, "proxy" => Proxy }
-}
-
-impl Value for EvictionPolicy {
-    const FORM: &'static str = "\"s3-fifo\", \"volatile\", \"none\" or a policy of Redis";
-
-    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
-        text::parse_eviction(raw.text()?).ok_or_else(|| bad(format!("it must be {}", Self::FORM)))
-    }
-
-    fn to_toml(&self) -> String {
-        quote(match self {
-            Self::All => "s3-fifo",
-            Self::Volatile => "volatile",
-            Self::None => "none",
-        })
-    }
 }
 
 impl Value for EventClasses {

@@ -7,8 +7,11 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tracing::warn;
 
+use crate::replica::{EvictionTurns, Replica};
 use crate::state::pubsub::{Channels, EventClasses};
-use quorate_core::model::{EvictionPolicy, MemoryLimit, Millis};
+use quorate_core::model::{
+    CacheRules, Database, DatabaseSet, EvictionPolicy, EvictionTurn, Millis,
+};
 use quorate_core::msgpack::{decode, encode_named};
 use quorate_env::Env;
 use quorate_protocol::Overrides;
@@ -20,15 +23,19 @@ pub struct RingPolicy {
     started_at: Millis,
     holds_data: bool,
     state: watch::Sender<PolicyState>,
-    memory: Arc<MemoryLimit>,
+    replica: Arc<Replica>,
     channels: Arc<Channels>,
 }
 
 /// The configured values of the settings that clients can override for the whole ring.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfiguredPolicy {
+    /// `cache`
+    pub cache: DatabaseSet,
     /// `eviction`
-    pub eviction: EvictionPolicy,
+    pub eviction: Option<EvictionPolicy>,
+    /// `keyspace_evict`
+    pub turns: Vec<(String, EvictionTurn)>,
     /// `notify_keyspace_events`
     pub events: EventClasses,
 }
@@ -39,6 +46,8 @@ struct PolicyState {
     overrides: Overrides,
     /// The events that other nodes want. They count unless there is an override.
     peer_events: u16,
+    /// The rules of the other members.
+    peer_rules: Vec<CacheRules>,
 }
 
 impl RingPolicy {
@@ -48,20 +57,21 @@ impl RingPolicy {
         env: &Env,
         configured: ConfiguredPolicy,
         holds_data: bool,
-        memory: Arc<MemoryLimit>,
+        replica: Arc<Replica>,
         channels: Arc<Channels>,
     ) -> Arc<Self> {
         let state = PolicyState {
             configured,
             overrides: Overrides::default(),
             peer_events: 0,
+            peer_rules: Vec::new(),
         };
         let policy = Self {
             env: env.clone(),
             started_at: env.clock.wall(),
             holds_data,
             state: watch::Sender::new(state),
-            memory,
+            replica,
             channels,
         };
         policy.apply(&policy.state.borrow());
@@ -92,7 +102,7 @@ impl RingPolicy {
     /// The configuration was reloaded. A changed value ends the override of its setting.
     pub fn reload(&self, configured: ConfiguredPolicy) {
         self.change(|state| {
-            let before = std::mem::replace(&mut state.configured, configured);
+            let before = std::mem::replace(&mut state.configured, configured.clone());
             state
                 .overrides
                 .eviction
@@ -119,6 +129,11 @@ impl RingPolicy {
         self.change(|state| state.peer_events = of_peers);
     }
 
+    /// Sets the rules that the other members publish.
+    pub fn follow_rules(&self, of_members: Vec<CacheRules>) {
+        self.change(|state| state.peer_rules = of_members);
+    }
+
     /// The events that this node asks others for.
     #[must_use]
     pub fn own_events(&self) -> EventClasses {
@@ -130,6 +145,28 @@ impl RingPolicy {
             .map_or(state.configured.events, EventClasses::of_bits)
     }
 
+    /// How the keys of a database are evicted, apart from those with a rule of their own. A proxy goes by the members.
+    #[must_use]
+    pub fn eviction_in(&self, database: Database) -> EvictionPolicy {
+        let state = self.state.borrow();
+        let policy = self.replica.memory().policy();
+        let mut of_members = state.peer_rules.iter();
+        if self.holds_data || state.peer_rules.is_empty() {
+            let is_cache = self.replica.cache_rules().has_database(database)
+                && of_members.all(|rules| rules.has_database(database));
+            return if is_cache {
+                policy
+            } else {
+                EvictionPolicy::None
+            };
+        }
+        match policy {
+            _ if !of_members.all(|rules| rules.has_database(database)) => EvictionPolicy::None,
+            EvictionPolicy::Volatile => policy,
+            EvictionPolicy::None | EvictionPolicy::All => EvictionPolicy::All,
+        }
+    }
+
     /// The last change of each setting.
     #[must_use]
     pub fn overrides(&self) -> Overrides {
@@ -139,7 +176,7 @@ impl RingPolicy {
     /// The values in the configuration.
     #[must_use]
     pub fn configured(&self) -> ConfiguredPolicy {
-        self.state.borrow().configured
+        self.state.borrow().configured.clone()
     }
 
     /// Resolves at the first change after this call.
@@ -183,10 +220,12 @@ impl RingPolicy {
             let before = state.clone();
             change(state);
             if self.holds_data {
+                // Unless the setting has changed, an override outlasts the upgrade from a release whose default this was.
+                let configured = state.configured.eviction.unwrap_or(EvictionPolicy::All);
                 state
                     .overrides
                     .eviction
-                    .check(state.configured.eviction as u16, self.started_at);
+                    .check(configured as u16, self.started_at);
                 state
                     .overrides
                     .events
@@ -206,8 +245,16 @@ impl RingPolicy {
             .eviction
             .value
             .and_then(|place| EvictionPolicy::EVERY.get(usize::from(place)));
-        self.memory
-            .set_policy(*eviction.unwrap_or(&state.configured.eviction));
+        let configured = &state.configured;
+        let eviction = eviction.copied().or(configured.eviction);
+        let (own, policy) =
+            CacheRules::of_settings(configured.cache, eviction, configured.turns.clone());
+        let mut others = state.peer_rules.clone();
+        others.retain(|rules| *rules != own && !own.keeps_all());
+        others.dedup();
+        self.replica.memory().set_policy(policy);
+        self.replica
+            .set_eviction_turns(EvictionTurns { own, others }, self.env.clock.wall());
         let events = state
             .overrides
             .events

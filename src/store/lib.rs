@@ -28,6 +28,7 @@ mod prefetch;
 mod purge;
 mod scan;
 mod settled;
+mod share;
 mod slab;
 mod together;
 mod uses;
@@ -72,6 +73,7 @@ use quorate_core::model::{
 };
 pub use scan::{KeyList, KeyState, ListedRecord, ScanSlice, SizedRecord};
 pub use settled::{SettledState, TablePlace};
+pub use share::Share;
 use together::GatedGroups;
 pub use together::Replacement;
 

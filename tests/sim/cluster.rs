@@ -352,6 +352,7 @@ impl Plan {
             ("repair_bytes_per_s", "4MiB".to_owned()),
             ("max_value_bytes", "1MiB".to_owned()),
             ("max_clock_drift", ms(DRIFT_MAX)),
+            ("cache", "all".to_owned()),
             ("keyspace_evict", full::kept() + ",first:=first"),
             ("keyspace_conflict", crate::merging::KEYSPACES.to_owned()),
         ];

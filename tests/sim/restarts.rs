@@ -242,7 +242,7 @@ fn a_seal_that_waits_shows_nothing_and_survives_another_stop() {
 }
 
 #[test]
-fn a_locked_key_is_deleted_only_if_its_decision_is_lost() {
+fn a_locked_key_outlives_the_loss_of_its_decision() {
     for is_lost in [false, true] {
         run_seed(0, async move {
             let mut cluster = filled(5).await;
@@ -273,7 +273,7 @@ fn a_locked_key_is_deleted_only_if_its_decision_is_lost() {
             sleep(3 * SECOND).await;
             assert_eq!(
                 read(&cluster, 0, KEY, Level::Quorum).await,
-                (!is_lost).then(|| "old".into())
+                Some("old".into())
             );
         });
     }

@@ -55,6 +55,9 @@ pub struct InitArgs {
     /// Name of a new cluster [default: quorate]
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
+    /// The databases that hold only a cache, such as `1,2` or `all`. Keys of the others are never evicted
+    #[arg(long, value_name = "DATABASES")]
+    cache: Option<String>,
     /// Set a key in each new bundle; can be repeated. Those of the first call, and ring-wide ones like `persist`, also apply to
     /// machines that are added later
     #[arg(long = "set", value_name = "KEY=VALUE")]
@@ -74,15 +77,17 @@ pub fn run(args: &InitArgs, now: Millis, out: &mut dyn Write) -> anyhow::Result<
     cluster.inventory.forget(&args.remove);
     cluster.inventory.mark_proxies(&args.proxy);
     let machines = [&args.replace[..], &args.machines, &args.proxy].concat();
+    let set = flags::with_cache(&args.set, args.cache.as_deref());
     let plans = if machines.is_empty() {
         ensure!(args.set.is_empty(), "--set applies only to new bundles");
+        ensure!(set.is_empty(), "--cache applies only to new bundles");
         ensure!(
             !cluster.inventory.is_empty(),
             "a cluster needs a machine: to end it, delete its directory"
         );
         Vec::new()
     } else {
-        cluster.inventory.add(&machines, &args.set)?
+        cluster.inventory.add(&machines, &set)?
     };
     let written = cluster.write(&plans, &replaced, args.days, now)?;
     if !plans.is_empty() {

@@ -46,7 +46,7 @@ use quorate_env::{
     valid yet.\n\nExamples:\n  \
     quorate run\n  \
     quorate run --port 6379\n  \
-    quorate run --set max_memory=256MiB --set persist=shutdown\n  \
+    quorate run --cache all --set max_memory=256MiB\n  \
     quorate run cache-1\n  \
     quorate run --config /etc/quorate/quorate.toml\n  \
     quorate run --config quorate.toml --set log=debug\n  \
@@ -65,6 +65,9 @@ pub struct RunArgs {
     /// The TCP port for Redis clients [default: 7379, or that of the configuration]
     #[arg(long, short, value_parser = clap::value_parser!(u16).range(1..))]
     port: Option<u16>,
+    /// The databases that hold only a cache, such as `1,2` or `all`. Keys of the others are never evicted
+    #[arg(long, value_name = "DATABASES")]
+    cache: Option<String>,
     /// Override a key of the file and the environment; can be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     set: Vec<String>,
@@ -85,6 +88,7 @@ impl RunArgs {
         let is_implied = container::is_implied(&read_sources(None, self.set.clone())?)?;
         Ok(Self {
             container: self.container || is_implied,
+            set: super::flags::with_cache(&self.set, self.cache.as_deref()),
             ..self.clone()
         })
     }

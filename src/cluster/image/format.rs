@@ -52,7 +52,7 @@ pub(super) struct Section {
     /// `None`: it may lack something that the node has acknowledged.
     pub(super) sealed_at: Option<Millis>,
     pub(super) floor: Version,
-    /// See `Seals::lost_until`.
+    /// Unused, and written as 0.
     pub(super) lost_until: HlcTime,
 }
 

@@ -20,7 +20,7 @@ use self::format::{Label, Owner};
 pub use self::records::{RecordSet, SavedRecord};
 pub use self::save::Saving;
 use super::membership::Directory;
-use quorate_core::model::{Database, HlcTime, KeyHasher, NodeTag, PartitionId, Version, lock};
+use quorate_core::model::{Database, KeyHasher, NodeTag, PartitionId, Version, lock};
 use quorate_core::ring::View;
 use quorate_env::{AwaitedFile, Clock, Disk, DiskError, LongFile};
 use quorate_node::context::NodeContext;
@@ -39,7 +39,7 @@ pub struct Restart {
     config: Config,
     owner: Owner,
     last_incarnation: u64,
-    started: HlcTime,
+
     /// Locked while the image is awaited.
     awaited: Mutex<Option<AwaitedFile>>,
     found: Mutex<Found>,
@@ -80,7 +80,7 @@ impl Restart {
         let this = Arc::new(Self {
             owner: owner(node.self_tag, &view, directory),
             view,
-            started: replica.clock.read(node.env.clock.wall()),
+
             replica,
             hasher: node.hasher,
             disk: Arc::clone(disk),
@@ -199,9 +199,6 @@ impl Restart {
         let mut sealed = BTreeSet::new();
         let now = self.clock.wall();
         for section in image.sections.values().map(|section| section.section) {
-            self.replica
-                .seals
-                .note_loss(section.partition, section.lost_until);
             match section
                 .sealed_at
                 .map(|at| Duration::from_millis(now.0.saturating_sub(at.0)))
@@ -317,13 +314,6 @@ impl Restart {
 
     fn persists(&self) -> bool {
         self.persists.load(Ordering::Relaxed)
-    }
-
-    /// A partition is about to count as complete, although too few copies of it were left.
-    pub(crate) fn on_loss(&self, partition: PartitionId) {
-        if self.persists() {
-            self.replica.seals.note_loss(partition, self.started);
-        }
     }
 
     /// The partitions that may still be read.

@@ -11,6 +11,7 @@ use super::format::{ImageWriter, Label, Section};
 use super::records::SavedRecord;
 use super::{OPENED, Restart, SEALED, UNFINISHED, owner};
 use crate::membership::Directory;
+use quorate_core::model::HlcTime;
 use quorate_core::ring::View;
 use quorate_env::trim_memory;
 use quorate_store::Store;
@@ -152,7 +153,7 @@ impl Saving {
                 partition,
                 sealed_at: None,
                 floor: dump.floor,
-                lost_until: replica.seals.lost_until(partition),
+                lost_until: HlcTime::default(),
             };
             records.clear();
             dump.show(|key, record, uses| SavedRecord { key, record, uses }.write(&mut records));

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use quorate_core::model::{CollectionSizes, Millis, NodeId, NodeTag};
+use quorate_core::model::{CacheRules, CollectionSizes, Millis, NodeId, NodeTag};
 use quorate_core::ring::{MemberEntry, RingParams};
 use quorate_core::wire::{ClientAddresses, OlderClient, WIRE_VERSION, WIRE_VERSION_OLDEST};
 use quorate_net::CertificateEnd;
@@ -148,6 +148,15 @@ pub struct Details {
     /// Whether the node is close to its memory limit, and cannot evict.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_nearly_full: bool,
+    /// Whether the node refuses writes for lack of memory.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_full: bool,
+    /// How much of the node's memory limit eviction cannot free, if that is worth a warning.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kept_percent: Option<u8>,
+    /// Which keys the node may evict.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cache_rules: Option<CacheRules>,
     /// Where clients in cluster or Sentinel mode reach the node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub addresses: Option<ClientAddresses>,
@@ -264,10 +273,10 @@ pub(super) fn details_text(details: &Details) -> String {
             return text;
         }
         if details.older_clients.is_empty() {
-            match details.addresses.take() {
-                Some(_) => continue,
-                None => return text,
+            if details.cache_rules.take().is_some() || details.addresses.take().is_some() {
+                continue;
             }
+            return text;
         }
         details
             .older_clients
@@ -299,6 +308,8 @@ impl Load {
             || self.flushes != other.flushes
             || self.key_events != other.key_events
             || self.details.is_nearly_full != other.details.is_nearly_full
+            || self.details.is_full != other.details.is_full
+            || self.details.cache_rules != other.details.cache_rules
             || self.details.overrides != other.details.overrides
             || self.details.addresses != other.details.addresses
     }
@@ -316,6 +327,7 @@ impl Load {
         self.differs_urgently(other)
             || state(self) != state(other)
             || self.details.settings != other.details.settings
+            || self.details.kept_percent != other.details.kept_percent
             || self.details.collections != other.details.collections
             || self.details.largest_percent.is_some() != other.details.largest_percent.is_some()
     }

@@ -117,6 +117,20 @@ pub struct NodeStatus {
     pub policy: Arc<RingPolicy>,
 }
 
+/// A member whose kept keys take most of its memory.
+#[derive(Debug, Clone)]
+pub struct FillingMember {
+    /// Its name.
+    pub id: NodeId,
+    /// Whether it refuses writes.
+    pub is_full: bool,
+    /// How much of its limit eviction cannot free.
+    pub kept_percent: Option<u8>,
+}
+
+/// From this share of the limit on, there is a warning.
+const KEPT_WARNING_PERCENT: u8 = 80;
+
 impl NodeStatus {
     /// What this node publishes about itself now.
     #[must_use]
@@ -152,6 +166,13 @@ impl NodeStatus {
                 largest_percent: Some(self.replica.measure_values() / 5 * 5)
                     .filter(|percent| *percent >= NEAR_LIMIT_PERCENT),
                 is_nearly_full: self.replica.headroom().is_limited(),
+                is_full: self.replica.refuses_producers(),
+                kept_percent: self
+                    .replica
+                    .measure_kept()
+                    .map(|percent| percent / 5 * 5)
+                    .filter(|percent| *percent >= KEPT_WARNING_PERCENT),
+                cache_rules: self.replica.cache_rules().published(),
                 wants_stop,
                 addresses: self.replica.survey.addresses(),
                 cannot_store: keeper.as_ref().is_some_and(|keeper| keeper.is_behind()),
@@ -171,6 +192,33 @@ impl NodeStatus {
             is_syncing: self.syncing_partitions() > 0,
             missing: self.partition_counts().missing,
         }
+    }
+
+    /// The reachable members whose kept keys take most of their memory, the fullest first.
+    #[must_use]
+    pub fn filling_members(&self) -> Vec<FillingMember> {
+        let view = self.coordinator.view();
+        let mut loads = self.membership.loads();
+        loads.insert(self.self_id.clone(), self.load());
+        let members = view
+            .members()
+            .iter()
+            .filter(|member| member.reachable && view.homes_held(member.tag) > 0);
+        let filling = members.filter_map(|member| {
+            let Details {
+                is_full,
+                kept_percent,
+                ..
+            } = loads.get(&member.id)?.details;
+            (is_full || kept_percent.is_some()).then(|| FillingMember {
+                is_full,
+                kept_percent,
+                id: member.id.clone(),
+            })
+        });
+        let mut filling = Vec::from_iter(filling);
+        filling.sort_by_key(|member| std::cmp::Reverse((member.is_full, member.kept_percent)));
+        filling
     }
 
     fn partition_counts(&self) -> PartitionCounts {

@@ -140,4 +140,4 @@ fn numbers(of: Shared) -> [(&'static str, u64); 4] {
 }
 
 /// Settings that mean nothing on a proxy.
-const OF_STORES: [&str; 2] = ["persist", "eviction"];
+const OF_STORES: [&str; 3] = ["persist", "cache", "eviction"];

@@ -249,13 +249,6 @@ impl Copying {
         has_replaced || has_every_home || (is_known && (has_all || self.complete.len() >= needed))
     }
 
-    /// Whether copying the partition is done only because there is nothing else to copy, so that writes may be missing.
-    fn may_lack_writes(&self, n: u8) -> bool {
-        !self.is_next
-            && self.sources_min.is_none()
-            && self.complete.len() < sources_needed(n).min(self.others.len()).max(1)
-    }
-
     fn has_all_homes(&self) -> bool {
         self.others.is_subset(&self.copied)
     }
@@ -480,11 +473,6 @@ impl SyncTask {
             }) else {
                 continue;
             };
-            if let Some(restart) = &self.restart
-                && copying.may_lack_writes(self.n)
-            {
-                restart.on_loss(partition);
-            }
             // During one round a change may have been aborted, and the next one may have cleared the partition.
             if self
                 .replica
@@ -715,13 +703,14 @@ mod tests {
     use tokio::sync::watch;
 
     use super::*;
+    use quorate_core::model::{CacheRules, DatabaseSet};
     use quorate_core::model::{
         EvictionTurn, Expiry, HashedKey, Hlc, KeyHasher, Kind, Millis, RecordRef, Version,
     };
     use quorate_core::ring::{Member, Partitions, RingParams};
     use quorate_env::{Clock, Env, MemoryDisk, SeededRng, SystemClock, Tasks};
     use quorate_net::MemoryNetwork;
-    use quorate_node::replica::{EvictionTurns, SyncState, Written};
+    use quorate_node::replica::{SyncState, Written};
     use quorate_store::Limits;
 
     fn member(name: &str) -> Member {
@@ -910,8 +899,9 @@ mod tests {
         let view = View::new(params, vec![member("a"), member("b")]);
         let sync = sync(view.members()[0].tag, &view);
         let replica = &sync.replica;
-        let turns = vec![(b"lock".to_vec(), EvictionTurn::Never)];
-        replica.set_eviction_turns(EvictionTurns(turns), Millis(0));
+        let turns = vec![("lock".to_owned(), EvictionTurn::Never)];
+        let (rules, _) = CacheRules::of_settings(DatabaseSet::ALL, None, turns);
+        replica.set_eviction_turns(rules.into(), Millis(0));
         let key = |bytes: &'static [u8]| HashedKey {
             bytes,
             hash: sync.node.hasher.hash(bytes),

@@ -144,6 +144,9 @@ impl Flushes {
 pub struct DatabaseSet(u16);
 
 impl DatabaseSet {
+    /// All databases that clients can select.
+    pub const ALL: Self = Self(u16::MAX);
+
     /// The set with these bits.
     #[must_use]
     pub const fn from_bits(bits: u16) -> Self {

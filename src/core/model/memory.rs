@@ -34,20 +34,19 @@ pub enum EvictionPolicy {
     All,
 }
 
-/// When the records of a keyspace are evicted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum EvictionTurn {
-    /// Never.
-    Never,
-    /// Records are evicted when they have not been requested for a while.
-    Usual,
-    /// Before all others, even if they are in use.
-    First,
-}
-
 impl EvictionPolicy {
     /// All policies, in the order of their numbers.
     pub const EVERY: [Self; 3] = [Self::None, Self::Volatile, Self::All];
+
+    /// The word for it in the setting `eviction`.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::None => "none",
+            Self::Volatile => "volatile",
+            Self::All => "s3-fifo",
+        }
+    }
 }
 
 /// How much memory a node may use, and how much it uses for anything but records.
@@ -197,6 +196,12 @@ impl MemoryLimit {
         let taken = self.records.load(Ordering::Relaxed)
             + self.steady.load(Ordering::Relaxed).max(EMPTY_NODE_BYTES);
         usize::try_from((limit - limit / SPARE_PART).saturating_sub(taken)).unwrap_or(usize::MAX)
+    }
+
+    /// What the process needs besides its records and its present work.
+    #[must_use]
+    pub fn overhead(&self) -> u64 {
+        self.steady.load(Ordering::Relaxed)
     }
 
     /// Whether eviction can free memory.

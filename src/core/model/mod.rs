@@ -5,6 +5,7 @@
 mod account;
 mod backoff;
 pub mod cache_line;
+mod cache_rules;
 mod channel;
 mod collection;
 mod database;
@@ -35,6 +36,7 @@ mod usage;
 
 pub use account::{MemoryAccount, MemoryUse};
 pub use backoff::Backoff;
+pub use cache_rules::{CacheRules, EvictionTurn};
 pub use channel::{ChannelKind, Published};
 pub use collection::{
     Collected, Collection, ConsumerTimes, Damaged, Elements, Entries, EntryId, FieldExpiries,
@@ -55,8 +57,8 @@ pub use kind::Kind;
 pub use level::{Level, LevelError, Levels, Need};
 pub use lock::{lock, read_lock, write_lock};
 pub use memory::{
-    Announced, COLLECTION_BYTES_MAX, EvictionPolicy, EvictionTurn, MEMORY_MIN, MemoryLimit,
-    MemoryPart, MemoryShare,
+    Announced, COLLECTION_BYTES_MAX, EvictionPolicy, MEMORY_MIN, MemoryLimit, MemoryPart,
+    MemoryShare,
 };
 pub use mergeable::{Dot, DotRange, Dots, ENTRY_BYTES, Mark, Mergeable};
 pub use metric::counters;

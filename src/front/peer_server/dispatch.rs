@@ -126,14 +126,8 @@ impl PeerServer {
                 }
                 none => respond(call, none.map(|_| call::KeptOutcome::Missing), out),
             },
-            Operation::HasLost(call) => {
-                let loss = if service.replica.seals.lost_until(call.partition) > call.since {
-                    call::Loss::Possible
-                } else {
-                    call::Loss::Impossible
-                };
-                respond(call, Ok(loss), out)
-            }
+            // For 0.4.0; goes in 0.6.0.
+            Operation::HasLost(call) => respond(call, Ok(call::Loss::Impossible), out),
             Operation::Run(call) => {
                 let forwarded = FrameReader::new(call.forwarded).read()?;
                 incoming.if_alone(|header| self.run(forwarded, call.forwarded.len(), header))

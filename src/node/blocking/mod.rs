@@ -167,14 +167,6 @@ impl Pops {
         lock(&self.waiters).count() + self.streams.count()
     }
 
-    /// The keys that blocked clients wait for, as the ring uses them.
-    #[must_use]
-    pub fn awaited_keys(&self) -> Vec<Bytes> {
-        let mut keys = self.streams.keys();
-        keys.extend(lock(&self.waiters).keys().cloned());
-        keys
-    }
-
     /// How many different keys blocking commands wait for. Takes time linear in their number.
     #[must_use]
     pub fn awaited_key_count(&self) -> usize {

@@ -57,14 +57,6 @@ impl StreamWaiters {
     pub(super) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
-
-    /// The keys that consumers of groups wait for.
-    pub(super) fn keys(&self) -> Vec<Bytes> {
-        lock(&self.turns)
-            .keys()
-            .flat_map(|(keys, _)| keys.clone())
-            .collect()
-    }
 }
 
 impl Pops {

@@ -70,9 +70,8 @@ enum Status {
     Alive {
         is_blocked: bool,
     },
-    /// The transaction is decided, and the first field has its writes. An aborted one has written nothing.
-    /// All its other keys get the second field.
-    Ended(Arc<BTreeMap<Bytes, Write>>, Write),
+    /// The transaction is decided, and has these writes. An aborted one has written nothing.
+    Ended(Arc<BTreeMap<Bytes, Write>>),
 }
 
 /// The latest status of a transaction, and when it was learned. All tasks of a node that wait for it share one.
@@ -164,8 +163,8 @@ impl Updater {
                         return Waited::OwnerBlocked;
                     }
                 }
-                Status::Ended(writes, rest) => {
-                    if self.unlock_for(keys, lock.id, &writes, &rest).await {
+                Status::Ended(writes) => {
+                    if self.unlock_for(keys, lock.id, &writes).await {
                         owner.alive_at = node.env.clock.monotonic();
                     }
                 }
@@ -238,8 +237,8 @@ impl Updater {
     pub(crate) async fn settle(&self, key: &Bytes, lock: KeyLock, until: Instant) {
         let inquiry = self.0.inquiries.about(lock.id);
         let status = self.inquire(lock, &inquiry, Duration::MAX, until).await;
-        if let Status::Ended(writes, rest) = status {
-            self.unlock_for(std::slice::from_ref(key), lock.id, &writes, &rest)
+        if let Status::Ended(writes) = status {
+            self.unlock_for(std::slice::from_ref(key), lock.id, &writes)
                 .await;
         }
     }
@@ -336,13 +335,9 @@ impl Updater {
             Ok(Reply::Step(StepReply::Committed(_))) => {
                 self.recover(lock).await.unwrap_or(Status::Unknown)
             }
-            Ok(Reply::Step(StepReply::Finished)) => Status::Ended(Arc::default(), Write::Nothing),
-            Ok(Reply::Step(StepReply::Aborted)) => {
-                match Box::pin(self.is_decision_lost(lock)).await {
-                    Some(true) => Status::Ended(Arc::default(), Write::Delete),
-                    Some(false) => Status::Ended(Arc::default(), Write::Nothing),
-                    None => Status::Unknown,
-                }
+            // Also if the decision was lost with its partition: the fate of a key depends only on its own homes.
+            Ok(Reply::Step(StepReply::Finished | StepReply::Aborted)) => {
+                Status::Ended(Arc::default())
             }
             Ok(_) | Err(_) => Status::Unknown,
         }
@@ -363,7 +358,7 @@ impl Updater {
     async fn recover(&self, lock: KeyLock) -> Option<Status> {
         let writes = self.committed_writes(lock.id).await?;
         let tasks = &self.0.node.env.tasks;
-        let status = Status::Ended(Arc::new(writes.iter().cloned().collect()), Write::Nothing);
+        let status = Status::Ended(Arc::new(writes.iter().cloned().collect()));
         if self.is_overdue(lock) {
             let this = self.clone();
             let inquiry = self.0.inquiries.about(lock.id);
@@ -381,9 +376,8 @@ impl Updater {
         keys: &[Bytes],
         id: TransactionId,
         writes: &BTreeMap<Bytes, Write>,
-        rest: &Write,
     ) -> bool {
-        let write = |key| writes.get(key).unwrap_or(rest).clone();
+        let write = |key| writes.get(key).unwrap_or(&Write::Nothing).clone();
         let writes = Vec::from_iter(keys.iter().map(|key| (key.clone(), write(key))));
         self.unlock(id, &writes).await != Unlocked::Unknown
     }
@@ -402,9 +396,9 @@ impl Updater {
             let replies = self.carry_out(&keys[0], read).await.unwrap_or_default();
             let until = self.0.node.env.clock.monotonic() + self.0.node.timeout;
             if let Some(&Ok(Reply::Step(StepReply::Locked(lock)))) = replies.first()
-                && let Status::Ended(writes, rest) = self.read_decision(lock, true, until).await
+                && let Status::Ended(writes) = self.read_decision(lock, true, until).await
             {
-                self.unlock_for(keys, lock.id, &writes, &rest).await;
+                self.unlock_for(keys, lock.id, &writes).await;
             }
         })
     }

@@ -15,7 +15,7 @@ mod forward;
 mod kept_replies;
 mod leftovers;
 mod lock_owners;
-mod lost_decisions;
+
 mod pending;
 pub mod proposer;
 mod references;

@@ -15,12 +15,12 @@ use tokio::time::{sleep, timeout};
 
 use super::{Replica, Written};
 use quorate_core::model::{
-    Database, Epoch, EvictionPolicy, EvictionTurn, HashedKey, MemoryLimit, Metric, Millis, NodeTag,
-    PartitionId, RecordRef, Version, lock,
+    CacheRules, Database, Epoch, EvictionPolicy, EvictionTurn, HashedKey, MemoryLimit, Metric,
+    Millis, NodeTag, PartitionId, RecordRef, Version, lock,
 };
 use quorate_core::wire::Refusal;
 use quorate_env::{Clock, Env, trim_memory};
-use quorate_store::{CopySource, EvictedRecords, Eviction, Origin, ReadyRecord};
+use quorate_store::{CopySource, EvictedRecords, Eviction, Origin, ReadyRecord, Share};
 
 /// The evictions of this node.
 #[derive(Debug, Default)]
@@ -50,6 +50,7 @@ pub(super) struct Room {
     turns: Mutex<Arc<EvictionTurns>>,
     /// The last changes of these, the newest at the end, each with the newest version before it.
     former_turns: Mutex<Vec<(Arc<EvictionTurns>, Version)>>,
+    kept: Mutex<Share>,
     /// When another home last kept what this node had evicted, in milliseconds.
     alone_at: AtomicU64,
 }
@@ -88,22 +89,37 @@ struct Turn {
     cost: usize,
 }
 
-/// When records are evicted, by the prefix of their keys. The longest matching prefix applies.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct EvictionTurns(pub Vec<(Vec<u8>, EvictionTurn)>);
+/// The rules of this node, and those of other members that differ. A key that any of them keeps is not evicted.
+#[derive(Debug, PartialEq, Eq)]
+pub struct EvictionTurns {
+    /// The rules of this node.
+    pub own: CacheRules,
+    /// The other rules.
+    pub others: Vec<CacheRules>,
+}
 
 impl EvictionTurns {
     fn of(&self, key: &[u8]) -> EvictionTurn {
-        let (database, key) = Database::split(key);
-        if database == Database::SYSTEM {
+        if self.others.iter().any(|rules| rules.keeps(key)) {
             return EvictionTurn::Never;
         }
-        if self.0.is_empty() {
-            return EvictionTurn::Usual;
+        self.own.turn_of(key)
+    }
+}
+
+/// Until it has rules, a replica evicts by its policy alone.
+impl Default for EvictionTurns {
+    fn default() -> Self {
+        CacheRules::all().into()
+    }
+}
+
+impl From<CacheRules> for EvictionTurns {
+    fn from(own: CacheRules) -> Self {
+        Self {
+            own,
+            others: Vec::new(),
         }
-        let matching = self.0.iter().filter(|(prefix, _)| key.starts_with(prefix));
-        let longest = matching.max_by_key(|(prefix, _)| prefix.len());
-        longest.map_or(EvictionTurn::Usual, |(_, turn)| *turn)
     }
 }
 
@@ -155,12 +171,6 @@ impl Replica {
                 self.room.scarce.notified().await;
             }
         })
-    }
-
-    /// Whether the settings allow the eviction of a key that has no expiry.
-    #[must_use]
-    pub fn may_evict_lasting(&self, key: &[u8]) -> bool {
-        self.memory().policy() == EvictionPolicy::All && !self.store.is_exempt(key)
     }
 
     /// Changes when records are evicted.
@@ -570,11 +580,38 @@ impl Replica {
     /// The prefixes that decide [`Self::never_evicts`].
     #[must_use]
     pub fn exemptions(&self) -> Vec<(Vec<u8>, bool)> {
-        lock(&self.room.turns)
-            .0
-            .iter()
-            .map(|(prefix, turn)| (prefix.clone(), *turn == EvictionTurn::Never))
-            .collect()
+        self.cache_rules().exemptions()
+    }
+
+    /// This node's own rules.
+    #[must_use]
+    pub fn cache_rules(&self) -> CacheRules {
+        lock(&self.room.turns).own.clone()
+    }
+
+    /// How much of its memory limit this node could not free by eviction, in percent. `None`: it has much room.
+    ///
+    /// Where only some keys are a cache, each call measures a few groups of partitions again.
+    pub fn measure_kept(&self) -> Option<u8> {
+        let memory = &self.memory;
+        let limit = memory
+            .bytes()
+            .filter(|_| memory.is_scarce(self.store.bytes()))?;
+        let turns = Arc::clone(&lock(&self.room.turns));
+        let policy = memory.policy();
+        let kept = if policy == EvictionPolicy::None {
+            self.store.bytes()
+        } else if policy == EvictionPolicy::All && *turns == EvictionTurns::default() {
+            return None;
+        } else {
+            let is_kept = |key: &[u8], has_end: bool| {
+                (policy == EvictionPolicy::Volatile && !has_end)
+                    || turns.of(key) == EvictionTurn::Never
+            };
+            self.store
+                .measure_share(&mut lock(&self.room.kept), is_kept)
+        };
+        Some((100 * (kept + memory.overhead()) / limit.max(1)).min(100) as u8)
     }
 
     /// See [`Store::uses`](quorate_store::Store::uses).
@@ -639,9 +676,15 @@ impl Replica {
         let help = "Bytes sent to other home nodes about evictions";
         let sent = Metric::counter("eviction_sent_bytes", help, &self.room.sent_bytes);
         let evictions = self.store.eviction_metrics();
+        let help = "How much of max_memory eviction cannot free. Below 75, it may show as 0";
+        let kept = Metric::gauge(
+            "kept_memory_percent",
+            help,
+            self.measure_kept().map_or_default(u64::from),
+        );
         limit
             .into_iter()
-            .chain([refused, sent])
+            .chain([refused, sent, kept])
             .chain(self.size_metrics())
             .chain(evictions)
             .collect()

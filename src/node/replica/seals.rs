@@ -1,8 +1,8 @@
 //! The partitions whose records are still in a sealed image: see `cluster::image`.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use quorate_core::model::{HlcTime, PartitionId};
+use quorate_core::model::PartitionId;
 
 /// What a restart has left of each partition.
 #[derive(Debug)]
@@ -15,7 +15,6 @@ pub struct Seals {
 struct Restored {
     is_sealed: AtomicBool,
     is_wanted: AtomicBool,
-    lost_until: AtomicU64,
 }
 
 impl Seals {
@@ -66,22 +65,6 @@ impl Seals {
             Some(false) if is_sealed => _ = self.count.fetch_add(1, Ordering::AcqRel),
             Some(true) if !is_sealed => _ = self.count.fetch_sub(1, Ordering::AcqRel),
             Some(_) | None => {}
-        }
-    }
-
-    /// What was acknowledged before this time may be lost, because too few copies of the partition were left.
-    #[must_use]
-    pub fn lost_until(&self, partition: PartitionId) -> HlcTime {
-        HlcTime(
-            self.of(partition)
-                .map_or_default(|seal| seal.lost_until.load(Ordering::Acquire)),
-        )
-    }
-
-    /// Raises [`Self::lost_until`].
-    pub fn note_loss(&self, partition: PartitionId, until: HlcTime) {
-        if let Some(of) = self.of(partition) {
-            of.lost_until.fetch_max(until.0, Ordering::AcqRel);
         }
     }
 

@@ -218,18 +218,11 @@ impl Doctor {
             let advice = "raise max_memory or add nodes: keys leave before they can be of use";
             return vec![Finding::warning(CHECK, found, advice)];
         }
-        let advice = "set an expiry on keys (EX), add nodes, or raise max_memory: no key may be evicted (eviction, \
-                      keyspace_evict), so writes that need more memory are refused at the limit";
-        let advice = if tombstone_bytes > limit / 8 {
-            TOMBSTONES
-        } else {
-            advice
-        };
-        match own {
-            _ if replica.refuses_producers() => vec![Finding::problem(CHECK, found, advice)],
-            own if own > limit / 5 * 4 => vec![Finding::warning(CHECK, found, advice)],
-            _ => vec![Finding::ok(CHECK, found)],
+        if tombstone_bytes > limit / 8 && own > limit / 5 * 4 {
+            return vec![Finding::warning(CHECK, found, TOMBSTONES)];
         }
+        // The check of kept keys warns of the rest.
+        vec![Finding::ok(CHECK, found)]
     }
 
     /// Whether threads that serve requests were blocked lately, or too few.

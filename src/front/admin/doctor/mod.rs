@@ -1,10 +1,11 @@
 //! The checks of `quorate doctor`: problems of a node and of its cluster as it sees it, with advice.
 
 mod cluster;
+mod kept;
 mod load;
 mod machine;
 mod overrides;
-pub(super) mod queues;
+
 mod reloads;
 mod values;
 mod zones;
@@ -149,7 +150,7 @@ impl Doctor {
         findings.extend(self.limits());
         findings.extend(self.ports().await);
         findings.extend(self.memory());
-        findings.extend(self.queues());
+        findings.extend(self.kept_keys());
         findings.extend(self.value_sizes());
         findings.extend(self.threads());
         findings.push(self.load().await);

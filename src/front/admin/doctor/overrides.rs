@@ -9,20 +9,18 @@ impl Doctor {
         let policy = &self.status.policy;
         let overrides = policy.overrides();
         let configured = policy.configured();
-        let eviction = |policy| {
-            match policy {
-                EvictionPolicy::None => "none",
-                EvictionPolicy::Volatile => "volatile",
-                EvictionPolicy::All => "s3-fifo",
-            }
-            .to_owned()
-        };
+        let eviction =
+            |policy: Option<EvictionPolicy>| policy.map_or("auto", EvictionPolicy::name).to_owned();
+        let overridden = overrides
+            .eviction
+            .value
+            .and_then(|place| EvictionPolicy::EVERY.get(usize::from(place)));
         let settings = [
             (
                 "maxmemory-policy",
                 "eviction",
                 overrides.eviction,
-                [self.status.replica.memory().policy(), configured.eviction].map(eviction),
+                [overridden.copied(), configured.eviction].map(eviction),
             ),
             (
                 "notify-keyspace-events",

@@ -15,7 +15,7 @@ use quorate_node::ring_wide::RingSurvey;
 use quorate_node::state::pubsub::{MAILBOX_BYTES_MAX, MAILBOX_SOFT_BYTES, MAILBOX_SOFT_MAX};
 
 /// The requested sections: the default ones for none or `default`, all for `all` or `everything`.
-pub(crate) async fn text(shared: &Shared, wanted: &[&[u8]]) -> String {
+pub(crate) async fn text(shared: &Shared, database: Database, wanted: &[&[u8]]) -> String {
     let mut keys = None;
     if is_wanted(KEYSPACE, wanted) {
         let own = shared.collect_counters().await;
@@ -32,6 +32,7 @@ pub(crate) async fn text(shared: &Shared, wanted: &[&[u8]]) -> String {
     }
     render(
         shared,
+        database,
         wanted,
         keys.and_then(|keys| keys.databases()).as_ref(),
     )
@@ -45,7 +46,7 @@ pub(crate) fn text_at_once(shared: &Shared, wanted: &[&[u8]]) -> String {
             .databases();
         own.or_else(|| shared.surveys.keys.last()?.databases())
     });
-    render(shared, wanted, keys.flatten().as_ref())
+    render(shared, Database::default(), wanted, keys.flatten().as_ref())
 }
 
 fn is_wanted(title: &str, wanted: &[&[u8]]) -> bool {
@@ -60,11 +61,16 @@ fn is_wanted(title: &str, wanted: &[&[u8]]) -> bool {
         || (title != COMMAND_STATS && (wanted.is_empty() || is_requested("default")))
 }
 
-fn render(shared: &Shared, wanted: &[&[u8]], keys: Option<&DatabaseCounts>) -> String {
+fn render(
+    shared: &Shared,
+    database: Database,
+    wanted: &[&[u8]],
+    keys: Option<&DatabaseCounts>,
+) -> String {
     let sections: [Section<'_>; _] = [
         ("Server", &server),
         ("Clients", &clients),
-        ("Memory", &memory),
+        ("Memory", &|shared, text| memory(shared, database, text)),
         ("Persistence", &persistence),
         (STATS, &stats),
         ("Replication", &replication),
@@ -88,7 +94,7 @@ fn render(shared: &Shared, wanted: &[&[u8]], keys: Option<&DatabaseCounts>) -> S
 }
 
 /// Settings under the names that they have in Redis.
-pub(super) fn settings(shared: &Shared) -> Vec<(&'static str, String)> {
+pub(super) fn settings(shared: &Shared, database: Database) -> Vec<(&'static str, String)> {
     let config = shared.config();
     vec![
         ("appendonly", "no".to_owned()),
@@ -107,7 +113,10 @@ pub(super) fn settings(shared: &Shared) -> Vec<(&'static str, String)> {
         ("databases", Database::COUNT.to_string()),
         ("maxclients", config.connections_max.to_string()),
         ("maxmemory", memory_limit(shared).to_string()),
-        ("maxmemory-policy", memory_policy(shared).to_owned()),
+        (
+            "maxmemory-policy",
+            memory_policy(shared, database).to_owned(),
+        ),
         (
             "notify-keyspace-events",
             shared.channels.key_events().wanted().to_string(),
@@ -124,8 +133,12 @@ pub(super) fn settings(shared: &Shared) -> Vec<(&'static str, String)> {
 }
 
 /// Settings that match one of the patterns, as pairs of name and value.
-pub(crate) fn config(shared: &Shared, patterns: Args<'_>) -> Vec<(&'static str, String)> {
-    let known = settings(shared);
+pub(crate) fn config(
+    shared: &Shared,
+    database: Database,
+    patterns: Args<'_>,
+) -> Vec<(&'static str, String)> {
+    let known = settings(shared, database);
     // No pattern is too long: the parser has refused those.
     let patterns = patterns
         .iter()
@@ -212,7 +225,7 @@ fn clients(shared: &Shared, text: &mut String) {
     line!(text, "total_blocking_keys:{awaited}");
 }
 
-fn memory(shared: &Shared, text: &mut String) {
+fn memory(shared: &Shared, database: Database, text: &mut String) {
     let records = shared.facts.local().bytes;
     let limit = memory_limit(shared);
     // As in Redis, this is what is compared with the limit.
@@ -245,7 +258,7 @@ fn memory(shared: &Shared, text: &mut String) {
     line!(text, "number_of_cached_scripts:{scripts}");
     size("used_memory_scripts", script_bytes as u64, text);
     size("maxmemory", limit, text);
-    line!(text, "maxmemory_policy:{}", memory_policy(shared));
+    line!(text, "maxmemory_policy:{}", memory_policy(shared, database));
     line!(text, "mem_fragmentation_ratio:{:.2}", ratio(resident, used));
     let excess = i128::from(resident) - i128::from(used);
     line!(text, "mem_fragmentation_bytes:{excess}");
@@ -257,9 +270,9 @@ fn memory(shared: &Shared, text: &mut String) {
     }
 }
 
-/// The policy of Redis that is closest to this node's.
-fn memory_policy(shared: &Shared) -> &'static str {
-    match shared.facts.memory_limit().policy() {
+/// The policy of Redis that is closest to that of a database.
+fn memory_policy(shared: &Shared, database: Database) -> &'static str {
+    match shared.facts.policy().eviction_in(database) {
         EvictionPolicy::None => "noeviction",
         EvictionPolicy::Volatile => "volatile-lru",
         EvictionPolicy::All => "allkeys-lru",

@@ -11,14 +11,19 @@ use crate::resp_server::replies;
 use crate::resp_server::replies::replier::Replier;
 use crate::resp_server::{Config, Shared};
 use quorate_command::{Reply, ServerCommand};
-use quorate_core::model::{EvictionPolicy, MEMORY_MIN};
+use quorate_core::model::{Database, EvictionPolicy, MEMORY_MIN};
 use quorate_core::resp::{Args, integer};
 use quorate_core::text::{SizeUnits, parse_duration, parse_eviction, parse_percent, parse_size};
 use quorate_env::available_bytes;
 use quorate_node::state::pubsub::EventClasses;
 
 /// Runs a command and replies to it. Returns whether it succeeded.
-pub(crate) async fn run(command: ServerCommand<'_>, shared: &Shared, mut out: Replier<'_>) -> bool {
+pub(crate) async fn run(
+    command: ServerCommand<'_>,
+    database: Database,
+    shared: &Shared,
+    mut out: Replier<'_>,
+) -> bool {
     use ServerCommand as C;
     match command {
         C::Command(query) => {
@@ -26,11 +31,11 @@ pub(crate) async fn run(command: ServerCommand<'_>, shared: &Shared, mut out: Re
         }
         C::Info { sections } => {
             let wanted: Vec<&[u8]> = sections.iter().collect();
-            let text = info::text(shared, &wanted).await;
+            let text = info::text(shared, database, &wanted).await;
             out.encoder().verbatim(&text);
         }
         C::ConfigGet { patterns } => {
-            let found = info::config(shared, patterns);
+            let found = info::config(shared, database, patterns);
             let mut reply = out.encoder();
             reply.map(found.len());
             for (name, value) in found {
@@ -90,7 +95,7 @@ fn config_set(pairs: Args<'_>, shared: &Shared) -> Result<(), ConfigSetError> {
     let mut policy = None;
     let mut events = None;
     // Each at most once, which also limits their number.
-    let mut settings = info::settings(shared);
+    let mut settings = info::settings(shared, Database::default());
     let mut seen = Vec::new();
     for place in (0..pairs.len()).step_by(2) {
         let name = pairs.get(place).unwrap_or_default().to_ascii_lowercase();

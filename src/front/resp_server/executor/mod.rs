@@ -448,7 +448,13 @@ impl Executor<'_> {
         self.publish_earlier_calls();
         self.has_asked_info |=
             matches!(&command, ServerCommand::Info { sections } if sections.is_empty());
-        server::run(command, self.shared, self.replier()).await
+        server::run(
+            command,
+            self.session.database(),
+            self.shared,
+            self.replier(),
+        )
+        .await
     }
 
     async fn run_ring(&mut self, command: RingCommand<'_>) -> bool {

@@ -133,13 +133,13 @@ impl Trial {
         let memory = format!("max_memory={MEMORY_MIB}MiB");
         let events = format!("notify_keyspace_events={}", ["", "KEAm"][seed as usize % 2]);
         let eviction = match Filling::of(seed) {
-            Filling::Cache => format!("keyspace_evict={KEY}=never,d=never"),
-            Filling::Nothing | Filling::Kept => "eviction=none".to_owned(),
+            Filling::Cache => "cache=9",
+            Filling::Nothing | Filling::Kept => "cache=none",
         };
         let settings = [
             &memory,
             &events,
-            &eviction,
+            eviction,
             "background_nice=1",
             FEW_PARTITIONS,
             super::PATIENT,

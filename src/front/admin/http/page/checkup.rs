@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::admin::doctor::{Doctor, Finding, Severity, queues};
+use crate::admin::doctor::{Doctor, Finding, Severity};
 use quorate_core::model::lock;
 
 /// Examines the node while it has viewers: one examination at a time, with a pause after each.
@@ -65,13 +65,8 @@ impl Checkup {
     }
 }
 
-/// Any user of this machine can see the page, so it shows no key, and no error that may quote a file.
+/// Any user of this machine can see the page, so it shows no error that may quote a file.
 fn without_quotes(mut finding: Finding) -> Finding {
-    if finding.check == "queues"
-        && let Some((what, _key)) = finding.found.split_once(queues::EXAMPLE)
-    {
-        finding.found = format!("{what}; `quorate doctor` names one");
-    }
     if finding.severity == Severity::Problem
         && matches!(finding.check.as_str(), "configuration" | "certificates")
         && let Some((what, _error)) = finding.found.split_once(": ")

@@ -42,6 +42,7 @@ pub(super) fn html(
     let verdict = RingVerdict::of(
         &ring,
         status.readiness().err().as_ref(),
+        &status.filling_members(),
         &checkup.findings().unwrap_or_default(),
     );
     let mut text = format!(
@@ -76,6 +77,7 @@ pub(super) fn status_json(
     let verdict = RingVerdict::of(
         &ring,
         status.readiness().err().as_ref(),
+        &status.filling_members(),
         findings.as_deref().unwrap_or_default(),
     );
     let hints = status.hints();

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::admin::doctor::{Finding, Severity};
-use quorate_cluster::status::{NodeState, NotReady, RingStatus};
+use quorate_cluster::status::{FillingMember, NodeState, NotReady, RingStatus};
 
 #[derive(Debug, Serialize)]
 pub(super) struct RingVerdict {
@@ -16,6 +16,7 @@ impl RingVerdict {
     pub(super) fn of(
         ring: &RingStatus,
         not_ready: Option<&NotReady>,
+        filling: &[FillingMember],
         findings: &[Finding],
     ) -> Self {
         let count = |state| ring.nodes.iter().filter(|node| node.state == state).count();
@@ -25,6 +26,7 @@ impl RingVerdict {
         let is_degraded = ring.nodes.iter().any(|node| {
             node.role != "proxy" && !matches!(node.state, NodeState::Up | NodeState::Syncing)
         });
+        let is_full = filling.iter().any(|member| member.is_full);
         let (severity, title) = match not_ready {
             Some(
                 NotReady::Alone { .. }
@@ -44,10 +46,12 @@ impl RingVerdict {
             Some(NotReady::NoVoter | NotReady::Joining | NotReady::Syncing { .. }) => {
                 (Severity::Warning, "This node is not ready yet")
             }
+            None if is_full => (Severity::Problem, "Full: writes are refused"),
             None if is_degraded => (Severity::Warning, "Degraded, but serving all keys"),
-            None if findings
-                .iter()
-                .any(|finding| finding.severity == Severity::Problem) =>
+            None if !filling.is_empty()
+                || findings
+                    .iter()
+                    .any(|finding| finding.severity == Severity::Problem) =>
             {
                 (Severity::Warning, "Serving all keys, but needs attention")
             }
@@ -68,10 +72,18 @@ impl RingVerdict {
             (down, _) => format!("{down} of {all} nodes are unavailable"),
         };
         let why = not_ready.map_or_default(|why| format!("; {why}"));
+        let names = filling.iter().filter(|member| member.is_full == is_full);
+        let memory = match Vec::from_iter(names.map(|member| member.id.as_str())).join(", ") {
+            names if names.is_empty() => names,
+            names if is_full => format!("; kept keys have filled {names}: {FULL_ADVICE}"),
+            names => format!("; kept keys are filling {names}: {FULL_ADVICE}"),
+        };
         Self {
             severity,
             title,
-            detail: format!("{nodes}{why}."),
+            detail: format!("{nodes}{why}{memory}."),
         }
     }
 }
+
+const FULL_ADVICE: &str = "declare a `cache`, or add memory";
