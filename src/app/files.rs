@@ -129,7 +129,7 @@ fn other_checks(settings: &Settings) -> Vec<anyhow::Result<()>> {
 
 /// The node creates a missing `data_dir` with its parents, so this checks the nearest existing
 /// directory.
-fn check_data_dir(dir: &Path) -> anyhow::Result<()> {
+pub(crate) fn check_data_dir(dir: &Path) -> anyhow::Result<()> {
     let exists = |dir: &&Path| dir.as_os_str().is_empty() || dir.exists();
     match dir.ancestors().find(exists) {
         Some(above) if above != dir => check_directory("data_dir", above)

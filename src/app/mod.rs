@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex};
 use thiserror::Error;
 use tokio::sync::watch;
 
+pub(crate) use self::files::check_data_dir;
 pub use self::files::{
     Unusable, check_certificates, check_discovery_file, check_files, check_other_files,
     file_warnings, has_certificates,
@@ -30,6 +31,7 @@ pub use self::service::{Preloaded, Service, Stopped};
 use quorate_cluster::anti_entropy::{self, AntiEntropy, DigestGossip, Responder};
 use quorate_cluster::change::driver::{self, RingChanges};
 use quorate_cluster::image::{self, Restart};
+use quorate_cluster::log::WriteLog;
 use quorate_cluster::membership::Directory;
 use quorate_cluster::proxies::ProxyHost;
 use quorate_cluster::status::{FormerProxies, NodeStatus};
@@ -42,7 +44,7 @@ use quorate_cluster::workers::lead_file::stored_lead;
 use quorate_cluster::workers::notifier::Notifier;
 use quorate_cluster::workers::purger::Purger;
 use quorate_cluster::workers::sweeper::{guard_expiries, sweep};
-use quorate_config::{OnLoss, Persist, Settings};
+use quorate_config::{OnLoss, Settings};
 use quorate_core::model::{Epoch, Hlc, KeyHasher, MemoryLimit};
 use quorate_core::ring::{LossState, Partitions, RingError};
 use quorate_env::{Clock, DiskError, Env};
@@ -169,6 +171,7 @@ pub struct Node {
     /// The last closed digest epoch of the store.
     pub epoch: watch::Sender<Epoch>,
     host: Arc<ProxyHost>,
+    log: Option<Arc<WriteLog>>,
     sync: Option<SyncTask>,
     replay: Option<Replay>,
     evictor: Option<Evictor>,
@@ -215,7 +218,8 @@ pub fn assemble(settings: &Settings, doors: Doors) -> Result<Node, AssembleError
     };
     // First, because it says which keys are kept.
     let policy = plan.policy();
-    let status = plan.status(agreed, doors.certificate_until, policy, plan.restart()?);
+    let restart = plan.restart(Arc::clone(&agreed))?;
+    let status = plan.status(agreed, doors.certificate_until, policy, restart);
     let channels = Arc::clone(&plan.channels);
     let host = ProxyHost::new(status.clone());
     let peer_server = peer_server(&status, Arc::clone(&plan.service), Arc::clone(&host));
@@ -233,6 +237,7 @@ pub fn assemble(settings: &Settings, doors: Doors) -> Result<Node, AssembleError
         peer_server,
         #[cfg(any(debug_assertions, feature = "testing"))]
         service: Arc::clone(&plan.service),
+        log: Some(Arc::clone(&status.restart.log)),
         status,
         host,
         sync: Some(sync),
@@ -329,15 +334,16 @@ impl Plan<'_> {
         })
     }
 
-    fn restart(&self) -> Result<Arc<Restart>, AssembleError> {
+    fn restart(&self, agreed: Arc<AgreedClock>) -> Result<Arc<Restart>, AssembleError> {
         let config = image::Config {
-            persists: self.settings.persist == Persist::Shutdown,
+            persist: self.settings.persist,
             age_max: self.settings.restore_max_age,
         };
         Restart::open(
             &self.node,
             Arc::clone(&self.held.replica),
-            &*self.directory,
+            Arc::clone(&self.directory),
+            agreed,
             config,
         )
         .map_err(AssembleError::Image)
@@ -483,6 +489,9 @@ impl Node {
     pub fn start(&mut self, works: &[Work]) {
         let status = &self.status;
         let tasks = &status.env.tasks;
+        if let Some(log) = self.log.take() {
+            tasks.spawn_named("the write log", log.run());
+        }
         if works.contains(&Work::Clock) {
             status.clocks.distrust_machine();
         }

@@ -284,7 +284,7 @@ pub(super) fn local_keyspaces(settings: &Settings) -> Keyspaces<bool> {
 #[must_use]
 pub fn copy_patience(settings: &Settings) -> CopyPatience {
     CopyPatience {
-        persists: settings.persist == Persist::Shutdown,
+        persists: settings.persist != Persist::Off,
         sync: settings.leave_timeout,
         removal: settings
             .auto_remove_after()

@@ -41,6 +41,7 @@ pub(super) async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>) 
     loop {
         changes.iter_mut().for_each(watch::Receiver::mark_unchanged);
         let policy_changed = status.policy.changed();
+        let is_failing = status.replica.cannot_save();
         publish_load(&status);
         let view = Arc::clone(&ring.borrow_and_update());
         status.replica.versions.follow_ring(&ring);
@@ -50,6 +51,7 @@ pub(super) async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>) 
             .for_each(|load| status.follow_flushes(&load.flushes));
         follow_policy(&status, &loads);
         follow_limits(&status, &loads);
+        follow_disks(&status, &loads);
         follow_settings(&status, &loads, &mut mismatches);
         // A proxy gets these from the members.
         if directory.attachment().is_none() {
@@ -78,15 +80,16 @@ pub(super) async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>) 
             has_changed
         });
         tokio::select! {
-            biased;
-            // Readers must soon know which home nodes miss writes.
-            () = status.handoff.changed() => {}
-            // A node that has joined or restarted may have another version.
-            Ok(()) = ring.changed() => {}
-            () = policy_changed => {}
-            () = status.replica.survey.addresses_changed.notified() => {}
-            () = publish_until_news(&status, changes.as_ref()) => {}
-        }
+                    biased;
+                    // Readers must soon know which home nodes miss writes.
+                    () = status.handoff.changed() => {}
+                    // A node that has joined or restarted may have another version.
+                    Ok(()) = ring.changed() => {}
+                    () = policy_changed => {}
+        () = status.restart.log.until_failing(!is_failing) => {}
+                    () = status.replica.survey.addresses_changed.notified() => {}
+                    () = publish_until_news(&status, changes.as_ref()) => {}
+                }
     }
 }
 
@@ -134,6 +137,29 @@ fn follow_limits(status: &NodeStatus, loads: &BTreeMap<NodeId, Load>) {
     node.collections.follow(&sizes, is_member(node.self_tag));
     node.full_homes
         .on_gossip(&full, status.env.clock.monotonic());
+}
+
+/// Follows which members cannot save their kept keys.
+fn follow_disks(status: &NodeStatus, loads: &BTreeMap<NodeId, Load>) {
+    let view = status.coordinator.view();
+    let failing = loads.iter().filter(|(id, load)| {
+        **id != status.self_id && load.details.cannot_save && view.is_reachable(id.tag())
+    });
+    let failing = failing.map(|(id, load)| {
+        (
+            id.tag(),
+            load.details.cache_rules.clone().unwrap_or_default(),
+        )
+    });
+    let own = status
+        .replica
+        .cannot_save()
+        .then(|| (status.self_id.tag(), status.store.unsaved.rules()));
+    status
+        .coordinator
+        .node()
+        .full_homes
+        .set_unsaved(failing.chain(own).collect());
 }
 
 /// The hints of this node, and those that others publish.

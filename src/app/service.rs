@@ -14,7 +14,7 @@ use tracing::{debug, error, info, warn};
 use super::joined::{Joined, stop_and_persist};
 use super::trust::{TrustFiles, reread};
 use super::{Node, parts};
-use quorate_cluster::image::Saving;
+use quorate_cluster::image::{Restart, Saving};
 use quorate_cluster::membership::{Membership, PreparedRing, ServerList};
 use quorate_cluster::status::{Departure, Mismatch, NodeStatus, ShutOut};
 use quorate_config::{MemorySize, OnShutdown, Persist, Settings};
@@ -139,7 +139,7 @@ impl Service {
             &listeners,
         )
         .await;
-        if started.is_err() && settings.persist == Persist::Shutdown {
+        if started.is_err() && settings.persist != Persist::Off {
             // The seal is broken already, and a port that is in use must not cost the records.
             stop_and_persist(&node.status, &endpoint, settings.shutdown_timeout).await;
         }
@@ -195,7 +195,7 @@ impl Service {
     #[must_use]
     pub fn stop_time_max(&self) -> Duration {
         // An image is written, and then synced.
-        let steps = if self.settings.persist == Persist::Shutdown {
+        let steps = if self.settings.persist != Persist::Off {
             10
         } else {
             5
@@ -256,9 +256,7 @@ impl Service {
         self.status.membership.set_share(share);
         self.set_memory_limit(next.max_memory, memory_limit(&next));
         self.status.policy.reload(parts::configured_policy(&next));
-        self.status
-            .restart
-            .set_persists(next.persist == Persist::Shutdown);
+        self.status.restart.set_persist(next.persist);
 
         if let Some(leases) = self.status.coordinator.node().leases() {
             leases.set_keyspaces(parts::local_keyspaces(&next));
@@ -630,6 +628,10 @@ impl NodeFacts for Facts {
 
     fn is_stopping(&self) -> bool {
         self.status.is_stopping.load(Ordering::Relaxed)
+    }
+
+    fn restart(&self) -> &Restart {
+        &self.status.restart
     }
 
     fn policy(&self) -> &RingPolicy {

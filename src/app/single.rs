@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::bundle::{find_files, is_bundle, load_for_this_machine};
 use quorate_config::{Checked, ConfigErrors, Persist, Settings, Sources};
+use quorate_core::text::RESP_PORT;
 
 /// What shows that a node of a cluster is meant: one that misses a part of its configuration must not serve alone.
 #[must_use]
@@ -43,8 +44,19 @@ pub fn load_single(
     }
     find_files(&mut sources);
     let mut checked = load_for_this_machine(&sources)?;
-    if checked.settings.persist == Persist::Shutdown && sources.given("data_dir").is_none() {
-        checked.settings.data_dir = PathBuf::from(DATA_DIR);
+    let settings = &mut checked.settings;
+    if settings.persist != Persist::Off && sources.given("data_dir").is_none() {
+        let port = settings
+            .resp_listen
+            .local()
+            .map_or(RESP_PORT, |address| address.port());
+        settings.data_dir = PathBuf::from(
+            if port == RESP_PORT || settings.persist == Persist::Shutdown {
+                DATA_DIR.to_owned()
+            } else {
+                format!("{DATA_DIR}-{port}")
+            },
+        );
     }
     Ok(checked)
 }
@@ -60,14 +72,14 @@ pub fn single_node_settings(file: &Path) -> Option<Settings> {
 /// Whether the data directory of these settings outlasts the node.
 #[must_use]
 pub fn keeps_data_dir(sources: &Sources, settings: &Settings) -> bool {
-    settings.persist == Persist::Shutdown || sources.given("data_dir").is_some()
+    settings.persist != Persist::Off || sources.given("data_dir").is_some()
 }
 
 /// The name of the single node's cluster.
 pub const SINGLE_CLUSTER: &str = "standalone";
 /// The name of a single node that keeps its data directory. This name must not depend on the node's port.
 pub const SINGLE_NAME: &str = "local";
-/// The data directory of a single node with `persist`, in the working directory.
+/// The data directory of a single node, in the working directory. A log on another port than the default has that appended.
 const DATA_DIR: &str = "quorate-data";
 const DEFAULTS: [(&str, &str); 9] = [
     ("cluster", SINGLE_CLUSTER),

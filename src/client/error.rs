@@ -98,6 +98,7 @@ impl Error {
             | RequestError::Update(UpdateError::Busy | UpdateError::Overloaded) => Self::Busy,
             RequestError::Merge(_)
             | RequestError::TooLong(_)
+            | RequestError::Unsaved
             | RequestError::Update(
                 UpdateError::Mergeable | UpdateError::TooManyKeys(_) | UpdateError::TooManyBytes(_),
             ) => Self::Refused(error_text(error)),

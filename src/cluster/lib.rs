@@ -6,6 +6,7 @@ pub mod anti_entropy;
 pub mod change;
 pub mod epoch;
 pub mod image;
+pub mod log;
 pub mod membership;
 pub mod proxies;
 pub mod status;

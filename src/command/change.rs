@@ -7,7 +7,6 @@ use super::effort::SLOW_BYTES;
 use super::state::locks::LOCAL_BYTES;
 use super::update::{REPLIES_BYTES_MAX, Update};
 use super::{Context, ExpiryArg, Held, PlainSet, Reply, State, Step, StepReply};
-use crate::refusals::OUT_OF_MEMORY;
 use quorate_core::model::{
     Database, Flushes, HlcTime, KeyLock, Kind, Lead, Millis, StoredCollection, TransactionId,
     Version, WriteRole,
@@ -446,7 +445,7 @@ fn transaction_within(
         }
         if context.limit.take_lack_of_memory() && updates.len() > 1 {
             *state = before;
-            return Reply::error(OUT_OF_MEMORY);
+            return Reply::no_room(context.bounds.headroom);
         }
         bytes += reply.bytes();
         memory += reply.decoded_memory();

@@ -116,7 +116,7 @@ pub use self::multi_key::{
 };
 pub use self::plain_set::PlainSet;
 pub use self::queries::{Effort, Queries};
-pub use self::refusals::{OUT_OF_MEMORY, TOOK_LONG};
+pub use self::refusals::{OUT_OF_MEMORY, TOOK_LONG, UNSAVED};
 pub use self::reply::{Reply, Rows, Typed, WRONG_TYPE};
 pub use self::script::{
     Ended, KnownScripts, Limit, Pace, Script, ScriptError, Watch, check_script, script_bytes_max,
@@ -363,8 +363,14 @@ pub enum ServerCommand<'a> {
         /// How long the client waits; `None`: without end.
         timeout: Option<Duration>,
     },
-    /// `WAITAOF`. No node has an append-only file, so a wait for one can only time out.
+    /// `BGSAVE` and `BGREWRITEAOF`, with the reply.
+    Compact(&'static str),
+    /// `LASTSAVE`
+    LastSave,
+    /// `WAITAOF`
     WaitAof {
+        /// How many copies of the client's writes are to be on disk.
+        copies: usize,
         /// How long the client waits; `None`: without end.
         timeout: Option<Duration>,
     },

@@ -1,6 +1,7 @@
 //! The errors of limits that Redis lacks. A script or a transaction that meets one is undone as a whole.
 
 use super::{Context, Limit, Reply};
+use quorate_core::model::Headroom;
 
 impl Context<'_> {
     pub(crate) fn collection_bytes_max(self) -> usize {
@@ -84,8 +85,21 @@ impl Reply {
     }
 }
 
+impl Reply {
+    /// The error for a request that this headroom does not admit.
+    pub(crate) fn no_room(headroom: Headroom) -> Self {
+        Self::error(if headroom == Headroom::UNSAVED {
+            UNSAVED
+        } else {
+            OUT_OF_MEMORY
+        })
+    }
+}
+
 /// It begins with the text of Redis, by which clients know this error.
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'. Keys are evicted only if the setting `cache` names their database.";
+/// The code is that of Redis when it cannot write its append-only file.
+pub const UNSAVED: &str = "MISCONF most home nodes of the key cannot save it to disk, so they take no more data: see their logs, and free or mend their data directories";
 /// How the error of a transaction begins that has run out of time.
 pub const TOOK_LONG: &str = "ERR the transaction took longer than";
 /// For 0.4.0; goes in 0.6.0.

@@ -1,6 +1,6 @@
 //! Refuses a change that adds more than a full home admits.
 
-use super::{Context, OUT_OF_MEMORY, Reply, State};
+use super::{Context, Reply, State};
 use quorate_core::model::WriteRole;
 
 impl State {
@@ -21,6 +21,6 @@ impl State {
             return reply;
         }
         *self = before;
-        Reply::error(OUT_OF_MEMORY)
+        Reply::no_room(headroom)
     }
 }

@@ -328,15 +328,15 @@ settings! {
         pub max_clock_drift: Duration = "10s", like "1s", within "1ms" to "1d";
 
         /// How long a node that is stopped waits for running requests to finish. It may take as long again
-        /// to write its records (`persist`).
+        /// to write an image (`persist`); the write log is finished in any case.
         pub shutdown_timeout: Duration = "10s", like "30s", within "0s" to "1h";
 
-        /// "shutdown": a clean stop writes the records to `data_dir`, unencrypted, and the next start
-        /// restores them. "off": they are only in memory.
-        pub persist: Persist = "off", like "shutdown";
+        /// What is saved in `data_dir`, unencrypted. "log": each change of a kept key within a second, and cache
+        /// keys at a clean stop. "shutdown": all keys, but only at a clean stop. "off": nothing.
+        pub persist: Persist = "log", like "off";
 
-        /// After a longer stop than this, records on disk are used only where a running node has the same.
-        /// Applications could not delete keys while the cluster was down.
+        /// After a longer stop than this, cache keys on disk are used only where a running node has the same:
+        /// applications could not delete them meanwhile. With persist = "shutdown", that holds for all keys.
         pub restore_max_age: Duration = "10m", like "1h", within "1s" to "365d";
     }
 

@@ -181,6 +181,8 @@ pub enum Persist {
     Off,
     /// At a clean stop.
     Shutdown,
+    /// Kept keys all the time, and cache keys at a clean stop.
+    Log,
 }
 
 /// What a node says to the commands of Redis Cluster.
@@ -279,7 +281,7 @@ one_of_words! {
     ClusterMode = "\"off\" or \"emulated\"" { "off" | "no" => Off, "emulated" => Emulated }
     OnLoss = "\"wait\" or \"continue\"" { "wait" => Wait, "continue" => Continue }
     OnShutdown = "\"stay\" or \"leave\"" { "stay" => Stay, "leave" => Leave }
-    Persist = "\"off\" or \"shutdown\"" { "off" => Off, "shutdown" => Shutdown }
+    Persist = "\"log\", \"shutdown\" or \"off\"" { "log" => Log, "shutdown" => Shutdown, "off" => Off }
     PipelineOrder = "\"barriers\" or \"strict\"" { "barriers" => Barriers, "strict" => Strict }
     Role = "\"member\" or \"proxy\"" { "member" => Member, "proxy" => Proxy }
 }

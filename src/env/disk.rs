@@ -5,6 +5,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use thiserror::Error;
 
 use super::journal::{Found, Journal};
@@ -50,6 +51,19 @@ pub trait Disk: Debug + Send + Sync + 'static {
             cause,
         })?;
         self.write(name, &content)
+    }
+
+    /// Adds to the end of a long file that exists, and syncs it. A crash or an error may leave a part of that.
+    fn append_long(&self, name: &str, parts: &[Bytes]) -> Result<(), DiskError> {
+        self.write(
+            name,
+            &[self.read(name)?.unwrap_or_default(), parts.concat()].concat(),
+        )
+    }
+
+    /// The names of the files.
+    fn names(&self) -> Result<Vec<String>, DiskError> {
+        Ok(Vec::new())
     }
 
     /// Opens a long file, which stays readable if it is renamed or removed; `None` if it does not exist.

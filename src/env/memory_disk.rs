@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
+
 use super::disk::{Disk, DiskError};
 use super::journal::{Found, Journal, MemoryJournal};
 use quorate_core::model::lock;
@@ -23,6 +25,21 @@ impl Disk for MemoryDisk {
         let mut files = lock(&self.files);
         files.insert(name.to_owned(), content.to_owned());
         Ok(())
+    }
+
+    fn append_long(&self, name: &str, parts: &[Bytes]) -> Result<(), DiskError> {
+        let mut files = lock(&self.files);
+        files
+            .entry(name.to_owned())
+            .or_default()
+            .extend(parts.concat());
+        Ok(())
+    }
+
+    fn names(&self) -> Result<Vec<String>, DiskError> {
+        let files = lock(&self.files);
+        let present = files.iter().filter(|(_, content)| !content.is_empty());
+        Ok(present.map(|(name, _)| name.clone()).collect())
     }
 
     fn journal(&self, name: &str) -> Result<(Arc<dyn Journal>, Found), DiskError> {

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::ErrorKind::{QuotaExceeded, StorageFull};
-use std::io::{self, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 
+use bytes::Bytes;
 use tracing::warn;
 
 use super::disk::{Disk, DiskError};
@@ -30,13 +31,15 @@ pub struct RealDisk {
     is_closed: AtomicBool,
     /// Held while the file of [`Self::probe`] exists.
     probing: Mutex<()>,
+    /// The file that was last appended to. It stays open, because clients may use up all descriptors.
+    appended: Mutex<Option<(String, File)>>,
 }
 
 impl RealDisk {
     /// Opens a directory, creates it if needed, and checks that it can be written. A full disk is no error: the files that
     /// exist can still be read, and mostly be replaced.
     pub fn open(dir: &Path) -> Result<Self, DiskError> {
-        fs::create_dir_all(dir).map_err(failed("create the directory", dir))?;
+        create_private(dir)?;
         let disk = Self {
             dir: dir.to_owned(),
             journals: Mutex::default(),
@@ -45,6 +48,7 @@ impl RealDisk {
             writing: RwLock::default(),
             is_closed: AtomicBool::new(false),
             probing: Mutex::default(),
+            appended: Mutex::default(),
         };
         // Otherwise the error would appear only at the first membership change.
         if let Some(error) = disk.probe()? {
@@ -131,6 +135,7 @@ impl Disk for RealDisk {
             .write(true)
             .create(true)
             .truncate(false)
+            .mode(0o600)
             .open(&spare);
         let mut file = opened.map_err(failed("create", &spare))?;
         file.write_all(content).map_err(failed("write", &spare))?;
@@ -142,7 +147,9 @@ impl Disk for RealDisk {
         }
         if fs::metadata(&spare).map_or_default(|spare| spare.len()) < length {
             // Takes the room for the next write. Without it, that one needs free space.
-            let _reserved = fs::write(&spare, content);
+            let _reserved = options
+                .open(&spare)
+                .and_then(|mut spare| spare.write_all(content));
         }
         self.sync_names()
     }
@@ -167,6 +174,35 @@ impl Disk for RealDisk {
             .map_err(failed("create", &path))?;
         fill(&mut file).map_err(failed("write", &path))?;
         file.sync_all().map_err(failed("sync", &path))
+    }
+
+    fn append_long(&self, name: &str, parts: &[Bytes]) -> Result<(), DiskError> {
+        let path = self.dir.join(name);
+        let open = lock(&self.appended).take().filter(|(last, _)| last == name);
+        let file = match open {
+            Some((_, file)) => file,
+            None => OpenOptions::new()
+                .append(true)
+                .open(&path)
+                .map_err(failed("open", &path))?,
+        };
+        let mut out = BufWriter::with_capacity(WRITTEN_BYTES, &file);
+        let written = parts.iter().try_for_each(|part| out.write_all(part));
+        written
+            .and_then(|()| out.flush())
+            .map_err(failed("write", &path))?;
+        drop(out);
+        file.sync_data().map_err(failed("sync", &path))?;
+        *lock(&self.appended) = Some((name.to_owned(), file));
+        Ok(())
+    }
+
+    fn names(&self) -> Result<Vec<String>, DiskError> {
+        let entries = fs::read_dir(&self.dir).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+        let entries = entries.map_err(failed("list", &self.dir))?.into_iter();
+        Ok(entries
+            .filter_map(|entry| entry.file_name().into_string().ok())
+            .collect())
     }
 
     fn open_long(&self, name: &str) -> Result<Option<Box<dyn LongFile>>, DiskError> {
@@ -201,6 +237,8 @@ impl Disk for RealDisk {
 
     fn journal(&self, name: &str) -> Result<(Arc<dyn Journal>, Found), DiskError> {
         let dir = self.dir.join(name);
+        // On a full disk this fails, and the journal reports that.
+        let _created = create_private(&dir);
         let inherited = lock(&self.inherited).remove(name);
         let (journal, found) = match inherited {
             Some(mut until_closed) => {
@@ -235,6 +273,15 @@ fn is_exchanged(one: &Path, other: &Path) -> bool {
 #[cfg(not(target_os = "linux"))]
 fn is_exchanged(_: &Path, _: &Path) -> bool {
     false
+}
+
+/// Creates a directory that only this user can enter, unless it exists.
+fn create_private(dir: &Path) -> Result<(), DiskError> {
+    let created = fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir);
+    created.map_err(failed("create the directory", dir))
 }
 
 fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DiskError {
@@ -294,3 +341,5 @@ mod tests {
         assert!(error.to_string().contains("/proc/quorate/data"), "{error}");
     }
 }
+/// Short parts are written together, up to this size.
+const WRITTEN_BYTES: usize = 256 * 1024;

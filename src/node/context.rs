@@ -172,6 +172,7 @@ impl NodeContext {
         let is_alone = self.quorum.n() == 1
             && self.merging.conflicts.keyspaces.is_empty()
             && !self.neighbours.has_proxies()
+            && !self.full_homes.has_unsaved()
             && Liveness::<Instant>::is_alone(self.self_tag, view);
         let service = self.service.as_deref()?;
         (is_alone && service.replica.seals.count() == 0).then_some(service)

@@ -252,6 +252,7 @@ impl RingPolicy {
         let mut others = state.peer_rules.clone();
         others.retain(|rules| *rules != own && !own.keeps_all());
         others.dedup();
+        self.replica.store.unsaved.set_rules(own.clone());
         self.replica.memory().set_policy(policy);
         self.replica
             .set_eviction_turns(EvictionTurns { own, others }, self.env.clock.wall());

@@ -9,6 +9,7 @@ mod agreement;
 mod busy_keys;
 mod caspaxos;
 mod contacts;
+pub mod cut;
 mod description;
 mod eviction;
 mod exchange;
@@ -84,4 +85,9 @@ pub use watch::{
 };
 pub use write::{WriteAction, WriteOp, WritePlan};
 
-quorate_core::decodable!(Updated, runner::ForwardedTransaction, runner::Served);
+quorate_core::decodable!(
+    cut::LogReport,
+    Updated,
+    runner::ForwardedTransaction,
+    runner::Served
+);

@@ -277,7 +277,9 @@ impl Store {
         let Some(group) = partitions.first().map(|first| group_of(*first)) else {
             return 0;
         };
-        let Some(mut group) = self.groups.get_mut(&group) else {
+        let group = self.groups.get_mut(&group);
+        self.unsaved.on_cleared(partitions);
+        let Some(mut group) = group else {
             return 0;
         };
         let group = &mut *group;

@@ -92,6 +92,7 @@ impl Store {
         if packed.is_value() && !no_change {
             let before = Held::of(packed);
             let share_before = self.share(key.hash, packed.record());
+            let replaced = self.unsaved.replaced(key, packed);
             let place = slab.restamp(slot.place(), |held| {
                 let changed = RecordRef { expiry, ..held };
                 RecordRef {
@@ -99,6 +100,9 @@ impl Store {
                     ..changed
                 }
             });
+            if self.unsaved.may_log(key) {
+                self.unsaved.note(key, slab.get(place), replaced);
+            }
             self.changes.note(key.hash);
             self.tell_observer(key, Some(slab.get(place).stamp()));
             slot.set_changed(place);

@@ -163,6 +163,9 @@ impl Store {
             }
         }
         self.flushes.is_any.store(true, Ordering::Release);
+        if is_news && self.keys() > 0 {
+            self.unsaved.on_dropped();
+        }
         is_news
     }
 
@@ -210,6 +213,7 @@ impl Store {
             !is_later
         });
         if !lost.is_empty() {
+            self.unsaved.on_dropped();
             let epoch = group.digests.epoch();
             self.recount(group, epoch);
             self.tidy(group);

@@ -47,6 +47,7 @@ impl Store {
         slot.add_use();
         let place = slot.place();
         let before = Held::of(packed);
+        let replaced = self.unsaved.replaced(key, packed);
         let Some(entries) = group.slab.swap_entries(place, None) else {
             return false;
         };
@@ -72,6 +73,7 @@ impl Store {
                     key,
                     Arriving {
                         ready,
+                        replaced,
                         ..Arriving::new(record)
                     },
                     now,

@@ -21,16 +21,19 @@ mod in_place;
 mod inventory;
 mod largest;
 mod listing;
+mod log_entry;
 mod merge;
 mod observed;
 mod packed;
 mod prefetch;
 mod purge;
+mod saved;
 mod scan;
 mod settled;
 mod share;
 mod slab;
 mod together;
+mod unsaved;
 mod uses;
 
 use std::ops::DerefMut;
@@ -62,6 +65,7 @@ pub use expiry::ExpiryChange;
 pub use inventory::Inventory;
 pub use largest::LargestValues;
 pub use listing::ListedKey;
+pub use log_entry::{LogEntry, base_name};
 pub use merge::Merge;
 pub use observed::ChangeObserver;
 pub use packed::ReadyRecord;
@@ -71,11 +75,13 @@ use quorate_core::model::{
     Body, Epoch, HashedKey, KeyHasher, KeyUsage, Kind, Millis, PartitionId, Prior, Record,
     RecordRef, Summary, Tag, Version,
 };
+pub use saved::SavedRecord;
 pub use scan::{KeyList, KeyState, ListedRecord, ScanSlice, SizedRecord};
 pub use settled::{SettledState, TablePlace};
 pub use share::Share;
 use together::GatedGroups;
 pub use together::Replacement;
+pub use unsaved::{Batch, Unsaved};
 
 /// All records of one node.
 #[derive(Debug)]
@@ -85,6 +91,8 @@ pub struct Store {
     groups: GatedGroups,
     /// The last flush of each database.
     pub flushes: Arc<HeldFlushes>,
+    /// The changes that wait for the write log.
+    pub unsaved: Unsaved,
     /// The newest digest epoch that any group was advanced to.
     epoch: AtomicU64,
     keys: AtomicU64,
@@ -152,6 +160,7 @@ impl Store {
             limits,
             groups: GatedGroups::default(),
             flushes: Arc::default(),
+            unsaved: Unsaved::default(),
             epoch: AtomicU64::new(0),
             keys: AtomicU64::new(0),
             tombstones: AtomicU64::new(0),
@@ -386,7 +395,7 @@ impl Store {
         }
         let is_key = |slot: &Slot| slab.get(slot.place()).key() == key.bytes;
         let rehash = |slot: &Slot| table_hash(self.hasher.hash(slab.get(slot.place()).key()));
-        let changed = match table.entry(table_hash(key.hash), is_key, rehash) {
+        let (changed, place, replaced) = match table.entry(table_hash(key.hash), is_key, rehash) {
             Entry::Vacant(vacant) => {
                 if let Some(purges) = purges.as_ref().filter(|all| all.keeps_out(key, &arriving)) {
                     let by = Prior::of(purges.floor(key.partition));
@@ -409,14 +418,20 @@ impl Store {
                 vacant.insert(Slot::new(place, arrival));
                 let share = self.share(key.hash, record);
                 digests.change(place_in_group(key.partition), None, share);
-                Changed {
+                let changed = Changed {
                     prior: Prior::default(),
                     before: Held::default(),
                     after,
                     share: Some(share),
-                }
+                };
+                (changed, place, None)
             }
             Entry::Occupied(mut occupied) => {
+                let held = slab.get(occupied.get().place());
+                let replaced = arriving
+                    .replaced
+                    .take()
+                    .or_else(|| self.unsaved.replaced(key, held));
                 let of_group = GroupParts {
                     slab,
                     digests,
@@ -424,7 +439,7 @@ impl Store {
                     expired,
                 };
                 match self.replace_in(of_group, occupied.get_mut(), key, arriving, now) {
-                    Ok(changed) => changed,
+                    Ok(changed) => (changed, occupied.get().place(), replaced),
                     Err(refused) => return refused,
                 }
             }
@@ -432,6 +447,9 @@ impl Store {
         if let Some(share) = changed.share {
             group.due.note(share, record, digests.epoch());
             group.has_aged |= record.hides_from().is_some() && !share.is_counted(digests.epoch());
+        }
+        if self.unsaved.may_log(key) {
+            self.unsaved.note(key, slab.get(place), replaced);
         }
         self.on_written(key, record, changed.after.bytes);
         promises.on_taken(key.hash, record.stamp());
@@ -721,6 +739,8 @@ struct Arriving<'a> {
     /// Whether the arriving record includes the one that is held, whatever their stamps are.
     is_merged: bool,
     origin: Origin,
+    /// What the key held, if that was changed in place.
+    replaced: Option<unsaved::Replaced>,
 }
 
 impl<'a> Arriving<'a> {
@@ -731,6 +751,7 @@ impl<'a> Arriving<'a> {
             confirmed_at: None,
             is_merged: false,
             origin: Origin::Unknown,
+            replaced: None,
         }
     }
 

@@ -4,8 +4,8 @@
 //! of a group meanwhile releases it and waits. Once the first has held each of its own groups for a moment, no other thread is in them.
 
 use std::hash::BuildHasherDefault;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard};
 
 use dashmap::DashMap;
 use dashmap::mapref::one::{Ref, RefMut};
@@ -58,6 +58,11 @@ impl GatedGroups {
             drop(group);
             drop(lock(&self.gate));
         }
+    }
+
+    /// While this is held, no transaction is being written.
+    pub(super) fn hold_gate(&self) -> MutexGuard<'_, ()> {
+        lock(&self.gate)
     }
 
     /// Does not wait for long, because the holder of the lock may itself be waiting at the gate.

@@ -353,6 +353,7 @@ impl Plan {
             ("max_value_bytes", "1MiB".to_owned()),
             ("max_clock_drift", ms(DRIFT_MAX)),
             ("cache", "all".to_owned()),
+            ("persist", "off".to_owned()),
             ("keyspace_evict", full::kept() + ",first:=first"),
             ("keyspace_conflict", crate::merging::KEYSPACES.to_owned()),
         ];
@@ -448,9 +449,13 @@ impl Cluster {
             is_scarce: plan.breakage.is_none() && seed % 3 == 1,
             has_previous_release: crate::previous::is_in(seed),
             sidecars: None,
-            more_settings: Vec::from_iter(
-                (breakage.is_none() && seed % 4 == 1).then(|| "persist=shutdown".into()),
-            ),
+            more_settings: match seed % 4 {
+                _ if breakage.is_some() => Vec::new(),
+                1 => vec!["persist=shutdown".into()],
+                3 if plan.memory.is_some() => vec!["persist=log".into()],
+                3 => vec!["persist=log".into(), "cache=none".into()],
+                _ => Vec::new(),
+            },
             contacts: Contacts::new(&gossip::SEEDS, &[]),
             plan,
         }
@@ -498,6 +503,7 @@ impl Cluster {
             doors.memory_limit.on_measured(4 << 40, 0);
         }
         let mut started = self.assemble(node, doors);
+        started.status.restart.log.compact_from(4_096);
         let held = match memory {
             _ if node.has_image => None,
             Memory::Nothing => None,
@@ -712,7 +718,10 @@ impl Cluster {
                 .status
                 .saving(Duration::from_secs(10))
                 .persist(Duration::from_secs(10), drop);
-            node.has_image = matches!(node.disk.open_long("image.sealed"), Ok(Some(_)));
+            let names = node.disk.names().expect("memory can be listed");
+            node.has_image = names
+                .iter()
+                .any(|name| name == "image.sealed" || name.starts_with("log."));
             let store = running.node.status.store;
             // A real node restarts empty. Old data is harmless only while the tombstones for it exist.
             let mut partitions = (0..store.groups()).flat_map(Store::partitions_of);

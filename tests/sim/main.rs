@@ -16,6 +16,7 @@ mod changes;
 mod checker;
 mod cluster;
 mod costs;
+mod crashes;
 mod decisions;
 mod deployed;
 mod entropy;
@@ -222,6 +223,7 @@ fn one_seed() {
         Family::Splits => seeds::show(stand_ins::splits::run(seed, breakage)),
         Family::Backlogs => seeds::show(backlogs::run(seed)),
         Family::Stalls => seeds::show(stalls::run(seed)),
+        Family::Crashes => seeds::show(crashes::run(seed)),
         Family::Stops => seeds::show(stops::run(seed)),
         Family::Lifetimes => seeds::show(lifetimes::run(seed)),
         Family::Transfers => seeds::show(transfers::run(seed, breakage)),

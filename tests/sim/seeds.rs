@@ -43,11 +43,12 @@ pub(crate) enum Family {
     Lifetimes,
     Backlogs,
     Stops,
+    Crashes,
     Queues,
 }
 
 impl Family {
-    const ALL: [Self; 22] = [
+    const ALL: [Self; 23] = [
         Self::Levels,
         Self::Zombies,
         Self::Updates,
@@ -69,6 +70,7 @@ impl Family {
         Self::Lifetimes,
         Self::Backlogs,
         Self::Stops,
+        Self::Crashes,
         Self::Queues,
     ];
 
@@ -146,7 +148,7 @@ impl Family {
             | Self::Sleepers
             | Self::Lifetimes => true,
             // So do native clients for their own.
-            Self::Fills | Self::Stops | Self::Queues => true,
+            Self::Fills | Self::Stops | Self::Crashes | Self::Queues => true,
         };
         has_gossip
             || (variant.breakage().is_none() && crate::world::sidecars::are_in(seed))
@@ -235,6 +237,7 @@ impl Family {
             Self::Backlogs => crate::backlogs::run(seed).err(),
             Self::Stalls => stalls::run(seed).err(),
             Self::Queues => crate::queues::run(seed, breakage).err(),
+            Self::Crashes => crate::crashes::run(seed).err(),
             Self::Stops => crate::stops::run(seed).err(),
             Self::Lifetimes => crate::lifetimes::run(seed).err(),
             Self::StandIns => crate::stand_ins::cases::run(seed, breakage).err(),

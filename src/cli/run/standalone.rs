@@ -8,6 +8,7 @@ use std::os::unix::net::SocketAddr as UnixAddr;
 use anyhow::{Context, anyhow, ensure};
 
 use crate::app::bundle::{CA_FILE, CERT_FILE, DATA_DIR, KEY_FILE, is_bundle};
+use crate::app::check_data_dir;
 use crate::app::single::{SINGLE_CLUSTER, SINGLE_NAME, keeps_data_dir, load_single};
 use crate::cli::private_dir::PrivateDir;
 use crate::cli::sockets::{SOCKET_FILE, STANDALONE_PREFIX, standalone_dirs, temporary_dirs};
@@ -51,6 +52,10 @@ impl Standalone {
         let lock = File::open(dir.path())?;
         lock.lock()?;
         let keeps_data = keeps_data_dir(sources, &wanted);
+        if keeps_data {
+            let advice = "choose another one with --set data_dir=DIR, or save nothing with --set persist=off";
+            check_data_dir(&wanted.data_dir).map_err(|error| anyhow!("{error:#}; {advice}"))?;
+        }
         let name = if keeps_data {
             SINGLE_NAME.to_owned()
         } else {
@@ -110,9 +115,8 @@ impl Standalone {
 /// Prints how to use the node.
 pub(super) fn announce(settings: &Settings) {
     let keys = match settings.persist {
-        Persist::Off => {
-            "are lost when it stops (Ctrl-C); --set persist=shutdown keeps them".to_owned()
-        }
+        Persist::Off => "are lost when it stops (Ctrl-C)".to_owned(),
+        Persist::Log => format!("are saved in {}", settings.data_dir.display()),
         Persist::Shutdown => format!(
             "are saved in {} when it stops (Ctrl-C)",
             settings.data_dir.display()

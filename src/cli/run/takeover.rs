@@ -177,6 +177,7 @@ pub(super) fn release(
     let image = HandedFile::offer(&mut connections)
         .inspect_err(|error| warn!(%error, "cannot hand over the records"));
     let are_sent = Takeover::send_connections(connections);
+    records.flush_log();
     let background = u16::try_from(settings.quic_background_port).expect("the setting is a port");
     let addresses = [
         settings.quic_listen,

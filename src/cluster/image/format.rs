@@ -14,46 +14,46 @@ use bytes::Buf;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_64_with_seed};
 
 use super::records::RecordSet;
 use quorate_core::model::{HlcTime, KeyHasher, Millis, NodeTag, PartitionId, Version};
 use quorate_core::msgpack;
 use quorate_core::wire::encode;
-use quorate_env::LongFile;
+use quorate_env::{DiskError, LongFile};
 
 /// The header of an image: which node it belongs to, and what holds for all its partitions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Label {
-    pub(super) owner: Owner,
-    pub(super) epoch: u64,
-    pub(super) incarnation: u64,
+pub(crate) struct Label {
+    pub(crate) owner: Owner,
+    pub(crate) epoch: u64,
+    pub(crate) incarnation: u64,
     /// No record and no promise is newer.
-    pub(super) clock: HlcTime,
+    pub(crate) clock: HlcTime,
     /// The version up to which each database was flushed, by the number of the database.
-    pub(super) flushes: Vec<(u8, Version)>,
+    pub(crate) flushes: Vec<(u8, Version)>,
     /// See `Replica::exemptions`.
-    pub(super) exemptions: Vec<(Vec<u8>, bool)>,
+    pub(crate) exemptions: Vec<(Vec<u8>, bool)>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Owner {
-    pub(super) cluster: String,
-    pub(super) partitions: u32,
-    pub(super) node: NodeTag,
-    pub(super) ring: u64,
-    pub(super) disk: u64,
+pub(crate) struct Owner {
+    pub(crate) cluster: String,
+    pub(crate) partitions: u32,
+    pub(crate) node: NodeTag,
+    pub(crate) ring: u64,
+    pub(crate) disk: u64,
 }
 
 /// What is known of one partition besides its records.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(super) struct Section {
-    pub(super) partition: PartitionId,
+pub(crate) struct Section {
+    pub(crate) partition: PartitionId,
     /// `None`: it may lack something that the node has acknowledged.
-    pub(super) sealed_at: Option<Millis>,
-    pub(super) floor: Version,
+    pub(crate) sealed_at: Option<Millis>,
+    pub(crate) floor: Version,
     /// Unused, and written as 0.
-    pub(super) lost_until: HlcTime,
+    pub(crate) lost_until: HlcTime,
 }
 
 /// Why an image, or a part of it, is not trusted.
@@ -65,6 +65,12 @@ pub enum Flaw {
     /// A checksum is wrong at this offset.
     #[error("is damaged at byte {0}")]
     Damaged(u64),
+    /// The records of a log do not follow from each other.
+    #[error("has entries that do not fit together")]
+    Malformed,
+    /// The file cannot be opened.
+    #[error("cannot be read: {0}")]
+    Closed(#[from] DiskError),
     /// The end of the image is missing.
     #[error("is truncated")]
     Truncated,
@@ -95,14 +101,14 @@ pub enum Flaw {
 #[derive(Debug)]
 pub struct Image {
     file: Box<dyn LongFile>,
-    pub(super) label: Label,
-    pub(super) sections: BTreeMap<PartitionId, Located>,
+    pub(crate) label: Label,
+    pub(crate) sections: BTreeMap<PartitionId, Located>,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Located {
-    pub(super) section: Section,
-    pub(super) bytes: u64,
+pub(crate) struct Located {
+    pub(crate) section: Section,
+    pub(crate) bytes: u64,
     offset: u64,
     checksum: u64,
 }
@@ -138,19 +144,15 @@ impl Image {
     /// Reads and verifies the records of a partition.
     pub fn read(&self, partition: PartitionId, hasher: KeyHasher) -> Result<RecordSet, Flaw> {
         let of = self.sections.get(&partition).ok_or(Flaw::Truncated)?;
-        let bytes = Reader {
-            file: &*self.file,
-            at: of.offset,
-            end: u64::MAX,
-        }
-        .take(of.bytes)?;
-        let intact = Some(bytes).filter(|bytes| xxh3_64(bytes) == of.checksum);
-        intact
-            .and_then(|bytes| RecordSet::new(bytes, of.section.floor, hasher))
-            .ok_or(Flaw::Damaged(of.offset))
+        RecordSet::new(self.encoded(of)?, of.section.floor, hasher).ok_or(Flaw::Damaged(of.offset))
     }
 
-    pub(super) fn release(&self, partition: PartitionId) {
+    /// The verified bytes of a partition's records.
+    pub(crate) fn encoded(&self, of: &Located) -> Result<Vec<u8>, Flaw> {
+        read_checked(&*self.file, of.offset, of.bytes, of.checksum)
+    }
+
+    pub(crate) fn release(&self, partition: PartitionId) {
         if let Some(of) = self
             .sections
             .get(&partition)
@@ -161,10 +163,29 @@ impl Image {
     }
 }
 
-struct Reader<'a> {
-    file: &'a dyn LongFile,
+/// Reads bytes that must have this checksum.
+pub(crate) fn read_checked(
+    file: &dyn LongFile,
     at: u64,
-    end: u64,
+    bytes: u64,
+    checksum: u64,
+) -> Result<Vec<u8>, Flaw> {
+    let bytes = Reader {
+        file,
+        at,
+        end: u64::MAX,
+    }
+    .take(bytes)?;
+    Some(bytes)
+        .filter(|bytes| xxh3_64(bytes) == checksum)
+        .ok_or(Flaw::Damaged(at))
+}
+
+/// A position in a file.
+pub(crate) struct Reader<'a> {
+    pub(crate) file: &'a dyn LongFile,
+    pub(crate) at: u64,
+    pub(crate) end: u64,
 }
 
 impl Reader<'_> {
@@ -190,7 +211,7 @@ impl Reader<'_> {
     }
 
     /// Returns the checksum too.
-    fn block<T: DeserializeOwned>(&mut self, seed: u64) -> Result<(T, u64), Flaw> {
+    pub(crate) fn block<T: DeserializeOwned>(&mut self, seed: u64) -> Result<(T, u64), Flaw> {
         let damaged = Flaw::Damaged(self.at);
         let head = self.take(12)?;
         let mut head = &head[..];
@@ -209,7 +230,7 @@ impl Reader<'_> {
         ))
     }
 
-    fn take(&mut self, bytes: u64) -> Result<Vec<u8>, Flaw> {
+    pub(crate) fn take(&mut self, bytes: u64) -> Result<Vec<u8>, Flaw> {
         let offset = self.skip(bytes)?;
         let mut part = vec![0; usize::try_from(bytes).map_err(io::Error::other)?];
         self.file.read_part(offset, &mut part)?;
@@ -217,7 +238,7 @@ impl Reader<'_> {
     }
 
     /// Skips `bytes` bytes of the image. Returns the offset at which they begin.
-    fn skip(&mut self, bytes: u64) -> Result<u64, Flaw> {
+    pub(crate) fn skip(&mut self, bytes: u64) -> Result<u64, Flaw> {
         let next = self
             .at
             .checked_add(bytes)
@@ -227,38 +248,60 @@ impl Reader<'_> {
     }
 }
 
-pub(super) struct ImageWriter<W> {
+pub(crate) struct ImageWriter<W> {
     out: W,
     seed: u64,
 }
 
 impl<W: Write> ImageWriter<W> {
-    pub(super) fn begin(mut out: W, label: &Label) -> io::Result<Self> {
+    pub(crate) fn begin(mut out: W, label: &Label) -> io::Result<Self> {
         out.write_all(&[MAGIC, &FORMAT.to_le_bytes()].concat())?;
         let mut writer = Self { out, seed: 0 };
         writer.seed = writer.block(label)?;
         Ok(writer)
     }
 
-    pub(super) fn add(&mut self, section: Section, records: &[u8]) -> io::Result<()> {
-        self.block(&(section, records.len() as u64, xxh3_64(records)))?;
-        self.out.write_all(records)
+    /// Adds a partition, whose records are in these parts.
+    pub(crate) fn add(&mut self, section: Section, records: &[impl AsRef<[u8]>]) -> io::Result<()> {
+        let (bytes, checksum) = measure(records);
+        self.block(&(section, bytes, checksum))?;
+        records
+            .iter()
+            .try_for_each(|part| self.out.write_all(part.as_ref()))
     }
 
-    pub(super) fn finish(mut self) -> io::Result<()> {
+    pub(crate) fn finish(mut self) -> io::Result<()> {
         self.block(&None::<Section>)?;
         self.out.flush()
     }
 
     fn block(&mut self, content: &impl Serialize) -> io::Result<u64> {
-        let mut body = Vec::new();
-        encode(content, &mut body);
-        let bytes = u32::try_from(body.len()).map_err(io::Error::other)?;
-        let checksum = xxh3_64_with_seed(&body, self.seed);
-        self.out
-            .write_all(&[&bytes.to_le_bytes()[..], &checksum.to_le_bytes(), &body].concat())?;
+        let (block, checksum) = block(content, self.seed);
+        self.out.write_all(&block)?;
         Ok(checksum)
     }
+}
+
+/// Encodes a block. Returns its checksum too.
+pub(crate) fn block(content: &impl Serialize, seed: u64) -> (Vec<u8>, u64) {
+    let mut body = Vec::new();
+    encode(content, &mut body);
+    let bytes = u32::try_from(body.len()).expect("a block holds no records");
+    let checksum = xxh3_64_with_seed(&body, seed);
+    (
+        [&bytes.to_le_bytes()[..], &checksum.to_le_bytes(), &body].concat(),
+        checksum,
+    )
+}
+
+/// The length and the checksum of the bytes in these parts.
+pub(crate) fn measure(parts: &[impl AsRef<[u8]>]) -> (u64, u64) {
+    let mut checksum = Xxh3Default::new();
+    parts.iter().for_each(|part| checksum.update(part.as_ref()));
+    (
+        parts.iter().map(|part| part.as_ref().len() as u64).sum(),
+        checksum.digest(),
+    )
 }
 
 const MAGIC: &[u8] = b"QUORATE\0";

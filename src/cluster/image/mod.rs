@@ -1,15 +1,17 @@
-//! The image of a node's records, from a clean stop or a take-over. `docs/design/images.md` has the argument.
+//! What a node finds of its last run: an image from a clean stop or a take-over, or a [write log](crate::log).
+//! `docs/design/images.md` and `docs/design/log.md` have the argument.
 //!
 //! A sealed image is a replica that has paused. Any other one only saves downloads. Nothing of either reaches the store before
 //! [`sync`](super::sync) has compared it with other homes.
 
-mod format;
+pub(crate) mod format;
+mod logged;
 mod records;
 mod save;
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
+
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -17,19 +19,31 @@ use tracing::{debug, info, warn};
 
 pub use self::format::{Flaw, Image};
 use self::format::{Label, Owner};
-pub use self::records::{RecordSet, SavedRecord};
+use self::logged::FoundLog;
+pub(crate) use self::logged::Standing;
+pub use self::records::RecordSet;
 pub use self::save::Saving;
+use super::log::WriteLog;
 use super::membership::Directory;
-use quorate_core::model::{Database, KeyHasher, NodeTag, PartitionId, Version, lock};
+use quorate_config::Persist;
+use quorate_core::model::{
+    Database, HlcTime, KeyHasher, Lead, NodeTag, PartitionId, Version, lock,
+};
 use quorate_core::ring::View;
 use quorate_env::{AwaitedFile, Clock, Disk, DiskError, LongFile};
+use quorate_node::clock::agreed_clock::AgreedClock;
 use quorate_node::context::NodeContext;
 use quorate_node::replica::Replica;
+pub use quorate_store::SavedRecord;
 
 /// What a node has brought along from its last run.
 pub struct Restart {
-    /// [`Config::persists`], as it is now.
-    persists: AtomicBool,
+    /// [`Config::persist`], as it is now.
+    persist: Mutex<Persist>,
+    /// The log of this run.
+    pub log: Arc<WriteLog>,
+    directory: Arc<dyn Directory>,
+    agreed: Arc<AgreedClock>,
     /// The ring in which this node has started.
     pub(crate) view: Arc<View>,
     replica: Arc<Replica>,
@@ -48,8 +62,8 @@ pub struct Restart {
 /// The settings for images.
 #[derive(Debug, Clone, Copy)]
 pub struct Config {
-    /// Whether a clean stop writes one.
-    pub persists: bool,
+    /// What is saved.
+    pub persist: Persist,
     /// See `restore_max_age`.
     pub age_max: Duration,
 }
@@ -57,7 +71,14 @@ pub struct Config {
 #[derive(Default)]
 struct Found {
     image: Option<Arc<Image>>,
-    /// The partitions that may still be read from it.
+    log: Option<Arc<FoundLog>>,
+    /// Both have been looked for.
+    is_loaded: bool,
+    /// The cuts of the log are known.
+    is_settled: bool,
+    /// Some of the log cannot be read.
+    has_flawed_log: bool,
+    /// The partitions that may still be read from one of them.
     left: BTreeSet<PartitionId>,
     /// The file name under which the image was found; `None`: the image was handed over.
     name: Option<&'static str>,
@@ -65,50 +86,61 @@ struct Found {
 }
 
 impl Restart {
-    /// Finds the image, if there is one. Call it before the node acknowledges anything.
+    /// Finds the image and the log, if there are any. Call it before the node acknowledges anything.
     ///
     /// # Errors
     /// If a seal cannot be broken. After a crash it would be trusted again.
     pub fn open(
         node: &NodeContext,
         replica: Arc<Replica>,
-        directory: &dyn Directory,
+        directory: Arc<dyn Directory>,
+        agreed: Arc<AgreedClock>,
         config: Config,
     ) -> Result<Arc<Self>, DiskError> {
         let view = Arc::clone(&node.view.borrow());
         let disk = &node.env.disk;
         let this = Arc::new(Self {
-            owner: owner(node.self_tag, &view, directory),
+            owner: owner(node.self_tag, &view, &*directory),
             view,
-
+            log: WriteLog::new(
+                node.env.clone(),
+                Arc::clone(&replica),
+                Arc::clone(&directory),
+                node.self_tag,
+            )?,
             replica,
             hasher: node.hasher,
             disk: Arc::clone(disk),
             clock: Arc::clone(&node.env.clock),
-            persists: config.persists.into(),
+            persist: Mutex::new(config.persist),
             config,
             last_incarnation: directory.last_incarnation(),
+            directory,
+            agreed,
             awaited: Mutex::new(disk.take_handed_image()),
             found: Mutex::default(),
         });
+        if this.logs() {
+            this.log.turn_on();
+        }
+        this.held()
+            .for_each(|partition| this.replica.seals.set(partition, true));
         if lock(&this.awaited).is_some() {
-            this.held()
-                .for_each(|partition| this.replica.seals.set(partition, true));
             return Ok(this);
         }
+        let mut image = None;
         for name in [SEALED, UNFINISHED, OPENED] {
-            let Some(file) = disk.open_long(name)? else {
-                continue;
-            };
-            if name != OPENED {
-                disk.rename_long(name, OPENED)?;
+            image = disk.open_long(name)?;
+            if image.is_some() {
+                if name != OPENED {
+                    disk.rename_long(name, OPENED)?;
+                }
+                lock(&this.found).name = Some(name);
+                break;
             }
-            lock(&this.found).name = Some(name);
-            this.held()
-                .for_each(|partition| this.replica.seals.set(partition, true));
-            this.adopt(file);
-            break;
         }
+        this.adopt(image);
+        this.log.flush();
         Ok(this)
     }
 
@@ -116,46 +148,55 @@ impl Restart {
     pub fn await_image(&self) {
         let mut awaited = lock(&self.awaited);
         if let Some(wait) = awaited.take() {
-            self.adopt(wait());
+            self.adopt(Some(wait()));
         }
     }
 
-    /// Leaves only those partitions sealed that the image vouches for.
-    fn adopt(&self, file: Box<dyn LongFile>) {
-        let image = self
-            .examine(file)
-            .inspect_err(|flaw| self.report(flaw))
-            .ok();
+    /// Leaves only those partitions sealed that the image vouches for, or that the log has.
+    fn adopt(&self, file: Option<Box<dyn LongFile>>) {
+        let is_handed = file.is_some() && lock(&self.found).name.is_none();
+        let image = file.and_then(|file| {
+            self.examine(file)
+                .inspect_err(|flaw| self.report(flaw))
+                .ok()
+        });
         let trusted = image.as_ref().filter(|image| {
             self.resume(&image.label)
                 .inspect_err(|flaw| self.report(flaw))
                 .is_ok()
         });
-        if trusted.is_some() && self.view.params().n == 1 {
+        let sealed = trusted.map_or_default(|image| self.sealed_in(image));
+        let lacking =
+            BTreeSet::from_iter(self.held().filter(|partition| !sealed.contains(partition)));
+        let log = (!is_handed || !lacking.is_empty())
+            .then(|| self.open_log(&lacking))
+            .flatten();
+        let logged = log.as_ref().map_or_default(|log| log.partitions.clone());
+        if self.view.params().n == 1 && (trusted.is_some() || (log.is_some() && self.is_alone())) {
             // The clock of the last run is back, and no other home could vote meanwhile.
             self.replica.vote_at_once();
         }
-        let sealed = trusted.map_or_default(|image| self.sealed_in(image));
         // First, because peers may read a sealed partition as soon as the image is there.
-        for partition in self.held().filter(|partition| !sealed.contains(partition)) {
-            self.replica.seals.set(partition, false);
+        for partition in lacking.difference(&logged) {
+            self.replica.seals.set(*partition, false);
         }
+        let mut found = lock(&self.found);
+        found.left = logged;
         if let Some(image) = image {
             info!(
                 partitions = image.sections.len(),
                 sealed = sealed.len(),
                 "found an image of this node's records"
             );
-            let mut found = lock(&self.found);
-            found.left = self
-                .view
-                .params()
-                .partitions
-                .all()
-                .filter(|partition| image.sections.contains_key(partition))
-                .collect();
+            let all = self.view.params().partitions.all();
+            found
+                .left
+                .extend(all.filter(|partition| image.sections.contains_key(partition)));
             found.image = Some(Arc::new(image));
         }
+        found.log = log.map(Arc::new);
+        found.is_settled = !sealed.is_empty();
+        found.is_loaded = true;
     }
 
     fn examine(&self, file: Box<dyn LongFile>) -> Result<Image, Flaw> {
@@ -179,13 +220,30 @@ impl Restart {
         if label.epoch != self.view.version() || label.incarnation < self.last_incarnation {
             return Err(Flaw::Outdated);
         }
+        self.resume_at(label.clock, &label.flushes)
+    }
+
+    /// Whether there is no other node, so that nothing else can have the records or the time.
+    fn is_alone(&self) -> bool {
+        self.view.params().n == 1 && self.view.members().len() == 1
+    }
+
+    fn resume_at(&self, time: HlcTime, flushes: &[(u8, Version)]) -> Result<(), Flaw> {
+        let hlc = &self.replica.clock.hlc;
+        if self.is_alone()
+            && let Err(drift) = hlc.check(time, self.clock.wall())
+        {
+            warn!(
+                behind_ms = drift.ahead_ms,
+                "the machine's clock is behind the last run, so this node keeps a lead on it"
+            );
+            let lead_ms = self.agreed.lead().ms() + drift.ahead_ms;
+            self.agreed
+                .set_lead(Lead::from_ms(lead_ms.next_multiple_of(1_000)));
+        }
         let wall = self.clock.wall();
-        self.replica
-            .clock
-            .hlc
-            .observe(label.clock, wall)
-            .map_err(|_| Flaw::Future)?;
-        for &(number, up_to) in &label.flushes {
+        hlc.observe(time, wall).map_err(|_| Flaw::Future)?;
+        for &(number, up_to) in flushes {
             let database = Database::try_from(i64::from(number)).map_err(|_| Flaw::Damaged(0))?;
             self.replica
                 .flushes
@@ -239,19 +297,30 @@ impl Restart {
         lock(&self.found).problem.clone()
     }
 
-    /// The length of a partition in the image; `None`: it is not there, or not any more.
+    /// About the length of a partition's saved records; `None`: they are not there, or not any more.
     pub(crate) fn bytes(&self, partition: PartitionId) -> Option<u64> {
-        Some(self.image_with(partition)?.sections.get(&partition)?.bytes)
+        match self.log_with(partition) {
+            Some(log) => Some(log.bytes(partition)),
+            None => Some(self.image_with(partition)?.sections.get(&partition)?.bytes),
+        }
     }
 
     /// Reads a partition, and blocks for that. One that is damaged loses its seal.
     pub(crate) fn read(&self, partition: PartitionId) -> Option<RecordSet> {
-        let read = self.image_with(partition)?.read(partition, self.hasher);
+        let log = self.log_with(partition);
+        let read = match &log {
+            Some(log) => log.read(partition, &self.log.cuts(), self.hasher),
+            None => self.image_with(partition)?.read(partition, self.hasher),
+        };
         // It may have been released meanwhile.
         if let Err(flaw) = &read
             && lock(&self.found).left.remove(&partition)
         {
-            self.report(flaw);
+            if log.is_some() {
+                self.report_log(flaw)
+            } else {
+                self.report(flaw)
+            }
             self.replica.seals.set(partition, false);
         }
         read.ok()
@@ -299,21 +368,37 @@ impl Restart {
         }
     }
 
-    /// Whether the same keys are exempt from eviction as in the last run.
-    pub(crate) fn has_same_exemptions(&self) -> bool {
-        lock(&self.found)
-            .image
-            .as_ref()
-            .is_some_and(|image| image.label.exemptions == self.replica.exemptions())
+    /// Tells the keys of a partition that the last run has not evicted.
+    pub(crate) fn exemptions(&self, partition: PartitionId) -> impl Fn(&[u8]) -> bool {
+        let log = self.log_with(partition);
+        let image = self.image_with(partition);
+        let is_same =
+            image.is_some_and(|image| image.label.exemptions == self.replica.exemptions());
+        move |key| match &log {
+            Some(log) => log.keeps(key),
+            None if is_same => self.replica.never_evicts(key),
+            None => Database::split(key).0 == Database::SYSTEM,
+        }
     }
 
-    /// Sets whether a clean stop writes an image.
-    pub fn set_persists(&self, persists: bool) {
-        self.persists.store(persists, Ordering::Relaxed);
+    /// Sets what is saved.
+    pub fn set_persist(&self, persist: Persist) {
+        *lock(&self.persist) = persist;
+        self.log.switch(self.logs());
     }
 
-    fn persists(&self) -> bool {
-        self.persists.load(Ordering::Relaxed)
+    fn persist(&self) -> Persist {
+        *lock(&self.persist)
+    }
+
+    /// Whether the settings ask for a write log, which a proxy leaves to the members.
+    #[must_use]
+    pub fn wants_log(&self) -> bool {
+        self.persist() == Persist::Log
+    }
+
+    fn logs(&self) -> bool {
+        self.wants_log() && self.directory.attachment().is_none()
     }
 
     /// The partitions that may still be read.
@@ -323,28 +408,41 @@ impl Restart {
 
     /// A partition is not needed any more.
     pub(crate) fn release(&self, partition: PartitionId) {
-        if let Some(image) = self.image_with(partition) {
-            lock(&self.found).left.remove(&partition);
+        let image = self.image_with(partition);
+        lock(&self.found).left.remove(&partition);
+        if let Some(image) = image {
             image.release(partition);
         }
     }
 
-    /// Removes the image after its use, so that deleted values do not stay on disk. It blocks.
+    /// Removes the files of the last run after their use, so that deleted values do not stay on disk. It blocks.
     pub(crate) fn close(&self) {
-        let image = lock(&self.found).image.take();
-        if image.is_some()
-            && let Err(error) = self.disk.remove_long(OPENED)
-        {
-            debug!(%error, "the image stays");
+        let mut found = lock(&self.found);
+        let (image, has_flaw) = (found.image.take(), found.has_flawed_log);
+        found.is_settled |= found.log.take().is_some();
+        drop(found);
+        self.log.on_restored(has_flaw);
+        if image.is_some() {
+            self.log.flush();
+            // While the log fails, this is all that is saved.
+            if !self.replica.cannot_save()
+                && let Err(error) = self.disk.remove_long(OPENED)
+            {
+                debug!(%error, "the image stays");
+            }
         }
     }
 
     fn image_with(&self, partition: PartitionId) -> Option<Arc<Image>> {
         let found = lock(&self.found);
+        let is_logged = found
+            .log
+            .as_ref()
+            .is_some_and(|log| log.partitions.contains(&partition));
         found
             .image
             .clone()
-            .filter(|_| found.left.contains(&partition))
+            .filter(|_| found.left.contains(&partition) && !is_logged)
     }
 
     fn held(&self) -> impl Iterator<Item = PartitionId> {
@@ -356,7 +454,16 @@ impl Restart {
     }
 }
 
-fn owner(node: NodeTag, view: &View, directory: &dyn Directory) -> Owner {
+/// The version up to which each database was flushed, by its number.
+pub(crate) fn saved_flushes(replica: &Replica) -> Vec<(u8, Version)> {
+    let flushes = replica.flushes.all();
+    let numbered = flushes
+        .iter()
+        .filter_map(|(database, up_to)| Some((u8::try_from(database.number()).ok()?, up_to)));
+    numbered.collect()
+}
+
+pub(crate) fn owner(node: NodeTag, view: &View, directory: &dyn Directory) -> Owner {
     let keeper = directory.keeper();
     Owner {
         cluster: view.params().cluster.clone(),

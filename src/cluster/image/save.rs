@@ -1,4 +1,4 @@
-//! Writes the image of a node that has stopped.
+//! Saves the records of a node that has stopped: it seals the log, or writes an image.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Write};
@@ -8,10 +8,10 @@ use std::time::Duration;
 use tracing::{error, info, warn};
 
 use super::format::{ImageWriter, Label, Section};
-use super::records::SavedRecord;
-use super::{OPENED, Restart, SEALED, UNFINISHED, owner};
+use super::{OPENED, Restart, SEALED, SavedRecord, Standing, UNFINISHED, owner, saved_flushes};
 use crate::membership::Directory;
-use quorate_core::model::HlcTime;
+use quorate_config::Persist;
+use quorate_core::model::{CacheRules, HlcTime};
 use quorate_core::ring::View;
 use quorate_env::trim_memory;
 use quorate_store::Store;
@@ -49,16 +49,78 @@ impl Saving {
         }
     }
 
-    /// Writes and seals the image if the node persists, and logs the outcome. It blocks. `on_progress` gets a percentage.
+    /// Saves what the node persists, and logs the outcome. It blocks. `time_max` limits only an image, for which `on_progress`
+    /// gets a percentage.
     pub fn persist(&self, time_max: Duration, on_progress: impl Fn(u32)) {
-        let Restart { disk, clock, .. } = &*self.restart;
-        if !self.restart.persists() || self.view.homes_held(self.label.owner.node) == 0 {
+        let restart = &*self.restart;
+        if self.view.homes_held(self.label.owner.node) == 0 {
             return;
         }
-        let begun = clock.monotonic();
         let on_group = |group| on_progress(100 * u32::from(group) / u32::from(self.store.groups()));
+        match restart.persist() {
+            Persist::Off => {}
+            Persist::Shutdown => self.write_image(time_max, on_group),
+            Persist::Log => {
+                restart.await_image();
+                let is_unrestored = |partition| {
+                    restart.replica.seals.has(partition)
+                        && restart.standing(partition) == Standing::Image
+                };
+                if self.seal_log() && !restart.held().any(is_unrestored) {
+                    self.write_cache(time_max, on_group);
+                } else {
+                    self.write_image(time_max, on_group);
+                }
+            }
+        }
+    }
+
+    /// Writes the last changes to the log, for a crash of the process that takes over. It blocks.
+    pub fn flush_log(&self) {
+        self.restart.log.flush();
+    }
+
+    fn seal_log(&self) -> bool {
+        let restart = &self.restart;
+        let replica = &restart.replica;
+        let whole = self.view.params().partitions.all().filter(|&partition| {
+            let is_sealed = replica.seals.has(partition)
+                && matches!(restart.standing(partition), Standing::Sealed { .. });
+            is_sealed || replica.is_complete(partition)
+        });
+        let is_sealed = restart.log.seal(self.label.epoch, whole.collect());
+        if is_sealed {
+            info!("sealed the write log");
+        } else {
+            error!("cannot finish the write log: it lacks the latest changes");
+        }
+        is_sealed
+    }
+
+    fn write_cache(&self, time_max: Duration, on_group: impl Fn(u16)) {
+        let rules = self.store.unsaved.rules();
+        if rules.keeps_all() {
+            return;
+        }
+        match self
+            .restart
+            .log
+            .write_cache(&mut |out| self.write(out, time_max, Some(&rules), &on_group))
+        {
+            Ok(()) => info!("saved this node's cache keys"),
+            Err(error) => {
+                error!(%error, "cannot save this node's cache keys: it will start without them")
+            }
+        }
+    }
+
+    fn write_image(&self, time_max: Duration, on_group: impl Fn(u16)) {
+        let Restart { disk, clock, .. } = &*self.restart;
+        let begun = clock.monotonic();
         let saved = disk
-            .write_long(UNFINISHED, &mut |out| self.write(out, time_max, on_group))
+            .write_long(UNFINISHED, &mut |out| {
+                self.write(out, time_max, None, &on_group)
+            })
             .and_then(|()| disk.rename_long(UNFINISHED, SEALED));
         match &saved {
             Ok(()) => info!(
@@ -83,28 +145,25 @@ impl Saving {
                 trim_memory();
             }
         };
-        if let Err(error) = self.write(out, time_max, free) {
+        if let Err(error) = self.write(out, time_max, None, free) {
             warn!(%error, "cannot hand over the records: the new process copies them from other nodes");
         }
     }
 
+    /// `logged`: the keys that these rules keep are left out.
     fn write(
         &self,
         out: &mut dyn Write,
         time_max: Duration,
+        logged: Option<&CacheRules>,
         on_group: impl Fn(u16),
     ) -> io::Result<()> {
         self.restart.await_image();
         let Restart { replica, clock, .. } = &*self.restart;
-        let flushes = replica.flushes.all();
+
         let label = Label {
             clock: replica.newest_time(clock.wall()),
-            flushes: flushes
-                .iter()
-                .filter_map(|(database, up_to)| {
-                    Some((u8::try_from(database.number()).ok()?, up_to))
-                })
-                .collect(),
+            flushes: saved_flushes(replica),
             exemptions: replica.exemptions(),
             ..self.label.clone()
         };
@@ -118,13 +177,18 @@ impl Saving {
                 );
                 break;
             }
-            self.write_group(group, &mut writer)?;
+            self.write_group(group, logged, &mut writer)?;
             on_group(group);
         }
         writer.finish()
     }
 
-    fn write_group(&self, group: u16, writer: &mut ImageWriter<impl Write>) -> io::Result<()> {
+    fn write_group(
+        &self,
+        group: u16,
+        logged: Option<&CacheRules>,
+        writer: &mut ImageWriter<impl Write>,
+    ) -> io::Result<()> {
         let restart = &self.restart;
         let replica = &self.restart.replica;
         let view = &self.view;
@@ -156,12 +220,17 @@ impl Saving {
                 lost_until: HlcTime::default(),
             };
             records.clear();
-            dump.show(|key, record, uses| SavedRecord { key, record, uses }.write(&mut records));
+            dump.show(|key, record, uses| {
+                if !logged.is_some_and(|rules| rules.keeps(key)) {
+                    SavedRecord { key, record, uses }.write(&mut records);
+                }
+            });
             if was_complete && replica.is_complete(partition) {
                 section.sealed_at = Some(restart.clock.wall());
             } else if is_sealed
-                && let Some((image, sealed)) =
-                    restart.image_with(partition).zip(restart.read(partition))
+                && let Some((image, sealed)) = restart
+                    .image_with(partition)
+                    .and_then(|image| Some((image, restart.read(partition)?)))
             {
                 // The node is stopped before it has restored this. The seal keeps its age.
                 restart.carry_over(&sealed, dump.floor, &mut records);
@@ -169,7 +238,7 @@ impl Saving {
                 section.sealed_at = image.sections[&partition].section.sealed_at;
             }
             section.sealed_at.take_if(|_| dump.has_gaps);
-            writer.add(section, &records)
+            writer.add(section, &[&records])
         })
     }
 }

@@ -154,6 +154,9 @@ pub struct Details {
     /// How much of the node's memory limit eviction cannot free, if that is worth a warning.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kept_percent: Option<u8>,
+    /// Whether the node's disk refuses the write log.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub cannot_save: bool,
     /// Which keys the node may evict.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cache_rules: Option<CacheRules>,
@@ -309,6 +312,7 @@ impl Load {
             || self.key_events != other.key_events
             || self.details.is_nearly_full != other.details.is_nearly_full
             || self.details.is_full != other.details.is_full
+            || self.details.cannot_save != other.details.cannot_save
             || self.details.cache_rules != other.details.cache_rules
             || self.details.overrides != other.details.overrides
             || self.details.addresses != other.details.addresses

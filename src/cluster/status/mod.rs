@@ -167,6 +167,7 @@ impl NodeStatus {
                     .filter(|percent| *percent >= NEAR_LIMIT_PERCENT),
                 is_nearly_full: self.replica.headroom().is_limited(),
                 is_full: self.replica.refuses_producers(),
+                cannot_save: self.replica.cannot_save(),
                 kept_percent: self
                     .replica
                     .measure_kept()

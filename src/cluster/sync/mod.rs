@@ -42,6 +42,7 @@ pub mod received_pages;
 pub mod record_pages;
 pub mod restore;
 mod sealed;
+mod trailing;
 pub mod transfers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -105,8 +106,7 @@ struct Progress {
     /// The other reachable nodes that hold data. Any of them may be a former home of a partition.
     with_copies: BTreeSet<NodeTag>,
     homes: BTreeMap<PartitionId, Copying>,
-    /// Since when nodes that are being removed have been unreachable.
-    leaving: BTreeMap<NodeTag, Instant>,
+    leaving: Leaving,
     /// The view that was followed last.
     followed: Option<View>,
     patience: PagePatience,
@@ -120,24 +120,33 @@ struct Progress {
     proven: BTreeSet<NodeTag>,
 }
 
-impl Progress {
-    /// The nodes that are being removed, and from which nothing is expected any more.
-    fn lost_nodes(&mut self, view: &View, now: Instant) -> BTreeSet<NodeTag> {
+/// Since when nodes that are being removed have been unreachable.
+#[derive(Debug, Default)]
+struct Leaving(BTreeMap<NodeTag, Instant>);
+
+impl Leaving {
+    /// Those from which nothing is expected any more.
+    fn lost(&mut self, view: &View, now: Instant) -> BTreeSet<NodeTag> {
         let is_leaving =
             |member: &&Member| member.state == MemberState::Leaving && !member.reachable;
-        let before = std::mem::take(&mut self.leaving);
         let leaving = view.members().iter().filter(is_leaving);
-        self.leaving.extend(leaving.map(|member| {
-            let since = before.get(&member.tag).copied().unwrap_or(now);
-            (member.tag, since)
-        }));
+        self.0 = leaving
+            .map(|member| (member.tag, self.0.get(&member.tag).copied().unwrap_or(now)))
+            .collect();
         let lost = self
-            .leaving
+            .0
             .iter()
             .filter(|(_, since)| now >= **since + LOST_AFTER);
-        // A node that sees nobody is cut off itself.
-        let lost = lost.filter(|_| !self.with_copies.is_empty());
         lost.map(|(tag, _)| *tag).collect()
+    }
+}
+
+impl Progress {
+    fn lost_nodes(&mut self, view: &View, now: Instant) -> BTreeSet<NodeTag> {
+        let mut lost = self.leaving.lost(view, now);
+        // A node that sees nobody is cut off itself.
+        lost.retain(|_| !self.with_copies.is_empty());
+        lost
     }
 
     /// All nodes that may have to be copied from.
@@ -532,6 +541,9 @@ impl SyncTask {
                 }
             }
             self.conclude(progress, requested);
+            if let Some(restart) = &self.restart {
+                restart.log.keep_up().await;
+            }
             let now = clock.monotonic();
             rounds.on_round_end((self.frames_served)(), now);
             received += bytes;

@@ -23,7 +23,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use zstd::bulk::Compressor;
 
 use super::buckets::Buckets;
-use crate::image::Restart;
+use crate::image::{Restart, Standing};
 use quorate_core::model::{Digest, PartitionId, Version, lock};
 use quorate_core::wire::call::{self, ScanReply};
 use quorate_core::wire::{Answer, FrameReader, PageCheck, WireRecord, encode};
@@ -249,10 +249,10 @@ impl PageReader {
         buckets: &Buckets,
         room: &mut usize,
     ) -> Option<RecordPage> {
-        let sealed = self
-            .restart
-            .get()?
-            .with_newer(slice.partition, &newer.keys.hashes)?;
+        let restart = self.restart.get()?;
+        let is_intact = restart.standing(slice.partition) != Standing::Trailing;
+        ((is_intact || restart.is_settled()) && restart.has_resumed()).then_some(())?;
+        let sealed = restart.with_newer(slice.partition, &newer.keys.hashes)?;
         let equal = buckets.equal_in(&sealed.states());
         let mut page = RecordPage {
             floor: sealed.floor,
@@ -280,7 +280,7 @@ impl PageReader {
         *room = room.saturating_sub(page.records.len());
         encode(&ByteSlice::new(&uses), &mut page.records);
         encode(&range_digest(slice, page.next, sum), &mut page.records);
-        encode(&(ByteSlice::new(&equal), true), &mut page.records);
+        encode(&(ByteSlice::new(&equal), is_intact), &mut page.records);
         Some(page)
     }
 
@@ -324,7 +324,6 @@ impl PageReader {
                 let equal =
                     buckets.map_or_default(|buckets| buckets.equal_in(&listing.keys.states));
                 let keys = match buckets {
-                    Some(_) if of_sealed.is_some() && !listing.is_of_source => &KeyList::default(),
                     Some(buckets) => &differing(&listing.keys, buckets, &equal),
                     None => &listing.keys,
                 };

@@ -1,4 +1,4 @@
-//! Restores the sealed partitions of an [image](crate::image), each as soon as enough other homes are there.
+//! Restores the partitions of an [image or a log](crate::image), each as soon as enough other homes are there.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -9,13 +9,14 @@ use tokio::time::{sleep, sleep_until, timeout};
 use tracing::{info, warn};
 
 use super::buckets::REQUEST_BYTES_MAX;
-use super::read_pages;
 use super::received_pages::Storing;
 use super::record_pages::RecordPage;
 use super::sealed::{SealStep, SealedCopy};
 use super::transfers::{PagePatience, Transfers};
-use crate::image::{Flaw, Restart};
-use quorate_core::model::{Backoff, Database, NodeTag, PartitionId, Stamp, lock};
+use super::{Leaving, read_pages};
+use crate::image::{Flaw, Restart, Standing};
+use crate::log::LOG_SINCE;
+use quorate_core::model::{Backoff, NodeTag, PartitionId, Stamp, lock};
 use quorate_core::ring::View;
 use quorate_net::Lane;
 use quorate_node::context::NodeContext;
@@ -38,6 +39,8 @@ pub struct Restorer {
 /// One attempt at all sealed partitions.
 struct Pass<'a> {
     view: Arc<View>,
+    /// The homes that nobody waits for any more.
+    lost: BTreeSet<NodeTag>,
     left: Mutex<BTreeSet<PartitionId>>,
     patience: &'a Mutex<PagePatience>,
 }
@@ -46,8 +49,8 @@ impl Restorer {
     /// Ends when the image is no longer needed.
     pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
+            self.aside(|this| this.restart.await_image()).await;
             if self.replica.seals.count() > 0 {
-                self.aside(|this| this.restart.await_image()).await;
                 self.restore_all().await;
             }
             while self.aside(Self::release_unneeded).await == Some(false) {
@@ -63,30 +66,32 @@ impl Restorer {
         let mut backoff = BACKOFF;
         let begun = clock.monotonic();
         let patience = Mutex::default();
+        let mut leaving = Leaving::default();
+        let mut has_warned = false;
         loop {
             let view = Arc::clone(&views.borrow_and_update());
-            let mut left = BTreeSet::new();
-            for partition in view
-                .params()
-                .partitions
-                .all()
-                .filter(|partition| seals.has(*partition))
-            {
-                if view.homes(partition) != self.restart.view.homes(partition) {
-                    self.restart.report(&Flaw::Moved);
-                    seals.set(partition, false);
-                } else if view
-                    .homes(partition)
-                    .iter()
-                    .filter(|home| is_up(&view, **home))
-                    .count()
-                    >= self.need(&view)
-                {
-                    left.insert(partition);
-                }
+            let lost = leaving.lost(&view, clock.monotonic());
+            Box::pin(self.consult_members(&view, &lost)).await;
+            let has_resumed = self.restart.has_resumed();
+            let all = view.params().partitions.all();
+            let left = all
+                .filter(|partition| has_resumed && self.may_restore(*partition, &view, &lost))
+                .collect();
+            if !has_warned && clock.monotonic() > begun + WARNING_AFTER {
+                has_warned = true;
+                let cause = if has_resumed {
+                    "other members: start them, or remove those that are gone for good"
+                } else {
+                    "the clock, which is behind the last run: correct it"
+                };
+                warn!(
+                    partitions = seals.count(),
+                    "the saved records wait for {cause}"
+                );
             }
             let pass = Pass {
                 view,
+                lost,
                 left: Mutex::new(left),
                 patience: &patience,
             };
@@ -115,8 +120,36 @@ impl Restorer {
         }
     }
 
+    /// Whether enough homes of a sealed partition are up. It ends a seal that the ring has outdated.
+    fn may_restore(&self, partition: PartitionId, view: &View, lost: &BTreeSet<NodeTag>) -> bool {
+        let seals = &self.replica.seals;
+        if !seals.has(partition) {
+            return false;
+        }
+        let homes = view.homes(partition);
+        let up = homes.iter().filter(|home| is_up(view, **home)).count();
+        let has_all = homes
+            .iter()
+            .all(|home| is_up(view, *home) || lost.contains(home));
+        match self.restart.standing(partition) {
+            Standing::Image if homes != self.restart.view.homes(partition) => {
+                self.restart.report(&Flaw::Moved)
+            }
+            Standing::Trailing if !homes.contains(&self.node.self_tag) => {}
+            Standing::Image => return up >= self.need(view),
+            Standing::Sealed { .. } => return has_all || up >= self.need(view),
+            // For 0.4.0; goes in 0.6.0. Without a report, only its pages show that a home is complete.
+            Standing::Trailing if !self.node.versions.all_know(LOG_SINCE) => {
+                return up > 1 && self.restart.is_settled();
+            }
+            Standing::Trailing => return has_all && self.restart.is_settled(),
+        }
+        seals.set(partition, false);
+        false
+    }
+
     /// How many copies must be intact, this one included, so that one of them has each acknowledged write.
-    fn need(&self, view: &View) -> usize {
+    pub(super) fn need(&self, view: &View) -> usize {
         let quorum = self.node.quorum;
         usize::from(quorum.majority_of_n().max(quorum.n() - quorum.w() + 1))
             .min(view.homes(PartitionId(0)).len())
@@ -124,14 +157,15 @@ impl Restorer {
 
     async fn work(self: &Arc<Self>, pass: &Pass<'_>) -> Option<()> {
         while self.node.view.borrow().version() == pass.view.version() {
+            self.restart.log.keep_up().await;
             let batch = self.next_batch(pass)?;
-            let view = Arc::clone(&pass.view);
+            let (view, lost) = (Arc::clone(&pass.view), pass.lost.clone());
             let mut copies = self
                 .aside(move |this| {
                     Vec::from_iter(
                         batch
                             .into_iter()
-                            .filter_map(|partition| this.read(partition, &view)),
+                            .filter_map(|partition| this.read(partition, &view, &lost)),
                     )
                 })
                 .await?;
@@ -192,12 +226,17 @@ impl Restorer {
         Some(batch)
     }
 
-    fn read(&self, partition: PartitionId, view: &View) -> Option<SealedCopy> {
+    fn read(
+        &self,
+        partition: PartitionId,
+        view: &View,
+        lost: &BTreeSet<NodeTag>,
+    ) -> Option<SealedCopy> {
         let mut homes = Vec::from_iter(
             view.homes(partition)
                 .iter()
                 .copied()
-                .filter(|home| *home != self.node.self_tag),
+                .filter(|home| *home != self.node.self_tag && !lost.contains(home)),
         );
         // The partitions of a group ask the same home if they can: it reads the whole group for any of them.
         homes.sort_by_key(|home| {
@@ -209,8 +248,9 @@ impl Restorer {
         Some(SealedCopy::new(
             partition,
             self.restart.read(partition)?,
+            self.restart.standing(partition),
             homes,
-            self.need(view) - 1,
+            self.need(view),
             self.node.env.clock.wall(),
         ))
     }
@@ -265,12 +305,14 @@ impl Restorer {
                     replica.begin(&[partition]);
                 } else if !replica.has_room(1) && replica.set_waiting_for_room(true) {
                     warn!(
-                        "the image does not fit into memory: stop this node, and raise max_memory"
+                        "the saved records do not fit into memory: stop this node, and raise max_memory"
                     );
                 }
             }
             SealStep::Unseal => {
-                self.restart.report(&Flaw::Unconfirmed);
+                if copy.standing == Standing::Image {
+                    self.restart.report(&Flaw::Unconfirmed);
+                }
                 replica.seals.set(partition, false);
             }
             SealStep::Restore | SealStep::Wait | SealStep::Ask(_) => {}
@@ -281,14 +323,7 @@ impl Restorer {
     fn store(&self, copy: &SealedCopy) -> bool {
         let replica = &self.replica;
         let wall = self.node.env.clock.wall();
-        let is_same = self.restart.has_same_exemptions();
-        let merged = copy.merged(|key| {
-            if is_same {
-                replica.never_evicts(key)
-            } else {
-                Database::split(key).0 == Database::SYSTEM
-            }
-        });
+        let merged = copy.merged(self.restart.exemptions(copy.partition));
         let storing = Storing {
             replica: Arc::clone(replica),
             hasher: self.node.hasher,
@@ -317,7 +352,7 @@ impl Restorer {
         has_all
     }
 
-    /// Frees what the sync has no more use for. Returns whether that is the whole image.
+    /// Frees what the sync has no more use for. Returns whether that is everything.
     fn release_unneeded(&self) -> bool {
         let view = Arc::clone(&self.node.view.borrow());
         for partition in self
@@ -341,7 +376,7 @@ impl Restorer {
     }
 
     /// Runs work that blocks. `None`: the node is stopping.
-    async fn aside<T: Send + 'static>(
+    pub(super) async fn aside<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Option<T> {
@@ -356,6 +391,7 @@ fn is_up(view: &View, home: NodeTag) -> bool {
 
 /// A pass may read the whole image in vain. A node that comes up begins the next one at once.
 const BACKOFF: Backoff = Backoff::millis(20, 5_000);
+const WARNING_AFTER: Duration = Duration::from_secs(30);
 const RELEASE_INTERVAL: Duration = Duration::from_millis(250);
 const BATCH_BYTES_MIN: u64 = 256 * 1024;
 const BATCH_BYTES_MAX: u64 = 4 * 1024 * 1024;

@@ -1,12 +1,12 @@
-//! One sealed partition while it is compared with other homes, and the result of merging them. Pure.
+//! The saved copy of one partition while it is compared with other homes, and the result of merging them. Pure.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::buckets::Buckets;
 use super::received_pages::PageContent;
 use super::record_pages::RecordPage;
-use crate::image::{RecordSet, SavedRecord};
+use crate::image::{RecordSet, SavedRecord, Standing};
 use quorate_core::model::{KeyHasher, Mergeable, Millis, NodeTag, PartitionId, Version};
 use quorate_store::{KeyState, ScanSlice};
 
@@ -17,12 +17,14 @@ pub(super) struct SealedCopy {
     states: Vec<KeyState>,
     /// The homes that are still to be asked; the last one is being asked.
     homes: Vec<NodeTag>,
-    /// How many of the other homes must be *intact*: complete or sealed.
+    pub(super) standing: Standing,
+    /// How many homes must be *intact*: complete or sealed.
     need: usize,
     has_silent: bool,
     receiving: Receiving,
-    /// For each intact home: its records that differ from this node's, and the ascending hashes of its other records.
-    intact: BTreeMap<NodeTag, (RecordSet, Vec<u64>)>,
+    /// For each home that has answered: its records that differ from this node's, and the ascending hashes of its other records.
+    answers: BTreeMap<NodeTag, (RecordSet, Vec<u64>)>,
+    intact: BTreeSet<NodeTag>,
 }
 
 #[derive(Default)]
@@ -31,6 +33,7 @@ struct Receiving {
     differing: Vec<u8>,
     common: Vec<u64>,
     floor: Version,
+    has_gaps: bool,
 }
 
 /// What to do next.
@@ -40,7 +43,8 @@ pub(super) enum SealStep {
     Restore,
     /// A home that has not answered may be intact.
     Wait,
-    /// Too few copies are intact, so a delete may be on none of them.
+    /// The copy only saves downloads. An image has too few intact homes, so a delete may be on none of them; or a trailing log
+    /// is not needed.
     Unseal,
 }
 
@@ -48,6 +52,7 @@ impl SealedCopy {
     pub(super) fn new(
         partition: PartitionId,
         own: RecordSet,
+        standing: Standing,
         homes: Vec<NodeTag>,
         need: usize,
         now: Millis,
@@ -61,20 +66,29 @@ impl SealedCopy {
             own,
             states,
             homes,
+            standing,
             need,
             has_silent: false,
             receiving: Receiving::default(),
-            intact: BTreeMap::new(),
+            answers: BTreeMap::new(),
+            intact: BTreeSet::new(),
         }
     }
 
     pub(super) fn next(&self) -> SealStep {
         match self.homes.last() {
-            _ if self.intact.len() >= self.need => SealStep::Restore,
+            _ if self.has_enough() && self.standing == Standing::Trailing => SealStep::Unseal,
+            _ if self.has_enough() => SealStep::Restore,
             Some(home) => SealStep::Ask(*home),
             None if self.has_silent => SealStep::Wait,
-            None => SealStep::Unseal,
+            None if self.standing == Standing::Image => SealStep::Unseal,
+            // All homes have answered, and together they have all that is left.
+            None => SealStep::Restore,
         }
+    }
+
+    fn has_enough(&self) -> bool {
+        self.intact.len() + usize::from(self.standing != Standing::Trailing) >= self.need
     }
 
     pub(super) const fn slice(&self) -> ScanSlice {
@@ -111,14 +125,16 @@ impl SealedCopy {
         );
         got.after = page.next;
         got.floor = got.floor.max(page.floor);
-        if !is_intact {
+        got.has_gaps |= !is_intact;
+        if got.has_gaps && self.standing == Standing::Image {
             self.homes.pop();
         } else if page.next.is_some() {
             self.receiving = got;
         } else {
             let differing = RecordSet::new(got.differing, got.floor, hasher)?;
-            self.intact
-                .insert(self.homes.pop()?, (differing, got.common));
+            let home = self.homes.pop()?;
+            self.answers.insert(home, (differing, got.common));
+            self.intact.extend((!got.has_gaps).then_some(home));
         }
         Some(())
     }
@@ -162,9 +178,10 @@ impl SealedCopy {
     }
 
     fn copies(&self) -> impl Iterator<Item = (&RecordSet, &[u64])> {
-        self.intact
-            .values()
-            .map(|(copy, common)| (copy, &common[..]))
+        self.answers
+            .iter()
+            .filter(|(home, _)| !self.has_enough() || self.intact.contains(home))
+            .map(|(_, (copy, common))| (copy, &common[..]))
             .chain([(&self.own, &[][..])])
     }
 }

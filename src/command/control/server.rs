@@ -177,12 +177,39 @@ pub(crate) fn wait_for_fsync(call: Call<'_>) -> Parsed<'_> {
     let replicas = call.count(2)?;
     let timeout = match timeout_ms(call.word(3))? {
         WAIT_MS_MAX.. => return Err(CommandError::BlockingTimeout("out of range")),
-        _ if local == 1 => return Err(CommandError::WaitAof(NO_APPEND_ONLY)),
-        _ if replicas == Some(0) => Some(Duration::ZERO),
         0 => None,
         ms => Some(Duration::from_millis(ms)),
     };
-    Ok(ServerCommand::WaitAof { timeout })
+    // The first copy on disk counts as the local one.
+    let copies = match replicas.map_or(usize::MAX, |count| {
+        usize::try_from(count).unwrap_or(usize::MAX)
+    }) {
+        0 => usize::from(local == 1),
+        replicas => replicas.saturating_add(1),
+    };
+    Ok(ServerCommand::WaitAof { copies, timeout })
+}
+
+/// `BGSAVE [SCHEDULE]`
+pub(crate) fn save(call: Call<'_>) -> Parsed<'_> {
+    match call.len() {
+        1 => {}
+        2 if call.word(1).eq_ignore_ascii_case(b"schedule") => {}
+        _ => return Err(CommandError::Syntax),
+    }
+    Ok(ServerCommand::Compact("Background saving started"))
+}
+
+/// `BGREWRITEAOF`
+pub(crate) const fn rewrite_log(_: Call<'_>) -> Parsed<'_> {
+    Ok(ServerCommand::Compact(
+        "Background append only file rewriting started",
+    ))
+}
+
+/// `LASTSAVE`
+pub(crate) const fn last_save(_: Call<'_>) -> Parsed<'_> {
+    Ok(ServerCommand::LastSave)
 }
 
 fn timeout_ms(word: &[u8]) -> Result<u64, CommandError> {
@@ -209,8 +236,6 @@ pub(crate) fn flush<'a>(call: Call<'a>, is_all: bool) -> Result<RingCommand<'a>,
 }
 
 const NOT_ZERO_OR_ONE: &str = "value is out of range, value must between 0 and 1";
-const NO_APPEND_ONLY: &str =
-    "WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
 /// Redis refuses a timeout that overflows when the time since 1970 is added, which is below 2^41 ms.
 const WAIT_MS_MAX: u64 = (1 << 63) - (1 << 41);
 const NO_REWRITE: &str = "the configuration is a file of yours";

@@ -42,7 +42,6 @@ use super::{
     Call, CommandError, Context, DataCommand, End, GeoUpdate, Host, KeyEvent, ListUpdate, Pace,
     Reply, Script, Update,
 };
-use crate::refusals::OUT_OF_MEMORY;
 use quorate_core::model::{Database, Kind, Packed, Published};
 
 /// A command with all its keys. It owns them, so that it can run in a task of its own, and more than once.
@@ -453,7 +452,7 @@ pub fn apply_all_in(
             return Err(reply.for_transaction(multi_key.is_read(), context));
         }
         if context.limit.take_lack_of_memory() && (commands.len() > 1 || follows_writes) {
-            return Err(Reply::error(OUT_OF_MEMORY));
+            return Err(Reply::no_room(context.bounds.headroom));
         }
         let left = room.checked_sub(reply.memory());
         room = left.ok_or_else(|| Reply::reads_too_much(bytes_max))?;

@@ -238,10 +238,13 @@ impl Reply {
         Self::Integer(number.try_into().unwrap_or(i64::MAX))
     }
 
-    /// The reply to `WAITAOF`: neither this node nor another has synced a write to disk.
+    /// The reply to `WAITAOF`. The first copy on disk counts as the local one.
     #[must_use]
-    pub fn no_fsyncs() -> Self {
-        Self::Array(vec![Self::Integer(0); 2])
+    pub fn saved_copies(copies: usize) -> Self {
+        Self::Array(vec![
+            Self::integer(copies.min(1)),
+            Self::integer(copies.saturating_sub(1)),
+        ])
     }
 }
 

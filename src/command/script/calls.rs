@@ -11,8 +11,7 @@ use super::tally::ScriptTally;
 use crate::number::general;
 use crate::{
     Command, CommandError, CommandKind, Context, FillCommand, Host, KeysQuery, MultiKeyCommand,
-    OUT_OF_MEMORY, Reply, Rights, RingCommand, ServerCommand, SessionCommand, States,
-    TopologyQuery,
+    Reply, Rights, RingCommand, ServerCommand, SessionCommand, States, TopologyQuery,
 };
 use quorate_core::model::{Database, WriteRole};
 use quorate_core::resp::{Args, KeptRequest};
@@ -151,7 +150,7 @@ impl Calls<'_> {
             };
             if role == WriteRole::Producer && !headroom.admits(role, growth) {
                 self.context.limit.note_lack_of_memory();
-                return Reply::error(OUT_OF_MEMORY);
+                return Reply::no_room(headroom);
             }
             self.has_role = true;
             self.states.growth.is_working = role == WriteRole::Consumer;
@@ -185,12 +184,13 @@ impl Calls<'_> {
                 let lines = lines.iter().map(|line| Reply::Status((*line).to_owned()));
                 Reply::Array(lines.collect())
             }
-            C::Command(_) | C::Info { .. } | C::SlowLog(_) | C::MemoryStats => limit
+            C::Command(_) | C::Info { .. } | C::SlowLog(_) | C::MemoryStats | C::LastSave => limit
                 .answer(command)
                 .unwrap_or_else(|| Reply::error(NO_SERVER)),
             C::Wait { .. } => limit.answer(command).unwrap_or(Reply::Integer(0)),
-            C::WaitAof { .. } => Reply::no_fsyncs(),
+            C::WaitAof { .. } => Reply::saved_copies(0),
             C::ConfigGet { .. }
+            | C::Compact(_)
             | C::ConfigSet { .. }
             | C::ConfigResetStat
             | C::LatencyEvents

@@ -882,6 +882,15 @@ commands! {
     SlowLog "slowlog" -2 few (0 0 0) [] [slow]
         server "2.2.12" "Depends on subcommand." "Shows the requests that were slow or failed."
         => Server server::slow_log();
+    BgSave "bgsave" -1 few (0 0 0) [admin noscript no_async_loading] [admin slow dangerous]
+        server "1.0.0" "O(1)" "Compacts the write log of this node."
+        => Server server::save();
+    BgRewriteAof "bgrewriteaof" 1 few (0 0 0) [admin noscript no_async_loading] [admin slow dangerous]
+        server "1.0.0" "O(1)" "Compacts the write log of this node."
+        => Server server::rewrite_log();
+    LastSave "lastsave" 1 few (0 0 0) [loading stale fast] [admin fast dangerous]
+        server "1.0.0" "O(1)" "Returns when this node last synced its write log."
+        => Server server::last_save();
     Time "time" 1 few (0 0 0) [loading stale fast] [fast]
         server "2.6.0" "O(1)" "Returns the time of the server."
         => Server server::time();
@@ -889,6 +898,6 @@ commands! {
         generic "3.0.0" "O(1)" "Returns how many other nodes acknowledged the writes before."
         => Server server::wait();
     WaitAof "waitaof" 4 few (0 0 0) [blocking] [slow blocking connection]
-        generic "7.2.0" "O(1)" "Returns that no write was synced to an append-only file: there is none."
+        generic "7.2.0" "O(1)" "Waits until the writes before are on disk."
         => Server server::wait_for_fsync();
 }

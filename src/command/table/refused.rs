@@ -14,10 +14,7 @@ const REFUSED: &[(&[&str], &str)] = &[
     (&["RESTORE-ASKING", "MIGRATE"], "copy keys with DUMP and RESTORE, or with `quorate import` and `quorate export`"),
     (&["SWAPDB"], "databases are prefixes of keys in one ring"),
     (&["DEBUG"], "it would stop a node that others count on"),
-    (
-        &["SAVE", "BGSAVE", "BGREWRITEAOF", "LASTSAVE"],
-        "back up with `quorate export`; the setting `persist` keeps data across restarts",
-    ),
+    (&["SAVE"], "WAITAOF waits until writes are on disk, and `quorate export` makes a backup"),
     (&["SYNC", "PSYNC", "REPLCONF"], "`quorate export` writes a file that Redis can load"),
     (&["SHUTDOWN"], "stop it with SIGTERM, as `systemctl stop quorate` does"),
     (&["REPLICAOF", "SLAVEOF", "FAILOVER"], "every node takes writes, none is a primary; copy from Redis with `quorate import`"),

@@ -89,6 +89,16 @@ impl CacheRules {
         DatabaseSet::from_bits(self.databases).contains(database)
     }
 
+    /// The databases of which every key is a cache key.
+    #[must_use]
+    pub fn whole_databases(&self) -> DatabaseSet {
+        let has_kept = self
+            .prefixes
+            .iter()
+            .any(|(_, turn)| *turn == EvictionTurn::Never);
+        DatabaseSet::from_bits(if has_kept { 0 } else { self.databases })
+    }
+
     /// The rules as an image names them: prefixes of keys, each with whether it is kept.
     #[must_use]
     pub fn exemptions(&self) -> Vec<(Vec<u8>, bool)> {

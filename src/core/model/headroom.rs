@@ -21,6 +21,9 @@ impl Headroom {
     /// The headroom of a node that can evict, or is far from full.
     pub const UNLIMITED: Self = Self([u64::MAX; 3]);
 
+    /// The headroom for a key whose homes cannot save it. No lack of memory gives this one.
+    pub const UNSAVED: Self = Self([u64::MAX, u64::MAX, 0]);
+
     /// Whether any request may be refused.
     #[inline]
     #[must_use]

@@ -258,6 +258,8 @@ impl Hlc {
     }
 }
 
+/// A write log is cut only at a multiple of this.
+pub const CUT_GRID_MS: u64 = 100;
 /// A power of two, because the epoch of every write is computed.
 const EPOCH_BITS: u32 = 12;
 const COUNTER_BITS: u32 = 16;

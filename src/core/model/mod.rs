@@ -49,7 +49,7 @@ pub use fill::{CacheEntry, FillId, FillToken, Filled, Tag, TagList};
 pub use flushes::{DatabaseSet, Flushes, NotFlushes};
 pub use hash::{Digest, HashedKey, KeyHasher, OwnedKey, PartitionId};
 pub use headroom::{CollectionSizes, Headroom, WriteRole};
-pub use hlc::{ClockDrift, Epoch, Hlc, HlcTime, Lead, Millis};
+pub use hlc::{CUT_GRID_MS, ClockDrift, Epoch, Hlc, HlcTime, Lead, Millis};
 pub use key::{KEY_BYTES_MAX, KeyError, check_key, check_key_name};
 pub use key_stats::{HotKey, KeyCounts, KeyLabel, LargeKey, PartitionKeys, TOP_KEYS};
 pub use keyspaces::{Conflicts, Keyspaces};

@@ -100,6 +100,7 @@ operations! {
         "J" Permit(call::Permit),
         "K" Census,
         "Ks" StopCensus,
+        "Kl" LogCensus,
         "G" Lease(call::Lease<'a>),
         "H" AwaitRecalls(call::AwaitRecalls<'a>),
         "Hc" AwaitCopies(call::AwaitCopies<'a>),

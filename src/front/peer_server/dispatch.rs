@@ -166,6 +166,7 @@ impl PeerServer {
             Operation::Permit(call) => respond(call, self.confirm(call, incoming), out),
             Operation::Census => self.census(own_census, out),
             Operation::StopCensus => self.census(own_stop_census, out),
+            Operation::LogCensus => self.log_census(out),
 
             // Leases and watches
             Operation::Lease(call) => {

@@ -121,6 +121,22 @@ impl PeerServer {
         respond(call::Census, Ok(call::CensusReport { encoded }), out)
     }
 
+    /// Reports the state of the write log, once that of the last run has been read.
+    pub(super) fn log_census(&self, out: &mut Vec<u8>) -> Served {
+        let Some(report) = self
+            .page_reader
+            .restart
+            .get()
+            .and_then(|restart| restart.log_report())
+        else {
+            return Served::Refused(Refusal::Busy);
+        };
+        let mut census = Vec::new();
+        encode(&report, &mut census);
+        let encoded = ByteSlice::new(&census);
+        respond(call::LogCensus, Ok(call::CensusReport { encoded }), out)
+    }
+
     /// If a node's frame is for another epoch, whichever of the two is behind will get the later one. `epoch` is that of the
     /// frame's header. Proposers leave it out, and name one in each operation.
     pub(super) fn check_epoch(

@@ -5,7 +5,7 @@ mod replicas;
 mod streams;
 
 use std::fmt;
-use std::future::{pending, ready};
+use std::future::ready;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -48,8 +48,17 @@ pub enum BlockedWait<'a> {
     Read(ReadWait),
     /// `WAIT`.
     Replicas(ReplicaWait),
-    /// A wait for something that never happens here, such as the sync of an append-only file.
-    Unserved,
+    /// A wait that can be dropped at any time.
+    Other(Awaited<'a>),
+}
+
+/// A reply that takes time.
+pub struct Awaited<'a>(pub BoxFuture<'a, Reply>);
+
+impl fmt::Debug for Awaited<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Awaited").finish_non_exhaustive()
+    }
 }
 
 /// A place in the lines. If it is dropped without [`BlockedWait::leave`], an element may be lost.
@@ -217,7 +226,7 @@ impl BlockedWait<'_> {
                 wait.reached().await;
                 Ok(Some(Reply::integer(wait.replicas())))
             }),
-            Self::Unserved => Box::pin(pending()),
+            Self::Other(wait) => Box::pin(async move { Ok(Some(wait.0.as_mut().await)) }),
         }
     }
 
@@ -235,7 +244,7 @@ impl BlockedWait<'_> {
             Self::Replicas(wait) => Box::pin(ready(Ok(
                 is_timeout.then(|| Reply::integer(wait.replicas()))
             ))),
-            Self::Unserved => Box::pin(ready(Ok(None))),
+            Self::Other(_) => Box::pin(ready(Ok(None))),
         }
     }
 }

@@ -15,11 +15,22 @@ use quorate_net::Lane;
 use quorate_protocol::Contact;
 
 impl NodeContext {
-    /// Whether any member is nearly full and cannot evict. If none is, nothing else here is needed.
+    /// Whether any member is nearly full and cannot evict, or cannot save. If none is, nothing else here is needed.
     #[inline]
     #[must_use]
     pub fn has_full_member(&self) -> bool {
-        self.full_homes.has_any() || self.own_headroom().is_limited()
+        self.full_homes.has_any()
+            || self.full_homes.has_unsaved()
+            || self.own_headroom().is_limited()
+    }
+
+    /// Whether a key is kept, and most of its homes cannot save it. Then it takes nothing from producers.
+    pub(crate) fn cannot_save(&self, key: &[u8]) -> bool {
+        self.full_homes.has_unsaved() && {
+            let view = Arc::clone(&self.view.borrow());
+            self.full_homes
+                .cannot_save(key, view.homes(self.hashed(&view, key).partition))
+        }
     }
 
     #[inline]
@@ -46,12 +57,22 @@ impl NodeContext {
             return Headroom::UNLIMITED;
         }
         let view = Arc::clone(&self.view.borrow());
-        let homes = keys
-            .into_iter()
+        let of_key = |key: K| {
+            let homes = view
+                .writers(self.hashed(&view, key.as_ref()).partition)
+                .iter();
+            let own = if self.cannot_save(key.as_ref()) {
+                Headroom::UNSAVED
+            } else {
+                Headroom::UNLIMITED
+            };
+            homes
+                .filter_map(|home| self.reported_by(*home))
+                .fold(own, Headroom::least)
+        };
+        keys.into_iter()
             .take(KEYS_MAX)
-            .flat_map(|key| view.writers(self.hashed(&view, key.as_ref()).partition));
-        homes
-            .filter_map(|home| self.reported_by(*home))
+            .map(of_key)
             .fold(Headroom::UNLIMITED, Headroom::least)
     }
 
@@ -65,10 +86,11 @@ impl NodeContext {
     #[must_use]
     pub fn all_take(&self, growth: usize) -> bool {
         !self.has_full_member()
-            || Arc::clone(&self.view.borrow())
-                .members()
-                .iter()
-                .all(|member| self.takes(member.tag, growth))
+            || (!self.full_homes.has_unsaved()
+                && Arc::clone(&self.view.borrow())
+                    .members()
+                    .iter()
+                    .all(|member| self.takes(member.tag, growth)))
     }
 
     /// Whether producers may add so many bytes to keys of the whole ring.

@@ -59,6 +59,7 @@ pub fn error_text(error: RequestError) -> String {
         | RequestError::Update(UpdateError::TooManyKeys(_) | UpdateError::TooManyBytes(_)) => {
             format!("TOOBIG {error}")
         }
+        RequestError::Unsaved => format!("MISCONF {error}"),
         RequestError::Merge(MergeError::Siblings(_)) => format!("SIBLINGS {error}"),
         RequestError::Merge(
             MergeError::Context | MergeError::Overflow | MergeError::NotAnInteger,

@@ -1,4 +1,4 @@
-//! Refuses writes that a full home has no room for, before their values are sent anywhere.
+//! Refuses writes that a full home has no room for, or that most homes cannot save, before their values are sent anywhere.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -57,6 +57,10 @@ async fn admit<'a>(node: &'a Arc<NodeContext>, slot: &mut Slot) -> Option<Admitt
         }
         _ => return None,
     };
+    if bytes + usize::from(replaces) > 0 && node.cannot_save(key) {
+        slot.fail(RequestError::Unsaved);
+        return None;
+    }
     if !node.admits(key, bytes, replaces).await {
         slot.fail(OUT_OF_MEMORY);
         return None;
@@ -81,9 +85,13 @@ pub(super) async fn check_transaction(
         .iter()
         .find(|(_, multi_key)| !may_free && multi_key.certain_growth() > 0)
         && let Some(key) = multi_key.ring_keys(*database).pop()
-        && !node.admits(&key, multi_key.certain_growth(), false).await
     {
-        return Err(OUT_OF_MEMORY);
+        if node.cannot_save(&key) {
+            return Err(RequestError::Unsaved);
+        }
+        if !node.admits(&key, multi_key.certain_growth(), false).await {
+            return Err(OUT_OF_MEMORY);
+        }
     }
     Ok(())
 }

@@ -234,6 +234,9 @@ pub enum RequestError {
          another node, and correct the clock of this one (max_clock_drift)"
     )]
     ClockRefused(u64),
+    /// Most homes of a kept key cannot write their logs. Nothing was changed.
+    #[error("{}", quorate_command::UNSAVED.trim_start_matches("MISCONF "))]
+    Unsaved,
     /// The whole value was wanted, and is longer than this node has memory for.
     #[error("the reply has more than {0} bytes (limited by max_memory): ask for less at a time")]
     TooLong(usize),

@@ -1,4 +1,4 @@
-//! The other members that are nearly full and cannot evict. They say so in each response.
+//! The other members that are nearly full and cannot evict, which say so in each response; and those that cannot save.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -7,13 +7,16 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use quorate_core::model::{Headroom, NodeTag, lock};
+use quorate_core::model::{CacheRules, Headroom, NodeTag, lock};
 
 /// What the nearly full members have reported, and when. Usually there are none.
 #[derive(Debug, Default)]
 pub struct FullHomes {
     reports: Mutex<BTreeMap<NodeTag, Option<(Headroom, Instant)>>>,
     has_any: AtomicBool,
+    /// The members whose disks refuse the write log, this one included, with the rules of what they would log.
+    unsaved: Mutex<BTreeMap<NodeTag, CacheRules>>,
+    has_unsaved: AtomicBool,
     /// The bytes of the plain writes that this node has admitted, and that no report may include yet.
     pub(crate) on_the_way: AtomicUsize,
 }
@@ -22,6 +25,26 @@ impl FullHomes {
     #[inline]
     pub(crate) fn has_any(&self) -> bool {
         self.has_any.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn has_unsaved(&self) -> bool {
+        self.has_unsaved.load(Ordering::Relaxed)
+    }
+
+    /// Sets the members that cannot save.
+    pub fn set_unsaved(&self, members: BTreeMap<NodeTag, CacheRules>) {
+        self.has_unsaved
+            .store(!members.is_empty(), Ordering::Relaxed);
+        *lock(&self.unsaved) = members;
+    }
+
+    /// Whether most of these homes keep a key, and cannot save it.
+    pub(crate) fn cannot_save(&self, key: &[u8], homes: &[NodeTag]) -> bool {
+        let unsaved = lock(&self.unsaved);
+        let failing = homes
+            .iter()
+            .filter(|home| unsaved.get(home).is_some_and(|rules| rules.keeps(key)));
+        failing.count() > homes.len() / 2
     }
 
     /// Notes the report in a response, or that there was none.

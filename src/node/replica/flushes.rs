@@ -59,6 +59,7 @@ impl Replica {
         Box::pin(async move {
             loop {
                 self.flushes.flushed.notified().await;
+                self.store.unsaved.touch();
                 for group in 0..self.store.groups() {
                     self.store.free_flushed(group);
                     // Requests come first.

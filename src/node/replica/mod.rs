@@ -225,6 +225,18 @@ impl Replica {
         self.store.usage(key).map(|usage| usage.summary)
     }
 
+    /// Whether the disk refuses the write log.
+    #[must_use]
+    pub fn cannot_save(&self) -> bool {
+        self.store.unsaved.is_failing()
+    }
+
+    /// The records.
+    #[must_use]
+    pub fn shared_store(&self) -> Arc<Store> {
+        Arc::clone(&self.store)
+    }
+
     /// See [`Store::longest`].
     #[must_use]
     pub(crate) fn longest(&self) -> u64 {

@@ -113,6 +113,7 @@ impl Replica {
                     node: NodeTag(u64::MAX),
                 };
                 self.store.raise_floor(partition, floor);
+                self.store.unsaved.on_complete(partition);
             }
             flag.store(is_complete, Ordering::Release);
             self.set_no_source(partition);

@@ -35,15 +35,20 @@ impl ReplicaService {
             let (key_hash, state) = hashes.next().zip(hashes.next())?;
             Some(TombstoneId { key_hash, state })
         });
+        // After a crash, the log must not have a value without the tombstone that the other homes have purged.
+        let saved_until = replica.store.unsaved.saved_until();
         let vote = |tombstone: TombstoneId| {
-            if replica.is_complete(self.partitions.of(tombstone.key_hash)) {
+            if replica.is_complete(self.partitions.of(tombstone.key_hash)) && up_to <= saved_until {
                 replica.store.vote_on_purge(tombstone, up_to) as u8
             } else {
                 PurgeVote::Needed as u8
             }
         };
         match purge.step {
-            PurgeStep::BarHints => Ok((self.handoff.bar_up_to(up_to.min(now)), Vec::new())),
+            PurgeStep::BarHints => Ok((
+                self.handoff.bar_up_to(up_to.min(now).min(saved_until)),
+                Vec::new(),
+            )),
             PurgeStep::Vote | PurgeStep::Remove(_) if up_to > now => Err(Refusal::ClockDrift),
             PurgeStep::Vote => Ok((up_to, tombstones.map(vote).collect())),
             PurgeStep::Remove(epoch) => {

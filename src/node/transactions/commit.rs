@@ -173,23 +173,29 @@ impl Transactions {
         writes: Vec<(Bytes, Write)>,
         id: TransactionId,
         slot: DecisionSlot,
-        mut unlocked: Unlocked,
+        unlocked: Unlocked,
     ) {
         let updater = &self.0.updater;
         let env = &self.0.node.env;
-        let timeout = &self.0.node.timeout;
+        if unlocked != Unlocked::Unknown {
+            let finish = Step::Finish(id.number);
+            let _kept_until_the_next = updater
+                .step(id.decision_key(), finish, self.step_deadline())
+                .await;
+            return;
+        }
         let end = env.clock.monotonic() + FINISH_MAX;
-        while unlocked == Unlocked::Unknown {
+        sleep(self.0.node.timeout).await;
+        // By what the record says now: a crash of all members may have undone the commit.
+        while !Box::pin(updater.conclude(id)).await {
             if env.clock.monotonic() >= end {
                 // Others unlock them when they are used next.
                 return slot.abandon(id);
             }
-            sleep(*timeout).await;
-            unlocked = updater.unlock(id, &writes).await;
+            sleep(self.0.node.timeout).await;
         }
-        let finish = Step::Finish(id.number);
-        let until = self.step_deadline();
-        let _kept_until_the_next = updater.step(id.decision_key(), finish, until).await;
+        self.release(writes.into_iter().map(|(key, _)| key).collect(), id)
+            .await;
     }
 }
 

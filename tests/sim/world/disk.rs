@@ -70,10 +70,25 @@ impl Disk for SimDisk {
             });
         }
         // No consensus is safe if votes that were synced can be lost, and no seal is either.
-        if name != "ring" && !name.starts_with("image") {
+        if name != "ring" && !name.starts_with("image") && !name.starts_with("log.") {
             *self.lock() = Some((name.to_owned(), self.files.read(name)?));
         }
         self.files.write(name, content)
+    }
+
+    fn append_long(&self, name: &str, parts: &[bytes::Bytes]) -> Result<(), DiskError> {
+        if self.is_failing() {
+            // A disk that fails, or a crash, leaves a part of the frame.
+            let whole = parts.concat();
+            self.files
+                .append_long(name, &[whole[..whole.len() * 2 / 3].to_vec().into()])?;
+            return self.write(name, &[]);
+        }
+        self.files.append_long(name, parts)
+    }
+
+    fn names(&self) -> Result<Vec<String>, DiskError> {
+        self.files.names()
     }
 
     fn journal(&self, _name: &str) -> Result<(Arc<dyn Journal>, Found), DiskError> {

@@ -19,6 +19,9 @@ calls! {
     Census -> CensusReport<'r>;
     /// Like [`Census`], for a member that wants to stop: return a pair of that and a [`StopIntent`](crate::wire::StopIntent).
     StopCensus -> CensusReport<'r>;
+
+    /// Like [`Census`]: return the state of the write log, and how the last run has ended.
+    LogCensus -> CensusReport<'r>;
 }
 
 replies! {

@@ -71,7 +71,7 @@ fn render(
         ("Server", &server),
         ("Clients", &clients),
         ("Memory", &|shared, text| memory(shared, database, text)),
-        ("Persistence", &persistence),
+        ("Persistence", &super::persistence::section),
         (STATS, &stats),
         ("Replication", &replication),
         ("CPU", &cpu),
@@ -97,7 +97,15 @@ fn render(
 pub(super) fn settings(shared: &Shared, database: Database) -> Vec<(&'static str, String)> {
     let config = shared.config();
     vec![
-        ("appendonly", "no".to_owned()),
+        (
+            "appendonly",
+            if super::persistence::is_logging(shared) {
+                "yes"
+            } else {
+                "no"
+            }
+            .to_owned(),
+        ),
         (
             "client-output-buffer-limit",
             // Class, hard limit, soft limit, and for how many seconds the soft limit may be exceeded. Replies
@@ -277,24 +285,6 @@ fn memory_policy(shared: &Shared, database: Database) -> &'static str {
         EvictionPolicy::Volatile => "volatile-lru",
         EvictionPolicy::All => "allkeys-lru",
     }
-}
-
-fn persistence(shared: &Shared, text: &mut String) {
-    line!(
-        text,
-        "loading:{}",
-        u8::from(shared.facts.local().is_starting)
-    );
-    // Nothing is saved while a node runs, so every write since its start counts.
-    let writes = CommandKind::ALL
-        .into_iter()
-        .filter(|kind| kind.facts().flags.contains(&"write"));
-    let changes: u64 = writes
-        .map(|kind| shared.stats.calls.of(kind.into()).calls)
-        .sum();
-    line!(text, "rdb_changes_since_last_save:{changes}");
-    line!(text, "rdb_bgsave_in_progress:0");
-    line!(text, "aof_enabled:0");
 }
 
 fn stats(shared: &Shared, text: &mut String) {

@@ -7,6 +7,7 @@ pub(crate) mod keys;
 mod members;
 pub(crate) mod memory;
 pub(crate) mod monitor;
+pub(super) mod persistence;
 pub(crate) mod remote_clients;
 pub(crate) mod ring_wide;
 pub(crate) mod script;

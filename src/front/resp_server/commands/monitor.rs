@@ -36,6 +36,7 @@ impl CallObserver for ScriptCalls {
             }
             ServerCommand::SlowLog(query) => shared.slow.answer(query),
             ServerCommand::MemoryStats => shared.memory_stats(),
+            ServerCommand::LastSave => Reply::integer(super::persistence::last_save(shared)),
             ServerCommand::Wait { .. } => super::server::acknowledgements(shared),
             _ => return None,
         })

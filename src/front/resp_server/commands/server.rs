@@ -6,6 +6,7 @@ use std::time::Duration;
 use thiserror::Error;
 use tracing::warn;
 
+use super::persistence;
 use super::{command_info, info, script};
 use crate::resp_server::replies;
 use crate::resp_server::replies::replier::Replier;
@@ -64,7 +65,13 @@ pub(crate) async fn run(
             &mut out.encoder(),
         ),
         C::Wait { .. } => return out.send(&acknowledgements(shared)).await,
-        C::WaitAof { .. } => return out.send(&Reply::no_fsyncs()).await,
+        C::WaitAof { .. } => return out.send(&Reply::saved_copies(0)).await,
+        C::Compact(started) => return out.send(&persistence::compact(shared, started)).await,
+        C::LastSave => {
+            return out
+                .send(&Reply::integer(persistence::last_save(shared)))
+                .await;
+        }
         C::Help(lines) => {
             let mut reply = out.encoder();
             reply.array(lines.len());

@@ -2,6 +2,7 @@
 
 use std::future::{pending, poll_fn, ready};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -16,13 +17,17 @@ use quorate_core::model::{Database, Level};
 use quorate_node::blocking::{BlockedWait, PopProgress, ReplicaWait, Writes};
 use quorate_node::coordinator::RequestError;
 
+use crate::resp_server::commands::persistence::is_logging;
+use quorate_cluster::log::SavedCopies;
+use quorate_node::blocking::Awaited;
+
 /// A command that may wait.
 #[derive(Clone, Copy)]
 pub(super) enum Blocking<'a> {
     Pop(&'a BlockingPop),
     Read(&'a StreamsRead),
-    /// `WAITAOF`, with its timeout.
-    Fsync(Option<Duration>),
+    /// `WAITAOF`, with its number of copies and its timeout.
+    Fsync(usize, Option<Duration>),
     /// `WAIT`, with its number and its timeout.
     Replicas(usize, Option<Duration>),
 }
@@ -34,8 +39,8 @@ impl<'a> Blocking<'a> {
         if let Command::Data(_, DataCommand::MultiKey(multi_key)) = command {
             let pop = multi_key.blocking().map(Self::Pop);
             pop.or_else(|| multi_key.waiting_read().map(Self::Read))
-        } else if let Command::Server(_, ServerCommand::WaitAof { timeout }) = *command {
-            (timeout != Some(Duration::ZERO)).then_some(Self::Fsync(timeout))
+        } else if let Command::Server(_, ServerCommand::WaitAof { copies, timeout }) = *command {
+            Some(Self::Fsync(copies, timeout))
         } else if let Command::Server(_, ServerCommand::Wait { replicas, timeout }) = *command {
             Some(Self::Replicas(replicas, timeout))
         } else {
@@ -70,15 +75,15 @@ impl Executor<'_> {
         let pops = &shared.gateway.pops;
         let database = self.session.database();
         let mut last_ids = self.last_ids.take();
+        let saved = AtomicUsize::new(0);
         let (timeout, beginning) = match command {
             Blocking::Pop(pop) => (pop.timeout, pops.begin(database, pop, since)),
             Blocking::Read(read) => (
                 read.timeout(),
                 pops.begin_read(database, read, &mut last_ids),
             ),
-            Blocking::Fsync(timeout) => {
-                let waiting = PopProgress::Waiting(BlockedWait::Unserved);
-                (timeout, ready(Ok(waiting)).boxed())
+            Blocking::Fsync(wanted, timeout) => {
+                (timeout, ready(Ok(self.await_disks(wanted, &saved))).boxed())
             }
             Blocking::Replicas(wanted, timeout) => {
                 (timeout, ready(Ok(self.await_replicas(wanted))).boxed())
@@ -96,7 +101,7 @@ impl Executor<'_> {
                         "UNBLOCKED client unblocked via CLIENT UNBLOCK",
                     )),
                     Err(Interruption::Timeout | Interruption::Unblocked { .. }) => {
-                        Ok(self.timeout_reply(command))
+                        Ok(self.timeout_reply(command, saved.load(Ordering::Relaxed)))
                     }
                     Err(Interruption::Gone) => return Next::Close,
                     Err(Interruption::Again) => {
@@ -118,12 +123,42 @@ impl Executor<'_> {
         Next::Go
     }
 
-    fn timeout_reply(&self, command: Blocking<'_>) -> Reply {
+    fn timeout_reply(&self, command: Blocking<'_>, saved_copies: usize) -> Reply {
         match command {
             Blocking::Pop(_) | Blocking::Read(_) => Reply::NoArray,
-            Blocking::Fsync(_) => Reply::no_fsyncs(),
+            Blocking::Fsync(..) => Reply::saved_copies(saved_copies),
             Blocking::Replicas(..) => Reply::integer(self.acknowledged_copies() - 1),
         }
+    }
+
+    /// `saved` follows how many copies of this connection's writes are on disk.
+    fn await_disks<'a>(&self, wanted: usize, saved: &'a AtomicUsize) -> PopProgress<'a>
+    where
+        Self: 'a,
+    {
+        let shared = self.shared;
+        if wanted == 1 && !is_logging(shared) {
+            return PopProgress::Done(Reply::error(
+                "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.",
+            ));
+        }
+        let keys = self
+            .written
+            .keys()
+            .map(bytes::Bytes::copy_from_slice)
+            .collect();
+        let mut copies = SavedCopies::new(keys, self.acknowledged_copies());
+        PopProgress::Waiting(BlockedWait::Other(Awaited(Box::pin(async move {
+            loop {
+                let count = copies
+                    .count(shared.coordinator.node(), shared.facts.restart())
+                    .await;
+                saved.store(count, Ordering::Relaxed);
+                if count >= wanted {
+                    return Reply::saved_copies(count);
+                }
+            }
+        }))))
     }
 
     fn await_replicas(&mut self, wanted: usize) -> PopProgress<'static> {

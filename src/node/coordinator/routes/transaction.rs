@@ -416,6 +416,7 @@ fn of_query(error: RequestError) -> UpdateError {
         RequestError::Contended
         | RequestError::TooLong(_)
         | RequestError::ClockRefused(_)
+        | RequestError::Unsaved
         | RequestError::Merge(_) => UpdateError::Unanswered,
     }
 }
